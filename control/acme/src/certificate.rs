@@ -91,7 +91,7 @@ impl Leader<'_> {
         let (lifetime, revision) = loop {
             match self.issue(&narrowed, pending, account_lock).await {
                 Err(OrderError::Hosts(reasons)) if reasons.keys().any(|host| narrowed.hosts.contains(host)) => {
-                    failed.extend(reasons)
+                    failed.extend(reasons);
                 }
                 outcome => break outcome?,
             }

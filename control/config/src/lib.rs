@@ -43,7 +43,7 @@ pub use mesh::agents::affected_agents;
 pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};
 pub use mesh::{
     InstanceNameChanges, Mesh, Peer, PeerSyncState, ReadSet, ResolvedEntry, Snapshot, StaleResults, complete_entry,
-    grant_of, host_grant_name, namespace_trust, policies::jwks_urls, probe_of, recording, referenced_objects,
+    grant_of, host_grant_name, ingress, namespace_trust, policies::jwks_urls, probe_of, recording, referenced_objects,
     registration_entries_for, telemetry::TelemetrySettings,
 };
 pub use proxy::{NodeType, Pod, Proxy};

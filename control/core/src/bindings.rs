@@ -14,7 +14,7 @@ use config::{GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT, Pod, Snapshot, TLS_MODE
 use resources::{
     Id, Kind,
     kinds::{
-        gateway_api::GATEWAY_LABEL,
+        gateway_api::GATEWAY_LABELS,
         host_grant::HostGrant,
         workload_entry::{GATEWAY_TLS_MODE, WorkloadEntry, is_internal_label, is_self_assignable_label},
     },
@@ -26,9 +26,6 @@ use crate::{
     certificates::{IssuedCertificate, SharedCertificateLog},
     stream_limiter::OpenStream,
 };
-
-/// Istio's Helm chart gives a gateway the first of these labels, and the Gateway API the second.
-const GATEWAY_LABELS: [&str; 2] = ["istio", GATEWAY_LABEL];
 
 type Labels = BTreeMap<String, String>;
 
@@ -64,7 +61,7 @@ pub(crate) fn check_claims(
     };
     if certificate.is_of_pod() {
         if is_router && !GATEWAY_LABELS.iter().any(|key| labels.contains_key(*key)) {
-            let text = format!("the pod of a gateway needs one of the labels {}", GATEWAY_LABELS.join(" and "));
+            let text = format!("the pod of a gateway needs one of the labels {}", GATEWAY_LABELS.join(", "));
             return Err(Status::failed_precondition(text));
         }
         return Ok(());

@@ -11,7 +11,7 @@ use proto::mesh::{
 };
 use resources::{
     Protocol,
-    kinds::{gateway_api::GATEWAY_LABEL, workload_entry::WorkloadEntry},
+    kinds::{gateway_api::GATEWAY_LABEL, ingress::CLASS_LABEL, workload_entry::WorkloadEntry},
 };
 use types::names::ClusterName;
 use xds::{Direction, RecordedAttributes, Routes, without_port};
@@ -200,7 +200,7 @@ fn find(proxies: &Proxies<'_>, text: &str) -> Vec<Proxy> {
     let matchers: [&dyn Fn(&Proxy) -> bool; 4] = [
         &|proxy| workload_name(proxy) == name,
         &|proxy| proxies.compiled.hosts_of(proxy).iter().any(|host| host.id().name == name),
-        &|proxy| [GATEWAY_LABEL, "app", "istio"].iter().any(|label| has_label(proxy, label)),
+        &|proxy| [GATEWAY_LABEL, CLASS_LABEL, "app", "istio"].iter().any(|label| has_label(proxy, label)),
         &|proxy| proxy.service_account == name,
     ];
     let Some(is_match) = matchers.iter().find(|is_match| all.iter().any(is_match)) else { return Vec::new() };

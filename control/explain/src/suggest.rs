@@ -8,7 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use config::{CompiledMesh, NodeType, Proxy};
 use proto::mesh::{ProxyCalls, ReportedCall, SuggestRequest};
-use resources::{Kind, ROOT_NAMESPACE, kinds::gateway_api::GATEWAY_LABEL};
+use resources::{
+    Kind, ROOT_NAMESPACE,
+    kinds::{gateway_api::GATEWAY_LABEL, ingress::CLASS_LABEL},
+};
 use serde_json::json;
 use types::{SpiffeId, names::ClusterName, printable};
 
@@ -99,7 +102,8 @@ fn selector(compiled: &CompiledMesh, proxy: &Proxy, service: &str) -> Option<(St
     let narrowest =
         hosts.min_by_key(|host| (host.workloads().len(), labels.get("app") != Some(&host.id().name), &host.id().name));
     let of_service = narrowest.and_then(|host| Some((host.id().name.clone(), host.selector()?.clone())));
-    let keys: &[&str] = if proxy.node_type == NodeType::Gateway { &[GATEWAY_LABEL, "istio", "app"] } else { &["app"] };
+    let keys: &[&str] =
+        if proxy.node_type == NodeType::Gateway { &[GATEWAY_LABEL, CLASS_LABEL, "istio", "app"] } else { &["app"] };
     let (key, value) = match keys.iter().find_map(|key| labels.get_key_value(*key)) {
         Some(label) if of_service.is_none() && service.is_empty() => label,
         _ => return of_service,

@@ -303,6 +303,7 @@ impl<'a> Walk<'a> {
         };
         let address = xds.proxy.id.split('~').nth(1).and_then(|address| address.parse().ok());
         let connection = ConnectionInfo {
+            load_balancer: None,
             peer_address: (client.address, 0).into(),
             local_address: (address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port.0).into(),
             peer_identity: client.identity.as_ref().map(|id| id.to_string().into()),

@@ -1,4 +1,4 @@
-//! Deploys the proxies of Gateways: a `Deployment`, a `Service` and a `ServiceAccount` for each, and on request a
+//! Deploys the proxies of Gateways and of Ingress classes: a `Deployment`, a `Service` and a `ServiceAccount` for each, and on request a
 //! `HorizontalPodAutoscaler` and a `PodDisruptionBudget`.
 //!
 //! - Kubernetes' garbage collector deletes them with their Gateway. While that is not accepted they stay as they are, so a typo
@@ -11,13 +11,13 @@ mod manifests;
 
 use std::{collections::HashMap, convert::Infallible, fmt::Debug, sync::Arc, time::Duration};
 
-use config::deployed_gateways;
+use config::{deployed_gateways, namespace_trust::TRUSTED_LABEL};
 use k8s_openapi::{
     NamespaceResourceScope,
     api::{
         apps::v1::Deployment,
         autoscaling::v2::HorizontalPodAutoscaler,
-        core::v1::{LimitRange, Service, ServiceAccount},
+        core::v1::{LimitRange, Namespace, Service, ServiceAccount},
         policy::v1::PodDisruptionBudget,
     },
 };
@@ -29,7 +29,7 @@ use kube::{
         watcher,
     },
 };
-use resources::Id;
+use resources::{Id, Kind};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     sync::{Notify, watch::Sender},
@@ -48,6 +48,8 @@ use crate::{
     watched::{RETRY_DELAY, WriteError, apply, call, watch},
 };
 
+/// Where the gateways of Ingress classes run by default. No proxy gets a certificate in `meshstore-system`.
+pub(crate) const INGRESS_NAMESPACE: &str = "meshstore-ingress";
 /// The minimum interval between two reconciliations. Each change of a pod starts one.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -95,12 +97,19 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
                     continue;
                 }
                 let applied = async {
-                    let mut manifests =
-                        Manifests::of(deployed, &context.settings, &container_bounds(&limit_ranges, &id.namespace))?;
+                    let mut manifests = Manifests::of(
+                        deployed,
+                        &context.settings,
+                        &container_bounds(&limit_ranges, &deployed.namespace),
+                    )?;
                     if manifests.autoscaler.is_some() {
                         keep_replicas(&mut manifests.deployment, &deployments.cache);
                     }
                     let metadata = manifests.service.metadata.clone();
+                    let is_new = service_accounts.cache.get(&ObjectRef::from_obj(&manifests.service_account)).is_none();
+                    if is_new && id.kind == Kind::IngressClass && deployed.namespace == INGRESS_NAMESPACE {
+                        apply(&Api::all(context.api.clone()), &ingress_namespace()).await?;
+                    }
                     service_accounts.apply(manifests.service_account).await?;
                     deployments.apply(manifests.deployment).await?;
                     services.apply(manifests.service).await?;
@@ -141,6 +150,15 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
         watch_limit_ranges
     )
     .0
+}
+
+/// It is trusted, so that sidecars believe the client addresses that its gateways forward.
+fn ingress_namespace() -> Namespace {
+    let labels = Some([(TRUSTED_LABEL.to_owned(), "true".to_owned())].into());
+    Namespace {
+        metadata: ObjectMeta { name: Some(INGRESS_NAMESPACE.to_owned()), labels, ..ObjectMeta::default() },
+        ..Namespace::default()
+    }
 }
 
 /// Takes the replicas that an autoscaler has chosen. Removing the field from a manifest that had it would scale to one replica.

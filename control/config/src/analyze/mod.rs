@@ -5,6 +5,7 @@
 //! - Codes and levels are those of `istioctl analyze`.
 
 mod conflicts;
+mod ingress;
 mod lints;
 
 use std::{collections::BTreeSet, fmt::Display, sync::Arc};
@@ -191,7 +192,9 @@ impl AnalysisInput {
             let found = lints::check(&mesh, resource).into_iter().chain(conflicts::check(&mesh, resource));
             verdict.warnings.extend(found.map(|field_error| origin.locate(field_error)));
         }
-        [verdict.errors, [verdict.unresolved, verdict.warnings].concat()]
+        let mut warnings = [verdict.unresolved, verdict.warnings].concat();
+        ingress::add_verdicts(&mesh, &resources, &verdict.errors, &incomplete, &mut warnings);
+        [verdict.errors, warnings]
     }
 }
 
@@ -206,8 +209,10 @@ fn message(level: Level, diagnostic: Diagnostic) -> Message {
 
 fn level(code: Code) -> Level {
     match code {
-        Code::UndeclaredProtocol | Code::IneffectiveMatch => Level::Info,
+        Code::IngressUnchanged | Code::UndeclaredProtocol | Code::IneffectiveMatch => Level::Info,
         Code::NoEffect
+        | Code::IngressDiffers
+        | Code::IngressUnserved
         | Code::Deprecated
         | Code::NoCaCertificates
         | Code::NoCaCertificatesForPort
@@ -220,6 +225,7 @@ fn level(code: Code) -> Level {
         | Code::UnknownRuleHost => Level::Warning,
         Code::NotFound
         | Code::Invalid
+        | Code::IngressClosed
         | Code::MtlsConflict
         | Code::ConflictingHosts
         | Code::ConflictingSidecars

@@ -193,6 +193,21 @@ fn with_pool(name: String, version: Version, policy: &Policy, mesh: &MeshConfig)
     }
 }
 
+/// A cluster for HTTP/1.1 to a name outside the service registry.
+pub(super) fn by_dns(name: String, host: &str, port: u16, mesh: &MeshConfig) -> Cluster {
+    let endpoints = single_endpoint(host, port);
+    Cluster {
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::StrictDns.into())),
+        load_assignment: Some(proto::envoy::config::endpoint::v3::ClusterLoadAssignment {
+            cluster_name: name.clone(),
+            endpoints,
+            ..Default::default()
+        }),
+        dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
+        ..with_pool(name, Version::Fixed(Protocol::Http), &Policy::default(), mesh)
+    }
+}
+
 /// A cluster for TCP passthrough. It has no endpoints yet.
 pub(super) fn tcp_passthrough(name: String) -> Cluster {
     Cluster {

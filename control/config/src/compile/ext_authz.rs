@@ -35,18 +35,24 @@ use proto::{
         },
     },
     google::protobuf::Any,
+    route,
 };
 use resources::{
-    GoDuration,
+    GoDuration, Id,
     kinds::config_map::{ExtAuthzCache, ExtAuthzHttpProvider, ExtAuthzProvider, ExtAuthzService, RequestBody},
+    kinds::{
+        config_map::ExtAuthzGrpcProvider,
+        gateway_api::{AttachmentPoint, AuthProtocol, ConditionError, ExternalAuth},
+    },
 };
 use types::names::EXT_AUTHZ_PREFIX;
 
 use super::{
     names::outbound_cluster,
+    routes::{RouteContext, destination_cluster},
     wire::{any, duration, prefix_matcher},
 };
-use crate::mesh::{ServiceRegistry, Snapshot, policies::AppliedPolicy, provider_host};
+use crate::mesh::{ServiceRegistry, Snapshot, gateway_api::Resolver, policies::AppliedPolicy, provider_host};
 
 pub(super) const HTTP: &str = "envoy.filters.http.ext_authz";
 pub(super) const NETWORK: &str = "envoy.filters.network.ext_authz";
@@ -56,6 +62,9 @@ const RULES: &str = "istio-ext-authz-";
 const DENY_SUFFIX: &str = "-deny-due-to-bad-CUSTOM-action";
 /// As [`EXT_AUTHZ_PREFIX`], for dry-run policies.
 const DRY_RUN_SHADOW_PREFIX: &str = "istio_ext_authz_dry_run_";
+
+/// The timeout of a route's own check. Source: nginx's `proxy_read_timeout`.
+pub(super) const ROUTE_CHECK_TIMEOUT: GoDuration = GoDuration(std::time::Duration::from_mins(1));
 
 /// The providers that policies name. `None`: the provider or its service does not exist.
 pub(super) struct Providers(BTreeMap<String, Option<Provider>>);
@@ -185,7 +194,11 @@ impl Provider {
         let service = authorizer.service();
         let host = provider_host(service.name, registry)?;
         let port = host.ports.iter().find(|port| u32::from(port.number) == service.port)?;
-        let cluster = outbound_cluster(port.number, "", &host.name);
+        Some(Self::at(authorizer, &host.name, outbound_cluster(port.number, "", &host.name), is_envoy))
+    }
+
+    fn at(authorizer: ExtAuthzProvider<'_>, host: &str, cluster: String, is_envoy: bool) -> Self {
+        let service = authorizer.service();
         let (fail_open, clear_route_cache, body) = match authorizer {
             ExtAuthzProvider::Http(http) => {
                 (http.fail_open, http.clear_route_cache, &http.include_request_body_in_check)
@@ -203,14 +216,14 @@ impl Provider {
             ..ExtAuthz::default()
         };
         let cache = authorizer.cache().filter(|_| !is_envoy).cloned();
-        Some(match authorizer {
+        match authorizer {
             ExtAuthzProvider::Http(http) => {
-                let upstream = Services::HttpService(http_service(http, &service, &host.name, cluster));
+                let upstream = Services::HttpService(http_service(http, &service, host, cluster));
                 let allowed_headers = headers(http.request_headers());
                 Self { http: ExtAuthz { services: Some(upstream), allowed_headers, ..common }, tcp: None, cache }
             }
             ExtAuthzProvider::Grpc(_) => {
-                let target = EnvoyGrpc { cluster_name: cluster, authority: host.name.clone(), ..EnvoyGrpc::default() };
+                let target = EnvoyGrpc { cluster_name: cluster, authority: host.to_owned(), ..EnvoyGrpc::default() };
                 let upstream = GrpcService {
                     target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
                     timeout: Some(duration(service.timeout())),
@@ -229,8 +242,43 @@ impl Provider {
                     cache,
                 }
             }
-        })
+        }
     }
+}
+
+/// The `ExternalAuth` of the resource `id`, as a filter of a route.
+pub(super) fn for_route(
+    resolver: Resolver<'_>,
+    id: &Id,
+    auth: &ExternalAuth,
+) -> Result<route::ExternalAuth, ConditionError> {
+    let destination = resolver.destination(id, &auth.backend(&id.namespace), AttachmentPoint::Gateway)?;
+    let cluster =
+        destination_cluster(Some(&destination), RouteContext::translated(resolver, id, AttachmentPoint::Gateway, 0));
+    let mut filter = if auth.protocol == AuthProtocol::Http {
+        let provider = ExtAuthzHttpProvider {
+            path_prefix: auth.http.path.clone(),
+            include_request_headers_in_check: auth.http.allowed_headers.clone(),
+            headers_to_upstream_on_allow: auth.http.allowed_response_headers.clone(),
+            timeout: Some(ROUTE_CHECK_TIMEOUT),
+            ..Default::default()
+        };
+        http_filter(&provider, &destination.host, cluster)
+    } else {
+        let provider = ExtAuthzGrpcProvider { timeout: Some(ROUTE_CHECK_TIMEOUT), ..Default::default() };
+        let filter = Provider::at(ExtAuthzProvider::Grpc(&provider), &destination.host, cluster, false).http;
+        ExtAuthz { allowed_headers: headers(&auth.grpc.allowed_headers), ..filter }
+    };
+    let max_request_bytes = auth.forward_body.max_size;
+    filter.with_request_body =
+        (max_request_bytes > 0).then(|| BufferSettings { max_request_bytes, ..Default::default() });
+    let copies_all_headers = auth.http.allowed_response_headers.is_empty();
+    Ok(route::ExternalAuth { ext_authz: any(&filter).value.into(), copies_all_headers, ..Default::default() })
+}
+
+/// The filter that calls an HTTP service with these settings, whatever service they name.
+pub(super) fn http_filter(provider: &ExtAuthzHttpProvider, host: &str, cluster: String) -> ExtAuthz {
+    Provider::at(ExtAuthzProvider::Http(provider), host, cluster, false).http
 }
 
 fn http_service(
@@ -273,7 +321,7 @@ fn buffer(body: &RequestBody) -> BufferSettings {
 }
 
 /// Matches the names of headers: `NAME`, `PREFIX*` or `*SUFFIX`. `None` without any.
-fn headers(names: &[String]) -> Option<ListStringMatcher> {
+pub(super) fn headers(names: &[String]) -> Option<ListStringMatcher> {
     let matcher = |name: &String| {
         let pattern = match (name.strip_prefix('*'), name.strip_suffix('*')) {
             (Some(suffix), _) => MatchPattern::Suffix(suffix.to_owned()),

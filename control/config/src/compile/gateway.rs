@@ -1,5 +1,5 @@
 //! The listeners, route tables and certificates of a gateway proxy. They are compiled from `Gateway`s and their
-//! `VirtualService`s, and from the listeners and routes of the Gateway API.
+//! `VirtualService`s, from the listeners and routes of the Gateway API, and from Ingresses.
 //!
 //! - HTTP servers with the same address and port share a listener and a route table.
 //! - If several virtual services route the same host, their routes are merged. As in Istio, those with a narrower
@@ -9,6 +9,7 @@
 mod acme;
 mod auto_passthrough;
 mod encoder;
+mod ingress;
 mod listeners;
 mod tls;
 
@@ -54,6 +55,7 @@ use crate::{
 };
 pub(super) use encoder::GatewayRoutes;
 use encoder::{CompiledRoutes, EncodedRoutes, Encoder, Rank, Section, SectionRoutes, merged_hosts};
+use ingress::IngressPort;
 
 /// The servers of one port, those of the oldest gateway first.
 type PortServers<'a> = Vec<(&'a Id, &'a Server)>;
@@ -107,7 +109,8 @@ impl<'a> Gateways<'a> {
 
     /// The clusters that only this gateway has.
     pub(super) fn clusters(self) -> Vec<Cluster> {
-        auto_passthrough::clusters(self, &self.ports().into_iter().flat_map(|(_, servers, ..)| servers).collect())
+        let servers = self.ports().into_iter().flat_map(|(_, servers, ..)| servers).collect();
+        [auto_passthrough::clusters(self, &servers), self.ingress_clusters()].concat()
     }
 
     /// The certificates that the gateways name, with their private keys, and the CA certificates that verify clients.
@@ -115,7 +118,13 @@ impl<'a> Gateways<'a> {
         let ports = self.ports();
         let settings = ports.iter().flat_map(|(_, servers, _)| servers).filter_map(|(_, server)| server.tls());
         let of_listeners = ports.iter().flat_map(|(_, _, declared)| declared).flat_map(listeners::secrets);
-        let all = settings.filter_map(|settings| tls::secrets_of(self, settings)).flatten().chain(of_listeners);
+        let of_ingresses =
+            ports.iter().filter_map(|(port, ..)| Some(port.ingress.filter(|one| one.has_tls)?.secrets(*port)));
+        let all = settings
+            .filter_map(|settings| tls::secrets_of(self, settings))
+            .chain(of_ingresses)
+            .flatten()
+            .chain(of_listeners);
         all.map(|secret| (secret.name.clone(), secret)).collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
@@ -150,7 +159,7 @@ impl<'a> Gateways<'a> {
         for (stored, gateway) in gateways.filter(|(stored, gateway)| serves(snapshot, self.proxy, stored, gateway)) {
             for server in &gateway.servers {
                 let Some((number, port)) = self.port_numbers(server) else { continue };
-                let new = GatewayPort { gateways: self, bind: &server.bind, port, number };
+                let new = GatewayPort { gateways: self, bind: &server.bind, port, number, ingress: None };
                 let (_, servers, _) = ports.entry((new.bind, port)).or_insert((new, PortServers::new(), Vec::new()));
                 // Validation cannot know that a proxy has the labels of two unrelated selectors. The older server wins.
                 let is_displaced = servers.iter().any(|(owner, older)| {
@@ -164,27 +173,44 @@ impl<'a> Gateways<'a> {
             }
         }
         for (bind, listener) in listeners::of(self) {
-            let new = GatewayPort { gateways: self, bind, port: listener.port, number: listener.port };
+            let new = GatewayPort { gateways: self, bind, port: listener.port, number: listener.port, ingress: None };
             let (_, servers, declared) = ports.entry((bind, new.port)).or_insert((new, Vec::new(), Vec::new()));
             if listeners::can_share_port(&listener, servers) {
                 declared.push(listener);
             }
         }
+        for (number, ingress) in self.ingress_ports() {
+            let new = GatewayPort {
+                gateways: self,
+                bind: "",
+                port: self.target_port(number),
+                number,
+                ingress: Some(ingress),
+            };
+            let (port, servers, declared) = ports.entry((new.bind, new.port)).or_insert((new, Vec::new(), Vec::new()));
+            if port.has_tls(servers, declared) == ingress.has_tls && (ingress.has_tls || !is_tcp(servers, declared)) {
+                port.ingress = Some(ingress);
+            }
+        }
         ports.into_values().collect()
     }
 
-    /// The port that a server names, and the one at which the proxy listens for it. As in Istio, a Service in front of the
-    /// proxy maps the first to the second.
+    /// The port that a server names, and the one at which the proxy listens for it.
     fn port_numbers(self, server: &Server) -> Option<(u16, u16)> {
         let valid = |number: u32| u16::try_from(number).ok().filter(|number| *number != 0);
         let port = server.port.as_ref()?;
         let number = valid(port.number)?;
+        Some((number, valid(port.target_port).unwrap_or_else(|| self.target_port(number))))
+    }
+
+    /// Where the proxy listens for a port. As in Istio, a Service in front of the proxy may map it to another one.
+    fn target_port(self, number: u16) -> u16 {
         let services = self.compiled.registry.serving(&self.proxy.namespace, &self.proxy.labels);
         let of_service = services.iter().flat_map(|host| &host.ports).find_map(|port| match port.target {
             ResolvedTargetPort::Number(target) if port.number == number => Some(target),
             _ => None,
         });
-        Some((number, valid(port.target_port).or(of_service).unwrap_or(number)))
+        of_service.unwrap_or(number)
     }
 }
 
@@ -197,9 +223,17 @@ struct GatewayPort<'a> {
     port: u16,
     /// The port as clients and routes name it.
     number: u16,
+    /// Only if it serves Ingresses.
+    ingress: Option<IngressPort<'a>>,
 }
 
 impl GatewayPort<'_> {
+    fn has_tls(self, servers: &PortServers<'_>, declared: &PortListeners<'_>) -> bool {
+        servers.iter().any(|(_, server)| server.tls().is_some())
+            || declared.iter().any(|one| one.protocol.has_tls())
+            || self.ingress.is_some_and(|ingress| ingress.has_tls)
+    }
+
     fn address(self) -> IpAddr {
         self.bind.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
     }
@@ -210,7 +244,7 @@ impl GatewayPort<'_> {
         declared: &PortListeners<'_>,
         authorization: &Authorization,
     ) -> Option<Listener> {
-        if has_tls(servers, declared) {
+        if self.has_tls(servers, declared) {
             let mut chains = tls::chains(self, servers, declared, authorization);
             for chain in chains.iter_mut().filter(|chain| self.gateways.proxy.is_envoy && verifies_clients(chain)) {
                 chain.filters.iter_mut().for_each(listener::set_max_connection_duration);
@@ -231,7 +265,12 @@ impl GatewayPort<'_> {
         let grpc_web = servers.iter().any(|(_, server)| server.protocol() == GatewayProtocol::GrpcWeb);
         let class = ListenerClass::Gateway { trusted_proxies, grpc_web };
         let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Http);
-        vec![listener::http(&stats, Routes::Rds(routes), class, authorization.http(&[self.port]), &compiled.snapshot)]
+        let mut manager =
+            listener::http(&stats, Routes::Rds(routes), class, authorization.http(&[self.port]), &compiled.snapshot);
+        if let Some(ingress) = self.ingress {
+            ingress.configure(&mut manager);
+        }
+        vec![manager]
     }
 
     fn tcp(self, servers: &PortServers<'_>, authorization: &Authorization) -> Option<Vec<Filter>> {
@@ -252,10 +291,11 @@ impl GatewayPort<'_> {
         declared: &PortListeners<'_>,
         encoder: &Encoder<'_>,
     ) -> Vec<Arc<EncodedResource>> {
-        if has_tls(servers, declared) {
+        if self.has_tls(servers, declared) {
             return tls::route_tables(self, servers, encoder)
                 .into_iter()
                 .chain(listeners::route_tables(self, declared, encoder))
+                .chain(self.ingress.map(|ingress| ingress.https_table(self, encoder)))
                 .collect();
         }
         if is_tcp(servers, declared) {
@@ -263,6 +303,9 @@ impl GatewayPort<'_> {
         }
         let mut hosts = self.hosts(servers, encoder);
         listeners::add_routes(self, declared, encoder, &mut hosts);
+        for (host, routes) in self.ingress.iter().flat_map(|ingress| ingress.routes(self, encoder)) {
+            hosts.entry(host).or_default().extend(routes);
+        }
         let redirecting: Vec<_> = servers.iter().copied().filter(|(_, server)| server.redirects_to_https()).collect();
         let mut redirected: BTreeSet<_> = self.hosts(&redirecting, encoder).into_keys().collect();
         for host in redirecting.iter().flat_map(|(_, server)| server.host_names()) {
@@ -376,10 +419,6 @@ fn verifies_clients(chain: &FilterChain) -> bool {
     let Some(ConfigType::TypedConfig(config)) = socket else { return false };
     let context = DownstreamTlsContext::decode(&config.value[..]).unwrap_or_default();
     context.common_tls_context.is_some_and(|common| common.validation_context_type.is_some())
-}
-
-fn has_tls(servers: &PortServers<'_>, declared: &PortListeners<'_>) -> bool {
-    servers.iter().any(|(_, server)| server.tls().is_some()) || declared.iter().any(|one| one.protocol.has_tls())
 }
 
 fn is_tcp(servers: &PortServers<'_>, declared: &PortListeners<'_>) -> bool {

@@ -4,7 +4,7 @@
 //! - The routes of the most specific hostname come first. Among them the match decides, then the route's age, then the
 //!   rule's position.
 
-mod translate;
+pub(super) mod translate;
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -16,7 +16,7 @@ use proto::envoy::{
     r#type::v3::{FractionalPercent, fractional_percent::DenominatorType},
 };
 use resources::{
-    Id, Kind, MESH, covers,
+    Id, Kind, covers,
     kinds::gateway_api::{AttachmentPoint, Backend, Precedence, Route, Scheme},
     more_specific,
 };
@@ -24,7 +24,7 @@ use types::names::{BLACK_HOLE_CLUSTER, DISCOVERY_METADATA, REVOKED_BACKEND_PREFI
 
 use super::{
     names::outbound_cluster,
-    routes::{RouteContext, WeightedClusters, http_routes},
+    routes::{RouteContext, WeightedClusters, http_routes, options::close},
     wire,
 };
 use crate::mesh::{
@@ -93,24 +93,15 @@ impl<'a> Resolver<'a> {
         for (index, rule) in route.rules().iter().enumerate() {
             let name = route.rule_name(index, rule);
             for translated in (Translation { resolver: self, route: route.id, rule, name, listener_context }).routes() {
-                let routes = self.compile_translated(route.id, &translated, listener_context.port);
+                let routes = self.compile_translated(route.id, &translated, listener_context);
                 compiled.extend(routes.into_iter().map(|route| (translated.rank, route)));
             }
         }
         compiled
     }
 
-    fn compile_translated(self, route: &Id, translated: &TranslatedRoute, port: u16) -> Vec<WireRoute> {
-        // Translated routes have no conditions on the proxy.
-        let context = RouteContext {
-            snapshot: self.snapshot,
-            registry: self.registry,
-            service: route,
-            gateway: MESH,
-            port,
-            namespace: &route.namespace,
-            labels: &BTreeMap::new(),
-        };
+    fn compile_translated(self, route: &Id, translated: &TranslatedRoute, at: ListenerContext) -> Vec<WireRoute> {
+        let context = RouteContext::translated(self, route, at.attachment_point, at.port);
         let mut routes = http_routes(std::slice::from_ref(&translated.http), context);
         for action in routes.iter_mut().filter_map(|route| route.action.as_mut()) {
             // A virtual service never names the default port of a scheme, even where the request's port would stay.
@@ -129,6 +120,12 @@ impl<'a> Resolver<'a> {
                 wire::fields([(REVOKED_BACKENDS_KEY, wire::string_value(&translated.revoked_hosts.join(",")))]);
             for metadata in routes.iter_mut().filter_map(|route| route.metadata.as_mut()) {
                 metadata.filter_metadata.insert(DISCOVERY_METADATA.to_owned(), revoked.clone());
+            }
+        }
+        for route in &mut routes {
+            match &translated.options {
+                Some(options) => options.apply(route),
+                None => close(route),
             }
         }
         routes

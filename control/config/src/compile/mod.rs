@@ -28,6 +28,7 @@ pub(crate) mod http_filters;
 mod inbound;
 #[cfg(test)]
 mod incremental;
+pub(crate) mod ingress;
 pub(crate) mod jwt;
 mod listener;
 pub(crate) mod names;
@@ -369,6 +370,7 @@ impl CompiledMesh {
                 let mut listeners = gateways.listeners(&authorization);
                 proxy_settings::apply(&mut listeners, &settings, proxy);
                 let expects_header = settings.get(|one| one.connection.as_ref()?.proxy_protocol);
+                let expects_header = expects_header.or(gateways.has_ingress_flag("use-proxy-protocol").then_some(true));
                 if expects_header.unwrap_or_else(|| self.mesh.snapshot.mesh_config.expects_proxy_protocol()) {
                     listeners.iter_mut().for_each(proxy_protocol::expect);
                 }

@@ -3,6 +3,7 @@
 mod connections;
 mod cors;
 mod fault;
+pub(crate) mod options;
 mod retries;
 
 use std::collections::{BTreeMap, HashMap};
@@ -31,9 +32,10 @@ use proto::{
     google::protobuf::{Any, Duration},
 };
 use resources::{
-    Id, Kind, Percent, StringMatch,
+    Id, Kind, MESH, Percent, StringMatch,
     kinds::{
         config_map::MeshConfig,
+        gateway_api::AttachmentPoint,
         virtual_service::{
             self, DerivePort, Destination, HeaderOperations, Headers, HttpBody, HttpMatchRequest, HttpRedirect,
             HttpRoute, HttpRouteDestination, TcpDestination, TcpRoute, TlsMatch, TlsRoute, case_insensitive,
@@ -55,10 +57,11 @@ use super::{
 };
 use crate::mesh::{
     ServiceRegistry, Snapshot,
+    gateway_api::Resolver,
     virtual_services::{delegated_routes, gateway_name},
 };
 use connections::{tcp_match_applies, tls_match_applies};
-use cors::cors_policy;
+pub(super) use cors::cors_policy;
 use fault::{fault_filter, fractional_percent};
 use retries::retry_policy;
 
@@ -85,6 +88,16 @@ pub(crate) struct RouteContext<'a> {
     pub(crate) labels: &'a BTreeMap<String, String>,
 }
 
+impl<'a> RouteContext<'a> {
+    /// The context of routes that were translated from the resource `id` of another API. They have no conditions on the proxy.
+    pub(super) fn translated(resolver: Resolver<'a>, id: &'a Id, attachment_point: AttachmentPoint, port: u16) -> Self {
+        static NO_LABELS: BTreeMap<String, String> = BTreeMap::new();
+        let Resolver { snapshot, registry } = resolver;
+        let gateway = if attachment_point == AttachmentPoint::Sidecar { MESH } else { "*" };
+        Self { snapshot, registry, service: id, gateway, port, namespace: &id.namespace, labels: &NO_LABELS }
+    }
+}
+
 /// Envoy's routes for those of a virtual service. Routes after the first catch-all are omitted.
 pub(crate) fn http_routes(specs: &[HttpRoute], context: RouteContext<'_>) -> Vec<Route> {
     let mut routes = Vec::new();
@@ -99,6 +112,7 @@ pub(crate) fn http_routes(specs: &[HttpRoute], context: RouteContext<'_>) -> Vec
             let matches = spec.r#match.iter().filter(|matched| applies(matched, context));
             routes.extend(matches.map(|matched| http_route(spec, index, Some(matched), context)));
         }
+        options::apply_settings(&mut routes[first..], &spec.name, context);
         // Compiling later routes would also give the proxy their clusters.
         if let Some(last) = routes[first..].iter().position(is_catch_all) {
             routes.truncate(first + last + 1);

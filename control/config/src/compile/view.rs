@@ -12,7 +12,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use resources::{Kind, Protocol, StoredResource, kinds::gateway_api::GATEWAY_LABEL};
+use resources::{
+    Kind, Protocol, StoredResource,
+    kinds::{gateway_api::GATEWAY_LABEL, ingress::CLASS_LABEL},
+};
 
 use super::{
     CompiledMesh, Dependencies, EncodedResource, ResourceMap,
@@ -25,6 +28,7 @@ use super::{
 use crate::mesh::{
     Changes, Host, Mesh, OrderedMap, Read, ReadSet,
     destination_rules::{Caller, MergedRules},
+    ingress::apply_backend_settings,
     named_instances, recording,
     rollouts::state_of_host,
 };
@@ -145,6 +149,11 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option
     if let Some(gateway) = caller.labels.get(GATEWAY_LABEL).filter(|_| has_policy()) {
         relevant.namespace.clone_from(&caller.namespace);
         relevant.labels.insert(GATEWAY_LABEL.to_owned(), gateway.clone());
+    }
+    // The annotations of an Ingress configure the connections to its backends.
+    let is_backend = || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::Ingress);
+    if let Some(class) = caller.labels.get(CLASS_LABEL).filter(|_| caller.is_gateway && is_backend()) {
+        relevant.labels.insert(CLASS_LABEL.to_owned(), class.clone());
     }
     let [now, before] = inputs.peer_authentications.of(host.namespace());
     Some(inputs.caches.hosts.get(host, [rules, now, before], relevant, inputs))
@@ -287,7 +296,9 @@ fn compile(
     let mut endpoints = Vec::new();
     for port in &host.ports {
         for (subset, version) in parts.iter().copied() {
-            let policy = merged.policy(host, port, subset);
+            let mut policy = merged.policy(host, port, subset);
+            let port = &mut port.clone();
+            apply_backend_settings(snapshot, caller, host, port, &mut policy);
             let destination = Destination {
                 host,
                 port,

@@ -73,7 +73,7 @@ impl<'a> DescribedService<'a> {
                 .filter(|_| stored.fqdn(&stored.id().name) == self.host.name)
                 .map(|state| format!("Rollout from {}: {}.", state.stable, state.summary())),
             Spec::Objective(objective) => self.objective(stored, objective),
-            Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
+            Spec::Ingress(_) | Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
                 self.virtual_service(stored, &gateway_api::to_virtual_service(self.compiled, stored)?)
             }
             Spec::KubernetesGateway(KubernetesGateway { listeners, .. })
@@ -86,6 +86,8 @@ impl<'a> DescribedService<'a> {
             | Spec::InstanceName(_)
             | Spec::NodeAddresses(_)
             | Spec::GatewayClass(_)
+            | Spec::IngressClass(_)
+            | Spec::RouteSettings(_)
             | Spec::ReferenceGrant(_)
             | Spec::Namespace(_)
             | Spec::Secret(_)

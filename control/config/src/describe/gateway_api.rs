@@ -17,9 +17,14 @@ use crate::{
     },
 };
 
-/// A route as a virtual service. `None` for other resources, and for a route that no parent accepts.
+/// A route or an Ingress as a virtual service. `None` for other resources, and for a route that no parent accepts.
 pub(super) fn to_virtual_service(compiled: &CompiledMesh, stored: &StoredResource) -> Option<VirtualService> {
-    Resolver::of(compiled).to_virtual_service(Route::of(stored)?)
+    let resolver = Resolver::of(compiled);
+    if stored.id().kind == resources::Kind::Ingress {
+        resolver.describe_ingress(stored)
+    } else {
+        resolver.to_virtual_service(Route::of(stored)?)
+    }
 }
 
 /// A listener matters if one of its routes forwards to `host`.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use resources::{
     Id, Kind,
-    kinds::{gateway::Gateway, gateway_api::KubernetesGateway, workload_entry::WorkloadEntry},
+    kinds::{gateway::Gateway, gateway_api::KubernetesGateway, ingress::Ingress, workload_entry::WorkloadEntry},
     selects,
 };
 
@@ -13,6 +13,7 @@ use crate::{
     NodeType, Proxy, Snapshot,
     compile::gateway::serves,
     mesh::gateway_api::{gateway_of, is_served, listener_error},
+    mesh::ingress::{Class, has_certificate},
 };
 
 impl MeshDescription {
@@ -28,12 +29,21 @@ impl MeshDescription {
             Some((stored.id().clone(), reason))
         });
         let served = snapshot.all::<KubernetesGateway>().filter(|(stored, _)| is_served(&compiled, stored.id()));
+        let ingresses = snapshot.all::<Ingress>().filter_map(|(stored, _)| {
+            let mut secrets = Class::of_ingress(snapshot, stored)?
+                .serve(stored)
+                .filter(|one| !one.annotations.flag("ssl-passthrough", false))?
+                .certificates();
+            let (_, missing) = secrets.find(|(_, secret)| !has_certificate(snapshot, secret))?;
+            Some((stored.id().clone(), format!("there is no {missing} with its certificate")))
+        });
         of_istio
+            .chain(ingresses)
             .chain(served.filter_map(|(stored, _)| Some((stored.id().clone(), listener_error(&compiled, stored)?))))
             .collect()
     }
 
-    /// The Gateways of both APIs that none of `proxies` serves. Gateways of another controller's class are left out.
+    /// The Gateways of both APIs, and the classes with Ingresses, that none of `proxies` serves. Gateways of another controller's class are left out.
     pub fn unserved_gateways(&self, proxies: &[Arc<Proxy>]) -> Vec<Id> {
         let Some(compiled) = self.compiled() else { return Vec::new() };
         let snapshot = &compiled.snapshot;
@@ -46,7 +56,18 @@ impl MeshDescription {
         let served: BTreeSet<_> = served.map(|(stored, _)| stored.id()).collect();
         let of_gateway_api =
             snapshot.stored_ids(Kind::KubernetesGateway).filter(|id| is_served(&compiled, id) && !served.contains(id));
-        of_istio.chain(of_gateway_api).collect()
+        let served = proxies.iter().filter_map(|proxy| Class::of_proxy(snapshot, &proxy.namespace, &proxy.labels));
+        let served: BTreeSet<_> = served.map(|class| class.name).collect();
+        let used = snapshot.all::<Ingress>().filter_map(|(stored, _)| Class::of_ingress(snapshot, stored));
+        let classes: BTreeSet<_> = used
+            .filter(|class| !served.contains(class.name))
+            .map(|class| Id {
+                kind: Kind::IngressClass,
+                namespace: class.namespace().unwrap_or("ingress-class").to_owned(),
+                name: class.name.to_owned(),
+            })
+            .collect();
+        of_istio.chain(of_gateway_api).chain(classes).collect()
     }
 }
 

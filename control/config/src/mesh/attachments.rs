@@ -103,6 +103,9 @@ fn parents(stored: &StoredResource) -> Vec<Id> {
     if let Some(parent) = rollouts::parent(stored.id()).or_else(|| instance_names::parent(stored.id())) {
         return vec![parent];
     }
+    if let Some(spec) = stored.spec() {
+        return super::ingress::parents(stored.id(), spec);
+    }
     let Some(service) = stored.spec::<VirtualService>() else { return gateway_api::parents(stored) };
     service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace)).collect()
 }

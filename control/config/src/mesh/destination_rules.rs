@@ -19,6 +19,7 @@ use resources::{
         destination_rule::{DestinationRule, Locality, LocalityLbSetting},
         gateway_api::GATEWAY_LABEL,
         health_check::HealthCheck,
+        ingress::CLASS_LABEL,
         service::Service,
     },
     more_specific, selects, visible,
@@ -81,7 +82,9 @@ impl DestinationRules {
     pub(crate) fn caller(&self, proxy: &Proxy, mesh: &MeshConfig) -> Caller {
         let of_mesh = || mesh.locality_lb_setting.iter().flat_map(LocalityLbSetting::caller_labels);
         let is_matched_on = |name: &String| {
-            name == GATEWAY_LABEL || self.labels.contains_key(name) || of_mesh().any(|matched_on| matched_on == name)
+            [GATEWAY_LABEL, CLASS_LABEL].contains(&name.as_str())
+                || self.labels.contains_key(name)
+                || of_mesh().any(|matched_on| matched_on == name)
         };
         let matched_on = proxy.labels.iter().filter(|(name, _)| is_matched_on(name));
         let matched_on = matched_on.map(|(name, value)| (name.clone(), value.clone()));

@@ -15,6 +15,7 @@ mod host_names;
 mod hosts;
 mod identities;
 mod indexed;
+pub mod ingress;
 mod instance_names;
 pub(crate) mod mutual_tls;
 pub mod namespace_trust;

@@ -54,7 +54,7 @@ pub(crate) enum Read {
     Clusters(String),
     /// A host by its FQDN, with its destination rules and virtual services.
     Host(String),
-    /// The workloads of a host. They change far more often than the rest, and no route depends on them.
+    /// The workloads of a host. They change far more often than the rest, and only the route of a canary Ingress depends on them.
     Workloads(String),
     /// Which domains have hosts.
     Domains,

@@ -19,7 +19,11 @@ use super::{
 };
 
 /// The kinds that the result depends on.
-const KINDS: [Kind; 9] = [
+const KINDS: [Kind; 13] = [
+    Kind::ConfigMap,
+    Kind::Ingress,
+    Kind::IngressClass,
+    Kind::RouteSettings,
     Kind::AcmeIssuer,
     Kind::BackendTlsPolicy,
     Kind::DestinationRule,
@@ -60,6 +64,14 @@ pub fn referenced_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSe
             && let Some(binding) = &issuer.external_account_binding
         {
             named.insert(Id::new(Kind::Secret, &id.namespace, &binding.secret_name));
+        }
+        if matches!(id.kind, Kind::Ingress | Kind::IngressClass) {
+            named.extend(super::ingress::referenced_objects(&mesh.snapshot, stored));
+        }
+        if let Spec::RouteSettings(settings) = &stored.resource.spec
+            && let Some(auth) = &settings.basic_auth
+        {
+            named.insert(Id::new(Kind::Secret, &id.namespace, &auth.secret_name));
         }
         if let Spec::TelemetryBackend(backend) = &stored.resource.spec {
             named.extend(backend.url_secret());

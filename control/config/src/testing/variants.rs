@@ -189,6 +189,32 @@ pub const RESOURCES: &[(&str, &str, &[&str])] = &[
         "default/a",
         &["targetRefs: [{name: a}], validation: {hostname: a.test, wellKnownCACertificates: System}"],
     ),
+    (
+        "networking.k8s.io/v1/Ingress",
+        "default/a",
+        &[
+            "ingressClassName: istio, defaultBackend: {service: {name: a, port: {name: http}}}",
+            "ingressClassName: istio, rules: [{host: a.test}], defaultBackend: {service: {name: b, port: {number: 80}}}",
+        ],
+    ),
+    (
+        "networking.k8s.io/v1/Ingress",
+        "other/a",
+        &["ingressClassName: istio, defaultBackend: {service: {name: a, port: {number: 80}}}"],
+    ),
+    (
+        "networking.k8s.io/v1/IngressClass",
+        "default/istio",
+        &["controller: meshstore.io/ingress-nginx", "controller: a.test/b"],
+    ),
+    (
+        "meshstore.io/v1/RouteSettings",
+        "default/a",
+        &[
+            "targetRefs: [{kind: VirtualService, name: a}], idleTimeout: 1s",
+            "targetRefs: [{kind: Ingress, name: a}], externalAuth: {protocol: HTTP, backendRef: {name: b, port: 80}}",
+        ],
+    ),
     ("security.istio.io/v1/PeerAuthentication", "default/own", &["mtls: {mode: STRICT}", "mtls: {mode: DISABLE}"]),
     (
         "security.istio.io/v1/AuthorizationPolicy",

@@ -91,6 +91,13 @@ impl<'a> Conditions<'a> {
         json!({"conditions": conditions})
     }
 
+    /// All warnings about the references of one resource, for a kind whose status has no conditions.
+    pub fn warnings_of(&self, id: &Id) -> Vec<FieldError> {
+        let target = CheckTarget::Resource(id.clone());
+        let found = References::default().check(self.compiled, self.compiled.trust_domain(), [&target]);
+        [found.unresolved, found.warnings].concat()
+    }
+
     /// The condition `Enforced` of a security policy: whether a workload that it applies to has a proxy. Only Kubernetes reports the
     /// workloads that have none.
     fn enforced(&self, id: &Id, generation: i64) -> Option<Value> {

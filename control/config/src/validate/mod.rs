@@ -23,11 +23,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use resources::{Diagnostic, FieldError, Id, Origin, ParsedResource};
 use types::TrustDomain;
 
-use crate::mesh::{Mesh, Snapshot};
+use crate::{
+    mesh::ingress::Class,
+    mesh::{Mesh, Snapshot},
+};
 use references::{CheckTarget, References};
 
 pub use conditions::Conditions;
 pub use dependents::Dependents;
+pub(crate) use references::ingress::findings_after_move;
 
 /// The result of validating a change.
 #[derive(Debug, Default)]
@@ -103,7 +107,11 @@ fn run_checks(
             .collect(),
     };
     for parsed in changed {
-        let [errors, warnings] = parsed.validate();
+        let [errors, mut warnings] = parsed.validate();
+        // A ConfigMap alone does not show that a class of Ingresses reads it.
+        let is_read =
+            || Class::all(&after.snapshot).any(|class| class.parameters().as_ref() == Some(&parsed.resource.id));
+        warnings.retain(|warning| warning.code != Some(resources::Code::NoEffect) || !is_read());
         result.errors.extend(errors);
         result.warnings.extend(warnings);
         let conflicts = shared_proxies::errors(&parsed.resource, &before.snapshot, &after.snapshot);

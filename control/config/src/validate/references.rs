@@ -7,10 +7,12 @@ mod destination_rule;
 mod federation;
 mod gateway;
 mod gateway_api;
+pub(crate) mod ingress;
 mod mesh_config;
 mod policies;
 mod rate_limit;
 mod rollout;
+mod route_settings;
 mod services;
 mod telemetry;
 mod virtual_service;
@@ -88,6 +90,9 @@ fn check_resource(stored: &Arc<StoredResource>, mesh: &Mesh, references: &mut Re
             policies::check_targets(settings.scope(), stored.id(), &mesh.snapshot, references);
         }
         Spec::Objective(objective) => telemetry::check_objective(objective, stored, mesh, references),
+        Spec::Ingress(_) => ingress::check(stored, mesh, references),
+        Spec::IngressClass(_) => ingress::check_class(stored, mesh, references),
+        Spec::RouteSettings(settings) => route_settings::check(settings, stored.id(), mesh, references),
         Spec::Rollout(_) => rollout::check(stored.id(), mesh, references),
         Spec::ServiceExport(export) => federation::check_export(export, stored, mesh, references),
         _ if stored.id().kind.group() == GROUP => gateway_api::check(stored, mesh, references),

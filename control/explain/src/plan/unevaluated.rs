@@ -15,7 +15,7 @@ const ROUTE_FIELDS: &str = "hosts hostnames gateways parentRefs exportTo name na
 const DESTINATION_FIELDS: &str = "host exportTo workloadSelector name labels port mode";
 const GATEWAY_FIELDS: &str = "selector gatewayClassName hosts hostname port protocol httpsRedirect allowedRoutes";
 /// Nothing below these is evaluated, not even a field that is called `name` or `host`.
-const HEADER_FIELDS: [&str; 3] = ["headers", "requestHeaderModifier", "responseHeaderModifier"];
+const HEADER_FIELDS: [&str; 4] = ["externalAuth", "headers", "requestHeaderModifier", "responseHeaderModifier"];
 
 /// A resource in which a field changes that a replay does not evaluate.
 pub(super) struct UnevaluatedChange {
@@ -43,10 +43,11 @@ fn change(id: &Id, sides: [&Snapshot; 2]) -> Option<UnevaluatedChange> {
     use ResourceType::{Cluster, ExtensionConfig, Listener, Route, Secret};
     let (evaluated, xds_types): (_, &[_]) = match id.kind {
         Kind::VirtualService | Kind::HttpRoute | Kind::GrpcRoute => (ROUTE_FIELDS, &[]),
+        Kind::Ingress => ("ingressClassName rules defaultBackend", &[]),
         Kind::DestinationRule => (DESTINATION_FIELDS, &[]),
         Kind::Gateway | Kind::KubernetesGateway | Kind::ListenerSet => (GATEWAY_FIELDS, &[Listener]),
-        Kind::Secret => ("", &[Secret]),
-        Kind::ProxySettings | Kind::ConfigMap | Kind::BackendTlsPolicy => {
+        Kind::Secret => ("", &[Secret, Route]),
+        Kind::RouteSettings | Kind::IngressClass | Kind::ProxySettings | Kind::ConfigMap | Kind::BackendTlsPolicy => {
             ("", &[Listener, ExtensionConfig, Route, Cluster, Secret])
         }
         _ => return None,
@@ -55,7 +56,7 @@ fn change(id: &Id, sides: [&Snapshot; 2]) -> Option<UnevaluatedChange> {
     if versions[0] == versions[1] {
         return None;
     }
-    let documents = versions.map(|resource| serde_json::from_str(&resource?.to_json()).ok());
+    let documents = versions.map(|resource| document(resource?));
     let values_without = |skipped: &BTreeSet<&str>| {
         documents.each_ref().map(|document| {
             let mut found = BTreeSet::new();
@@ -72,6 +73,14 @@ fn change(id: &Id, sides: [&Snapshot; 2]) -> Option<UnevaluatedChange> {
     let reapplied = after.first().filter(|_| old_rules != new_rules);
     let (field, _) = before.symmetric_difference(&after).next().or(reapplied)?;
     Some(UnevaluatedChange { resource: id.to_string(), field: field.trim_start_matches('.').to_owned(), xds_types })
+}
+
+/// A resource as JSON. The annotations of an Ingress are settings, so they do not count as metadata.
+fn document(resource: &resources::Resource) -> Option<Value> {
+    let mut document: Value = serde_json::from_str(&resource.to_json()).ok()?;
+    let settings = resource.annotations.iter().filter(|(name, _)| config::ingress::is_setting(name));
+    document["annotations"] = settings.map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    Some(document)
 }
 
 /// Adds the path and the value of each scalar that is not below a `skipped` field.

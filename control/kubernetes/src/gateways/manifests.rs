@@ -18,6 +18,7 @@ use resources::{
     kinds::{
         config_map::ConfigMap,
         gateway_api::{GATEWAY_LABEL, GatewayAddress, KubernetesGateway, gateway_label},
+        ingress::CLASS_LABEL,
     },
 };
 use serde::{Deserialize, de::DeserializeOwned};
@@ -101,18 +102,22 @@ impl Manifests {
         let id = deployed.gateway.id();
         let spec = deployed.gateway.spec::<KubernetesGateway>().cloned().unwrap_or_default();
         let infrastructure = spec.infrastructure.unwrap_or_default();
-        let name = object_name(&id.name, &spec.gateway_class_name);
+        let (label, suffix) = match id.kind {
+            resources::Kind::IngressClass => (CLASS_LABEL, "ingress"),
+            _ => (GATEWAY_LABEL, spec.gateway_class_name.as_str()),
+        };
+        let name = object_name(&id.name, suffix);
         let selector = BTreeMap::from([
-            (GATEWAY_LABEL.to_owned(), gateway_label(&id.name)),
+            (label.to_owned(), gateway_label(&id.name)),
             (MANAGED_LABEL.to_owned(), "true".to_owned()),
         ]);
         let mut labels = infrastructure.labels;
         labels.extend(selector.clone());
         let uid = deployed.gateway.resource.annotations.get(UID_ANNOTATION);
-        let owner = json!({"apiVersion": id.kind.api_version(), "kind": "Gateway", "name": id.name, "uid": uid, "controller": true});
+        let owner = json!({"apiVersion": id.kind.api_version(), "kind": id.kind.name(), "name": id.name, "uid": uid, "controller": true});
         let annotations = infrastructure.annotations;
         let metadata = json!({
-            "name": name, "namespace": id.namespace, "labels": labels, "annotations": annotations, "ownerReferences": [owner],
+            "name": name, "namespace": deployed.namespace, "labels": labels, "annotations": annotations, "ownerReferences": [owner],
         });
 
         labels.insert(INJECT_LABEL.to_owned(), "disabled".to_owned());
@@ -279,8 +284,12 @@ mod tests {
         let parameters = format!(
             "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{notes: a, deployment: '{patch}'}}}}"
         );
-        let deployed =
-            DeployedGateway { gateway: stored(gateway), ports: [80].into(), parameters: Some(stored(parameters)) };
+        let deployed = DeployedGateway {
+            gateway: stored(gateway),
+            namespace: "shop".to_owned(),
+            ports: [80].into(),
+            parameters: Some(stored(parameters)),
+        };
         Manifests::of(&deployed, &Settings { image: "meshstore:1".to_owned(), ..Settings::default() }, &[])
     }
 

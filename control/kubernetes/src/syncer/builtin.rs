@@ -6,6 +6,7 @@ use resources::{
     Id, Kind, Resource, Spec,
     kinds::{
         gateway_api::{GATEWAY_LABEL, GROUP, GatewayAddress},
+        ingress::CLASS_LABEL,
         node_addresses::NodeAddresses,
         secret::is_used_key,
         service::{EXPORT_TO, KubeProxy, Topology},
@@ -106,7 +107,8 @@ fn slice(slice: &Value) -> Value {
 /// The addresses of a Service that a Gateway owns.
 pub(super) fn load_balancer(service: &Value) -> Option<ObjectDetails> {
     let is_gateway = |owner: &&Value| {
-        owner["controller"] == true && owner["kind"] == "Gateway" && text(&owner["apiVersion"]).starts_with(GROUP)
+        let is_of_gateway_api = owner["kind"] == "Gateway" && text(&owner["apiVersion"]).starts_with(GROUP);
+        owner["controller"] == true && (is_of_gateway_api || owner["kind"] == Kind::IngressClass.name())
     };
     let owner = items(&service["metadata"]["ownerReferences"]).iter().find(is_gateway)?;
     let address = |kind: &str, value: &Value| {
@@ -164,7 +166,8 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
     labels.extend(added.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned()))));
 
     let is_gateway = tls_mode == Some(GATEWAY_TLS_MODE);
-    let ready_gateway = labels.get(GATEWAY_LABEL).filter(|_| is_gateway && state.is_none()).cloned();
+    let ready_gateway =
+        labels.get(GATEWAY_LABEL).or(labels.get(CLASS_LABEL)).filter(|_| is_gateway && state.is_none()).cloned();
     let service_account = spec["serviceAccountName"].as_str().unwrap_or("default");
     let entry = WorkloadEntry {
         address: address.to_owned(),

@@ -41,7 +41,7 @@ impl Event {
             .collect()
     }
 
-    fn new(name: &ObjectKey, entry: &Entry, generation: i64, reason: &str, note: &str) -> Self {
+    pub(super) fn new(name: &ObjectKey, entry: &Entry, generation: i64, reason: &str, note: &str) -> Self {
         let uid = &entry.object.uid;
         let mut hasher = DefaultHasher::new();
         (generation, note).hash(&mut hasher);

@@ -16,12 +16,14 @@ pub(crate) enum Source {
 
 impl Source {
     /// The built-in ones that are watched in full.
-    pub(super) const BUILTIN: [Self; 5] = [
+    pub(super) const BUILTIN: [Self; 7] = [
         Self::Pod,
         Self::Node,
         Self::Kind(Kind::Service),
         Self::Kind(Kind::EndpointSlice),
         Self::Kind(Kind::Namespace),
+        Self::Kind(Kind::IngressClass),
+        Self::Kind(Kind::Ingress),
     ];
 
     /// Those that have a CRD.
@@ -90,6 +92,8 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::Namespace
         | Kind::Secret
         | Kind::ConfigMap
+        | Kind::Ingress
+        | Kind::IngressClass
         | Kind::NodeAddresses => Access::Builtin,
         Kind::ServiceEntry
         | Kind::WorkloadEntry
@@ -111,6 +115,7 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::AuthorizationPolicy
         | Kind::Sidecar
         | Kind::ProxySettings
+        | Kind::RouteSettings
         | Kind::RateLimit
         | Kind::ApiProduct
         | Kind::ApiClient
@@ -146,7 +151,7 @@ pub(crate) fn custom_kinds() -> impl Iterator<Item = Kind> {
 }
 
 /// What must be listed before the first commit. Without these a Service would lack its policies or its endpoints.
-pub(super) const LISTED_FIRST: [Source; 12] = [
+pub(super) const LISTED_FIRST: [Source; 13] = [
     Source::Pod,
     Source::Node,
     Source::Kind(Kind::Namespace),
@@ -155,6 +160,7 @@ pub(super) const LISTED_FIRST: [Source; 12] = [
     Source::Kind(Kind::AuthorizationPolicy),
     Source::Kind(Kind::Sidecar),
     Source::Kind(Kind::ProxySettings),
+    Source::Kind(Kind::RouteSettings),
     Source::Kind(Kind::RateLimit),
     Source::Kind(Kind::ApiProduct),
     Source::Kind(Kind::DestinationRule),
@@ -166,7 +172,7 @@ pub(super) fn stage(kind: Kind, is_deletion: bool) -> u8 {
     let stage = match kind {
         Kind::WorkloadEntry | Kind::EndpointSlice => 1,
         Kind::Service | Kind::ServiceEntry => 2,
-        Kind::VirtualService | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => 3,
+        Kind::VirtualService | Kind::Ingress | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => 3,
         _ => 0,
     };
     if is_deletion { u8::MAX - stage } else { stage }

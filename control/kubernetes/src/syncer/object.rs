@@ -1,5 +1,6 @@
 //! An object of the API server, reduced to what the syncer needs. The rest is never kept.
 
+use config::ingress;
 use resources::{
     CREATED_ANNOTATION, Diagnostic, Documents, Id, Kind, ROOT_NAMESPACE, Resource, SourceText, UID_ANNOTATION,
     kinds::{
@@ -72,7 +73,9 @@ pub(super) enum ObjectDetails {
     Node {
         locality: String,
     },
-    /// The Service of a Gateway.
+    /// A Namespace that is being deleted.
+    Terminating,
+    /// The Service of a Gateway or of an `IngressClass`.
     LoadBalancer {
         gateway_uid: String,
         /// As the status of a Gateway lists them.
@@ -107,12 +110,18 @@ impl Object {
                 let (resource, details) = builtin::pod(object)?;
                 (Some(resource), Vec::new(), details)
             }
-            Source::Kind(kind) if is_custom(kind) => {
+            Source::Kind(kind) if is_custom(kind) || matches!(kind, Kind::Ingress | Kind::IngressClass) => {
                 let ParsedObject { resource, errors, .. } = parse(kind, object);
                 (resource, errors, ObjectDetails::Custom(Box::new(CustomResourceDetails::of(object))))
             }
             Source::Kind(kind) => {
-                let details = if kind == Kind::Service { builtin::load_balancer(object) } else { None };
+                let details = match kind {
+                    Kind::Service => builtin::load_balancer(object),
+                    Kind::Namespace if object["metadata"]["deletionTimestamp"].is_string() => {
+                        Some(ObjectDetails::Terminating)
+                    }
+                    _ => None,
+                };
                 (Some(builtin::resource(kind, object)?), Vec::new(), details.unwrap_or(ObjectDetails::None))
             }
         };
@@ -123,6 +132,12 @@ impl Object {
             resource.annotations.insert(CREATED_ANNOTATION.to_owned(), created.to_owned());
             if let ObjectDetails::Custom(custom) = &details {
                 resource.annotations.insert(GENERATION_ANNOTATION.to_owned(), custom.generation.to_string());
+            }
+            if resource.id.kind == Kind::IngressClass {
+                resource
+                    .annotations
+                    .entry(resources::kinds::ingress::NAMESPACE_ANNOTATION.to_owned())
+                    .or_insert_with(|| crate::gateways::INGRESS_NAMESPACE.to_owned());
             }
             if (resource.id.kind, &*resource.id.name) == (Kind::Namespace, KUBE_SYSTEM) {
                 resource.annotations.insert(CLUSTER_DOMAIN_ANNOTATION.to_owned(), settings.domain.to_string());
@@ -146,7 +161,10 @@ fn retain_read_metadata(resource: &mut Resource) {
             .iter()
             .any(|own| domain.strip_suffix(own).is_some_and(|rest| rest.is_empty() || rest.ends_with('.')))
     };
-    resource.annotations.retain(|key, _| is_of_mesh(key));
+    let is_ingress = matches!(resource.id.kind, Kind::Ingress | Kind::IngressClass);
+    let is_of_ingress =
+        |key: &str| is_ingress && (ingress::is_setting(key) || ingress::CLASS_ANNOTATIONS.contains(&key));
+    resource.annotations.retain(|key, _| is_of_mesh(key) || is_of_ingress(key));
     // Selectors may name any label of these kinds.
     if !matches!(resource.id.kind, Kind::Namespace | Kind::WorkloadEntry) {
         resource.labels.retain(|key, _| is_of_mesh(key) || key == SERVICE_LABEL);

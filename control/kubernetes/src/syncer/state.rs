@@ -26,6 +26,8 @@ use crate::context::DeployFailures;
 const PORTS_MAX: usize = 4_000;
 
 pub(super) const GATEWAY: Source = Source::Kind(Kind::KubernetesGateway);
+pub(super) const INGRESS: Source = Source::Kind(Kind::Ingress);
+pub(super) const INGRESS_CLASS: Source = Source::Kind(Kind::IngressClass);
 
 /// What a watch has seen.
 #[derive(Debug)]
@@ -146,11 +148,23 @@ impl State {
                     ObjectDetails::Pod { ready_gateway: Some(_), .. } | ObjectDetails::LoadBalancer { .. } => {
                         let gateways = self.entries_in(GATEWAY, &name.namespace).map(|(name, _)| name.clone());
                         self.status_changes.extend(gateways.collect::<Vec<_>>());
+                        if self.ingress_namespaces().any(|namespace| *namespace == name.namespace) {
+                            self.recheck_ingresses();
+                        }
+                    }
+                    ObjectDetails::Terminating => {
+                        let ingresses = self
+                            .entries_in(INGRESS, &name.name)
+                            .map(|(key, _)| Id::new(Kind::Ingress, &key.namespace, &key.name));
+                        self.dirty.extend(ingresses.collect::<Vec<_>>());
                     }
                     ObjectDetails::Custom(_) => _ = self.status_changes.insert(name.clone()),
                     ObjectDetails::None | ObjectDetails::Node { .. } | ObjectDetails::Pod { .. } => {}
                 }
             }
+        }
+        if name.source == INGRESS_CLASS {
+            self.recheck_ingresses();
         }
         if earlier.as_ref().is_some_and(Entry::needs_event) || after.is_some_and(|one| !one.ignored.is_empty()) {
             self.status_changes.insert(name.clone());
@@ -175,6 +189,24 @@ impl State {
             let rejection = earlier.filter(|_| is_same).and_then(|entry| entry.rejection);
             self.entries.insert(name, Entry { object, rejection, is_adopted });
         }
+    }
+
+    /// The address in the status of each Ingress may have changed.
+    fn recheck_ingresses(&mut self) {
+        self.status_changes.extend(self.entries.keys().filter(|name| name.source == INGRESS).cloned());
+    }
+
+    /// Kubernetes deletes the pods of a namespace before its Ingresses. Meanwhile those Ingresses would keep their paths from
+    /// newer ones, as between the scenarios of ingress-controller-conformance.
+    fn is_terminating_ingress(&self, id: &Id) -> bool {
+        let namespace = || self.winner(&Id::new(Kind::Namespace, "", &id.namespace));
+        id.kind == Kind::Ingress && namespace().is_some_and(|(_, object)| object.details == ObjectDetails::Terminating)
+    }
+
+    /// The namespaces in which the gateways of Ingresses run.
+    fn ingress_namespaces(&self) -> impl Iterator<Item = &String> {
+        let classes = self.entries_in(INGRESS_CLASS, "").filter_map(|(_, entry)| entry.object.resource.as_ref());
+        classes.filter_map(|class| class.annotations.get(resources::kinds::ingress::NAMESPACE_ANNOTATION))
     }
 
     /// The locality of a node has changed.
@@ -245,7 +277,8 @@ impl State {
 
     pub(super) fn changes(&self, ids: &[Id]) -> Vec<Change> {
         let put = |id: &Id| {
-            let (_, object) = self.winner(id).filter(|_| !self.over_quota.contains(id))?;
+            let (_, object) =
+                self.winner(id).filter(|_| !self.over_quota.contains(id) && !self.is_terminating_ingress(id))?;
             let mut resource = object.resource.clone()?;
             if let (ObjectDetails::Pod { node, .. }, Spec::WorkloadEntry(entry)) = (&object.details, &mut resource.spec)
             {
@@ -318,7 +351,9 @@ impl State {
             }
         }
         let gateways = view.entries.iter().filter(|(name, _)| name.source == GATEWAY);
-        for namespace in gateways.map(|(name, _)| &name.namespace).collect::<BTreeSet<_>>() {
+        for namespace in
+            gateways.map(|(name, _)| &name.namespace).chain(self.ingress_namespaces()).collect::<BTreeSet<_>>()
+        {
             for (_, entry) in
                 self.entries_in(Source::Kind(Kind::Service), namespace).chain(self.entries_in(Source::Pod, namespace))
             {

@@ -195,6 +195,19 @@ fn the_newest_services_beyond_the_quota_stay_out_until_the_namespace_is_trusted(
     assert!(rejected(&mut state).is_empty());
 }
 
+#[test]
+fn the_ingresses_of_a_terminating_namespace_are_deleted_at_once() {
+    let mut state = listed();
+    let spec = json!({"defaultBackend": {"service": {"name": "storefront", "port": {"number": 80}}}});
+    state.apply(update(Source::Kind(Kind::Ingress), &object("a", &spec)));
+    let ids = state.take_dirty();
+    let is_put = |state: &State| format!("{:?}", state.changes(&ids)).contains("storefront");
+    assert!(is_put(&state));
+    let namespace = json!({"metadata": {"name": "shop", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    state.apply(update(Source::Kind(Kind::Namespace), &namespace));
+    assert!(state.take_dirty().contains(&ids[0]) && !is_put(&state));
+}
+
 /// Regression test: each update of a Service with 4,000 labels added 1.6 MB to the store.
 #[test]
 fn metadata_that_the_mesh_does_not_read_causes_no_write() {

@@ -15,8 +15,16 @@ use super::{changes::viewer, health::Symptom};
 use crate::{ObserveState, history::MINUTE};
 
 /// The kinds whose resources each apply to some services only.
-const SERVICE_KINDS: [&str; 7] =
-    ["Service", "VirtualService", "DestinationRule", "HTTPRoute", "GRPCRoute", "AuthorizationPolicy", "Objective"];
+const SERVICE_KINDS: [&str; 8] = [
+    "Service",
+    "VirtualService",
+    "DestinationRule",
+    "HTTPRoute",
+    "GRPCRoute",
+    "Ingress",
+    "AuthorizationPolicy",
+    "Objective",
+];
 /// The revisions that a summary names: the newest.
 const NAMED_MAX: usize = 3;
 /// The earlier versions of resources that are read for one incident. Any further change counts as a suspect.

@@ -50,12 +50,12 @@ pub(super) fn check_gateways(observed: &Observations, previous: &Problems, found
             found.add(kinds::GATEWAY_WITHOUT_PROXY, &subject, &format!("The Gateway {namespace}/{name} has no proxy."));
         problem.node = NodeKey::Gateway((namespace.to_owned(), name.to_owned())).id();
     }
-    for (Id { namespace, name, .. }, reason) in &observed.broken_gateways {
+    for (id @ Id { namespace, name, .. }, reason) in &observed.broken_gateways {
         let subject = [("namespace", namespace.as_str()), ("gateway", name)];
         if proxies.unserved_gateways.binary_search(&format!("{namespace}/{name}")).is_ok() {
             found.supersede(kinds::LISTENER_DOWN, &subject);
         } else {
-            let summary = format!("A listener of the Gateway {namespace}/{name} is down: {reason}.");
+            let summary = format!("A listener of the {id} is down: {reason}.");
             found.add(kinds::LISTENER_DOWN, &subject, &summary);
         }
     }

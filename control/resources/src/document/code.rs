@@ -1,6 +1,6 @@
 //! The codes by which `istioctl analyze` names its messages.
 
-/// A class of errors. The value is Istio's number.
+/// A class of errors. The value is Istio's number. Istio has none from 9000 on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 #[display("IST{:04}", if *self == Self::NoEffect { Self::SchemaWarning as u16 } else { *self as u16 })]
 pub enum Code {
@@ -56,4 +56,12 @@ pub enum Code {
     UnknownRuleHost = 174,
     /// `ConflictingServiceEntryProtocol`.
     ConflictingProtocols = 177,
+    /// An Ingress works as it is written.
+    IngressUnchanged = 9001,
+    /// An Ingress is served, but without one of its settings.
+    IngressDiffers = 9002,
+    /// An Ingress responds with status 503, because a setting that may restrict access is not enforced.
+    IngressClosed = 9003,
+    /// The class of an Ingress does not belong to this mesh.
+    IngressUnserved = 9004,
 }

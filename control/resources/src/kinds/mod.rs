@@ -34,6 +34,7 @@ pub mod gateway;
 pub mod gateway_api;
 pub mod health_check;
 pub mod host_grant;
+pub mod ingress;
 pub mod instance_name;
 #[cfg(test)]
 mod istio_tests;
@@ -54,6 +55,7 @@ pub mod registration_entry;
 pub mod request_authentication;
 mod resource;
 pub mod rollout;
+pub mod route_settings;
 pub mod secret;
 pub mod service;
 pub mod service_entry;
@@ -152,6 +154,9 @@ table::kinds! {
     gateway_api::TcpRoute
     gateway_api::ReferenceGrant
     gateway_api::BackendTlsPolicy
+    ingress::IngressClass
+    ingress::Ingress
+    route_settings::RouteSettings
     namespace::Namespace
     node_addresses::NodeAddresses
     secret::Secret

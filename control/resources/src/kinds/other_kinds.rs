@@ -20,7 +20,6 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
         &["Event", "LimitRange", "Node", "PersistentVolume", "PersistentVolumeClaim", "ResourceQuota"],
         NOT_NEEDED,
     ),
-    Unsupported::ignored("networking.k8s.io", &["Ingress", "IngressClass"], "gateways follow Gateway resources only"),
     Unsupported::ignored(
         "networking.k8s.io",
         &["NetworkPolicy"],

@@ -59,12 +59,23 @@ fn visit_document(document: &mut Value, visitor: &mut Visitor<'_>) {
     if let Some(spec) = document.get_mut("spec") {
         visit(spec, "spec", visitor);
     }
+    // A snippet of ingress-nginx may set a header with a credential.
+    let annotations =
+        document.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut).into_iter().flatten();
+    for (name, value) in annotations.filter(|(name, _)| name.ends_with("-snippet")) {
+        if let Value::String(text) = value
+            && (is_credential(text) || text == REDACTED)
+        {
+            visitor(&format!("metadata.annotations.{name}"), text, REDACTED.to_owned());
+        }
+    }
     if document["kind"] != "ConfigMap" {
         return;
     }
     for (name, value) in document.get_mut("data").and_then(Value::as_object_mut).into_iter().flatten() {
         let Value::String(text) = value else { continue };
-        let redacted = if has_key(text.as_bytes()) || text.as_str() == REDACTED {
+        let is_secret_snippet = name.ends_with("-snippet") && is_credential(text);
+        let redacted = if has_key(text.as_bytes()) || is_secret_snippet || text.as_str() == REDACTED {
             Some(REDACTED.to_owned())
         } else if name.as_str() == MESH {
             redacted_yaml(text)

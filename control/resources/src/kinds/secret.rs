@@ -27,7 +27,8 @@ message! {
         /// below, and skipped otherwise.
         r#type: SecretType,
         /// Base64 values by key. Proxies read `tls.crt` with `tls.key` (or `cert` with `key`), `ca.crt` (or `cacert`),
-        /// and `ca.crl` (or `crl`), all in PEM. An `AcmeIssuer` reads `hmac`, and a `TelemetryBackend` reads `webhook-url`.
+        /// and `ca.crl` (or `crl`), all in PEM. Basic authentication reads `auth` (or `.htpasswd`).
+        /// An `AcmeIssuer` reads `hmac`, and a `TelemetryBackend` reads `webhook-url`.
         data: BTreeMap<String, SecretString>,
         /// The same as plain strings. A key here takes precedence over `data`.
         string_data: BTreeMap<String, SecretString>,
@@ -76,10 +77,12 @@ const CRLS: [&str; 2] = ["crl", "ca.crl"];
 const MAC_KEY: &str = "hmac";
 /// The key of the URL of a webhook for alerts.
 const WEBHOOK_URL: &str = "webhook-url";
+/// The keys of an htpasswd file in ingress-nginx, and in Envoy Gateway.
+const HTPASSWD: [&str; 2] = ["auth", ".htpasswd"];
 /// The keys of an OCSP staple.
 const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
 /// What the mesh API shows instead of a confidential value. It is not valid base64.
-pub(super) const REDACTED: &str = "(redacted)";
+pub const REDACTED: &str = "(redacted)";
 
 /// Some tools keep a certificate and its key in one file.
 pub(super) fn has_key(pem: &[u8]) -> bool {
@@ -95,6 +98,7 @@ pub fn is_used_key(name: &str) -> bool {
     CERTIFICATES.iter().any(|(cert, key)| [*cert, *key].contains(&name))
         || CA_CERTIFICATES.contains(&name)
         || CRLS.contains(&name)
+        || HTPASSWD.contains(&name)
         || [MAC_KEY, WEBHOOK_URL].contains(&name)
 }
 
@@ -183,6 +187,7 @@ impl ConfigKind for Secret {
         } else if certificate.is_none()
             && ca_certificates.is_none()
             && self.mac_key().is_none()
+            && self.htpasswd().is_none()
             && self.webhook_url().is_none()
         {
             check.unused(if self.get("ca-cert.pem").is_some() {
@@ -228,7 +233,7 @@ impl Secret {
         let has_cert = self.data.contains_key("cert") || self.string_data.contains_key("cert");
         for name in redacted {
             self.data.remove(&name);
-            let value = if name == "key" && !has_cert { "-" } else { "-----BEGIN " };
+            let value = if (name == "key" && !has_cert) || HTPASSWD.contains(&&*name) { "#" } else { "-----BEGIN " };
             self.string_data.insert(name, SecretString(value.to_owned()));
         }
     }
@@ -236,6 +241,11 @@ impl Secret {
     /// The MAC key for the external account binding of an `AcmeIssuer`, in base64url.
     pub fn mac_key(&self) -> Option<Vec<u8>> {
         self.get(MAC_KEY)
+    }
+
+    /// The users and password hashes for Basic authentication.
+    pub fn htpasswd(&self) -> Option<String> {
+        HTPASSWD.iter().find_map(|name| self.get(name)).map(|file| String::from_utf8_lossy(&file).into_owned())
     }
 
     /// The URL for the webhook of a `TelemetryBackend`, without the line break that a file ends with.

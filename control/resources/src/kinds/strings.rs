@@ -10,7 +10,9 @@ use super::{
     check::{HEADER_BYTES_MAX, ResourceCheck},
 };
 
-const KINDS: [Kind; 19] = [
+const KINDS: [Kind; 21] = [
+    Kind::Ingress,
+    Kind::RouteSettings,
     Kind::Service,
     Kind::ServiceEntry,
     Kind::VirtualService,

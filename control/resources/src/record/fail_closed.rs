@@ -20,7 +20,7 @@ impl Record {
     /// The resource that is enforced in place of this one, which is unreadable. `None` if its absence fails closed.
     pub fn substitute(&self) -> Option<Resource> {
         let known = self.key.id();
-        let is_policy = self.key.group == SECURITY;
+        let is_policy = self.key.group == SECURITY || known.as_ref().is_some_and(|id| id.kind == Kind::RouteSettings);
         // A route that was never valid has never protected anything, and must not take a host from other routes.
         if !is_policy && matches!(self.content, Err(UnreadableResource::NeverValid(_))) {
             return None;
@@ -31,6 +31,9 @@ impl Record {
         let unresolvable_route = json!([{"route": [{"destination": {"host": UNRESOLVABLE}}]}]);
         let (kind, scope, spec): (_, &[&str], _) = match known.as_ref().map(|id| id.kind) {
             Some(kind @ Kind::PeerAuthentication) => (kind, &["selector"], json!({"mtls": {"mode": "STRICT"}})),
+            Some(kind @ Kind::RouteSettings) => {
+                (kind, &["targetRefs"], json!({"basicAuth": {"secretName": UNRESOLVABLE}}))
+            }
             _ if is_policy => (Kind::AuthorizationPolicy, SCOPE, deny_all()),
             // Every policy depends on its trust domain aliases and on its normalization of paths.
             _ if known.as_ref().is_some_and(config_map::is_mesh_config) => return self.deny_namespace(),
@@ -61,6 +64,7 @@ impl Record {
             Some(kind @ (Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute)) => {
                 (kind, &["parentRefs", "hostnames"], json!({"rules": [{"backendRefs": backend}]}))
             }
+            Some(kind @ Kind::Ingress) => (kind, &["ingressClassName"], self.closed_ingress()),
             Some(kind @ Kind::BackendTlsPolicy) => {
                 let ca_certificate = json!({"group": "", "kind": "ConfigMap", "name": UNRESOLVABLE});
                 (
@@ -107,6 +111,20 @@ impl Record {
         })
     }
 
+    /// The hosts and paths of an Ingress, without their backends. Otherwise a shorter path of another Ingress would get their requests.
+    fn closed_ingress(&self) -> Value {
+        let backend = json!({"service": {"name": UNRESOLVABLE, "port": {"number": 1}}});
+        let rules = self.raw_json["spec"]["rules"].as_array().into_iter().flatten().map(|rule| {
+            let paths = rule["http"]["paths"].as_array().into_iter().flatten();
+            let closed = |(path, path_type)| json!({"path": path, "pathType": path_type, "backend": backend});
+            let paths: Value = paths.flat_map(closed_paths).map(closed).collect();
+            json!({"host": rule["host"].as_str().unwrap_or_default(), "http": {"paths": paths}})
+        });
+        let class =
+            self.raw_json["metadata"]["annotations"]["kubernetes.io/ingress.class"].as_str().unwrap_or_default();
+        json!({"ingressClassName": class, "rules": rules.collect::<Value>()})
+    }
+
     fn deny_namespace(&self) -> Option<Resource> {
         self.with_spec(Kind::AuthorizationPolicy, &deny_all())
     }
@@ -119,6 +137,19 @@ impl Record {
         let document = json!({"metadata": {"name": id.name, "namespace": id.namespace}, "spec": spec});
         Resource::from_json(&id, document.to_string().as_bytes()).ok()
     }
+}
+
+/// A path of an Ingress with its type. If the path may be a regular expression, also the literal text with which all its matches begin.
+fn closed_paths(path: &Value) -> impl Iterator<Item = (&str, &str)> {
+    const BY_CLASS: &str = "ImplementationSpecific";
+    let text = path["path"].as_str().unwrap_or("/");
+    let path_type = path["pathType"].as_str().filter(|known| ["Exact", "Prefix"].contains(known));
+    let literal = text.find(['(', '[', '{', '*', '+', '?', '$', '|', '\\']).map(|end| {
+        // A quantifier applies to the character before it.
+        let is_quantifier = text[end..].starts_with(['{', '*', '+', '?']);
+        text[..end].strip_suffix(|_| is_quantifier).filter(|rest| !rest.is_empty()).unwrap_or(&text[..end])
+    });
+    [(text, path_type.unwrap_or(BY_CLASS))].into_iter().chain(literal.map(|literal| (literal, BY_CLASS)))
 }
 
 fn deny_all() -> Value {
@@ -148,10 +179,19 @@ mod tests {
         let kinds = Kind::ALL.iter().filter(|kind| substitute(**kind, &json!({})).is_some());
         let mut names: Vec<_> = kinds.map(|kind| kind.name()).collect();
         names.sort_unstable();
-        let expected = "ApiProduct AuthorizationPolicy BackendTLSPolicy DestinationRule GRPCRoute HTTPRoute \
-                        PeerAuthentication ProxySettings RequestAuthentication Service ServiceEntry Sidecar TCPRoute TLSRoute \
-                        VirtualService WorkloadGroup";
+        let expected = "ApiProduct AuthorizationPolicy BackendTLSPolicy DestinationRule GRPCRoute HTTPRoute Ingress \
+                        PeerAuthentication ProxySettings RequestAuthentication RouteSettings Service ServiceEntry Sidecar \
+                        TCPRoute TLSRoute VirtualService WorkloadGroup";
         assert_eq!(names.join(" "), expected);
+    }
+
+    #[test]
+    fn an_ingress_keeps_the_literal_beginning_of_its_paths() {
+        for (path, literal) in [("/admin/(.*)", "/admin/"), ("/api/v[0-9]+/a", "/api/v"), ("/admins?", "/admin")] {
+            let spec = json!({"later": 1, "rules": [{"http": {"paths": [{"path": path}]}}]});
+            let path = &substitute(Kind::Ingress, &spec).unwrap()["rules"][0]["http"]["paths"][1];
+            assert_eq!([&path["path"], &path["backend"]["service"]["name"]], [literal, UNRESOLVABLE]);
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ kinds:
 - {group: gateway.networking.k8s.io, plural: tcproutes}
 - {group: gateway.networking.k8s.io, plural: referencegrants}
 - {group: gateway.networking.k8s.io, plural: backendtlspolicies}
+- {group: meshstore.io, plural: routesettings, crd: meshstore, kind: RouteSettings, versions: [v1], shortNames: []}
 - {group: meshstore.io, plural: acmeissuers, crd: meshstore, kind: AcmeIssuer, versions: [v1], shortNames: []}
 - {group: security.istio.io, plural: peerauthentications, crd: istio, kind: PeerAuthentication, versions: [v1, v1beta1], shortNames: [pa]}
 - {group: security.istio.io, plural: requestauthentications, crd: istio, kind: RequestAuthentication, versions: [v1, v1beta1], shortNames: [ra]}

@@ -11,6 +11,8 @@ rules:
 # The syncer.
 - {apiGroups: [""], resources: [configmaps, limitranges, namespaces, nodes, pods, secrets, services], verbs: [get, list, watch]}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch]}
+- {apiGroups: [networking.k8s.io], resources: [ingressclasses, ingresses], verbs: [get, list, watch]}
+- {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
 - {apiGroups: [apiextensions.k8s.io], resources: [customresourcedefinitions], verbs: [get, list, watch]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
 {{- range (.Files.Get "files/kinds.yaml" | fromYaml).kinds }}
@@ -26,6 +28,7 @@ rules:
   resourceNames: [meshstore]
   verbs: [get, list, watch, patch]
 # Gateways.
+- {apiGroups: [""], resources: [namespaces], resourceNames: [meshstore-ingress], verbs: [create, patch]}
 - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses], resourceNames: [meshstore], verbs: [create, patch]}
 - {apiGroups: [""], resources: [serviceaccounts, services], verbs: [get, list, watch, create, patch, delete]}
 - {apiGroups: [apps], resources: [deployments], verbs: [get, list, watch, create, patch, delete]}

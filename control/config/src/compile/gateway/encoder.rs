@@ -19,7 +19,10 @@ use resources::{
 
 use super::{ExportScope, Gateways, Hosts};
 use crate::{
-    compile::{EncodedResource, listener::VIRTUAL_HOSTS_FIELD, rollouts::split_route, wire},
+    compile::{
+        Dependencies, EncodedResource, listener::VIRTUAL_HOSTS_FIELD, rollouts::split_route,
+        routes::options::close_for_envoy, wire,
+    },
     mesh::{Attached, ByAge, Changes, OrderedMap, Read, ReadSet, record_read, recording},
 };
 
@@ -83,9 +86,16 @@ pub(super) struct SectionRoutes {
     reads: OrderedMap<Read, usize>,
 }
 
-/// The routes from which the tables of a gateway were assembled, by Gateway or `ListenerSet`.
+/// The number of a port, whether it has TLS, and a host of Ingresses.
+type IngressKey = (u16, bool, String);
+
+/// The routes from which the tables of a gateway were assembled.
 #[derive(Debug, Default)]
-pub(in crate::compile) struct GatewayRoutes(HashMap<Id, Vec<(Section, SectionRoutes)>>);
+pub(in crate::compile) struct GatewayRoutes {
+    /// By Gateway or `ListenerSet`.
+    sections: HashMap<Id, Vec<(Section, SectionRoutes)>>,
+    ingress_hosts: HashMap<IngressKey, (EncodedRoutes, Dependencies)>,
+}
 
 /// Encodes one version of the route tables of a gateway.
 pub(super) struct Encoder<'a> {
@@ -113,11 +123,8 @@ impl<'a> Encoder<'a> {
         section: Section,
         compile: impl Fn(&StoredResource) -> Option<CompiledRoutes>,
     ) -> SectionRoutes {
-        let Gateways { compiled, proxy } = self.gateways;
-        let encode_route = |(rank, mut route)| {
-            split_route(&mut route, compiled, &proxy.namespace);
-            (rank, encoded(&route))
-        };
+        let compiled = self.gateways.compiled;
+        let encode_route = |(rank, route)| (rank, self.encode(route));
         let encode_resource = |resource: ByAge| {
             let ((hosts, routes), reads) = recording(|| {
                 let CompiledRoutes { hosts, routes } = compile(&resource.0).unwrap_or_default();
@@ -125,12 +132,35 @@ impl<'a> Encoder<'a> {
             });
             ResourceRoutes { resource, hosts, routes, reads }
         };
-        let earlier = self.earlier.and_then(|all| all.0.get(parent)?.iter().find(|(known, _)| *known == section));
+        let earlier =
+            self.earlier.and_then(|all| all.sections.get(parent)?.iter().find(|(known, _)| *known == section));
         let mut routes = earlier.map(|(_, routes)| routes.clone()).unwrap_or_default();
         routes.update(compiled.snapshot.attached_index(parent), &compiled.changes, encode_resource);
         routes.reads.keys().for_each(|read| record_read(|| read.clone()));
-        self.used.borrow_mut().0.entry(parent.clone()).or_default().push((section, routes.clone()));
+        self.used.borrow_mut().sections.entry(parent.clone()).or_default().push((section, routes.clone()));
         routes
+    }
+
+    /// The routes of all Ingresses with one host. They depend on each other, so `compile` makes them together. It is called only if
+    /// something that it has read has changed.
+    pub(super) fn routes_of_host(&self, key: IngressKey, compile: impl FnOnce() -> Vec<Route>) -> EncodedRoutes {
+        let compiled = self.gateways.compiled;
+        let earlier = self.earlier.and_then(|all| all.ingress_hosts.get(&key));
+        let current = earlier.filter(|(_, dependencies)| dependencies.is_current(&compiled.changes)).cloned();
+        let encode_all = || compile().into_iter().map(|route| self.encode(route)).collect::<Vec<_>>().concat().into();
+        let (routes, dependencies) = current.unwrap_or_else(|| compiled.compile(encode_all));
+        dependencies.reads.record_read();
+        self.used.borrow_mut().ingress_hosts.insert(key, (routes.clone(), dependencies));
+        routes
+    }
+
+    fn encode(&self, mut route: Route) -> EncodedRoutes {
+        let Gateways { compiled, proxy } = self.gateways;
+        if proxy.is_envoy {
+            close_for_envoy(&mut route);
+        }
+        split_route(&mut route, compiled, &proxy.namespace);
+        encoded(&route)
     }
 
     /// The RDS resource with the `settings` and these virtual hosts, each followed by its routes.

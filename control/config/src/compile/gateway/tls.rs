@@ -104,6 +104,9 @@ pub(super) fn chains(
         chains.add(&names, None, &port.tcp_filters(clusters, authorization));
     }
     listeners::add_chains(port, declared, authorization, &mut chains);
+    if let Some(ingress) = port.ingress {
+        ingress.add_chains(port, authorization, &mut chains);
+    }
     chains.all
 }
 

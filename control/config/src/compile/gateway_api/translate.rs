@@ -20,7 +20,16 @@ use resources::{
     },
 };
 
-use crate::{compile::routes::RETRY_ON, mesh::gateway_api::Resolver};
+use crate::{
+    compile::{
+        ext_authz,
+        routes::{
+            RETRY_ON,
+            options::{RouteOptions, session},
+        },
+    },
+    mesh::gateway_api::Resolver,
+};
 
 const MILLION: u64 = 1_000_000;
 
@@ -28,6 +37,8 @@ const MILLION: u64 = 1_000_000;
 pub(super) struct TranslatedRoute {
     pub(super) http: IstioRoute,
     pub(super) rank: Precedence,
+    /// `None` if they cannot be enforced, which closes the route.
+    pub(super) options: Option<RouteOptions>,
     /// The numerator, per million, of the route's `runtime_fraction`. Envoy uses one random value per request, so it is
     /// cumulative. `None` means all.
     pub(super) runtime_fraction: Option<u32>,
@@ -77,6 +88,7 @@ impl<'a> Translation<'a> {
                     routes.extend(variants.into_iter().map(|http| TranslatedRoute {
                         http,
                         rank: matched.rank,
+                        options: self.options(share),
                         runtime_fraction: share.runtime_fraction,
                         revoked_hosts: revoked_hosts.clone(),
                     }));
@@ -84,6 +96,20 @@ impl<'a> Translation<'a> {
             }
         }
         routes
+    }
+
+    fn options(&self, share: &BackendShare<'_>) -> Option<RouteOptions> {
+        let session = self.rule.session_persistence.map(|persistence| session(persistence, self.route, &self.name));
+        let mut options = RouteOptions { session, ..RouteOptions::default() };
+        // A caller could evade a check in its own sidecar.
+        let is_gateway = self.listener_context.attachment_point == AttachmentPoint::Gateway;
+        for auth in self.rule.filters.iter().chain(share.filters).filter_map(|filter| filter.external_auth.as_ref()) {
+            options
+                .filters
+                .external_auth
+                .push(ext_authz::for_route(self.resolver, self.route, auth).ok().filter(|_| is_gateway)?);
+        }
+        Some(options)
     }
 
     fn shares(&self) -> Vec<BackendShare<'a>> {
@@ -266,7 +292,7 @@ fn cors_policy(cors: &Cors) -> CorsPolicy {
 }
 
 /// Browsers write an origin in lower case, and without the default port of its scheme.
-fn origin_match(origin: &str) -> StringMatch {
+pub(in crate::compile) fn origin_match(origin: &str) -> StringMatch {
     let origin = origin.to_ascii_lowercase();
     let default_port = if origin.starts_with("https:") { ":443" } else { ":80" };
     match origin.strip_suffix(default_port).unwrap_or(&origin) {

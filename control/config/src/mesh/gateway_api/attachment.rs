@@ -200,6 +200,15 @@ impl<'a> Resolver<'a> {
                     format!("there are no filters of kind {kind}, so these requests fail"),
                 ))
             }
+            None if filter.external_auth.is_some() && attachment_point == AttachmentPoint::Sidecar => {
+                Some(ConditionError::new(
+                    "UnsupportedValue",
+                    "only a Gateway enforces ExternalAuth, so these requests fail: use an AuthorizationPolicy",
+                ))
+            }
+            None if let Some(auth) = &filter.external_auth => {
+                self.destination(route, &auth.backend(&route.namespace), attachment_point).err()
+            }
             None => self
                 .destination(route, &filter.request_mirror.as_ref()?.backend(&route.namespace), attachment_point)
                 .err(),

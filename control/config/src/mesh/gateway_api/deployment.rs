@@ -8,20 +8,22 @@ use resources::{
 };
 
 use super::Resolver;
-use crate::mesh::Mesh;
+use crate::mesh::{Mesh, ingress::Class};
 
-/// A Gateway in Kubernetes that needs proxies.
+/// A Gateway or an `IngressClass` in Kubernetes that needs proxies.
 #[derive(Clone, Debug)]
 pub struct DeployedGateway {
-    /// The synced Gateway.
+    /// The synced Gateway or class.
     pub gateway: Arc<StoredResource>,
+    /// Where its proxies run.
+    pub namespace: String,
     /// The ports of its listeners, and of those of its listener sets. There is at least one.
     pub ports: BTreeSet<u16>,
     /// The `ConfigMap` of its `infrastructure.parametersRef`.
     pub parameters: Option<Arc<StoredResource>>,
 }
 
-/// The synced, accepted Gateways of this mesh's classes.
+/// The synced, accepted Gateways of this mesh's classes, and its synced classes of Ingresses.
 ///
 /// A listener keeps its port while a certificate is missing. Otherwise the Gateway could lose its load balancer's address.
 pub fn deployed_gateways(mesh: &Mesh) -> Vec<DeployedGateway> {
@@ -32,9 +34,22 @@ pub fn deployed_gateways(mesh: &Mesh) -> Vec<DeployedGateway> {
         let valid = listeners.iter().filter(|one| one.conflict.is_none() && one.spec.protocol().is_some());
         let ports = valid.filter_map(|one| u16::try_from(one.spec.port).ok()).collect();
         let parameters = resolver.parameters(stored.id(), gateway).ok()?.cloned();
-        Some(DeployedGateway { gateway: stored.clone(), ports, parameters })
+        Some(DeployedGateway { gateway: stored.clone(), namespace: stored.id().namespace.clone(), ports, parameters })
     });
-    deployed.filter(|gateway| !gateway.ports.is_empty()).collect()
+    let classes = Class::all(&mesh.snapshot).filter_map(|class| {
+        let gateway = class.stored.filter(|stored| stored.resource.is_from_kubernetes())?.clone();
+        let parameters = match class.parameters() {
+            Some(id) => Some(mesh.snapshot.get(&id)?.clone()),
+            None => None,
+        };
+        Some(DeployedGateway {
+            gateway,
+            namespace: class.namespace()?.to_owned(),
+            ports: class.ports().into(),
+            parameters,
+        })
+    });
+    deployed.filter(|gateway| !gateway.ports.is_empty()).chain(classes).collect()
 }
 
 /// Why a Gateway, or the first of its listeners that has a fault, is not served.
@@ -47,12 +62,14 @@ pub(crate) fn listener_error(mesh: &Mesh, gateway: &StoredResource) -> Option<St
     .map(|error| error.message)
 }
 
-/// Whether this mesh is the controller of a class, or of a parent of routes, in Kubernetes.
+/// Whether this mesh is the controller of a class, of an Ingress, or of a parent of routes, in Kubernetes.
 pub fn is_served(mesh: &Mesh, id: &Id) -> bool {
     let resolver = Resolver::of(mesh);
     let stored = mesh.snapshot.get(id);
     match id.kind {
         Kind::Service | Kind::ServiceEntry => true,
+        Kind::IngressClass => Class::named(&mesh.snapshot, &id.name).is_some(),
+        Kind::Ingress => stored.is_some_and(|stored| Class::of_ingress(&mesh.snapshot, stored).is_some()),
         Kind::GatewayClass => resolver.check_class(&id.name, true).is_ok(),
         Kind::KubernetesGateway => stored.is_some_and(|stored| {
             let class = stored.spec::<KubernetesGateway>().map(|gateway| &gateway.gateway_class_name);

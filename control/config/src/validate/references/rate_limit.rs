@@ -6,7 +6,7 @@ use resources::{
     Id, Kind, did_you_mean,
     kinds::{
         gateway::Gateway,
-        gateway_api::{GATEWAY_LABEL, GrpcRoute, HttpRoute, Route},
+        gateway_api::{GATEWAY_LABELS, GrpcRoute, HttpRoute, Route},
         rate_limit::RateLimit,
         virtual_service::{self, VirtualService},
     },
@@ -40,7 +40,7 @@ fn may_select_gateway(limit: &RateLimit, id: &Id, snapshot: &Snapshot) -> bool {
     let names_gateway = |labels: &BTreeMap<String, String>| {
         let mut selected = snapshot.all::<Gateway>().flat_map(|(_, gateway)| &gateway.selector);
         labels.is_empty()
-            || ["istio", GATEWAY_LABEL].iter().any(|key| labels.contains_key(*key))
+            || GATEWAY_LABELS.iter().any(|key| labels.contains_key(*key))
             || selected.any(|(key, value)| labels.get(key) == Some(value))
     };
     let scope = limit.targets();

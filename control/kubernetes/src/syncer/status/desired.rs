@@ -25,6 +25,8 @@ use crate::{
 const ACCEPTED: &str = "Accepted";
 const PROGRAMMED: &str = "Programmed";
 const PENDING: &str = "Pending";
+/// The Events about the settings of one Ingress.
+const EVENTS_MAX: usize = 16;
 
 /// The features of the conformance suite 1.6 whose tests pass, in order. The suite allows no mesh features in a class.
 const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute GRPCRouteNamedRouteRule Gateway \
@@ -89,6 +91,9 @@ impl Planner<'_> {
         };
         let id = Id::new(kind, &name.namespace, &name.name);
         let custom_resource = CustomResource { compiled: self.compiled, id, entry, custom };
+        if matches!(kind, Kind::Ingress | Kind::IngressClass) {
+            return self.plan_ingress(name, &custom_resource);
+        }
         let is_ours = custom_resource.is_ours();
         let mut plan =
             Plan { events: if is_ours { Event::all_of(name, entry) } else { Vec::new() }, ..Plan::default() };
@@ -113,6 +118,46 @@ impl Planner<'_> {
             set(&mut ours, condition(custom, "Ignored", "True", "UnsupportedMetadata", ignored));
         }
         Plan { write: self.update(name, entry, custom, ours), ..plan }
+    }
+
+    /// An Ingress and its class have no conditions, so Events report their problems. The Ingress gets its gateway's addresses.
+    fn plan_ingress(&self, name: &ObjectKey, resource: &CustomResource<'_>) -> Plan {
+        let CustomResource { id, entry, custom, .. } = resource;
+        let mut plan = Plan::default();
+        if is_served(self.compiled, id) || self.compiled.snapshot.get(id).is_none() {
+            let warnings = self.conditions.warnings_of(id).into_iter();
+            let notes = warnings
+                .map(|one| [one.field, one.message, one.suggestion].join(": ").trim_end_matches(": ").to_owned());
+            let notes = notes.chain(self.view.deploy_failures.get(id).cloned()).take(EVENTS_MAX);
+            let events = notes.map(|note| Event::new(name, entry, custom.generation, "Degraded", &note));
+            plan.events = events.chain(Event::all_of(name, entry)).collect();
+        }
+        let Some(revisions) = resource.compiled_revisions().filter(|_| id.kind == Kind::Ingress) else { return plan };
+        let addresses = match self.ingress_addresses(id) {
+            Some(addresses) => addresses,
+            // It has left our class, and no other controller has written its status since.
+            None if !is_served(self.compiled, id)
+                && self.view.addresses.values().any(|ours| is_same(&ingress_status(ours), &custom.status)) =>
+            {
+                &[]
+            }
+            None => return plan,
+        };
+        let write = self.update(name, entry, custom, ingress_status(addresses));
+        // Clients and external-dns use the address at once, so it appears only when the gateway has the routes.
+        plan.awaits_proxies = write.is_some() && (self.progress)(name, &revisions) == Progress::Pending;
+        Plan { write: write.filter(|_| !plan.awaits_proxies), ..plan }
+    }
+
+    /// `None` while the gateway has no address or no ready pod, and if another controller writes the status.
+    fn ingress_addresses(&self, id: &Id) -> Option<&[Value]> {
+        let class = config::ingress::Class::of_ingress(&self.compiled.snapshot, self.compiled.snapshot.get(id)?)?;
+        let namespace = class.namespace()?.to_owned();
+        let class = class.publisher()?;
+        let is_ready = self.view.ready_gateways.contains(&(namespace.clone(), class.id().name.clone()));
+        let addresses =
+            self.view.addresses.get(&(namespace, class.resource.annotations.get(UID_ANNOTATION)?.clone()))?;
+        (is_ready && !addresses.is_empty()).then_some(addresses)
     }
 
     /// `None` if the API server has our entries already.
@@ -293,6 +338,15 @@ fn why_not_serving(spec: &Value, assigned: &[Value], is_ready: bool) -> Option<(
     } else {
         (!is_ready).then(|| (PENDING, "none of its pods is ready".to_owned()))
     }
+}
+
+/// The status of an Ingress, from addresses as the status of a Gateway lists them.
+fn ingress_status(addresses: &[Value]) -> Value {
+    let entry = |address: &Value| {
+        let field = if address["type"] == GatewayAddress::IP { "ip" } else { "hostname" };
+        json!({field: address["value"]})
+    };
+    json!({"loadBalancer": {"ingress": addresses.iter().map(entry).collect::<Vec<_>>()}})
 }
 
 fn is_route(kind: Kind) -> bool {

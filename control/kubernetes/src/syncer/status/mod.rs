@@ -42,7 +42,7 @@ use super::{
     events::Event,
     kinds::Source,
     object::ObjectKey,
-    state::{Entry, GATEWAY, State, StatusView},
+    state::{Entry, GATEWAY, INGRESS, INGRESS_CLASS, State, StatusView},
     watch::REQUEST_TIMEOUT,
 };
 use crate::{
@@ -56,6 +56,8 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The backoff while a proxy has not acknowledged a change, or a write has failed.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 const CONCURRENT_WRITES: usize = 8;
+/// How long the problem of an Ingress has to last for an Event. Its Secrets are synced only after it, and its Services may follow, too.
+const INGRESS_EVENT_DELAY: Duration = Duration::from_secs(5);
 
 /// A status that differs from that in the API server.
 #[derive(Debug)]
@@ -80,6 +82,8 @@ struct Reconciled {
     written: Option<LastWrite>,
     /// The names of the created Events whose cause remains.
     events: BTreeSet<String>,
+    /// Since when further Events are due.
+    events_due: Option<Instant>,
     /// The generation that waits for proxies, and since when.
     waiting: Option<(i64, Instant)>,
 }
@@ -106,7 +110,7 @@ pub(super) async fn run(
         let mut due = BTreeSet::new();
         tokio::select! {
             () = changed.notified() => {}
-            Ok(()) = failures.changed() => due.extend(writer.objects.keys().filter(|name| name.source == GATEWAY).cloned()),
+            Ok(()) = failures.changed() => due.extend(writer.objects.keys().filter(|name| [GATEWAY, INGRESS_CLASS].contains(&name.source)).cloned()),
             Ok(()) = configuration.changed() => {}
             Some(()) = OptionFuture::from(retry_at.map(sleep_until)) => {}
         }
@@ -157,8 +161,16 @@ impl StatusWriter<'_> {
                 self.unsettled.insert(name.clone());
             }
             known.events.retain(|created| plan.events.iter().any(|event| event.name == *created));
-            let new_events = plan.events.into_iter().filter(|event| !known.events.contains(&event.name));
-            events.extend(new_events.map(|event| (name, event)));
+            let new_events: Vec<_> =
+                plan.events.into_iter().filter(|event| !known.events.contains(&event.name)).collect();
+            known.events_due = (!new_events.is_empty()).then(|| known.events_due.unwrap_or_else(Instant::now));
+            if [INGRESS, INGRESS_CLASS].contains(&name.source)
+                && known.events_due.is_some_and(|since| since.elapsed() < INGRESS_EVENT_DELAY)
+            {
+                self.unsettled.insert(name.clone());
+            } else {
+                events.extend(new_events.into_iter().map(|event| (name, event)));
+            }
             known.written.take_if(|last| !plan.write.as_ref().is_some_and(|write| last.is_repeated_by(write)));
             writes.extend(plan.write.filter(|_| known.written.is_none()));
         }
@@ -188,7 +200,8 @@ impl StatusWriter<'_> {
         let waiting = view.entries.iter().zip(&plans).filter(|(_, plan)| plan.awaits_proxies);
         let waiting = StatusView { entries: waiting.map(|(entry, _)| entry.clone()).collect(), ..(*view).clone() };
         let replanned = compute(compiled, Arc::new(waiting), move |name, revisions| {
-            let is_of_gateways = matches!(name.source, Source::Kind(kind) if kind.group() == GROUP);
+            let is_of_gateways =
+                matches!(name.source, Source::Kind(kind) if kind.group() == GROUP || kind == resources::Kind::Ingress);
             proxies.progress(revisions, overdue.contains(name), is_of_gateways)
         });
         let replanned = replanned.await?;

@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use types::{Namespace, names::is_api_header};
 
 use super::{Action, AuthorizationPolicy, Operation};
-use crate::kinds::{check::ResourceCheck, gateway_api::GATEWAY_LABEL};
+use crate::kinds::{check::ResourceCheck, gateway_api::GATEWAY_LABELS};
 
 /// The key of a condition that means the same as `hosts`.
 const AUTHORITY: &str = "request.headers[:authority]";
@@ -109,7 +109,7 @@ fn is_ipv4_mapped(block: &str) -> bool {
 fn may_select_gateway(policy: &AuthorizationPolicy) -> bool {
     let scope = policy.scope();
     match scope.selector {
-        Some(selector) => ["istio", GATEWAY_LABEL].iter().any(|key| selector.match_labels.contains_key(*key)),
+        Some(selector) => GATEWAY_LABELS.iter().any(|key| selector.match_labels.contains_key(*key)),
         None => !scope.has_targets() || scope.targets().any(|target| target.kind != "Service"),
     }
 }

@@ -25,7 +25,8 @@ use crate::{
 pub use defaults::{H2UpgradePolicy, TlsConfig, TlsVersion};
 pub use mesh_config::{MeshConfig, Normalization};
 pub use provider::{
-    ExtAuthzCache, ExtAuthzHttpProvider, ExtAuthzProvider, ExtAuthzService, RequestBody, kind, namespace_and_host,
+    ExtAuthzCache, ExtAuthzGrpcProvider, ExtAuthzHttpProvider, ExtAuthzProvider, ExtAuthzService, RequestBody, kind,
+    namespace_and_host,
 };
 pub use proxy_headers::ForwardClientCert;
 pub use telemetry::{Collector, FileLog, LogEncoding, json_format};

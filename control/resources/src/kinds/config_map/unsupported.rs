@@ -34,7 +34,7 @@ pub(super) const SETTINGS: &[Unsupported] = &[
     mesh(&["inboundClusterStatName", "outboundClusterStatName"], STATISTICS),
     mesh(
         &["ingressClass", "ingressControllerMode", "ingressSelector", "ingressService"],
-        "the mesh does not read Ingress resources: use a Gateway",
+        "an IngressClass says which gateway serves an Ingress",
     ),
     mesh(&["proxyHttpPort", "proxyInboundListenPort", "proxyListenPort"], FLAGS),
     mesh(&["serviceEntryVisibility"], "exportTo and defaultServiceExportTo control the visibility of a ServiceEntry"),

@@ -14,7 +14,7 @@ use crate::document::{
     field::{enumeration, message},
 };
 
-pub use load_balancer::{ConsistentHash, LoadBalancerSettings, SimpleLb, Warmup};
+pub use load_balancer::{ConsistentHash, HashCookie, LoadBalancerSettings, SimpleLb, Warmup};
 pub(super) use locality::ISTIO_LOCALITY_LABEL;
 pub use locality::{Distance, LOCALITY_LABELS, Locality, LocalityLbSetting};
 pub(crate) use validate::check_pool;

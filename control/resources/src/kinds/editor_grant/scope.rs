@@ -288,8 +288,10 @@ impl EditorScope {
         }
         for (index, rule) in route.rules().iter().enumerate().filter(|_| !is_namespace_local) {
             let filters = rule.backends.iter().flat_map(|backend| backend.filters).chain(rule.filters);
+            let authorizers =
+                filters.clone().filter_map(|filter| Some(filter.external_auth.as_ref()?.backend(namespace)));
             let mirrors = filters.filter_map(|filter| Some(filter.request_mirror.as_ref()?.backend(namespace)));
-            for Backend { target, .. } in rule.backends.iter().copied().chain(mirrors) {
+            for Backend { target, .. } in rule.backends.iter().copied().chain(mirrors).chain(authorizers) {
                 if target.kind != Kind::Service.name() || !self.has_namespace(target.namespace) {
                     let message =
                         format!("this route applies to other namespaces, and {target} is not a Service of this editor");
@@ -393,7 +395,9 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         }
         Kind::AcmeIssuer | Kind::AcmeCertificate => Some("it makes the control plane connect to a CA"),
         Kind::HealthCheck => Some("it makes the proxies of all namespaces open connections and send its bytes"),
-        Kind::GatewayClass | Kind::Namespace | Kind::NodeAddresses | Kind::TelemetryBackend => {
+        Kind::Ingress => Some("it can claim any host of a shared gateway, and make that gateway call any URL"),
+        Kind::RouteSettings => Some("no quota bounds what it adds to the routes of a shared gateway"),
+        Kind::IngressClass | Kind::GatewayClass | Kind::Namespace | Kind::NodeAddresses | Kind::TelemetryBackend => {
             Some("it applies to the whole mesh")
         }
         Kind::ClusterPeer | Kind::ServiceExport | Kind::ServiceImport | Kind::PeerState => {

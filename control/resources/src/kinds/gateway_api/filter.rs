@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use types::is_dns_name;
 
 use super::{
-    ObjectRef, check_precise_hostname, check_required, items,
+    ExternalAuth, ObjectRef, check_precise_hostname, check_required, items,
     matches::{Match, Path, check_method, check_path},
     reference::reference,
     route::Backend,
@@ -38,6 +38,8 @@ message! {
         request_mirror: Option<Mirror>,
         /// Handles cross-origin resource sharing (CORS). Only in an `HTTPRoute`.
         cors: Option<Cors>,
+        /// Asks an authorization service, before all other filters but CORS. Only at a Gateway, with the built-in proxy.
+        external_auth: Option<ExternalAuth>,
         /// No extension filters exist. As the specification requires, requests that would pass one fail.
         extension_ref: Option<ObjectRef>,
     }
@@ -58,6 +60,8 @@ enumeration! {
         Mirror = "RequestMirror",
         /// Uses `cors`.
         Cors = "CORS",
+        /// Uses `externalAuth`.
+        ExternalAuth = "ExternalAuth",
         /// Uses `extensionRef`.
         Extension = "ExtensionRef",
     }
@@ -238,6 +242,7 @@ impl Filter {
             (FilterType::Rewrite, "urlRewrite", self.url_rewrite.is_some()),
             (FilterType::Mirror, "requestMirror", self.request_mirror.is_some()),
             (FilterType::Cors, "cors", self.cors.is_some()),
+            (FilterType::ExternalAuth, "externalAuth", self.external_auth.is_some()),
             (FilterType::Extension, "extensionRef", self.extension_ref.is_some()),
         ] {
             if kind == own && !is_set {
@@ -253,6 +258,9 @@ impl Filter {
     }
 
     fn validate_settings(&self, check: &mut ResourceCheck, field: &str, matches: &[Match]) {
+        if let Some(auth) = &self.external_auth {
+            auth.validate(check, &format!("{field}.externalAuth"));
+        }
         if let Some(modifier) = &self.request_header_modifier {
             modifier.validate(check, &format!("{field}.requestHeaderModifier"), true);
         }

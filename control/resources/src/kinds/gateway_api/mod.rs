@@ -8,6 +8,7 @@
 
 mod backend_tls;
 mod class;
+mod external_auth;
 mod filter;
 mod gateway;
 mod matches;
@@ -15,6 +16,7 @@ mod reference;
 mod route;
 mod route_kinds;
 mod selector;
+mod session;
 mod termination;
 
 use std::fmt::Display;
@@ -25,6 +27,7 @@ use super::{KindNames, check::ResourceCheck};
 
 pub use backend_tls::{BackendTlsPolicy, BackendValidation, PolicyTarget};
 pub use class::GatewayClass;
+pub use external_auth::{AuthProtocol, ExternalAuth};
 pub use filter::{Cors, Filter, Header, HeaderModifier, Mirror, PathModifier, Redirect, Rewrite, Scheme};
 pub use gateway::{
     GATEWAY_LABEL, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSet, ListenerSpec, gateway_label,
@@ -35,10 +38,14 @@ pub use route::{AttachmentPoint, Backend, Route, Rule, SERVICES};
 pub use route_kinds::{GrpcRoute, HttpRoute, ParentRef};
 pub(crate) use route_kinds::{TcpRoute, TlsRoute};
 pub use selector::{FromNamespaces, Namespaces};
+pub use session::{CookieLifetime, SessionPersistence, SessionType};
 pub use termination::{FrontendMode, ListenerTlsMode, MODE_OPTION};
 
 /// The API group of these kinds.
 pub const GROUP: &str = "gateway.networking.k8s.io";
+
+/// A gateway proxy has one of these labels: the label of Istio's Helm chart, of a Gateway, or of an `IngressClass`.
+pub const GATEWAY_LABELS: [&str; 3] = ["istio", GATEWAY_LABEL, super::ingress::CLASS_LABEL];
 
 /// Why default Gateways are rejected.
 const NO_DEFAULT_GATEWAYS: &str = "it is experimental: name the Gateway in the route's parentRefs";
@@ -69,7 +76,7 @@ const fn names(
 }
 
 /// Checks the length of a list, and returns its items with their fields. Callers pass the specification's limits.
-fn items<'a, T>(
+pub(super) fn items<'a, T>(
     check: &mut ResourceCheck,
     field: impl Display,
     list: &'a [T],
@@ -83,7 +90,7 @@ fn items<'a, T>(
     list.iter().take(*lengths.end()).enumerate().map(|(index, item)| (format!("{field}[{index}]"), item)).collect()
 }
 
-fn check_required(check: &mut ResourceCheck, field: impl Display, text: &str) {
+pub(super) fn check_required(check: &mut ResourceCheck, field: impl Display, text: &str) {
     if text.is_empty() {
         check.error(field, "a value is required", "");
     }
@@ -101,7 +108,7 @@ fn check_precise_hostname(check: &mut ResourceCheck, field: impl Display, hostna
 }
 
 /// A hostname, which may start with `*.`.
-fn check_hostname(check: &mut ResourceCheck, field: impl Display, hostname: &str) {
+pub(super) fn check_hostname(check: &mut ResourceCheck, field: impl Display, hostname: &str) {
     if hostname == "*" {
         check.error(field, "\"*\" is not a valid hostname", "leave it out to match every host");
     } else {

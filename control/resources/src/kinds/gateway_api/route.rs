@@ -1,7 +1,7 @@
 //! Normalizes and validates the four kinds of routes alike.
 
 use super::{
-    GrpcRoute, HttpRoute, ListenerSpec, TcpRoute, TlsRoute, check_hostname, check_required,
+    GrpcRoute, HttpRoute, ListenerSpec, SessionPersistence, TcpRoute, TlsRoute, check_hostname, check_required,
     filter::{self, Filter},
     items,
     matches::{HttpRouteMatch, Match},
@@ -54,6 +54,8 @@ pub struct Rule<'a> {
     pub timeouts: Timeouts,
     /// Only an `HTTPRoute` has retries.
     pub retry: Option<&'a Retry>,
+    /// Unset for TCP and TLS routes.
+    pub session_persistence: Option<&'a SessionPersistence>,
 }
 
 /// A backend of any kind of rule, or of a mirror.
@@ -128,14 +130,20 @@ impl HttpRule {
     fn read<'a>(&'a self, namespace: &'a str) -> Rule<'a> {
         let matches = self.matches.iter().map(Match::from).collect();
         let rule = Rule::for_requests(&self.name, matches, &self.filters, &self.backend_refs, namespace);
-        Rule { timeouts: self.timeouts.clone(), retry: self.retry.as_ref(), ..rule }
+        Rule {
+            timeouts: self.timeouts.clone(),
+            retry: self.retry.as_ref(),
+            session_persistence: self.session_persistence.as_ref(),
+            ..rule
+        }
     }
 }
 
 impl GrpcRule {
     fn read<'a>(&'a self, namespace: &'a str) -> Rule<'a> {
         let matches = self.matches.iter().map(Match::from).collect();
-        Rule::for_requests(&self.name, matches, &self.filters, &self.backend_refs, namespace)
+        let rule = Rule::for_requests(&self.name, matches, &self.filters, &self.backend_refs, namespace);
+        Rule { session_persistence: self.session_persistence.as_ref(), ..rule }
     }
 }
 
@@ -180,6 +188,9 @@ impl<'a> Rule<'a> {
         let added = self.backends.iter().map(|backend| with(own, backend.filters)).fold(own, AddedBytes::or);
         check.added_bytes(field, added, ADDED_BYTES_MAX);
         self.timeouts.validate(check, &format!("{field}.timeouts"));
+        if let Some(persistence) = self.session_persistence {
+            persistence.validate(check, &format!("{field}.sessionPersistence"));
+        }
         if let Some(retry) = self.retry {
             check.duration(format_args!("{field}.retry.backoff"), retry.backoff);
             for code in retry.codes.iter().filter(|code| !(400..600).contains(*code)) {
@@ -201,6 +212,11 @@ impl Timeouts {
 }
 
 impl<'a> Backend<'a> {
+    /// A port of a Service.
+    pub fn of_service(namespace: &'a str, name: &'a str, port: Option<u32>) -> Self {
+        Self::new(Target { group: "", kind: Kind::Service.name(), namespace, name }, port, None)
+    }
+
     pub(super) fn new(target: Target<'a>, port: Option<u32>, weight: Option<u32>) -> Self {
         Self { target, port, weight: weight.unwrap_or(1), filters: &[] }
     }

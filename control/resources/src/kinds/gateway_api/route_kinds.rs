@@ -1,7 +1,7 @@
 //! The fields of `HTTPRoute`, `GRPCRoute`, `TLSRoute` and `TCPRoute`.
 
 use super::{
-    NO_DEFAULT_GATEWAYS,
+    NO_DEFAULT_GATEWAYS, SessionPersistence,
     filter::Filter,
     items,
     matches::{GrpcRouteMatch, HttpRouteMatch},
@@ -12,9 +12,6 @@ use crate::{
     document::{GoDuration, Unsupported, field::message},
     kinds::{ConfigKind, KindNames, check::ResourceCheck},
 };
-
-const NO_SESSION_PERSISTENCE: &str = "it is experimental: use consistentHash in a DestinationRule";
-const NO_EXTERNAL_AUTH: &str = "it is experimental: use an AuthorizationPolicy with the action CUSTOM";
 
 message! {
     /// Routes HTTP requests at a Gateway, or within the mesh on their way to a Service.
@@ -97,6 +94,8 @@ message! {
         timeouts: Timeouts,
         /// The retry policy. Default: `defaultHttpRetryPolicy` of the `MeshConfig`.
         retry: Option<Retry>,
+        /// Sends all requests of a client to the same endpoint.
+        session_persistence: Option<SessionPersistence>,
     }
 }
 
@@ -112,6 +111,8 @@ message! {
         /// Up to 16 backends that share the calls by weight. Calls for a missing or invalid backend fail with
         /// `UNAVAILABLE`.
         backend_refs: Vec<HttpBackendRef>,
+        /// Sends all requests of a client to the same endpoint.
+        session_persistence: Option<SessionPersistence>,
     }
 }
 
@@ -172,12 +173,8 @@ message! {
 impl ConfigKind for HttpRoute {
     const NAMES: KindNames = names("HTTPRoute", &["v1", "v1beta1"], "httproutes", &[]);
 
-    const UNSUPPORTED: &'static [Unsupported] = &[
-        Unsupported::rejected("HttpRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS),
-        Unsupported::rejected("HttpRule", &["sessionPersistence"], NO_SESSION_PERSISTENCE),
-        Unsupported::rejected("Filter", &["externalAuth"], NO_EXTERNAL_AUTH),
-        Unsupported::rejected("FilterType", &["ExternalAuth"], NO_EXTERNAL_AUTH),
-    ];
+    const UNSUPPORTED: &'static [Unsupported] =
+        &[Unsupported::rejected("HttpRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS)];
 
     fn validate(&self, check: &mut ResourceCheck) {
         self.route(&check.id().clone()).validate(check);
@@ -192,10 +189,8 @@ impl ConfigKind for HttpRoute {
 impl ConfigKind for GrpcRoute {
     const NAMES: KindNames = names("GRPCRoute", &["v1", "v1alpha2"], "grpcroutes", &[]);
 
-    const UNSUPPORTED: &'static [Unsupported] = &[
-        Unsupported::rejected("GrpcRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS),
-        Unsupported::rejected("GrpcRule", &["sessionPersistence"], NO_SESSION_PERSISTENCE),
-    ];
+    const UNSUPPORTED: &'static [Unsupported] =
+        &[Unsupported::rejected("GrpcRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS)];
 
     fn validate(&self, check: &mut ResourceCheck) {
         self.route(&check.id().clone()).validate(check);

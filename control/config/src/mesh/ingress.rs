@@ -1,0 +1,95 @@
+//! Resolves Ingresses: which class has them, which gateway serves that class, and how the Ingresses of one host are merged.
+//!
+//! Owns: the meaning of classes, hosts and paths, and the parsing of ingress-nginx's annotations.
+//! Out:  an `IngressHost` for each host. The compiler translates it to routes of a virtual service.
+//!
+//! - A gateway proxy serves one class. So an internal class never appears at the address of a public one.
+//! - A setting that may restrict access and is not enforced closes its routes.
+
+mod annotations;
+mod backend;
+mod class;
+mod host;
+pub(crate) mod snippet;
+
+use resources::{
+    Id, Kind, StoredResource,
+    kinds::{gateway_api::ConditionError, ingress::Ingress, route_settings::RouteSettings},
+};
+
+use super::{Snapshot, gateway_api::permit};
+
+pub use annotations::is_setting;
+pub(crate) use annotations::{Annotations, AuthUrl, Finding};
+pub(crate) use backend::{apply_backend_settings, protocol_conflicts};
+pub use class::{CLASS_ANNOTATIONS, Class};
+pub(crate) use class::{CONTROLLER_ANNOTATION, Dialect, NGINX_CONTROLLER, class_name};
+pub(crate) use host::{IngressHost, Location, PathKind};
+
+/// An Ingress with the annotations that its class reads.
+#[derive(Clone, Copy)]
+pub(crate) struct ServedIngress<'a> {
+    pub(crate) stored: &'a StoredResource,
+    pub(crate) spec: &'a Ingress,
+    pub(crate) annotations: Annotations<'a>,
+}
+
+impl ServedIngress<'_> {
+    pub(crate) fn is_canary(self) -> bool {
+        self.annotations.flag("canary", false)
+    }
+
+    /// The Secret that an annotation names as `NAME` or `NAMESPACE/NAME`. One in another namespace needs a `ReferenceGrant`.
+    pub(crate) fn secret(self, snapshot: &Snapshot, annotation: &str) -> Option<Result<Id, ConditionError>> {
+        let id = secret_id(self.annotations.text(annotation)?, &self.stored.id().namespace);
+        Some(permit(snapshot, self.stored.id(), &id).map(|()| id))
+    }
+
+    /// Whether a `RouteSettings` with authentication targets it.
+    pub(crate) fn has_authenticating_settings(self, snapshot: &Snapshot) -> bool {
+        let id = self.stored.id();
+        let all = snapshot.all_in::<RouteSettings>(&id.namespace).filter_map(|stored| stored.spec::<RouteSettings>());
+        let authenticating = all.filter(|one| one.basic_auth.is_some() || one.external_auth.is_some());
+        authenticating.flat_map(|one| &one.target_refs).any(|target| target.id(&id.namespace) == *id)
+    }
+
+    /// The Secrets of its `tls` entries, each with its index.
+    pub(crate) fn certificates(self) -> impl Iterator<Item = (usize, Id)> {
+        let named = self.spec.tls.iter().enumerate().filter(|(_, tls)| !tls.secret_name.is_empty());
+        named.map(|(index, tls)| (index, Id::new(Kind::Secret, &self.stored.id().namespace, &tls.secret_name)))
+    }
+}
+
+fn secret_id(reference: &str, default_namespace: &str) -> Id {
+    let (namespace, name) = reference.split_once('/').unwrap_or((default_namespace, reference));
+    Id::new(Kind::Secret, namespace, name)
+}
+
+/// Whether a Secret exists and has a certificate with its key.
+pub(crate) fn has_certificate(snapshot: &Snapshot, secret: &Id) -> bool {
+    snapshot.secret(&secret.namespace, &secret.name).is_some_and(|secret| secret.certificate().is_some())
+}
+
+/// What an Ingress attaches to: its hosts, and the Services of its backends.
+pub(super) fn parents(id: &Id, ingress: &Ingress) -> Vec<Id> {
+    let services = ingress.backends().filter_map(|(_, backend)| backend.service.as_ref());
+    let services = services.map(|service| Id::new(Kind::Service, &id.namespace, &service.name));
+    host::names(ingress, Dialect::Standard).map(host::parent).chain(services).collect()
+}
+
+/// The Secrets and the `ConfigMap` that an Ingress or a class of this mesh names.
+pub(super) fn referenced_objects(snapshot: &Snapshot, stored: &StoredResource) -> Vec<Id> {
+    if stored.id().kind == Kind::IngressClass {
+        let class = Class::named(snapshot, &stored.id().name);
+        return class
+            .into_iter()
+            .flat_map(|class| [class.parameters(), class.default_certificate()])
+            .flatten()
+            .collect();
+    }
+    let Some(ingress) = Class::of_ingress(snapshot, stored).and_then(|class| class.serve(stored)) else {
+        return Vec::new();
+    };
+    let of_annotations = ["auth-secret", "auth-tls-secret"].map(|name| ingress.secret(snapshot, name)?.ok());
+    ingress.certificates().map(|(_, id)| id).chain(of_annotations.into_iter().flatten()).collect()
+}

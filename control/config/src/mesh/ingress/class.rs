@@ -1,0 +1,177 @@
+//! Which classes of Ingresses belong to this mesh, and their settings.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use resources::{
+    Id, Kind, StoredResource,
+    kinds::{
+        config_map::ConfigMap,
+        ingress::{CLASS_LABEL, Ingress, IngressClass, NAMESPACE_ANNOTATION},
+    },
+};
+
+use super::{Annotations, Finding, ServedIngress, annotations, host, secret_id};
+use crate::mesh::{Snapshot, namespace_trust::has_untrusted_gateways};
+
+const CONTROLLER: &str = "meshstore.io/ingress-controller";
+pub(crate) const NGINX_CONTROLLER: &str = "meshstore.io/ingress-nginx";
+/// Overrides the controller of a class, which Kubernetes does not allow to change. The other controller serves the class, too.
+pub(crate) const CONTROLLER_ANNOTATION: &str = "meshstore.io/controller";
+/// With the value `true`, this mesh writes the addresses of the Ingresses in another controller's class.
+const STATUS_ANNOTATION: &str = "meshstore.io/publish-status";
+const OLD_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
+/// The annotations of Kubernetes that choose the class of an Ingress.
+pub const CLASS_ANNOTATIONS: [&str; 2] = [OLD_CLASS_ANNOTATION, DEFAULT_ANNOTATION];
+
+/// Whose behaviour a class has where Kubernetes leaves that to the controller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    Standard,
+    Istio,
+    Nginx,
+}
+
+/// A class of Ingresses that this mesh serves.
+#[derive(Clone, Copy)]
+pub struct Class<'a> {
+    pub(crate) snapshot: &'a Snapshot,
+    pub(crate) name: &'a str,
+    /// `None` for a class that exists without a resource.
+    pub(crate) stored: Option<&'a Arc<StoredResource>>,
+    pub(crate) dialect: Dialect,
+}
+
+/// The name of an Ingress's class. Empty if it names none, and no class is the default.
+pub(crate) fn class_name<'a>(snapshot: &'a Snapshot, stored: &'a StoredResource) -> &'a str {
+    let default = || {
+        // Of several default classes, Kubernetes takes the newest.
+        let mut classes = snapshot.oldest_first::<IngressClass>().into_iter();
+        classes.rfind(|(class, _)| is_true(class, DEFAULT_ANNOTATION)).map(|(class, _)| &class.id().name)
+    };
+    let named = stored.spec::<Ingress>().map(|spec| &spec.ingress_class_name).filter(|name| !name.is_empty());
+    named.or_else(|| stored.resource.annotations.get(OLD_CLASS_ANNOTATION)).or_else(default).map_or("", String::as_str)
+}
+
+fn is_true(stored: &StoredResource, annotation: &str) -> bool {
+    stored.resource.annotations.get(annotation).is_some_and(|value| value == "true")
+}
+
+impl<'a> Class<'a> {
+    /// `None` if there is no such class, or if it belongs to another controller.
+    pub(crate) fn named(snapshot: &'a Snapshot, name: &'a str) -> Option<Self> {
+        let stored = snapshot.get(&Id::new(Kind::IngressClass, "", name));
+        let controller = stored.and_then(|stored| {
+            stored.resource.annotations.get(CONTROLLER_ANNOTATION).or(Some(&stored.spec::<IngressClass>()?.controller))
+        });
+        let dialect = match (controller.map(String::as_str), name) {
+            (Some(CONTROLLER), _) | (None, "meshstore") => Dialect::Standard,
+            (Some(NGINX_CONTROLLER), _) => Dialect::Nginx,
+            // In Kubernetes, Istio may run beside this mesh.
+            (Some("istio.io/ingress-controller"), _) if !stored?.resource.is_from_kubernetes() => Dialect::Istio,
+            (None, "istio") => Dialect::Istio,
+            _ => return None,
+        };
+        Some(Self { snapshot, name, stored, dialect })
+    }
+
+    /// All classes of this mesh that have a resource.
+    pub(crate) fn all(snapshot: &'a Snapshot) -> impl Iterator<Item = Self> {
+        snapshot.all::<IngressClass>().filter_map(|(stored, _)| Self::named(snapshot, &stored.id().name))
+    }
+
+    /// `None` if this mesh does not serve the resource as an Ingress.
+    pub fn of_ingress(snapshot: &'a Snapshot, stored: &'a StoredResource) -> Option<Self> {
+        Self::named(snapshot, class_name(snapshot, stored)).filter(|class| class.serve(stored).is_some())
+    }
+
+    /// The class that an Ingress would have after a move from ingress-nginx. `None` if it belongs to a third controller.
+    pub(crate) fn after_move(snapshot: &'a Snapshot, stored: &'a StoredResource) -> Option<Self> {
+        let name = class_name(snapshot, stored);
+        let class = snapshot.get(&Id::new(Kind::IngressClass, "", name));
+        let is_nginx =
+            class.and_then(|class| class.spec::<IngressClass>()).is_none_or(|spec| spec.controller.contains("nginx"));
+        is_nginx.then_some(Self { snapshot, name, stored: class, dialect: Dialect::Nginx })
+    }
+
+    /// The class that a gateway proxy serves. That proxy gets keys from all namespaces, and in Kubernetes any user can give a pod
+    /// a label. So the namespace has to be right, too.
+    pub(crate) fn of_proxy(
+        snapshot: &'a Snapshot,
+        namespace: &str,
+        labels: &'a BTreeMap<String, String>,
+    ) -> Option<Self> {
+        let of_istio = || labels.get("istio").filter(|value| *value == "ingressgateway").map(|_| "istio");
+        let class = Self::named(snapshot, labels.get(CLASS_LABEL).map(String::as_str).or_else(of_istio)?)?;
+        class
+            .namespace()
+            .map_or_else(|| !has_untrusted_gateways(snapshot, namespace), |own| own == namespace)
+            .then_some(class)
+    }
+
+    /// The namespace of its proxies. Each class from Kubernetes has one.
+    pub fn namespace(self) -> Option<&'a str> {
+        self.stored?.resource.annotations.get(NAMESPACE_ANNOTATION).map(String::as_str)
+    }
+
+    /// Its resource, if this mesh writes the status of its Ingresses. Two controllers would overwrite each other's addresses.
+    pub fn publisher(self) -> Option<&'a StoredResource> {
+        let stored = self.stored?;
+        let controller = stored.spec::<IngressClass>()?.controller.as_str();
+        ([CONTROLLER, NGINX_CONTROLLER].contains(&controller) || is_true(stored, STATUS_ANNOTATION)).then_some(stored)
+    }
+
+    /// The `ConfigMap` with its settings.
+    pub(crate) fn parameters(self) -> Option<Id> {
+        let reference = self.stored?.spec::<IngressClass>()?.parameters.as_ref()?;
+        Some(Id::new(Kind::ConfigMap, &reference.namespace, &reference.name))
+    }
+
+    /// Its settings, which are also the defaults of annotations.
+    pub(crate) fn settings(self) -> Annotations<'a> {
+        let map = self.parameters().and_then(|id| self.snapshot.get(&id)?.spec::<ConfigMap>());
+        Annotations { own: None, defaults: map.map(|map| &map.data), is_nginx: self.dialect == Dialect::Nginx }
+    }
+
+    /// What is wrong with its settings.
+    pub(crate) fn findings(self) -> Vec<Finding> {
+        match self.parameters().filter(|id| self.snapshot.get(id).is_none()) {
+            Some(missing) => vec![Finding::closing("spec.parameters", format!("there is no {missing}"), "apply it")],
+            None => annotations::check_class(self.settings()),
+        }
+    }
+
+    /// The ports for HTTP and for HTTPS.
+    pub(crate) fn ports(self) -> [u16; 2] {
+        [("http-port", 80), ("https-port", 443)].map(|(key, default)| self.settings().parse(key).unwrap_or(default))
+    }
+
+    /// The Secret for the hosts without a certificate of their own, and for clients without SNI.
+    pub(crate) fn default_certificate(self) -> Option<Id> {
+        Some(secret_id(self.settings().text("default-ssl-certificate")?, &self.parameters()?.namespace))
+    }
+
+    /// `None` unless the resource is an Ingress of this class.
+    pub(crate) fn serve(self, stored: &'a StoredResource) -> Option<ServedIngress<'a>> {
+        let spec = stored.spec()?;
+        // The classes that need no resource do not exist in Kubernetes, where nothing would deploy their gateways.
+        let exists = self.stored.is_some() || self.dialect == Dialect::Nginx || !stored.resource.is_from_kubernetes();
+        (exists && class_name(self.snapshot, stored) == self.name).then(|| {
+            let annotations = Annotations { own: Some(&stored.resource.annotations), ..self.settings() };
+            ServedIngress { stored, spec, annotations }
+        })
+    }
+
+    /// Its Ingresses, the oldest first.
+    pub(crate) fn ingresses(self) -> impl Iterator<Item = ServedIngress<'a>> {
+        self.snapshot.oldest_first::<Ingress>().into_iter().filter_map(move |(stored, _)| self.serve(stored))
+    }
+
+    /// The hosts that some of its Ingresses route.
+    pub(crate) fn hosts(self, ingresses: impl IntoIterator<Item = ServedIngress<'a>>) -> BTreeSet<&'a str> {
+        ingresses.into_iter().flat_map(|ingress| host::names(ingress.spec, self.dialect)).collect()
+    }
+}

@@ -1,0 +1,221 @@
+//! Merges the Ingresses of one host into its locations, in the order in which they are matched.
+//!
+//! In ingress-nginx a host is one `server` block. So some annotations of one Ingress apply to all Ingresses of its host.
+
+use std::{cell::OnceCell, cmp::Reverse, collections::BTreeMap};
+
+use resources::{
+    Id, Kind, covers,
+    kinds::ingress::{Ingress, IngressBackend, IngressPath, PathType},
+};
+
+use super::{Class, Dialect, Finding, ServedIngress, has_certificate};
+
+/// All Ingresses of one class with one host.
+pub(crate) struct IngressHost<'a> {
+    pub(crate) class: Class<'a>,
+    /// A DNS name, a wildcard, or `*`.
+    pub(crate) name: &'a str,
+    /// The oldest first, without the canaries.
+    pub(crate) ingresses: Vec<ServedIngress<'a>>,
+    canaries: Vec<ServedIngress<'a>>,
+    shared: OnceCell<SharedSettings>,
+}
+
+/// What applies to all locations of a host.
+pub(crate) struct SharedSettings {
+    /// A setting of the class or of an Ingress that closes them all.
+    pub(crate) closed_by: Option<Finding>,
+    /// Whether any Ingress has an entry in `tls`.
+    pub(crate) has_tls_entry: bool,
+    /// The snippets of the class and of all Ingresses, without duplicates.
+    pub(crate) server_snippets: Vec<String>,
+    /// The index of the oldest Ingress that asks for client certificates.
+    pub(crate) verifies_clients: Option<usize>,
+}
+
+/// How a path is matched. For paths of equal length, this is also their precedence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum PathKind {
+    Exact,
+    /// A prefix of whole segments.
+    Segments,
+    /// A prefix of characters.
+    Characters,
+    /// A regular expression that ignores case, and is anchored only at the start.
+    Regex,
+    /// nginx redirects this path to the location that has a final slash more.
+    AddsSlash,
+    /// Everything else, for the default backend.
+    Default,
+}
+
+/// A path or a default backend.
+#[derive(Clone)]
+pub(crate) struct Location<'a> {
+    pub(crate) ingress: ServedIngress<'a>,
+    /// Where the Ingress declares it.
+    pub(crate) field: String,
+    pub(crate) path: &'a str,
+    pub(crate) kind: PathKind,
+    pub(crate) backend: &'a IngressBackend,
+    /// The same location in the oldest canary Ingress that has it.
+    pub(crate) canary: Option<Box<Self>>,
+}
+
+/// The hosts for which an Ingress has routes. In ingress-nginx, the default backend of an Ingress with rules serves only its hosts.
+pub(super) fn names(ingress: &Ingress, dialect: Dialect) -> impl Iterator<Item = &str> {
+    let serves_all = ingress.default_backend.is_some() && (dialect != Dialect::Nginx || ingress.rules.is_empty());
+    ingress.rules.iter().map(resources::kinds::ingress::IngressRule::domain).chain(serves_all.then_some("*"))
+}
+
+/// The key under which the snapshot indexes the Ingresses of a host. No Ingress has it, since it lacks a namespace.
+pub(super) fn parent(host: &str) -> Id {
+    Id { kind: Kind::Ingress, namespace: String::new(), name: host.to_owned() }
+}
+
+impl<'a> IngressHost<'a> {
+    pub(crate) fn new(class: Class<'a>, name: &'a str) -> Self {
+        let all = class.snapshot.attached(&parent(name)).into_iter().filter_map(|stored| class.serve(stored));
+        let all = all.filter(|ingress| names(ingress.spec, class.dialect).any(|own| own == name));
+        let (canaries, ingresses) = all.partition(|ingress| ingress.is_canary());
+        Self { class, name, ingresses, canaries, shared: OnceCell::new() }
+    }
+
+    /// They are computed once, because a host may have a thousand Ingresses.
+    pub(crate) fn shared(&self) -> &SharedSettings {
+        self.shared.get_or_init(|| {
+            let of_class = self.class.findings().into_iter().find(|finding| finding.closes).map(|finding| {
+                Finding::closing(
+                    "spec.ingressClassName",
+                    format!("{} of its IngressClass: {}", finding.field, finding.message),
+                    "",
+                )
+            });
+            let of_ingress = self.ingresses.iter().find(|one| one.annotations.closes_host()).map(|one| {
+                let message = format!("{} has an annotation for the whole host that is not enforced", one.stored.id());
+                Finding::closing("spec.rules", message, "correct that Ingress")
+            });
+            let all = [self.class.settings()].into_iter().chain(self.ingresses.iter().map(|one| one.annotations));
+            let mut server_snippets: Vec<_> = all.filter_map(|one| one.parse("server-snippet")).collect();
+            server_snippets.dedup();
+            SharedSettings {
+                closed_by: of_class.or(of_ingress),
+                has_tls_entry: self.name != "*" && self.ingresses.iter().any(|one| !one.spec.tls.is_empty()),
+                server_snippets,
+                verifies_clients: self.ingresses.iter().position(|ServedIngress { annotations, .. }| {
+                    let is_off = || {
+                        annotations.text("auth-tls-verify-client").is_some_and(|mode| mode.eq_ignore_ascii_case("off"))
+                    };
+                    annotations.text("auth-tls-secret").is_some() && !is_off()
+                }),
+            }
+        })
+    }
+
+    /// The oldest Ingress with an annotation that applies to the whole host.
+    pub(crate) fn first_with(&self, annotation: &str) -> Option<ServedIngress<'a>> {
+        self.ingresses.iter().copied().find(|ingress| ingress.annotations.text(annotation).is_some())
+    }
+
+    /// The Secret with the host's certificate. ingress-nginx also tries a certificate whose entry does not list the host.
+    pub(crate) fn certificate(&self) -> Option<Id> {
+        let entries = self
+            .ingresses
+            .iter()
+            .flat_map(|ingress| ingress.certificates().map(|(index, secret)| (&ingress.spec.tls[index].hosts, secret)));
+        let ranked =
+            entries.filter(|(_, secret)| has_certificate(self.class.snapshot, secret)).filter_map(|(hosts, secret)| {
+                let is_listed = hosts.iter().any(|host| host == self.name);
+                let is_covered = hosts.is_empty() || hosts.iter().any(|host| covers(host, self.name));
+                let may_fit = || self.class.dialect == Dialect::Nginx && self.class.default_certificate().is_none();
+                (is_covered || may_fit()).then_some((Reverse((is_listed, is_covered)), secret))
+            });
+        ranked.min_by_key(|(rank, _)| *rank).map(|(_, secret)| secret)
+    }
+
+    /// The location whose backend terminates TLS itself: the shortest one of an Ingress with `ssl-passthrough`.
+    pub(crate) fn passthrough(&self) -> Option<Location<'a>> {
+        let ingress = self.ingresses.iter().find(|one| one.annotations.flag("ssl-passthrough", false))?;
+        let shortest = self.declared(*ingress, false).min_by_key(|location| location.path.len());
+        shortest.filter(|_| !self.name.starts_with('*'))
+    }
+
+    /// The locations in the order of their precedence, and those without effect: a duplicate of an older Ingress's location, or a
+    /// canary without a location to belong to.
+    pub(crate) fn locations(&self) -> (Vec<Location<'a>>, Vec<Location<'a>>) {
+        let is_regex =
+            self.class.dialect == Dialect::Nginx && self.ingresses.iter().any(|ingress| self.has_regex_paths(*ingress));
+        let mut locations = BTreeMap::<_, Location<'a>>::new();
+        let mut unused = Vec::new();
+        for location in
+            self.ingresses.iter().chain(&self.canaries).flat_map(|ingress| self.declared(*ingress, is_regex))
+        {
+            match (locations.get_mut(&location.rank()), location.ingress.is_canary()) {
+                (None, false) => _ = locations.insert(location.rank(), location),
+                // A canary's requests pass the filters of the main Ingress, so they would evade its own.
+                (Some(Location { canary: canary @ None, .. }), true)
+                    if !location.ingress.has_authenticating_settings(self.class.snapshot) =>
+                {
+                    *canary = Some(Box::new(location));
+                }
+                _ => unused.push(location),
+            }
+        }
+        if self.class.dialect == Dialect::Nginx && !is_regex {
+            let redirects: Vec<_> = locations.values().filter_map(Location::without_slash).collect();
+            locations.extend(redirects.into_iter().map(|redirect| (redirect.rank(), redirect)));
+        }
+        (locations.into_values().collect(), unused)
+    }
+
+    /// An annotation counts even if it is not honoured, because a closed route has to match all that its author has meant.
+    fn has_regex_paths(&self, ServedIngress { spec, annotations, .. }: ServedIngress<'_>) -> bool {
+        let rewrites = |target| spec.paths().any(|(_, host, path)| host == self.name && path.text() != target);
+        annotations.as_written("use-regex").is_some_and(|flag| flag.starts_with(['t', 'T', '1']))
+            || annotations.as_written("rewrite-target").is_some_and(rewrites)
+    }
+
+    fn declared(&self, ingress: ServedIngress<'a>, is_regex: bool) -> impl Iterator<Item = Location<'a>> {
+        let is_closed = || ingress.annotations.findings().iter().any(|finding| finding.closes);
+        let is_regex = is_regex || self.has_regex_paths(ingress) && is_closed();
+        let paths = ingress.spec.paths().filter(|(_, host, _)| *host == self.name).map(move |(field, _, path)| {
+            let matched = if is_regex { (path.text(), PathKind::Regex) } else { matched(path, self.class.dialect) };
+            (field, matched, &path.backend)
+        });
+        let default = |backend| ("spec.defaultBackend".to_owned(), ("/", PathKind::Default), backend);
+        let all = paths.chain(ingress.spec.default_backend.iter().map(default));
+        all.map(move |(field, (path, kind), backend)| Location { ingress, field, path, kind, backend, canary: None })
+    }
+}
+
+fn matched(path: &IngressPath, dialect: Dialect) -> (&str, PathKind) {
+    let text = path.text();
+    let before_star = text.strip_suffix(".*").or_else(|| text.strip_suffix('*'));
+    match (path.path_type, dialect, before_star) {
+        (PathType::Exact, ..) => (text, PathKind::Exact),
+        (PathType::ImplementationSpecific, Dialect::Nginx, _) => (text, PathKind::Characters),
+        (PathType::Prefix, Dialect::Nginx, _) if text.ends_with('/') => (text, PathKind::Characters),
+        (PathType::ImplementationSpecific, _, Some(prefix)) => (prefix, PathKind::Characters),
+        (PathType::ImplementationSpecific, Dialect::Istio, None) if !path.path.is_empty() => (text, PathKind::Exact),
+        _ if text == "/" => (text, PathKind::Characters),
+        _ => (text.strip_suffix('/').unwrap_or(text), PathKind::Segments),
+    }
+}
+
+impl<'a> Location<'a> {
+    /// The longest path comes first. ingress-nginx orders regular expressions of equal length backwards by their text.
+    fn rank(&self) -> (Reverse<usize>, PathKind, Reverse<&'a str>) {
+        (Reverse(self.path.len()), self.kind, Reverse(self.path))
+    }
+
+    fn without_slash(&self) -> Option<Self> {
+        let path = self.path.strip_suffix('/').filter(|path| !path.is_empty())?;
+        Some(Self { path, kind: PathKind::AddsSlash, canary: None, ..self.clone() })
+    }
+
+    /// Its path as an RE2 expression for a whole path.
+    pub(crate) fn regex(&self) -> String {
+        format!("^(?i)(?:{}).*", xds::escape_path(self.path))
+    }
+}

@@ -1,0 +1,223 @@
+//! Kubernetes' `Ingress` and `IngressClass`. Source: `networking.k8s.io/v1`.
+//!
+//! What an annotation means depends on the Ingress's class, so the `config` crate reads and checks annotations.
+
+use super::{
+    ConfigKind, KindNames,
+    check::ResourceCheck,
+    gateway_api::{check_hostname, check_required},
+};
+use crate::document::field::{enumeration, message};
+
+/// The label by which a gateway proxy names the `IngressClass` that it serves.
+pub const CLASS_LABEL: &str = "meshstore.io/ingress-class";
+/// The annotation of an `IngressClass` with the only namespace whose gateway proxies serve it.
+pub const NAMESPACE_ANNOTATION: &str = "meshstore.io/gateway-namespace";
+/// Each path becomes several routes, each with a copy of the Ingress's settings.
+const PATHS_MAX: usize = 1_024;
+
+message! {
+    /// Routes HTTP and HTTPS requests from outside the mesh to Services, by their host and path.
+    ///
+    /// The gateway of its `IngressClass` serves it. Ingresses with the same host are merged, also across namespaces. The longest
+    /// path wins, then an exact one, then the oldest Ingress.
+    Ingress {
+        /// The name of its `IngressClass`. Default: the annotation `kubernetes.io/ingress.class`, else the default class.
+        ingress_class_name: String,
+        /// Gets the requests that no rule matches.
+        default_backend: Option<IngressBackend>,
+        /// The certificates of its hosts. Other hosts get the class's default certificate.
+        tls: Vec<IngressTls>,
+        /// Its hosts and paths. Required without a `defaultBackend`.
+        rules: Vec<IngressRule>,
+    }
+}
+
+message! {
+    /// The certificate of some hosts.
+    IngressTls {
+        /// The server names (SNI); they may start with `*.`. Default: the hosts of all rules.
+        hosts: Vec<String>,
+        /// A Secret in the same namespace. Default, and while it is missing: the class's default certificate.
+        secret_name: String,
+    }
+}
+
+message! {
+    /// The paths of one host.
+    IngressRule {
+        /// A DNS name. A leading `*.` matches exactly one label. Default: every host.
+        host: String,
+        /// The paths. Without them, the default backend gets the host's requests.
+        http: IngressPaths,
+    }
+}
+
+message! {
+    /// A list of paths.
+    IngressPaths {
+        /// Up to 1,024 paths in all rules together.
+        paths: Vec<IngressPath>,
+    }
+}
+
+message! {
+    /// Sends the requests for a path to a backend.
+    IngressPath {
+        /// It begins with a slash. Default: `/`.
+        path: String,
+        /// How the path is matched.
+        path_type: PathType,
+        /// Required. While it is missing, requests get status 503.
+        backend: IngressBackend,
+    }
+}
+
+enumeration! {
+    /// How the path of an Ingress is matched.
+    PathType {
+        /// As `Prefix`, but a final `*` matches any characters. In a class for ingress-nginx, it is a prefix of characters. In
+        /// a class for Istio, a path without `*` is exact.
+        ImplementationSpecific = "ImplementationSpecific",
+        /// The whole path.
+        Exact = "Exact",
+        /// Whole segments: `/a` matches `/a` and `/a/b`, but not `/ab`.
+        Prefix = "Prefix",
+    }
+}
+
+message! {
+    /// Where requests go.
+    IngressBackend {
+        /// A Service in the same namespace.
+        service: Option<IngressService>,
+        /// Not supported: its requests get status 503.
+        resource: Option<TypedReference>,
+    }
+}
+
+message! {
+    /// A port of a Service.
+    IngressService {
+        /// Required. The name of the Service.
+        name: String,
+        /// Required. The port of the Service.
+        port: IngressPort,
+    }
+}
+
+message! {
+    /// Selects a port. Set one of the fields.
+    IngressPort {
+        /// The port's name.
+        name: String,
+        /// The port's number.
+        number: Option<u32>,
+    }
+}
+
+message! {
+    /// Refers to another resource.
+    TypedReference {
+        /// Its API group. Default: the core group.
+        api_group: String,
+        /// Required. Its kind.
+        kind: String,
+        /// Required. Its name.
+        name: String,
+        /// `Namespace` or `Cluster`. Kubernetes needs `Namespace` with a `namespace`.
+        scope: String,
+        /// Its namespace.
+        namespace: String,
+    }
+}
+
+message! {
+    /// Says which controller serves the Ingresses of a class.
+    ///
+    /// The gateway proxies with the label `meshstore.io/ingress-class=NAME` serve a class of this mesh. On Kubernetes, the mesh
+    /// deploys them. Elsewhere, the classes `meshstore` and `istio` exist without this resource.
+    IngressClass {
+        /// Required. `meshstore.io/ingress-controller`, or `meshstore.io/ingress-nginx` for the annotations and defaults of
+        /// ingress-nginx. The annotation `meshstore.io/controller` overrides it.
+        controller: String,
+        /// A `ConfigMap` with the settings of the class.
+        parameters: Option<TypedReference>,
+    }
+}
+
+const fn names(kind: &'static str, plural: &'static str, short: &'static [&'static str]) -> KindNames {
+    KindNames { kind, group: "networking.k8s.io", versions: &["v1"], plural, short }
+}
+
+impl ConfigKind for IngressClass {
+    const NAMES: KindNames = names("IngressClass", "ingressclasses", &[]);
+    const IS_NAMESPACED: bool = false;
+
+    fn validate(&self, check: &mut ResourceCheck) {
+        check_required(check, "spec.controller", &self.controller);
+    }
+}
+
+impl ConfigKind for Ingress {
+    const NAMES: KindNames = names("Ingress", "ingresses", &["ing"]);
+
+    fn validate(&self, check: &mut ResourceCheck) {
+        if self.rules.is_empty() && self.default_backend.is_none() {
+            check.error("spec", "an Ingress needs rules or a defaultBackend", "");
+        }
+        for (index, rule) in self.rules.iter().enumerate().filter(|(_, rule)| !rule.host.is_empty()) {
+            check_hostname(check, format_args!("spec.rules[{index}].host"), &rule.host);
+        }
+        for (index, tls) in self.tls.iter().enumerate() {
+            for (position, host) in tls.hosts.iter().enumerate() {
+                check_hostname(check, format_args!("spec.tls[{index}].hosts[{position}]"), host);
+            }
+        }
+        if self.paths().count().max(self.rules.len()) > PATHS_MAX {
+            check.error("spec.rules", format!("an Ingress has at most {PATHS_MAX} paths"), "split it");
+        }
+        for (field, ..) in self.paths().filter(|(.., path)| !path.text().starts_with('/')) {
+            check.error(format_args!("{field}.path"), "a path must begin with a slash", "");
+        }
+        for (field, backend) in self.backends().filter(|(_, backend)| backend.resource.is_none()) {
+            let IngressService { name, port } = backend.service.clone().unwrap_or_default();
+            check_required(check, format_args!("{field}.service.name"), &name);
+            if port.name.is_empty() == port.number.is_none() {
+                check.error(format_args!("{field}.service.port"), "exactly one of name and number is required", "");
+            }
+        }
+    }
+}
+
+impl Ingress {
+    /// Each path, with its field and its [host](IngressRule::domain).
+    pub fn paths(&self) -> impl Iterator<Item = (String, &str, &IngressPath)> {
+        self.rules.iter().enumerate().flat_map(|(index, rule)| {
+            let paths = rule.http.paths.iter().enumerate();
+            paths.map(move |(position, path)| {
+                (format!("spec.rules[{index}].http.paths[{position}]"), rule.domain(), path)
+            })
+        })
+    }
+
+    /// Each backend with its field, the default backend last.
+    pub fn backends(&self) -> impl Iterator<Item = (String, &IngressBackend)> {
+        let of_paths = self.paths().map(|(field, _, path)| (format!("{field}.backend"), &path.backend));
+        of_paths.chain(self.default_backend.iter().map(|backend| ("spec.defaultBackend".to_owned(), backend)))
+    }
+}
+
+impl IngressRule {
+    /// Its host, or `*` for every host.
+    pub fn domain(&self) -> &str {
+        if self.host.is_empty() { "*" } else { &self.host }
+    }
+}
+
+impl IngressPath {
+    /// Its path, with the default filled in.
+    pub fn text(&self) -> &str {
+        if self.path.is_empty() { "/" } else { &self.path }
+    }
+}

@@ -1,0 +1,117 @@
+//! `RouteSettings`: what a route of any API can do, although that API has no field for it.
+
+use super::{
+    ConfigKind, Id, Kind, KindNames,
+    check::ResourceCheck,
+    gateway_api::{ExternalAuth, SessionPersistence, check_required, items},
+};
+use crate::document::{
+    GoDuration,
+    field::{enumeration, message},
+};
+
+message! {
+    /// Adds authentication, a body limit, an idle timeout or session persistence to routes of its namespace.
+    ///
+    /// Gateways enforce all fields, and sidecars only `idleTimeout` and `sessionPersistence`. If several resources set a
+    /// limit for one route, one with a `sectionName` wins, then the oldest. A request has to pass the authentication of all.
+    RouteSettings {
+        /// Required. Up to 16 routes.
+        target_refs: Vec<RouteTarget>,
+        /// Requires a user name and a password.
+        basic_auth: Option<BasicAuth>,
+        /// Asks a service whether to allow each request, as the filter of an `HTTPRoute` does.
+        external_auth: Option<ExternalAuth>,
+        /// Redirects a client to this URL if `externalAuth` denies it with status 401. The query parameter `rd` is added, with
+        /// the URL that the client has requested.
+        sign_in_url: String,
+        /// A request with a longer body gets status 413; 0 for no limit. The limit of the gateway's `ProxySettings` applies, too.
+        max_request_body_bytes: Option<u64>,
+        /// Ends a request, a stream or a WebSocket that carries no data in either direction for this time; `0s` for never.
+        idle_timeout: Option<GoDuration>,
+        /// Sends all requests of a client to the same endpoint.
+        session_persistence: Option<SessionPersistence>,
+    }
+}
+
+message! {
+    /// A route in the same namespace.
+    RouteTarget {
+        /// The API group. It has no effect, since the kind is unambiguous.
+        group: String,
+        /// The kind of the resource.
+        kind: RouteKind,
+        /// Required. The name of the resource.
+        name: String,
+        /// The name of one rule, or of one entry in `http` of a `VirtualService`. Default: all.
+        section_name: Option<String>,
+    }
+}
+
+enumeration! {
+    /// A kind that routes HTTP requests.
+    RouteKind {
+        /// Of the Gateway API.
+        HttpRoute = "HTTPRoute",
+        /// Of the Gateway API.
+        GrpcRoute = "GRPCRoute",
+        /// Of Istio.
+        VirtualService = "VirtualService",
+        /// Of Kubernetes.
+        Ingress = "Ingress",
+    }
+}
+
+message! {
+    /// HTTP Basic authentication. The backend does not get the password.
+    BasicAuth {
+        /// Required. A Secret in the same namespace, with an htpasswd file under the key `auth`. While it is missing or
+        /// invalid, the route responds with status 503.
+        secret_name: String,
+        /// The name that a browser may show in its dialog.
+        realm: String,
+    }
+}
+
+impl RouteTarget {
+    /// The resource that it means in `namespace`.
+    pub fn id(&self, namespace: &str) -> Id {
+        let kind = match self.kind {
+            RouteKind::HttpRoute => Kind::HttpRoute,
+            RouteKind::GrpcRoute => Kind::GrpcRoute,
+            RouteKind::VirtualService => Kind::VirtualService,
+            RouteKind::Ingress => Kind::Ingress,
+        };
+        Id::new(kind, namespace, &self.name)
+    }
+}
+
+impl ConfigKind for RouteSettings {
+    const NAMES: KindNames = KindNames::meshstore("RouteSettings", "routesettings", &[]);
+    /// So a large change stores it before the route that it protects.
+    const HAS_REFERENCES: bool = false;
+
+    fn validate(&self, check: &mut ResourceCheck) {
+        for (field, target) in items(check, "spec.targetRefs", &self.target_refs, 1..=16) {
+            check_required(check, format_args!("{field}.name"), &target.name);
+        }
+        if let Some(BasicAuth { secret_name, realm }) = &self.basic_auth {
+            check_required(check, "spec.basicAuth.secretName", secret_name);
+            check.header_text("spec.basicAuth.realm", realm);
+        }
+        match &self.external_auth {
+            Some(auth) => auth.validate(check, "spec.externalAuth"),
+            None if self.sign_in_url.is_empty() => {}
+            None => {
+                check.error("spec.signInUrl", "only the denials of externalAuth are redirected", "add externalAuth");
+            }
+        }
+        if !self.sign_in_url.is_empty() && self.sign_in_url.parse::<http::Uri>().is_err() {
+            check.error("spec.signInUrl", "this is not a URL", "write it like https://login.example.com/start");
+        }
+        check.duration_or_zero("spec.idleTimeout", self.idle_timeout);
+        if let Some(persistence) = &self.session_persistence {
+            persistence.validate(check, "spec.sessionPersistence");
+        }
+    }
+}
