@@ -1,15 +1,18 @@
-//! Measures what an attack costs the server in memory, and its other clients in latency.
+//! Measures what an attack costs a server or a gateway in memory, and its other clients in latency.
 //!
 //! Load: one member with a mesh. A well-behaved client writes a key, then opens a new connection as the administrator
 //! and requests the last certificate, in a closed loop: first as a baseline, then during each attack. All share the machine's
 //! cores. Unit: milliseconds (p50 and p99), and MiB by which the server's memory grew until the end of the attack.
 //!
-//! `cargo bench --bench attacks -- --seconds 5 idle`.
+//! `cargo bench --bench attacks -- --seconds 5 idle`, or `--flood cookies` for a gateway.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints what it measured")]
 
 #[path = "../../tests/end_to_end/attacks/caller.rs"]
 mod caller;
+mod floods;
+#[path = "../../tests/end_to_end/attacks/gateway.rs"]
+mod gateway;
 mod workload;
 
 use std::time::{Duration, Instant};
@@ -32,8 +35,11 @@ const PUT_BYTES: usize = 1 << 20;
 /// Measures what attacks cost other clients.
 #[derive(Debug, Parser)]
 struct Args {
-    /// The attacks; all by default.
+    /// The attacks on a server. By default all attacks and all floods run.
     attacks: Vec<Attack>,
+    /// The attacks on a gateway. They need nginx, and the permission to create a cgroup.
+    #[arg(long, value_delimiter = ',')]
+    flood: Vec<gateway::Flood>,
     /// Duration of each measurement.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
@@ -61,10 +67,23 @@ enum Attack {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
-    let attacks = if args.attacks.is_empty() { Attack::value_variants().to_vec() } else { args.attacks };
     let time = Duration::from_secs(args.seconds);
+    let (attacks, floods) = match (&args.attacks[..], &args.flood[..]) {
+        ([], []) => (Attack::value_variants(), gateway::Flood::value_variants()),
+        chosen => chosen,
+    };
+    if !attacks.is_empty() {
+        attack_server(attacks, time).await?;
+    }
+    if !floods.is_empty() {
+        floods::run(floods, time).await?;
+    }
+    Ok(())
+}
+
+async fn attack_server(attacks: &[Attack], time: Duration) -> anyhow::Result<()> {
     println!("{:14} {:>20} {:>24} {:>10}", "attack", "put ms, p50 / p99", "new client ms, p50 / p99", "memory MiB");
-    for attack in attacks {
+    for &attack in attacks {
         let mesh = Mesh::start(&["attacker"]).await;
         let baseline = measure(&mesh, time).await?;
         let before = memory(mesh.server_pid());

@@ -6,6 +6,7 @@
 //! names.
 
 mod backends;
+pub(crate) mod built_in;
 mod case;
 mod certificates;
 mod exchange;
@@ -87,7 +88,10 @@ async fn failures_of(files: &mut [CaseFile]) -> Vec<String> {
             &[outbound, format!("{LABELS},client={}", proxy.name), ON_DEMAND.to_owned()],
         )
         .await;
-        let labels = format!("--labels=proxy={0},gateway.networking.k8s.io/gateway-name={0}", proxy.name);
+        let labels = format!(
+            "--labels=proxy={0},gateway.networking.k8s.io/gateway-name={0},meshstore.io/ingress-class={0}",
+            proxy.name
+        );
         start_proxy(&mut mesh, "gateway", proxy.name, binary.as_deref(), &[labels, ON_DEMAND.to_owned()]).await;
         for via in [Via::Sidecar, Via::Gateway(80)] {
             let case = Case::get("ready.test/", via);

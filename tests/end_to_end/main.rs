@@ -37,6 +37,7 @@ mod hosts;
 mod http;
 mod identities_guide;
 mod identity;
+mod ingress;
 mod kubectl_style;
 mod large_mesh;
 mod leader;

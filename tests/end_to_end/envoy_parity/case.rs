@@ -134,7 +134,7 @@ impl Case {
         Self { via, ..Self::parse("", &format!("GET {url} => 200"), None) }
     }
 
-    fn parse(file: &str, line: &str, difference: Option<String>) -> Self {
+    pub(super) fn parse(file: &str, line: &str, difference: Option<String>) -> Self {
         let text = format!("{file}: {line}");
         let (request, expected) = line.split_once("=>").unwrap_or_else(|| panic!("{text}: no `=>`"));
         let words = shlex::split(request).unwrap_or_else(|| panic!("{text}: a quote is not closed"));

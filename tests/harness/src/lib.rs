@@ -50,7 +50,7 @@ pub use self::{
 };
 
 /// Timeout for a condition.
-const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
+pub const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 /// The bounds of the pause between two checks of a condition.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(400);

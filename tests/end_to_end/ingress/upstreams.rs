@@ -1,0 +1,109 @@
+//! How a request reaches its backend: sizes, timeouts, retries, protocols and load balancing.
+
+use std::time::Duration;
+
+use tokio::{
+    io::AsyncWriteExt,
+    net::{TcpSocket, TcpStream},
+};
+
+use super::{open_stream, receives, serve, service, settings, sticky_cookie};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_body_has_one_mebibyte_by_default_and_buffers_need_no_tuning() {
+    let table = "
+        a.test/ v1: {proxy-buffer-size: 16k, proxy-buffering: 'on', service-upstream: true, proxy-http-version: '1.1'}
+        a.test/small v1: {proxy-body-size: 1k}
+        a.test/any v1: {proxy-body-size: 0}";
+    let gateway = serve(table).await;
+    let cases = "
+        POST a.test/ body:1048576 => 200
+        POST a.test/ body:1048577 http:2 => 413 upstreams:none
+        POST a.test/small body:1024 => 200
+        POST a.test/small body:1025 => 413
+        POST a.test/small body:1025 transfer-encoding:chunked => 413
+        POST a.test/any body:3000000 => 200";
+    gateway.expect(cases).await;
+    gateway.expect(&format!("GET a.test/ x-do:x-large={0}@v1 => 200 x-large:{0}", "a".repeat(50_000))).await;
+    gateway.apply(&[&settings("proxy-body-size: 2m")]).await;
+    gateway.expect("POST a.test/ body:1048577 => 200").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silence_ends_a_request_or_a_stream_but_its_duration_does_not() {
+    let table = "
+        slow.test/ v1: {proxy-read-timeout: 1}
+        stream.test/ manual: {proxy-read-timeout: 3, proxy-send-timeout: 3}";
+    let gateway = serve(table).await;
+    gateway.expect("POST slow.test/ x-do:20000ms@v1 => 504").await;
+    for is_websocket in [false, true] {
+        let [mut client, mut backend] = open_stream(&gateway, "stream.test", is_websocket).await;
+        for _ in 0..20 {
+            backend.write_all(b"tick\n").await.unwrap();
+            assert!(receives(&mut client, "tick").await);
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        assert!(!receives(&mut client, "tick").await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_websocket_ends_after_a_minute_by_default() {
+    let gateway = serve("stream.test/ manual: {}").await;
+    let [mut client, _backend] = open_stream(&gateway, "stream.test", true).await;
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    assert!(!receives(&mut client, "").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_has_three_tries_but_a_post_is_sent_once() {
+    let table = "
+        a.test/ v1: {}
+        a.test/once v1: {proxy-next-upstream: 'off'}
+        full.test/ full: {proxy-connect-timeout: 1}";
+    let gateway = serve(table).await;
+    // The kernel ignores further connections while the accept queue is full.
+    let socket = TcpSocket::new_v4().unwrap();
+    let address = harness::free_port();
+    socket.bind(address).unwrap();
+    let _listener = socket.listen(0).unwrap();
+    let _queued = TcpStream::connect(address).await.unwrap();
+    gateway.apply(&[&service("default", "full", &address.port().to_string())]).await;
+    let cases = "
+        GET a.test/ x-do:close@v1 => 503 upstreams:v1,v1,v1
+        GET a.test/once x-do:close@v1 => 503 upstreams:v1
+        POST a.test/ body:1 x-do:close@v1 => 503 upstreams:v1
+        GET a.test/ x-do:once-close@v1 => 200
+        GET a.test/ x-do:503@v1 => 503 upstreams:v1
+        GET full.test/ => 503";
+    gateway.expect(cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backend_speaks_grpc_or_unverified_tls() {
+    let table = "
+        plain.test/ v1: {}
+        grpc.test/ v2: {backend-protocol: GRPC}
+        tls.test/ secure: {backend-protocol: https}";
+    let gateway = serve(table).await;
+    let cases = "
+        GET https://plain.test/ http:2 x-do:connection@v1 => 200 version:HTTP/1.1
+        POST https://grpc.test/a/B http:2 content-type:application/grpc x-do:connection@v2 => 200 version:HTTP/2.0 grpc-status:0
+        GET tls.test/ => 200 secure";
+    gateway.expect(cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cookie_or_a_hash_keeps_a_client_at_its_backend() {
+    let gateway = serve("a.test/app both: {affinity: cookie, session-cookie-name: route, session-cookie-max-age: 60, load-balance: ewma}").await;
+    let cookie = sticky_cookie(&gateway, "a.test/app").await;
+    assert!(cookie.starts_with("route=") && cookie.ends_with("; Max-Age=60; Path=/app; HttpOnly"), "{cookie}");
+    gateway.apply(&[&super::ingresses("a.test/app both: {upstream-hash-by: $request_uri}")]).await;
+    let mut backends = std::collections::BTreeSet::new();
+    for key in 0..30 {
+        let (_, headers) = gateway.send(&format!("GET a.test/app?{key}")).await;
+        gateway.expect(&format!("3x GET a.test/app?{key} => 200 {}", headers["backend"])).await;
+        backends.insert(headers["backend"].clone());
+    }
+    assert_eq!(backends.len(), 2);
+}
