@@ -347,6 +347,7 @@ mod tests {
     async fn silent_connections_from_many_addresses_displace_no_request() {
         let table = ConnectionTable::with_budget("connections-max", 16, Some(Usage { bytes: 800, requests: 8 }));
         let mut working = [0; 4].map(|host| Client::holding(&table, host, Usage { bytes: 1, requests: 1 }));
+        let _in_flight = working.each_ref().map(|client| client.slot.activity().begin());
         let _silent: Vec<_> = (1..100).map(|host| Client::holding(&table, host, Usage::bytes(1))).collect();
         assert_eq!(working.each_mut().map(Client::is_shed), [false; 4]);
     }
