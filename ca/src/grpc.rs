@@ -33,7 +33,7 @@ use proto::{
 use tls::PeerInfo;
 use tonic::{Request, Response, Status};
 use tracing::info;
-use types::{Namespace, ServiceAccount, SpiffeId, UserRole};
+use types::{Namespace, ServiceAccount, SpiffeId, UserRole, pod::RELAYED_POD_HEADER};
 use zeroize::Zeroizing;
 
 pub use jwt_svids::jwt_svid_service;
@@ -57,11 +57,17 @@ const ADMIN_MESSAGE_BYTES_MAX: usize = 128 << 10;
 /// Authenticates Kubernetes pods.
 #[tonic::async_trait]
 pub trait PodAttestor: Send + Sync {
-    /// The pod of a service account token, with its namespace and service account.
+    /// The pod of a service account token, with its namespace and service account. With `relayed_for`, the token must belong to
+    /// a node agent, and the result is the pod that this value of [`RELAYED_POD_HEADER`] names.
     ///
     /// # Errors
-    /// `Unauthenticated` if the token is not that of a running pod, for the mesh's audience. Else a retryable status.
-    async fn attest(&self, token: &str) -> Result<(Namespace, ServiceAccount, AttestedPod), Status>;
+    /// `Unauthenticated` if the token is not that of a running pod, for the mesh's audience. `PermissionDenied` if the named pod is
+    /// not on the agent's node. Else a retryable status.
+    async fn attest(
+        &self,
+        token: &str,
+        relayed_for: Option<&str>,
+    ) -> Result<(Namespace, ServiceAccount, AttestedPod), Status>;
 }
 
 /// Istio's certificate service: issues certificates for join tokens, and renews them. `policy`: which proxies get
@@ -98,6 +104,8 @@ impl IstioCertificateService for CertificateService {
         let token = bearer_token(&request)?.map(|token| Zeroizing::new(token.to_owned()));
         let connection = request.extensions().get::<PeerInfo>().cloned();
         let connection = connection.ok_or_else(|| Status::internal("the connection's peer is not known"))?;
+        let relayed_for =
+            request.metadata().get(RELAYED_POD_HEADER).map(|pod| pod.to_str().unwrap_or_default().to_owned());
         let IstioCertificateRequest { csr, validity_duration, metadata } = request.into_inner();
         let ttl = u64::try_from(validity_duration).ok().filter(|&requested| requested > 0).map(Duration::from_secs);
         let id = if token.is_none() { peer_id(&connection)? } else { None };
@@ -117,7 +125,7 @@ impl IstioCertificateService for CertificateService {
                 (Some(token), _) => self.issuer.join(&token, connection.addr.ip(), csr, ttl).await,
                 (None, Some(pods)) => {
                     self.issuer.rate_limit_pod_token(connection.addr.ip()).map_err(status)?;
-                    let (namespace, service_account, pod) = pods.attest(&token).await?;
+                    let (namespace, service_account, pod) = pods.attest(&token, relayed_for.as_deref()).await?;
                     let id = SpiffeId::new(self.issuer.trust_domain().map_err(status)?, namespace, service_account);
                     self.issuer.issue_to_pod(id, pod, csr, ttl).await
                 }

@@ -212,7 +212,7 @@ impl UninstallArgs {
         if !pods.is_empty() {
             writeln!(
                 out,
-                "These pods still run a proxy, whose certificate will expire. Restart them, and delete the Gateways:"
+                "These pods still have a container that needs the mesh. Restart them, and delete the Gateways:"
             )?;
             pods.iter().take(PODS_SHOWN).try_for_each(|pod| writeln!(out, "  {pod}"))?;
         }

@@ -1,6 +1,9 @@
 //! `proxy sidecar` and `proxy gateway`: the data plane.
 
+mod logs;
+mod node_agent;
 mod reload;
+mod wait;
 
 use super::{
     duration,
@@ -19,7 +22,7 @@ use proxy::{
     AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, PodProbe, Role, ServerAddress,
     TcpOutbound,
 };
-use run::{FailClosedRules, HotRestarter, RedirectRules, pod::Redirect};
+use run::{FailClosedRules, HotRestarter, NodeProxyRestarter, RedirectRules, pod::Redirect};
 use std::{
     collections::BTreeMap,
     fs,
@@ -62,10 +65,9 @@ pub(crate) enum Proxy {
     #[command(after_help = "Example: in an init container with CAP_NET_ADMIN
   meshstore proxy redirect --exclude-outbound-ports 5432")]
     Redirect(Redirect),
-    /// Waits until the proxy of this Kubernetes pod is ready, for at most a minute
-    #[command(after_help = "Example: as the postStart hook of the sidecar's container
-  meshstore proxy wait")]
-    Wait,
+    Wait(wait::Args),
+    NodeAgent(Box<node_agent::Args>),
+    Logs(logs::Args),
 }
 
 #[derive(Debug, clap::Args)]
@@ -116,6 +118,9 @@ pub(crate) struct SidecarArgs {
     /// URL of the metrics of the pod's application, which the status port serves after the sidecar's own
     #[arg(long, value_name = "URL", requires = "pod")]
     app_metrics: Option<http::Uri>,
+    /// Directory that the node agent shares with the proxy that it has started
+    #[arg(long, hide = true, requires = "pod", requires = "trust_bundle", group = "credential")]
+    node_agent: Option<PathBuf>,
     /// Carry no traffic, and write the bootstrap file and the certificates of the pod's proxyless gRPC to this directory
     #[arg(long, value_name = "DIR", requires = "pod",
         conflicts_with_all = ["probe", "tcp_outbound", "outbound_user", "workload_api", "metrics", "access_log"])]
@@ -177,10 +182,10 @@ pub(crate) struct ProxyArgs {
     #[arg(long, value_name = "FILE")]
     trust_bundle: Option<PathBuf>,
     /// File with the join token; only needed for the first start
-    #[arg(long, value_name = "FILE", requires = "trust_bundle")]
+    #[arg(long, value_name = "FILE", requires = "trust_bundle", group = "credential")]
     token_file: Option<PathBuf>,
     /// Run in a Kubernetes pod: --token-file has its service account token, and its labels and ports come from the API server; --labels only name it in telemetry
-    #[arg(long, requires = "token_file", requires = "address", conflicts_with = "envoy")]
+    #[arg(long, requires = "credential", requires = "address", conflicts_with = "envoy")]
     pod: bool,
     #[command(flatten)]
     host: HostDir,
@@ -241,8 +246,12 @@ impl Proxy {
             Self::Gateway(gateway) => Box::pin(gateway.run()).await.inspect_err(report_failure),
             Self::Reload(reload) => reload.run().await,
             Self::Cleanup(CleanupArgs { name, namespace }) => Ok(FailClosedRules::of(&namespace, &name)?.release()?),
-            Self::Redirect(redirect) => Ok(redirect.install()?),
-            Self::Wait => proxy::wait_until_ready().await.map_err(Failure::from_text),
+            Self::Redirect(redirect) => {
+                Ok(redirect.install(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default(), None)?)
+            }
+            Self::Wait(wait) => wait.run().await,
+            Self::NodeAgent(agent) => Box::pin(agent.run()).await,
+            Self::Logs(logs) => Box::pin(logs.run()).await,
         }
     }
 }
@@ -296,7 +305,37 @@ async fn serve(
 }
 
 impl SidecarArgs {
+    async fn run_for_node_agent(self, dir: &Path) -> Result<(), Failure> {
+        self.proxy.logging.start()?;
+        let join_config = self.proxy.join_config(None)?;
+        let config = self.proxy.resolve(join_config)?;
+        let mut config = Config {
+            pod_probes: self.probe,
+            app_metrics: self.app_metrics,
+            limits: config.limits.for_sidecar(),
+            ..config
+        };
+        let restarter = NodeProxyRestarter::open(dir, &mut config).await?;
+        run::pod::prepare(&mut config, self.original_source)?;
+        let ready = config.ready.clone();
+        let (decisions, egress) = oneshot::channel();
+        let when_ready = async {
+            ready.cancelled().await;
+            restarter.run(egress.await.ok().as_ref()).await
+        };
+        let served = signals::until_stopped(|stop| async {
+            Box::pin(proxy::run_captured(config, stop, decisions)).await.map_err(failed)
+        });
+        tokio::select! {
+            result = served => result,
+            Err(error) = when_ready => Err(error.into()),
+        }
+    }
+
     async fn run(self) -> Result<(), Failure> {
+        if let Some(dir) = self.node_agent.clone() {
+            return Box::pin(self.run_for_node_agent(&dir)).await;
+        }
         let (join_config, host, restarter) = self.proxy.start().await?;
         let config = self.proxy.resolve(join_config)?;
         let health = self.health.unwrap_or_else(|| config.health.clone());

@@ -51,7 +51,7 @@ impl KubernetesCluster {
     }
 
     pub(super) fn pod_attestor(&self) -> Arc<dyn PodAttestor> {
-        Arc::new(TokenReviewer::new(self.api.clone()))
+        Arc::new(TokenReviewer::new(self.api.clone(), self.settings.namespace.clone()))
     }
 
     /// `None` outside the `StatefulSet`, where no pod may join as a member.

@@ -100,7 +100,7 @@ struct FakePodAttestor;
 
 #[tonic::async_trait]
 impl PodAttestor for FakePodAttestor {
-    async fn attest(&self, token: &str) -> Result<(Namespace, ServiceAccount, AttestedPod), Status> {
+    async fn attest(&self, token: &str, _: Option<&str>) -> Result<(Namespace, ServiceAccount, AttestedPod), Status> {
         let [namespace, service_account, name] = token.split('.').collect::<Vec<_>>()[..] else {
             return Err(Status::unauthenticated("no pod"));
         };

@@ -41,6 +41,8 @@ pub fn encode_caller(caller: Ipv4Addr) -> [Ipv4Addr; 2] {
 
 /// The audience of the service account token with which a pod gets its certificate.
 pub const TOKEN_AUDIENCE: &str = "meshstore.io";
+/// A header of a CSR that a node agent relays. It names the pod that gets the certificate, as `NAMESPACE/NAME/UID`.
+pub const RELAYED_POD_HEADER: &str = "meshstore-pod";
 /// A header of the response to `Workloads.Servers`: the CA log lacks the proxy's certificate, because it was restored.
 pub const UNRECORDED_CERTIFICATE_HEADER: &str = "meshstore-unrecorded-certificate";
 
@@ -61,6 +63,11 @@ pub const TERMINATING_UNREADY: &str = "terminating-unready";
 /// The label of the `WorkloadEntry` of a pod whose sidecar gets no inbound connections, and so enforces no policy.
 pub const OUTBOUND_ONLY_LABEL: &str = "meshstore.io/outbound-only";
 
+/// The label of a namespace or a pod by which the node agent runs the proxies: `node`. A pod opts out by `none`.
+pub const MODE_LABEL: &str = "meshstore.io/dataplane-mode";
+/// Istio's label for the same: `ambient` or `none`.
+pub const ISTIO_MODE_LABEL: &str = "istio.io/dataplane-mode";
+
 /// The name of the proxy's container, in a pod with a sidecar and in that of a gateway.
 pub const CONTAINER: &str = "meshstore-proxy";
 
@@ -74,4 +81,9 @@ pub const MANAGED_LABEL: &str = "meshstore.io/managed-gateway";
 pub fn entry_name(pod: &str, service_account: &str) -> String {
     let name = format!("{pod}.{service_account}");
     if name.len() <= NAME_LENGTH_MAX { name } else { pod.to_owned() }
+}
+
+/// What the node agent puts before each line of a pod's proxy, in its own log.
+pub fn log_prefix(namespace: &str, pod: &str) -> String {
+    format!("[{namespace}/{pod}] ")
 }

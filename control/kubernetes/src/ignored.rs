@@ -4,6 +4,7 @@
 
 use resources::kinds::{UnsupportedKind, service::EXPORT_TO};
 use serde_json::Value;
+use types::pod::{ISTIO_MODE_LABEL, MODE_LABEL};
 
 use crate::{
     annotations::Annotations,
@@ -13,6 +14,7 @@ use crate::{
 
 const ISTIO_INJECTION: &str = "istio-injection";
 const REVISION: &str = "istio.io/rev";
+const WAYPOINT: &str = "istio.io/use-waypoint";
 /// The prefixes of the keys that describe an object, and ask for nothing. Istio writes most of them itself.
 const DESCRIPTIVE: [&str; 8] = [
     "service.istio.io/canonical-",
@@ -36,12 +38,20 @@ pub(crate) struct Ignored {
     pub(crate) may_guard_access: bool,
 }
 
+/// The optional labels by which an installation adds pods to the mesh.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HonouredLabels {
+    pub(crate) istio_injection: bool,
+    pub(crate) node_mode: bool,
+    pub(crate) istio_ambient: bool,
+}
+
 /// What the mesh ignores of an object of the kind `kind`. `own_namespace`: that of the servers.
 pub(crate) fn ignored_settings(
     kind: &str,
     metadata: &Value,
     own_namespace: &str,
-    istio_injection: bool,
+    labels: HonouredLabels,
 ) -> Vec<Ignored> {
     if let Some(unsupported) = UnsupportedKind::ALL.iter().find(|one| one.name == kind) {
         let message = format!("meshstore ignores every {kind}: {}", unsupported.reason());
@@ -49,24 +59,31 @@ pub(crate) fn ignored_settings(
     }
     let name = text(&metadata["name"]);
     let is_never_injected = kind == "Namespace" && (name == own_namespace || NEVER_INJECTED.contains(&name));
-    let is_injected = istio_injection || metadata["labels"].get(INJECT_LABEL).is_some();
+    let is_injected = labels.istio_injection || metadata["labels"].get(INJECT_LABEL).is_some();
     let of_label = |(key, value): (&str, &str)| {
         let ignored = |reason: &str, may_guard_access| {
             Some(Ignored { message: format!("the label {key} has no effect: {reason}"), may_guard_access })
         };
         match key {
             INJECT_LABEL | ISTIO_INJECTION | REVISION if kind != "Namespace" || value == "disabled" => None,
-            INJECT_LABEL | ISTIO_INJECTION | REVISION if is_never_injected => {
-                ignored("the pods of this namespace never get a sidecar, because sidecars depend on them", false)
-            }
+            MODE_LABEL | ISTIO_MODE_LABEL | WAYPOINT if value == "none" => None,
+            INJECT_LABEL | ISTIO_INJECTION | REVISION | MODE_LABEL | ISTIO_MODE_LABEL if is_never_injected => ignored(
+                "the pods of this namespace never get a sidecar or another proxy, because proxies depend on them",
+                false,
+            ),
             ISTIO_INJECTION | REVISION if !is_injected => {
                 ignored(&format!("add {INJECT_LABEL}=enabled, or install with the value istioInjection"), false)
             }
-            REVISION => None,
-            "istio.io/dataplane-mode" | "istio.io/use-waypoint" if value == "none" => None,
-            "istio.io/dataplane-mode" | "istio.io/use-waypoint" => {
-                ignored("meshstore has no ambient mode, so only pods with a sidecar have mTLS and policies", true)
+            MODE_LABEL if value != "node" => ignored("write node or none", true),
+            MODE_LABEL if !labels.node_mode => ignored("install with the value nodeAgent.enabled", true),
+            ISTIO_MODE_LABEL if !labels.istio_ambient => {
+                ignored("install with the values nodeAgent.enabled and nodeAgent.istioAmbient", true)
             }
+            REVISION | ISTIO_MODE_LABEL => None,
+            WAYPOINT => ignored(
+                "meshstore has no waypoints: the proxy of each pod enforces the policies that select the pod",
+                true,
+            ),
             ISTIO_INJECT_LABEL | "topology.istio.io/subzone" | "topology.istio.io/network"
                 if matches!(kind, "Pod" | "WorkloadEntry") =>
             {
@@ -117,6 +134,7 @@ mod tests {
             ("ProxyConfig", "a", "labels", "app", "a", Some(false)),
             ("Namespace", "a", "labels", "istio.io/dataplane-mode", "ambient", Some(true)),
             ("Namespace", "a", "labels", "istio.io/dataplane-mode", "none", None),
+            ("Namespace", "a", "labels", MODE_LABEL, "node", Some(true)),
             ("Namespace", "a", "labels", ISTIO_INJECTION, "enabled", Some(false)),
             ("Namespace", "a", "labels", INJECT_LABEL, "enabled", None),
             ("Namespace", "kube-system", "labels", INJECT_LABEL, "enabled", Some(false)),
@@ -130,7 +148,8 @@ mod tests {
             ("Service", "a", "annotations", EXPORT_TO, ".", None),
             ("PeerAuthentication", "a", "annotations", "istio.io/dry-run", "true", Some(false)),
         ] {
-            let found = ignored_settings(kind, &json!({"name": name, field: {key: value}}), "mesh", false);
+            let found =
+                ignored_settings(kind, &json!({"name": name, field: {key: value}}), "mesh", HonouredLabels::default());
             assert_eq!(found.first().map(|one| one.may_guard_access), may_guard_access, "{kind} {name} {key}");
         }
     }

@@ -25,6 +25,14 @@ pub(crate) const TRUST_BUNDLE_KEY: &str = "ca.crt";
 pub(crate) const INJECT_LABEL: &str = "meshstore.io/inject";
 /// Istio's label and annotation of a pod for the same: `true` or `false`.
 pub(crate) const ISTIO_INJECT_LABEL: &str = "sidecar.istio.io/inject";
+/// The name of the node agent's `DaemonSet` and `ServiceAccount`.
+pub(crate) const NODE_AGENT: &str = "meshstore-node-agent";
+/// The init container that waits until the node agent has installed the rules for a sidecar.
+pub(crate) const RULES_GATE: &str = "meshstore-await-rules";
+/// The init container that waits until the node agent has started the pod's proxy.
+pub(crate) const PROXY_GATE: &str = "meshstore-await-proxy";
+/// The path of the webhook that adds the [`PROXY_GATE`].
+pub(crate) const GATE_PATH: &str = "/gate";
 /// The path of the webhook that validates resources.
 pub(crate) const VALIDATE_PATH: &str = "/validate";
 /// The path of the webhook that injects sidecars.

@@ -48,6 +48,17 @@ impl ProxyResources {
         fitted
     }
 
+    /// The limit of `cpu` in millicores, and the limit of `memory` in bytes.
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "a quantity is not negative, and the cast saturates"
+    )]
+    pub(crate) fn cpu_and_memory_limits(&self) -> [Option<u64>; 2] {
+        [("cpu", 1e3), ("memory", 1.0)]
+            .map(|(name, scale)| Some((self.limits.get(name)?.amount * scale) as u64).filter(|limit| *limit > 0))
+    }
+
     /// These values, overridden by more specific ones.
     pub(crate) fn with(mut self, specific: &Self) -> Self {
         for (name, limit) in &specific.limits {

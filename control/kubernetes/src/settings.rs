@@ -7,7 +7,10 @@ use serde::Deserialize;
 use serde_json::Value;
 use types::ClusterDomain;
 
-use crate::{ignored::ignored_settings, proxy_resources::ProxyResources};
+use crate::{
+    ignored::{HonouredLabels, ignored_settings},
+    proxy_resources::ProxyResources,
+};
 
 /// The flags of the controllers and webhooks.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +30,7 @@ pub struct Settings {
 impl Settings {
     /// The warnings about the settings of Istio that the mesh ignores in an object.
     pub(crate) fn warnings(&self, kind: &str, metadata: &Value) -> Vec<String> {
-        let ignored = ignored_settings(kind, metadata, &self.namespace, self.proxies.istio_injection);
+        let ignored = ignored_settings(kind, metadata, &self.namespace, self.proxies.labels());
         ignored.into_iter().map(|setting| setting.message).collect()
     }
 }
@@ -41,6 +44,25 @@ pub struct ProxyValues {
     istio_injection: bool,
     pub(crate) sidecar: SidecarValues,
     pub(crate) gateway: GatewayValues,
+    pub(crate) node_agent: NodeAgentValues,
+}
+
+impl ProxyValues {
+    pub(crate) fn labels(&self) -> HonouredLabels {
+        let NodeAgentValues { enabled, istio_ambient } = self.node_agent;
+        HonouredLabels {
+            istio_injection: self.istio_injection,
+            node_mode: enabled,
+            istio_ambient: enabled && istio_ambient,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct NodeAgentValues {
+    pub(crate) enabled: bool,
+    pub(crate) istio_ambient: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -1,16 +1,27 @@
 //! Authenticates pods by their service account tokens. The API server decides, so the token of a deleted pod fails.
+//!
+//! A node agent attests the pods of its own node. The API server says which node that is, and where a pod runs.
 
 use std::time::Duration;
 
 use ca::{AttestedPod, PodAttestor};
-use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
+use k8s_openapi::api::{
+    authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus},
+    core::v1::Pod,
+};
 use kube::{Api, api::PostParams};
+use serde_json::{Value, json};
 use tokio::{sync::Semaphore, time::timeout};
 use tonic::Status;
 use tracing::warn;
 use types::{Namespace, ServiceAccount, pod::TOKEN_AUDIENCE};
 
-use crate::names::SERVER;
+use crate::{
+    json::text,
+    names::{NODE_AGENT, SERVER},
+    node::is_eligible,
+    watched::call,
+};
 
 /// Maximum number of concurrent reviews, so that unauthenticated callers cannot flood the API server. More wait.
 const REVIEWS_MAX: usize = 16;
@@ -21,25 +32,54 @@ const TOKEN_BYTES_MAX: usize = 16 << 10;
 pub struct TokenReviewer {
     api: Api<TokenReview>,
     reviews: Semaphore,
-    /// If it is set, only the servers' service account in this namespace is accepted.
-    servers_namespace: Option<String>,
+    /// The namespace of the servers and the node agents.
+    namespace: String,
+    accepts_only_servers: bool,
 }
 
 impl TokenReviewer {
-    /// The client needs the permission to create `tokenreviews`.
-    pub fn new(api: kube::Client) -> Self {
-        Self { api: Api::all(api), reviews: Semaphore::new(REVIEWS_MAX), servers_namespace: None }
+    /// The client needs the permissions to create `tokenreviews` and to get pods. The servers run in `namespace`.
+    pub fn new(api: kube::Client, namespace: String) -> Self {
+        Self { api: Api::all(api), reviews: Semaphore::new(REVIEWS_MAX), namespace, accepts_only_servers: false }
     }
 
-    /// Accepts only the pods of the servers, which run in `namespace`.
+    /// Accepts only the pods of the servers.
     pub fn of_servers(api: kube::Client, namespace: String) -> Self {
-        Self { servers_namespace: Some(namespace), ..Self::new(api) }
+        Self { accepts_only_servers: true, ..Self::new(api, namespace) }
+    }
+
+    /// The pod `NAMESPACE/NAME/UID`, if `caller` is the agent of its node.
+    async fn relayed(&self, caller: Attested, pod: &str) -> Result<Attested, Status> {
+        let (namespace, service_account, agent) = caller;
+        if (namespace.as_str(), service_account.as_str()) != (&self.namespace, NODE_AGENT) {
+            return Err(Status::permission_denied("only a node agent can request the certificate of another pod"));
+        }
+        let malformed = || Status::invalid_argument("name the pod as NAMESPACE/NAME/UID");
+        let [namespace, name, uid] = pod.splitn(3, '/').collect::<Vec<_>>()[..] else { return Err(malformed()) };
+        // Both become a part of a URL.
+        if Namespace::parse(namespace).is_err()
+            || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
+        {
+            return Err(malformed());
+        }
+        let pods = Api::<Pod>::namespaced(self.api.clone().into_client(), namespace);
+        let found = call(pods.get_opt(name))
+            .await
+            .map_err(|error| Status::unavailable(format!("cannot get the pod: {error}")))?;
+        pod_of_node(&json!(found), uid, &agent.node, &self.namespace).ok_or_else(|| {
+            Status::permission_denied(format!(
+                "{namespace}/{name} is not a pod that the agent of the node {} serves",
+                agent.node
+            ))
+        })
     }
 }
 
+type Attested = (Namespace, ServiceAccount, AttestedPod);
+
 #[tonic::async_trait]
 impl PodAttestor for TokenReviewer {
-    async fn attest(&self, token: &str) -> Result<(Namespace, ServiceAccount, AttestedPod), Status> {
+    async fn attest(&self, token: &str, relayed_for: Option<&str>) -> Result<Attested, Status> {
         if token.len() > TOKEN_BYTES_MAX || token.split('.').count() != 3 {
             return Err(Status::unauthenticated("the token is neither a join token nor a service account token"));
         }
@@ -53,15 +93,29 @@ impl PodAttestor for TokenReviewer {
             warn!(%error, "cannot create a TokenReview");
             unavailable()
         })?;
-        pod(reviewed.status.unwrap_or_default(), self.servers_namespace.as_deref())
+        let caller = pod(reviewed.status.unwrap_or_default(), self.accepts_only_servers.then_some(&*self.namespace))?;
+        match relayed_for {
+            Some(pod) => self.relayed(caller, pod).await,
+            None => Ok(caller),
+        }
     }
 }
 
+/// `None` unless the pod has this UID, and the agent of `node` may run a proxy for it.
+fn pod_of_node(pod: &Value, uid: &str, node: &str, own_namespace: &str) -> Option<Attested> {
+    let metadata = &pod["metadata"];
+    if metadata["uid"] != uid || pod["spec"]["nodeName"] != node || !is_eligible(pod, own_namespace) {
+        return None;
+    }
+    Some((
+        Namespace::parse(text(&metadata["namespace"])).ok()?,
+        ServiceAccount::parse(text(&pod["spec"]["serviceAccountName"])).ok()?,
+        AttestedPod { name: text(&metadata["name"]).to_owned(), uid: uid.to_owned(), node: node.to_owned() },
+    ))
+}
+
 /// Source: Kubernetes' "Service account token claims", and `TokenReviewStatus.audiences`, which a client has to check.
-fn pod(
-    status: TokenReviewStatus,
-    servers_namespace: Option<&str>,
-) -> Result<(Namespace, ServiceAccount, AttestedPod), Status> {
+fn pod(status: TokenReviewStatus, servers_namespace: Option<&str>) -> Result<Attested, Status> {
     let denied = |reason: &str| Status::unauthenticated(format!("the service account token is rejected: {reason}"));
     if status.authenticated != Some(true) {
         return Err(denied(status.error.as_deref().unwrap_or("it is not valid in this cluster")));
@@ -87,9 +141,29 @@ fn pod(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
-
     use super::*;
+
+    #[test]
+    fn an_agent_attests_only_the_running_pods_of_its_node() {
+        let valid = json!({
+            "metadata": {"namespace": "shop", "name": "web-0", "uid": "1"},
+            "spec": {"nodeName": "a", "serviceAccountName": "web", "hostNetwork": false},
+            "status": {"phase": "Running"},
+        });
+        assert_eq!(pod_of_node(&valid, "1", "a", "mesh").expect("valid").1.as_str(), "web");
+        for (field, value) in [
+            ("/spec/nodeName", json!("b")),
+            ("/spec/hostNetwork", json!(true)),
+            ("/metadata/uid", json!("2")),
+            ("/metadata/namespace", json!("mesh")),
+            ("/status/phase", json!("Succeeded")),
+            ("", Value::Null),
+        ] {
+            let mut pod = valid.clone();
+            *pod.pointer_mut(field).expect("a field") = value;
+            assert!(pod_of_node(&pod, "1", "a", "mesh").is_none(), "{field}");
+        }
+    }
 
     #[test]
     fn only_the_token_of_a_pod_for_our_audience_is_accepted() {

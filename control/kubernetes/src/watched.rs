@@ -20,9 +20,11 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Why a write has failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum WriteError {
+pub enum WriteError {
+    /// The API server has refused it, or cannot be reached.
     #[error("{}", describe(.0))]
     Api(#[from] kube::Error),
+    /// It may still take effect.
     #[error("the API server does not respond")]
     Timeout,
 }

@@ -80,6 +80,9 @@ impl ObserveState {
         let members = vec![self.this_member_in_raft().await];
         let connected = self.connected.list();
         let departed = self.connected.departed();
+        if let Some(configuration) = self.clients.config_store.snapshot() {
+            self.reports.lock().stop_ended_pods(&configuration);
+        }
         let proxies = self.reports.lock().observed_proxies(
             connected,
             departed,

@@ -67,6 +67,9 @@ impl ReportingProxy {
         // The last report of a proxy that exits may come after its xDS stream has closed.
         self.proxy = self.shared.connected.find(spiffe_id, &key.node).or(self.proxy.take());
         self.shared.reports.lock().put(key, self.stream, host_of(key, self.proxy.as_deref()), &report);
+        if self.proxy.as_ref().is_some_and(|proxy| proxy.pod.is_some()) {
+            self.shared.reports.lock().mark_as_pod(key);
+        }
         let mut calls = self.shared.calls.lock();
         match &self.proxy {
             Some(proxy) => calls.add(stream.quota_identity(), proxy, report.calls, now),

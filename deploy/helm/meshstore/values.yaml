@@ -46,6 +46,22 @@ sidecar:
     requests: {cpu: 10m, memory: 32Mi}
     limits: {cpu: "1", memory: 512Mi}
 
+# A privileged agent on each node. With it, an injected pod needs no privilege, and the pods with the label
+# meshstore.io/dataplane-mode=node get a proxy without a sidecar. Such a proxy has the limits of a sidecar.
+nodeAgent:
+  enabled: false
+  # Also run the proxies of the pods with Istio's label istio.io/dataplane-mode=ambient.
+  istioAmbient: false
+  # For how long a STRICT port keeps the plaintext connections from before its pod joined.
+  plaintextTimeout: 5m
+  # The scheduler does not see the proxies, so these requests reserve room for them, too.
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+  nodeSelector: {kubernetes.io/os: linux}
+  tolerations: [{operator: Exists}]
+  # GKE allows this class only in a namespace that has a ResourceQuota for it.
+  priorityClassName: system-node-critical
+
 # The defaults of the pods of Gateways. A Gateway's parametersRef overrides them.
 gateway:
   resources:

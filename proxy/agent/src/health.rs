@@ -228,7 +228,7 @@ impl HealthChecker {
         let Some(port) = port.or(self.app_ports.first().copied()) else { return Ok(()) };
         let method = method(authority((Ipv4Addr::LOCALHOST, port).into()));
         let stream = connect(&self.app, port).await?;
-        probe::run(&method, stream, Scheme::HTTP).await.map_err(|source| Failure::Probe { port, source })
+        probe::run(&method, stream, Scheme::HTTP).await.map(drop).map_err(|source| Failure::Probe { port, source })
     }
 }
 

@@ -18,6 +18,7 @@ mod hot_restart;
 mod identity;
 mod local_users;
 mod node;
+pub mod node_agent;
 pub mod outbound_sockets;
 pub mod parent_processes;
 pub mod probe;
@@ -42,7 +43,7 @@ pub use error::{ProxyError, cannot};
 pub use hot_restart::{HotRestart, NamedFds};
 pub use identity::{
     CRL_FILE, IDENTITY_FILE, Identity, IdentityError, ROOTS_FILE, TrustStore, host_credentials, keep_host_renewed,
-    renew_host,
+    relay_csr, renew_host,
 };
 pub use local_users::{LocalUsers, UserRejected, is_own_user};
 pub use node::{metadata, node};

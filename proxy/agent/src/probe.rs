@@ -47,6 +47,9 @@ pub enum ProbeFailure {
     /// The response lacks the expected payload.
     #[error("does not respond with the expected text")]
     PayloadMismatch,
+    /// A probe of a pod is redirected in a loop.
+    #[error("redirects too often")]
+    RedirectLoop,
     /// The check has timed out.
     #[error("does not respond within {0:?}")]
     Timeout(Duration),
@@ -65,18 +68,19 @@ impl ResultStreak {
     }
 }
 
-/// Makes one check over a new connection. `scheme` is for requests by HTTP/2.
+/// Makes one check over a new connection. `scheme` is for requests by HTTP/2. Returns the `Location` of a redirect that has passed.
 pub async fn run(
     method: &CheckMethod,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     scheme: Scheme,
-) -> Result<(), ProbeFailure> {
+) -> Result<Option<HeaderValue>, ProbeFailure> {
     let uri = Uri::builder().scheme(scheme);
     match method {
-        CheckMethod::Tcp { send, expect } => send_and_expect(io, send, expect).await,
+        CheckMethod::Tcp { send, expect } => send_and_expect(io, send, expect).await.map(|()| None),
         CheckMethod::Http(check) => {
-            let status = exchange(io, get(check, uri)?, |response| std::future::ready(response.status())).await?;
-            if check.passes(status) { Ok(()) } else { Err(ProbeFailure::Status(status)) }
+            let head = exchange(io, get(check, uri)?, |response| std::future::ready(response.into_parts().0)).await?;
+            let location = head.headers.get(header::LOCATION).filter(|_| head.status.is_redirection());
+            if check.passes(head.status) { Ok(location.cloned()) } else { Err(ProbeFailure::Status(head.status)) }
         }
         CheckMethod::Grpc { authority, service } => {
             let request =
@@ -86,13 +90,17 @@ pub async fn run(
                     .header(header::TE, "trailers")
                     .header(header::USER_AGENT, USER_AGENT)
                     .body(Full::new(grpc::frame(&HealthCheckRequest { service: service.clone() })))?;
-            if exchange(io, request, is_serving).await? { Ok(()) } else { Err(ProbeFailure::NotServing) }
+            if exchange(io, request, is_serving).await? { Ok(None) } else { Err(ProbeFailure::NotServing) }
         }
     }
 }
 
 /// Makes one check of the proxy's own workload. As the kubelet, it does not verify the certificate of an HTTPS server.
-pub async fn run_on_workload(method: &CheckMethod, tcp: TcpStream, is_https: bool) -> Result<(), ProbeFailure> {
+pub async fn run_on_workload(
+    method: &CheckMethod,
+    tcp: TcpStream,
+    is_https: bool,
+) -> Result<Option<HeaderValue>, ProbeFailure> {
     if !is_https {
         return run(method, tcp, Scheme::HTTP).await;
     }

@@ -11,6 +11,8 @@ pub enum ProblemSource {
     Listeners,
     /// A gateway sheds load.
     Overload,
+    /// The node agent is down, or connections from before a pod joined the mesh bypass its policies.
+    NodeAgent,
     /// The application's ports or health checks.
     Application,
     /// The workload is not ready.

@@ -76,7 +76,9 @@ impl Readiness {
         let address: SocketAddr = probe.address.parse().map_err(io::Error::other)?;
         let method = method(probe, address)?;
         let tcp = self.app.connect_probe(address).await?;
-        probe::run_on_workload(&method, tcp, matches!(&probe.request, Some(Request::Http(http)) if http.tls)).await
+        probe::run_on_workload(&method, tcp, matches!(&probe.request, Some(Request::Http(http)) if http.tls))
+            .await
+            .map(drop)
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) async fn run(config: Config, grpc_dir: &Path, stop: CancellationToken
     agent.register(open, Problems::default(), Arc::default())?;
     let ready = Arc::new(SharedFlag::default());
     ready.set(true);
-    StatusPort::start(&config, &ready, None, &tasks).await.map_err(cannot("open the status port"))?;
+    StatusPort::start(&config, &ready, None, &tasks).map_err(cannot("open the status port"))?;
     config.ready.cancel();
     let outcome = stop.run_until_cancelled(agent.failure()).await.map_or(Ok(()), Err);
     if config.has_inbound() && matches!(outcome, Ok(()) | Err(ProxyError::Task(_))) {

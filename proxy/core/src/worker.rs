@@ -56,6 +56,7 @@ pub(crate) struct ProxyShared {
     pub(crate) pending_uploads: TaskTracker,
     /// In a pod's sidecar: notified when callers without a proxy should close their HTTP connections, since the application stops soon.
     pub(crate) app_stopping: Option<Arc<Notify>>,
+    pub(crate) node_agent: Option<Arc<agent::node_agent::NodeAgent>>,
     /// Cancelled when the open connections of a stopping application should drain, while its peers may still open new ones.
     pub(crate) terminating: CancellationToken,
     /// Hosts outside the mesh.
@@ -103,6 +104,7 @@ impl ProxyShared {
             compressions: Arc::new(Semaphore::new(limits.compressed_responses_max.min(Semaphore::MAX_PERMITS))),
             pending_uploads: TaskTracker::new(),
             app_stopping: (config.is_in_pod() && config.role == Role::Sidecar).then(Arc::default),
+            node_agent: config.node_agent.clone(),
             terminating: CancellationToken::new(),
         }
     }

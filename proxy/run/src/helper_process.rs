@@ -2,6 +2,7 @@
 
 use crate::{
     hot_restart::launcher,
+    sandbox,
     workload::{application, namespace_holder},
 };
 
@@ -14,6 +15,8 @@ pub enum HelperProcess {
     Application(application::Args),
     /// Starts the new process of a hot restart
     Launcher(launcher::Args),
+    /// Executes the proxy of a pod, for the node agent
+    Sandbox(sandbox::Args),
 }
 
 impl HelperProcess {
@@ -24,6 +27,7 @@ impl HelperProcess {
         match self {
             Self::NamespaceHolder(args) => namespace_holder::run(&args),
             Self::Application(args) => Err(application::run(&args)),
+            Self::Sandbox(args) => Err(sandbox::run(&args)),
             Self::Launcher(args) => Ok(launcher::run(&args)?),
         }
     }

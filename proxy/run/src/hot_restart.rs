@@ -7,6 +7,7 @@
 //! - The old process drains: it keeps its connections until they close. At most [`PARENTS_MAX`] such processes run.
 
 pub(crate) mod launcher;
+pub(crate) mod node_proxy;
 pub(crate) mod reload;
 
 use std::{env, ffi::OsString, io, os::fd::OwnedFd, path::PathBuf, time::Duration};
@@ -31,8 +32,8 @@ use self::{
 use crate::fd_passing::{into_async, pair, parent_socket, receive, receive_named, send, send_named};
 
 /// With this variable, standard input is a socket to the parent process. Its value is the parent's version.
-const VARIABLE: &str = "MESHSTORE_UPGRADE";
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const VARIABLE: &str = "MESHSTORE_UPGRADE";
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The message of a new process that is ready, followed by its version. Any other message says why it has failed.
 const READY: &str = "ready";
 /// How long a new process may take to become ready.
@@ -131,64 +132,83 @@ impl HotRestarter {
         if let Err(error) = send(&parent, &format!("{READY} {VERSION}"), &[]) {
             tracing::warn!(%error, "the old process has exited");
         }
-        // The parent closes the socket when it has stopped accepting.
-        let _closed = receive(&parent).await;
-        self.hot_restart.mark_taken_over();
-        if let Some(Err(error)) = egress.map(Egress::load_names) {
-            tracing::warn!(%error, "cannot take over the names that were resolved during the hot restart");
-        }
+        finish_taking_over(&parent, &self.hot_restart, egress).await;
     }
 
     async fn replace(&self, egress: Option<&Egress>) -> anyhow::Result<ReloadSummary> {
-        let save_names = || egress.map_or(Ok(()), Egress::save_names).context("cannot save the resolved names");
-        save_names()?;
-        let mut files = self.hot_restart.files()?;
-        let parents = files.entry(HotRestart::PARENTS.to_owned()).or_default();
-        parents.retain(is_connected);
-        let (child_socket, own) = pair()?;
-        let child_socket = into_async(child_socket)?;
-        ioctl_fionbio(&own, true)?;
-        parents.push(own);
-        let evicted = parents.drain(..parents.len().saturating_sub(PARENTS_MAX)).count();
-
-        let started = timeout(READY_TIMEOUT, self.start_child(&files)).await;
-        let started =
-            started.unwrap_or_else(|_| Err(anyhow!("it is not ready after {READY_TIMEOUT:?}: see the proxy's log")));
-        let (mut child, new_version) =
-            started.with_context(|| format!("the new {} has failed", self.binary.display()))?;
-        child.orphan().await?;
-        // Again, for the names that the application has resolved meanwhile.
-        save_names()?;
-        self.hot_restart.mark_replaced(child_socket);
+        let start_child = |files| async move {
+            let mut child = NewProcess::start(&self.binary, &self.arguments).await?;
+            let version = pass_files(&child.socket, files).await?;
+            child.orphan().await?;
+            Ok((child, version))
+        };
+        let started = hand_over(&self.hot_restart, egress, start_child).await;
+        let (child, new_version) = started.with_context(|| format!("the new {} has failed", self.binary.display()))?;
         let pid = child.release();
         self.notify(NotifyState::MainPid(pid));
         tracing::info!(pid, "replaced by a new process, keeping open connections until they close");
-        if evicted > 0 {
-            tracing::warn!(max = PARENTS_MAX, "too many replaced processes, the oldest closes its connections");
-        }
         Ok(ReloadSummary { old_version: VERSION.to_owned(), new_version, proxy_pid: pid })
-    }
-
-    /// Starts the new process, and returns it with its version when it is ready.
-    async fn start_child(&self, files: &NamedFds) -> anyhow::Result<(NewProcess, String)> {
-        let child = NewProcess::start(&self.binary, &self.arguments).await?;
-        match send_named(&child.socket, files).await {
-            // The process has exited, and the next message says why.
-            Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {}
-            sent => sent.context("cannot pass the sockets")?,
-        }
-        let (response, _) = receive(&child.socket).await?;
-        match response.strip_prefix(READY) {
-            Some(version) => Ok((child, version.trim().to_owned())),
-            None if response.is_empty() => bail!("it was killed"),
-            None => bail!(response),
-        }
     }
 
     fn notify(&self, state: NotifyState<'_>) {
         if self.signals.is_some() {
             systemd::notify(state);
         }
+    }
+}
+
+/// Gives the proxy's file descriptors to `start_child`. Stops accepting if that returns a process that is ready.
+async fn hand_over<T, F>(
+    hot_restart: &HotRestart,
+    egress: Option<&Egress>,
+    start_child: impl FnOnce(NamedFds) -> F,
+) -> anyhow::Result<T>
+where
+    F: Future<Output = anyhow::Result<T>>,
+{
+    let save_names = || egress.map_or(Ok(()), Egress::save_names).context("cannot save the resolved names");
+    save_names()?;
+    let mut files = hot_restart.files()?;
+    let parents = files.entry(HotRestart::PARENTS.to_owned()).or_default();
+    parents.retain(is_connected);
+    let (child_socket, own) = pair()?;
+    let child_socket = into_async(child_socket)?;
+    ioctl_fionbio(&own, true)?;
+    parents.push(own);
+    let evicted = parents.drain(..parents.len().saturating_sub(PARENTS_MAX)).count();
+
+    let started = timeout(READY_TIMEOUT, start_child(files)).await;
+    let child = started.map_err(|_| anyhow!("it is not ready after {READY_TIMEOUT:?}: see the proxy's log"))??;
+    // Again, for the names that the application has resolved meanwhile.
+    save_names()?;
+    hot_restart.mark_replaced(child_socket);
+    if evicted > 0 {
+        tracing::warn!(max = PARENTS_MAX, "too many replaced processes, the oldest closes its connections");
+    }
+    Ok(child)
+}
+
+/// Sends file descriptors to a new process, and returns its version when it is ready.
+pub(crate) async fn pass_files(child: &UnixDatagram, files: NamedFds) -> anyhow::Result<String> {
+    match send_named(child, &files).await {
+        // The process has exited, and the next message says why.
+        Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {}
+        sent => sent.context("cannot pass the sockets")?,
+    }
+    let (response, _) = receive(child).await?;
+    match response.strip_prefix(READY) {
+        Some(version) => Ok(version.trim().to_owned()),
+        None if response.is_empty() => bail!("it was killed"),
+        None => bail!(response),
+    }
+}
+
+/// In a new process that has reported that it is ready: waits until the parent has stopped accepting, and closed the socket.
+async fn finish_taking_over(parent: &UnixDatagram, hot_restart: &HotRestart, egress: Option<&Egress>) {
+    let _closed = receive(parent).await;
+    hot_restart.mark_taken_over();
+    if let Some(Err(error)) = egress.map(Egress::load_names) {
+        tracing::warn!(%error, "cannot take over the names that were resolved during the hot restart");
     }
 }
 

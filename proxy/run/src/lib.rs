@@ -5,7 +5,7 @@
 //! Out:  listening sockets for the proxy.
 //!
 //! - [`run()`] starts an application in a network namespace. [`RedirectRules`] captures a service in the host's network namespace.
-//! - [`pod`] captures a Kubernetes pod, whose rules do not depend on a process.
+//! - [`pod`] captures a Kubernetes pod, whose rules do not depend on a process. [`sandbox`] starts its proxy for the node agent.
 //! - [`HotRestarter`] hands the sockets of a running proxy over to its child process.
 //! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. The [`FailClosedRules`] stay,
 //!   so that no traffic bypasses the sidecar.
@@ -21,6 +21,7 @@ pub mod huge_pages;
 pub mod open_files;
 pub mod pod;
 mod reserved_port;
+pub mod sandbox;
 mod subprocess;
 mod workload;
 
@@ -29,6 +30,7 @@ pub use host_capture::{FailClosedRules, RedirectRules};
 pub use host_network::{host_upstream, uid_of};
 pub use hot_restart::{
     HotRestarter,
+    node_proxy::NodeProxyRestarter,
     reload::{ReloadSummary, RunningProxy},
 };
 pub use reserved_port::{default_port, port_candidates, reserve_port};

@@ -1,4 +1,4 @@
-//! Captures the traffic of a Kubernetes pod: `proxy redirect` and `proxy sidecar --pod`.
+//! Captures the traffic of a Kubernetes pod: the rules that `proxy redirect` or the node agent installs, and `proxy sidecar --pod`.
 //!
 //! - The rules belong to the pod's network namespace. While no proxy runs, the redirected connections are refused.
 //! - They cover IPv4 and IPv6. The sidecar accepts inbound connections only by IPv4, so the others are refused.
@@ -10,11 +10,16 @@ use std::{
     fs,
     net::{IpAddr, Ipv4Addr},
     num::ParseIntError,
+    time::Duration,
 };
 
 use anyhow::{Context, bail};
 use ipnet::IpNet;
 use proxy::{Config, InboundUpstream};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    time::sleep,
+};
 use types::{
     names::INBOUND_SOURCE,
     pod::{DNS_PORT, INBOUND_PORT, OUTBOUND_PORT, PROXY_UID, REDIRECT_PROBE_ADDRESS, STATUS_PORT, encode_caller},
@@ -28,9 +33,11 @@ use crate::{
 
 /// The virtual IPs that the sidecar's DNS proxy gives to names of the mesh.
 const VIRTUAL_IPS: &str = "240.0.0.0/4";
+/// The sysctl by which an accepted socket gets the mark of its SYN.
+const INHERIT_MARKS: &str = "/proc/sys/net/ipv4/tcp_fwmark_accept";
 
 /// Which connections of a pod go through its sidecar.
-#[derive(Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Parser)]
 pub struct Redirect {
     /// Address of the pod, which a sidecar with --original-source needs
     #[arg(long, value_name = "IP")]
@@ -50,6 +57,18 @@ pub struct Redirect {
     /// Destination ports whose connections bypass the sidecar
     #[arg(long, value_name = "PORT,…", value_parser = ports)]
     exclude_outbound_ports: Option<List<u16>>,
+}
+
+/// What the rules need to know of a proxy that the node agent runs.
+#[derive(Debug)]
+pub struct NodeProxy {
+    /// The proxy's user.
+    pub uid: u32,
+    /// Expressions of nftables, one of which matches the sockets of the proxy's cgroup. An application that runs as root can become any
+    /// user, but it cannot leave its cgroup.
+    pub cgroup_matches: Vec<String>,
+    /// The ports of the pod's probes.
+    pub probe_ports: Vec<u16>,
 }
 
 /// The items of one value of a flag, which may be none. For clap, a `Vec` would be a repeated flag.
@@ -72,21 +91,98 @@ fn ranges(text: &str) -> Result<List<IpNet>, String> {
 }
 
 impl Redirect {
-    /// Installs the rules in this network namespace. It replaces earlier ones in the same transaction.
-    pub fn install(&self) -> anyhow::Result<()> {
-        let resolv_conf = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-        let script = self.script(&name_servers(&resolv_conf));
-        let dns_zone = dns_zone_chain(&format!("!= {PROXY_UID}"), DNS_PORT);
-        nft(&["-f", "-"], &format!("{script}\ntable inet meshstore {{ {dns_zone} }}\n"))
+    /// Installs the rules in this thread's network namespace. It replaces earlier ones in the same transaction. Without `node_proxy`, they
+    /// are for a sidecar.
+    pub fn install(&self, resolv_conf: &str, node_proxy: Option<&NodeProxy>) -> anyhow::Result<()> {
+        if node_proxy.is_some() {
+            fs::write(INHERIT_MARKS, "1").context(INHERIT_MARKS)?;
+        }
+        let uid = node_proxy.map_or(PROXY_UID, |proxy| proxy.uid);
+        let script = self.script(uid, &name_servers(resolv_conf));
+        let of_node_proxy = node_proxy.map(|proxy| self.node_proxy_script(proxy)).unwrap_or_default();
+        let dns_zone = dns_zone_chain(&format!("!= {uid}"), DNS_PORT);
+        nft(&["-f", "-"], &format!("{script}\n{of_node_proxy}\ntable inet meshstore {{ {dns_zone} }}\n"))
             .context("cannot redirect the pod's connections, which needs nftables and CAP_NET_ADMIN")
     }
 
+    /// Rules that redirect no new connection. The open ones need some rules, because the kernel stops translating addresses without any.
+    pub fn nothing(address: Ipv4Addr) -> Self {
+        Self {
+            address: Some(address),
+            include_inbound_ports: Some([].into()),
+            include_outbound_cidrs: Some([].into()),
+            ..Self::default()
+        }
+    }
+
+    /// Whether the inbound connections to a port are redirected.
+    pub fn captures_inbound(&self, port: u16) -> bool {
+        let contains = |ports: &List<u16>| ports.contains(&port);
+        port != STATUS_PORT
+            && self.include_inbound_ports.as_ref().is_none_or(contains)
+            && !self.exclude_inbound_ports.as_ref().is_some_and(contains)
+    }
+
+    /// The rules of a chain that applies `action` to the captured inbound ports.
+    fn inbound_rules(&self, action: &str) -> String {
+        let mut rules = vec![format!("tcp dport {STATUS_PORT} return")];
+        rules.extend(by_port(self.exclude_inbound_ports.as_deref(), "return"));
+        rules.extend(by_port(self.include_inbound_ports.as_deref(), action));
+        rules.extend(self.include_inbound_ports.is_none().then(|| action.to_owned()));
+        rules.join("\n")
+    }
+
+    /// What a pod needs besides [`Self::script`] if it may be running already.
+    fn node_proxy_script(&self, NodeProxy { uid, cgroup_matches, probe_ports }: &NodeProxy) -> String {
+        const SYN: &str = "tcp flags & (syn|ack) == syn";
+        const NO_SYN: &str = "tcp flags & (syn|ack) != syn";
+        let in_cgroup: Vec<_> = cgroup_matches.iter().map(|matches| format!("{matches} return")).collect();
+        let in_cgroup = in_cgroup.join("\n");
+        let probed: Vec<_> = probe_ports.iter().copied().filter(|port| self.captures_inbound(*port)).collect();
+        let probed = by_port(Some(&probed), "goto probed_port").join("\n");
+        // The proxy recognizes the kubelet by its source port, which a redirect changes if it is taken. So the socket gets the original as
+        // its mark. nftables 1.0 cannot assign a port to a mark, except bit by bit.
+        let bits = (0..u16::BITS).map(|bit| format!("tcp sport & {0} != 0 meta mark set meta mark | {0}", 1 << bit));
+        let mark_source_port = bits.collect::<Vec<_>>().join("\n");
+        let drop_captured = self.inbound_rules("drop");
+        format!(
+            "table inet meshstore {{
+               chain proxy_user {{
+                 {in_cgroup}
+                 reject
+               }}
+               chain check_user {{
+                 type filter hook output priority 0
+                 meta skuid {uid} {SYN} goto proxy_user
+                 meta skuid {uid} udp dport 53 goto proxy_user
+               }}
+               chain probed_port {{
+                 {mark_source_port}
+                 # A TCP probe must fail while the application does not listen. The outbound port refuses, since it is bound to loopback.
+                 socket wildcard {{ 0, 1 }} return
+                 meta l4proto tcp redirect to :{OUTBOUND_PORT}
+               }}
+               chain probes {{
+                 {probed}
+               }}
+               chain not_redirected {{
+                 {drop_captured}
+               }}
+             }}
+             insert rule inet meshstore prerouting fib daddr type local jump probes
+             # To conntrack, an earlier connection is new with its next packet. A redirect would reset it (istio/istio#48876).
+             insert rule inet meshstore prerouting {NO_SYN} return
+             insert rule inet meshstore output {NO_SYN} return
+             # If that next packet closes the connection, conntrack finds it invalid.
+             insert rule inet meshstore input ct state invalid tcp flags & (fin|rst) != 0 socket wildcard 0 accept
+             # A client could send a bare ACK first, so that conntrack takes its SYN for a packet of an earlier connection.
+             add rule inet meshstore input iif != lo {SYN} ct status & dnat == 0 goto not_redirected
+            "
+        )
+    }
+
     /// The input of `nft`. A redirect loses the destination of a datagram, so only queries to the pod's own DNS servers are captured.
-    fn script(&self, name_servers: &[Ipv4Addr]) -> String {
-        let by_port = |ports: Option<&[u16]>, verdict: &str| -> Vec<String> {
-            let rule = |port| format!("meta l4proto {{ tcp, udp }} th dport {port} {verdict}");
-            ports.into_iter().flatten().map(rule).collect()
-        };
+    fn script(&self, uid: u32, name_servers: &[Ipv4Addr]) -> String {
         let by_range = |ranges: Option<&[IpNet]>, verdict: &str| -> Vec<String> {
             let rule = |range: &IpNet| {
                 let family = if range.addr().is_ipv4() { "ip" } else { "ip6" };
@@ -94,10 +190,7 @@ impl Redirect {
             };
             ranges.into_iter().flatten().map(rule).collect()
         };
-        let to_inbound = format!("meta l4proto tcp redirect to :{INBOUND_PORT}");
-        let mut inbound = by_port(self.exclude_inbound_ports.as_deref(), "return");
-        inbound.extend(by_port(self.include_inbound_ports.as_deref(), &to_inbound));
-        inbound.extend(self.include_inbound_ports.is_none().then_some(to_inbound));
+        let inbound = self.inbound_rules(&format!("meta l4proto tcp redirect to :{INBOUND_PORT}"));
 
         let to_outbound = format!("meta l4proto tcp redirect to :{OUTBOUND_PORT}");
         let included = self.include_outbound_cidrs.as_deref();
@@ -114,15 +207,14 @@ impl Redirect {
                 to_outbound
             });
         }
-        let [inbound, outbound] = [inbound, outbound].map(|rules| rules.join("\n"));
-        let [to_application, from_caller] = self.address.map(original_source_rules).unwrap_or_default();
+        let outbound = outbound.join("\n");
+        let [to_application, from_caller] = self.address.map(|pod| original_source_rules(uid, pod)).unwrap_or_default();
         // NAT skips a packet that conntrack finds invalid. It would reach the application's port.
         format!(
             "add table inet meshstore
              delete table inet meshstore
              table inet meshstore {{
                chain inbound {{
-                 tcp dport {STATUS_PORT} return
                  {inbound}
                }}
                chain outbound {{
@@ -138,8 +230,8 @@ impl Redirect {
                  ip daddr {} tcp dport {} redirect to :{STATUS_PORT}
                  ip daddr 127.0.0.0/8 return
                  ip6 daddr ::1 return
-                 meta skuid {PROXY_UID} ip saddr != {INBOUND_SOURCE} fib daddr type local goto inbound
-                 meta skuid {PROXY_UID} return
+                 meta skuid {uid} ip saddr != {INBOUND_SOURCE} fib daddr type local goto inbound
+                 meta skuid {uid} return
                  fib daddr type local return
                  goto outbound
                }}
@@ -159,8 +251,34 @@ impl Redirect {
     }
 }
 
+/// Whether this thread's network namespace has the rules.
+pub fn has_rules() -> bool {
+    nft(&["list", "chain", "inet", "meshstore", "inbound"], "").is_ok()
+}
+
+/// Removes the rules from this thread's network namespace, if it has them.
+pub fn remove_rules() -> anyhow::Result<()> {
+    fs::write(INHERIT_MARKS, "0").context(INHERIT_MARKS)?;
+    nft(&["-f", "-"], "add table inet meshstore\ndelete table inet meshstore\n")
+}
+
+/// Waits without any privilege until the rules exist. It must run before the sidecar, because it listens on the status port.
+pub async fn wait_for_rules() -> anyhow::Result<()> {
+    const INTERVAL: Duration = Duration::from_millis(20);
+    let _status_port = TcpListener::bind((Ipv4Addr::LOCALHOST, STATUS_PORT)).await?;
+    while TcpStream::connect(REDIRECT_PROBE_ADDRESS).await.is_err() {
+        sleep(INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn by_port(ports: Option<&[u16]>, verdict: &str) -> Vec<String> {
+    let rule = |port| format!("meta l4proto {{ tcp, udp }} th dport {port} {verdict}");
+    ports.into_iter().flatten().map(rule).collect()
+}
+
 /// The rules that undo [`encode_caller`]: for the destination, and for the source.
-fn original_source_rules(pod: Ipv4Addr) -> [String; 2] {
+fn original_source_rules(uid: u32, pod: Ipv4Addr) -> [String; 2] {
     let [sources, _] = encode_caller(Ipv4Addr::UNSPECIFIED);
     // Before Linux 6.13, nftables combines an address only with a constant. So each first octet has a rule.
     let decode = |octet| {
@@ -170,7 +288,7 @@ fn original_source_rules(pod: Ipv4Addr) -> [String; 2] {
     };
     let decode: Vec<_> = (1..=u8::MAX).map(decode).collect();
     [
-        format!("meta skuid {PROXY_UID} ip saddr {sources}/24 dnat ip to {pod}"),
+        format!("meta skuid {uid} ip saddr {sources}/24 dnat ip to {pod}"),
         format!("ip saddr != {sources}/24 return\n{}", decode.concat()),
     ]
 }
@@ -201,7 +319,7 @@ mod tests {
     #[test]
     fn an_empty_list_includes_nothing_and_a_missing_one_everything() {
         let redirects = |redirect: Redirect| {
-            let script = redirect.script(&name_servers("search a\nnameserver 10.96.0.10\nnameserver ::1\n"));
+            let script = redirect.script(PROXY_UID, &name_servers("search a\nnameserver 10.96.0.10\nnameserver ::1\n"));
             [INBOUND_PORT, OUTBOUND_PORT, DNS_PORT].map(|port| script.matches(&format!("redirect to :{port}")).count())
         };
         let including = |inbound, outbound| Redirect {

@@ -17,10 +17,11 @@ macro_rules! chart_file {
 pub(super) const DEFAULT_VALUES: &str = chart_file!("values.yaml");
 pub(super) const SCHEMA: &str = chart_file!("values.schema.json");
 /// In the order in which their objects are applied.
-const TEMPLATES: [&str; 5] = [
+const TEMPLATES: [&str; 6] = [
     chart_file!("templates/crds.yaml"),
     chart_file!("templates/rbac.yaml"),
     chart_file!("templates/servers.yaml"),
+    chart_file!("templates/node-agent.yaml"),
     chart_file!("templates/prometheus.yaml"),
     chart_file!("templates/webhooks.yaml"),
 ];
@@ -100,7 +101,7 @@ mod tests {
     use k8s_openapi::{
         api::{
             admissionregistration::v1::{MutatingWebhookConfiguration, ValidatingWebhookConfiguration},
-            apps::v1::StatefulSet,
+            apps::v1::{DaemonSet, StatefulSet},
             rbac::v1::ClusterRole,
         },
         apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
@@ -130,6 +131,7 @@ mod tests {
         assert_eq!(pod["spec"]["tolerations"][0]["operator"], "Exists");
         assert_eq!(pod["metadata"]["labels"]["team"], "a");
         rendered::<ClusterRole>(values);
+        rendered::<DaemonSet>("nodeAgent: {enabled: true}");
         assert_eq!(rendered::<CustomResourceDefinition>("crds: {istio: false}")["spec"]["group"], "meshstore.io");
         let template = |values| rendered::<StatefulSet>(values)["spec"]["template"].take();
         assert_eq!(template("servers: 1"), template("servers: 3"), "the only server must not restart");
@@ -138,7 +140,7 @@ mod tests {
     #[test]
     fn only_injection_fails_closed_and_only_by_a_label() {
         for istio_injection in [false, true] {
-            let values = format!("istioInjection: {istio_injection}");
+            let values = format!("istioInjection: {istio_injection}\nnodeAgent: {{enabled: true, istioAmbient: true}}");
             let mutating = rendered::<MutatingWebhookConfiguration>(&values);
             for webhook in items(&mutating["webhooks"]) {
                 let selectors = format!("{}{}", webhook["namespaceSelector"], webhook["objectSelector"]);

@@ -59,6 +59,9 @@ pub enum InstallError {
     /// The servers are too old for the chart.
     #[error("release 0.3.0 has installed this mesh. Upgrade it by --image first, with the same number of servers")]
     UpgradeFirst,
+    /// A pod has no proxy whose log could be read.
+    #[error("the pod has no sidecar, and its node has no node agent")]
+    NoProxy,
     /// The timeout has expired.
     #[error("timed out: {0}")]
     Timeout(String),
@@ -100,8 +103,10 @@ impl Cluster {
 
     /// Returns whether the object existed.
     pub(super) async fn delete(&self, manifest: &Value) -> Result<bool, InstallError> {
-        let deleted =
-            ignore_not_found(call(self.api(manifest).delete(name(manifest), &DeleteParams::background())).await);
+        // A deletion in the foreground tells the node agents that no other agents follow them.
+        let parameters =
+            if manifest["kind"] == "DaemonSet" { DeleteParams::foreground() } else { DeleteParams::background() };
+        let deleted = ignore_not_found(call(self.api(manifest).delete(name(manifest), &parameters)).await);
         Ok(deleted.map_err(|error| failed("delete", &object_ref(manifest), &error))?.is_some())
     }
 
@@ -171,6 +176,6 @@ fn ignore_not_found<T>(result: Result<T, WriteError>) -> Result<Option<T>, Write
     }
 }
 
-fn failed(verb: &str, what: &str, error: &WriteError) -> InstallError {
+pub(super) fn failed(verb: &str, what: &str, error: &WriteError) -> InstallError {
     InstallError::Api { action: format!("{verb} {what}"), reason: error.to_string() }
 }

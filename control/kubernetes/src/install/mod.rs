@@ -9,6 +9,7 @@
 mod chart;
 mod cluster;
 mod precheck;
+mod proxy_log;
 mod readiness;
 mod values;
 
@@ -29,15 +30,16 @@ pub use self::{
 };
 use crate::{
     json::text,
-    names::{CA_SECRET, SERVER, SERVERS_MAX, TRUST_BUNDLE_CONFIG_MAP, server_name},
+    names::{CA_SECRET, PROXY_GATE, SERVER, SERVERS_MAX, TRUST_BUNDLE_CONFIG_MAP, server_name},
     server_pod::installed_namespace,
+    settings::ProxyValues,
     watched::call,
 };
 
 /// The annotation of the servers' namespace that has the chosen [`Values`]. Like the volumes, it outlasts an uninstallation.
 const VALUES_ANNOTATION: &str = "meshstore.io/install-options";
-/// How long `--purge` waits for the deletion of the volumes.
-const PURGE_TIMEOUT: Duration = Duration::from_mins(3);
+/// How long to wait for the deletion of the volumes, or of the node agents.
+const DELETE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// What installing would apply to one cluster.
 #[derive(Debug)]
@@ -76,7 +78,9 @@ impl Plan {
         if installed.as_ref().is_some_and(|installed| installed.0["mtls"] != chosen.0["mtls"]) {
             return Err(InstallError::MtlsChanged);
         }
-        let precheck = Precheck::run(cluster, &namespace, chosen.complete()?["istioInjection"] == true).await?;
+        let proxies: ProxyValues =
+            serde_json::from_value(chosen.complete()?).map_err(|error| InstallError::Values(error.to_string()))?;
+        let precheck = Precheck::run(cluster, &namespace, proxies.labels()).await?;
         if chosen.0["mtls"].is_null() {
             // STRICT would cut off the callers that run already, until they get sidecars.
             chosen.0["mtls"] = json!(if precheck.has_workloads { "permissive" } else { "strict" });
@@ -85,7 +89,8 @@ impl Plan {
         own["metadata"]["annotations"] = json!({VALUES_ANNOTATION: chosen.0.to_string()});
         // Any other namespace may have other pods, too.
         if namespace == SYSTEM_NAMESPACE {
-            own["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": "restricted"});
+            let standard = if proxies.node_agent.enabled { "privileged" } else { "restricted" };
+            own["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": standard});
         }
         let mut manifests = vec![own];
         for object in chart::render(&namespace, &values)? {
@@ -112,12 +117,14 @@ impl Plan {
         let is_webhooks = |object: &Value| text(&object["kind"]).ends_with("WebhookConfiguration");
         let (others, webhooks) = self.manifests.split_at(self.manifests.partition_point(|one| !is_webhooks(one)));
         apply_all(cluster, others, report).await?;
+        readiness::wait(deadline, report, || readiness::of_servers(cluster, &self.namespace)).await?;
+        apply_all(cluster, webhooks, report).await?;
+        readiness::wait(deadline, report, || readiness::of_webhooks(cluster, webhooks)).await?;
+        // Only now, because the pods of node agents that are turned off need a server while they leave the mesh.
         let mut turned_off = all_objects(&self.namespace)?;
         turned_off.retain(|object| !self.manifests.iter().any(|kept| object_ref(kept) == object_ref(object)));
         delete_all(cluster, &turned_off, report).await?;
-        readiness::wait(deadline, report, || readiness::of_servers(cluster, &self.namespace)).await?;
-        apply_all(cluster, webhooks, report).await?;
-        readiness::wait(deadline, report, || readiness::of_webhooks(cluster, webhooks)).await
+        readiness::wait(deadline, report, || readiness::of_node_agents(cluster, &self.namespace)).await
     }
 }
 
@@ -155,7 +162,11 @@ fn installed_values(namespace: &Value) -> Option<Values> {
 
 /// All objects that the chart can have, except the CRDs, in the order in which they are deleted.
 fn all_objects(namespace: &str) -> Result<Vec<Value>, InstallError> {
-    let all = json!({"crds": {"istio": false, "meshstore": false}, "prometheus": {"podMonitors": true, "rules": true}});
+    let all = json!({
+        "crds": {"istio": false, "meshstore": false},
+        "nodeAgent": {"enabled": true},
+        "prometheus": {"podMonitors": true, "rules": true},
+    });
     Ok(chart::render(namespace, &Values(all).complete()?)?.into_iter().rev().collect())
 }
 
@@ -182,6 +193,15 @@ async fn delete_all(cluster: &Cluster, objects: &[Value], report: &dyn Fn(&str))
         if cluster.delete(object).await? {
             report(&format!("{} deleted", object_ref(object)));
         }
+        // The node agents need their permissions until they have taken their pods out of the mesh. The agent of a dead node never does.
+        if object["kind"] == "DaemonSet" {
+            match wait_until_deleted(cluster, std::slice::from_ref(object), report).await {
+                Err(InstallError::Timeout(_)) => {
+                    report("Warning: a node agent has not stopped, so its proxies may run until the node reboots");
+                }
+                other => other?,
+            }
+        }
     }
     Ok(())
 }
@@ -191,7 +211,7 @@ async fn delete_all(cluster: &Cluster, objects: &[Value], report: &dyn Fn(&str))
 pub struct Uninstalled {
     /// The namespace of the servers.
     pub namespace: String,
-    /// The pods that still run a proxy, as `NAMESPACE/NAME`.
+    /// The pods that still have a container of the mesh, as `NAMESPACE/NAME`.
     pub pods: Vec<String>,
 }
 
@@ -209,7 +229,7 @@ pub async fn uninstall(
     if purge {
         delete_state(cluster, &namespace, report).await?;
     }
-    let with_proxy = |pod: &Value| runs_proxy(pod).then(|| full_name(pod));
+    let with_proxy = |pod: &Value| needs_mesh(pod).then(|| full_name(pod));
     let pods = cluster.list(&ApiResource::erase::<Pod>(&()), with_proxy).await?.unwrap_or_default();
     Ok(Uninstalled { namespace, pods })
 }
@@ -232,21 +252,25 @@ async fn delete_state(cluster: &Cluster, namespace: &str, report: &dyn Fn(&str))
     let trust_bundles = cluster.list(&ApiResource::erase::<Namespace>(&()), trust_bundle).await?;
     delete_all(cluster, &trust_bundles.unwrap_or_default(), &|_| ()).await?;
     // A new installation would fail while one of them is terminating.
+    wait_until_deleted(cluster, &state, report).await
+}
+
+async fn wait_until_deleted(cluster: &Cluster, objects: &[Value], report: &dyn Fn(&str)) -> Result<(), InstallError> {
     let remaining = || async {
-        for object in &state {
+        for object in objects {
             if !cluster.get(object).await?.is_null() {
                 return Ok(Some(format!("{} is terminating", object_ref(object))));
             }
         }
         Ok(None)
     };
-    readiness::wait(Instant::now() + PURGE_TIMEOUT, report, remaining).await
+    readiness::wait(Instant::now() + DELETE_TIMEOUT, report, remaining).await
 }
 
-fn runs_proxy(pod: &Value) -> bool {
+fn needs_mesh(pod: &Value) -> bool {
     let lists = ["initContainers", "containers"].into_iter().filter_map(|list| pod["spec"][list].as_array());
     !matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
-        && lists.flatten().any(|container| container["name"] == CONTAINER)
+        && lists.flatten().any(|container| container["name"] == CONTAINER || container["name"] == PROXY_GATE)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use types::ClusterDomain;
 
 use super::cluster::{Cluster, InstallError, object_ref};
 use crate::{
-    ignored::{Ignored, ignored_settings},
+    ignored::{HonouredLabels, Ignored, ignored_settings},
     json::text,
     syncer::{self, Source},
 };
@@ -33,7 +33,7 @@ impl Precheck {
     pub(super) async fn run(
         cluster: &Cluster,
         own_namespace: &str,
-        istio_injection: bool,
+        labels: HonouredLabels,
     ) -> Result<Self, InstallError> {
         let mut found = Self::default();
         let mut rejected = Vec::new();
@@ -44,8 +44,7 @@ impl Precheck {
                     let namespace = text(&object["metadata"]["namespace"]);
                     found.has_workloads |=
                         source == Source::Pod && !namespace.starts_with("kube-") && namespace != own_namespace;
-                    for setting in ignored_settings(source.name(), &object["metadata"], own_namespace, istio_injection)
-                    {
+                    for setting in ignored_settings(source.name(), &object["metadata"], own_namespace, labels) {
                         found.ignored.entry(setting).or_default().push(object_ref(object));
                     }
                     let errors = syncer::review(object, &ClusterDomain::default()).errors;

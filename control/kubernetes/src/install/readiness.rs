@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::cluster::{Cluster, InstallError, reference};
 use crate::{
     json::text,
-    names::{SERVER, WEBHOOK_PORT, server_name},
+    names::{NODE_AGENT, SERVER, WEBHOOK_PORT, server_name},
 };
 
 /// The name of the webhook that validates namespaces. Unlike the other one, it needs no CRD.
@@ -87,6 +87,15 @@ fn server_unready_reason(pod: &Value, claim: &Value) -> Option<String> {
         Some(message) => format!("the server is not ready: {message}"),
         None => "the server is starting".to_owned(),
     })
+}
+
+/// Why no node agent runs, if there should be any. One is enough, because a rolling update may take hours, and a node may be down.
+pub(super) async fn of_node_agents(cluster: &Cluster, namespace: &str) -> Result<Option<String>, InstallError> {
+    let set = cluster.get(&reference("apps/v1", "DaemonSet", namespace, NODE_AGENT)).await?;
+    let count = |field: &str| set["status"][field].as_u64().unwrap_or_default();
+    let is_observed = set["status"]["observedGeneration"] == set["metadata"]["generation"];
+    let is_ready = set.is_null() || (is_observed && count("numberAvailable") > 0);
+    Ok((!is_ready).then(|| format!("the pods of the DaemonSet {NODE_AGENT} are starting")))
 }
 
 /// Why the API server cannot call the webhooks.

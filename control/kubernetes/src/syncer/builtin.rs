@@ -25,6 +25,7 @@ use super::object::{ObjectDetails, id};
 use crate::{
     json::{items, pick, text},
     names::PROXYLESS_FLAG,
+    node,
 };
 
 /// The labels of a node that have its region, zone and subzone. Source: Istio.
@@ -152,7 +153,7 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
     let own = metadata["labels"].as_object().into_iter().flatten();
     let own = own.filter(|(key, _)| !is_internal_label(key) && *key != GROUP_LABEL);
     let mut labels: BTreeMap<_, _> = own.map(|(key, value)| (key.clone(), text(value).to_owned())).collect();
-    let tls_mode = tls_mode(spec);
+    let tls_mode = tls_mode(pod);
     let state = state(pod);
     let is_outbound_only = metadata["annotations"]["traffic.sidecar.istio.io/includeInboundPorts"] == "";
     let added = [
@@ -191,11 +192,12 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
 }
 
 /// `None` without a proxy. Callers map only the addresses of proxies to identities, so a pod with its node's address has none.
-fn tls_mode(spec: &Value) -> Option<&'static str> {
+fn tls_mode(pod: &Value) -> Option<&'static str> {
+    let spec = &pod["spec"];
     let has_proxy = |containers: &str| items(&spec[containers]).iter().any(|container| container["name"] == CONTAINER);
     if spec["hostNetwork"] == true {
         None
-    } else if has_proxy("initContainers") {
+    } else if has_proxy("initContainers") || node::is_in_mesh(pod) {
         Some("istio")
     } else {
         has_proxy("containers").then_some(GATEWAY_TLS_MODE)

@@ -1,10 +1,10 @@
 //! Adds the sidecar to a pod: a pure function of the pod and its namespace.
 //!
 //! - The first init container redirects the pod's traffic, and the second is the sidecar. So all others are in the mesh.
+//! - With the node agent, the first init container is a gate: it only waits for the agent. A pod whose proxy the agent runs gets only a gate.
 //! - Injecting again only covers the containers that other webhooks have added. Their changes to ours stay.
 //! - The pod stays JSON, which keeps the fields of a newer Kubernetes.
 
-mod prometheus;
 mod proxyless;
 
 use k8s_openapi::{
@@ -17,9 +17,10 @@ use types::pod::{CONTAINER, PRE_STOP_DELAY, PRE_STOP_PATH, PROBE_PATH, PROXY_UID
 
 use crate::{
     annotations::{Annotations, InvalidValue, boolean},
-    json::{add_named, entries, items, text},
-    names::{INJECT_LABEL, ISTIO_INJECT_LABEL},
-    proxy_container,
+    json::{add_named, items, pick, text},
+    names::{INJECT_LABEL, ISTIO_INJECT_LABEL, PROXY_GATE, RULES_GATE},
+    node, proxy_container,
+    proxy_flags::{self, PROBE_KINDS, Probe},
     proxy_resources::ProxyResources,
     settings::Settings,
 };
@@ -43,7 +44,7 @@ pub(super) enum InjectionError {
     ProxyUser { container: String, field: &'static str },
     #[error(
         "the namespace enforces the Pod Security Standard {0}, which forbids the init container that redirects traffic: it needs \
-         NET_ADMIN, and meshstore has no node agent yet. Enforce privileged, or label the pod {INJECT_LABEL}=disabled"
+         NET_ADMIN. Install the mesh with the value nodeAgent.enabled, or label the pod {INJECT_LABEL}=disabled"
     )]
     PodSecurity(String),
 }
@@ -78,7 +79,8 @@ impl Injector<'_> {
         let annotations = Annotations::of_pod(&pod["metadata"]["annotations"])?;
         let is_proxyless = annotations.is_proxyless;
         let standard = text(&self.namespace["labels"][ENFORCE_LABEL]);
-        if matches!(standard, "baseline" | "restricted") && !is_proxyless {
+        let has_node_agent = self.settings.proxies.node_agent.enabled;
+        if matches!(standard, "baseline" | "restricted") && !is_proxyless && !has_node_agent {
             return Err(InjectionError::PodSecurity(standard.to_owned()));
         }
         let mut warnings = self.settings.warnings("Pod", &pod["metadata"]);
@@ -89,8 +91,14 @@ impl Injector<'_> {
         let mut init = items(&spec["initContainers"]).to_vec();
         let mut containers = items(&spec["containers"]).to_vec();
         let mut sidecar = remove(&mut init, CONTAINER).unwrap_or_default();
-        let redirect =
-            remove(&mut init, REDIRECT).or_else(|| (!is_proxyless).then(|| self.redirect(&annotations, &sidecar)));
+        // A pod with the labels of both modes gets a sidecar.
+        remove(&mut init, PROXY_GATE);
+        let redirect = match remove(&mut init, REDIRECT).or_else(|| remove(&mut init, RULES_GATE)) {
+            None if is_proxyless => None,
+            None if has_node_agent => Some(self.gate(RULES_GATE, "rules", &sidecar["resources"])),
+            None => Some(self.redirect(&annotations, &sidecar)),
+            existing => existing,
+        };
 
         let mut flags = items(&sidecar["args"]).to_vec();
         for container in init.iter_mut().chain(&mut containers) {
@@ -101,9 +109,7 @@ impl Injector<'_> {
             check_user(container, &spec["securityContext"])?;
             warnings.extend(warnings_of(container));
             if !annotations.keeps_probes {
-                flags.extend(
-                    ["readiness", "liveness", "startup"].into_iter().filter_map(|kind| rewrite_probe(container, kind)),
-                );
+                flags.extend(PROBE_KINDS.into_iter().filter_map(|kind| rewrite_probe(container, kind)));
             }
         }
         sidecar["args"] = flags.into();
@@ -113,10 +119,52 @@ impl Injector<'_> {
         for volume in proxy_container::volumes().into_iter().chain(is_proxyless.then(proxyless::volume)) {
             add_named(&mut spec["volumes"], volume);
         }
+        self.add_pull_secrets(spec);
+        Ok(InjectedPod { pod, warnings })
+    }
+
+    /// Prepares a pod whose proxy the node agent runs. Its probes stay as they are, because the pod may leave the mesh while it runs.
+    pub(super) fn add_proxy_gate(&self, pod: &Value) -> Result<InjectedPod, InjectionError> {
+        // This checks all types, as in `inject`.
+        Pod::deserialize(pod)?;
+        let mut pod = pod.clone();
+        if pod["spec"]["hostNetwork"] == true || node::has_container(&pod, CONTAINER) {
+            return Ok(InjectedPod { pod, warnings: Vec::new() });
+        }
+        let mut warnings = self.settings.warnings("Pod", &pod["metadata"]);
+        if !Annotations::of_pod(&pod["metadata"]["annotations"])?.resources.limits.is_empty() {
+            warnings.push(
+                "the node agent takes the limits of a proxy only from the annotations of its namespace".to_owned(),
+            );
+        }
+        let spec = &mut pod["spec"];
+        warnings.extend(items(&spec["containers"]).iter().flat_map(warnings_of));
+        let mut init = items(&spec["initContainers"]).to_vec();
+        // The resources of any container of the pod add nothing to the pod's own, and keep its QoS class.
+        let resources = ["requests", "limits"]
+            .map(|kind| (kind, pick(&spec["containers"][0]["resources"][kind], &["cpu", "memory"])));
+        let gate = remove(&mut init, PROXY_GATE)
+            .unwrap_or_else(|| self.gate(PROXY_GATE, "proxy", &Value::from_iter(resources)));
+        spec["initContainers"] = [gate].into_iter().chain(init).collect();
+        delay_termination(spec);
+        self.add_pull_secrets(spec);
+        Ok(InjectedPod { pod, warnings })
+    }
+
+    fn add_pull_secrets(&self, spec: &mut Value) {
         for secret in &self.settings.proxies.image_pull_secrets {
             add_named(&mut spec["imagePullSecrets"], json!(secret));
         }
-        Ok(InjectedPod { pod, warnings })
+    }
+
+    /// The init container that waits for the node agent. The kubelet runs it again for each new network namespace, as after a reboot.
+    fn gate(&self, name: &str, awaited: &str, resources: &Value) -> Value {
+        let proxy = proxy_container::container(self.settings, "sidecar", &[], &ProxyResources::default());
+        let mut gate = pick(&proxy, &["image", "imagePullPolicy", "securityContext", "terminationMessagePolicy"]);
+        gate["name"] = json!(name);
+        gate["args"] = json!(["proxy", "wait", "--node-agent", awaited]);
+        gate["resources"] = resources.clone();
+        gate
     }
 
     fn add_sidecar(
@@ -125,21 +173,21 @@ impl Injector<'_> {
         annotations: &Annotations,
         warnings: &mut Vec<String>,
     ) -> Result<(), InjectionError> {
-        let mut flags = annotations.sidecar_flags.clone();
-        // They name the workload in its telemetry. For everything else, the control plane takes labels from the API server.
-        let names = entries(&pod["metadata"]["labels"])
-            .filter(|(key, value)| ["app", "version"].contains(key) && !value.is_empty());
-        flags.extend(names.map(|(key, value)| format!("--labels={key}={value}")));
+        let mut flags = proxy_flags::of_metadata(pod, annotations);
         if annotations.is_proxyless {
             flags.push(proxyless::flag());
             if !annotations.redirect_flags.is_empty() {
                 warnings.push("the traffic.sidecar.istio.io annotations have no effect with grpc-agent".to_owned());
             }
-        } else {
-            flags.extend((!annotations.hides_callers).then(|| "--original-source".to_owned()));
-            match if annotations.keeps_scraping { Ok(None) } else { prometheus::merge_metrics(pod) } {
-                Ok(flag) => flags.extend(flag),
-                Err(warning) => warnings.push(warning),
+        } else if proxy_flags::merges_metrics(pod, annotations) {
+            match proxy_flags::app_metrics(pod) {
+                Ok(flag) => {
+                    flags.extend(flag.as_deref().map(escape_variables));
+                    for (key, value) in proxy_container::scrape_annotations() {
+                        pod["metadata"]["annotations"][key] = value.into();
+                    }
+                }
+                Err(warning) => warnings.push(warning.to_owned()),
             }
         }
         let resources = self
@@ -261,31 +309,16 @@ fn warnings_of(container: &Value) -> Vec<String> {
 
 /// Points a probe at the sidecar, and returns the flag by which the sidecar runs it. `None` if the probe stays as it is.
 fn rewrite_probe(container: &mut Value, kind: &str) -> Option<Value> {
-    let field = format!("{kind}Probe");
-    let probe = &container[&field];
-    let handler = ["httpGet", "tcpSocket", "grpc"].into_iter().find(|handler| probe[*handler].is_object())?;
-    let mut action = probe[handler].clone();
-    // The kubelet cannot run a probe of an unknown port either.
-    let port = port_number(container, &action["port"])?;
-    // With a host, the kubelet does not call this pod.
-    if port == u64::from(STATUS_PORT) || action["host"].as_str().is_some_and(|host| !host.is_empty()) {
-        return None;
-    }
-    action["port"] = json!(port);
-    let mut original = json!({"timeoutSeconds": probe["timeoutSeconds"].as_u64().unwrap_or(1)});
-    original[handler] = action;
-    let name = format!("{}/{kind}", name(container));
-    let probe = container[&field].as_object_mut()?;
+    let Probe { name, handler, flag, .. } = Probe::of(container, kind)?;
+    let probe = container[format!("{kind}Probe")].as_object_mut()?;
     probe.remove(handler);
     probe.insert("httpGet".to_owned(), json!({"path": format!("{PROBE_PATH}{name}"), "port": STATUS_PORT}));
-    // The kubelet expands $(VARIABLE) in arguments, but not in probes.
-    Some(json!(format!("--probe={name}={original}").replace('$', "$$")))
+    Some(escape_variables(&flag).into())
 }
 
-/// `port`: a number, or the name of one of the container's ports.
-fn port_number(container: &Value, port: &Value) -> Option<u64> {
-    let named = items(&container["ports"]).iter().find(|one| port.is_string() && one["name"] == *port);
-    named.map_or(port, |named| &named["containerPort"]).as_u64()
+/// The kubelet expands `$(VARIABLE)` in arguments, but not in probes or annotations.
+fn escape_variables(argument: &str) -> String {
+    argument.replace('$', "$$")
 }
 
 fn name(container: &Value) -> &str {

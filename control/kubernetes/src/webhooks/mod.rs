@@ -35,7 +35,7 @@ use tonic::body::Body;
 use crate::{
     context::Context,
     json::text,
-    names::{INJECT_PATH, VALIDATE_PATH, WARN_PATH},
+    names::{GATE_PATH, INJECT_PATH, VALIDATE_PATH, WARN_PATH},
     proxy_resources::container_bounds,
     watched::watch,
 };
@@ -160,6 +160,7 @@ impl Webhooks {
         let admission_response = match path {
             VALIDATE_PATH => review::validate(request, injector.settings),
             INJECT_PATH => review::inject(request, &injector),
+            GATE_PATH => review::add_proxy_gate(request, &injector),
             WARN_PATH => review::warn_of_template(request, &injector),
             _ => return Err(StatusCode::NOT_FOUND),
         };

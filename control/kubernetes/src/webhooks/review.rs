@@ -3,7 +3,7 @@
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
-use super::inject::Injector;
+use super::inject::{InjectedPod, InjectionError, Injector};
 use crate::{annotations::Annotations, json::text, settings::Settings, syncer};
 
 /// The outcome of a review.
@@ -71,8 +71,16 @@ fn deletion_warning(object: &Value) -> Option<String> {
 
 /// Adds the sidecar to a new pod.
 pub(super) fn inject(request: &Value, injector: &Injector<'_>) -> AdmissionResponse {
-    let pod = &request["object"];
-    match injector.inject(pod) {
+    patch(&request["object"], injector.inject(&request["object"]))
+}
+
+/// Makes a new pod wait for the proxy that the node agent runs.
+pub(super) fn add_proxy_gate(request: &Value, injector: &Injector<'_>) -> AdmissionResponse {
+    patch(&request["object"], injector.add_proxy_gate(&request["object"]))
+}
+
+fn patch(pod: &Value, injected: Result<InjectedPod, InjectionError>) -> AdmissionResponse {
+    match injected {
         Ok(injected) => {
             let patch = (injected.pod != *pod).then(|| json!(json_patch::diff(pod, &injected.pod)));
             AdmissionResponse { denial: None, warnings: injected.warnings, patch }

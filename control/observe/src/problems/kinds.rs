@@ -115,6 +115,9 @@ kinds! {
     PROXY_DISCONNECTED: "MeshProxyDisconnected", Warning, Some(120), 30,
         "Proxies of a host have vanished without stopping, and nothing has replaced them. It ends after ten minutes.",
         "Restart them, or check that their host reaches the servers with 'meshstore doctor'.";
+    POD_UNPROTECTED: "MeshPodUnprotected", Warning, Some(60), 30,
+        "Pods have the label of node mode, but no proxy. They accept plaintext, and enforce no policy.",
+        "Check that their nodes have a node agent, and read their condition meshstore.io/InMesh. The value none of the label exempts a pod.";
     PROXY_UNHEALTHY: "MeshProxyUnhealthy", Warning, Some(300), 30,
         "Proxies report a problem, such as a port in use or a failing health check. A sidecar has a minute to start.",
         "'meshstore mesh status' shows each proxy, and docs/troubleshooting/proxies.md explains the messages.";

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use config::{Snapshot, TLS_MODE_LABEL};
 use proto::mesh::{Handshakes, ObservedProxy, UnhealthyEndpoint};
-use resources::Id;
+use resources::{Id, Kind, kinds::workload_entry::WorkloadEntry};
+use types::pod::{ISTIO_MODE_LABEL, MODE_LABEL};
 
 use super::{kinds, list::Problems, observations::Observations};
 use crate::{
@@ -84,6 +86,8 @@ fn check_handshakes(MeshView { catalog, proxies, .. }: &MeshView, found: &mut Pr
 }
 
 pub(super) fn check(observed: &Observations, previous: &Problems, found: &mut Problems) {
+    let unprotected = observed.configuration.iter().flat_map(unprotected_pods);
+    found.add_group(kinds::POD_UNPROTECTED, "Pods are labelled for the mesh, but have no proxy", unprotected);
     let view = &*observed.view;
     let causes: BTreeSet<_> = view.diagnosis.incidents.iter().map(|incident| &incident.cause.id).collect();
     let lacks_gateway = found.of_kind(kinds::GATEWAY_WITHOUT_PROXY).next().is_some();
@@ -114,6 +118,25 @@ pub(super) fn check(observed: &Observations, previous: &Problems, found: &mut Pr
             check_endpoint(view, proxy, endpoint, found);
         }
     }
+}
+
+/// The pods that should have a proxy of the node agent. Such a pod keeps running if the agent is missing, or cannot start the proxy.
+fn unprotected_pods(configuration: &Snapshot) -> impl Iterator<Item = String> {
+    let has_mode = |labels: &BTreeMap<String, String>, modes: &[&str]| {
+        [MODE_LABEL, ISTIO_MODE_LABEL]
+            .iter()
+            .filter_map(|key| labels.get(*key))
+            .any(|mode| modes.contains(&mode.as_str()))
+    };
+    let entries = configuration.all::<WorkloadEntry>();
+    let without_proxy = entries.filter(|(_, entry)| entry.is_pod() && !entry.labels.contains_key(TLS_MODE_LABEL));
+    without_proxy.filter_map(move |(stored, entry)| {
+        let Id { namespace, name, .. } = stored.id();
+        let of_namespace = &configuration.get(&Id::new(Kind::Namespace, "", namespace))?.resource.labels;
+        let is_selected = [&entry.labels, of_namespace].iter().any(|labels| has_mode(labels, &["node", "ambient"]));
+        let pod = name.strip_suffix(&format!(".{}", entry.service_account)).unwrap_or(name);
+        (is_selected && !has_mode(&entry.labels, &["none"])).then(|| format!("{namespace}/{pod}"))
+    })
 }
 
 /// The lost proxies of one host are one problem.

@@ -13,7 +13,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use config::Snapshot;
 use proto::mesh::{Handshakes, ObservedProxy, ProxyReport, ProxyState, UnhealthyEndpoint};
+use resources::{Id, Kind, kinds::workload_entry::WorkloadEntry};
 use types::SpiffeId;
 
 pub(crate) use dedup::dedup_proxies;
@@ -48,6 +50,7 @@ struct LastReport {
     unhealthy: Vec<UnhealthyEndpoint>,
     handshakes: Option<Handshakes>,
     host: String,
+    is_of_pod: bool,
     first_received: Instant,
     received: Instant,
     /// When the stream's last report was received, once the stream has closed. Members notice a lost connection after different
@@ -102,11 +105,33 @@ impl ProxyReports {
             unhealthy: unhealthy.collect(),
             handshakes: report.handshakes.as_ref().map(|all| Handshakes { error: truncate(&all.error), ..*all }),
             host: host.to_owned(),
+            is_of_pod: false,
             first_received: same_stream.map_or_else(Instant::now, |last| last.first_received),
             received: Instant::now(),
             disconnected: None,
         };
         self.proxies.insert(key.clone(), reported);
+    }
+
+    /// Records that the last report is from the proxy of a Kubernetes pod.
+    pub(crate) fn mark_as_pod(&mut self, key: &ProxyKey) {
+        self.proxies.get_mut(key).into_iter().for_each(|reported| reported.is_of_pod = true);
+    }
+
+    /// Counts the proxies of pods that have ended as stopped. A proxy of the node agent loses its network before it can say so itself.
+    pub(crate) fn stop_ended_pods(&mut self, configuration: &Snapshot) {
+        for (key, reported) in self.proxies.iter_mut().filter(|(_, last)| last.is_of_pod && last.disconnected.is_some())
+        {
+            let Some((namespace, service_account)) = key.spiffe_id.service_account() else { continue };
+            let ProxyNode { name, address, .. } = ProxyNode::parse(&key.node);
+            let id = Id::new(
+                Kind::WorkloadEntry,
+                namespace.as_str(),
+                &types::pod::entry_name(name, service_account.as_str()),
+            );
+            let entry = configuration.get(&id).and_then(|stored| stored.spec::<WorkloadEntry>());
+            reported.stopping |= entry.is_none_or(|entry| entry.address != address);
+        }
     }
 
     /// Whether the service account may have one more proxy. At a limit, the proxy that has been disconnected for longest is evicted.

@@ -147,6 +147,12 @@ groups:
     keep_firing_for: 30s
     labels: {severity: warning}
     annotations: {summary: "Proxies of a host have vanished without stopping, and nothing has replaced them. It ends after ten minutes.", description: "Restart them, or check that their host reaches the servers with 'meshstore doctor'."}
+  - alert: MeshPodUnprotected
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshPodUnprotected"}) == 1
+    for: 60s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "Pods have the label of node mode, but no proxy. They accept plaintext, and enforce no policy.", description: "Check that their nodes have a node agent, and read their condition meshstore.io/InMesh. The value none of the label exempts a pod."}
   - alert: MeshProxyUnhealthy
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshProxyUnhealthy"}) == 1
     for: 300s

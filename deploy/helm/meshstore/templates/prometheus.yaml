@@ -43,6 +43,16 @@ spec:
     relabelings:
     - {action: replace, targetLabel: job, replacement: meshstore-proxy}
     - {action: replace, targetLabel: workload, sourceLabels: [__meta_kubernetes_pod_name]}
+  {{- if .Values.nodeAgent.enabled }}
+  # A proxy of the node agent has no container. Without the label "container", the targets of a pod's containers become one.
+  - path: /stats/prometheus
+    relabelings:
+    - {action: keep, sourceLabels: [__meta_kubernetes_pod_annotation_meshstore_io_proxy], regex: node}
+    - {action: replace, targetLabel: __address__, sourceLabels: [__meta_kubernetes_pod_ip], replacement: "$1:15021"}
+    - {action: labeldrop, regex: container}
+    - {action: replace, targetLabel: job, replacement: meshstore-proxy}
+    - {action: replace, targetLabel: workload, sourceLabels: [__meta_kubernetes_pod_name]}
+  {{- end }}
 {{- end }}
 {{- if .Values.prometheus.rules }}
 {{- if not .Values.prometheus.podMonitors }}{{ fail "prometheus.rules needs prometheus.podMonitors, whose jobs the rules name" }}{{ end }}

@@ -100,6 +100,7 @@ spec:
         - --kubernetes-namespace={{ .Release.Namespace }}
         - --kubernetes-token-file=/var/run/meshstore/token
         {{- $proxies := pick .Values "imagePullPolicy" "imagePullSecrets" "istioInjection" "sidecar" "gateway" }}
+        {{- $proxies = merge $proxies (dict "nodeAgent" (pick .Values.nodeAgent "enabled" "istioAmbient")) }}
         - {{ toJson $proxies | print "--kubernetes-proxies=" | toJson }}
         {{- with .Values.clusterDomain }}
         - {{ print "--kubernetes-domain=" . | toJson }}

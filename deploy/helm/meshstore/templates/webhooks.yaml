@@ -21,7 +21,8 @@ is a webhook. A pod may match several, because injection is idempotent.
 {{- end }}
 {{- /* A sidecar needs the servers, their volumes and the cluster's DNS. Istio skips the same namespaces. */}}
 {{- $never := list .Release.Namespace "meshstore-system" "kube-system" "kube-public" "kube-node-lease" "local-path-storage" }}
-{{- $allowed := print "{key: kubernetes.io/metadata.name, operator: NotIn, values: " (toJson $never) "}, " $notDisabled -}}
+{{- $eligible := print "{key: kubernetes.io/metadata.name, operator: NotIn, values: " (toJson $never) "}" }}
+{{- $allowed := print $eligible ", " $notDisabled -}}
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
@@ -40,6 +41,32 @@ webhooks:
     matchExpressions: [{{ range $way.namespace }}{{ . }}, {{ end }}{{ $allowed }}]
   objectSelector:
     matchExpressions: [{{ range $way.pod }}{{ . }}, {{ end }}{{ $notDisabled }}]
+{{- end }}
+{{- if .Values.nodeAgent.enabled }}
+{{- $modes := dict "node" "meshstore.io/dataplane-mode" }}
+{{- if .Values.nodeAgent.istioAmbient }}{{ $modes = merge $modes (dict "ambient" "istio.io/dataplane-mode") }}{{ end }}
+{{- range $mode, $label := $modes }}
+{{- $inMode := print "{key: " $label ", operator: In, values: [" $mode "]}" }}
+{{- range $scope := list "namespace" "pod" }}
+- name: {{ $mode }}-{{ $scope }}.gate.meshstore.io
+  {{- template "meshstore.webhook" (list $.Release.Namespace "/gate") }}
+  # Without its gate, an application would start before its traffic is captured.
+  failurePolicy: Fail
+  reinvocationPolicy: IfNeeded
+  rules:
+  - {apiGroups: [""], apiVersions: ["*"], resources: [pods], operations: [CREATE], scope: "*"}
+  namespaceSelector:
+    matchExpressions: [{{ if eq $scope "namespace" }}{{ $inMode }}, {{ end }}{{ $eligible }}]
+  objectSelector:
+    matchExpressions:
+    {{- if eq $scope "pod" }}
+    - {{ $inMode }}
+    {{- end }}
+    {{- range $modes }}
+    - {key: {{ . }}, operator: NotIn, values: [none]}
+    {{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -68,7 +95,7 @@ webhooks:
   - name: has-metadata-for-a-mesh
     expression: >-
       has(object.metadata.labels) && object.metadata.labels.exists(key,
-      key.contains('istio') || key == 'meshstore.io/inject' && request.kind.kind == 'Namespace') ||
+      key.contains('istio') || key == 'meshstore.io/dataplane-mode' || key == 'meshstore.io/inject' && request.kind.kind == 'Namespace') ||
       has(object.metadata.annotations) && object.metadata.annotations.exists(key, key.contains('istio'))
 {{- range $name, $way := $ways }}
 {{- if $way.byNamespace }}

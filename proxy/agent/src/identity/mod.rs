@@ -51,6 +51,7 @@ pub(crate) use self::{
     request::{Attestation, request},
     schedule::RenewalSchedule,
 };
+pub use request::relay_csr;
 
 /// Key and chain, PEM, in one file so that they change together.
 pub const IDENTITY_FILE: &str = "identity.pem";
@@ -154,6 +155,9 @@ pub enum IdentityError {
     /// The projected volume has no token.
     #[error("cannot read the pod's service account token: {0}")]
     PodToken(#[source] io::Error),
+    /// The node agent is down, or the CA has refused its request.
+    #[error("cannot get a certificate through the node agent: {0}")]
+    NodeAgent(#[source] io::Error),
     /// The token has characters that no token has.
     #[error("the join token is malformed")]
     Token,
@@ -294,7 +298,7 @@ impl Identity {
                 () = self.until(Credentials::is_ca_removed) => {}
                 () = schedule.due() => {}
                 // Only the certificate's record tells the control plane which pod this is.
-                () = servers.certificate_unrecorded(), if self.config.pod_token.is_some() => {}
+                () = servers.certificate_unrecorded(), if self.config.is_in_pod() => {}
                 root = self.ca_rotated(rotated_for.as_ref()) => rotated_for = Some(root),
             }
             match self.obtain(servers, &new_key()?, counters).await {
@@ -346,7 +350,7 @@ impl Identity {
         // The control plane rejects a connection that presents it.
         self.credentials.clear_svid();
         self.dir.remove(IDENTITY_FILE)?;
-        if self.config.host.is_some() || self.config.token_source.is_some() || self.config.pod_token.is_some() {
+        if self.config.host.is_some() || self.config.token_source.is_some() || self.config.is_in_pod() {
             // Each would get another certificate immediately, and the revocation would have no effect.
             return Err(IdentityError::Revoked);
         }
@@ -369,7 +373,7 @@ impl Identity {
         loop {
             let can_renew =
                 self.credentials.svid().is_some_and(|svid| !has_expired(&svid)) && !self.credentials.is_ca_removed();
-            let issued = if can_renew && self.config.pod_token.is_none() {
+            let issued = if can_renew && !self.config.is_in_pod() {
                 request(servers, &self.id(), key, Attestation::Certificate).await
             } else {
                 self.reattest(servers, key).await
@@ -409,6 +413,9 @@ impl Identity {
                 Err(_) if host.is_ca_removed() => Err(IdentityError::HostCaRemoved),
                 issued => issued,
             };
+        }
+        if let Some(node_agent) = &self.config.node_agent {
+            return request::request_by_node_agent(node_agent, &id, key).await;
         }
         let (servers, _) = presenting(None)?;
         if let Some(file) = &self.config.pod_token {

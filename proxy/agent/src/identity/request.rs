@@ -5,10 +5,14 @@ use proto::istio_ca::{IstioCertificateRequest, istio_certificate_service_client:
 use rcgen::{CertificateParams, KeyPair, SanType};
 use tls::Svid;
 use tonic::metadata::{Ascii, MetadataValue};
-use types::SpiffeId;
+use types::{SpiffeId, pod::RELAYED_POD_HEADER};
 
 use super::IdentityError;
-use crate::{servers::Servers, settings::JoinToken};
+use crate::{
+    node_agent::{NodeAgent, Request},
+    servers::Servers,
+    settings::JoinToken,
+};
 
 /// An issued certificate.
 pub(crate) struct IssuedCertificate {
@@ -48,11 +52,7 @@ pub(super) async fn request_reissue(
     key: &KeyPair,
     attestation: Attestation<'_>,
 ) -> Result<IssuedCertificate, IdentityError> {
-    let mut params = CertificateParams::default();
-    // The control plane compares it with the token's, before the token is consumed.
-    params.subject_alt_names.push(SanType::URI(id.to_string().as_str().try_into()?));
-    let csr = params.serialize_request(key)?.pem()?;
-    let channel = servers.connect().await?.channel;
+    let csr = csr(id, key)?;
     let mut metadata =
         if let Attestation::Workload(selectors) = attestation { Some(impersonation(id, selectors)) } else { None };
     if let Some(serial) = expired.and_then(Svid::serial) {
@@ -61,13 +61,60 @@ pub(super) async fn request_reissue(
     }
     let mut request = tonic::Request::new(IstioCertificateRequest { csr, metadata, validity_duration: 0 });
     if let Attestation::Token(token) = attestation {
-        let mut bearer: MetadataValue<Ascii> =
-            format!("Bearer {}", token.expose_secret()).parse().map_err(|_| IdentityError::Token)?;
-        bearer.set_sensitive(true);
-        request.metadata_mut().insert("authorization", bearer);
+        request.metadata_mut().insert("authorization", bearer(token)?);
     }
-    let response = IstioCertificateServiceClient::new(channel).create_certificate(request).await?.into_inner();
-    let [chain @ .., root] = &response.cert_chain[..] else { return Err(IdentityError::Empty) };
+    issued(&call(servers, request).await?, id, key)
+}
+
+/// Requests a certificate for a pod whose proxy the node agent has started. The key stays in this process.
+pub(super) async fn request_by_node_agent(
+    node_agent: &NodeAgent,
+    id: &SpiffeId,
+    key: &KeyPair,
+) -> Result<IssuedCertificate, IdentityError> {
+    let chain: Vec<String> =
+        node_agent.call(&Request::Certificate(csr(id, key)?)).await.map_err(IdentityError::NodeAgent)?;
+    issued(&chain, id, key)
+}
+
+/// In the node agent: sends the CSR of the pod `NAMESPACE/NAME/UID` with the agent's own `token`. Returns the certificates in PEM,
+/// from the leaf to the root.
+pub async fn relay_csr(
+    servers: &Servers,
+    token: &JoinToken,
+    pod: &str,
+    csr: String,
+) -> Result<Vec<String>, IdentityError> {
+    let mut request = tonic::Request::new(IstioCertificateRequest { csr, metadata: None, validity_duration: 0 });
+    request.metadata_mut().insert("authorization", bearer(token)?);
+    request.metadata_mut().insert(RELAYED_POD_HEADER, pod.parse().map_err(|_| IdentityError::Token)?);
+    call(servers, request).await
+}
+
+fn csr(id: &SpiffeId, key: &KeyPair) -> Result<String, rcgen::Error> {
+    let mut params = CertificateParams::default();
+    // The control plane compares it with the token's, before the token is consumed.
+    params.subject_alt_names.push(SanType::URI(id.to_string().as_str().try_into()?));
+    params.serialize_request(key)?.pem()
+}
+
+fn bearer(token: &JoinToken) -> Result<MetadataValue<Ascii>, IdentityError> {
+    let mut bearer: MetadataValue<Ascii> =
+        format!("Bearer {}", token.expose_secret()).parse().map_err(|_| IdentityError::Token)?;
+    bearer.set_sensitive(true);
+    Ok(bearer)
+}
+
+async fn call(
+    servers: &Servers,
+    request: tonic::Request<IstioCertificateRequest>,
+) -> Result<Vec<String>, IdentityError> {
+    let channel = servers.connect().await?.channel;
+    Ok(IstioCertificateServiceClient::new(channel).create_certificate(request).await?.into_inner().cert_chain)
+}
+
+fn issued(chain: &[String], id: &SpiffeId, key: &KeyPair) -> Result<IssuedCertificate, IdentityError> {
+    let [chain @ .., root] = chain else { return Err(IdentityError::Empty) };
     let chain = chain.join("\n");
     let pem = format!("{}\n{chain}", key.serialize_pem());
     let svid = Svid::from_pem(chain.as_bytes(), pem.as_bytes())?;

@@ -143,6 +143,11 @@ impl Servers {
         self.0.certificate_unrecorded.notified().await;
     }
 
+    /// Succeeds if any server accepts a connection.
+    pub async fn check(&self) -> Result<(), ServersUnreachable> {
+        self.connect().await.map(drop)
+    }
+
     /// Connects to the server that accepts first.
     pub(crate) async fn connect(&self) -> Result<Connection, ServersUnreachable> {
         let connected = net::happy_eyeballs(self.all(), |server| self.try_server(server)).await;

@@ -231,6 +231,8 @@ pub struct Config {
     /// In a Kubernetes pod: the file with its service account token, which authenticates each CSR. Such a proxy does not register,
     /// since the control plane reads pods from the API server. Default none.
     pub pod_token: Option<PathBuf>,
+    /// In a Kubernetes pod: the node agent that has started the proxy, and that attests it in place of a token. Default none.
+    pub node_agent: Option<Arc<crate::node_agent::NodeAgent>>,
     /// Workload name. Default `proxy`.
     pub name: String,
     /// Whether the workload has the same name after a restart, so that its DNS name is worth keeping while it is stopped. Default false.
@@ -314,6 +316,7 @@ impl Default for Config {
             host_dir: None,
             token_source: None,
             pod_token: None,
+            node_agent: None,
             name: "proxy".to_owned(),
             has_stable_name: false,
             namespace: Namespace::parse("default").expect("a valid namespace"),
@@ -374,7 +377,7 @@ impl Config {
 
     /// Whether the proxy runs in a Kubernetes pod.
     pub fn is_in_pod(&self) -> bool {
-        self.pod_token.is_some()
+        self.pod_token.is_some() || self.node_agent.is_some()
     }
 
     /// Whether the proxy accepts inbound connections.

@@ -39,6 +39,31 @@ enum Action {
 pub struct InvalidPodProbe(&'static str);
 
 impl PodProbe {
+    /// Whether the first bytes of its connection do not show what it requests, as with TLS and gRPC.
+    pub fn is_opaque(&self) -> bool {
+        self.is_https || matches!(self.action, Action::Grpc(_))
+    }
+
+    /// If `head` is the kubelet's request for this probe: the length of its method and its path.
+    pub fn match_request(&self, head: &[u8]) -> Option<usize> {
+        let Action::Http(path, headers) = &self.action else { return None };
+        let start = format!("GET {path} ");
+        // Any other client of this path expects the application's response, and not only the result of the probe.
+        let user_agent = headers.get(http::header::USER_AGENT).map_or(&b"kube-probe/"[..], HeaderValue::as_bytes);
+        (head.starts_with(start.as_bytes()) && memchr::memmem::find(head, user_agent).is_some()).then_some(start.len())
+    }
+
+    /// The probe that follows a redirect. `None` unless `location` is an absolute path, or a URL with the address of the `pod`.
+    pub fn redirected(&self, location: &HeaderValue, pod: std::net::IpAddr) -> Option<Self> {
+        let Action::Http(_, headers) = &self.action else { return None };
+        let url = http::Uri::try_from(location.as_bytes()).ok().filter(|_| !location.as_bytes().starts_with(b"//"))?;
+        let next = Self { action: Action::Http(url.path_and_query()?.clone(), headers.clone()), ..self.clone() };
+        let Some(host) = url.host() else { return Some(next) };
+        let is_https = url.scheme_str() == Some("https");
+        let port = url.port_u16().unwrap_or(if is_https { 443 } else { 80 });
+        (host.parse() == Ok(pod)).then_some(Self { port, is_https, ..next })
+    }
+
     /// What it does with its connection to `authority`. `defaults`: headers that it sends unless it has its own.
     pub fn method(&self, authority: Authority, mut defaults: HeaderMap) -> CheckMethod {
         match self.action.clone() {

@@ -16,7 +16,7 @@ use agent::{
     Config, PodProbe, Role, Servers, WorkloadNetwork,
     probe::{self, ProbeFailure},
 };
-use http::{HeaderMap, Request, StatusCode, Uri, header::USER_AGENT, uri::Authority};
+use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header::USER_AGENT, uri::Authority};
 use hyper::body::Incoming;
 use tasks::TaskGroup;
 use telemetry::{SharedFlag, Telemetry};
@@ -45,6 +45,8 @@ const READY_INTERVAL: Duration = Duration::from_millis(20);
 const CALL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the result of a probe is reused. The kubelet's shortest period is a second.
 const RESULT_TTL: Duration = Duration::from_millis(250);
+/// Source: the kubelet.
+const PROBE_REQUESTS_MAX: usize = 10;
 const REDIRECT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// When a probe has last finished, and whether it has passed.
@@ -68,14 +70,18 @@ pub(crate) struct StatusPort {
 
 impl StatusPort {
     /// Serves until `tasks` stop. Does nothing unless the proxy is in a pod. `shared` is its data plane, if it has one.
-    pub(crate) async fn start(
+    pub(crate) fn start(
         config: &Config,
         ready: &Arc<SharedFlag>,
         shared: Option<&ProxyShared>,
         tasks: &TaskGroup,
     ) -> io::Result<()> {
         let Some(address) = config.address.filter(|_| config.is_in_pod()) else { return Ok(()) };
-        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STATUS_PORT)).await?;
+        let listener = config
+            .hot_restart
+            .open("status port", || std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, STATUS_PORT)))?;
+        listener.set_nonblocking(true)?;
+        let listener = TcpListener::from_std(listener)?;
         let telemetry = shared.map(|shared| shared.telemetry.clone());
         let port = Arc::new(Self { telemetry, ..Self::new(config, address, ready.clone()) });
         if let Some(app_stopping) = shared.and_then(|shared| shared.app_stopping.clone()) {
@@ -151,7 +157,20 @@ impl StatusPort {
         outcome.is_ok()
     }
 
+    /// Follows redirects, as the kubelet does.
     async fn run(&self, probe: &PodProbe, headers: &HeaderMap) -> Result<(), ProbeFailure> {
+        let mut probe = probe.clone();
+        for _ in 0..PROBE_REQUESTS_MAX {
+            let location = self.run_once(&probe, headers).await?;
+            match location.and_then(|location| probe.redirected(&location, self.address)) {
+                Some(next) => probe = next,
+                None => return Ok(()),
+            }
+        }
+        Err(ProbeFailure::RedirectLoop)
+    }
+
+    async fn run_once(&self, probe: &PodProbe, headers: &HeaderMap) -> Result<Option<HeaderValue>, ProbeFailure> {
         let (tcp, authority) = match &probe.host {
             Some(host) => (TcpStream::connect((host.as_str(), probe.port)).await?, format!("{host}:{}", probe.port)),
             None => (

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use agent::{LocalUsers, UserRejected};
+use agent::{LocalUsers, UserRejected, node_agent::NodeAgent};
 use arc_swap::ArcSwap;
 use codecs::Io;
 use futures_util::future::OptionFuture;
@@ -29,6 +29,7 @@ use xds::{
 
 use super::{
     ListenerGeneration, RejectionReporter,
+    bypass::Bypass,
     detect::{detect, transport_protocol},
     proxy_protocol,
     serve::ActiveConnection,
@@ -64,6 +65,8 @@ pub(crate) struct AcceptLoop {
     pub(crate) application: Option<Arc<ApplicationState>>,
     /// Only if the listener is for some users of this host.
     pub(super) users: Option<LocalUsers>,
+    /// Only for the inbound listener of a proxy that the node agent has started.
+    pub(super) bypass: Option<Arc<Bypass>>,
     pub(super) rejections: RejectionReporter,
 }
 
@@ -179,6 +182,13 @@ impl AcceptLoop {
             let original = redirected_from(&stream).filter(|original| original.port() != local.port());
             local = original.ok_or(CloseReason::NotRedirected)?;
         }
+        // Boxed, so that the future of every connection does not grow by them.
+        if let Some(bypass) = &self.bypass
+            && let Some(reason) = Box::pin(bypass.reason(&stream, address, local)).await
+        {
+            let _active = slot.activity().begin();
+            return Ok(Box::pin(bypass.serve(self, reason, stream, local)).await?);
+        }
         let config = generation.config.for_port(local.port());
         let limit = self.shared.limits.protocol_detection_timeout;
         if config.proxy_protocol {
@@ -228,14 +238,20 @@ impl AcceptLoop {
         let http_drain = self.stop_accepting.child_token();
         // The control plane notifies callers with a proxy that the pod terminates.
         let is_plain_inbound = identity.is_none() && generation.config.direction == Direction::Inbound;
-        let app_stopping = self.shared.app_stopping.as_deref().filter(|_| is_plain_inbound).map(|stopping| {
-            // Boxed, so that the future of every connection does not grow by it.
-            Box::pin(async {
-                stopping.notified().await;
-                http_drain.cancel();
-                std::future::pending::<Infallible>().await
-            })
-        });
+        let node_agent = self.shared.node_agent.as_deref();
+        let app_stopping =
+            self.shared.app_stopping.as_deref().filter(|_| is_plain_inbound || node_agent.is_some()).map(|stopping| {
+                // Boxed, so that the future of every connection does not grow by it.
+                Box::pin(async {
+                    stopping.notified().await;
+                    // The node agent also calls the hook when the pod leaves the mesh, which concerns all connections.
+                    while !is_plain_inbound && !node_agent.is_some_and(NodeAgent::is_in_transition) {
+                        stopping.notified().await;
+                    }
+                    http_drain.cancel();
+                    std::future::pending::<Infallible>().await
+                })
+            });
         let mut active = ActiveConnection {
             listener: self,
             slot,

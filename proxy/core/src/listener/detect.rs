@@ -47,7 +47,7 @@ pub(super) async fn detect(
 }
 
 /// Whether a `ClientHello` starts the mesh's mutual TLS. A proxy that sends another SNI offers Istio's ALPN protocol.
-fn is_from_proxy(hello: &InspectedConnection) -> bool {
+pub(super) fn is_from_proxy(hello: &InspectedConnection) -> bool {
     hello.server_name.as_ref().is_some_and(|name| name.starts_with(MESH_SNI_PREFIX))
         || hello.application_protocols.iter().any(|protocol| protocol == "istio")
 }

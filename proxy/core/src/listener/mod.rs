@@ -13,6 +13,7 @@
 //! - No policy reaches the connections of a removed listener, so they are closed within a second.
 
 mod accept;
+mod bypass;
 mod captured;
 mod connect;
 mod current_secret;
@@ -174,6 +175,8 @@ pub(crate) struct Listeners {
     application_listening: Option<CancellationToken>,
     /// `None` for a gateway, whose listeners accept all users.
     users: Option<LocalUsers>,
+    /// Only if the node agent has started the proxy.
+    bypass: Option<Arc<bypass::Bypass>>,
     open: HashMap<Arc<str>, OpenListener>,
     failed: HashMap<Arc<str>, FailedListener>,
     /// After [`Self::close`], no listener opens. The connections of the closed ones still get new configuration.
@@ -190,6 +193,7 @@ impl Listeners {
             has_application: config.application.is_some(),
             application_listening: config.application.as_ref().map(|application| application.listening.clone()),
             users: (config.role == Role::Sidecar).then(|| LocalUsers::named(config)),
+            bypass: bypass::Bypass::new(config).map(Arc::new),
             open: HashMap::new(),
             failed: HashMap::new(),
             is_closed: false,
@@ -318,6 +322,13 @@ impl Listeners {
         let drain_timeout = self.shared.limits.drain_timeout;
         let removal_grace = if is_egress { drain_timeout } else { drain_timeout.min(REMOVAL_GRACE) };
         let loops = self.shared.telemetry.supervisor.group(listener.stop_accepting.clone());
+        let bypass = self.bypass.clone().filter(|_| config.direction == Direction::Inbound);
+        if let Some(bypass) = bypass.clone() {
+            loops.spawn(
+                "plaintext-connections",
+                bypass.supervise(listener.current.clone(), self.shared.telemetry.problems.clone()),
+            );
+        }
         for (index, worker, socket) in sockets {
             let accept = accept::AcceptLoop {
                 shared: self.shared.clone(),
@@ -336,6 +347,7 @@ impl Listeners {
                 has_application: self.has_application,
                 application: state.cloned(),
                 users: self.users_of(config, captured),
+                bypass: bypass.clone(),
                 rejections: RejectionReporter::default(),
             };
             let _entered = worker.runtime.enter();

@@ -342,6 +342,6 @@ impl ActiveConnection<'_> {
 }
 
 /// The same connection, if it had been detected as HTTP.
-fn as_http(inspected: &InspectedConnection) -> InspectedConnection {
+pub(super) fn as_http(inspected: &InspectedConnection) -> InspectedConnection {
     InspectedConnection { application_protocols: vec!["http/1.1".to_owned()], ..inspected.clone() }
 }

@@ -109,5 +109,5 @@ async fn check(method: &CheckMethod, endpoint: &Endpoint) -> Result<(), ProbeFai
     } else {
         Scheme::HTTP
     };
-    probe::run(method, connected.io, scheme).await
+    probe::run(method, connected.io, scheme).await.map(drop)
 }

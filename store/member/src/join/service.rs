@@ -79,7 +79,7 @@ impl JoinService {
 
     /// Exchanges the service account token of a server's pod for a join token.
     async fn token_for_pod(&self, token: &str, name: &str) -> Result<JoinToken, Status> {
-        let (_, _, pod) = self.pods.as_ref().ok_or_else(unknown_token)?.attest(token).await?;
+        let (_, _, pod) = self.pods.as_ref().ok_or_else(unknown_token)?.attest(token, None).await?;
         if pod.name != name {
             return Err(Status::permission_denied(format!("the pod {} cannot join as the member {name:?}", pod.name)));
         }

@@ -202,3 +202,24 @@ fn prometheus_scrapes_the_application_through_the_sidecar() {
         assert_eq!(flags.find_map(|flag| text(flag).strip_prefix("--app-metrics=")), url);
     }
 }
+
+#[test]
+fn with_the_node_agent_no_container_is_privileged_and_a_sidecar_wins() {
+    let settings = Settings { proxies: r#"{"nodeAgent": {"enabled": true}}"#.parse().unwrap(), ..Settings::default() };
+    let injector = Injector {
+        settings: &settings,
+        namespace: json!({"labels": {ENFORCE_LABEL: "restricted"}}),
+        bounds: Vec::new(),
+    };
+    let gate = |pod: &Value| injector.add_proxy_gate(pod).unwrap().pod;
+    let plain = with_metadata(&json!({}));
+    let gated = gate(&plain);
+    assert_eq!(names(&gated["spec"]["initContainers"]), [PROXY_GATE]);
+    assert_eq!(gated["spec"]["containers"], plain["spec"]["containers"]);
+    assert_eq!(gate(&gated), gated);
+
+    let with_sidecar = injector.inject(&gated).unwrap().pod;
+    assert_eq!(names(&with_sidecar["spec"]["initContainers"]), [RULES_GATE, CONTAINER]);
+    assert!(!with_sidecar.to_string().contains("NET_ADMIN"));
+    assert_eq!(gate(&with_sidecar), with_sidecar);
+}

@@ -1,0 +1,47 @@
+//! `proxy wait`: delays the start of a pod's application.
+
+use std::io::{self, Write};
+
+use crate::{failure::Failure, signals};
+
+/// Waits until the proxy of this Kubernetes pod is ready, for at most a minute
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples: as the postStart hook of the sidecar's container; as the first init container
+  meshstore proxy wait
+  meshstore proxy wait --node-agent rules")]
+pub(crate) struct Args {
+    /// Wait for what the node agent provides, without a time limit
+    #[arg(long, value_enum, value_name = "WHAT")]
+    node_agent: Option<Awaited>,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Awaited {
+    /// The rules that redirect to the pod's sidecar
+    Rules,
+    /// The rules, and a proxy that is ready
+    Proxy,
+}
+
+impl Args {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let Some(awaited) = self.node_agent else {
+            return Box::pin(proxy::wait_until_ready()).await.map_err(Failure::from_text);
+        };
+        writeln!(
+            io::stderr(),
+            "Waiting for the node agent. If it runs on this node, the pod's condition meshstore.io/InMesh shows any failure."
+        )?;
+        // After a failure, the kubelet would wait for up to five minutes before it tries again.
+        let provided = async {
+            match awaited {
+                Awaited::Rules => run::pod::wait_for_rules().await?,
+                Awaited::Proxy => while Box::pin(proxy::wait_until_ready()).await.is_err() {},
+            }
+            Ok(())
+        };
+        let stopped = || Err(Failure::error("stopped before the pod's traffic was captured"));
+        signals::until_stopped(|stop| async move { stop.run_until_cancelled(provided).await.unwrap_or_else(stopped) })
+            .await
+    }
+}

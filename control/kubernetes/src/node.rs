@@ -1,0 +1,86 @@
+//! The API server, as the node agent uses it: the pods of one node, and their condition `meshstore.io/InMesh`.
+//!
+//! That condition is how a proxy outside the pod's spec becomes known. The syncer reads it, and callers send mTLS while it is true.
+
+mod pod;
+
+use std::{convert::Infallible, sync::Arc};
+
+use k8s_openapi::api::{
+    apps::v1::DaemonSet,
+    core::v1::{Namespace, Pod},
+};
+use kube::{
+    Api,
+    api::{Patch, PatchParams},
+    runtime::{reflector::ObjectRef, watcher},
+};
+use serde_json::json;
+use tokio::sync::{Notify, watch::Sender};
+
+pub use self::pod::{Condition, Mode, NodePod, ProxySpec};
+pub(crate) use self::pod::{has_container, is_eligible, is_in_mesh};
+pub use crate::watched::WriteError;
+use crate::{
+    names::NODE_AGENT,
+    settings::Settings,
+    watched::{call, watch},
+};
+
+/// The annotation of a pod in the mesh by which Prometheus finds its proxy. Prometheus does not see conditions.
+const ANNOTATION: &str = "meshstore.io/proxy";
+
+/// The client of one node's agent.
+pub struct NodeApi {
+    /// The API server, with the agent's service account.
+    pub api: kube::Client,
+    /// The name of the node.
+    pub node: String,
+    /// The same settings as the servers have.
+    pub settings: Settings,
+}
+
+impl NodeApi {
+    /// Sends all pods of the node that could be in the mesh, at first and after each change.
+    pub async fn watch(&self, updates: Sender<Vec<NodePod>>) -> Infallible {
+        let changed = Notify::new();
+        let on_node = watcher::Config::default().fields(&format!("spec.nodeName={}", self.node));
+        let (pods, watch_pods) = watch::<Pod>(&self.api, on_node, &changed);
+        let (namespaces, watch_namespaces) = watch::<Namespace>(&self.api, watcher::Config::default(), &changed);
+        let convert = |pod: Arc<Pod>| {
+            let namespace = namespaces.get(&ObjectRef::new(pod.metadata.namespace.as_deref()?));
+            NodePod::new(&json!(*pod), &json!(namespace.as_ref().map(|known| &known.metadata)), &self.settings)
+        };
+        let publish = async {
+            // The agent stops the proxy of any pod that is not listed.
+            let _synced = tokio::join!(pods.wait_until_ready(), namespaces.wait_until_ready());
+            loop {
+                updates.send_replace(pods.state().into_iter().filter_map(convert).collect());
+                changed.notified().await;
+            }
+        };
+        tokio::join!(publish, watch_pods, watch_namespaces).0
+    }
+
+    /// Sets or removes the condition of a pod.
+    pub async fn set_condition(&self, pod: &NodePod, condition: Option<&Condition>) -> Result<(), WriteError> {
+        let is_in_mesh = condition.is_some_and(|condition| condition.is_in_mesh);
+        let mut written = condition.map_or_else(
+            || json!({"$patch": "delete"}),
+            |Condition { reason, message, .. }| json!({"status": if is_in_mesh { "True" } else { "False" }, "reason": reason, "message": message}),
+        );
+        written["type"] = json!(pod::CONDITION);
+        // With the UID, the patch cannot reach a later pod of the same name.
+        let metadata = json!({"uid": pod.uid, "annotations": {ANNOTATION: is_in_mesh.then_some("node")}});
+        let patch = Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [written]}}));
+        let pods = Api::<Pod>::namespaced(self.api.clone(), &pod.namespace);
+        call(pods.patch_status(&pod.name, &PatchParams::default(), &patch)).await.map(drop)
+    }
+
+    /// Whether the agents' `DaemonSet` is being deleted in the foreground, as by `meshstore uninstall` or when Argo CD prunes it. A `DaemonSet` that is just missing
+    /// may have been deleted by mistake, which must not open any pod.
+    pub async fn is_uninstalling(&self) -> bool {
+        let sets = Api::<DaemonSet>::namespaced(self.api.clone(), &self.settings.namespace);
+        call(sets.get_metadata(NODE_AGENT)).await.is_ok_and(|set| set.metadata.deletion_timestamp.is_some())
+    }
+}

@@ -1,0 +1,97 @@
+//! The flags of `proxy sidecar` that follow from a pod. The injector and the node agent share them.
+
+use serde_json::{Value, json};
+use types::pod::STATUS_PORT;
+
+use crate::{
+    annotations::{Annotations, boolean},
+    json::{entries, items, text},
+};
+
+/// The kinds of probes that a container can have.
+pub(crate) const PROBE_KINDS: [&str; 3] = ["readiness", "liveness", "startup"];
+
+/// The flags that a pod's labels and Istio's annotations give.
+pub(crate) fn of_metadata(pod: &Value, annotations: &Annotations) -> Vec<String> {
+    let mut flags = annotations.sidecar_flags.clone();
+    // They name the workload in its telemetry. For everything else, the control plane takes labels from the API server.
+    let names = entries(&pod["metadata"]["labels"])
+        .filter(|(key, value)| ["app", "version"].contains(key) && !value.is_empty());
+    flags.extend(names.map(|(key, value)| format!("--labels={key}={value}")));
+    flags.extend((!annotations.hides_callers && !annotations.is_proxyless).then(|| "--original-source".to_owned()));
+    flags
+}
+
+/// A probe by which the kubelet connects to the application.
+pub(crate) struct Probe {
+    /// `CONTAINER/KIND`.
+    pub(crate) name: String,
+    /// The field with its action, such as `httpGet`.
+    pub(crate) handler: &'static str,
+    pub(crate) port: u16,
+    /// The flag by which a proxy runs it.
+    pub(crate) flag: String,
+}
+
+impl Probe {
+    /// `None` if the container has no such probe of this kind.
+    pub(crate) fn of(container: &Value, kind: &str) -> Option<Self> {
+        let probe = &container[format!("{kind}Probe")];
+        let handler = ["httpGet", "tcpSocket", "grpc"].into_iter().find(|handler| probe[*handler].is_object())?;
+        let mut action = probe[handler].clone();
+        // The kubelet cannot run a probe of an unknown port either.
+        let port = port_number(container, &action["port"])?.try_into().ok()?;
+        // With a host, the kubelet does not call this pod.
+        if port == STATUS_PORT || !text(&action["host"]).is_empty() {
+            return None;
+        }
+        action["port"] = json!(port);
+        let mut original = json!({"timeoutSeconds": probe["timeoutSeconds"].as_u64().unwrap_or(1)});
+        original[handler] = action;
+        let name = format!("{}/{kind}", text(&container["name"]));
+        Some(Self { flag: format!("--probe={name}={original}"), name, handler, port })
+    }
+}
+
+/// Whether the proxy serves the metrics of the pod to Prometheus. Source: Istio's metrics merging.
+pub(crate) fn merges_metrics(pod: &Value, annotations: &Annotations) -> bool {
+    !annotations.keeps_scraping && boolean(prometheus_annotation(pod, "scrape")) != Ok(false)
+}
+
+/// The flag by which the proxy scrapes the application, if that has metrics.
+///
+/// # Errors
+/// A warning: the `prometheus.io` annotations name no URL.
+pub(crate) fn app_metrics(pod: &Value) -> Result<Option<String>, &'static str> {
+    let own = |name| prometheus_annotation(pod, name);
+    // A copy of an injected pod has our annotations, and its sidecar must not scrape itself.
+    if own("port").parse() == Ok(STATUS_PORT) || (boolean(own("scrape")).is_err() && own("port").is_empty()) {
+        return Ok(None);
+    }
+    let url = url(own("scheme"), own("port"), own("path"), items(&pod["spec"]["containers"]));
+    let invalid =
+        "the prometheus.io annotations name no valid port and path, so the sidecar does not serve these metrics";
+    Ok(Some(format!("--app-metrics={}", url.ok_or(invalid)?)))
+}
+
+fn prometheus_annotation<'a>(pod: &'a Value, name: &str) -> &'a str {
+    text(&pod["metadata"]["annotations"][format!("prometheus.io/{name}")]).trim()
+}
+
+/// Without a port, Prometheus scrapes those that the containers declare, or else port 80. The sidecar takes the first.
+fn url(scheme: &str, port: &str, path: &str, containers: &[Value]) -> Option<http::Uri> {
+    let port = if port.is_empty() {
+        containers.iter().find_map(|container| container["ports"][0]["containerPort"].as_u64()).unwrap_or(80)
+    } else {
+        port.parse().ok().or_else(|| containers.iter().find_map(|container| port_number(container, &port.into())))?
+    };
+    let scheme = if scheme == "https" { "https" } else { "http" };
+    let path = if path.is_empty() { "metrics" } else { path.trim_start_matches('/') };
+    format!("{scheme}://localhost:{}/{path}", u16::try_from(port).ok()?).parse().ok()
+}
+
+/// `port`: a number, or the name of one of the container's ports.
+fn port_number(container: &Value, port: &Value) -> Option<u64> {
+    let named = items(&container["ports"]).iter().find(|one| port.is_string() && one["name"] == *port);
+    named.map_or(port, |named| &named["containerPort"]).as_u64()
+}

@@ -1,0 +1,92 @@
+//! The node agent: installs the nftables rules of the pods of one Kubernetes node, and runs a proxy for those without a sidecar.
+//!
+//! Owns: those rules and proxies, the proxies' cgroups, and two directories of the node.
+//! In:   the pods of the node, and the CSRs and logs of their proxies.
+//! Out:  a condition of each pod that has a proxy.
+//!
+//! - The agent is not on the path of any traffic. Proxies outlive it, and the next agent adopts them from their directories.
+//! - It changes nothing in the node's own network namespace, and is no CNI plugin. An init container makes a new pod wait for it.
+//! - Each pod has a task, so a pod that fails keeps no other from starting.
+
+mod cgroup;
+mod context;
+mod files;
+mod plaintext;
+mod pod_network;
+mod pod_task;
+mod proxy;
+mod release;
+mod services;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use kubernetes::node::{NodeApi, NodePod};
+use tokio::{sync::watch, task::JoinSet, time::timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use self::context::Context;
+pub use self::context::Settings;
+
+/// How long the pods may take to leave the mesh when it is uninstalled. The chart gives the agent a minute to stop.
+const UNINSTALL_TIMEOUT: Duration = Duration::from_secs(50);
+
+/// Runs the agent until `stop`. The proxies keep running, unless the mesh is being uninstalled.
+///
+/// # Errors
+/// The agent lacks a privilege or a volume, another agent runs on the node, or a task has panicked.
+pub async fn run(api: NodeApi, settings: Settings, stop: CancellationToken) -> anyhow::Result<()> {
+    let context = Arc::new(Context::new(api, settings)?);
+    info!(node = context.api.node, release = %context.release.display(), "started");
+    let (updates, pods) = watch::channel(Vec::new());
+    let stopped = async {
+        stop.cancelled().await;
+        if context.api.is_uninstalling().await { uninstall(&context).await } else { Ok(()) }
+    };
+    tokio::select! {
+        never = context.api.watch(updates) => match never {},
+        failed = supervise(&context, pods) => failed,
+        stopped = stopped => stopped,
+    }
+}
+
+/// Keeps one task for each pod. Closing its channel makes a task remove the pod's proxy.
+async fn supervise(context: &Arc<Context>, mut pods: watch::Receiver<Vec<NodePod>>) -> anyhow::Result<()> {
+    let mut channels = BTreeMap::new();
+    let mut tasks = JoinSet::new();
+    pods.changed().await?;
+    // These pods have ended while no agent ran.
+    for uid in files::pod_uids()? {
+        if !pods.borrow().iter().any(|pod| pod.uid == uid) {
+            tasks.spawn(pod_task::clean_up(context.clone(), uid));
+        }
+    }
+    loop {
+        let mut previous: BTreeMap<_, watch::Sender<NodePod>> = std::mem::take(&mut channels);
+        for pod in pods.borrow_and_update().iter() {
+            let channel = previous.remove(&pod.uid).unwrap_or_else(|| {
+                let (channel, updates) = watch::channel(pod.clone());
+                tasks.spawn(pod_task::run(context.clone(), updates));
+                channel
+            });
+            channel.send_if_modified(|known| std::mem::replace(known, pod.clone()) != *pod);
+            channels.insert(pod.uid.clone(), channel);
+        }
+        drop(previous);
+        tokio::select! {
+            changed = pods.changed() => changed?,
+            Some(finished) = tasks.join_next() => finished.context("the task of a pod has failed")?,
+        }
+    }
+}
+
+/// Takes all pods out of the mesh, and removes what the agent has created on the node.
+async fn uninstall(context: &Context) -> anyhow::Result<()> {
+    info!("the mesh is being uninstalled, so all pods leave it");
+    context.uninstalling.cancel();
+    context.with_proxy.close();
+    timeout(UNINSTALL_TIMEOUT, context.with_proxy.wait()).await.context("not all pods have left the mesh in time")?;
+    context.cgroups.remove()?;
+    Ok(files::remove_all()?)
+}

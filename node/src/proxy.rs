@@ -1,0 +1,254 @@
+//! The proxy of one pod: its process, its rules and its directory.
+//!
+//! Each method is idempotent, and continues what an earlier agent has left half done.
+
+use std::{
+    convert::Infallible,
+    fs::{self, File},
+    io,
+    os::unix::fs::chown,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use agent::{
+    node_agent::{SOCKET, TRANSITION_FILE},
+    sock_diag,
+};
+use anyhow::{Context as _, anyhow};
+use kubernetes::node::{NodePod, ProxySpec};
+use run::{
+    pod::{NodeProxy, Redirect},
+    sandbox::{SHARED_DIR, Sandbox},
+};
+use rustix::{
+    fs::{CWD, Mode, OFlags, mkfifoat},
+    process::{Pid, PidfdFlags, Signal, pidfd_open},
+};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    net::{UnixListener, unix::pipe},
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
+use tracing::info;
+use types::pod::{INBOUND_PORT, OUTBOUND_PORT, log_prefix};
+
+use crate::{
+    cgroup::Cgroup,
+    context::Context,
+    files,
+    plaintext::EarlierConnections,
+    pod_network::{PodNetwork, node_sockets},
+    services,
+};
+
+/// Each proxy has its own user, so that it can neither signal nor trace another. The low 24 bits are those of the pod's address.
+/// systemd leaves this range unused, and it is above the ranges that the kubelet gives to user namespaces.
+const FIRST_UID: u32 = 0x7800_0000;
+/// It is shorter than the time for which a running proxy waits for its successor.
+const START_TIMEOUT: Duration = Duration::from_secs(25);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const PROCESS_FILE: &str = "process.json";
+
+/// The process that has become ready last.
+#[derive(Deserialize, Serialize)]
+struct Process {
+    pid: i32,
+    release: PathBuf,
+    flags: Vec<String>,
+}
+
+pub(crate) struct Proxy {
+    context: Arc<Context>,
+    network: Arc<PodNetwork>,
+    pod_uid: String,
+    uid: u32,
+    cgroup: Cgroup,
+    /// With a pidfd, which becomes readable when the process exits. An adopted process is no child of this agent.
+    process: Option<(Process, pipe::Receiver)>,
+    /// The rules that this agent has installed.
+    rules: Option<Redirect>,
+    services: JoinSet<io::Result<Infallible>>,
+}
+
+impl Proxy {
+    /// Creates the pod's directory, or adopts it with its running proxy.
+    pub(crate) async fn open(context: Arc<Context>, pod: &NodePod, network: Arc<PodNetwork>) -> io::Result<Self> {
+        let cgroup = context.cgroups.child(&pod.uid);
+        // The directory may belong to an earlier sandbox of the pod.
+        let network_file = files::pod_dir(&pod.uid).join("network.json");
+        let network_id = network.id()?;
+        if files::load(&network_file) != Some(network_id) {
+            remove(&context, &pod.uid).await?;
+        }
+        let uid = FIRST_UID | network.address.to_bits() & 0x00ff_ffff;
+        let shared = files::shared_dir(&pod.uid);
+        fs::create_dir_all(shared.join("state"))?;
+        files::save(&network_file, &network_id)?;
+        chown(shared.join("state"), Some(uid), Some(uid))?;
+        files::remove(&shared.join(SOCKET))?;
+        let requests = UnixListener::bind(shared.join(SOCKET))?;
+        chown(shared.join(SOCKET), Some(uid), Some(uid))?;
+        let mut services = JoinSet::new();
+        services.spawn(services::heartbeat(pod.uid.clone()));
+        services.spawn(services::serve(requests, context.clone(), pod.clone(), network.clone()));
+        let mut proxy =
+            Self { context, network, pod_uid: pod.uid.clone(), uid, cgroup, process: None, rules: None, services };
+        let log = pipe::Receiver::from_file(proxy.open_log()?)?;
+        proxy.services.spawn(services::relay_log(log, log_prefix(&pod.namespace, &pod.name)));
+        proxy.adopt();
+        Ok(proxy)
+    }
+
+    /// Whether any process of the proxy runs, also one that an earlier agent has not recorded any more.
+    pub(crate) fn has_processes(&self) -> bool {
+        !self.cgroup.processes().is_empty()
+    }
+
+    fn is_running(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// Waits until the process has exited, or the agent can no longer serve it. After that, [`Self::open`] has to replace this value.
+    pub(crate) async fn failure(&mut self) -> anyhow::Error {
+        tokio::select! {
+            Some(_) = async { Some(self.process.as_ref()?.1.readable().await) } => anyhow!("the proxy has exited"),
+            failed = self.services.join_next() => anyhow!("cannot serve the proxy: {failed:?}"),
+        }
+    }
+
+    /// For how much longer plaintext bypasses the pod's policies. `None` outside a transition.
+    pub(crate) fn transition(&self) -> Option<Duration> {
+        let end: SystemTime = files::load(&files::shared_dir(&self.pod_uid).join(TRANSITION_FILE))?;
+        end.duration_since(SystemTime::now()).ok()
+    }
+
+    pub(crate) fn set_transition(&self, remaining: Option<Duration>) -> io::Result<()> {
+        let path = files::shared_dir(&self.pod_uid).join(TRANSITION_FILE);
+        remaining.map_or_else(|| files::remove(&path), |remaining| files::save(&path, &(SystemTime::now() + remaining)))
+    }
+
+    pub(crate) fn set_limits(&self, spec: &ProxySpec) -> io::Result<()> {
+        self.cgroup.configure(spec.millicores, spec.memory_bytes)
+    }
+
+    /// Starts the proxy unless it runs with this release and these flags. A running proxy is hot-restarted.
+    pub(crate) async fn start(&mut self, flags: &[String]) -> anyhow::Result<()> {
+        let context = self.context.clone();
+        let _turn = match &self.process {
+            Some((running, _)) if running.release == context.release && running.flags == flags => return Ok(()),
+            // A proxy that crashes does not wait for its turn.
+            Some((_, exit)) => tokio::select! {
+                turn = context.hot_restarts.acquire() => turn.ok(),
+                _ = exit.readable() => None,
+            },
+            None => None,
+        };
+        let (mut child, ready) = self.sandbox(flags)?.spawn(self.open_log()?, node_sockets()?)?;
+        let ready = timeout(START_TIMEOUT, ready).await;
+        if let Err(error) = ready
+            .unwrap_or_else(|_| Err(anyhow!("it is not ready after {START_TIMEOUT:?}: see 'meshstore proxy logs'")))
+        {
+            child.kill().await?;
+            if self.is_running() {
+                return Err(error.context("the hot restart has failed, and the previous proxy keeps serving"));
+            }
+            // An earlier agent may have left a process that never gets ready, and that holds the ports.
+            self.cgroup.signal(Signal::KILL);
+            return Err(error.context("the proxy does not start"));
+        }
+        let pid = child.id().context("the proxy has exited")?.cast_signed();
+        info!(pid, is_hot_restart = self.is_running(), "started the proxy");
+        let process = Process { pid, release: context.release.clone(), flags: flags.to_vec() };
+        files::save(&files::pod_dir(&self.pod_uid).join(PROCESS_FILE), &process)?;
+        self.adopt();
+        Ok(())
+    }
+
+    /// Installs these rules, unless they are in effect.
+    pub(crate) fn redirect(&mut self, rules: &Redirect, probe_ports: &[u16]) -> anyhow::Result<()> {
+        if self.rules.as_ref() != Some(rules) {
+            let proxy = NodeProxy {
+                uid: self.uid,
+                cgroup_matches: self.cgroup.socket_matches(self.uid)?,
+                probe_ports: probe_ports.to_vec(),
+            };
+            let network = &*self.network;
+            network.enter(|| rules.install(&network.resolv_conf, Some(&proxy)))??;
+            let deadline = SystemTime::now() + self.context.settings.plaintext_timeout;
+            EarlierConnections::record(&self.pod_uid, network, rules, self.uid, deadline)?;
+            self.rules = Some(rules.clone());
+        }
+        Ok(())
+    }
+
+    /// How many redirected connections the proxy has.
+    pub(crate) fn connections(&self) -> io::Result<usize> {
+        let all = sock_diag::connections(&self.network.sockets()?)?;
+        Ok(all.iter().filter(|socket| [INBOUND_PORT, OUTBOUND_PORT].contains(&socket.local.port())).count())
+    }
+
+    fn adopt(&mut self) {
+        self.process = files::load::<Process>(&files::pod_dir(&self.pod_uid).join(PROCESS_FILE)).and_then(|process| {
+            let pid = Pid::from_raw(process.pid)?;
+            // Tokio has no type for a pidfd, and `AsyncFd` is unsafe. A pipe waits for the same event.
+            let exit = pipe::Receiver::from_owned_fd_unchecked(pidfd_open(pid, PidfdFlags::empty()).ok()?).ok()?;
+            // The kernel may have given the PID to another process.
+            self.cgroup.processes().contains(&pid).then_some((process, exit))
+        });
+    }
+
+    fn sandbox(&self, flags: &[String]) -> io::Result<Sandbox> {
+        let shared_dir = files::shared_dir(&self.pod_uid);
+        fs::write(shared_dir.join("ca.crt"), self.context.trust_bundle()?)?;
+        fs::write(shared_dir.join("resolv.conf"), &self.network.resolv_conf)?;
+        let own = [
+            "proxy".to_owned(),
+            "sidecar".to_owned(),
+            "--pod".to_owned(),
+            format!("--address={}", self.network.address),
+            format!("--node-agent={SHARED_DIR}"),
+            format!("--trust-bundle={SHARED_DIR}/ca.crt"),
+            format!("--state-dir={SHARED_DIR}/state/proxy"),
+        ];
+        Ok(Sandbox {
+            network_namespace: self.network.path(),
+            cgroups: self.cgroup.to_join()?,
+            uid: self.uid,
+            release: self.context.release.clone(),
+            shared_dir,
+            arguments: [&own, flags].concat(),
+        })
+    }
+
+    /// The log is a FIFO that both sides open for reading and writing, and that never blocks. So while no agent runs, the proxy's lines
+    /// wait in its buffer, and further ones are dropped.
+    fn open_log(&self) -> io::Result<File> {
+        let path = files::pod_dir(&self.pod_uid).join("log");
+        if !path.exists() {
+            mkfifoat(CWD, &path, Mode::RUSR | Mode::WUSR)?;
+        }
+        Ok(rustix::fs::open(&path, OFlags::RDWR | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
+    }
+}
+
+/// Stops the proxy of a pod, and removes its cgroup and its directory. The rules stay, so the pod is closed.
+pub(crate) async fn remove(context: &Context, pod_uid: &str) -> io::Result<()> {
+    stop(context, pod_uid).await?;
+    files::remove(&files::pod_dir(pod_uid))
+}
+
+/// Stops the proxy of a pod, and removes its cgroup.
+pub(crate) async fn stop(context: &Context, pod_uid: &str) -> io::Result<()> {
+    let cgroup = context.cgroups.child(pod_uid);
+    for signal in [Signal::TERM, Signal::KILL] {
+        cgroup.signal(signal);
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while !cgroup.processes().is_empty() && Instant::now() < deadline {
+            sleep(STOP_TIMEOUT / 100).await;
+        }
+    }
+    cgroup.remove()
+}

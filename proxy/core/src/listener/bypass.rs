@@ -1,0 +1,187 @@
+//! The inbound connections that bypass mTLS and policies, in a pod whose proxy the node agent has started.
+//!
+//! Such a pod joins and leaves the mesh while it runs, so its spec cannot change. That has two consequences:
+//!
+//! - Its callers learn of the change at different times. During this transition, plaintext reaches the application as it would without
+//!   the mesh. Those connections, and those from before the proxy, are reported. Under STRICT they are closed at a deadline.
+//! - The kubelet sends its probes to the application's own ports.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    task::Poll,
+    time::{Duration, SystemTime},
+};
+
+use agent::{
+    Config, PodProbe, ProblemSource, Problems, WorkloadNetwork,
+    node_agent::{NodeAgent, Request},
+};
+use arc_swap::ArcSwap;
+use codecs::{BufferedSocket, Io};
+use telemetry::ByteCounters;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::timeout,
+};
+use tokio_util::task::TaskTracker;
+use types::pod::{PROBE_PATH, STATUS_PORT};
+use xds::{InspectedConnection, TcpTimeouts, TransportProtocol};
+
+use super::{
+    ListenerGeneration,
+    accept::AcceptLoop,
+    detect::{inspect_as, is_from_proxy, peek_until, transport_protocol},
+    serve::as_http,
+};
+use crate::tcp;
+
+/// A client that is silent for this long waits for its server, so it is neither a proxy nor the kubelet.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// An upgrade of the agent takes less.
+const AGENT_SILENCE_MAX: Duration = Duration::from_secs(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Recognizes and serves these connections.
+pub(super) struct Bypass {
+    agent: Arc<NodeAgent>,
+    app: WorkloadNetwork,
+    probes: Vec<PodProbe>,
+    /// The open connections that have begun during a transition.
+    transitional: TaskTracker,
+}
+
+/// Why a connection bypasses the listener's filter chains.
+pub(super) enum Reason<'a> {
+    Transition,
+    /// The status port runs the probe, so the client gets only its result. The number is the length of the request's method and path.
+    HttpProbe(&'a PodProbe, usize),
+    /// A probe by HTTPS or gRPC, which reaches the application unchanged.
+    OpaqueProbe,
+}
+
+impl Bypass {
+    pub(super) fn new(config: &Config) -> Option<Self> {
+        Some(Self {
+            agent: config.node_agent.clone()?,
+            app: WorkloadNetwork::new(config),
+            probes: config.pod_probes.clone(),
+            transitional: TaskTracker::new(),
+        })
+    }
+
+    /// `None` if the filter chains apply to a connection. `server` is its original destination.
+    pub(super) async fn reason(
+        &self,
+        stream: &TcpStream,
+        client: SocketAddr,
+        server: SocketAddr,
+    ) -> Option<Reason<'_>> {
+        let probes: Vec<_> = self.probes.iter().filter(|probe| probe.port == server.port()).collect();
+        let is_in_transition = self.agent.is_in_transition();
+        let may_bypass = is_in_transition
+            || (!probes.is_empty() && self.agent.is_from_root_of_node(original_source(stream, client), server));
+        if !may_bypass || is_mesh_tls(stream).await.ok()? {
+            return None;
+        }
+        if is_in_transition {
+            return Some(Reason::Transition);
+        }
+        if probes.iter().any(|probe| probe.is_opaque()) {
+            return Some(Reason::OpaqueProbe);
+        }
+        // The kubelet writes its request at once. Probes with the same path may differ in their timeout, which the kubelet enforces itself.
+        let find = |head: &[u8]| {
+            let matching = probes.iter().filter_map(|probe| Some((*probe, probe.match_request(head)?)));
+            Poll::Ready(matching.max_by_key(|(probe, _)| probe.timeout))
+        };
+        let (probe, length) = timeout(Duration::ZERO, peek_until(stream, find)).await.ok()?.ok()??;
+        Some(Reason::HttpProbe(probe, length))
+    }
+
+    pub(super) async fn serve(
+        &self,
+        listener: &AcceptLoop,
+        reason: Reason<'_>,
+        mut client: TcpStream,
+        server: SocketAddr,
+    ) -> io::Result<()> {
+        let upstream = if let Reason::HttpProbe(probe, length) = reason {
+            client.read_exact(&mut vec![0; length]).await?;
+            let mut status_port = TcpStream::connect((Ipv4Addr::LOCALHOST, STATUS_PORT)).await?;
+            status_port.write_all(format!("GET {PROBE_PATH}{} ", probe.name).as_bytes()).await?;
+            status_port
+        } else {
+            let original = self.app.original_addresses(client.peer_addr()?.ip(), server.ip(), false);
+            self.app.connect((Ipv4Addr::LOCALHOST, server.port()).into(), original).await?
+        };
+        upstream.set_nodelay(true)?;
+        let transitional = matches!(reason, Reason::Transition).then(|| self.transitional.token());
+        let expired = async {
+            while !self.is_expired(&listener.current, server.port()) {
+                tasks::next_tick(CHECK_INTERVAL).await;
+            }
+        };
+        let [client, upstream] = [client, upstream].map(|stream| BufferedSocket::new(Io::Plain(stream)));
+        let counters = ByteCounters::default();
+        tokio::select! {
+            _ = tcp::relay(&listener.shared, client, upstream, TcpTimeouts::default(), &counters) => {}
+            () = expired, if transitional.is_some() => {}
+        }
+        Ok(())
+    }
+
+    /// Reports a missing agent, and the plaintext connections that outlast a transition. Has the agent close those that do not pass the proxy.
+    pub(super) async fn supervise(self: Arc<Self>, listener: Arc<ArcSwap<ListenerGeneration>>, problems: Problems) {
+        loop {
+            tasks::next_tick(CHECK_INTERVAL).await;
+            let by_port = self.agent.plaintext_connections().map(|earlier| earlier.by_port).unwrap_or_default();
+            let open = by_port.values().sum::<usize>() + self.transitional.len();
+            let mut found = Vec::new();
+            if open > 0 && !self.agent.is_in_transition() {
+                found.push(format!(
+                    "plaintext connections from before the pod joined the mesh bypass its policies: {open}"
+                ));
+            }
+            for port in by_port.into_keys().filter(|port| self.is_expired(&listener, *port)) {
+                let closed = self.agent.call::<()>(&Request::ClosePlaintext(port)).await;
+                found.extend(
+                    closed.err().map(|error| format!("the node agent cannot close those to port {port}: {error}")),
+                );
+            }
+            if self.agent.silence() > AGENT_SILENCE_MAX {
+                found.push(
+                    "the node agent is down, so the certificate is not renewed and new pods of the node wait"
+                        .to_owned(),
+                );
+            }
+            problems.set(ProblemSource::NodeAgent, found);
+        }
+    }
+
+    /// Whether a port is STRICT, and its plaintext connections have passed their deadline.
+    fn is_expired(&self, listener: &ArcSwap<ListenerGeneration>, port: u16) -> bool {
+        let generation = listener.load();
+        let accepts =
+            |inspected| generation.config.for_port(port).chain(inspected).is_some_and(|chain| chain.tls.is_none());
+        let tcp = InspectedConnection::default();
+        let http = as_http(&tcp);
+        !accepts(&tcp)
+            && !accepts(&http)
+            && !self.agent.is_in_transition()
+            && self.agent.plaintext_connections().is_none_or(|earlier| earlier.deadline <= SystemTime::now())
+    }
+}
+
+/// The address of a client before the redirect. On the port of a probe, the pod's rules put its source port into the mark.
+fn original_source(stream: &TcpStream, client: SocketAddr) -> SocketAddr {
+    let marked = socket2::SockRef::from(stream).mark().ok().and_then(|mark| u16::try_from(mark).ok());
+    SocketAddr::new(client.ip(), marked.filter(|port| *port != 0).unwrap_or(client.port()))
+}
+
+async fn is_mesh_tls(stream: &TcpStream) -> io::Result<bool> {
+    let protocol = timeout(SILENCE_TIMEOUT, transport_protocol(stream)).await.unwrap_or(Ok(TransportProtocol::Raw))?;
+    Ok(protocol == TransportProtocol::Tls && is_from_proxy(&inspect_as(stream, protocol, SILENCE_TIMEOUT).await?))
+}
