@@ -38,12 +38,18 @@ start_cluster() {
   cluster load "$KUBE_DIR/state/image.tar"
   case $SUITE in
     conformance) conformance images ;;
+    node-agent)
+      export TOOLS_IMAGE=tools:local MESHSTORE_NEXT_IMAGE=meshstore:next
+      conformance tools $TOOLS_IMAGE
+      conformance images
+      for n in 1 2; do cluster exec --node $n -- ctr -n k8s.io images tag docker.io/library/{$MESHSTORE_IMAGE,$MESHSTORE_NEXT_IMAGE}; done
+      ;;
     proxyless)
       export GRPC_IMAGE=grpc-echo:local
       go build -C "$HERE/../end_to_end/run/grpc_echo" -buildvcs=false -o "$KUBE_DIR/state/grpc-echo"
       cluster image $GRPC_IMAGE "$KUBE_DIR/state/grpc-echo"
       ;;
-    behaviours | chart | ingress | scale) export TOOLS_IMAGE=tools:local; conformance tools $TOOLS_IMAGE ;;
+    behaviours | chart | ingress | node-scale | scale) export TOOLS_IMAGE=tools:local; conformance tools $TOOLS_IMAGE ;;
   esac
   conformance crds
   # There is no StorageClass. The kubelet does not change the owner of a hostPath.
@@ -64,9 +70,9 @@ run_conformance() { # REPORT FLAG...
   conformance run -all-features "${@:2}" "${report[@]}"
 }
 
-[ "$SUITE" != conformance ] || conformance build
+[[ $SUITE != @(conformance|node-agent) ]] || conformance build
 if [ "${KUBECONFIG:-}" ]; then
-  [[ $SUITE != @(chart|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
+  [[ $SUITE != @(chart|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
   on_cluster() { "$@"; }
   : "${MESHSTORE_IMAGE:?name an image of the binary that the cluster can pull}"
   # The tests end with `uninstall --purge`.
@@ -77,7 +83,12 @@ else
   start_cluster
 fi
 
-if [ "$SUITE" != conformance ]; then
+mesh_profiles=(-exempt-features Gateway -conformance-profiles "MESH-HTTP,MESH-GRPC")
+if [ "$SUITE" = node-agent ]; then
+  on_cluster "$HERE/$SUITE.sh" "$BINARY"
+  on_cluster "$BINARY" install --image "$MESHSTORE_IMAGE" --mtls strict --set nodeAgent.enabled=true
+  conformance run -all-features "${mesh_profiles[@]}" -namespace-labels meshstore.io/dataplane-mode=node
+elif [ "$SUITE" != conformance ]; then
   on_cluster "$HERE/$SUITE.sh" "$BINARY"
 else
   status=0
@@ -85,8 +96,7 @@ else
   run_conformance gateway -exempt-features Mesh,UDPRoute -conformance-profiles GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP \
     -gateway-class meshstore -usable-address "$GATEWAY_ADDRESS" -unusable-address 10.98.0.1 || status=1
   on_cluster kubectl delete namespace -l gateway-conformance
-  run_conformance mesh -exempt-features Gateway -conformance-profiles MESH-HTTP,MESH-GRPC \
-    -namespace-labels meshstore.io/inject=enabled || status=1
+  run_conformance mesh "${mesh_profiles[@]}" -namespace-labels meshstore.io/inject=enabled || status=1
   on_cluster "$BINARY" uninstall --purge
   exit $status
 fi

@@ -54,8 +54,8 @@ ignored_settings() {
   check "EnvoyFilter $NAMESPACE/login" "$MESHSTORE" install --accept-ignored
 
   defer k label service/web istio.io/use-waypoint-
-  check 'no ambient mode' k label service/web istio.io/use-waypoint=a
-  expect 'no ambient mode' k get events --field-selector reason=Ignored,involvedObject.kind=Service
+  check 'no waypoints' k label service/web istio.io/use-waypoint=a
+  expect 'no waypoints' k get events --field-selector reason=Ignored,involvedObject.kind=Service
 
   apply <<<'{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: unenforced, labels: {istio.io/unknown: a}},
     spec: {selector: {matchLabels: {app: plain}}, rules: [{}]}}'

@@ -207,16 +207,7 @@ tokens() {
 virtual_machine() {
   needs_own_cluster
   local token run
-  defer ip netns delete vm
-  ip netns add vm
-  defer ip link delete vm
-  ip link add vm type veth peer eth0 netns vm
-  ip link set vm master lan up
-  ip -n vm -batch - <<<'link set lo up
-    link set eth0 up
-    address add 10.200.0.50/24 dev eth0
-    route add default via 10.200.0.1
-    route add 10.244.2.0/24 via 10.200.0.2'
+  create_vm
   apply < <(manifest mixed)
   expect Hostname=mixed call client http://mixed/
 
