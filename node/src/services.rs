@@ -1,6 +1,6 @@
 //! What the agent does for a running proxy: it serves the proxy's requests, and relays its log.
 //!
-//! A proxy parses the traffic of strangers, so the agent does not trust it. All that it sends is bounded.
+//! A proxy parses the traffic of unauthenticated clients, so the agent does not trust the proxy. All that it sends is bounded.
 
 use std::{
     convert::Infallible,
