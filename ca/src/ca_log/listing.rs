@@ -82,7 +82,8 @@ impl CaLogView {
     pub fn list_issued(&self, query: &IssuedQuery) -> Result<IssuedPage, CaLogError> {
         let engine = self.engine();
         let now = head(&engine)?.time;
-        let end = query.before.map_or_else(|| vec![key::ISSUED + 1], key::issued);
+        // The next prefix cannot be the end: it is the whole key of another row, at which the search would stop.
+        let end = query.before.map_or_else(|| vec![key::ISSUED, u8::MAX], key::issued);
         let mut page = IssuedPage::default();
         let mut rows = 0;
         let mut cursor = engine.cursor(KEYSPACE)?;
