@@ -110,8 +110,9 @@ impl IstioCertificateService for CertificateService {
         let ttl = u64::try_from(validity_duration).ok().filter(|&requested| requested > 0).map(Duration::from_secs);
         let id = if token.is_none() { peer_id(&connection)? } else { None };
         let workload = metadata.as_ref().and_then(workloads::requested).transpose()?;
-        if let Some(expired) = metadata.as_ref().and_then(workloads::replaced) {
-            self.check_not_revoked(&expired)?;
+        let replaced = metadata.as_ref().and_then(workloads::replaced);
+        if let Some(expired) = &replaced {
+            self.check_not_revoked(expired)?;
         }
         let issued = match (token, id, workload) {
             (None, Some(proxy), Some(requested)) => {
@@ -134,6 +135,13 @@ impl IstioCertificateService for CertificateService {
             (None, Some(id), None) => {
                 self.check_grant(&id, connection.serial).await?;
                 self.issuer.renew(id, connection.serial, csr, ttl).await
+            }
+            (None, None, None) if let Some(serial) = replaced => {
+                let record = self.issuer.expired_with_ca(&serial, csr.clone()).await.map_err(status)?;
+                let record =
+                    record.ok_or_else(|| Status::unauthenticated("the expired certificate cannot be renewed"))?;
+                self.check_grant(&record.spiffe_id, replaced).await?;
+                self.issuer.renew(record.spiffe_id, replaced, csr, ttl).await
             }
             (None, None, _) => {
                 return Err(Status::unauthenticated(

@@ -14,6 +14,7 @@ mod bundle_publisher;
 mod ca_log_clock;
 mod credential;
 mod jwt_svids;
+mod logins;
 mod member_tokens;
 mod plugged_in;
 mod proofs;
@@ -69,6 +70,8 @@ types::limits! {
         pub jwt_svid_ttl: Duration = Duration::from_mins(5),
         /// Lifetime of the certificates of administrators, editors and viewers.
         pub admin_ttl: Duration = Duration::from_hours(365 * 24),
+        /// Lifetime of a login by single sign-on or by Kubernetes' RBAC.
+        pub login_ttl: Duration = Duration::from_hours(12),
         /// Lifetime of hosts' certificates. A host that runs no workload for this long has to join again.
         pub host_ttl: Duration = Duration::from_hours(30 * 24),
         /// How long a self-signed CA issues certificates before it is rotated automatically.
@@ -226,7 +229,7 @@ impl Issuer {
     /// # Errors
     /// The CA log cannot be read, or the cluster has no leader.
     pub async fn certificates_of_hosts(&self) -> Result<Vec<IssuedRecord>, IssueError> {
-        self.read(CaLogView::host_certificates).await
+        self.read(|ca_log| ca_log.valid_certificates(|record| record.host().is_some())).await
     }
 
     /// The identity whose limits a caller uses: the host that its certificate descends from, else its own. A host can use
@@ -371,7 +374,9 @@ impl Issuer {
 
     /// The lifetime of a certificate for `id`. `requested`: the requested one.
     fn ttl_for(&self, id: &SpiffeId, requested: Option<Duration>) -> Duration {
-        let longest = if id.user().is_some() {
+        let longest = if id.is_login() {
+            self.limits.login_ttl
+        } else if id.user().is_some() {
             self.limits.admin_ttl
         } else if id.host().is_some() {
             self.limits.host_ttl

@@ -56,7 +56,9 @@ pub use issuer::{
 };
 pub use log::{Log, LogError};
 pub use registration_policy::RegistrationPolicy;
-pub use signer::{CaError, CaKeys, CaSigner, KeyStore, MemberCa, PlugInError, SignError, recovery_credential};
+pub use signer::{
+    CaError, CaKeys, CaSigner, ExternalCa, KeyStore, MemberCa, PlugInError, SignError, recovery_credential,
+};
 pub use time::Time;
 pub use token::JoinToken;
 

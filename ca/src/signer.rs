@@ -29,7 +29,7 @@ pub(crate) use jwt::JwtKey;
 pub(crate) use key::SigningKey;
 pub use key_store::{CaKeys, KeyStore};
 pub use members::{MemberCa, recovery_credential};
-pub(crate) use plugged_in::ExternalCa;
+pub use plugged_in::ExternalCa;
 pub use plugged_in::PlugInError;
 
 use self::shared_secret::SharedSecret;

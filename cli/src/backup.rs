@@ -1,10 +1,5 @@
 //! `meshstore backup` and `meshstore restore`: the store and the CA's keys in one encrypted file.
-//!
-//! - A backup is renamed into place only after it was synced and decrypted again. Only then are older ones deleted.
-//! - `backup` writes no plaintext. `restore` decrypts the snapshot into an unlinked temporary file, which no crash leaves behind.
 
-mod encryption;
-mod file;
 mod restore;
 
 use std::{
@@ -15,12 +10,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use chrono::{NaiveDateTime, Utc};
 use client::{Client, Password};
+use server::backup::{self, Bucket, BucketUrl, Header};
 use types::TrustDomain;
-use zeroize::Zeroizing;
 
-use self::file::Header;
 pub(crate) use self::restore::RestoreArgs;
 use super::{
     failure::{Exit, Failure, unreadable, unwritable},
@@ -30,19 +23,19 @@ use super::{
     signals::until_stopped,
 };
 
-/// What follows the trust domain in the name of a backup. Such names sort by age.
-const NAME_SUFFIX: &str = "-%Y%m%dT%H%M%SZ.backup";
-
 /// Saves the store and the CA's keys in one encrypted file, through any member
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples: with a prompt for the passphrase; on a schedule
+#[command(after_help = "Examples: with a prompt for the passphrase; into a directory; into object storage
   meshstore backup mesh.backup
-  meshstore backup /var/backups/meshstore --keep 14 --passphrase-file /etc/meshstore/backup-passphrase")]
+  meshstore backup /var/backups/meshstore --keep 14 --passphrase-file /etc/meshstore/backup-passphrase
+  meshstore backup s3://backups/mesh --passphrase-file passphrase
+
+For a schedule, see --backup-url of 'meshstore server'.")]
 pub(crate) struct BackupArgs {
-    /// File to write, or a directory, in which the file is named by the trust domain and the time
-    #[arg(value_name = "FILE|DIR")]
+    /// File to write, or a directory or bucket (s3://, gs://, az://), in which the file is named by the trust domain and the time
+    #[arg(value_name = "FILE|DIR|URL")]
     target: PathBuf,
-    /// Afterwards, keep only this many backups of this mesh in the directory [default: all]
+    /// Afterwards, keep only this many backups of this mesh in the directory or bucket [default: all]
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
     #[command(flatten)]
@@ -63,21 +56,64 @@ impl BackupArgs {
         let client = self.admin.client().await?;
         let trust_domain = self.admin.trust_domain()?;
         let passphrase = self.passphrase.read(true).await?;
-        let path = self.path(&trust_domain)?;
+        let source = Source { client, trust_domain, passphrase };
         // After a signal, the dropped future deletes its partial file.
-        let saving = save(&client, &trust_domain, &path, &passphrase);
-        let interrupted = || Err(Failure::new(Exit::Interrupted, "interrupted: no backup was written"));
-        until_stopped(|stop| async move { stop.run_until_cancelled(saving).await.unwrap_or_else(interrupted) }).await?;
-        let bytes = path.metadata()?.len().try_into().unwrap_or_default();
-        writeln!(io::stderr(), "Saved and verified a backup of {trust_domain} with the CA's keys, {}:", size(bytes))?;
+        let saving = async {
+            match bucket_url(&self.target)? {
+                Some(url) => self.save_in_bucket(source, &url).await,
+                None => self.save_in_file(source).await,
+            }
+        };
+        let interrupted = || Err(Failure::new(Exit::Interrupted, "interrupted"));
+        until_stopped(|stop| async move { stop.run_until_cancelled(saving).await.unwrap_or_else(interrupted) }).await
+    }
+
+    async fn save_in_bucket(&self, source: Source, url: &BucketUrl) -> Result<(), Failure> {
+        let bucket = Bucket::open(url)?;
+        let name = url.name.clone().unwrap_or_else(|| backup::new_name(&source.trust_domain));
+        let existing = bucket.list().await?;
+        if existing.contains(&name) {
+            return Err(Failure::bad_args(format!("{url}/{name} already exists")).hint("give a new name, or a prefix"));
+        }
+        let file = tempfile::tempfile()?;
+        let summary = source.save(&file).await?;
+        bucket.upload(&name, file).await?;
+        writeln!(io::stderr(), "{summary}")?;
+        writeln!(io::stdout(), "{url}/{name}")?;
+        for old in self.surplus(&name, existing) {
+            bucket.delete(&old).await?;
+            writeln!(io::stderr(), "Deleted {url}/{old}")?;
+        }
+        Ok(())
+    }
+
+    async fn save_in_file(&self, source: Source) -> Result<(), Failure> {
+        let path = self.path(&source.trust_domain)?;
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let unwritten = |error: io::Error| unwritable(&path, &error);
+        let partial = tempfile::NamedTempFile::with_prefix_in(".partial-backup-", directory).map_err(unwritten)?;
+        let summary = source.save(partial.as_file()).await?;
+        partial.persist(&path).map_err(|error| unwritten(error.error))?;
+        File::open(directory).and_then(|directory| directory.sync_all()).map_err(unwritten)?;
+        writeln!(io::stderr(), "{summary}")?;
         writeln!(io::stdout(), "{}", path.display())?;
-        let Some(keep) = self.keep else { return Ok(()) };
-        for old in older_backups(&path, &trust_domain)?.iter().skip(keep.get() - 1) {
-            fs::remove_file(old)
+        let files = fs::read_dir(directory)?.flatten().filter(|entry| entry.path().is_file());
+        let existing = files.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        for old in self.surplus(&path.file_name().unwrap_or_default().to_string_lossy(), existing) {
+            let old = directory.join(old);
+            fs::remove_file(&old)
                 .map_err(|error| Failure::new(Exit::Io, format!("cannot delete {}: {error}", old.display())))?;
             writeln!(io::stderr(), "Deleted {}", old.display())?;
         }
         Ok(())
+    }
+
+    /// The backups that `--keep` deletes.
+    fn surplus(&self, newest: &str, existing: Vec<String>) -> Vec<String> {
+        backup::older_than(newest, existing)
+            .into_iter()
+            .skip(self.keep.map_or(usize::MAX, |keep| keep.get() - 1))
+            .collect()
     }
 
     /// The file to write. Creates a missing directory.
@@ -91,53 +127,40 @@ impl BackupArgs {
             return Ok(target.clone());
         }
         fs::DirBuilder::new().recursive(true).mode(0o700).create(target).map_err(|error| unwritable(target, &error))?;
-        Ok(target.join(format!("{trust_domain}{}", Utc::now().format(NAME_SUFFIX))))
+        Ok(target.join(backup::new_name(trust_domain)))
     }
 }
 
-async fn save(client: &Client, trust_domain: &TrustDomain, path: &Path, passphrase: &Password) -> Result<(), Failure> {
-    let unwritten = |error: io::Error| unwritable(path, &error);
-    let partial = tempfile::NamedTempFile::with_prefix_in(".partial-backup-", parent(path)).map_err(unwritten)?;
-    let (keys, mut snapshot) = client.backup().await.map_err(failed)?;
-    let mut writer =
-        file::encrypt(partial.as_file(), &Header::new(trust_domain, &keys), passphrase).map_err(unwritten)?;
-    while let Some(bytes) = snapshot.next().await.map_err(failed)? {
-        writer.write_all(&bytes).map_err(unwritten)?;
+/// The mesh to back up.
+struct Source {
+    client: Client,
+    trust_domain: TrustDomain,
+    passphrase: Password,
+}
+
+impl Source {
+    /// Returns the message for the user.
+    async fn save(self, file: &File) -> Result<String, Failure> {
+        let Self { client, trust_domain, passphrase } = self;
+        let (keys, snapshot) = client.backup().await.map_err(failed)?;
+        let saved = backup::save(file, Header::new(&trust_domain, &keys), snapshot, passphrase, backup::LOG_N).await;
+        saved.map_err(|error| error.context("cannot save the backup"))?;
+        let bytes = file.metadata()?.len().try_into().unwrap_or_default();
+        Ok(format!("Saved and verified a backup of {trust_domain} with the CA's keys, {}:", size(bytes)))
     }
-    writer.finish().and_then(File::sync_all).map_err(unwritten)?;
-    // The download has verified the snapshot's checksum, and the decryption authenticates each byte and the end of the file.
-    file::decrypt(partial.path(), passphrase, &mut io::sink())?;
-    partial.persist(path).map_err(|error| unwritten(error.error))?;
-    File::open(parent(path)).and_then(|directory| directory.sync_all()).map_err(unwritten)
 }
 
-/// The backups of this mesh in the directory of `newest` that are older than it, newest first.
-fn older_backups(newest: &Path, trust_domain: &TrustDomain) -> io::Result<Vec<PathBuf>> {
-    let time = |path: &Path| {
-        let suffix = path.file_name()?.to_str()?.strip_prefix(trust_domain.as_str())?;
-        NaiveDateTime::parse_from_str(suffix, NAME_SUFFIX).ok()
-    };
-    let mut found = fs::read_dir(parent(newest))?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    found.retain(|path| path.is_file() && time(path).is_some() && time(path) < time(newest));
-    found.sort_by(|one, other| other.cmp(one));
-    Ok(found)
-}
-
-fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+/// `None` if the argument is a local path.
+fn bucket_url(argument: &Path) -> Result<Option<BucketUrl>, Failure> {
+    let url = argument.to_str().filter(|text| text.contains("://")).map(str::parse).transpose();
+    url.map_err(|form: &str| Failure::bad_args("this is not the URL of a bucket").hint(form))
 }
 
 impl PassphraseFlag {
     /// Reads the file, or prompts: twice for a new passphrase.
     async fn read(&self, is_new: bool) -> Result<Password, Failure> {
         if let Some(file) = &self.passphrase_file {
-            let text = Zeroizing::new(
-                fs::read_to_string(file).map_err(|error| unreadable("--passphrase-file", file, &error))?,
-            );
-            return match text.trim_end_matches(['\r', '\n']) {
-                "" => Err(Failure::bad_args(format!("--passphrase-file: {} is empty", file.display()))),
-                passphrase => Ok(Password::new(passphrase.to_owned())),
-            };
+            return backup::read_passphrase(file, 1).map_err(|error| unreadable("--passphrase-file", file, &error));
         }
         if !io::stdin().is_terminal() {
             let failure = Failure::bad_args("a backup needs a passphrase, and there is no terminal to prompt for it");
@@ -148,29 +171,5 @@ impl PassphraseFlag {
             return Err(Failure::bad_args("the passphrases differ"));
         }
         Ok(passphrase)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_older_backups_of_the_same_mesh_can_be_deleted() {
-        let directory = tempfile::tempdir().unwrap();
-        let files = [
-            "prod-20260102T000000Z.backup",
-            "prod-20250101T000000Z.backup",
-            "prod-20260103T000000Z.backup",
-            "prod-20270101T000000Z.backup",
-            "prod-2-20250101T000000Z.backup",
-            "prod-20250101T000000Z.backup.keep",
-            "prod-before-upgrade.backup",
-        ]
-        .map(|name| directory.path().join(name));
-        for file in &files {
-            fs::write(file, "").unwrap();
-        }
-        assert_eq!(older_backups(&files[2], &TrustDomain::parse("prod").unwrap()).unwrap(), files[..2]);
     }
 }

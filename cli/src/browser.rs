@@ -1,18 +1,35 @@
 //! Opens pages in the browser of a desktop.
 
 use std::{
-    env,
+    env, fs, io,
+    path::PathBuf,
     process::{Command, Stdio},
 };
 
-/// Opens a page, if there is a desktop. Otherwise the user opens the printed URL.
+/// Opens a page, if there is a desktop. Otherwise, or if that fails, the user opens the printed URL.
 pub(crate) fn open(url: &str) {
     let desktop =
         ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()));
-    if desktop {
+    // A browser in a sandbox, such as a snap, may be unable to read a file. So only a URL with parameters takes the detour.
+    let target = || if url.contains('=') { write_redirect(url) } else { Ok(url.into()) };
+    if desktop && let Ok(target) = target() {
         let mut opener = Command::new("xdg-open");
-        opener.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        opener.arg(target).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         // The command may not be installed.
         drop(opener.spawn());
     }
+}
+
+/// The URL may have a token, and every user of this host can read the arguments of a process. So the browser gets a private file that
+/// redirects it. Source: Jupyter.
+fn write_redirect(url: &str) -> io::Result<PathBuf> {
+    let directory = crate::credentials::state_directory().ok_or(io::ErrorKind::NotFound)?;
+    fs::create_dir_all(&directory)?;
+    let file = directory.join("open.html");
+    let url = url.replace('&', "&amp;").replace('"', "&quot;");
+    tls::write_private(
+        &file,
+        format!(r#"<!doctype html><meta http-equiv="refresh" content="0;url={url}">"#).as_bytes(),
+    )?;
+    Ok(file)
 }

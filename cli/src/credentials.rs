@@ -22,6 +22,12 @@ pub(crate) const CREDENTIALS: &str = "credentials";
 /// From this long before the certificate expires, a failed renewal is reported.
 const EXPIRY_WARNING: Duration = Duration::from_hours(30 * 24);
 
+/// The user's directory for files that commands keep. Source: the XDG Base Directory Specification.
+pub(crate) fn state_directory() -> Option<PathBuf> {
+    let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    Some(absolute("XDG_STATE_HOME").or_else(|| Some(absolute("HOME")?.join(".local/state")))?.join("meshstore"))
+}
+
 /// Reads a user's certificate, key and roots.
 pub(crate) fn read_credentials(directory: &Path) -> Result<Credentials, Failure> {
     let file = |name| directory.join(name);
@@ -55,6 +61,11 @@ pub(crate) fn check_expiry(credentials: &Credentials, directory: &Path) -> Resul
     let Some(expires_at) = expires_at.filter(|expires_at| *expires_at <= SystemTime::now()) else { return Ok(()) };
     let file = directory.join("admin.crt");
     let expires_at = types::rfc3339(expires_at);
+    if credentials.svid().is_some_and(|svid| svid.id().is_login()) {
+        return Err(
+            Failure::bad_args(format!("your login expired at {expires_at}")).hint("run 'meshstore login' again")
+        );
+    }
     let failure =
         Failure::bad_args(format!("the administrator's certificate in {} expired at {expires_at}", file.display()));
     Err(failure.hint(
@@ -65,7 +76,7 @@ pub(crate) fn check_expiry(credentials: &Credentials, directory: &Path) -> Resul
 /// Renews the certificate in `directory` after half of its lifetime, and returns whether it did. A failure is reported only if the
 /// certificate expires soon.
 pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, directory: &Path) -> bool {
-    let Some(svid) = credentials.svid() else { return false };
+    let Some(svid) = credentials.svid().filter(|svid| !svid.id().is_login()) else { return false };
     let now = SystemTime::now();
     let expires_at = svid.validity().not_after;
     if now < svid.validity().half_life() || now >= expires_at {

@@ -14,7 +14,6 @@ use super::{
     duration,
     failure::Failure,
     mesh::{AdminFlags, failed},
-    server_flag::CLIENT_PORT,
     signals::until_stopped,
 };
 use crate::browser;
@@ -33,7 +32,7 @@ pub(crate) struct DashboardArgs {
     /// Do not open a browser
     #[arg(long)]
     no_open: bool,
-    /// Local port that is forwarded with a context [default: a free one]
+    /// Local port that is forwarded with a context or in Kubernetes [default: a free one]
     #[arg(long, conflicts_with = "token")]
     port: Option<u16>,
     /// Print a token for scripts and for Prometheus instead, which works on every member
@@ -56,7 +55,7 @@ impl DashboardArgs {
             return Ok(writeln!(io::stdout(), "{}", response.token)?);
         }
         let url = match self.admin.kubernetes() {
-            Some(mesh) => format!("http://{}", mesh.forward(CLIENT_PORT).await?),
+            Some(mesh) => format!("https://{}", mesh.address),
             None => response.urls.first().cloned().ok_or_else(|| {
                 let failure = Failure::error("the server does not advertise a client URL");
                 failure.hint("start it with --advertise-client-urls")
@@ -70,17 +69,9 @@ impl DashboardArgs {
         if !self.no_open {
             browser::open(&link);
         }
-        if self.admin.kubernetes().is_none() && forwarder.is_none() {
-            return Ok(());
-        }
+        let Some(forwarder) = forwarder else { return Ok(()) };
         writeln!(io::stderr(), "Forwarding to the server. Press Ctrl-C to stop.")?;
-        until_stopped(|stop| async move {
-            match forwarder {
-                Some(forwarder) => stop.run_until_cancelled(forwarder.serve()).await.unwrap_or(Ok(()))?,
-                None => stop.cancelled().await,
-            }
-            Ok(())
-        })
-        .await
+        until_stopped(|stop| async move { Ok(stop.run_until_cancelled(forwarder.serve()).await.unwrap_or(Ok(()))?) })
+            .await
     }
 }

@@ -14,7 +14,7 @@ Get started:
   server               Runs the control plane and its store
   run, exec            Run an application in the mesh; run a command beside it
   install, uninstall   Install the mesh in a Kubernetes cluster; remove it
-  dashboard            Opens the dashboard
+  dashboard, login     Open the dashboard; log in by single sign-on
   doctor               Checks this host and its mesh, and suggests fixes
   version, completion  Print the version; print a script for shell completion
 Mesh:

@@ -34,6 +34,7 @@ mod install;
 mod kubectl;
 mod limits;
 mod logging;
+mod login;
 mod mesh;
 mod output;
 mod password;
@@ -105,6 +106,7 @@ enum Command {
     #[command(subcommand)]
     Federation(federation::Federation),
     Dashboard(dashboard::DashboardArgs),
+    Login(login::LoginArgs),
     Doctor(doctor::Args),
     /// Runs etcdctl's commands: keys, leases, locks, snapshots, members and users
     #[command(subcommand)]
@@ -311,6 +313,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Federation(federation) => federation.run().await,
         Command::Identity(identity) => identity.run().await,
         Command::Dashboard(dashboard) => dashboard.run().await,
+        Command::Login(login) => Box::pin(login.run()).await,
         Command::Store(command) => command.run(&cli.flags, false).await,
         Command::Etcd(command) => command.run(&cli.flags, true).await,
         Command::Doctor(doctor) => Box::pin(doctor.run()).await,

@@ -9,6 +9,7 @@ mod client_tls;
 mod config_file;
 mod feature_gates;
 mod initial_cluster;
+mod job_flags;
 mod kubernetes_flags;
 mod member_flags;
 mod peers;
@@ -30,6 +31,7 @@ use ::server::{
 use auth::AuthFlags;
 use feature_gates::FeatureGateFlags;
 use initial_cluster::InitialClusterFlags;
+use job_flags::JobFlags;
 use kubernetes_flags::KubernetesFlags;
 pub(crate) use member_flags::MemberFlags;
 use unsupported_flags::UnsupportedFlags;
@@ -85,6 +87,8 @@ pub(crate) struct Args {
     client_tls: ClientTlsFlags,
     #[command(flatten)]
     kubernetes: KubernetesFlags,
+    #[command(flatten)]
+    jobs: JobFlags,
     #[command(flatten)]
     traces: TraceFlags,
     #[command(flatten)]
@@ -170,7 +174,7 @@ impl Args {
             if stop.is_cancelled() {
                 return Ok(());
             }
-            running::run(settings, stop).await.map_err(failed)
+            Box::pin(running::run(settings, stop)).await.map_err(failed)
         })
         .await
     }
@@ -185,6 +189,7 @@ impl Args {
             client_tls,
             auth,
             kubernetes,
+            jobs,
             traces,
             limits: changes,
             unsupported: UnsupportedFlags,
@@ -234,9 +239,12 @@ impl Args {
             insecure_plaintext: ports.insecure_plaintext(),
             listen_mesh: ports.mesh(),
             advertise_mesh,
+            listen_dashboard: ports.listen_dashboard_addr,
             open_dashboard: ports.open_dashboard(),
             open_alert_metrics: ports.open_alert_metrics.unwrap_or_default(),
-            kubernetes: kubernetes.resolve()?,
+            kubernetes: kubernetes.resolve(&jobs)?,
+            upstream_ca: jobs.upstream_ca(),
+            backups: jobs.backups(),
             limits,
         })
     }

@@ -108,3 +108,15 @@ mod generated {
     }
 }
 pub use generated::*;
+
+impl std::fmt::Debug for route::OidcClient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("OidcClient").field("issuer", &self.issuer).finish_non_exhaustive()
+    }
+}
+
+impl std::fmt::Debug for route::Login {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Login").field("client", &self.client).finish_non_exhaustive()
+    }
+}

@@ -46,6 +46,10 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let builder = builder.btree_map(".meshstore.federation.v1.ExportedInstance.labels");
     // Quantiles are read from the buckets in order.
     let builder = builder.btree_map(".meshstore.mesh.v1.Traffic");
+    // A route is sent again if its encoding changes.
+    let builder = builder.btree_map("OidcClient.authorization_parameters");
+    // They hold secrets.
+    let builder = builder.skip_debug([".meshstore.route.v1.Login", ".meshstore.route.v1.OidcClient"]);
     // Labels are shown in order.
     let builder = builder.btree_map("Problem.subject").btree_map("matchers");
     builder.bytes(".").boxed(offer).out_dir(generated.path()).compile_fds(descriptors)?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ca::{IssueError, IssuedRecord, Issuer, Rejection, RevocationTarget};
-use control::{CertificateLog, IssuedCertificate, RevokeTarget, SharedCertificateLog};
+use control::{CertificateLog, IssuedCertificate, Login, RevokeTarget, SharedCertificateLog};
 use tonic::Status;
 use types::SpiffeId;
 
@@ -32,6 +32,24 @@ impl CertificateLog for IssuerCertificateLog {
         ca_log.trusted_cas().is_ok_and(|trusted| trusted.iter().all(|ca| ca.issuer_key_id != record.issuer_key_id))
     }
 
+    fn is_lost_by_restore(&self, serial: &[u8; 16]) -> bool {
+        self.0.ca_log().is_lost_by_restore(serial).unwrap_or(true)
+    }
+
+    fn login(&self, serial: &[u8; 16]) -> Option<Login> {
+        login(&self.0.ca_log().record(serial).ok()??)
+    }
+
+    async fn issue(&self, login: &Login, csr: String) -> Result<Vec<String>, Status> {
+        let issued = self.0.issue_to_login(login.role(), &login.name, serde_json::json!(login).to_string(), csr).await;
+        Ok(issued.map_err(|error| status(&error))?.chain_pem())
+    }
+
+    fn active_chain(&self) -> Option<Vec<Vec<u8>>> {
+        let active = self.0.ca_log().active_ca().ok()??;
+        Some([&active.issuing, &active.root].into_iter().chain(active.parents()).map(|der| der.to_vec()).collect())
+    }
+
     async fn certificate(&self, serial: &[u8; 16]) -> Result<Option<IssuedCertificate>, Status> {
         Ok(self.0.record(serial).await.map_err(|error| status(&error))?.map(certificate))
     }
@@ -51,6 +69,11 @@ impl CertificateLog for IssuerCertificateLog {
             Err(error) => Err(status(&error)),
         }
     }
+}
+
+/// The login that a certificate was issued for.
+pub(super) fn login(record: &IssuedRecord) -> Option<Login> {
+    serde_json::from_str(record.login()?).ok()
 }
 
 fn certificate(record: IssuedRecord) -> IssuedCertificate {

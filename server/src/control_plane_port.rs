@@ -20,7 +20,7 @@ use member::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MeshAddresses, Metr
 use net::{HttpServer, Security};
 use observe::DashboardAccess;
 use tasks::{Supervisor, TaskGroup};
-use tls::ClientAuth;
+use tls::{ClientAuth, ExpectedPeer};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -28,11 +28,17 @@ use tracing::{info, warn};
 use types::Revision;
 
 use super::{
-    ServerLimits, Settings, bind, certificate_log,
+    ServerLimits, Settings,
+    backup::{Backups, Schedule},
+    bind,
+    ca_renewal::{CaRenewal, UpstreamCa},
+    certificate_log,
     dashboard::DashboardSite,
     dispatch::Services,
+    job,
     kubernetes_cluster::KubernetesCluster,
     lagging_proxies::{all_proxies, lagging_proxies},
+    logins,
 };
 
 /// Lifetime of the port's certificate.
@@ -52,6 +58,7 @@ pub(super) struct ControlPlanePort {
     /// The advertised address of this port.
     local_server: LocalServer,
     listener: TcpListener,
+    dashboard_listener: Option<TcpListener>,
     client: Client,
     /// Encrypts secrets with a key that every member has.
     cipher: Cipher,
@@ -74,6 +81,9 @@ pub(super) struct ControlPlanePort {
     /// Set when the port opens, for its metrics.
     observed: Arc<OnceLock<observe::ObserveService>>,
     limits: ServerLimits,
+    cluster_id: String,
+    upstream_ca: Option<UpstreamCa>,
+    backups: Option<Schedule>,
 }
 
 impl ControlPlanePort {
@@ -113,6 +123,10 @@ impl ControlPlanePort {
         Ok(Some(Self {
             local_server: LocalServer { member: member.id().to_string(), server },
             listener: bind(settings.listen_mesh, "--listen-mesh-addr")?,
+            dashboard_listener: settings
+                .listen_dashboard
+                .map(|address| bind(address, "--listen-dashboard-addr"))
+                .transpose()?,
             client,
             cipher: cipher(signer),
             membership: Routes::new(membership),
@@ -131,6 +145,9 @@ impl ControlPlanePort {
             data_dir: settings.member.data_dir.clone(),
             observed: Arc::default(),
             limits: settings.limits.clone().within_quota(member.quota_bytes()),
+            cluster_id: member.cluster_id().0.to_string(),
+            upstream_ca: settings.upstream_ca.clone(),
+            backups: settings.backups.clone(),
         }))
     }
 
@@ -171,11 +188,13 @@ impl ControlPlanePort {
         let trust_bundle =
             ca::publish_trust_bundle(Arc::clone(&identity.issuer), credentials.clone(), encode_trust_bundle, &tasks)
                 .await?;
+        let ca_log = certificate_log::of(Arc::clone(&identity.issuer));
+        let jobs = observe::Jobs::default();
         let config = control::Config {
             txn_ops_max: CONTROL_PLANE_TXN_OPS_MAX,
             limits: limits.control.clone(),
             local_server: Some(local_server.clone()),
-            ca_log: Some(certificate_log::of(Arc::clone(&identity.issuer))),
+            ca_log: Some(ca_log.clone()),
             cipher: cipher.clone(),
             trust_bundle,
             metrics,
@@ -211,6 +230,9 @@ impl ControlPlanePort {
             credentials: credentials.clone(),
             svid_ttl: limits.issuing.svid_ttl,
             cipher: cipher.clone(),
+            ca_log: ca_log.clone(),
+            cluster_id: self.cluster_id,
+            jobs: jobs.clone(),
             dashboard,
             supervisor: supervisor.clone(),
             limits: limits.observe,
@@ -219,13 +241,13 @@ impl ControlPlanePort {
         observed.get_or_init(|| observe.clone());
         site.open(observe.dashboard());
         let pods = kubernetes.as_ref().map(KubernetesCluster::pod_attestor);
+        let api_server = kubernetes.as_ref().map(KubernetesCluster::api);
         if let Some(cluster) = kubernetes {
             cluster.keep_admin_credentials_renewed(&identity.issuer, limits.issuing.admin_ttl, &credentials, &tasks);
-            let ca_log = identity.issuer.ca_log().clone();
             let started = cluster.start(
                 client.clone(),
                 &control,
-                ca_log,
+                Arc::clone(&identity.issuer),
                 all_proxies(observe.clone()),
                 credentials.clone(),
                 &tasks,
@@ -267,20 +289,47 @@ impl ControlPlanePort {
         let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);
         info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "control plane port is open");
         observe.start(&tasks);
+        if let Some(upstream) = self.upstream_ca {
+            let renewal = CaRenewal {
+                upstream,
+                issuer: Arc::clone(&identity.issuer),
+                kubernetes: api_server.clone(),
+                refused: None,
+            };
+            job::spawn(renewal, client.clone(), jobs.ca_renewal.clone(), &tasks);
+        }
+        if let Some(schedule) = self.backups {
+            let backups = Backups::new(schedule, client.clone(), Arc::clone(&identity.issuer), data_dir);
+            job::spawn(backups, client.clone(), jobs.backups.clone(), &tasks);
+        }
+        logins::start(Arc::clone(&identity.issuer), &control, api_server.map(|(api, _)| api), &tasks);
         let issuer = Arc::clone(&identity.issuer);
         tasks.spawn_restarting("ca-rotation", move || {
             ca::run_rotation(Arc::clone(&issuer), key_store.clone(), Arc::clone(&lagging_proxies))
         });
         let known = Some(credentials.clone());
-        let ca_log = Some(identity.issuer.ca_log().clone());
+        let listening = supervisor.group(stop.clone());
+        if let Some(listener) = self.dashboard_listener {
+            let tls =
+                tls::server_config(&credentials, ClientAuth::None, ExpectedPeer::OwnTrustDomain, tls::H2_AND_HTTP1);
+            let server = limits.http_server(Security::Tls(tls));
+            let services = Services { dashboard: Some(observe.dashboard()), ..Services::new(None, None) };
+            listening.spawn_fallible("dashboard-listener", server.serve(services, listener, stop.clone()));
+        }
         tasks.spawn("server-certificate", identity.renew(credentials));
         let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
         let decoded_bytes_max = Some(limits.control.decoded_bytes_max);
-        let services =
-            Services { grpc, http: None, federated, authorize: Some(control::authorize), ca_log, decoded_bytes_max };
+        let services = Services {
+            grpc,
+            http: None,
+            federated,
+            authorize: Some(control::authorize),
+            dashboard: Some(observe.dashboard()),
+            ca_log: Some(ca_log),
+            decoded_bytes_max,
+        };
         federation.start(&tasks);
         let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };
-        let listening = supervisor.group(stop.clone());
         listening.spawn_fallible("mesh-listener", server.serve(services, listener, stop.clone()));
         stop.cancelled().await;
         rate_limits.return_leases().await;

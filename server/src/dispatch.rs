@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ca::CaLogView;
+use control::{Caller, SharedCertificateLog};
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::{body::Incoming, service::Service};
@@ -48,8 +48,10 @@ pub(super) struct Services {
     pub(super) federated: Option<GrpcService>,
     /// Decides whether a peer may call a method of `grpc`, or request a path of `http` outside the dashboard.
     pub(super) authorize: Option<AuthorizeFn>,
-    /// With it, users are rejected whose certificates are missing from the CA log after a restore.
-    pub(super) ca_log: Option<CaLogView>,
+    /// For a listener without `http`. Beside `grpc`, only users get it, so that no operator publishes that port.
+    pub(super) dashboard: Option<observe::Dashboard>,
+    /// With it, users are checked by [`Caller::authenticate`].
+    pub(super) ca_log: Option<SharedCertificateLog>,
     /// Memory limit for one decoded gRPC message.
     pub(super) decoded_bytes_max: Option<usize>,
 }
@@ -58,16 +60,15 @@ type AuthorizeFn = fn(&str, &PeerInfo) -> Result<(), Status>;
 
 impl Services {
     pub(super) fn new(grpc: Option<GrpcService>, http: Option<HttpService>) -> Self {
-        Self { grpc, http, federated: None, authorize: None, ca_log: None, decoded_bytes_max: None }
+        Self { grpc, http, federated: None, authorize: None, dashboard: None, ca_log: None, decoded_bytes_max: None }
     }
 
-    /// A user's certificate is valid for a year. One that cannot be revoked must not keep its access.
-    fn is_user_missing_from_ca_log(&self, peer: &PeerInfo) -> bool {
-        let serial = peer.serial.filter(|_| peer.spiffe_id.as_ref().is_some_and(|id| id.user().is_some()));
-        self.ca_log
-            .as_ref()
-            .zip(serial)
-            .is_some_and(|(ca_log, serial)| ca_log.is_lost_by_restore(&serial).unwrap_or(true))
+    /// `None` for a peer without a certificate of this mesh.
+    fn authenticate(&self, peer: &PeerInfo) -> Result<Option<Caller>, Status> {
+        let (Some(ca_log), Some(id), Some(serial)) = (&self.ca_log, &peer.spiffe_id, &peer.serial) else {
+            return Ok(None);
+        };
+        Caller::authenticate(id.clone(), serial, &**ca_log).map(Some)
     }
 }
 
@@ -87,11 +88,19 @@ impl Router for Services {
         is_federated: bool,
         budget: Option<Arc<ConnectionBudget>>,
     ) -> Dispatcher {
-        let for_federated = || Self { grpc: self.federated.clone(), http: None, authorize: None, ..self.clone() };
+        let for_federated = || Self {
+            grpc: self.federated.clone(),
+            http: None,
+            authorize: None,
+            dashboard: None,
+            ca_log: None,
+            ..self.clone()
+        };
+        let services = if is_federated { for_federated() } else { self.clone() };
         Dispatcher {
-            services: if is_federated { for_federated() } else { self.clone() },
+            caller: services.authenticate(connection.peer()),
+            services,
             peer: connection.peer().clone(),
-            is_user_missing_from_ca_log: self.is_user_missing_from_ca_log(connection.peer()),
             secure: connection.is_tls(),
             activity: connection.activity(),
             budget,
@@ -104,21 +113,25 @@ impl Router for Services {
 pub(super) struct Dispatcher {
     services: Services,
     peer: PeerInfo,
-    is_user_missing_from_ca_log: bool,
+    /// A later revocation closes the connection.
+    caller: Result<Option<Caller>, Status>,
     secure: bool,
     activity: Arc<Activity>,
     budget: Option<Arc<ConnectionBudget>>,
 }
 
 impl Dispatcher {
-    fn authorize(&self, path: &str) -> Result<(), Status> {
-        // A follower may have applied the certificate's entry since the connection was opened.
-        if self.is_user_missing_from_ca_log && self.services.is_user_missing_from_ca_log(&self.peer) {
-            return Err(Status::permission_denied(
-                "this credential is newer than the backup from which the cluster was restored: an administrator has to create a new one",
-            ));
+    /// Also adds the caller to the request, if that is a login.
+    fn authorize<B>(&self, request: &mut Request<B>) -> Result<(), Status> {
+        let caller = match &self.caller {
+            Ok(caller) => caller,
+            // A follower may have applied the certificate's entry since the connection was opened.
+            Err(_) => &self.services.authenticate(&self.peer)?,
+        };
+        if let Some(login) = caller.as_ref().filter(|caller| caller.is_login()) {
+            request.extensions_mut().insert(login.clone());
         }
-        self.services.authorize.map_or(Ok(()), |authorize| authorize(path, &self.peer))
+        self.services.authorize.map_or(Ok(()), |authorize| authorize(request.uri().path(), &self.peer))
     }
 
     /// Whether the request's origin is not allowed on this port (CORS). Without an HTTP service, none is.
@@ -137,17 +150,17 @@ impl Service<Request<Incoming>> for Dispatcher {
         request.extensions_mut().insert(self.peer.clone());
         let limit = |bytes_max| control::decode_limit(request.uri().path(), bytes_max);
         let decoding = self.services.decoded_bytes_max.map(limit);
-        let request = RequestBody::wrap(request, self.budget.as_ref(), body_kind, decoding);
+        let mut request = RequestBody::wrap(request, self.budget.as_ref(), body_kind, decoding);
         let response = match (&self.services.grpc, &self.services.http) {
             (Some(grpc), _) if is_grpc(&request) && !self.rejects_origin(&request) => {
-                match self.authorize(request.uri().path()) {
+                match self.authorize(&mut request) {
                     Ok(()) => ServiceFuture::Grpc(grpc.handle(request)),
                     Err(denied) => ServiceFuture::Http(Box::pin(std::future::ready(denied.into_http()))),
                 }
             }
             (_, Some(_))
                 if !observe::is_dashboard_path(request.uri().path())
-                    && let Err(denied) = self.authorize(request.uri().path()) =>
+                    && let Err(denied) = self.authorize(&mut request) =>
             {
                 let response = text(StatusCode::FORBIDDEN, format!("{}\n", denied.message()));
                 ServiceFuture::Http(Box::pin(std::future::ready(response)))
@@ -157,6 +170,15 @@ impl Service<Request<Incoming>> for Dispatcher {
                 let request = request.map(Body::new);
                 let secure = self.secure;
                 ServiceFuture::Http(Box::pin(async move { http.handle(request, secure).await }))
+            }
+            (grpc, None)
+                if (grpc.is_none() || self.peer.spiffe_id.as_ref().is_some_and(|id| id.user().is_some()))
+                    && let Some(dashboard) = self.services.dashboard.clone() =>
+            {
+                // The peer forwards the requests of others, so its address on loopback must not count.
+                request.extensions_mut().remove::<PeerInfo>();
+                let request = request.map(Body::new);
+                ServiceFuture::Http(Box::pin(async move { dashboard.handle(request, true).await }))
             }
             (_, None) => ServiceFuture::NotFound,
         };

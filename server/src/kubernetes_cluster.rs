@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use ca::{CaLogView, Issuer, PodAttestor};
+use ca::{Issuer, PodAttestor};
 use client::Client;
 use control::Control;
 use kubernetes::{AllProxies, ApiClient, Context, TokenReviewer};
@@ -16,7 +16,7 @@ use tasks::TaskGroup;
 use tls::Credentials;
 
 use super::{
-    Settings, admin_credentials, bind,
+    Settings, admin_credentials, bind, certificate_log,
     stateful_set::{LocalPod, StatefulSetPod},
 };
 
@@ -36,6 +36,7 @@ pub(super) struct KubernetesCluster {
     webhooks: TcpListener,
     settings: kubernetes::Settings,
     own: Option<Arc<StatefulSetPod>>,
+    control_plane: SocketAddr,
 }
 
 impl KubernetesCluster {
@@ -47,7 +48,12 @@ impl KubernetesCluster {
         let api = ApiClient::try_default().await.context("--kubernetes: this is no pod, and there is no kubeconfig")?;
         let webhooks = bind(*listen_webhooks, "--listen-webhook-addr")?;
         let own = pod.as_ref().map(|pod| Arc::new(StatefulSetPod::new(api.clone(), &settings.member, pod)));
-        Ok(Some(Self { api, webhooks, settings: controllers.clone(), own }))
+        Ok(Some(Self { api, webhooks, settings: controllers.clone(), own, control_plane: settings.listen_mesh }))
+    }
+
+    /// The API server, and the namespace of the servers.
+    pub(super) fn api(&self) -> (ApiClient, String) {
+        (self.api.clone(), self.settings.namespace.clone())
     }
 
     pub(super) fn pod_attestor(&self) -> Arc<dyn PodAttestor> {
@@ -90,23 +96,33 @@ impl KubernetesCluster {
         self,
         store: Client,
         control: &Control,
-        ca_log: CaLogView,
+        issuer: Arc<Issuer>,
         proxies: AllProxies,
         credentials: Credentials,
         tasks: &TaskGroup,
     ) {
-        let Self { api, webhooks, settings, own } = self;
+        let Self { api, webhooks, settings, own, control_plane } = self;
         let config_store = control.config_store();
         let configuration = control.connected.configuration();
         if let Some(own) = own {
             let store = store.clone();
+            let ca_log = issuer.ca_log().clone();
             let configuration = configuration.clone();
             tasks.spawn_restarting("checkpoints", move || {
                 own.clone().save_checkpoints(store.clone(), ca_log.clone(), configuration.clone())
             });
         }
-        let context =
-            Context { api, store: store.clone(), config_store, configuration, proxies, credentials, settings };
+        let context = Context {
+            api,
+            store: store.clone(),
+            config_store,
+            configuration,
+            proxies,
+            credentials,
+            ca_log: certificate_log::of(issuer),
+            control_plane,
+            settings,
+        };
         kubernetes::start(context, webhooks, tasks);
         kubernetes::rebuild::finished(&store).await;
     }

@@ -6,21 +6,26 @@
 //!   mesh's CA, `control::authorize_client_port` decides what each client may request.
 //! - The control plane port serves xDS, the CA and the mesh API, always by mTLS. It opens once the cluster has
 //!   a trust domain.
+//! - The dashboard port is for a gateway that publishes the dashboard. It serves nothing else, and opens with the control plane port.
 //! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes last,
 //!   because the member needs it to transfer its leadership.
 //! - The member's supervisor is that of the process: every long-running task is spawned in one of its groups.
 //! - All ports are opened before the store starts, so that a port in use is reported immediately.
 
 mod admin_credentials;
+pub mod backup;
 pub mod bootstrap;
+mod ca_renewal;
 mod certificate_log;
 mod client_port_certificate;
 mod control_plane_port;
 mod dashboard;
 mod dispatch;
 pub mod first_start;
+mod job;
 mod kubernetes_cluster;
 mod lagging_proxies;
+mod logins;
 mod raft_thread;
 pub mod stateful_set;
 
@@ -43,7 +48,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub use self::kubernetes_cluster::KubernetesSettings;
+pub use self::{ca_renewal::UpstreamCa, kubernetes_cluster::KubernetesSettings};
 use self::{
     client_port_certificate::MeshCertificate, control_plane_port::ControlPlanePort,
     kubernetes_cluster::KubernetesCluster, raft_thread::RaftThread,
@@ -80,12 +85,18 @@ pub struct Settings {
     pub listen_mesh: SocketAddr,
     /// `HOST:PORT` at which proxies and other members reach the control plane port.
     pub advertise_mesh: String,
+    /// Address of the dashboard port, if there is one.
+    pub listen_dashboard: Option<SocketAddr>,
     /// Every user of this host may use the dashboard without signing in.
     pub open_dashboard: bool,
     /// Every client may read the metrics that the alerting rules need.
     pub open_alert_metrics: bool,
     /// Set if this member syncs a Kubernetes cluster.
     pub kubernetes: Option<KubernetesSettings>,
+    /// Set if the CA renews itself from the company's PKI.
+    pub upstream_ca: Option<UpstreamCa>,
+    /// Set for scheduled backups.
+    pub backups: Option<backup::Schedule>,
     /// Resource limits for clients.
     pub limits: ServerLimits,
 }
@@ -217,7 +228,7 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
             .http
             .map(|http| http.with_bundle(issuer.clone()).with_web_ui(Arc::new(site)).with_metrics(metrics.clone()));
         let server = HttpServer { http2: settings.http2, ..settings.limits.http_server(security) };
-        let services = Services { http, ca_log: Some(member.ca_log()), ..services };
+        let services = Services { http, ca_log: issuer.clone().map(certificate_log::of), ..services };
         match mesh_certificate.clone().filter(|_| secure) {
             Some(certificate) => {
                 listeners

@@ -3,7 +3,7 @@
 //! | this pod's volume | other pods with a member | what it does |
 //! |---|---|---|
 //! | empty | some | it joins them with its service account token, and replaces the member of its name |
-//! | empty | none | pod 0 rebuilds the mesh from the [checkpoint] in the CA's Secret, or creates the first mesh |
+//! | empty | none | pod 0 rebuilds the mesh from the [checkpoint] in the CA's Secret, or else restores a backup or creates the first mesh |
 //! | a member | some | it runs |
 //! | a member | none | it removes the other voters, as `--force-new-cluster` does |
 //!
@@ -36,7 +36,10 @@ use self::{
     checkpoint::Checkpoint,
     volume::{Content, Volume},
 };
-use crate::bootstrap::{self, MtlsMode};
+use crate::{
+    backup::{self, Bucket, BucketUrl},
+    bootstrap::{self, MtlsMode},
+};
 
 /// After this long the server exits, so that the pod's status shows the reason.
 const JOIN_TIMEOUT: Duration = Duration::from_mins(1);
@@ -57,6 +60,8 @@ pub struct LocalPod {
     pub token_file: PathBuf,
     /// The administrator's credentials, for commands that `kubectl exec` runs.
     pub credentials_dir: PathBuf,
+    /// The backup from which the first mesh is restored, and the file with its passphrase.
+    pub restore_from: Option<(BucketUrl, PathBuf)>,
 }
 
 /// Returns once the data directory has a member of the mesh, or `stop` is cancelled.
@@ -126,7 +131,10 @@ impl StatefulSetPod {
         }
         let roots = match self.secret.published_roots().await? {
             Some(roots) => roots,
-            None if is_first && !record.exists() => return self.bootstrap(record, mtls).await,
+            None if is_first && !record.exists() => {
+                self.restore_backup().await?;
+                return self.bootstrap(record, mtls).await;
+            }
             None => bail!("no server has published the mesh's trust bundle yet"),
         };
         self.volume.set_epoch(record.epoch)?;
@@ -150,6 +158,20 @@ impl StatefulSetPod {
         let member::Config { data_dir, name, advertise_peer_urls, .. } = &self.member;
         let joined = member::create_joined_member(data_dir, name, advertise_peer_urls, &response)?;
         info!(member = %joined.member, "joined the other servers");
+        Ok(())
+    }
+
+    /// Fills the empty volume from the backup that the installation names, if it names one.
+    async fn restore_backup(&self) -> anyhow::Result<()> {
+        let Some((url, passphrase_file)) = &self.pod.restore_from else { return Ok(()) };
+        let passphrase =
+            backup::read_passphrase(passphrase_file, 1).context("cannot read the passphrase of the backup")?;
+        self.volume.set_aside()?;
+        // The volume is the only writable directory of the pod.
+        let volume = std::path::absolute(&self.member.data_dir)?.with_file_name("");
+        let (file, url) = Bucket::open(url)?.download(&volume).await?;
+        backup::extract(&file, &url, &passphrase, &volume)?.restore(self.member.clone()).await?;
+        info!(url, "restored a backup");
         Ok(())
     }
 

@@ -1,8 +1,8 @@
-//! The dashboard in a real browser, on the real demo. `dashboard/drive.mjs` has the steps.
+//! The dashboard in a real browser, on the real demo and with a real identity provider. The files `drive.mjs` have the steps.
 
 use std::fs;
 
-use harness::{Process, eventually, meshstore};
+use harness::{Mesh, Process, eventually, free_port, meshstore};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
@@ -28,6 +28,32 @@ async fn a_browser_shows_the_demo() {
     let output = harness::output(&mut driver).await;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn people_log_in_to_an_application_the_dashboard_and_the_command_line() {
+    let dashboard = free_port();
+    let mut mesh = Mesh::start_with(&[], &["--listen-dashboard-addr", &dashboard.to_string()]).await;
+    for name in ["edge-0", "edge-1"] {
+        let label = format!("gateway.networking.k8s.io/gateway-name={name}");
+        let token = mesh.create_token(&format!("default/{name}"), &["--labels", &label]).await;
+        let line = format!(
+            "proxy gateway --trusted-proxies 1 --service-account {name} --labels {label} --server {} --trust-bundle {} --token-file {} \
+             --state-dir {} --admin {}",
+            mesh.address(),
+            mesh.trust_bundle().display(),
+            token.display(),
+            mesh.path(name),
+            free_port(),
+        );
+        mesh.adopt(Process::start(name, meshstore(), line.split(' '), mesh.path("").as_ref()));
+        eventually("the gateway", || async { mesh.mesh(&["status"]).await.ok().filter(|all| all.contains(name)) })
+            .await;
+    }
+    let mut driver = Command::new("node");
+    driver.arg(format!("{DIR}/login/drive.mjs")).current_dir(mesh.path("")).env("PATH", harness::search_path());
+    driver.args([mesh.address(), dashboard, free_port(), free_port()].map(|address| address.port().to_string()));
+    harness::outcome(&mut driver).await.unwrap_or_else(|errors| panic!("{errors}"));
 }
 
 /// The arguments after `meshstore` of the command that the demo suggests with this text.

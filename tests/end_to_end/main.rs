@@ -14,8 +14,10 @@
 mod acme;
 mod any_order;
 mod attacks;
+mod backups;
 mod book;
 mod bootstrap;
+mod ca_renewal;
 mod certificates;
 mod cli;
 mod clients;

@@ -164,6 +164,7 @@ step "STRICT closes the earlier connection at its deadline"
 expect closed k exec client -c app -- cat /tmp/earlier
 eventually lacks Plaintext condition web
 lacks "lost its connection" "$MESHSTORE" mesh alerts || fail "the proxy of a deleted pod counts as lost"
+eventually lacks MeshPodUnprotected "$MESHSTORE" mesh alerts
 
 step "the agent is upgraded, and then killed: nothing is lost"
 open_connection meshed

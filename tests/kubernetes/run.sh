@@ -33,6 +33,10 @@ start_cluster() {
     # Debian's build lacks the service discovery of Kubernetes.
     [ -d "$PROMETHEUS" ] || micromamba create -y -q -p "$PROMETHEUS" -c conda-forge prometheus
   fi
+  if [ "$SUITE" = company ]; then
+    export MINIO=${KUBE_TOOLS:-/opt/kubernetes}/minio/bin/minio
+    [ -x "$MINIO" ] || micromamba create -y -q -p "${MINIO%/bin/minio}" -c conda-forge minio-server
+  fi
   cluster up "$KUBE_DIR" --nodes 2
   "$HERE/../../scripts/image.sh" archive "$BINARY" "$KUBE_DIR/state/image.tar" $MESHSTORE_IMAGE
   cluster load "$KUBE_DIR/state/image.tar"
@@ -72,7 +76,7 @@ run_conformance() { # REPORT FLAG...
 
 [[ $SUITE != @(conformance|node-agent) ]] || conformance build
 if [ "${KUBECONFIG:-}" ]; then
-  [[ $SUITE != @(chart|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
+  [[ $SUITE != @(chart|company|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
   on_cluster() { "$@"; }
   : "${MESHSTORE_IMAGE:?name an image of the binary that the cluster can pull}"
   # The tests end with `uninstall --purge`.

@@ -227,6 +227,9 @@ pub enum Caller {
     AttestedWorkload(AttestedWorkload),
     /// A Kubernetes pod, whose service account token the proposing member has had reviewed by the API server.
     Pod(AttestedPod),
+    /// A person whom the proposing member has authenticated by single sign-on or by Kubernetes. The text describes the person and
+    /// its access. The CA does not interpret it.
+    Login(String),
 }
 
 /// The pod that a service account token is bound to.
@@ -503,6 +506,7 @@ impl Caller {
             }
             Self::RecordedToken(hash) => out.byte(6).array(hash),
             Self::Pod(AttestedPod { name, uid, node }) => out.byte(7).text(name).text(uid).text(node),
+            Self::Login(description) => out.byte(8).text(description),
         };
     }
 
@@ -521,6 +525,7 @@ impl Caller {
             })),
             6 => Ok(Self::RecordedToken(input.array()?)),
             7 => Ok(Self::Pod(AttestedPod { name: input.text()?, uid: input.text()?, node: input.text()? })),
+            8 => Ok(Self::Login(input.text()?)),
             _ => Err(input.error()),
         }
     }

@@ -85,7 +85,10 @@ impl CaLog {
             Caller::Svid(_) if self.has_revoked()? => Err(Rejection::CertificateRevoked),
             Caller::Svid(id) | Caller::Certificate(id, _) if *id == issue.spiffe_id => Ok(()),
             Caller::Administrator(by) if may_issue_for(by, &issue.spiffe_id) => Ok(()),
-            Caller::Svid(_) | Caller::Certificate(..) | Caller::Administrator(_) => Err(not_allowed()),
+            Caller::Login(_) if issue.spiffe_id.is_login() => Ok(()),
+            Caller::Svid(_) | Caller::Certificate(..) | Caller::Administrator(_) | Caller::Login(_) => {
+                Err(not_allowed())
+            }
             // No configuration can make a workload one of the cluster's own members or administrators.
             Caller::AttestedWorkload(_) if is_system(&issue.spiffe_id) => Err(not_allowed()),
             // Nor a pod a host: a user of Kubernetes may choose any name for a namespace.
@@ -127,6 +130,9 @@ impl CaLog {
                 }
             }
             Caller::Pod(pod) => record.labels = pod.labels(),
+            Caller::Login(description) => {
+                record.labels = [(IssuedRecord::LOGIN_LABEL.to_owned(), description.clone())].into();
+            }
             Caller::AttestedWorkload(_) | Caller::Svid(_) | Caller::Internal | Caller::Administrator(_) => {}
         }
         if issue.profile == Profile::SvidV2 {
@@ -195,7 +201,9 @@ fn ttl(issue: &Issue) -> Duration {
 
 /// Whether an administrator can get a certificate for this identity: a workload's, or a user's.
 fn may_issue_for(by: &SpiffeId, id: &SpiffeId) -> bool {
-    by.is_administrator() && by.trust_domain() == id.trust_domain() && (!is_system(id) || id.user().is_some())
+    by.is_administrator()
+        && by.trust_domain() == id.trust_domain()
+        && (!is_system(id) || (id.user().is_some() && !id.is_login()))
 }
 
 /// The idempotency key of a request: a hash of caller, identity, SANs and public key.

@@ -145,6 +145,7 @@ impl Caller {
             | Self::Svid(_)
             | Self::Internal
             | Self::Administrator(_)
+            | Self::Login(_)
             | Self::Pod(_) => None,
         }
     }
@@ -164,7 +165,9 @@ impl CaLog {
             (Caller::AttestedWorkload(_), Some(lineage)) if lineage.delegators.len() >= DELEGATORS_MAX => {
                 Rejection::IdentityNotAllowed(issue.spiffe_id.clone())
             }
-            (_, None) if self.rows.get(key::FROM_CHECKPOINT)?.is_some() => Rejection::NotRenewable,
+            (_, None) if issue.spiffe_id.is_login() || self.rows.get(key::FROM_CHECKPOINT)?.is_some() => {
+                Rejection::NotRenewable
+            }
             _ => return Ok(()),
         };
         Err(rejection.into())
@@ -199,8 +202,8 @@ impl CaLog {
                 // A proxy attests its workload again for each certificate.
                 workload.proxy.host().is_some()
             }
-            // Each certificate needs a fresh token, so a deleted pod gets no more.
-            Caller::Pod(_) => false,
+            // Each certificate needs a fresh token, so a deleted pod or user gets no more.
+            Caller::Pod(_) | Caller::Login(_) => false,
             Caller::Administrator(_) => is_system(&record.spiffe_id),
             Caller::Token(_)
             | Caller::RecordedToken(_)
@@ -227,13 +230,16 @@ impl CaLogView {
         restored::record_or_ancestor(&Rows::new(self.engine()), serial)
     }
 
-    /// The valid certificates of joined hosts, and those that descend from them. Reads the whole CA log.
-    pub(crate) fn host_certificates(&self) -> Result<Vec<IssuedRecord>, CaLogError> {
+    /// The valid certificates that pass `filter`. Reads the whole CA log.
+    pub(crate) fn valid_certificates(
+        &self,
+        filter: fn(&IssuedRecord) -> bool,
+    ) -> Result<Vec<IssuedRecord>, CaLogError> {
         let now = self.time()?;
         let mut found = Vec::new();
         self.scan(key::ISSUED, |_, row| {
             let record = IssuedRecord::decode(row)?;
-            if record.host().is_some() && record.not_after > now && self.revocation(&record.serial)?.is_none() {
+            if filter(&record) && record.not_after > now && self.revocation(&record.serial)?.is_none() {
                 found.push(record);
             }
             Ok(())

@@ -29,7 +29,12 @@ impl CaLog {
             self.rows.delete(batch, key::after_time(&expiry).to_vec());
             self.rows.delete(batch, expiry.to_vec());
         }
-        for expiry in self.expired(key::ISSUED_EXPIRY, time.saturating_sub(RECORD_GRACE))? {
+        // The certificates that have expired together with their CA are renewed by their records.
+        let ca_expiries =
+            self.trusted_cas()?.into_iter().filter(|ca| ca.has_expired(time)).map(|ca| ca.issuer_not_after);
+        for expiry in
+            self.expired(key::ISSUED_EXPIRY, ca_expiries.fold(time, Time::min).saturating_sub(RECORD_GRACE))?
+        {
             self.delete_issued(batch, LeafIndex::decode(key::after_time(&expiry))?)?;
             self.rows.delete(batch, expiry.to_vec());
         }

@@ -73,6 +73,14 @@ pub struct IssuedRecord {
 }
 
 impl IssuedRecord {
+    /// The label that has the text of a [`Caller::Login`](super::Caller::Login).
+    pub(super) const LOGIN_LABEL: &str = "meshstore.io/login";
+
+    /// The description of the login that has obtained this certificate, if a login has.
+    pub fn login(&self) -> Option<&str> {
+        self.labels.get(Self::LOGIN_LABEL).map(String::as_str).filter(|_| self.spiffe_id.is_login())
+    }
+
     pub(super) fn tbs_hash(&self) -> [u8; 32] {
         Sha256::digest(&self.tbs).into()
     }

@@ -260,9 +260,12 @@ impl CaLog {
         })?;
         // Those that are revoked already keep their first revocation.
         let mut all = Vec::with_capacity(matching.len());
+        let trusted_cas = self.trusted_cas()?;
         for record in matching {
             // An expired certificate of a restored backup represents its renewals.
-            let is_in_use = record.not_after > time || self.rows.get(&key::restored(&record.serial))?.is_some();
+            let is_in_use = record.not_after > time
+                || trusted_cas.iter().any(|ca| ca.has_expired_with(&record, time))
+                || self.rows.get(&key::restored(&record.serial))?.is_some();
             if is_in_use && !self.is_revoked(&record.serial)? {
                 all.push(record);
             }

@@ -75,7 +75,7 @@ pub struct TrustedCa {
 
 impl TrustedCa {
     /// The certificates above the issuing one that a workload presents, DER.
-    pub(crate) fn parents(&self) -> &[Bytes] {
+    pub fn parents(&self) -> &[Bytes] {
         self.plugged_in.as_ref().map_or(&[], |plugged_in| &plugged_in.parents)
     }
 
@@ -84,6 +84,20 @@ impl TrustedCa {
             Some(plugged_in) => plugged_in.fields.clone(),
             None => IssuerFields::generated(CaTier::Issuing, &self.issuer_key_id),
         }
+    }
+
+    /// Whether this is a plugged-in CA that has expired, and has thereby cut the lifetime of the certificate short. Such a certificate
+    /// can still be renewed and revoked, until the CA is removed.
+    pub(crate) fn has_expired_with(&self, record: &IssuedRecord, now: Time) -> bool {
+        // The holder's clock may be ahead. In its last minute, the CA issues nothing anyway.
+        self.has_expired(now.saturating_add(TTL_MIN))
+            && record.issuer_key_id == self.issuer_key_id
+            && record.not_after == self.issuer_not_after
+    }
+
+    /// A self-signed CA never expires, because it is rotated in time.
+    pub(crate) fn has_expired(&self, now: Time) -> bool {
+        self.plugged_in.is_some() && self.issuer_not_after < now
     }
 
     /// Whether no member has its key: the CA log was restored from a backup that is older than the next CA.
@@ -113,7 +127,7 @@ impl CaLogView {
     }
 
     /// The CA that issues; `None` before it is initialized.
-    pub(crate) fn active_ca(&self) -> Result<Option<TrustedCa>, CaLogError> {
+    pub fn active_ca(&self) -> Result<Option<TrustedCa>, CaLogError> {
         Ok(self.trusted_cas()?.into_iter().find(|one| one.phase == CaPhase::Active))
     }
 
@@ -153,7 +167,7 @@ impl CaLogView {
 }
 
 impl CaLog {
-    fn trusted_cas(&self) -> Result<Vec<TrustedCa>, CaLogError> {
+    pub(super) fn trusted_cas(&self) -> Result<Vec<TrustedCa>, CaLogError> {
         match self.rows.get(key::TRUSTED_CAS)? {
             Some(row) => Ok(decode(&row)?),
             None => Ok(self.ca_init.iter().map(first).collect()),
@@ -174,8 +188,7 @@ impl CaLog {
         };
         // Only an administrator can replace an expired plugged-in CA, and needs a server for that. Both verify by its trust anchor.
         let now = issue.time.max(self.head.time);
-        let has_expired = ca.plugged_in.is_some() && ca.issuer_not_after < now.saturating_add(TTL_MIN);
-        let not_after = if has_expired && is_system(&issue.spiffe_id) {
+        let not_after = if ca.has_expired(now.saturating_add(TTL_MIN)) && is_system(&issue.spiffe_id) {
             now.saturating_add(RECOVERY_TTL)
         } else {
             ca.issuer_not_after

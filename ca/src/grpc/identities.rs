@@ -77,6 +77,7 @@ fn attestation(caller: &Caller, id: &SpiffeId) -> Kind {
         Caller::Administrator(by) => Kind::Administrator(by.to_string()),
         Caller::AttestedWorkload(workload) => Kind::RegistrationEntry(workload.entry.clone()),
         Caller::Pod(pod) => Kind::Pod(pod.name.clone()),
+        Caller::Login(_) => Kind::Login(true),
         Caller::Internal if is_server(id) => Kind::Server(true),
         Caller::Internal => Kind::Administrator(String::new()),
     }

@@ -10,7 +10,7 @@
 //!   of each step.
 
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -37,6 +37,8 @@ const REMOVAL_DELAY: Duration = Duration::from_secs(6);
 /// Looking for certificates in use reads the whole CA log: after a search, the next one waits this many times its
 /// duration.
 const SEARCH_PAUSE_FACTOR: u32 = 50;
+/// A CA that is replaced with less validity left than this may have left proxies with expired certificates.
+const LATE_REPLACEMENT: Duration = Duration::from_mins(1);
 /// How often a rotation that does not advance is reported.
 const REPORT_INTERVAL: Duration = Duration::from_hours(1);
 
@@ -80,7 +82,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stored = Vec::new();
     let mut acknowledged_since = None;
-    let mut unused_since = None::<([u8; 20], Instant)>;
+    let mut unused_since = HashMap::new();
     let mut reported = None;
     let mut next_search = Instant::now();
     loop {
@@ -99,6 +101,11 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                     issuer
                         .advance_rotation(latest.issuer_key_id, RotationStep::Remove, "it has expired".to_owned())
                         .await?;
+                    return Ok(None);
+                }
+                if trusted.iter().any(|one| one.phase == CaPhase::Active && cannot_wait(one, latest, Time::now())) {
+                    let reason = "the active CA expires".to_owned();
+                    issuer.advance_rotation(latest.issuer_key_id, RotationStep::Activate, reason).await?;
                     return Ok(None);
                 }
                 if issuer.bundle_refresh_until(latest)?.is_some() {
@@ -131,18 +138,9 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
             if let Some(reason) = issuer.is_due(latest) {
                 issuer.prepare_ca(false, reason).await?;
             }
-            // Removing a root while one of its certificates is in use would break that workload's connections.
-            let old = trusted.iter().find(|one| one.phase == CaPhase::Old);
-            if let Some(old) = old.filter(|_| next_search <= Instant::now()) {
-                let started = Instant::now();
-                let in_use = issuer.in_use(old.issuer_key_id).await?;
-                next_search = Instant::now() + started.elapsed() * SEARCH_PAUSE_FACTOR;
-                let earlier = unused_since.filter(|(key, _)| *key == old.issuer_key_id);
-                unused_since = in_use.is_empty().then(|| earlier.unwrap_or((old.issuer_key_id, Instant::now())));
-                if unused_since.is_some_and(|(_, since)| since.elapsed() >= REMOVAL_DELAY) {
-                    let reason = "none of its certificates is in use".to_owned();
-                    issuer.advance_rotation(old.issuer_key_id, RotationStep::Remove, reason).await?;
-                }
+            if next_search <= Instant::now() {
+                let searched = issuer.remove_unused_cas(&trusted, &mut unused_since).await?;
+                next_search = Instant::now() + searched * SEARCH_PAUSE_FACTOR;
             }
             Ok::<_, IssueError>(None)
         };
@@ -162,6 +160,13 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
             warn!(problem, "CA rotation cannot proceed yet");
         }
     }
+}
+
+/// Whether the new CA has waited for half of the time that the active one had left. If the active one expired, all proxies would
+/// fail, and not only those that lack the new root.
+fn cannot_wait(active: &TrustedCa, new: &TrustedCa, now: Time) -> bool {
+    let waited = now.since(new.since);
+    waited >= SETTLE_TIME && active.has_expired(now.saturating_add(waited))
 }
 
 impl Issuer {
@@ -274,6 +279,38 @@ impl Issuer {
             .collect())
     }
 
+    /// Removes each old CA whose certificates are out of use. `unused_since` is kept between calls. Returns how long the search
+    /// for those certificates took.
+    async fn remove_unused_cas(
+        &self,
+        trusted: &[TrustedCa],
+        unused_since: &mut HashMap<[u8; 20], Instant>,
+    ) -> Result<Duration, IssueError> {
+        let earlier = std::mem::take(unused_since);
+        let mut searched = Duration::ZERO;
+        for old in trusted.iter().filter(|one| one.phase == CaPhase::Old) {
+            // A proxy with an expired certificate is disconnected, so it knows only this root. It needs time to come back, and until
+            // then the servers must present certificates of this CA (linkerd/linkerd2#4808).
+            let was_late = old.has_expired(old.since.saturating_add(LATE_REPLACEMENT));
+            if was_late && Time::now().since(old.since) < self.limits.svid_ttl {
+                continue;
+            }
+            let started = Instant::now();
+            let in_use = self.in_use(old.issuer_key_id).await?;
+            searched += started.elapsed();
+            if !in_use.is_empty() {
+                continue;
+            }
+            let since = earlier.get(&old.issuer_key_id).copied().unwrap_or(started);
+            unused_since.insert(old.issuer_key_id, since);
+            if since.elapsed() >= REMOVAL_DELAY {
+                let reason = "none of its certificates is in use".to_owned();
+                self.advance_rotation(old.issuer_key_id, RotationStep::Remove, reason).await?;
+            }
+        }
+        Ok(searched)
+    }
+
     async fn store_keys(&self, keys: &KeyStore, trusted: Vec<TrustedCa>) -> Result<(), IssueError> {
         let ca = Arc::clone(&self.ca);
         let keys = keys.clone();
@@ -297,7 +334,7 @@ impl Issuer {
 
     /// Why the active CA must be rotated now; `None` if it need not.
     pub(crate) fn is_due(&self, active: &TrustedCa) -> Option<String> {
-        // External verifiers depend on its root, so only an administrator replaces it.
+        // External verifiers depend on its root, so only another certificate under that root replaces it.
         if active.plugged_in.is_some() {
             return None;
         }

@@ -46,6 +46,8 @@ const ROOT_CERTIFICATE: &str = "root.der";
 const ISSUING_CERTIFICATE: &str = "issuing.der";
 /// The certificates above a plugged-in CA, if there are any.
 const PARENTS: &str = "parents.pem";
+/// The roots of all trusted CAs, from the first rotation on. A server presents a certificate of the oldest one.
+const TRUSTED_ROOTS: &str = "trusted-roots.pem";
 
 /// The magic number of every encrypted file; the digit is the version.
 const MAGIC: &[u8] = b"meshstore-sealed-1\n";
@@ -141,7 +143,7 @@ impl KeyStore {
         for entry in fs::read_dir(&self.dir).map_err(io_error(&self.dir))? {
             let path = entry.map_err(io_error(&self.dir))?.path();
             let removed = match path.file_name().and_then(|name| name.to_str()) {
-                Some(ACTIVE | SHARED_SECRET) => continue,
+                Some(ACTIVE | SHARED_SECRET | TRUSTED_ROOTS) => continue,
                 _ if path == directory => continue,
                 _ if path.is_dir() => fs::remove_dir_all(&path),
                 _ => fs::remove_file(&path),
@@ -149,6 +151,22 @@ impl KeyStore {
             removed.map_err(io_error(&path))?;
         }
         sync_dir(&self.dir)
+    }
+
+    pub(super) fn store_trusted_roots(&self, trusted: &[TrustedCa]) -> Result<(), CaError> {
+        let path = self.dir.join(TRUSTED_ROOTS);
+        let roots: String = trusted.iter().map(|ca| tls::certificate_pem(&ca.root)).collect();
+        tls::write_private(&path, roots.as_bytes()).map_err(io_error(&path))
+    }
+
+    /// `None` before the first rotation.
+    pub(super) fn trusted_roots(&self) -> Result<Option<tls::TrustBundle>, CaError> {
+        let path = self.dir.join(TRUSTED_ROOTS);
+        if path.symlink_metadata().is_err() {
+            return Ok(None);
+        }
+        let roots = tls::TrustBundle::from_pem(&read_private(&path)?);
+        roots.map(Some).map_err(|_| CaError::Content { path, expected: "root certificates" })
     }
 
     /// The directory with the keys of the active CA: a later one has its own.

@@ -100,7 +100,8 @@ impl MemberCa {
 /// [`CaError`] if the keys cannot be read.
 pub fn recovery_credential(keys: &KeyStore, now: Time) -> Result<(TrustBundle, Svid), CaError> {
     let ca = MemberCa { key: keys.issuing_key()?, ca_init: keys.ca_init()? };
-    ca.issue(&SpiffeId::admin(ca.ca_init.trust_domain.clone()), RECOVERY_LIFETIME, now)
+    let (active_root, svid) = ca.issue(&SpiffeId::admin(ca.ca_init.trust_domain.clone()), RECOVERY_LIFETIME, now)?;
+    Ok((keys.trusted_roots()?.unwrap_or(active_root), svid))
 }
 
 #[cfg(test)]

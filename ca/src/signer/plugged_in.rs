@@ -49,9 +49,7 @@ pub enum PlugInError {
     #[error("ca-key.pem is not the key of ca-cert.pem")]
     KeyMismatch,
     /// No key is given, and the certificate is not for that of the pending CSR.
-    #[error(
-        "the first certificate of the chain is not for the pending CSR: have the output of 'meshstore identity csr' signed"
-    )]
+    #[error("the chain is not for the pending CSR: have the output of 'meshstore identity csr' signed")]
     NotRequested,
     /// A rotation replaces the key.
     #[error(
@@ -72,12 +70,14 @@ pub enum PlugInError {
 }
 
 /// The files of a CA, PEM.
-pub(crate) struct ExternalCa {
-    /// The CA's certificate, then intermediates in any order.
-    pub(crate) cert_chain: Bytes,
-    pub(crate) root_cert: Bytes,
+#[derive(Default)]
+pub struct ExternalCa {
+    /// The CA's certificate and the certificates above it, in any order.
+    pub cert_chain: Bytes,
+    /// Empty for the topmost certificate of the chain.
+    pub root_cert: Bytes,
     /// Empty for the key of the pending CSR.
-    pub(crate) key: Bytes,
+    pub key: Bytes,
 }
 
 impl CaSigner {
@@ -98,17 +98,18 @@ impl CaSigner {
         reason: String,
     ) -> Result<PrepareCa, PlugInError> {
         let trust_domain = &active.trust_domain;
-        let chain = chain::Chain::build(external, trust_domain, now)?;
+        let (key, mismatch) = if external.key.is_empty() {
+            let pending = self.ca_log.pending_csr()?;
+            (pending.and_then(|pending| self.unseal(&pending.key_id, &pending.sealed_key)), PlugInError::NotRequested)
+        } else {
+            (Some(parse_key(&external.key)?), PlugInError::KeyMismatch)
+        };
+        let chain = chain::Chain::build(external, key.as_ref().map(|key| key.id), trust_domain, now)?;
         let info = IssuerInfo::of(&chain.issuing).ok_or(PlugInError::UnsupportedKey)?;
         if self.ca_log.trusted_cas()?.iter().any(|trusted| trusted.issuer_key_id == info.key) {
             return Err(PlugInError::KeyInUse);
         }
-        let key = if external.key.is_empty() {
-            let pending = self.ca_log.pending_csr()?;
-            pending.and_then(|pending| self.unseal(&info.key, &pending.sealed_key)).ok_or(PlugInError::NotRequested)?
-        } else {
-            parse_key(&external.key, &info)?
-        };
+        let key = key.filter(|key| key.id == info.key).ok_or(mismatch)?;
         let issuer_not_after = chain_not_after(info.not_after, &chain.parents);
         // The anchor outlives the chain, so that an administrator can still connect to replace an expired CA.
         let validity = (now.saturating_sub(BACKDATE), issuer_not_after.saturating_add(LIFETIME));
@@ -136,10 +137,9 @@ impl CaSigner {
     }
 }
 
-fn parse_key(pem: &[u8], certificate: &IssuerInfo) -> Result<SigningKey, PlugInError> {
+fn parse_key(pem: &[u8]) -> Result<SigningKey, PlugInError> {
     let der = zeroize::Zeroizing::new(tls::private_key(pem, "ca-key.pem, which must not be encrypted")?);
-    let key = SigningKey::parse(der.secret_der()).ok_or(PlugInError::UnsupportedKey)?;
-    if key.id == certificate.key { Ok(key) } else { Err(PlugInError::KeyMismatch) }
+    SigningKey::parse(der.secret_der()).ok_or(PlugInError::UnsupportedKey)
 }
 
 /// A certificate as the CA would issue it. It needs no CA log entry: it never leaves this module, and its key is discarded.

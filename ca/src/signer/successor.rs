@@ -87,6 +87,7 @@ impl CaSigner {
             SignError::NotOurKey => CaError::Crypto("decrypt the issuing key: another cluster encrypted it"),
             _ => CaError::Crypto("read the issuing key"),
         })?;
+        keys.store_trusted_roots(trusted)?;
         keys.store_active(active, &key.pkcs8)
     }
 

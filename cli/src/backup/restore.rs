@@ -3,15 +3,15 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::fd::AsRawFd,
     path::{Path, PathBuf},
 };
 
-use ca::CaKeys;
-use member::RestoreOptions;
-use server::bootstrap::Settings;
+use server::{
+    backup::{self, Bucket, Extracted},
+    bootstrap::Settings,
+};
 
-use super::{PassphraseFlag, file};
+use super::{PassphraseFlag, bucket_url};
 use crate::{
     addresses::Host,
     cluster::{
@@ -19,22 +19,23 @@ use crate::{
         member_name,
     },
     etcd::snapshot::snapshot_failure,
-    failure::{Failure, unwritable},
+    failure::{Failure, unreadable},
 };
-
-/// Is added to the revision, so that no proxy or etcd client sees a revision twice. Source: etcd's guide to disaster recovery.
-const REVISION_BUMP: u64 = 1_000_000_000;
 
 /// Creates the first member of a new cluster from a backup, and prints the commands with which the others join
 ///
 /// Stop all members of the old cluster first. Hosts and proxies reconnect by themselves if a new member has the address of an
 /// old one.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples: restore a backup; only verify it
+#[command(after_help = "Examples: restore a file; the newest backup in a bucket; only verify it
   sudo meshstore restore mesh.backup --advertise 10.0.0.1 --start
-  meshstore restore mesh.backup --dry-run")]
+  sudo -E meshstore restore s3://backups/mesh --advertise 10.0.0.1 --start
+  meshstore restore mesh.backup --dry-run
+
+On Kubernetes, run: meshstore install --set backup.restoreFrom=s3://backups/mesh")]
 pub(crate) struct RestoreArgs {
-    /// File of 'meshstore backup'
+    /// File of 'meshstore backup'; or the URL of a backup in a bucket, or of a prefix for its newest backup
+    #[arg(value_name = "FILE|URL")]
     file: PathBuf,
     /// IP address or DNS name at which other hosts reach this one [default: its address on the default route]
     #[arg(long, value_name = "HOST")]
@@ -68,9 +69,7 @@ impl RestoreArgs {
         }
         let host = self.advertise.clone().or_else(|| crate::host_address::find().map(Host::Ip));
         let host = host.ok_or_else(|| Failure::bad_args("cannot find this host's address").hint("give --advertise"))?;
-        // With new IDs, a member of the old cluster that starts again cannot be mistaken for one of this.
-        let cluster_token = format!("restored-{:x}", rand::random::<u64>());
-        let member = member::Config { data_dir: self.data_dir.clone(), cluster_token, ..member::Config::default() };
+        let member = member::Config { data_dir: self.data_dir.clone(), ..member::Config::default() };
         let member = first_member_config(member, self.name.clone(), &host, self.start)?;
         let first = FirstMember { host, start: self.start, has_context: true, context: self.context.clone() };
         first.prepare().await?;
@@ -80,16 +79,11 @@ impl RestoreArgs {
         }
         // The member's own disk is trusted with this data, and has the space.
         let nearest = member.data_dir.ancestors().find(|directory| directory.is_dir()).unwrap_or(Path::new("."));
-        let (snapshot, keys) = self.extract(nearest).await?;
-        let options = RestoreOptions {
-            snapshot: path_of(&snapshot),
-            config: member.clone(),
-            skip_hash_check: false,
-            bump_revision: Some(REVISION_BUMP),
-            ca_keys: Some(keys),
-        };
-        member::restore_snapshot(options, |_| ()).await.map_err(|error| snapshot_failure(&self.file, error))?;
-        drop(snapshot);
+        self.extract(nearest)
+            .await?
+            .restore(member.clone())
+            .await
+            .map_err(|error| snapshot_failure(&self.file, error))?;
         writeln!(
             io::stderr(),
             "Restored. Unused join tokens are revoked. Repeat the revocations that you made after the backup."
@@ -108,24 +102,25 @@ impl RestoreArgs {
     }
 
     /// Decrypts the snapshot into an unlinked temporary file in `directory`, verifies it, and says what the backup contains.
-    async fn extract(&self, directory: &Path) -> Result<(File, CaKeys), Failure> {
+    async fn extract(&self, directory: &Path) -> Result<Extracted, Failure> {
         let passphrase = self.passphrase.read(false).await?;
-        let mut snapshot = tempfile::tempfile_in(directory).map_err(|error| unwritable(directory, &error))?;
-        let (header, keys) = file::decrypt(&self.file, &passphrase, &mut snapshot)?;
+        let (file, name) = match bucket_url(&self.file)? {
+            Some(url) => Bucket::open(&url)?.download(directory).await?,
+            None => (
+                File::open(&self.file).map_err(|error| unreadable("backup", &self.file, &error))?,
+                self.file.display().to_string(),
+            ),
+        };
+        let extracted = backup::extract(&file, &name, &passphrase, directory)?;
         let status =
-            member::snapshot_status(&path_of(&snapshot)).map_err(|error| snapshot_failure(&self.file, error))?;
+            member::snapshot_status(&extracted.snapshot()).map_err(|error| snapshot_failure(&self.file, error))?;
         writeln!(
             io::stderr(),
-            "{} is an intact backup of {} from {}, at revision {}.",
-            self.file.display(),
-            types::printable(&header.trust_domain),
-            types::printable(&header.created),
+            "{name} is an intact backup of {} from {}, at revision {}.",
+            types::printable(&extracted.header.trust_domain),
+            types::printable(&extracted.header.created),
             status.revision,
         )?;
-        Ok((snapshot, keys))
+        Ok(extracted)
     }
-}
-
-fn path_of(file: &File) -> PathBuf {
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }

@@ -117,7 +117,7 @@ impl ConfigFile {
     }
 
     /// Adds a context, and makes it the current one.
-    pub(super) fn add(&self, export: &ContextExport, replace: bool) -> Result<(), Failure> {
+    pub(crate) fn add(&self, export: &ContextExport, replace: bool) -> Result<(), Failure> {
         let name = &export.name;
         check_name(name)?;
         export.credentials()?;

@@ -18,7 +18,7 @@ use types::SpiffeId;
 
 use crate::{addresses::is_loopback, failure::Failure};
 
-/// A listener on loopback, and the client port behind it.
+/// A listener on loopback, and the port of a member behind it.
 pub(super) struct Forwarder {
     pub(super) address: SocketAddr,
     listener: TcpListener,

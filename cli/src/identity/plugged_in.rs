@@ -34,7 +34,7 @@ impl CsrArgs {
 /// The files of a plugged-in CA.
 #[derive(Debug, clap::Args)]
 pub(super) struct CaFiles {
-    /// Plug in the certificate that was issued for 'meshstore identity csr', followed by any intermediates above it (PEM)
+    /// Plug in the certificate that was issued for 'meshstore identity csr', with any intermediates above it, in any order (PEM)
     #[arg(long, value_name = "FILE", requires = "root_cert", group = "action")]
     cert_chain: Option<PathBuf>,
     /// The root certificate of --cert-chain (PEM)

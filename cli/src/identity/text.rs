@@ -88,6 +88,7 @@ pub(super) fn attestation(attestation: Option<&Attestation>) -> String {
         Some(Kind::Server(_)) => "server itself".to_owned(),
         Some(Kind::RegistrationEntry(entry)) => format!("registration entry {entry}"),
         Some(Kind::Pod(pod)) => format!("pod {pod}"),
+        Some(Kind::Login(_)) => "login".to_owned(),
     }
 }
 
@@ -106,6 +107,7 @@ pub(super) fn document(one: &IssuedCertificate, proxies: &ProxiesByCertificate) 
             Kind::Server(_) => json!({"server": true}),
             Kind::RegistrationEntry(entry) => json!({"registrationEntry": entry}),
             Kind::Pod(pod) => json!({"pod": pod}),
+            Kind::Login(_) => json!({"login": true}),
         });
     json!({
         "spiffeId": one.spiffe_id,

@@ -9,7 +9,7 @@ use clap::builder::BoolishValueParser;
 use server::{KubernetesSettings, stateful_set::LocalPod};
 use types::{ClusterDomain, Namespace, SYSTEM_NAMESPACE};
 
-use super::variable;
+use super::{JobFlags, variable};
 use crate::{credentials::CREDENTIALS, failure::Failure};
 
 /// Flags that make a server the control plane of a Kubernetes cluster.
@@ -49,7 +49,7 @@ impl KubernetesFlags {
     }
 
     /// `None` without `--kubernetes`.
-    pub(super) fn resolve(self) -> Result<Option<KubernetesSettings>, Failure> {
+    pub(super) fn resolve(self, jobs: &JobFlags) -> Result<Option<KubernetesSettings>, Failure> {
         if !self.is_enabled() {
             return Ok(None);
         }
@@ -69,6 +69,7 @@ impl KubernetesFlags {
                 namespace,
                 token_file,
                 credentials_dir: CREDENTIALS.into(),
+                restore_from: jobs.restore_from(),
             }),
             listen_webhooks: self
                 .listen_webhook_addr

@@ -64,6 +64,9 @@ pub(super) struct PortFlags {
     #[arg(long, value_name = "BOOL", env = variable("open-alert-metrics"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(super) open_alert_metrics: Option<bool>,
+    /// Address at which a gateway reaches the dashboard to publish it, by TLS with the server's certificate [default: none]
+    #[arg(long, value_name = "IP:PORT", env = variable("listen-dashboard-addr"))]
+    pub(super) listen_dashboard_addr: Option<SocketAddr>,
     /// Detail of /metrics; extensive adds the latency of RPCs [default: basic]
     #[arg(long, value_enum, env = variable("metrics"))]
     metrics: Option<MetricsLevel>,

@@ -297,7 +297,8 @@ async fn serve_connection<R: Router>(
         Some(frames_max) => Either::Left(FloodProtection::new(connection, frames_max)),
         None => Either::Right(connection),
     };
-    let served = protocols.serve_connection(TokioIo::new(PrefaceTimeout::new(io, HEADER_TIMEOUT)), service);
+    let served =
+        protocols.serve_connection_with_upgrades(TokioIo::new(PrefaceTimeout::new(io, HEADER_TIMEOUT)), service);
     pin!(served);
     let ended = select! {
         ended = served.as_mut() => ended,

@@ -14,6 +14,9 @@ pub const HOSTS_NAMESPACE: &str = "meshstore-hosts";
 /// The namespaces whose identities are for the control plane port only. They cannot call workloads.
 pub const RESERVED_NAMESPACES: [&str; 2] = [HOSTS_NAMESPACE, SYSTEM_NAMESPACE];
 
+/// The beginning of the name of a user who has logged in by single sign-on or by Kubernetes.
+pub const LOGIN_PREFIX: &str = "login.";
+
 /// Longest SPIFFE ID, bytes. Source: SPIFFE-ID, section 2.3.
 const SPIFFE_ID_BYTES_MAX: usize = 2048;
 /// Longest trust domain, bytes. Source: SPIFFE-ID, section 2.1.
@@ -218,6 +221,11 @@ impl SpiffeId {
         let (prefix, name) = service_account.as_str().split_once('-').unwrap_or((service_account.as_str(), ""));
         let role = UserRole::ALL.into_iter().find(|role| role.service_account_prefix() == prefix)?;
         Some((role, name))
+    }
+
+    /// Whether this is a user who has logged in. The CA log records what its certificate may access.
+    pub fn is_login(&self) -> bool {
+        self.user().is_some_and(|(_, name)| name.starts_with(LOGIN_PREFIX))
     }
 
     /// Whether this is an administrator of its cluster.

@@ -25,6 +25,7 @@ mod rate_limiter;
 mod re2;
 mod release;
 mod revision;
+pub mod secrets;
 pub mod sidecar_protocol;
 pub mod virtual_ip;
 
@@ -34,8 +35,8 @@ pub use duration::{DurationError, format_duration, parse_duration, rounded_durat
 pub use error_chain::error_chain;
 pub use histogram::{DurationHistogram, HistogramSnapshot};
 pub use identity::{
-    ClusterDomain, HOSTS_NAMESPACE, IdentityError, Namespace, RESERVED_NAMESPACES, SYSTEM_NAMESPACE, ServiceAccount,
-    SpiffeId, TrustDomain, UserRole, is_dns_name, is_dns_subdomain,
+    ClusterDomain, HOSTS_NAMESPACE, IdentityError, LOGIN_PREFIX, Namespace, RESERVED_NAMESPACES, SYSTEM_NAMESPACE,
+    ServiceAccount, SpiffeId, TrustDomain, UserRole, is_dns_name, is_dns_subdomain,
 };
 pub use key_range::KeyRange;
 pub use limits::{Limit, LimitError, LimitValue, Limits, limit_name};

@@ -87,7 +87,7 @@ pub use hosts::without_port;
 pub use htpasswd::{Htpasswd, HtpasswdError};
 pub use http_filters::{
     AuditedRules, ClientLimits, Compressor, ContentCoding, Decision, ExtAuthzCheck, GrpcWebCall, HeaderMutation,
-    OwnFilters, PasswordCheck, RequestAge, RequestBodyLimit, WebEncoding, parse_range,
+    LoggedIn, Login, OwnFilters, PasswordCheck, RequestAge, RequestBodyLimit, WebEncoding, is_preflight, parse_range,
 };
 pub use listener::{
     Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, TcpConfig, TerminalFilter,

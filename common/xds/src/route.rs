@@ -108,6 +108,8 @@ pub struct Route {
     pub revoked_hosts: Vec<String>,
     /// Whether it rewrites the path, or any route of its virtual host matches by path.
     pub(crate) depends_on_path: bool,
+    /// Whether any route of its virtual host requires a login. A browser sends the session's cookies to all of them.
+    pub host_has_login: bool,
 }
 
 #[derive(Debug)]
@@ -276,6 +278,15 @@ impl RouteTable {
         self.virtual_host(authority).map(|host| &*host.name)
     }
 
+    /// The distinct logins of the routes of a host.
+    pub fn logins(&self, authority: &str) -> Vec<Arc<crate::Login>> {
+        let routes = self.virtual_host(authority).into_iter().flat_map(|host| &host.routes);
+        let mut logins: Vec<_> = routes.filter_map(|(_, route)| route.filters.login().cloned()).collect();
+        logins.sort_by_key(|login| login.secret);
+        logins.dedup_by_key(|login| login.secret);
+        logins
+    }
+
     fn virtual_host(&self, authority: &str) -> Option<&Arc<VirtualHost>> {
         let host = if self.ignore_port { without_port(authority) } else { authority };
         Some(&self.virtual_hosts[self.hosts.find(host)?])
@@ -335,7 +346,9 @@ impl VirtualHost {
         });
         let routes = routes.collect::<Result<Vec<_>, _>>()?;
         let matches_paths = routes.iter().any(|(matcher, _)| matcher.reads_path());
+        let has_login = routes.iter().any(|(_, route)| route.filters.login().is_some());
         for (matcher, mut route) in routes {
+            route.host_has_login = has_login;
             route.depends_on_path |= matches_paths;
             host.routes.push((matcher, Arc::new(route)));
         }
@@ -438,6 +451,7 @@ impl Route {
             revoked_hosts: Vec::new(),
             session: None,
             depends_on_path: false,
+            host_has_login: false,
         }
     }
 }
@@ -474,6 +488,7 @@ fn compile_route(
         name: mem::take(&mut wire.name).into(),
         source: source.map(Into::into),
         label: label.into(),
+        host_has_login: false,
         depends_on_path: matches!(&action, Action::Forward(forward) if forward.path.is_some()),
         action,
         request: request.then(&outer.request),

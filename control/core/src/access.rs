@@ -3,6 +3,7 @@
 //! - The table is checked before a request's body is read. A method without an entry is not served.
 //! - It is about callers of the mesh's own trust domain. Those of other clusters reach only `federation`'s services for peers.
 //! - A service may decide further, such as which namespaces an editor changes.
+//! - A login may see only some namespaces. So each method for viewers must filter its response by [`Caller::namespaces`](crate::Caller::namespaces).
 
 use tls::PeerInfo;
 use tonic::Status;

@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 use tonic::Status;
 use types::SpiffeId;
 
+use crate::login::Login;
+
 /// A certificate that the CA has issued.
 #[derive(Clone, Debug)]
 pub struct IssuedCertificate {
@@ -55,6 +57,18 @@ pub trait CertificateLog: Debug + Send + Sync {
 
     /// Whether a rotation has removed the CA of a certificate.
     fn is_ca_removed(&self, serial: &[u8; 16]) -> bool;
+
+    /// Whether the CA log was restored from a backup that lacks this certificate, so that it cannot be revoked.
+    fn is_lost_by_restore(&self, serial: &[u8; 16]) -> bool;
+
+    /// The login that a certificate was issued for, as far as this member has applied the CA log.
+    fn login(&self, serial: &[u8; 16]) -> Option<Login>;
+
+    /// Issues the certificate of a login for a CSR. Returns each certificate of its chain, and then all roots. All are PEM.
+    async fn issue(&self, login: &Login, csr: String) -> Result<Vec<String>, Status>;
+
+    /// The certificates of the active CA and of its issuers, in DER.
+    fn active_chain(&self) -> Option<Vec<Vec<u8>>>;
 
     /// A certificate, even if another member has issued it a moment ago.
     async fn certificate(&self, serial: &[u8; 16]) -> Result<Option<IssuedCertificate>, Status>;

@@ -1,4 +1,4 @@
-//! The values that the store keeps for resources. Those of confidential kinds are encrypted.
+//! The values that the store keeps for resources. A resource is encrypted if the mesh API would redact any of its values.
 
 use std::sync::Arc;
 
@@ -46,7 +46,8 @@ impl Cipher {
     /// The value that the store keeps for a resource.
     pub(crate) fn write(&self, resource: &Resource, status: &Status) -> Result<Vec<u8>, CipherError> {
         let json = Record::encode(resource, status).into_bytes();
-        if resource.id.kind.is_encrypted_at_rest() { (self.encrypt)(&resource.id.key(), &json) } else { Ok(json) }
+        let is_secret = resource.id.kind.is_encrypted_at_rest() || !resource.secrets().is_empty();
+        if is_secret { (self.encrypt)(&resource.id.key(), &json) } else { Ok(json) }
     }
 
     /// Decodes a value of the store. `None` if its key is not that of a resource.
@@ -54,7 +55,8 @@ impl Cipher {
         let key = Key::parse(&kv.key)?;
         let version =
             Version { created: kv.create_revision, modified: kv.mod_revision, generation: kv.version, lease: kv.lease };
-        if key.id().is_some_and(|id| id.kind.is_encrypted_at_rest()) {
+        // JSON is text. A ciphertext has over a hundred random bytes, so the chance that it is valid UTF-8 is below 2^-80.
+        if key.id().is_some_and(|id| id.kind.is_encrypted_at_rest()) || str::from_utf8(&kv.value).is_err() {
             let json = (self.decrypt)(&key.path(), &kv.value);
             return Some(Record::decode(key, version, json.as_deref().map_err(|error| error.clone().into())));
         }

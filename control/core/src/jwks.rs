@@ -11,12 +11,16 @@
 
 mod fetch;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use client::{Client, ClientError, Comparison, Op};
 use config::{CompiledMesh, Snapshot, jwks_urls};
 use futures_util::{StreamExt, stream};
-use resources::kinds::request_authentication::JwksError;
+use resources::kinds::{jwks_name, request_authentication::JwksError};
 use tasks::Backoff;
 use tokio::{
     sync::watch,
@@ -82,9 +86,10 @@ async fn refresh(
     while let Some(snapshot) = snapshot_with_issuers(compiled) {
         let urls = jwks_urls(&snapshot);
         known.retain(|url, _| urls.contains_key(url));
-        let unused: Vec<_> = snapshot.jwks.keys().filter(|url| !urls.contains_key(*url)).collect();
-        for url in unused {
-            client.write_fenced(&fence, vec![Op::delete(format!("{KEY_PREFIX}{url}"))]).await?;
+        let names: BTreeSet<_> = urls.keys().map(|url| jwks_name(url)).collect();
+        let unused: Vec<_> = snapshot.jwks.keys().filter(|name| !names.contains(*name)).collect();
+        for name in unused {
+            client.write_fenced(&fence, vec![Op::delete(format!("{KEY_PREFIX}{name}"))]).await?;
         }
         let now = Instant::now();
         let due: Vec<_> = urls.into_iter().filter(|(url, _)| known.get(url).is_none_or(|due| due.at <= now)).collect();
@@ -101,9 +106,11 @@ async fn refresh(
                     limits.jwks_refresh_interval
                 }
                 Err(error) => {
-                    let mut has_keys = snapshot.jwks.contains_key(&url);
+                    let mut has_keys = snapshot.jwks.contains_key(&jwks_name(&url));
                     if has_keys && matches!(error, FetchError::Jwks(JwksError::NoUsableKey)) {
-                        client.write_fenced(&fence, vec![Op::delete(format!("{KEY_PREFIX}{url}"))]).await?;
+                        client
+                            .write_fenced(&fence, vec![Op::delete(format!("{KEY_PREFIX}{}", jwks_name(&url)))])
+                            .await?;
                         has_keys = false;
                     }
                     let effect = if has_keys { "its last JWKS stays in use" } else { "its JWTs are rejected" };
@@ -126,10 +133,10 @@ async fn store(
     url: &str,
     keys: String,
 ) -> Result<(), ClientError> {
-    if snapshot.jwks.get(url).is_some_and(|stored| **stored == *keys) {
+    if snapshot.jwks.get(&jwks_name(url)).is_some_and(|stored| **stored == *keys) {
         return Ok(());
     }
-    client.write_fenced(fence, vec![Op::put(format!("{KEY_PREFIX}{url}"), keys)]).await?;
+    client.write_fenced(fence, vec![Op::put(format!("{KEY_PREFIX}{}", jwks_name(url)), keys)]).await?;
     info!(url = %loggable(url), "fetched a new JWKS");
     Ok(())
 }

@@ -98,7 +98,7 @@ impl StreamLimiter {
     /// # Errors
     /// `Unauthenticated` for a caller without a certificate of the mesh.
     pub fn quota_identity_of<T>(&self, request: &Request<T>) -> Result<SpiffeId, Status> {
-        let spiffe_id = peer::caller(request)?;
+        let spiffe_id = peer::caller(request)?.id;
         let serial = request.extensions().get::<PeerInfo>().and_then(|info| info.serial);
         let host = self.1.as_ref().zip(serial).and_then(|(ca_log, serial)| ca_log.host_of(&serial));
         // Another trust domain chooses its own serial numbers.
@@ -114,7 +114,7 @@ impl StreamLimiter {
     }
 
     pub(crate) fn open_with<T>(&self, request: &Request<T>, overflow: Overflow) -> Result<OpenStream, Status> {
-        let spiffe_id = peer::caller(request)?;
+        let spiffe_id = peer::caller(request)?.id;
         let info = request.extensions().get::<PeerInfo>();
         let serial = info.and_then(|info| info.serial);
         let id = serial.map_or_else(|| CertificateId::Address(info.map(|info| info.addr.ip())), CertificateId::Serial);

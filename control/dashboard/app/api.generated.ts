@@ -448,6 +448,14 @@ export type ApiUsageRow = { day: string, namespace: string, client: string, prod
  */
 export type Session = { member: string, release: string,
 /**
+ * The user's name in the history; null for anonymous access.
+ */
+user: string | null,
+/**
+ * The namespaces that all responses are limited to; null for the whole mesh.
+ */
+namespaces: Array<string> | null,
+/**
  * Whether the request may roll back: its user is at least an editor, and it has the header `x-csrf-token` of the response to `POST`.
  */
 mayWrite: boolean, };

@@ -36,7 +36,7 @@ export function setStaleness(source: string, next: Staleness | undefined): void 
 const CSRF_TOKEN = "x-csrf-token";
 let csrfToken = globalThis.window?.localStorage?.getItem(CSRF_TOKEN) ?? "";
 
-function storeCsrfToken(token: string | null) {
+export function storeCsrfToken(token: string | null) {
   if (token === null) return;
   csrfToken = token;
   localStorage.setItem(CSRF_TOKEN, token);

@@ -28,6 +28,7 @@ export function App() {
   return (
     <>
       <Header />
+      <NamespacesBanner />
       <ConnectionBanner />
       <main id="content" tabIndex={-1}>
         <PageOrError />
@@ -116,6 +117,7 @@ function Page({ route }: { route: Route }) {
 
 function Header() {
   const page = route.value.page;
+  const user = session.value?.user ?? "";
   const tab = (to: string, text: string, isCurrent: boolean) => (
     <a href={link(to)} aria-current={isCurrent ? "page" : undefined}>
       {text}
@@ -143,7 +145,7 @@ function Header() {
       <RangePicker />
       <Search />
       <ThemeSwitch />
-      <button type="button" class="quiet" onClick={signOut} title="Sign out" aria-label="Sign out">
+      <button type="button" class="quiet" onClick={signOut} title={`Sign out ${user}`} aria-label="Sign out">
         <Icon name="signOut" />
       </button>
     </header>
@@ -177,6 +179,16 @@ function ThemeSwitch() {
     <button type="button" class="quiet" onClick={() => (theme.value = next)} title={text} aria-label={text}>
       <Icon name={icon} />
     </button>
+  );
+}
+
+/** Without it, a user could take a healthy namespace for a healthy mesh. */
+function NamespacesBanner() {
+  if (!session.value?.namespaces) return null;
+  return (
+    <aside class="namespaces-banner">
+      As {session.value.user}, you see only these namespaces: <b>{session.value.namespaces.join(", ")}</b>
+    </aside>
   );
 }
 

@@ -1,15 +1,23 @@
-// Signing in by the link that the command line prints.
+// Signing in by single sign-on, or by the link that the command line prints.
 import { signal } from "@preact/signals";
 import type { Session } from "./api.generated";
-import { ApiError, fetchJson, messageOf, session, setStaleness } from "./client";
+import { ApiError, fetchJson, messageOf, session, setStaleness, storeCsrfToken, usePolled } from "./client";
 import { Command } from "./components/command";
 
 const RETRY_MS = 2000;
+/** The key in sessionStorage of the page that the user has requested before single sign-on. */
+const RETURN_TO = "return-to";
 const problem = signal("");
 
 /** Uses the token in the URL fragment, if it has one, and checks whether the user is signed in. */
 export async function signInByLink(): Promise<void> {
-  const token = new URLSearchParams(location.hash.slice(1)).get("token");
+  const fragment = new URLSearchParams(location.hash.slice(1));
+  // Single sign-on has set the cookie, and has redirected here.
+  if (fragment.has("csrf") && !session.value) {
+    storeCsrfToken(fragment.get("csrf"));
+    location.replace(sessionStorage.getItem(RETURN_TO) || "#/");
+  }
+  const token = fragment.get("token");
   if (!token && session.value) return;
   problem.value = "";
   // The token must not stay in the browser's history.
@@ -41,7 +49,13 @@ async function findSession(): Promise<void> {
   setStaleness("session", undefined);
 }
 
+function startSingleSignOn(url: string) {
+  sessionStorage.setItem(RETURN_TO, location.hash);
+  location.assign(url);
+}
+
 export function SignIn() {
+  const loginUrl = usePolled<string | null>("/v1/login/url", 60_000).value;
   return (
     <main class="sign-in">
       <img src="icon.svg" alt="" width="48" height="48" />
@@ -51,7 +65,12 @@ export function SignIn() {
           The link does not work: {problem.value}. Each link works once.
         </p>
       )}
-      <p>This command prints a link that signs you in. Run it where you administer the mesh, and open the link here.</p>
+      {loginUrl && (
+        <button type="button" class="primary" onClick={() => startSingleSignOn(loginUrl)}>
+          Sign in with your company account
+        </button>
+      )}
+      <p>If you have credentials for the command line, this command prints a link that signs you in.</p>
       <Command text="meshstore dashboard" />
     </main>
   );

@@ -40,7 +40,7 @@ impl Federation for AdminService {
     }
 
     async fn list_peers(&self, request: Request<ListPeersRequest>) -> Result<Response<ListPeersResponse>, Status> {
-        require_role(&request, UserRole::Viewer)?;
+        require_role(&request, UserRole::Viewer)?.namespaces().require("")?;
         let statuses = PeerStatusReader::new(self.0.store.clone(), self.0.configuration.clone());
         statuses.read().await.map(Response::new).map_err(unavailable)
     }

@@ -34,7 +34,7 @@ pub(crate) fn routes(config: &Arc<Config>) -> Routes {
         RATE_LIMITED_PEERS_MAX,
     )));
     let interceptor = move |request: Request<()>| {
-        let caller = control::caller(&request)?;
+        let caller = control::caller(&request)?.id;
         if caller != SpiffeId::server(caller.trust_domain().clone()) {
             return Err(Status::permission_denied(format!("{caller} is not a server")));
         }
@@ -71,7 +71,7 @@ impl Peering for PeeringService {
         &self,
         request: Request<ConfirmTrustBundleRequest>,
     ) -> Result<Response<ConfirmTrustBundleResponse>, Status> {
-        let peer = peer_of(&self.0.configuration.clone().current().await, &control::caller(&request)?)?;
+        let peer = peer_of(&self.0.configuration.clone().current().await, &control::caller(&request)?.id)?;
         let acknowledged = acknowledgement::have_secrets(&(self.0.proxies)().await, peer.changed_at());
         Ok(Response::new(ConfirmTrustBundleResponse { digest: peer.sync_state().trust_bundle.digest, acknowledged }))
     }

@@ -32,6 +32,10 @@ pub struct Context {
     pub proxies: AllProxies,
     /// The member's certificate, which also has the name of the servers' Service, and the trust bundle.
     pub credentials: Credentials,
+    /// Issues the certificates of logins.
+    pub ca_log: control::SharedCertificateLog,
+    /// The address of this member's control plane port.
+    pub control_plane: std::net::SocketAddr,
     /// The flags.
     pub settings: Settings,
 }

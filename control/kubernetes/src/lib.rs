@@ -11,11 +11,13 @@
 
 mod annotations;
 mod ca_secret;
+pub mod cert_manager;
 mod context;
 mod gateways;
 mod ignored;
 pub mod install;
 mod json;
+pub mod login;
 mod names;
 pub mod node;
 mod proxy_container;

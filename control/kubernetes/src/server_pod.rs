@@ -1,6 +1,7 @@
 //! Reaches a server's pod with the user's kubeconfig, for the command line.
 //!
-//! - Kubernetes' RBAC decides: the user needs `list` on pods, and `pods/exec` and `pods/portforward`, in the servers' namespace.
+//! - Kubernetes' RBAC decides. An administrator needs `list` on pods, and `pods/exec` and `pods/portforward`, in the servers' namespace.
+//!   Any other user gets a [login](crate::login), through any pod.
 //! - A forwarded port listens on loopback, until the process exits.
 
 use std::{
@@ -25,7 +26,8 @@ use tokio::{
 use types::SYSTEM_NAMESPACE;
 
 use crate::{
-    names::SERVER,
+    login::LoginClient,
+    names::{CONTROL_PLANE_PORT, SERVER},
     watched::{call, describe},
 };
 
@@ -34,6 +36,8 @@ const CONTAINER: &str = "server";
 /// How long to look in a context that the user has not named. It may be unrelated to the command.
 const DEFAULT_CONTEXT_TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The lifetime of an administrator's certificate. A session of the dashboard expires with it.
+const ADMINISTRATOR_TTL: &str = "12h";
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 /// Open connections of one forwarded port. More are closed.
 const CONNECTIONS_MAX: usize = 64;
@@ -51,13 +55,21 @@ pub struct ServerPodError {
 #[derive(Clone)]
 pub struct ServerPod {
     pods: Api<Pod>,
-    name: String,
+    access: Access,
     /// The context of the kubeconfig.
     pub context: String,
-    /// The pod's UID. While it is the same, so is the mesh.
-    pub uid: String,
     /// The URL of the API server.
     url: String,
+}
+
+#[derive(Clone)]
+enum Access {
+    /// To the pod with this name and UID.
+    Administrator {
+        name: String,
+        uid: String,
+    },
+    Login(LoginClient),
 }
 
 /// The user of a kubeconfig, as the API server knows it.
@@ -95,12 +107,39 @@ impl ServerPod {
         // A user who may not read the binding can still reach servers in the default namespace.
         let namespace = timeout(limit, installed_namespace(client.clone())).await.map_err(no_response)?.ok().flatten();
         let namespace = namespace.as_deref().unwrap_or(SYSTEM_NAMESPACE);
-        let pods = Api::<Pod>::namespaced(client, namespace);
+        let pods = Api::<Pod>::namespaced(client.clone(), namespace);
+        let login = LoginClient { api: client, namespace: namespace.to_owned() };
+        if !timeout(limit, login.is_administrator())
+            .await
+            .map_err(no_response)?
+            .map_err(|error| failed(describe(&error)))?
+        {
+            return Ok(Some(Self { pods, access: Access::Login(login), context, url }));
+        }
         let selector = ListParams::default().labels(SELECTOR).fields("status.phase=Running");
         let listed = timeout(limit, pods.list(&selector)).await.map_err(no_response)?;
         let pod = choose(listed.map_err(|error| failed(describe(&error)))?.items);
         let pod = pod.ok_or_else(|| failed(format!("no server runs in the namespace {namespace}")))?;
-        Ok(Some(Self { pods, name: pod.name_any(), context, uid: pod.uid().unwrap_or_default(), url }))
+        let access = Access::Administrator { name: pod.name_any(), uid: pod.uid().unwrap_or_default() };
+        Ok(Some(Self { pods, access, context, url }))
+    }
+
+    /// The pod's UID. While it is the same, so is the mesh. `None` unless the user is an administrator.
+    pub fn uid(&self) -> Option<&str> {
+        if let Access::Administrator { uid, .. } = &self.access { Some(uid) } else { None }
+    }
+
+    /// Has the user's CSR signed. Returns each certificate of the chain, and then all roots. All are PEM.
+    pub async fn sign(&self, user: &KubernetesUser, csr: String) -> Result<Vec<String>, ServerPodError> {
+        match &self.access {
+            Access::Login(login) => login.certificate(csr).await.map_err(|error| self.failed("log in", &error)),
+            Access::Administrator { name, .. } => {
+                let request = format!("--csr={csr}");
+                let words =
+                    ["meshstore", "cluster", "credential", "sign", &user.name, "--ttl", ADMINISTRATOR_TTL, &request];
+                Ok(serde_json::from_str(&self.exec(name, words.map(str::to_owned).into()).await?).unwrap_or_default())
+            }
+        }
     }
 
     /// Requests the user's identity from the API server.
@@ -114,10 +153,10 @@ impl ServerPod {
     }
 
     /// Runs a command in the server's container, and returns its standard output.
-    pub async fn exec(&self, command: Vec<String>) -> Result<String, ServerPodError> {
+    async fn exec(&self, name: &str, command: Vec<String>) -> Result<String, ServerPodError> {
         let run = async {
             let streams = AttachParams::default().container(CONTAINER);
-            let mut process = self.pods.exec(&self.name, command, &streams).await.map_err(|error| describe(&error))?;
+            let mut process = self.pods.exec(name, command, &streams).await.map_err(|error| describe(&error))?;
             let status = process.take_status().ok_or_else(|| "there is no exit status".to_owned())?;
             let (output, errors, status) = tokio::join!(read(process.stdout()), read(process.stderr()), status);
             match status {
@@ -127,19 +166,21 @@ impl ServerPod {
             }
         };
         let outcome = timeout(TIMEOUT, run).await.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")));
-        outcome.map_err(|reason| self.failed(&format!("exec in the pod {}", self.name), &reason))
+        outcome.map_err(|reason| self.failed(&format!("exec in the pod {name}"), &reason))
     }
 
-    /// Forwards a free port on loopback to `port` of the pod, and returns its address. `accepts` gets the address of each client,
-    /// and the local one.
+    /// Forwards a free port on loopback to the control plane port, and returns its address. `serial` belongs to the user's
+    /// certificate. `accepts` gets the address of each client, and the local one.
     pub async fn forward(
         &self,
-        port: u16,
+        serial: [u8; 16],
         accepts: fn(SocketAddr, SocketAddr) -> bool,
     ) -> Result<SocketAddr, ServerPodError> {
         // Later, a client would see a denial only as a closed connection.
-        let tried = call(self.pods.portforward(&self.name, &[port])).await;
-        tried.map_err(|error| self.failed(&format!("port-forward to the pod {}", self.name), &error))?.abort();
+        if let Access::Administrator { name, .. } = &self.access {
+            let tried = call(self.pods.portforward(name, &[CONTROL_PLANE_PORT])).await;
+            tried.map_err(|error| self.failed(&format!("port-forward to the pod {name}"), &error))?.abort();
+        }
         let unbound = |error: io::Error| self.failed("listen on loopback", &error);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(unbound)?;
         let address = listener.local_addr().map_err(unbound)?;
@@ -153,7 +194,7 @@ impl ServerPod {
                 };
                 while connections.try_join_next().is_some() {}
                 if connections.len() < CONNECTIONS_MAX && accepts(client, address) {
-                    connections.spawn(pod.clone().relay(stream, port));
+                    connections.spawn(pod.clone().relay(stream, serial));
                 }
             }
         });
@@ -161,14 +202,22 @@ impl ServerPod {
     }
 
     /// A failure closes the connection, which its client reports.
-    async fn relay(self, mut local: TcpStream, port: u16) {
-        let ports = [port];
-        let Ok(mut forwarder) = call(self.pods.portforward(&self.name, &ports)).await else { return };
-        if let Some(mut remote) = forwarder.take_stream(port) {
-            let _ = local.set_nodelay(true);
-            let _ = copy_bidirectional(&mut local, &mut remote).await;
+    async fn relay(self, mut local: TcpStream, serial: [u8; 16]) {
+        let _ = local.set_nodelay(true);
+        match &self.access {
+            Access::Administrator { name, .. } => {
+                let Ok(mut forwarder) = call(self.pods.portforward(name, &[CONTROL_PLANE_PORT])).await else { return };
+                if let Some(mut remote) = forwarder.take_stream(CONTROL_PLANE_PORT) {
+                    let _ = copy_bidirectional(&mut local, &mut remote).await;
+                }
+                forwarder.abort();
+            }
+            Access::Login(login) => {
+                if let Some(mut remote) = login.tunnel(serial).await {
+                    let _ = copy_bidirectional(&mut local, &mut remote).await;
+                }
+            }
         }
-        forwarder.abort();
     }
 
     fn failed(&self, action: &str, reason: &impl std::fmt::Display) -> ServerPodError {

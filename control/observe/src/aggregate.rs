@@ -45,6 +45,8 @@ impl ObserveState {
             starting,
             failed_tasks: self.supervisor.down().into_iter().map(str::to_owned).collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            ca_renewal: self.jobs.ca_renewal.lock().clone(),
+            backups: self.jobs.backups.lock().clone(),
             ..ObservedMember::default()
         }
     }

@@ -4,24 +4,24 @@
 //! - A response says which calls it may lack.
 //! - An editor sees only the paths that it could tap: those of its own namespaces.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
 
 use config::{CompiledMesh, Proxy};
-use control::{MeshApi, Preview};
+use control::{Caller, MeshApi, Preview};
 use proto::mesh::{
     CallsResponse, Edge, ExplainRequest, ExplainResponse, ObserveRequest, PlanRequest, PlanResponse, ProxyCalls,
     ReportedCall, SuggestRequest, SuggestResponse,
     explain_server::{Explain, ExplainServer},
     observe_client::ObserveClient,
 };
-use resources::{Id, Kind};
 use tonic::{Request, Response, Status};
-use types::{
-    SpiffeId, UserRole,
-    names::{ClusterName, service_of_host},
-};
+use types::{UserRole, names::ClusterName};
 
-use crate::{ObserveService, ObserveState, counts::requests, report::unix_time};
+use crate::{ObserveService, ObserveState, counts::requests, report::unix_time, visibility};
 
 /// The most affected calls in a response. The worst come first.
 const AFFECTED_CALLS_MAX: usize = 2000;
@@ -45,7 +45,7 @@ impl ObserveService {
 impl Explain for ExplainService {
     async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainResponse>, Status> {
         let user = control::require_role(&request, UserRole::Viewer)?;
-        let call = Box::pin(self.clone().explain_call(request.into_inner()));
+        let call = Box::pin(self.clone().explain_as(user.clone(), request.into_inner()));
         self.api.admit(&user, call).await.map(Response::new)
     }
 
@@ -57,26 +57,35 @@ impl Explain for ExplainService {
 
     async fn suggest_policies(&self, request: Request<SuggestRequest>) -> Result<Response<SuggestResponse>, Status> {
         let user = control::require_role(&request, UserRole::Viewer)?;
+        user.namespaces().require(&request.get_ref().namespace)?;
         let call = Box::pin(self.clone().suggest_as(user.clone(), request.into_inner()));
         self.api.admit(&user, call).await.map(Response::new)
     }
 }
 
 impl ExplainService {
-    async fn explain_call(self, request: ExplainRequest) -> Result<ExplainResponse, Status> {
+    async fn explain_as(self, user: Caller, request: ExplainRequest) -> Result<ExplainResponse, Status> {
         let compiled = self.api.compiled().await?;
+        if !visibility::may_explain(user.namespaces(), &request, &compiled.snapshot) {
+            let text = "this login explains only calls within its namespaces: name the caller as NAMESPACE/NAME, and an existing Service";
+            return Err(Status::permission_denied(text));
+        }
         let ((reported, _), states) = tokio::join!(self.state.all_calls(0), self.state.proxies());
         let steps = blocking(move || explain::explain(&compiled, &request, &reported, &states.proxies)).await?;
         Ok(ExplainResponse { steps: steps.map_err(|error| Status::invalid_argument(error.to_string()))? })
     }
 
-    async fn plan_as(self, author: SpiffeId, request: PlanRequest) -> Result<PlanResponse, Status> {
+    async fn plan_as(self, author: Caller, request: PlanRequest) -> Result<PlanResponse, Status> {
         let seconds = request.seconds;
         let (result, preview) = self.api.preview(author.clone(), request).await?;
         let Some(Preview { before, after, diffs }) = preview else {
             return Ok(PlanResponse { result: Some(result), ..PlanResponse::default() });
         };
-        let (reported, mut gaps) = self.observed(&author, &before, seconds).await?;
+        let (mut reported, mut gaps) = self.observed(&author, &before, seconds).await?;
+        visibility::calls(author.namespaces(), &mut reported);
+        let hidden =
+            reported.iter().flat_map(|one| &one.proxy).filter(|proxy| !author.namespaces().contains(&proxy.namespace));
+        let hidden: BTreeSet<_> = hidden.map(|proxy| proxy.id.clone()).collect();
         let proxies = count(reported.iter().filter(|proxy| proxy.connected).count());
         let deadline = Instant::now() + self.state.limits.plan_timeout;
         let mut impact = blocking(move || {
@@ -91,6 +100,9 @@ impl ExplainService {
             gaps.push(format!("only {AFFECTED_CALLS_MAX} of {} affected calls are listed", impact.calls.len()));
             impact.calls.truncate(AFFECTED_CALLS_MAX);
         }
+        for id in impact.changed_proxies.iter_mut().filter(|id| hidden.contains(*id)) {
+            "a proxy of another namespace".clone_into(id);
+        }
         let explain::Impact { changed_proxies, calls, replayed, .. } = impact;
         Ok(PlanResponse {
             result: Some(result),
@@ -103,7 +115,7 @@ impl ExplainService {
         })
     }
 
-    async fn suggest_as(self, user: SpiffeId, request: SuggestRequest) -> Result<SuggestResponse, Status> {
+    async fn suggest_as(self, user: Caller, request: SuggestRequest) -> Result<SuggestResponse, Status> {
         let compiled = self.api.compiled().await?;
         let (reported, gaps) = self.observed(&user, &compiled, request.seconds).await?;
         let window = format!(
@@ -117,15 +129,14 @@ impl ExplainService {
     /// The calls of the whole cluster as `user` may see them, and why some may be missing.
     async fn observed(
         &self,
-        user: &SpiffeId,
+        user: &Caller,
         compiled: &Arc<CompiledMesh>,
         seconds: u32,
     ) -> Result<(Vec<ProxyCalls>, Vec<String>), Status> {
         let (mut reported, mut gaps) = self.state.all_calls(seconds).await;
-        if let Some((UserRole::Editor, name)) = user.user() {
-            let is_granted =
-                |namespace: &str| compiled.snapshot.get(&Id::new(Kind::EditorGrant, namespace, name)).is_some();
-            redact_other_namespaces(&mut reported, is_granted);
+        let sees = |namespace: &str| user.sees_requests(namespace, &compiled.snapshot);
+        if !sees("") {
+            redact_other_namespaces(&mut reported, sees);
         }
         let envoys = reported.iter().filter(|one| one.proxy.as_ref().is_some_and(|proxy| proxy.envoy)).count();
         if envoys == 0 {
@@ -186,8 +197,7 @@ fn redact_other_namespaces(reported: &mut [ProxyCalls], is_granted: impl Fn(&str
     let others =
         reported.iter_mut().filter(|one| !one.proxy.as_ref().is_some_and(|proxy| is_granted(&proxy.namespace)));
     for call in others.flat_map(|one| &mut one.calls).filter(|call| call.http) {
-        let callee = ClusterName::parse(&call.cluster).and_then(ClusterName::host).and_then(service_of_host);
-        if !callee.is_some_and(|(_, namespace)| is_granted(namespace)) {
+        if !visibility::callee_namespace(call).is_some_and(&is_granted) {
             call.method.clear();
             call.authority.clear();
             call.path.clear();

@@ -36,6 +36,7 @@ mod rollouts;
 mod series;
 mod service;
 mod sessions;
+mod visibility;
 
 use std::{
     path::PathBuf,
@@ -44,7 +45,7 @@ use std::{
 };
 
 use config::{MeshDescription, TelemetrySettings};
-use control::{Cipher, ConnectedProxies, Directory, LocalServer, StreamLimiter};
+use control::{Cipher, ConnectedProxies, Directory, LocalServer, SharedCertificateLog, StreamLimiter};
 use parking_lot::Mutex;
 use tasks::Supervisor;
 use tls::Credentials;
@@ -52,7 +53,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use types::TrustDomain;
 
-pub use api::{Alerts, Dashboard, PeerDescription, is_dashboard_path};
+pub use api::{
+    Alerts, CertificateRequest, CertificateResponse, Dashboard, PeerDescription, csr_hash, is_dashboard_path,
+};
 pub use counts::{error_percent, mean_latency, quantile, refused_connections, requests, was_connected};
 pub use explain_service::ExplainService;
 pub use history::TRAFFIC_RETENTION;
@@ -139,6 +142,18 @@ pub struct DashboardAccess {
     pub open_alert_metrics: bool,
 }
 
+/// The state of the jobs that one member runs for the whole cluster. Each is `None` unless this member runs it now.
+#[derive(Clone, Debug, Default)]
+pub struct Jobs {
+    /// The renewal of a plugged-in CA.
+    pub ca_renewal: JobState,
+    /// The scheduled backups.
+    pub backups: JobState,
+}
+
+/// See [`Jobs`].
+pub type JobState = Arc<Mutex<Option<proto::mesh::JobStatus>>>;
+
 /// What a member needs to observe the mesh.
 pub struct Config {
     /// This member in the directory.
@@ -171,6 +186,12 @@ pub struct Config {
     pub svid_ttl: Duration,
     /// Encrypts the tokens of the dashboard's sessions.
     pub cipher: Cipher,
+    /// Checks the certificates of sessions, and issues those of logins.
+    pub ca_log: SharedCertificateLog,
+    /// The ID of the Raft cluster. A restore changes it.
+    pub cluster_id: String,
+    /// The jobs that this member may run for the cluster.
+    pub jobs: Jobs,
     /// The access settings of the dashboard.
     pub dashboard: DashboardAccess,
     /// Knows which tasks of this member have failed.
@@ -197,7 +218,9 @@ struct ObserveState {
     streams: StreamLimiter,
     others: MemberClients,
     trust_domain: TrustDomain,
-    credentials: Credentials,
+    ca_log: SharedCertificateLog,
+    jobs: Jobs,
+    identity_providers: oidc::Providers,
     svid_ttl: Duration,
     dashboard: DashboardAccess,
     limits: Limits,
@@ -242,7 +265,9 @@ pub fn service(config: Config) -> ObserveService {
         objectives: SloStates::default(),
         others: MemberClients::new(&credentials, limits.member_query_timeout),
         trust_domain: credentials.trust_domain(),
-        credentials: credentials.clone(),
+        ca_log: config.ca_log.clone(),
+        jobs: config.jobs,
+        identity_providers: oidc::Providers::default(),
         svid_ttl: config.svid_ttl,
         local_server,
         connected,
@@ -261,7 +286,14 @@ pub fn service(config: Config) -> ObserveService {
         calls: Mutex::new(CallHistory::new(limits.calls_max, limits.account_calls_max, now)),
         supervisor: config.supervisor,
         evaluations: Evaluations::default(),
-        sessions: Sessions::new(config.cipher, credentials, clients.store.clone(), limits.sessions_max),
+        sessions: Sessions::new(
+            config.cipher,
+            credentials,
+            config.ca_log,
+            config.cluster_id,
+            clients.store.clone(),
+            limits.sessions_max,
+        ),
         clients,
         response_cache: ResponseCaches::new(limits.dashboard_queries_max),
     }))

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     Dashboard, ObserveService, ObserveState, alerts, api::ServiceHealth, backends::MetricsSource, objectives,
-    persistence, report::ReportingProxy, requests, rollouts, sessions::SESSION_TTL,
+    persistence, report::ReportingProxy, requests, rollouts, sessions::SESSION_TTL, visibility,
 };
 
 /// The minimum interval between two reports of a proxy. It sends one per second.
@@ -58,26 +58,31 @@ impl Observe for ObserveService {
         let peer = request.extensions().get().ok_or_else(|| Status::internal("the connection's peer is not known"))?;
         let SignInRequest { session: is_for_script, ttl_seconds } = *request.get_ref();
         let ttl = if ttl_seconds == 0 { SESSION_TTL } else { Duration::from_secs(ttl_seconds) };
-        let session = self.0.sessions.begin(peer, ttl)?;
+        let session = self.0.sessions.begin(peer, ttl, is_for_script)?;
         let token = if is_for_script { session } else { self.0.sessions.link(session) };
         Ok(Response::new(SignInResponse { token, urls: self.0.dashboard.urls.clone() }))
     }
 
     async fn objectives(&self, request: Request<ObjectivesRequest>) -> Result<Response<ObjectivesResponse>, Status> {
-        let objectives = if request.into_inner().local_only {
+        let user = control::caller(&request)?;
+        let mut objectives = if request.into_inner().local_only {
             self.0.objectives.own().map(|own| own.to_vec()).unwrap_or_default()
         } else {
             self.0.objectives().await
         };
+        objectives.retain(|objective| user.namespaces().contains(&objective.namespace));
         Ok(Response::new(ObjectivesResponse { objectives }))
     }
 
     async fn rollouts(&self, request: Request<RolloutsRequest>) -> Result<Response<RolloutsResponse>, Status> {
-        Ok(Response::new(self.0.rollouts(request.into_inner()).await?))
+        let user = control::caller(&request)?;
+        let mut response = self.0.rollouts(request.into_inner()).await?;
+        response.rollouts.retain(|rollout| user.namespaces().contains(&rollout.namespace));
+        Ok(Response::new(response))
     }
 
-    async fn alerts(&self, _: Request<AlertsRequest>) -> Result<Response<AlertsResponse>, Status> {
-        Ok(Response::new(self.0.alerts().await?))
+    async fn alerts(&self, request: Request<AlertsRequest>) -> Result<Response<AlertsResponse>, Status> {
+        Ok(Response::new(self.0.alerts_of(control::caller(&request)?.namespaces()).await?))
     }
 
     async fn create_silence(&self, request: Request<CreateSilenceRequest>) -> Result<Response<Silence>, Status> {
@@ -111,15 +116,18 @@ impl Observe for ObserveService {
     }
 
     async fn proxies(&self, request: Request<ObserveRequest>) -> Result<Response<ProxiesResponse>, Status> {
+        let user = control::caller(&request)?;
         let local_only = request.into_inner().local_only;
-        Ok(Response::new(if local_only { self.0.own_proxies().await } else { self.all_proxies().await }))
+        let response = if local_only { self.0.own_proxies().await } else { self.all_proxies().await };
+        Ok(Response::new(visibility::proxies(user.namespaces(), response)))
     }
 
     async fn traffic(&self, request: Request<ObserveRequest>) -> Result<Response<TrafficResponse>, Status> {
+        let user = control::caller(&request)?;
         let request = request.into_inner();
         let response =
             if request.local_only { self.0.own_traffic(request).await } else { self.0.all_traffic(request).await };
-        Ok(Response::new(response?))
+        Ok(Response::new(visibility::traffic(user.namespaces(), response?)))
     }
 
     async fn calls(&self, request: Request<ObserveRequest>) -> Result<Response<CallsResponse>, Status> {
@@ -135,9 +143,10 @@ impl Observe for ObserveService {
     }
 
     async fn services(&self, request: Request<ObserveRequest>) -> Result<Response<ServicesResponse>, Status> {
+        let user = control::caller(&request)?;
         let ObserveRequest { until, seconds, .. } = request.into_inner();
-        let view = self.0.view((u64::try_from(until).unwrap_or_default(), seconds)).await?;
-        let services = view.services().into_iter().map(ServiceHealth::state).collect();
+        let view = self.0.view_of(user.namespaces(), (u64::try_from(until).unwrap_or_default(), seconds)).await?;
+        let services = view.services(user.namespaces()).into_iter().map(ServiceHealth::state).collect();
         let incidents = view.diagnosis.incidents.iter().map(Into::into).collect();
         let TrafficResponse { members, seconds, .. } = &view.traffic;
         Ok(Response::new(ServicesResponse { services, members: members.clone(), seconds: *seconds, incidents }))

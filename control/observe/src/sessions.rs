@@ -2,6 +2,7 @@
 //!
 //! - A session belongs to the certificate of the user that started it. It has that user's role, and is valid until
 //!   the certificate is revoked or expires, or its CA is removed.
+//! - A restore ends the sessions of browsers, since it may have lost their sign-outs. A script's token lasts as long as its certificate.
 //! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also after
 //!   a restart, and signing in needs no quorum.
 //! - A sign-in link has a random token instead, which the member that issued it exchanges for a session once.
@@ -16,7 +17,7 @@ use std::{
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use client::{Client, ClientError, Compare, Get, Op, Txn};
-use control::Cipher;
+use control::{Caller, Cipher, SharedCertificateLog};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tls::{Credentials, PeerInfo, RootId};
@@ -48,6 +49,8 @@ struct Claims {
     serial: [u8; 16],
     /// The [`RootId`] of the certificate. A token without one is invalid.
     root: [u8; 16],
+    /// The ID of the Raft cluster, for the session of a browser.
+    cluster_id: Option<String>,
     /// Nanoseconds of Unix time. It identifies the session among those of its user.
     issued: u64,
     /// Seconds of Unix time.
@@ -102,6 +105,8 @@ pub(crate) struct Sessions {
     cipher: Cipher,
     /// For revocation checks.
     credentials: Credentials,
+    ca_log: SharedCertificateLog,
+    cluster_id: String,
     /// The session of each link.
     links: Mutex<Links>,
     store: Client,
@@ -111,22 +116,35 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     /// `max`: the most unused links that are kept.
-    pub(crate) fn new(cipher: Cipher, credentials: Credentials, store: Client, max: usize) -> Self {
+    pub(crate) fn new(
+        cipher: Cipher,
+        credentials: Credentials,
+        ca_log: SharedCertificateLog,
+        cluster_id: String,
+        store: Client,
+        max: usize,
+    ) -> Self {
         let links = Mutex::new(Links { max, entries: HashMap::new() });
         let sign_out_rate = Mutex::new(RateLimiter::new(SIGN_OUTS_PER_MINUTE, Duration::from_mins(1), max));
-        Self { cipher, credentials, links, store, sign_out_rate }
+        Self { cipher, credentials, ca_log, cluster_id, links, store, sign_out_rate }
     }
 
     /// Starts a session for the user with this certificate. Returns its token.
-    pub(crate) fn begin(&self, peer: &PeerInfo, ttl: Duration) -> Result<String, Status> {
+    pub(crate) fn begin(&self, peer: &PeerInfo, ttl: Duration, is_for_script: bool) -> Result<String, Status> {
         let (Some(user), Some(serial), Some(not_after)) = (&peer.spiffe_id, peer.serial, peer.not_after) else {
             return Err(Status::unauthenticated("a session requires a client certificate of the mesh"));
         };
         let lifetime = ttl.min(not_after.duration_since(std::time::SystemTime::now()).unwrap_or_default());
         let now = unix_time();
         let issued = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
-        let claims =
-            Claims { user: user.to_string(), serial, root: peer.root.0, issued, expires: (now + lifetime).as_secs() };
+        let claims = Claims {
+            user: user.to_string(),
+            serial,
+            root: peer.root.0,
+            cluster_id: (!is_for_script).then(|| self.cluster_id.clone()),
+            issued,
+            expires: (now + lifetime).as_secs(),
+        };
         let claims = serde_json::to_vec(&claims).expect("numbers and strings are written as JSON");
         let token = self.cipher.encrypt(PURPOSE, &claims).map_err(|error| Status::internal(error.to_string()))?;
         Ok(BASE64_URL_SAFE_NO_PAD.encode(token))
@@ -147,10 +165,11 @@ impl Sessions {
 
     /// The user of a session; `None` if there is no such session, or it has expired, or was revoked or signed out, or if
     /// this member cannot read its own store.
-    pub(crate) async fn user(&self, session: &str) -> Option<SpiffeId> {
+    pub(crate) async fn user(&self, session: &str) -> Option<Caller> {
         let claims = self.claims(session)?;
-        let user = SpiffeId::parse(&claims.user).ok()?;
+        let user = Caller::authenticate(SpiffeId::parse(&claims.user).ok()?, &claims.serial, &*self.ca_log).ok()?;
         let is_invalid = claims.expires <= unix_time().as_secs()
+            || claims.cluster_id.as_ref().is_some_and(|id| *id != self.cluster_id)
             || self
                 .credentials
                 .watch_revocation_of(user.trust_domain(), claims.serial, RootId(claims.root))
@@ -201,6 +220,17 @@ impl Sessions {
     fn claims(&self, session: &str) -> Option<Claims> {
         let encrypted = BASE64_URL_SAFE_NO_PAD.decode(session).ok()?;
         serde_json::from_slice(&self.cipher.decrypt(PURPOSE, &encrypted).ok()?).ok()
+    }
+}
+
+/// Any member can finish a login that another one has started.
+impl oidc::Seal for Sessions {
+    fn encrypt(&self, purpose: &str, plaintext: &[u8]) -> Option<Vec<u8>> {
+        self.cipher.encrypt(purpose, plaintext).ok()
+    }
+
+    fn decrypt(&self, purpose: &str, ciphertext: &[u8]) -> Option<Vec<u8>> {
+        self.cipher.decrypt(purpose, ciphertext).ok()
     }
 }
 

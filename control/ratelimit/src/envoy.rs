@@ -70,7 +70,7 @@ struct Caller {
 impl Caller {
     fn of<T>(request: &Request<T>) -> Result<Self, Status> {
         let serial = request.extensions().get::<PeerInfo>().and_then(|peer| peer.serial).unwrap_or_default();
-        Ok(Self { id: caller(request)?, instance: serial.first_chunk().copied().unwrap_or_default() })
+        Ok(Self { id: caller(request)?.id, instance: serial.first_chunk().copied().unwrap_or_default() })
     }
 }
 

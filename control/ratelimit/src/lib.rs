@@ -255,7 +255,7 @@ impl rate_limits_server::RateLimits for RateLimitService {
     }
 
     async fn get_usage(&self, request: Request<GetUsageRequest>) -> Result<Response<GetUsageResponse>, Status> {
-        read_usage(&self.0.store, request.get_ref()).await.map(Response::new)
+        read_usage(&self.0.store, request.get_ref(), caller(&request)?.namespaces()).await.map(Response::new)
     }
 }
 

@@ -72,7 +72,11 @@ pub(crate) async fn write(store: &Client, report: ReportUsageRequest) -> Result<
 ///
 /// # Errors
 /// `InvalidArgument` for a malformed request, `OutOfRange` for too many rows, and `Unavailable` if the store is.
-pub async fn read_usage(store: &Client, request: &GetUsageRequest) -> Result<GetUsageResponse, Status> {
+pub async fn read_usage(
+    store: &Client,
+    request: &GetUsageRequest,
+    visible: &control::Namespaces,
+) -> Result<GetUsageResponse, Status> {
     if parse_day("from", &request.from)? > parse_day("to", &request.to)? {
         return Err(Status::invalid_argument("the first day is after the last"));
     }
@@ -85,7 +89,10 @@ pub async fn read_usage(store: &Client, request: &GetUsageRequest) -> Result<Get
     let add = |key: &str, value: &[u8]| {
         let parts: Vec<_> = key.strip_prefix(PREFIX).unwrap_or_default().splitn(7, '/').collect();
         let [day, namespace, client, product, status, _reporter, operation] = parts[..] else { return };
-        if sums.len() > ROWS_MAX || !(request.namespace.is_empty() || request.namespace == namespace) {
+        if sums.len() > ROWS_MAX
+            || !visible.contains(namespace)
+            || !(request.namespace.is_empty() || request.namespace == namespace)
+        {
             return;
         }
         let kept = |text: &str, is_kept: bool| if is_kept { text.to_owned() } else { String::new() };

@@ -19,6 +19,27 @@ clusterDomain: ""
 storageClass: ""
 storageSize: 10Gi
 
+# The groups whose users can use the command line and the dashboard with their kubeconfig. RBAC decides which namespaces each sees.
+# They may create CertificateSigningRequests, which have no quota. So avoid system:authenticated, which includes every pod.
+loginGroups: []
+
+# With an issuer, cert-manager signs the mesh's CA, and renews it after half of its lifetime.
+ca:
+  # Such as ClusterIssuer/vault, or KIND.GROUP/NAME for an external issuer. Empty for a self-signed CA.
+  issuer: ""
+  duration: 8760h
+
+# Encrypted backups in object storage.
+backup:
+  # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Empty for no backups.
+  url: ""
+  interval: 6h
+  retention: 336h
+  # A Secret in the servers' namespace with the key "passphrase". Its other keys are environment variables, such as AWS_ACCESS_KEY_ID.
+  secretName: meshstore-backup
+  # A new installation starts from this backup, or from the newest one below this prefix. An existing mesh ignores it.
+  restoreFrom: ""
+
 # Added to all objects of the chart.
 commonLabels: {}
 commonAnnotations: {}

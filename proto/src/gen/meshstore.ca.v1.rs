@@ -201,7 +201,7 @@ pub struct ListIssuedRequest {
 /// How the caller was attested.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attestation {
-    #[prost(oneof = "attestation::Kind", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "attestation::Kind", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub kind: ::core::option::Option<attestation::Kind>,
 }
 /// Nested message and enum types in `Attestation`.
@@ -226,6 +226,9 @@ pub mod attestation {
         /// By the service account token of the Kubernetes pod with this name. The labels have its UID and node.
         #[prost(string, tag = "6")]
         Pod(::prost::alloc::string::String),
+        /// By single sign-on, or by Kubernetes' RBAC. A label describes the person and its access.
+        #[prost(bool, tag = "7")]
+        Login(bool),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

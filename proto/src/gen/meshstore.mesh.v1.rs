@@ -3802,6 +3802,21 @@ pub struct ObservedMember {
     /// Its tasks that have failed, and are not running again yet.
     #[prost(string, repeated, tag = "12")]
     pub failed_tasks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Set only by the member that runs the job.
+    #[prost(message, optional, tag = "13")]
+    pub ca_renewal: ::core::option::Option<JobStatus>,
+    #[prost(message, optional, tag = "14")]
+    pub backups: ::core::option::Option<JobStatus>,
+}
+/// The state of work that one member repeats for the whole cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobStatus {
+    /// Why the last attempt has failed; empty after a success.
+    #[prost(string, tag = "1")]
+    pub error: ::prost::alloc::string::String,
+    /// From when the next success is overdue, in seconds of Unix time; 0 for never.
+    #[prost(uint64, tag = "2")]
+    pub overdue_at: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ObservedProxy {

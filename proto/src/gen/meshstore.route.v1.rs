@@ -19,6 +19,9 @@ pub struct RouteFilters {
     pub client_limits: ::core::option::Option<ClientLimits>,
     #[prost(message, optional, tag = "6")]
     pub basic_auth: ::core::option::Option<BasicAuth>,
+    /// The login itself comes before the listener's filters, so that they see its claims.
+    #[prost(message, optional, tag = "11")]
+    pub login: ::core::option::Option<Login>,
     #[prost(message, repeated, tag = "7")]
     pub external_auth: ::prost::alloc::vec::Vec<ExternalAuth>,
     #[prost(message, optional, tag = "8")]
@@ -106,6 +109,45 @@ pub struct BasicAuth {
     /// Lines of USER:HASH.
     #[prost(string, tag = "2")]
     pub htpasswd: ::prost::alloc::string::String,
+}
+/// A login by OpenID Connect.
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct Login {
+    #[prost(message, optional, tag = "1")]
+    pub client: ::core::option::Option<OidcClient>,
+    /// The key of the cookies is derived from it.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cookie_secret: ::prost::bytes::Bytes,
+    /// The endpoint gets the ID token in the header Authorization.
+    #[prost(bool, tag = "3")]
+    pub forwards_id_token: bool,
+    /// A tenant of a shared gateway knows the cookie secret, and can forge any claim. So the gateway's policies do not see the claims.
+    #[prost(bool, tag = "4")]
+    pub is_untrusted: bool,
+}
+/// The registration of a client at an identity provider.
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct OidcClient {
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub client_id: ::prost::alloc::string::String,
+    /// Empty for a public client.
+    #[prost(string, tag = "3")]
+    pub client_secret: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "4")]
+    pub scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// More query parameters of the authorization request.
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub authorization_parameters: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The CAs of the provider's TLS certificates, PEM. Empty for the system's trust store.
+    #[prost(string, tag = "6")]
+    pub ca_bundle: ::prost::alloc::string::String,
 }
 /// External authorization.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

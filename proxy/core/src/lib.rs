@@ -38,6 +38,7 @@ pub mod fuzzing;
 mod http;
 mod instance_check;
 mod listener;
+mod login;
 mod overload;
 mod password_checks;
 mod poll_on_wake;

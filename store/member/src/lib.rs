@@ -55,7 +55,7 @@ pub use grpc::server::{GrpcService, ResponseBody, ResponseFuture};
 pub use http::{HttpEndpoints, HttpService, MetricsCollector, WebUi, allowed_origins::HttpAccess};
 pub use identity::member_file::IdentityError;
 pub use join::data_dir::{
-    JoinError, JoinedMember, LastBoot, ca_keys_from_wire, create_joined_member, join_nonce, last_boot,
+    JoinError, JoinedMember, LastBoot, ca_keys_from_wire, create_joined_member, join_nonce, last_boot, wire_ca,
 };
 pub use join::service::MeshAddresses;
 pub use member::{CONTROL_PLANE_TXN_OPS_MAX, Member, PeerPort};

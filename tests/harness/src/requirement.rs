@@ -19,6 +19,8 @@ impl Requirement {
     pub const NAMESPACES: Self = Self("namespaces");
     /// A Redis server and its client.
     pub const REDIS: Self = Self("redis");
+    /// `MinIO`, an object storage server.
+    pub const MINIO: Self = Self("minio");
     /// A NATS server.
     pub const NATS: Self = Self("nats");
     /// nginx.

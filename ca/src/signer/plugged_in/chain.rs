@@ -16,13 +16,14 @@ use x509_parser::{
 };
 
 use super::{ExternalCa, PlugInError};
+use crate::profile::{KeyId, key_id};
 use crate::{
     ca_log::{CA_BYTES_MAX, PARENTS_MAX},
     time::Time,
 };
 
 /// For how long each certificate must still be valid, so that the rotation can complete.
-const VALIDITY_MIN: Duration = Duration::from_hours(1);
+const VALIDITY_MIN: Duration = Duration::from_mins(2);
 
 /// The certificates of the path, DER.
 pub(super) struct Chain {
@@ -33,11 +34,23 @@ pub(super) struct Chain {
 }
 
 impl Chain {
-    /// Finds the path from the first certificate to one of the roots, and checks each certificate on it.
-    pub(super) fn build(external: &ExternalCa, trust_domain: &TrustDomain, now: Time) -> Result<Self, PlugInError> {
+    /// Finds the path from the certificate of `key` to one of the roots, and checks each certificate on it.
+    pub(super) fn build(
+        external: &ExternalCa,
+        key: Option<KeyId>,
+        trust_domain: &TrustDomain,
+        now: Time,
+    ) -> Result<Self, PlugInError> {
         let given = tls::certificates(&external.cert_chain, "the certificate chain")?;
-        let roots = tls::certificates(&external.root_cert, "the root certificate")?;
-        let first = given.first().ok_or(PlugInError::Malformed)?;
+        let roots = if external.root_cert.is_empty() {
+            given.iter().filter(|one| is_top(one, &given)).cloned().collect()
+        } else {
+            tls::certificates(&external.root_cert, "the root certificate")?
+        };
+        let has_key =
+            |der: &&CertificateDer<'_>| parse(der).is_ok_and(|ca| key.is_some() && key_id(ca.public_key().raw) == key);
+        // If none has the key, the caller says why the first one does not fit.
+        let first = given.iter().find(has_key).or(given.first()).ok_or(PlugInError::Malformed)?;
         let mut chain = Self { issuing: first.to_vec().into(), parents: Vec::new(), has_uri_constraints: false };
         let mut current = first;
         loop {
@@ -111,7 +124,7 @@ fn check_ca(ca: &X509Certificate<'_>, below: usize, now: Time) -> Result<(), Plu
     require(ca, not_before.timestamp() <= now.to_wire(), format!("is not valid before {not_before}"))?;
     let not_after = ca.validity.not_after;
     let is_valid_long_enough = not_after.timestamp() >= now.saturating_add(VALIDITY_MIN).to_wire();
-    require(ca, is_valid_long_enough, format!("is valid only until {not_after}: it needs at least one more hour"))
+    require(ca, is_valid_long_enough, format!("is valid only until {not_after}: it needs at least two more minutes"))
 }
 
 /// Returns whether the CA has any. Source: RFC 5280, section 4.2.1.10.
@@ -133,6 +146,11 @@ fn check_uri_constraints(ca: &X509Certificate<'_>, trust_domain: &TrustDomain) -
         format!("has name constraints that forbid the mesh's trust domain: it must permit URI:{trust_domain}"),
     )?;
     Ok(!permitted.is_empty() || !excluded.is_empty())
+}
+
+/// Whether no other certificate of the chain has signed this one.
+fn is_top(der: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> bool {
+    parse(der).is_ok_and(|ca| !chain.iter().any(|other| other != der && has_signed(other, &ca)))
 }
 
 fn has_signed(issuer: &[u8], ca: &X509Certificate<'_>) -> bool {

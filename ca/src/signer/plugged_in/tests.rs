@@ -77,6 +77,28 @@ fn is_trusted(issuer: &Issuer, certificate: &Certificate) -> bool {
 }
 
 #[tokio::test]
+async fn a_chain_may_have_any_order_and_contain_its_root() {
+    let pki = ExternalPki::new();
+    pki.intermediate("policy", "root", P256, CA);
+    let key = pki.intermediate("mesh", "policy", P256, ISTIO).key;
+    for order in [["root", "policy", "mesh"], ["policy", "mesh", "root"]] {
+        let TestCa { issuer, .. } = &TestCa::new();
+        let cert_chain = order.map(|name| pki.read(&format!("{name}.pem"))).concat().into();
+        activate(issuer, ExternalCa { cert_chain, key: key.clone(), ..ExternalCa::default() }).await;
+        pki.write("leaf.pem", issue(issuer, id("default", "a")).await.unwrap().presented_chain_pem());
+        pki.openssl("verify -CAfile root.pem -untrusted leaf.pem leaf.pem");
+    }
+}
+
+#[tokio::test]
+async fn a_pending_csr_hides_no_certificate() {
+    let TestCa { issuer, .. } = &TestCa::new();
+    let record = issue(issuer, id("default", "a")).await.unwrap().record;
+    issuer.ca_csr().await.unwrap();
+    assert_eq!(issuer.ca_log().in_use(record.issuer_key_id).unwrap(), [record]);
+}
+
+#[tokio::test]
 async fn each_type_of_key_signs_certificates_crls_jwts_and_tree_heads() {
     let pki = ExternalPki::new();
     let TestCa { issuer, .. } = &TestCa::new();
@@ -180,6 +202,7 @@ async fn a_joined_member_has_the_ca_on_disk_for_the_restore_of_an_older_ca_log()
     persist(&joined);
     let (bundle, admin) = crate::recovery_credential(&joined, Time::now()).unwrap();
     bundle.verify_chain(admin.chain(), SystemTime::now()).unwrap();
+    assert_eq!(bundle.roots().len(), 2, "the server still presents a certificate of the first CA");
 
     let (log, ca_log) = TestLog::new();
     log.apply_one(CaLogCommand::CaInit(first)).unwrap();

@@ -51,7 +51,7 @@ const PRODUCT_HEADER: HeaderName = HeaderName::from_static(API_HEADERS[1]);
 /// SDS secrets by name.
 pub type Secrets = HashMap<Arc<str>, SecretContent>;
 
-/// Stored in the extensions of an authorized request whose API key expires.
+/// Stored in the extensions of an authorized request whose API key or login session expires.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyExpiry(pub SystemTime);
 
@@ -392,7 +392,9 @@ fn identify(
     head.headers.insert(CLIENT_HEADER, client.name.as_bytes());
     head.headers.insert(PRODUCT_HEADER, product.name.as_bytes());
     if let Some(expiry) = expiry {
-        head.extensions.insert(KeyExpiry(expiry));
+        // The session of a login may end before the key expires.
+        let KeyExpiry(earliest) = head.extensions.get_or_insert(KeyExpiry(expiry));
+        *earliest = expiry.min(*earliest);
     }
     Ok(product.charges(client, operation.cost))
 }

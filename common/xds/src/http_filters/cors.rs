@@ -81,7 +81,7 @@ fn policy(mut wire: CorsPolicy) -> Result<Policy, XdsError> {
 }
 
 /// Whether this is a CORS preflight request.
-pub(super) fn is_preflight(head: &RequestHead) -> bool {
+pub fn is_preflight(head: &RequestHead) -> bool {
     let has = |name| head.headers.get(name).is_some_and(|value| !value.is_empty());
     head.method == Method::OPTIONS && has(ORIGIN) && has(ACCESS_CONTROL_REQUEST_METHOD)
 }

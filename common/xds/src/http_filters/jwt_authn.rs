@@ -176,7 +176,10 @@ impl JwtAuthn {
                 location.remove(head);
             }
             provider.set_claim_headers(&claims, &token, &mut head.headers);
-            head.extensions.insert(Claims(Arc::new(claims)));
+            // Otherwise a user could hide the claims of its login from a DENY policy, by adding any valid JWT.
+            if !head.extensions.get().is_some_and(crate::LoggedIn::is_trusted) {
+                head.extensions.insert(Claims(Arc::new(claims)));
+            }
         }
         Ok(clears_route_cache)
     }

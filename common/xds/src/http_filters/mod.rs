@@ -52,10 +52,11 @@ use super::{
 
 pub use buffer::RequestBodyLimit;
 pub use compressor::{Compressor, ContentCoding};
+pub use cors::is_preflight;
 pub use grpc_web::{GrpcWebCall, WebEncoding};
 pub use header_mutation::HeaderMutation;
 pub use jwt_authn::RequestAge;
-pub use of_route::{ClientLimits, OwnFilters, PasswordCheck, parse_range};
+pub use of_route::{ClientLimits, LoggedIn, Login, OwnFilters, PasswordCheck, parse_range};
 pub use rbac::AuditedRules;
 pub(crate) use rbac::MatchedRules;
 
@@ -240,6 +241,12 @@ impl HttpFilters {
 }
 
 impl RouteFilters {
+    /// The login that the route requires.
+    #[inline]
+    pub fn login(&self) -> Option<&Arc<Login>> {
+        self.own.as_ref()?.login.as_ref()
+    }
+
     /// The fraction of the route's requests that a fault aborts, and their response.
     pub fn injected_abort(&self) -> Option<&(Fraction, LocalReply)> {
         self.overrides.values().find_map(|filter| filter.injected_abort())

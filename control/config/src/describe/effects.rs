@@ -88,6 +88,7 @@ impl<'a> DescribedService<'a> {
             | Spec::GatewayClass(_)
             | Spec::IngressClass(_)
             | Spec::RouteSettings(_)
+            | Spec::SingleSignOn(_)
             | Spec::ReferenceGrant(_)
             | Spec::Namespace(_)
             | Spec::Secret(_)

@@ -220,9 +220,14 @@ impl MeshDescription {
     }
 
     /// At most `max` resources whose names contain `text`, in lower case.
-    pub fn find(&self, text: &str, max: usize) -> Vec<FoundResource> {
+    /// `is_in_scope` selects their namespaces.
+    pub fn find(&self, text: &str, is_in_scope: impl Fn(&str) -> bool, max: usize) -> Vec<FoundResource> {
         let Some(compiled) = self.compiled() else { return Vec::new() };
-        let found = compiled.snapshot.iter().filter(|stored| stored.id().name.contains(text)).take(max);
+        let found = compiled
+            .snapshot
+            .iter()
+            .filter(|stored| stored.id().name.contains(text) && is_in_scope(&stored.id().namespace))
+            .take(max);
         let service = |stored: &Arc<StoredResource>| {
             // Uses a gateway's first virtual service instead, since testing the gateway against every host would be
             // slow.

@@ -89,7 +89,7 @@ fn each_resource_says_what_it_does_to_a_service() {
 
 #[test]
 fn a_search_finds_the_service_that_a_resource_changes() {
-    let found = described(BOOKINFO).find("book", 10);
+    let found = described(BOOKINFO).find("book", |_| true, 10);
     let found: Vec<_> =
         found.iter().map(|one| (&*one.kind, &*one.name, one.service.as_ref().map(|(_, name)| &**name))).collect();
     let expected = [
@@ -98,7 +98,7 @@ fn a_search_finds_the_service_that_a_resource_changes() {
         ("Gateway", "bookinfo", Some("productpage")),
     ];
     assert_eq!(found, expected);
-    assert_eq!(described(BOOKINFO).find("", 2).len(), 2);
+    assert_eq!(described(BOOKINFO).find("", |_| true, 2).len(), 2);
 }
 
 #[test]

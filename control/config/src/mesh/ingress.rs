@@ -49,7 +49,7 @@ impl ServedIngress<'_> {
     pub(crate) fn has_authenticating_settings(self, snapshot: &Snapshot) -> bool {
         let id = self.stored.id();
         let all = snapshot.all_in::<RouteSettings>(&id.namespace).filter_map(|stored| stored.spec::<RouteSettings>());
-        let authenticating = all.filter(|one| one.basic_auth.is_some() || one.external_auth.is_some());
+        let authenticating = all.filter(|one| one.authenticates());
         authenticating.flat_map(|one| &one.target_refs).any(|target| target.id(&id.namespace) == *id)
     }
 

@@ -19,11 +19,12 @@ use super::{
 };
 
 /// The kinds that the result depends on.
-const KINDS: [Kind; 13] = [
+const KINDS: [Kind; 14] = [
     Kind::ConfigMap,
     Kind::Ingress,
     Kind::IngressClass,
     Kind::RouteSettings,
+    Kind::SingleSignOn,
     Kind::AcmeIssuer,
     Kind::BackendTlsPolicy,
     Kind::DestinationRule,
@@ -68,10 +69,11 @@ pub fn referenced_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSe
         if matches!(id.kind, Kind::Ingress | Kind::IngressClass) {
             named.extend(super::ingress::referenced_objects(&mesh.snapshot, stored));
         }
-        if let Spec::RouteSettings(settings) = &stored.resource.spec
-            && let Some(auth) = &settings.basic_auth
-        {
-            named.insert(Id::new(Kind::Secret, &id.namespace, &auth.secret_name));
+        if let Spec::RouteSettings(settings) = &stored.resource.spec {
+            named.extend(settings.secret_names().map(|name| Id::new(Kind::Secret, &id.namespace, name)));
+        }
+        if let Spec::SingleSignOn(settings) = &stored.resource.spec {
+            named.extend(settings.secret());
         }
         if let Spec::TelemetryBackend(backend) = &stored.resource.spec {
             named.extend(backend.url_secret());

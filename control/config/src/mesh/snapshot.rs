@@ -314,7 +314,7 @@ impl Snapshot {
     }
 
     /// Whether no resource of these kinds can differ from `other`. This is cheap: it compares pointers only.
-    pub(crate) fn shares(&self, other: &Self, kinds: impl IntoIterator<Item = Kind>) -> bool {
+    pub fn shares(&self, other: &Self, kinds: impl IntoIterator<Item = Kind>) -> bool {
         kinds.into_iter().all(|kind| match (self.kinds.get(&kind), other.kinds.get(&kind)) {
             (Some(left), Some(right)) => Arc::ptr_eq(left, right),
             _ => false,

@@ -93,6 +93,13 @@ fn check_resource(stored: &Arc<StoredResource>, mesh: &Mesh, references: &mut Re
         Spec::Ingress(_) => ingress::check(stored, mesh, references),
         Spec::IngressClass(_) => ingress::check_class(stored, mesh, references),
         Spec::RouteSettings(settings) => route_settings::check(settings, stored.id(), mesh, references),
+        Spec::SingleSignOn(settings) => {
+            let client_secret = |id: &Id| mesh.snapshot.secret(&id.namespace, &id.name)?.client_secret();
+            if let Some(secret) = settings.secret().filter(|id| client_secret(id).is_none()) {
+                let message = format!("there is no {secret} with the key \"client-secret\", so each login fails");
+                references.missing(stored.id(), "spec.oidc.secretName", message, "");
+            }
+        }
         Spec::Rollout(_) => rollout::check(stored.id(), mesh, references),
         Spec::ServiceExport(export) => federation::check_export(export, stored, mesh, references),
         _ if stored.id().kind.group() == GROUP => gateway_api::check(stored, mesh, references),

@@ -11,12 +11,15 @@ use tonic::Status;
 use types::{KeyRange, Revision};
 
 use super::{MeshApi, wire};
-use crate::{config_store::blocking, history::is_discovery_data, status::status};
+use crate::{config_store::blocking, history::is_discovery_data, login::Namespaces, status::status};
 
 /// Maximum number of unreadable resources that one response reports.
 const UNREADABLE_MAX: usize = 100;
 
-pub(super) async fn get(api: &MeshApi, request: GetRequest) -> Result<GetResponse, Status> {
+pub(super) async fn get(api: &MeshApi, request: GetRequest, visible: Namespaces) -> Result<GetResponse, Status> {
+    if !request.namespace.is_empty() {
+        visible.require(&request.namespace)?;
+    }
     let compiled = api.config_store.newest().await.map_err(|error| status(&error))?;
     let ranges = ranges(&request, &compiled)?;
     let wanted = Revision::new(request.revision);
@@ -30,6 +33,8 @@ pub(super) async fn get(api: &MeshApi, request: GetRequest) -> Result<GetRespons
         let has_name =
             |kv: &&KeyValue| request.name.is_empty() || Key::parse(&kv.key).is_some_and(|key| key.name == request.name);
         let mut records: Vec<_> = values.iter().filter(has_name).filter_map(|kv| cipher.read(kv)).collect();
+        records.retain(|record| visible.contains(&record.key.namespace));
+        let unreadable = compiled.snapshot.unreadable().filter(|_| visible == Namespaces::All);
         records.sort_by_cached_key(|record| (record.key.id(), record.key.clone()));
         records.dedup_by(|left, right| left.key == right.key);
         // Conditions are about the current configuration.
@@ -38,7 +43,7 @@ pub(super) async fn get(api: &MeshApi, request: GetRequest) -> Result<GetRespons
             revision: revision.map_or(0, Revision::get),
             resources: records.iter().map(|record| resource(record, conditions.as_ref())).collect(),
             cluster_domain: compiled.snapshot.domain.to_string(),
-            unreadable: wire::diagnostics(compiled.snapshot.unreadable().take(UNREADABLE_MAX).collect()),
+            unreadable: wire::diagnostics(unreadable.take(UNREADABLE_MAX).collect()),
         }
     };
     blocking(respond).await.map_err(|error| status(&error))

@@ -66,8 +66,10 @@ fn no_longer_allowed(snapshot: &Snapshot, grant: &Id, changes: &[Change]) -> Vec
         .collect()
 }
 
-/// Whether an administrator or another editor has written a resource, and so needed no grant of `editor`.
+/// Whether an administrator or another editor has written a resource, and so needed no grant of `editor`. An editor who has logged in
+/// may have had any grant.
 fn is_other_user(author: Option<&Author>, editor: &str) -> bool {
     let Some(Author::Administrator(id)) = author else { return false };
-    SpiffeId::parse(id).is_ok_and(|id| id.user() != Some((UserRole::Editor, editor)))
+    SpiffeId::parse(id)
+        .is_ok_and(|id| !matches!(id.user(), Some((UserRole::Editor, name)) if name == editor || id.is_login()))
 }

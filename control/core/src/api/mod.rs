@@ -18,17 +18,17 @@ use proto::mesh::{
     HistoryRequest, HistoryResponse, ResourceName, RollbackRequest, RollbackResponse, UpdateRolloutRequest,
     UpdateRolloutResponse, mesh_server::Mesh,
 };
-use resources::{Author, Diagnostic, Documents, Id, Key, Kind, KindFilter};
+use resources::{Diagnostic, Documents, Id, Key, Kind, KindFilter};
 use std::collections::HashSet;
 use tonic::{Request, Response, Status};
-use types::{Revision, SpiffeId, UserRole};
+use types::{Revision, UserRole};
 
 use crate::{
     cipher::Cipher,
     config_store::{Change, ConfigStore, Mode, Outcome, blocking},
     history::{Attribution, History, MESSAGE_BYTES_MAX},
     metrics::Metrics,
-    peer,
+    peer::{self, Caller},
     status::status,
 };
 
@@ -99,7 +99,7 @@ impl Mesh for MeshApi {
 }
 
 impl MeshApi {
-    async fn apply_as(self, author: SpiffeId, request: ApplyRequest) -> Result<ApplyResponse, Status> {
+    async fn apply_as(self, author: Caller, request: ApplyRequest) -> Result<ApplyResponse, Status> {
         let ApplyRequest { sources, dry_run, default_namespace, strict, message } = request;
         let attribution = attribution(&author, message)?;
         let documents = self.read(&author, sources, default_namespace).await?;
@@ -124,7 +124,7 @@ impl MeshApi {
         })
     }
 
-    async fn delete_as(self, author: SpiffeId, request: DeleteRequest) -> Result<DeleteResponse, Status> {
+    async fn delete_as(self, author: Caller, request: DeleteRequest) -> Result<DeleteResponse, Status> {
         let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found, message } = request;
         let attribution = attribution(&author, message)?;
         let Documents { parsed, mut errors, .. } = self.read(&author, sources, default_namespace.clone()).await?;
@@ -156,7 +156,7 @@ impl MeshApi {
     async fn commit(
         &self,
         changes: Vec<Change>,
-        author: SpiffeId,
+        author: Caller,
         attribution: Attribution,
         dry_run: bool,
         strict: bool,
@@ -165,7 +165,7 @@ impl MeshApi {
         let bytes_max = if dry_run { 0 } else { scope::chargeable_bytes(&author, &changes) };
         let commit = async {
             // The commits of editors are serialized, so each sees what the one before has added to the quota.
-            let errors = self.check_scope(&author, &changes).await?;
+            let errors = self.check_scope(&author, &changes, dry_run).await?;
             if !errors.is_empty() {
                 return Ok(Outcome { errors, ..Outcome::default() });
             }
@@ -234,7 +234,7 @@ impl MeshApi {
     /// Parses the files of a request. An administrator may apply a whole mesh at once, so only `apply-bytes-max` bounds its files.
     async fn read(
         &self,
-        author: &SpiffeId,
+        author: &Caller,
         sources: Vec<proto::mesh::Source>,
         default_namespace: String,
     ) -> Result<Documents, Status> {
@@ -249,12 +249,12 @@ impl MeshApi {
     }
 }
 
-fn attribution(author: &SpiffeId, message: String) -> Result<Attribution, Status> {
+fn attribution(author: &Caller, message: String) -> Result<Attribution, Status> {
     if message.len() > MESSAGE_BYTES_MAX {
         let text = format!("the message has {} bytes, and the limit is {MESSAGE_BYTES_MAX}", message.len());
         return Err(Status::invalid_argument(text));
     }
-    Ok(Attribution::from(Author::Administrator(author.to_string())).with_message(message))
+    Ok(Attribution::from(author).with_message(message))
 }
 
 fn namespace(given: &str) -> &str {

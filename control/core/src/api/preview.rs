@@ -8,10 +8,9 @@ use proto::mesh::{
 };
 use resources::{Documents, Key, StoredResource};
 use tonic::Status;
-use types::SpiffeId;
 
 use super::MeshApi;
-use crate::{config_store::blocking, status::status};
+use crate::{config_store::blocking, peer::Caller, status::status};
 
 /// A valid change that was not stored.
 #[derive(Debug)]
@@ -31,7 +30,7 @@ impl MeshApi {
     /// The user has too many calls in progress, or the call has failed.
     pub async fn admit<T: Send + 'static>(
         &self,
-        user: &SpiffeId,
+        user: &Caller,
         call: impl Future<Output = Result<T, Status>> + Send + 'static,
     ) -> Result<T, Status> {
         self.admission.run(user, call).await
@@ -51,7 +50,7 @@ impl MeshApi {
     /// The store has failed.
     pub async fn preview(
         &self,
-        author: SpiffeId,
+        author: Caller,
         request: PlanRequest,
     ) -> Result<(ApplyResponse, Option<Preview>), Status> {
         let PlanRequest { sources, default_namespace, delete, .. } = request;

@@ -2,6 +2,7 @@
 //!
 //! - A rollback is an ordinary all-or-nothing commit of its user: validated, restricted to an editor's namespaces, and itself in the history.
 //! - It never restores or removes credentials and grants. Otherwise undoing a route could revive a revoked API key or a removed host.
+//! - For the same reason, it brings back a secret that a resource has had before only if the user names that resource.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +17,14 @@ use resources::{
     kinds::{CREATED_BY, telemetry_backend::Signal},
 };
 use tonic::Status;
-use types::{Revision, SpiffeId, UserRole};
+use types::{Revision, UserRole};
 
 use super::{MeshApi, attribution, get::get, wire};
 use crate::{
     config_store::{CONCURRENT_READS, Change, Outcome, blocking},
     history::{Index, Undo, key_of},
-    peer::require_user,
+    login::Namespaces,
+    peer::{Caller, require_user},
     status::status,
 };
 
@@ -32,13 +34,14 @@ const ENTRIES_MAX: usize = 1000;
 /// The resources of one entry that a response names.
 const CHANGES_MAX: usize = 100;
 /// The kinds that give an identity access to the mesh or to an API.
-const ACCESS_KINDS: [Kind; 7] = [
+const ACCESS_KINDS: [Kind; 8] = [
     Kind::ApiClient,
     Kind::ApiKey,
     Kind::ClusterPeer,
     Kind::EditorGrant,
     Kind::HostGrant,
     Kind::RegistrationEntry,
+    Kind::SingleSignOn,
     Kind::WorkloadGroup,
 ];
 
@@ -47,24 +50,25 @@ impl MeshApi {
     ///
     /// # Errors
     /// As [`Self::diff_for`].
-    pub async fn get_for(&self, user: &SpiffeId, request: GetRequest) -> Result<GetResponse, Status> {
+    pub async fn get_for(&self, user: &Caller, request: GetRequest) -> Result<GetResponse, Status> {
         require_user(user, UserRole::Viewer)?;
+        let visible = user.namespaces().clone();
         if request.revision == 0 {
-            return get(self, request).await;
+            return get(self, request, visible).await;
         }
         // It may have to read the whole history.
         let api = self.clone();
-        self.history_admission.run(user, async move { get(&api, request).await }).await
+        self.history_admission.run(user, async move { get(&api, request, visible).await }).await
     }
 
     /// The newest entries of the history. Only an administrator gets audit events.
     ///
     /// # Errors
     /// The caller is not a user, the filter names an unknown kind, or the store has failed.
-    pub async fn history_for(&self, user: &SpiffeId, request: HistoryRequest) -> Result<HistoryResponse, Status> {
+    pub async fn history_for(&self, user: &Caller, request: HistoryRequest) -> Result<HistoryResponse, Status> {
         require_user(user, UserRole::Viewer)?;
         let HistoryRequest { filter, author, before, since, limit } = request;
-        let filter = ResourceFilter::parse(filter)?;
+        let filter = ResourceFilter::parse(filter, user)?;
         let has_events = user.is_administrator() && filter.matches_all();
         let select = move |mut entry: HistoryEntry| {
             entry.changes.retain(|change| key_of(change).is_some_and(|key| filter.matches(&key)));
@@ -89,11 +93,11 @@ impl MeshApi {
     ///
     /// # Errors
     /// As [`Self::history_for`], or the history does not cover a revision.
-    pub async fn diff_for(&self, user: &SpiffeId, request: DiffRequest) -> Result<DiffResponse, Status> {
+    pub async fn diff_for(&self, user: &Caller, request: DiffRequest) -> Result<DiffResponse, Status> {
         require_user(user, UserRole::Viewer)?;
         let from = revision(request.from)?;
         let to = (request.to != 0).then(|| revision(request.to)).transpose()?;
-        let filter = ResourceFilter::parse(request.filter)?;
+        let filter = ResourceFilter::parse(request.filter, user)?;
         let api = self.clone();
         let call = async move { api.compare(from, to, &filter).await.map_err(|error| status(&error)) };
         Ok(DiffResponse { diffs: self.history_admission.run(user, call).await? })
@@ -103,7 +107,7 @@ impl MeshApi {
     ///
     /// # Errors
     /// As [`Self::diff_for`], or the caller is a viewer. A rejected change is no error: see `errors` of the result.
-    pub async fn roll_back_as(&self, user: &SpiffeId, request: RollbackRequest) -> Result<RollbackResponse, Status> {
+    pub async fn roll_back_as(&self, user: &Caller, request: RollbackRequest) -> Result<RollbackResponse, Status> {
         require_user(user, UserRole::Editor)?;
         self.admission.run(user, Box::pin(self.clone().roll_back(user.clone(), request))).await
     }
@@ -132,10 +136,10 @@ impl MeshApi {
         blocking(move || earlier.into_iter().map(compare).filter_map(Result::transpose).collect()).await?
     }
 
-    async fn roll_back(self, user: SpiffeId, request: RollbackRequest) -> Result<RollbackResponse, Status> {
+    async fn roll_back(self, user: Caller, request: RollbackRequest) -> Result<RollbackResponse, Status> {
         let RollbackRequest { to, filter, unchanged_since, dry_run, message, strict } = request;
         let to = revision(to)?;
-        let filter = ResourceFilter::parse(filter)?;
+        let filter = ResourceFilter::parse(filter, &user)?;
         let separator = if message.is_empty() { "" } else { ": " };
         let attribution = attribution(&user, format!("to revision {to}{separator}{message}"))?.for_rollback();
         let index = self.history.index().await.map_err(|error| status(&error))?;
@@ -165,12 +169,13 @@ impl MeshApi {
         let undone = self.history.undo(index, [to, index.revision], &self.cipher, |key| filter.matches(key)).await?;
         let mut current = self.current(index, undone.keys()).await?;
         let cipher = self.cipher.clone();
+        let restores_secrets = filter.kind.is_some() && !filter.name.is_empty();
         blocking(move || {
             let mut plan = RollbackPlan::default();
             for (key, Undo { replaced, last_changed }) in undone {
                 let [now, then] = [current.remove(&key), replaced?].map(|value| cipher.read(&value?));
                 let conflict = unchanged_since.is_some_and(|since| last_changed > since).then_some(last_changed);
-                plan.add(key, now.as_ref(), then, conflict);
+                plan.add(key, now.as_ref(), then, conflict, restores_secrets);
             }
             Ok(plan)
         })
@@ -205,7 +210,14 @@ struct RollbackPlan {
 
 impl RollbackPlan {
     /// `conflict`: the revision of a change that the caller has not seen.
-    fn add(&mut self, key: Key, now: Option<&Record>, then: Option<Record>, conflict: Option<Revision>) {
+    fn add(
+        &mut self,
+        key: Key,
+        now: Option<&Record>,
+        then: Option<Record>,
+        conflict: Option<Revision>,
+        restores_secrets: bool,
+    ) {
         let Some(diff) = diff(&key, now, then.as_ref()) else { return };
         let diagnostic = |message: String, suggestion: &str| Diagnostic {
             resource: key.to_string(),
@@ -234,6 +246,12 @@ impl RollbackPlan {
         if now.is_some_and(exports_audit_log) {
             return self.skipped.push(diagnostic("not rolled back: it exports the audit log".to_owned(), ""));
         }
+        if !restores_secrets && revives_secret(now, then.as_ref()) {
+            let message = "not rolled back: that would bring back a secret which has been replaced";
+            return self
+                .skipped
+                .push(diagnostic(message.to_owned(), "if you want that, roll it back by its kind and name"));
+        }
         if let Some(changed) = conflict {
             let message = format!("it was changed meanwhile, at revision {changed}");
             return self.errors.push(diagnostic(message, "review the rollback again"));
@@ -259,6 +277,12 @@ fn restarts_rollout(now: Option<&Record>, then: Option<&Record>) -> bool {
         _ => None,
     };
     versions(now) != versions(then)
+}
+
+/// The deletion of a whole resource can be undone, because it is more often a mistake than a revocation.
+fn revives_secret(now: Option<&Record>, then: Option<&Record>) -> bool {
+    let [now, then] = [now, then].map(|record| Some(record?.content.as_ref().ok()?.secrets()));
+    now.zip(then).is_some_and(|(now, then)| then.iter().any(|secret| !now.contains(secret)))
 }
 
 fn is_service_of_run(record: &Record) -> bool {
@@ -292,14 +316,20 @@ struct ResourceFilter {
     kind: Option<KindFilter>,
     namespace: String,
     name: String,
+    /// Those that the user sees.
+    visible: Namespaces,
 }
 
 impl ResourceFilter {
-    fn parse(filter: Option<ResourceName>) -> Result<Self, Status> {
+    fn parse(filter: Option<ResourceName>, user: &Caller) -> Result<Self, Status> {
         let ResourceName { kind, namespace, name } = filter.unwrap_or_default();
+        let visible = user.namespaces().clone();
+        if !namespace.is_empty() {
+            visible.require(&namespace)?;
+        }
         let kind =
             KindFilter::parse(&kind).map_err(|unknown| wire::unknown_kind(&unknown.message, &unknown.suggestion))?;
-        Ok(Self { kind: Some(kind).filter(|kind| !matches!(kind, KindFilter::All)), namespace, name })
+        Ok(Self { kind: Some(kind).filter(|kind| !matches!(kind, KindFilter::All)), namespace, name, visible })
     }
 
     fn matches_all(&self) -> bool {
@@ -312,5 +342,6 @@ impl ResourceFilter {
         self.kind.is_none_or(|kind| key.id().is_some_and(|id| kind.contains(id.kind)))
             && (self.namespace.is_empty() || self.namespace == key.namespace || is_cluster_scoped)
             && (self.name.is_empty() || self.name == key.name)
+            && self.visible.contains(&key.namespace)
     }
 }

@@ -10,10 +10,10 @@ use resources::{
     kinds::rollout::{RolloutAction, RolloutState},
 };
 use tonic::Status;
-use types::{Revision, SpiffeId};
+use types::Revision;
 
 use super::{MeshApi, attribution, namespace};
-use crate::{config_store::Change, status::status};
+use crate::{config_store::Change, peer::Caller, status::status};
 
 /// The controller may write the state at the same time, which must not make an abort fail.
 const ATTEMPTS: usize = 3;
@@ -21,12 +21,13 @@ const ATTEMPTS: usize = 3;
 impl MeshApi {
     pub(super) async fn update_rollout_as(
         self,
-        user: SpiffeId,
+        user: Caller,
         request: UpdateRolloutRequest,
     ) -> Result<UpdateRolloutResponse, Status> {
         let action = action(request.action())?;
         let id = Id::new(Kind::Rollout, namespace(&request.namespace), &request.name);
-        let name = user.service_account().map(|(_, service_account)| service_account.to_string()).unwrap_or_default();
+        user.namespaces().require(&id.namespace)?;
+        let name = user.name();
         let separator = if request.message.is_empty() { "" } else { ": " };
         let reason = format!("{action} by {name}{separator}{}", request.message);
         for _ in 0..ATTEMPTS {

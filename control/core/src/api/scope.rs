@@ -9,7 +9,7 @@ use std::{
 use config::Snapshot;
 use parking_lot::Mutex;
 use resources::{
-    Diagnostic,
+    Diagnostic, Kind,
     kinds::editor_grant::{EditorGrant, EditorScope, Usage, jwks_urls},
 };
 use tokio::{sync::Semaphore, task::spawn_blocking};
@@ -20,6 +20,7 @@ use super::MeshApi;
 use crate::{
     Limits,
     config_store::{Change, Outcome},
+    peer::Caller,
     status::status,
     stream_limiter::{KEYS_MAX, rate_limited},
 };
@@ -86,23 +87,38 @@ impl MeshApi {
         let mut urls: BTreeSet<_> = changes.iter().filter_map(Change::resource).flat_map(jwks_urls).collect();
         if !urls.is_empty() {
             let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
-            urls.retain(|url| !compiled.snapshot.jwks.contains_key(url));
+            urls.retain(|url| !compiled.snapshot.jwks.contains_key(&resources::kinds::jwks_name(url)));
         }
         Ok(urls.len() * self.write_limiter.jwks_bytes_max)
     }
 
     /// The changes that `author` may not make.
-    pub(super) async fn check_scope(&self, author: &SpiffeId, changes: &[Change]) -> Result<Vec<Diagnostic>, Status> {
-        let Some((UserRole::Editor, name)) = author.user() else { return Ok(Vec::new()) };
+    pub(super) async fn check_scope(
+        &self,
+        author: &Caller,
+        changes: &[Change],
+        dry_run: bool,
+    ) -> Result<Vec<Diagnostic>, Status> {
+        let Some((UserRole::Editor, _)) = author.user() else { return Ok(Vec::new()) };
         let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
-        let grants = compiled.snapshot.all::<EditorGrant>().filter(|(stored, _)| stored.id().name == name);
-        let grants: Vec<_> = grants.map(|(stored, grant)| (stored.id().namespace.as_str(), grant)).collect();
+        let grants = compiled.snapshot.all::<EditorGrant>().filter(|(stored, _)| author.has_grant(stored.id()));
+        let mut grants: Vec<_> = grants.map(|(stored, grant)| (stored.id().namespace.as_str(), grant)).collect();
+        let without_hostnames = EditorGrant::default();
+        if let Some(namespaces) = author.edited_in_kubernetes() {
+            // Any other write would bypass what RBAC and admission policies say about its kind.
+            let is_rollout_action = |change: &Change| change.id().is_some_and(|id| id.kind == Kind::RolloutState);
+            if !dry_run && !changes.iter().all(is_rollout_action) {
+                return Err(Status::permission_denied("a user of Kubernetes changes resources with kubectl"));
+            }
+            grants.extend(namespaces.iter().map(|namespace| (namespace.as_str(), &without_hostnames)));
+        }
         let scope = EditorScope::new(grants.iter().copied(), &compiled.snapshot.domain);
         let errors: Vec<_> = changes.iter().flat_map(|change| change.scope_errors(&scope)).collect();
         if !errors.is_empty() || !changes.iter().any(has_cost) {
             return Ok(errors);
         }
-        let namespaces: Vec<_> = grants.iter().map(|(namespace, _)| (*namespace).to_owned()).collect();
+        let mut namespaces: Vec<_> = grants.iter().map(|(namespace, _)| (*namespace).to_owned()).collect();
+        namespaces.dedup();
         let changes = changes.to_vec();
         let counted = spawn_blocking(move || exceeded_quotas(&compiled.snapshot, &namespaces, &changes)).await;
         counted.map_err(|error| Status::internal(error.to_string()))

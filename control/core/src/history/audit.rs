@@ -12,10 +12,8 @@ use client::{ClientError, Txn};
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response};
 use proto::AuditEvent;
-use resources::Author;
 use tonic::{Status, body::Body, codegen::Service, server::NamedService};
 use tracing::error;
-use types::SpiffeId;
 
 use super::{Attribution, History};
 use crate::peer;
@@ -33,8 +31,8 @@ impl History {
         Audited { service, history: self.clone() }
     }
 
-    pub(super) async fn record_event(&self, author: Author, event: String) -> Result<(), ClientError> {
-        self.client.txn(Txn::new().then(Attribution::from(author).record_event(event))).await.map(drop)
+    pub(super) async fn record_event(&self, author: impl Into<Attribution>, event: String) -> Result<(), ClientError> {
+        self.client.txn(Txn::new().then(author.into().record_event(event))).await.map(drop)
     }
 }
 
@@ -55,7 +53,8 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let administrator = peer::identity(request.extensions().get()).ok().filter(SpiffeId::is_administrator);
+        let administrator =
+            peer::Caller::of_request(request.extensions()).ok().filter(|caller| caller.is_administrator());
         let call = self.service.call(request);
         let Some(administrator) = administrator else { return call.boxed() };
         let history = self.history.clone();
@@ -63,8 +62,7 @@ where
         let recorded = tokio::spawn(async move {
             let Ok(mut response) = call.await;
             if let Some(AuditEvent(event)) = response.extensions_mut().remove()
-                && let Err(error) =
-                    history.record_event(Author::Administrator(administrator.to_string()), event.clone()).await
+                && let Err(error) = history.record_event(&administrator, event.clone()).await
             {
                 error!(%error, spiffe_id = %administrator, event, "cannot add an audit event to the history");
             }

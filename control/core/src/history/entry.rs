@@ -10,6 +10,7 @@ use resources::{Author, Key, Kind};
 use types::SpiffeId;
 
 use crate::Cipher;
+use crate::peer::Caller;
 
 /// The prefix of the [`HistoryEntry`]s.
 pub(super) const ENTRIES: &str = "/mesh/history/entries/";
@@ -28,6 +29,14 @@ pub struct Attribution {
     /// `None`: the change is not recorded.
     source: Option<String>,
     message: String,
+    /// The person behind a user's SPIFFE ID.
+    name: Option<String>,
+}
+
+impl From<&Caller> for Attribution {
+    fn from(user: &Caller) -> Self {
+        Self { name: Some(user.name()), ..Author::Administrator(user.to_string()).into() }
+    }
 }
 
 impl From<Author> for Attribution {
@@ -39,7 +48,7 @@ impl From<Author> for Attribution {
             Author::Controller(name) => Some(name.as_str()),
             Author::Workload(_) | Author::Peer(_) | Author::Unknown(_) => None,
         };
-        Self { source: source.map(str::to_owned), author, message: String::new() }
+        Self { source: source.map(str::to_owned), author, message: String::new(), name: None }
     }
 }
 
@@ -92,7 +101,7 @@ impl Attribution {
     fn entry(&self) -> HistoryEntry {
         HistoryEntry {
             time: unix_micros(SystemTime::now()),
-            author: self.author_name(),
+            author: self.name.clone().unwrap_or_else(|| self.author_name()),
             source: self.source.clone().unwrap_or_default(),
             message: self.message.clone(),
             ..HistoryEntry::default()

@@ -17,10 +17,11 @@ macro_rules! chart_file {
 pub(super) const DEFAULT_VALUES: &str = chart_file!("values.yaml");
 pub(super) const SCHEMA: &str = chart_file!("values.schema.json");
 /// In the order in which their objects are applied.
-const TEMPLATES: [&str; 6] = [
+const TEMPLATES: [&str; 7] = [
     chart_file!("templates/crds.yaml"),
     chart_file!("templates/rbac.yaml"),
     chart_file!("templates/servers.yaml"),
+    chart_file!("templates/login.yaml"),
     chart_file!("templates/node-agent.yaml"),
     chart_file!("templates/prometheus.yaml"),
     chart_file!("templates/webhooks.yaml"),
@@ -162,7 +163,7 @@ mod tests {
             let names = kind.names();
             write!(kinds, "- {{group: {}, plural: {}", kind.group(), names.plural).unwrap();
             if kind.group() != gateway_api::GROUP {
-                assert!(kind.is_namespaced());
+                kinds.push_str(if kind.is_namespaced() { "" } else { ", scope: Cluster" });
                 let crd = if kind.group() == "meshstore.io" { "meshstore" } else { "istio" };
                 let [versions, short] = [names.versions, names.short].map(|list| list.join(", "));
                 write!(kinds, ", crd: {crd}, kind: {}, versions: [{versions}], shortNames: [{short}]", kind.name())

@@ -122,6 +122,8 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::ApiKey
         | Kind::Telemetry
         | Kind::Rollout
+        // It grants roles, but it is cluster-scoped, as a ClusterRoleBinding is.
+        | Kind::SingleSignOn
         | Kind::Objective => Access::Custom,
         // They make the control plane, or the proxies of all namespaces, connect to an address of their choice.
         Kind::AcmeIssuer | Kind::HealthCheck | Kind::TelemetryBackend => Access::RootNamespace,

@@ -6,6 +6,7 @@
 //!
 //! - Clients are not authenticated. So a review changes nothing, calls nothing, and reads no resource of the mesh.
 //! - The memory of a review is bounded before it is decoded. Large reviews run one at a time, and never delay the usual ones.
+//! - The same port serves the [logins](crate::login) of users.
 
 mod inject;
 mod review;
@@ -35,6 +36,7 @@ use tonic::body::Body;
 use crate::{
     context::Context,
     json::text,
+    login::LoginServer,
     names::{GATE_PATH, INJECT_PATH, VALIDATE_PATH, WARN_PATH},
     proxy_resources::container_bounds,
     watched::watch,
@@ -64,6 +66,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
         context: context.clone(),
         namespaces,
         limit_ranges,
+        logins: Arc::new(LoginServer::new(context.clone())),
         budget: None,
         large_reviews: Arc::new(Semaphore::new(1)),
     };
@@ -87,6 +90,7 @@ struct Webhooks {
     namespaces: Store<Namespace>,
     /// If this cache lags, Kubernetes' own admission rejects the injected pod, and its controller tries again.
     limit_ranges: Store<LimitRange>,
+    logins: Arc<LoginServer>,
     budget: Option<Arc<ConnectionBudget>>,
     large_reviews: Arc<Semaphore>,
 }
@@ -111,6 +115,11 @@ impl Service<Request<Incoming>> for Webhooks {
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let webhooks = self.clone();
+        if LoginServer::serves(request.uri().path()) {
+            let namespaces =
+                move || webhooks.namespaces.state().iter().filter_map(|one| one.metadata.name.clone()).collect();
+            return async move { Ok(webhooks.logins.handle(request, namespaces).await) }.boxed();
+        }
         let (head, body) = RequestBody::wrap(request, self.budget.as_ref(), |_| BodyKind::Unary, None).into_parts();
         let body = Body::new(body);
         async move {

@@ -1,5 +1,6 @@
 //! The problems with the state of their alerts: for the dashboard, the commands and Prometheus.
 
+use control::Namespaces;
 use control::store_status;
 use proto::mesh::{self, AlertsResponse};
 use tonic::Status;
@@ -44,6 +45,22 @@ impl ObserveState {
         };
         let problems = found.active.iter().map(describe).collect();
         Ok(AlertsResponse { problems, silences, receivers: receivers(&self.settings.borrow()).into_keys().collect() })
+    }
+
+    /// The part of [`Self::alerts`] that a user sees.
+    pub(crate) async fn alerts_of(&self, visible: &Namespaces) -> Result<AlertsResponse, Status> {
+        let all = self.alerts().await?;
+        if *visible == Namespaces::All {
+            return Ok(all);
+        }
+        let diagnosis = &self.view((0, 0)).await?.diagnosis;
+        let incidents: Vec<_> = diagnosis.incidents.iter().filter_map(|whole| whole.limited_to(visible)).collect();
+        let unhealthy = diagnosis
+            .edges
+            .iter()
+            .filter(|((from, _), status)| status.is_unhealthy() && visible.contains(from.namespace()));
+        let callees: Vec<_> = unhealthy.map(|((_, to), _)| to.clone().without_version().id()).collect();
+        Ok(super::visibility::alerts(visible, &incidents, &callees, all))
     }
 
     /// The problems that have alerts, in Prometheus' text format.

@@ -14,5 +14,6 @@ mod listing;
 mod notification;
 mod silences;
 mod tracker;
+mod visibility;
 
 pub(crate) use self::evaluator::{monitor, run};

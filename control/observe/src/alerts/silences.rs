@@ -6,12 +6,11 @@
 use std::time::Duration;
 
 use client::{ClientError, Compare, CompareResult, Get, Op, Txn};
-use control::{Attribution, store_status};
+use control::{Attribution, Caller, store_status};
 use prost::Message;
 use proto::mesh::{CreateSilenceRequest, Silence};
-use resources::Author;
 use tonic::Status;
-use types::{SpiffeId, rounded_duration};
+use types::rounded_duration;
 
 use crate::{
     ObserveState,
@@ -57,11 +56,11 @@ fn validate(request: &CreateSilenceRequest) -> Result<(), String> {
 }
 
 /// The operation that records what an administrator has done.
-fn audit_event(user: &SpiffeId, event: String) -> Result<Op, Status> {
+fn audit_event(user: &Caller, event: String) -> Result<Op, Status> {
     if !user.is_administrator() {
         return Err(Status::permission_denied("only administrators may change silences"));
     }
-    Ok(Attribution::from(Author::Administrator(user.to_string())).record_event(event))
+    Ok(Attribution::from(user).record_event(event))
 }
 
 impl ObserveState {
@@ -76,11 +75,7 @@ impl ObserveState {
         Ok(all.partition(|silence| silence.ends_at > unix_time().as_secs()))
     }
 
-    pub(crate) async fn create_silence(
-        &self,
-        user: &SpiffeId,
-        request: CreateSilenceRequest,
-    ) -> Result<Silence, Status> {
+    pub(crate) async fn create_silence(&self, user: &Caller, request: CreateSilenceRequest) -> Result<Silence, Status> {
         validate(&request).map_err(Status::invalid_argument)?;
         let CreateSilenceRequest { matchers, seconds, comment } = request;
         let id = format!("{:08x}", rand::random::<u32>());
@@ -101,7 +96,7 @@ impl ObserveState {
         Ok(silence)
     }
 
-    pub(crate) async fn delete_silence(&self, user: &SpiffeId, id: &str) -> Result<(), Status> {
+    pub(crate) async fn delete_silence(&self, user: &Caller, id: &str) -> Result<(), Status> {
         let event = audit_event(user, format!("ended the silence {id}"))?;
         let key = format!("{PREFIX}{id}");
         let exists = Compare::version(key.clone()).is(CompareResult::Greater, 0);
@@ -131,8 +126,12 @@ mod tests {
 
     #[test]
     fn an_editor_may_not_change_silences() {
-        let user = |name| SpiffeId::parse(&format!("spiffe://a/ns/{}/sa/{name}", types::SYSTEM_NAMESPACE)).unwrap();
-        assert_eq!(["admin", "editor-sam"].map(|name| audit_event(&user(name), String::new()).is_ok()), [true, false]);
+        let user =
+            |name| types::SpiffeId::parse(&format!("spiffe://a/ns/{}/sa/{name}", types::SYSTEM_NAMESPACE)).unwrap();
+        assert_eq!(
+            ["admin", "editor-sam"].map(|name| audit_event(&user(name).into(), String::new()).is_ok()),
+            [true, false]
+        );
     }
 
     #[test]

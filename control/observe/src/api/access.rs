@@ -12,10 +12,11 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
+use control::{Caller, Namespaces};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header, request::Parts};
 use serde::Deserialize;
 use tls::PeerInfo;
-use types::{SpiffeId, UserRole};
+use types::UserRole;
 
 use super::error::ApiError;
 use crate::metrics::{ALERT_METRICS, SLO_METRICS};
@@ -31,17 +32,20 @@ pub(super) struct OverTls(pub(super) bool);
 /// The user of a request, and the token of its session. Both are `None` where the dashboard allows anonymous access.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SignedIn {
-    pub(super) user: Option<SpiffeId>,
+    pub(super) user: Option<Caller>,
     pub(super) session: Option<String>,
     /// Whether the request has the session's CSRF token, and its user is at least an editor.
     pub(super) may_write: bool,
 }
 
 impl SignedIn {
+    pub(super) fn namespaces(&self) -> &Namespaces {
+        self.user.as_ref().map_or(&Namespaces::All, Caller::namespaces)
+    }
+
     /// The user, if the request may make changes.
-    pub(super) fn writer(self) -> Result<SpiffeId, ApiError> {
-        let text =
-            "this session is read-only: sign in as an editor or administrator by the link of 'meshstore dashboard'";
+    pub(super) fn writer(self) -> Result<Caller, ApiError> {
+        let text = "this session is read-only: sign in as an editor or administrator, in a browser";
         self.user.filter(|_| self.may_write).ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, text))
     }
 }
@@ -56,28 +60,28 @@ pub(super) async fn require_loopback_or_session(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    let is_open = shared.dashboard.open_alert_metrics && [ALERT_METRICS, SLO_METRICS].contains(&request.uri().path());
+    // A request on the port of the published dashboard has no peer.
+    let is_open = shared.dashboard.open_alert_metrics
+        && request.extensions().get::<PeerInfo>().is_some()
+        && [ALERT_METRICS, SLO_METRICS].contains(&request.uri().path());
     if is_open || is_from_loopback(&request) {
-        Ok(next.run(request).await)
-    } else {
-        require_session(shared, request, next).await
+        return Ok(next.run(request).await);
     }
+    let (head, body) = request.into_parts();
+    shared.signed_in(&head).await?.namespaces().require("")?;
+    Ok(next.run(Request::from_parts(head, body)).await)
 }
 
 /// Rejects requests without a session, and adds [`SignedIn`] to the others.
 pub(super) async fn require_session(
     State(shared): State<Arc<ObserveState>>,
-    mut request: Request,
+    request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
     let is_open = shared.dashboard.open_on_loopback && is_from_loopback(&request);
-    let token = session(request.headers(), request.uri()).map(str::to_owned);
-    let signed_in = if is_open { Some(SignedIn::default()) } else { shared.signed_in(token, request.headers()).await };
-    let Some(signed_in) = signed_in else {
-        let text =
-            "sign in first: 'meshstore dashboard' prints a link, and 'meshstore dashboard --token' a token for scripts";
-        return Err(ApiError::new(StatusCode::UNAUTHORIZED, text));
-    };
+    let (head, body) = request.into_parts();
+    let signed_in = if is_open { SignedIn::default() } else { shared.signed_in(&head).await? };
+    let mut request = Request::from_parts(head, body);
     request.extensions_mut().insert(signed_in);
     if !request.method().is_safe() && !is_csrf_safe(request.headers()) {
         let text = "send JSON, or the header 'x-requested-with: meshstore'";
@@ -93,17 +97,22 @@ fn is_csrf_safe(headers: &HeaderMap) -> bool {
 }
 
 impl ObserveState {
-    async fn signed_in(&self, session: Option<String>, headers: &HeaderMap) -> Option<SignedIn> {
-        let session = session?;
-        let user = self.sessions.user(&session).await?;
+    async fn signed_in(&self, Parts { headers, uri, .. }: &Parts) -> Result<SignedIn, ApiError> {
+        let session = session(headers, uri).unwrap_or_default().to_owned();
+        let user = self.sessions.user(&session).await.ok_or_else(|| {
+            let text = "sign in first: 'meshstore dashboard' prints a link, and 'meshstore dashboard --token' a token for scripts";
+            ApiError::new(StatusCode::UNAUTHORIZED, text)
+        })?;
         let may_write = user.user().is_some_and(|(role, _)| role >= UserRole::Editor)
             && headers.get(CSRF_TOKEN).is_some_and(|token| self.sessions.may_write(&session, token.as_bytes()));
-        Some(SignedIn { user: Some(user), session: Some(session), may_write })
+        Ok(SignedIn { user: Some(user), session: Some(session), may_write })
     }
 }
 
+/// A gateway on this host forwards the requests of clients that may be anywhere.
 fn is_from_loopback(request: &Request) -> bool {
-    request.extensions().get::<PeerInfo>().is_some_and(|peer| peer.addr.ip().to_canonical().is_loopback())
+    !request.headers().contains_key("x-forwarded-for")
+        && request.extensions().get::<PeerInfo>().is_some_and(|peer| peer.addr.ip().to_canonical().is_loopback())
 }
 
 /// The token of a request.
@@ -116,7 +125,7 @@ fn session<'a>(headers: &'a HeaderMap, uri: &Uri) -> Option<&'a str> {
 }
 
 /// Browsers send a cookie to all ports of a host. With the port in its name, the members on one host have one each.
-fn cookie_name(headers: &HeaderMap, uri: &Uri) -> String {
+pub(super) fn cookie_name(headers: &HeaderMap, uri: &Uri) -> String {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse::<http::uri::Authority>().ok());
     let port = uri.port_u16().or_else(|| host?.port_u16()).unwrap_or_default();
     format!("meshstore-{port}")
@@ -168,7 +177,7 @@ pub(super) async fn sign_out(
     ([(header::SET_COOKIE, cookie(&cookie_name(&headers, &uri), "", 0, secure))], outcome).into_response()
 }
 
-fn cookie(name: &str, token: &str, seconds: u64, secure: bool) -> String {
+pub(super) fn cookie(name: &str, token: &str, seconds: u64, secure: bool) -> String {
     let secure = if secure { "; Secure" } else { "" };
     format!("{name}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}")
 }

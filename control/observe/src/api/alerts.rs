@@ -18,8 +18,11 @@ use super::{
 use crate::ObserveState;
 
 /// The response is not cached, so that it has a silence that was just created.
-pub(super) async fn list(State(shared): State<Arc<ObserveState>>) -> Result<Json<Alerts>, ApiError> {
-    Ok(Json(Box::pin(shared.alerts()).await?.into()))
+pub(super) async fn list(
+    State(shared): State<Arc<ObserveState>>,
+    Extension(signed_in): Extension<SignedIn>,
+) -> Result<Json<Alerts>, ApiError> {
+    Ok(Json(Box::pin(shared.alerts_of(signed_in.namespaces())).await?.into()))
 }
 
 /// The fields of `CreateSilenceRequest`.

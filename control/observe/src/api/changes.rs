@@ -1,6 +1,6 @@
 //! The history of the configuration, the diff of a change, rollbacks, and rollouts.
 //!
-//! - All sessions read the history as a viewer does, so they share cached responses. Audit events are left out.
+//! - All sessions with the same namespaces read the history as a viewer does, so they share cached responses. Audit events are left out.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -13,6 +13,7 @@ use axum::{
     },
     response::Response,
 };
+use control::{Caller, Namespaces};
 use proto::mesh::{self, DiffRequest, HistoryEntry, HistoryRequest, ProxiesResponse, ResourceName, RollbackRequest};
 use serde::Deserialize;
 
@@ -22,7 +23,7 @@ use super::{
     json::ApiQuery,
     types::{ConfigChange, ConfigChanges, FieldChange, ResourceDiff, RollbackResult, Rollout, RolloutVersion},
 };
-use crate::{ObserveState, Propagation, UnsyncedProxy, error_percent, mean_latency, requests};
+use crate::{ObserveState, Propagation, UnsyncedProxy, error_percent, mean_latency, requests, visibility};
 
 /// The changes in one response.
 const PAGE_SIZE: u32 = 50;
@@ -37,28 +38,31 @@ pub(super) struct ListParameters {
 
 pub(super) async fn list(
     State(shared): State<Arc<ObserveState>>,
+    Extension(signed_in): Extension<SignedIn>,
     api_query: ApiQuery,
     parameters: Result<Query<ListParameters>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let request = HistoryRequest { before: parameters?.before, limit: PAGE_SIZE, ..HistoryRequest::default() };
     let list = Box::pin(async {
-        let history = shared.clients.mesh_api.history_for(&viewer(&shared), request).await?;
-        let proxies = shared.recent_proxies().await?;
+        let history = shared.clients.mesh_api.history_for(&reader(&shared, signed_in), request).await?;
+        let proxies = visibility::proxies(&api_query.visible, ProxiesResponse::clone(&*shared.recent_proxies().await?));
         let changes = history.entries.into_iter().map(|entry| change(entry, &proxies)).collect();
         Ok(ConfigChanges { changes, more: history.more })
     });
-    shared.response_cache.bodies.respond(api_query, list).await
+    shared.response_cache.bodies.respond(&api_query, list).await
 }
 
 pub(super) async fn diff(
     State(shared): State<Arc<ObserveState>>,
     Path(revision): Path<i64>,
+    Extension(signed_in): Extension<SignedIn>,
     api_query: ApiQuery,
 ) -> Result<Response, ApiError> {
     let request = DiffRequest { from: revision.saturating_sub(1), to: revision, filter: None };
-    let compare =
-        Box::pin(async { Ok(diffs(shared.clients.mesh_api.diff_for(&viewer(&shared), request).await?.diffs)) });
-    shared.response_cache.bodies.respond(api_query, compare).await
+    let compare = Box::pin(async {
+        Ok(diffs(shared.clients.mesh_api.diff_for(&reader(&shared, signed_in), request).await?.diffs))
+    });
+    shared.response_cache.bodies.respond(&api_query, compare).await
 }
 
 pub(super) async fn rollouts(
@@ -67,9 +71,9 @@ pub(super) async fn rollouts(
 ) -> Result<Response, ApiError> {
     let list = Box::pin(async {
         let all = shared.rollouts(mesh::RolloutsRequest::default()).await?.rollouts;
-        Ok(all.into_iter().map(rollout).collect::<Vec<_>>())
+        Ok(all.into_iter().filter(|one| api_query.visible.contains(&one.namespace)).map(rollout).collect::<Vec<_>>())
     });
-    shared.response_cache.bodies.respond(api_query, list).await
+    shared.response_cache.bodies.respond(&api_query, list).await
 }
 
 fn rollout(status: mesh::RolloutStatus) -> Rollout {
@@ -123,9 +127,13 @@ pub(super) async fn roll_back(
     }))
 }
 
-pub(crate) fn viewer(shared: &ObserveState) -> SpiffeId {
+fn reader(shared: &ObserveState, signed_in: SignedIn) -> Caller {
+    signed_in.user.filter(|user| *user.namespaces() != Namespaces::All).unwrap_or_else(|| viewer(shared))
+}
+
+pub(crate) fn viewer(shared: &ObserveState) -> Caller {
     let id = format!("spiffe://{}/ns/{SYSTEM_NAMESPACE}/sa/viewer-dashboard", shared.trust_domain);
-    SpiffeId::parse(&id).expect("a trust domain and two DNS labels")
+    SpiffeId::parse(&id).expect("a trust domain and two DNS labels").into()
 }
 
 fn change(entry: HistoryEntry, proxies: &ProxiesResponse) -> ConfigChange {

@@ -83,7 +83,7 @@ impl TrafficSums {
 }
 
 /// The health of all nodes and edges in a time range.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Diagnosis {
     pub(crate) nodes: BTreeMap<NodeKey, HealthStatus>,
     pub(crate) edges: BTreeMap<(NodeKey, NodeKey), HealthStatus>,

@@ -12,8 +12,8 @@ use tonic::{Code, Status};
 /// Why a request was rejected, as a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ApiError {
-    status: StatusCode,
-    text: String,
+    pub(super) status: StatusCode,
+    pub(super) text: String,
 }
 
 impl ApiError {

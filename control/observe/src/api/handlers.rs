@@ -7,6 +7,7 @@ use axum::{
     extract::{Path, Query, State, rejection::QueryRejection},
     response::Response,
 };
+use control::Namespaces;
 use http::StatusCode;
 use proto::mesh::ObserveRequest;
 use serde::Deserialize;
@@ -29,6 +30,7 @@ use crate::{
     metrics::{exposition, scrape, targets},
     objectives,
     report::unix_time,
+    visibility,
 };
 
 type Parameters<T> = Result<Query<T>, QueryRejection>;
@@ -55,7 +57,10 @@ pub(super) async fn graph(
         service: service.split_once('/').map(|(namespace, name)| (namespace.to_owned(), name.to_owned())),
     };
     let draw = async {
-        let (view, alerts) = tokio::try_join!(shared.view((until, seconds)), Box::pin(shared.alerts()))?;
+        let (view, alerts) = tokio::try_join!(
+            shared.view_of(&api_query.visible, (until, seconds)),
+            Box::pin(shared.alerts_of(&api_query.visible))
+        )?;
         let problems = Alerts::from(alerts).problems;
         let (mut nodes, edges) =
             draw(&view.catalog, &view.diagnosis, &view.traffic.edges, &graph_filter, view.traffic.seconds);
@@ -74,7 +79,7 @@ pub(super) async fn graph(
             problems,
         })
     };
-    shared.response_cache.bodies.respond(api_query, draw).await
+    shared.response_cache.bodies.respond(&api_query, draw).await
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -99,12 +104,13 @@ pub(super) async fn mesh_series(
 ) -> HandlerResult {
     let (until, seconds) = parameters?.range(900);
     let until = i64::try_from(until).unwrap_or_default();
-    let (request, steps) = steps(ObserveRequest { until, seconds, merged: true, ..ObserveRequest::default() });
+    let merged = api_query.visible == Namespaces::All;
+    let (request, steps) = steps(ObserveRequest { until, seconds, merged, ..ObserveRequest::default() });
     let sum = async {
         let edges = shared.all_reports(request).await?.edges;
-        Ok(series(edges.iter(), steps))
+        Ok(series(edges.iter().filter(|edge| !edge.inbound && visibility::has_edge(&api_query.visible, edge)), steps))
     };
-    shared.response_cache.bodies.respond(api_query, sum).await
+    shared.response_cache.bodies.respond(&api_query, sum).await
 }
 
 pub(super) async fn services(
@@ -113,8 +119,8 @@ pub(super) async fn services(
     parameters: Parameters<TimeParameters>,
 ) -> HandlerResult {
     let time = parameters?.range(60);
-    let list = async { Ok(service_page::list(&*shared.view(time).await?)) };
-    shared.response_cache.bodies.respond(api_query, list).await
+    let list = async { Ok(service_page::list(&*shared.view_of(&api_query.visible, time).await?, &api_query.visible)) };
+    shared.response_cache.bodies.respond(&api_query, list).await
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -134,26 +140,30 @@ pub(super) async fn service(
     let Query(ServiceParameters { until, seconds, instance }) = parameters?;
     let time = TimeParameters { until, seconds };
     let describe = async {
-        let service = Box::pin(shared.service(&name, &instance, time.range(60), time.range(900))).await?;
+        let service =
+            Box::pin(shared.service(&api_query.visible, &name, &instance, time.range(60), time.range(900))).await?;
         service.ok_or_else(|| {
             let text = format!("there is no service {}/{}, and no requests to it", name.0, name.1);
             ApiError::new(StatusCode::NOT_FOUND, text)
         })
     };
-    shared.response_cache.bodies.respond(api_query, describe).await
+    shared.response_cache.bodies.respond(&api_query, describe).await
 }
 
 pub(super) async fn hosts(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
     let list = async {
-        let view = shared.view((0, 0)).await?;
-        Ok(hosts::list(&view, shared.clients.config_store.snapshot().as_ref()))
+        let view = shared.view_of(&api_query.visible, (0, 0)).await?;
+        Ok(hosts::list(
+            &view,
+            shared.clients.config_store.snapshot().as_ref().filter(|_| api_query.visible == Namespaces::All),
+        ))
     };
-    shared.response_cache.bodies.respond(api_query, list).await
+    shared.response_cache.bodies.respond(&api_query, list).await
 }
 
 pub(super) async fn status(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
-    let describe = async { Ok(describe(&shared, &*shared.recent_proxies().await?).await?) };
-    shared.response_cache.bodies.respond(api_query, describe).await
+    let describe = async { Ok(describe(&shared, &api_query.visible).await?) };
+    shared.response_cache.bodies.respond(&api_query, describe).await
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -169,10 +179,13 @@ pub(super) async fn search(
 ) -> HandlerResult {
     let text = parameters?.q.trim().to_lowercase();
     let find = async {
-        let view = shared.view((0, 60)).await?;
-        Ok(find(&view, &text, shared.description.find(&text, RESULTS_MAX)))
+        let view = shared.view_of(&api_query.visible, (0, 60)).await?;
+        let is_visible = |namespace: &str| api_query.visible.contains(namespace);
+        let mut found = find(&view, &text, shared.description.find(&text, is_visible, RESULTS_MAX));
+        found.results.retain(|result| is_visible(&result.namespace));
+        Ok(found)
     };
-    shared.response_cache.bodies.respond(api_query, find).await
+    shared.response_cache.bodies.respond(&api_query, find).await
 }
 
 /// Responds only with a session.
@@ -182,13 +195,23 @@ pub(super) async fn session(
 ) -> Json<Session> {
     let member = shared.local_server.server.name.clone();
     let release = env!("CARGO_PKG_VERSION").to_owned();
-    Json(Session { member, release, may_write: signed_in.may_write })
+    let namespaces = match signed_in.namespaces() {
+        Namespaces::All => None,
+        Namespaces::Only(names) => Some(names.iter().cloned().collect()),
+    };
+    Json(Session {
+        member,
+        release,
+        namespaces,
+        user: signed_in.user.map(|user| user.name()),
+        may_write: signed_in.may_write,
+    })
 }
 
 /// The scrape targets of all proxies and members, for Prometheus' HTTP service discovery.
 pub(super) async fn prometheus_targets(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
     let list = async { Ok(targets(&*shared.recent_proxies().await?)) };
-    shared.response_cache.bodies.respond(api_query, list).await
+    shared.response_cache.bodies.respond(&api_query, list).await
 }
 
 /// The metrics of the whole mesh.
@@ -199,7 +222,7 @@ pub(super) async fn prometheus_metrics(State(shared): State<Arc<ObserveState>>, 
         more.push(shared.build_series());
         Ok(CachedBody::metrics(scrape(&totals, more, &shared.trust_domain))?)
     };
-    shared.response_cache.bodies.respond_with(api_query, write).await
+    shared.response_cache.bodies.respond_with(&api_query, write).await
 }
 
 /// The problems of the mesh, as metrics.
@@ -208,7 +231,7 @@ pub(super) async fn prometheus_conditions(
     api_query: ApiQuery,
 ) -> HandlerResult {
     let write = Box::pin(async { Ok(CachedBody::metrics(shared.problem_metrics().await?)?) });
-    shared.response_cache.bodies.respond_with(api_query, write).await
+    shared.response_cache.bodies.respond_with(&api_query, write).await
 }
 
 /// The metrics of the SLOs.
@@ -217,5 +240,5 @@ pub(super) async fn prometheus_objectives(
     api_query: ApiQuery,
 ) -> HandlerResult {
     let write = async { Ok(CachedBody::metrics(exposition(&objectives::series(&shared.objectives().await)))?) };
-    shared.response_cache.bodies.respond_with(api_query, write).await
+    shared.response_cache.bodies.respond_with(&api_query, write).await
 }

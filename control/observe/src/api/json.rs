@@ -10,11 +10,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
+use control::Namespaces;
 use flate2::{Compression, write::GzEncoder};
 use http::{HeaderValue, header, request::Parts};
 use serde::Serialize;
 
-use super::{error::ApiError, response_cache::ResponseCache, view::too_many_queries};
+use super::{access::SignedIn, error::ApiError, response_cache::ResponseCache, view::too_many_queries};
 
 /// The prefix of the paths that need no session. They take no parameters.
 const PUBLIC_PATHS: &str = "/v1/prometheus/";
@@ -51,11 +52,13 @@ impl CachedBody {
 
 /// A client's query, and the encodings that it accepts.
 pub(super) struct ApiQuery {
-    /// The path, and the query unless the path is public.
+    /// The path. Unless the path is public, also the query and the visible namespaces.
     key: String,
     /// The path needs no session.
     is_public: bool,
     pub(super) accepts_gzip: bool,
+    /// The namespaces that the client sees. Only clients with the same ones share a response.
+    pub(super) visible: Namespaces,
 }
 
 impl<S: Sync> FromRequestParts<S> for ApiQuery {
@@ -65,8 +68,9 @@ impl<S: Sync> FromRequestParts<S> for ApiQuery {
         let encodings = parts.headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
         let accepts_gzip = encodings.flat_map(|value| value.split(',')).any(|one| one.trim().starts_with("gzip"));
         let is_public = parts.uri.path().starts_with(PUBLIC_PATHS);
-        let key = if is_public { parts.uri.path().to_owned() } else { parts.uri.to_string() };
-        Ok(Self { key, is_public, accepts_gzip })
+        let visible = parts.extensions.get().map_or(&Namespaces::All, SignedIn::namespaces).clone();
+        let key = if is_public { parts.uri.path().to_owned() } else { format!("{} {visible:?}", parts.uri) };
+        Ok(Self { key, is_public, accepts_gzip, visible })
     }
 }
 
@@ -87,7 +91,7 @@ impl BodyCache {
     /// The response to a query as JSON. Within a second, it is the same for all clients.
     pub(super) async fn respond<T: Serialize>(
         &self,
-        api_query: ApiQuery,
+        api_query: &ApiQuery,
         compute: impl Future<Output = Result<T, ApiError>>,
     ) -> Result<Response, ApiError> {
         self.respond_with(api_query, async { Ok(CachedBody::json(&compute.await?)?) }).await
@@ -96,11 +100,11 @@ impl BodyCache {
     /// Like [`Self::respond`], for any content type.
     pub(super) async fn respond_with(
         &self,
-        api_query: ApiQuery,
+        api_query: &ApiQuery,
         compute: impl Future<Output = Result<CachedBody, ApiError>>,
     ) -> Result<Response, ApiError> {
         let cache = if api_query.is_public { &self.public } else { &self.signed_in };
-        let body = cache.get(api_query.key, compute).await;
+        let body = cache.get(api_query.key.clone(), compute).await;
         let CachedBody { content_type, plain, gzip } =
             body.unwrap_or_else(|| too_many_queries().map_err(ApiError::from))?;
         let headers =
@@ -125,7 +129,7 @@ mod tests {
         let get = async |uri: String| {
             let (mut parts, ()) = http::Request::get(uri).body(()).unwrap().into_parts();
             let Ok(api_query) = ApiQuery::from_request_parts(&mut parts, &()).await;
-            cache.respond(api_query, async { Ok(computed.fetch_add(1, Relaxed)) }).await.map(drop)
+            cache.respond(&api_query, async { Ok(computed.fetch_add(1, Relaxed)) }).await.map(drop)
         };
         for number in 0..260 {
             assert_eq!(get(format!("/v1/prometheus/targets?{number}")).await, Ok(()));

@@ -4,8 +4,8 @@
 //! In:   HTTP requests of the client port.
 //! Out:  the files of the crate `dashboard`, and JSON as [`types`] describes it.
 //!
-//! - A response covers the whole mesh, and is cached for a second, however many browsers request it.
-//! - Everything but the files, and the metrics on loopback, needs a session: see [`access`].
+//! - A response covers all that its user sees, and is cached for a second, however many browsers request it.
+//! - Everything but the files, the [`login`], and the metrics on loopback, needs a session: see [`access`].
 
 mod access;
 mod alerts;
@@ -20,6 +20,7 @@ mod health;
 mod hosts;
 mod incidents;
 mod json;
+mod login;
 mod network;
 mod pages;
 mod peer;
@@ -63,7 +64,11 @@ pub(crate) use self::{
     types::{Health, Incident, NodeKind},
     view::{MeshView, too_many_queries},
 };
-pub use self::{peer::PeerDescription, types::Alerts};
+pub use self::{
+    login::{CertificateRequest, CertificateResponse, csr_hash},
+    peer::PeerDescription,
+    types::Alerts,
+};
 #[cfg(test)]
 pub(crate) use {
     catalog::Catalog,
@@ -137,6 +142,10 @@ impl Dashboard {
             .route("/dashboard", get(pages::redirect))
             .route("/dashboard/", get(pages::index))
             .route("/dashboard/{*path}", get(pages::file))
+            .route("/v1/login", get(login::start))
+            .route("/v1/login/url", get(login::url))
+            .route(login::CALLBACK_PATH, get(login::finish))
+            .route("/v1/login/certificate", post(login::certificate))
             .route("/v1/session", post(access::sign_in));
         let for_prometheus = Router::new()
             .route("/v1/prometheus/targets", get(handlers::prometheus_targets))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use config::ServiceDescription;
+use control::Namespaces;
 use proto::mesh::{Edge, ObserveRequest, ProxiesResponse, ServiceState, Traffic};
 use tonic::Status;
 
@@ -19,7 +20,7 @@ use super::{
     },
     view::{MeshView, TimeRange},
 };
-use crate::{ObserveState, counts::sum};
+use crate::{ObserveState, counts::sum, visibility};
 
 /// The state of one service.
 pub(crate) struct ServiceHealth {
@@ -63,8 +64,8 @@ impl ServiceHealth {
 }
 
 impl MeshView {
-    /// All services, those of the configuration and those that were called.
-    pub(crate) fn services(&self) -> Vec<ServiceHealth> {
+    /// The visible services, those of the configuration and those that were called.
+    pub(crate) fn services(&self, visible: &Namespaces) -> Vec<ServiceHealth> {
         let declared =
             self.catalog.declared().filter_map(|node_key| Some((node_key.service()?.clone(), Traffic::default())));
         let mut received: BTreeMap<_, _> = declared.collect();
@@ -73,12 +74,13 @@ impl MeshView {
                 received.entry(name).or_default().add(&edge.traffic);
             }
         }
+        received.retain(|(namespace, _), _| visible.contains(namespace));
         received.into_iter().map(|(name, traffic)| ServiceHealth::new(self, &NodeKey::Service(name), traffic)).collect()
     }
 }
 
-pub(super) fn list(view: &MeshView) -> Services {
-    let services = view.services().into_iter().map(|service| service.summary(view.traffic.seconds));
+pub(super) fn list(view: &MeshView, visible: &Namespaces) -> Services {
+    let services = view.services(visible).into_iter().map(|service| service.summary(view.traffic.seconds));
     Services { services: services.collect() }
 }
 
@@ -86,12 +88,14 @@ impl ObserveState {
     /// One service or gateway, or with `instance` only the requests to that. `None` if nothing is known about it.
     pub(super) async fn service(
         &self,
+        visible: &Namespaces,
         name: &NamespacedName,
         instance: &str,
         tables: TimeRange,
         charts: TimeRange,
     ) -> Result<Option<Service>, Status> {
-        let view = self.view(tables).await?;
+        visible.require(&name.0)?;
+        let view = self.view_of(visible, tables).await?;
         let catalog = &view.catalog;
         let described = catalog.description(name);
         let host = self.host_of(name);
@@ -112,6 +116,7 @@ impl ObserveState {
         let (in_steps, steps) = steps(request(charts, false));
         let of_routes = ObserveRequest { step_seconds: in_steps.step_seconds, ..request(tables, true) };
         let (history, by_route) = tokio::try_join!(self.all_traffic(in_steps), self.all_traffic(of_routes))?;
+        let [history, by_route] = [history, by_route].map(|response| visibility::traffic(visible, response));
         let served: Vec<_> = view.traffic.edges.iter().filter(is_served).cloned().collect();
         let received = sum(served.iter().filter_map(|edge| edge.traffic.as_ref()));
         let is_node = |other: &NodeKey| other.clone().without_version() == node;
@@ -133,7 +138,7 @@ impl ObserveState {
         if !instance.is_empty() {
             health.health_status = view.diagnosis.instance(&node, instance);
         }
-        Ok(Some(Service {
+        let mut service = Service {
             summary: health.summary(view.traffic.seconds),
             ports: described.map(ports).unwrap_or_default(),
             series: series(history.edges.iter().filter(is_served), steps),
@@ -148,7 +153,11 @@ impl ObserveState {
             instances: instances(&view, name, &host),
             objectives: telemetry::objectives(self, Some(&host)).await,
             host,
-        }))
+        };
+        service.splits.retain(|split| visible.contains(&split.namespace));
+        service.resources.retain(|resource| visible.contains(&resource.namespace));
+        service.objectives.retain(|objective| visible.contains(&objective.namespace));
+        Ok(Some(service))
     }
 
     /// The host name of a service. Without one, the workloads of that name have a page, too.

@@ -1,5 +1,6 @@
 //! Members and proxies.
 
+use control::Namespaces;
 use proto::mesh::{ObservedProxy, ProxiesResponse};
 use tonic::Status;
 
@@ -10,9 +11,13 @@ use super::{
 use crate::{
     ObserveState,
     proxies::{ProxyNode, SyncStatus, proxy_problems},
+    visibility,
 };
 
-pub(super) async fn status(shared: &ObserveState, all: &ProxiesResponse) -> Result<MeshStatus, Status> {
+pub(super) async fn status(shared: &ObserveState, visible: &Namespaces) -> Result<MeshStatus, Status> {
+    let all = visibility::proxies(visible, ProxiesResponse::clone(&*shared.recent_proxies().await?));
+    let mut objectives = telemetry::objectives(shared, None).await;
+    objectives.retain(|objective| visible.contains(&objective.namespace));
     let max_applied_index = all.members.iter().map(|member| member.applied_index).max().unwrap_or_default();
     let mut members: Vec<_> = shared.raft_members(&all.members).await?.into_values().collect();
     members.sort_by(|left, right| left.name.cmp(&right.name));
@@ -29,10 +34,16 @@ pub(super) async fn status(shared: &ObserveState, all: &ProxiesResponse) -> Resu
         revision: all.revisions.last().copied().unwrap_or_default(),
         trust_domain: shared.trust_domain.to_string(),
         members: members.collect(),
-        peers: peers.unwrap_or_default().peers.into_iter().map(Into::into).collect(),
+        peers: peers
+            .filter(|_| *visible == Namespaces::All)
+            .unwrap_or_default()
+            .peers
+            .into_iter()
+            .map(Into::into)
+            .collect(),
         proxies: all.proxies.iter().map(|proxy| describe(proxy, &all.revisions)).collect(),
         backends: all.backends.iter().map(telemetry::backend).collect(),
-        objectives: telemetry::objectives(shared, None).await,
+        objectives,
     })
 }
 

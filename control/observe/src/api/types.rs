@@ -614,6 +614,10 @@ pub(crate) struct ApiUsageRow {
 pub(crate) struct Session {
     pub(crate) member: String,
     pub(crate) release: String,
+    /// The user's name in the history; null for anonymous access.
+    pub(crate) user: Option<String>,
+    /// The namespaces that all responses are limited to; null for the whole mesh.
+    pub(crate) namespaces: Option<Vec<String>>,
     /// Whether the request may roll back: its user is at least an editor, and it has the header `x-csrf-token` of the response to `POST`.
     pub(crate) may_write: bool,
 }

@@ -34,14 +34,15 @@ pub(super) async fn usage(
     let Query(UsageParameters { from, to, by, csv }) = parameters?;
     let by = by.split_terminator(',').map(str::to_owned).collect();
     let request = GetUsageRequest { from, to, namespace: String::new(), by };
-    let read =
-        Box::pin(async { Ok::<_, ApiError>(ratelimit::read_usage(&shared.clients.store, &request).await?.usage) });
+    let read = Box::pin(async {
+        Ok::<_, ApiError>(ratelimit::read_usage(&shared.clients.store, &request, &api_query.visible).await?.usage)
+    });
     let bodies = &shared.response_cache.bodies;
     if csv {
         let write = async { Ok(CachedBody::csv(UsageTable::new(&request.by, &read.await?).csv())?) };
-        return bodies.respond_with(api_query, write).await;
+        return bodies.respond_with(&api_query, write).await;
     }
-    bodies.respond(api_query, async { Ok(ApiUsage { usage: read.await?.into_iter().map(row).collect() }) }).await
+    bodies.respond(&api_query, async { Ok(ApiUsage { usage: read.await?.into_iter().map(row).collect() }) }).await
 }
 
 fn row(Usage { day, namespace, client, product, operation, status, requests }: Usage) -> ApiUsageRow {

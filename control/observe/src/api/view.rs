@@ -1,17 +1,21 @@
 //! The configuration and the observed traffic, joined for one time range.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
+use control::Namespaces;
 use proto::mesh::{Edge, ObserveRequest, ObservedProxy, ProxiesResponse, TrafficResponse};
 use tonic::Status;
 
 use super::{
-    catalog::Catalog,
+    catalog::{Catalog, NodeKey},
     causes::CauseAnalysis,
     diagnosis::{Diagnosis, TrafficSums},
     network::Timings,
 };
-use crate::{ObserveState, history::MINUTE, report::unix_time};
+use crate::{ObserveState, history::MINUTE, report::unix_time, visibility};
 
 /// The mesh in one time range.
 #[derive(Debug, Default)]
@@ -48,6 +52,31 @@ impl ObserveState {
         let caches = &self.response_cache;
         let cache = if (until, seconds) == (0, 0) { &caches.live_view } else { &caches.views };
         cache.get((until, seconds), compute).await.unwrap_or_else(too_many_queries)
+    }
+
+    /// The part of [`Self::view`] that a user sees.
+    pub(crate) async fn view_of(&self, visible: &Namespaces, time: TimeRange) -> Result<Arc<MeshView>, Status> {
+        let whole = self.view(time).await?;
+        if *visible == Namespaces::All {
+            return Ok(whole);
+        }
+        let traffic = visibility::traffic(visible, whole.traffic.clone());
+        let proxies = visibility::proxies(visible, ProxiesResponse::clone(&whole.proxies));
+        let services = self
+            .description
+            .services()
+            .iter()
+            .filter(|service| visible.contains(&service.namespace))
+            .cloned()
+            .collect();
+        // Only its proxies tell that a caller is a gateway.
+        let callers = traffic.edges.iter().filter_map(|edge| Some(whole.catalog.caller(edge.source.as_ref()?)));
+        let gateways: HashSet<_> = callers.filter(|node| matches!(node, NodeKey::Gateway(_))).collect();
+        let of_gateways = whole.proxies.proxies.iter().filter(|proxy| gateways.contains(&whole.catalog.node_of(proxy)));
+        let catalog = Catalog::new(Arc::new(services), &traffic.edges, proxies.proxies.iter().chain(of_gateways));
+        let incidents = whole.diagnosis.incidents.iter().filter_map(|incident| incident.limited_to(visible)).collect();
+        let diagnosis = Diagnosis { incidents, ..whole.diagnosis.clone() };
+        Ok(Arc::new(MeshView { catalog, traffic, proxies: Arc::new(proxies), diagnosis }))
     }
 
     async fn diagnose(
@@ -104,5 +133,19 @@ impl MeshView {
                 && youngest.get(&self.catalog.node_of(proxy)).is_some_and(|age| *age <= proxy.disconnected_seconds)
         };
         running.filter(|proxy| !is_replaced(proxy)).collect()
+    }
+}
+
+impl super::Incident {
+    /// `None` if the incident touches no visible service. Its cause is named in any namespace.
+    pub(crate) fn limited_to(&self, visible: &Namespaces) -> Option<Self> {
+        let mut shown = self.clone();
+        shown.affected.retain(|node| visible.contains(&node.namespace));
+        let has_cause = visible.contains(&self.cause.namespace);
+        if !has_cause || shown.affected.len() < self.affected.len() {
+            let reason = self.cause.reason.as_deref().unwrap_or_default();
+            shown.summary = format!("{} is {}: {reason}.", self.cause.name, self.cause.health);
+        }
+        (has_cause || !shown.affected.is_empty()).then_some(shown)
     }
 }

@@ -37,7 +37,7 @@ impl Secrets {
 
     /// The text without secrets.
     pub(super) fn redact(&self, text: &str) -> String {
-        self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "(redacted)"))
+        self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, types::secrets::REDACTED))
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) struct Kind {
     /// How long it must be known to be over before the alert resolves, as Prometheus' `keep_firing_for`.
     pub(crate) keep_firing_seconds: u64,
     /// When the mesh has this problem.
-    condition: &'static str,
+    pub(crate) condition: &'static str,
     pub(crate) next_step: &'static str,
 }
 
@@ -102,10 +102,19 @@ kinds! {
         "Read the log of such a proxy, and run 'meshstore doctor' on its host.";
     CA_CERTIFICATE: "MeshCACertificateExpiring", Critical, Some(0), 30,
         "The certificate of the active CA or its root is expiring.",
-        "Replace it with 'meshstore identity rotate'. A plugged-in CA is not rotated automatically.";
+        "Replace it with 'meshstore identity rotate', or fix its automatic renewal.";
+    BACKUP_OVERDUE: "MeshBackupTooOld", Critical, Some(60), 30,
+        "The newest scheduled backup is older than two intervals.",
+        "Check the bucket, its credentials and the passphrase file. Meanwhile, run 'meshstore backup'.";
     PEER_UNREACHABLE: "MeshPeerUnreachable", Critical, Some(30), 10,
         "The peering stream to a federated cluster is down.",
         "Check that cluster, and the network path to its control plane port.";
+    CA_RENEWAL_FAILING: "MeshCARenewalFailing", Warning, Some(30), 30,
+        "The automatic renewal of the plugged-in CA is due, and its last attempt has failed.",
+        "Check the issuer or the command. The server keeps trying, and 'meshstore identity rotate --status' shows the time left.";
+    BACKUP_FAILING: "MeshBackupFailing", Warning, Some(300), 30,
+        "The last attempt of a scheduled backup has failed.",
+        "Check the bucket, its credentials and the passphrase file. The server keeps trying.";
     SERVICE_DEGRADED: "MeshServiceDegraded", Warning, Some(120), 30,
         "A service is the cause of an incident, and is slow, has fewer errors, or responds with 4xx.",
         "See the calls with 'meshstore mesh requests', and recent changes with 'meshstore mesh history'.";
@@ -116,7 +125,7 @@ kinds! {
         "Proxies of a host have vanished without stopping, and nothing has replaced them. It ends after ten minutes.",
         "Restart them, or check that their host reaches the servers with 'meshstore doctor'.";
     POD_UNPROTECTED: "MeshPodUnprotected", Warning, Some(60), 30,
-        "Pods have the label of node mode, but no proxy. They accept plaintext, and enforce no policy.",
+        "Pods have the label of node mode, but no proxy. They cannot start, or they accept plaintext and enforce no policy.",
         "Check that their nodes have a node agent, and read their condition meshstore.io/InMesh. The value none of the label exempts a pod.";
     PROXY_UNHEALTHY: "MeshProxyUnhealthy", Warning, Some(300), 30,
         "Proxies report a problem, such as a port in use or a failing health check. A sidecar has a minute to start.",

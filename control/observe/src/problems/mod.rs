@@ -12,6 +12,7 @@
 
 mod certificates;
 mod control_plane;
+mod jobs;
 pub(crate) mod kinds;
 mod list;
 mod observations;
@@ -51,6 +52,7 @@ fn evaluate(observed: &Observations, previous: &Problems) -> Problems {
     // Causes come before their effects, because each check leaves out what an earlier one explains.
     control_plane::check(observed, previous, &mut found);
     certificates::check(observed, &mut found);
+    jobs::check(observed, &mut found);
     proxies::check_gateways(observed, previous, &mut found);
     traffic::check(observed, previous, &mut found);
     proxies::check(observed, previous, &mut found);

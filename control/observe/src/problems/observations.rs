@@ -67,16 +67,8 @@ impl ObserveState {
             objectives: Some(objectives).filter(|states| states.len() >= self.settings.borrow().objectives.len()),
             peers: peers.and_then(Result::ok).map(|list| list.peers.into_iter().map(Into::into).collect()),
             recent_changes: history.and_then(Result::ok).map(|history| history.entries),
-            ca_chain: self.ca_chain(),
+            ca_chain: self.ca_log.active_chain(),
             svid_ttl: self.svid_ttl.as_secs(),
         })
-    }
-
-    /// This member's own certificate is from the active CA.
-    fn ca_chain(&self) -> Option<Vec<Vec<u8>>> {
-        let svid = self.credentials.svid()?;
-        let bundle = self.credentials.bundle();
-        let roots = bundle.roots().iter().filter(|root| svid.is_issued_under(root));
-        Some(svid.chain().iter().skip(1).chain(roots).map(|certificate| certificate.to_vec()).collect())
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use config::{Snapshot, TLS_MODE_LABEL};
-use proto::mesh::{Handshakes, ObservedProxy, UnhealthyEndpoint};
+use proto::mesh::{Handshakes, ObservedProxy, ProxiesResponse, UnhealthyEndpoint};
 use resources::{Id, Kind, kinds::workload_entry::WorkloadEntry};
 use types::pod::{ISTIO_MODE_LABEL, MODE_LABEL};
 
@@ -19,6 +19,8 @@ use crate::{
 const STARTUP_SECONDS: u64 = 60;
 /// Within this time, a proxy has noticed that its member is dead, and has connected to another one.
 const FAILOVER_SECONDS: u64 = 30;
+/// Within this time, the node agent has started the proxy of a new pod.
+const POD_START_SECONDS: u64 = 30;
 /// Fewer failed handshakes in a minute are normal on the internet.
 const FAILED_HANDSHAKES_MIN: u32 = 10;
 
@@ -86,8 +88,9 @@ fn check_handshakes(MeshView { catalog, proxies, .. }: &MeshView, found: &mut Pr
 }
 
 pub(super) fn check(observed: &Observations, previous: &Problems, found: &mut Problems) {
-    let unprotected = observed.configuration.iter().flat_map(unprotected_pods);
-    found.add_group(kinds::POD_UNPROTECTED, "Pods are labelled for the mesh, but have no proxy", unprotected);
+    if let Some(configuration) = &observed.configuration {
+        check_pods(configuration, &observed.view.proxies, previous, found);
+    }
     let view = &*observed.view;
     let causes: BTreeSet<_> = view.diagnosis.incidents.iter().map(|incident| &incident.cause.id).collect();
     let lacks_gateway = found.of_kind(kinds::GATEWAY_WITHOUT_PROXY).next().is_some();
@@ -120,22 +123,41 @@ pub(super) fn check(observed: &Observations, previous: &Problems, found: &mut Pr
     }
 }
 
-/// The pods that should have a proxy of the node agent. Such a pod keeps running if the agent is missing, or cannot start the proxy.
-fn unprotected_pods(configuration: &Snapshot) -> impl Iterator<Item = String> {
+/// Compares the pods in node mode with the proxies. A node without an agent reports nothing, and the conditions of its pods stay as they were.
+fn check_pods(configuration: &Snapshot, all: &ProxiesResponse, previous: &Problems, found: &mut Problems) {
+    let knows_all = all.members.iter().all(|member| member.problem.is_empty() && !member.starting);
+    let known: BTreeSet<_> =
+        all.proxies.iter().map(ProxyNode::of_proxy).map(|node| (node.namespace, node.name)).collect();
+    let mut unprotected = Vec::new();
+    for (namespace, pod, has_joined) in pods_in_node_mode(configuration) {
+        let subject = [("namespace", namespace), ("service", pod)];
+        let is_missing = knows_all && !known.contains(&(namespace, pod));
+        if !has_joined || (is_missing && found.confirm(previous, kinds::POD_UNPROTECTED, &subject, POD_START_SECONDS)) {
+            unprotected.push(format!("{namespace}/{pod}"));
+        }
+    }
+    found.add_group(
+        kinds::POD_UNPROTECTED,
+        "Pods are labelled for the mesh, but have no proxy",
+        unprotected.into_iter(),
+    );
+}
+
+/// The namespace and the name of each pod that should have a proxy of the node agent, and whether it counts as a part of the mesh.
+fn pods_in_node_mode(configuration: &Snapshot) -> impl Iterator<Item = (&str, &str, bool)> {
     let has_mode = |labels: &BTreeMap<String, String>, modes: &[&str]| {
         [MODE_LABEL, ISTIO_MODE_LABEL]
             .iter()
             .filter_map(|key| labels.get(*key))
             .any(|mode| modes.contains(&mode.as_str()))
     };
-    let entries = configuration.all::<WorkloadEntry>();
-    let without_proxy = entries.filter(|(_, entry)| entry.is_pod() && !entry.labels.contains_key(TLS_MODE_LABEL));
-    without_proxy.filter_map(move |(stored, entry)| {
+    configuration.all::<WorkloadEntry>().filter(|(_, entry)| entry.is_pod()).filter_map(move |(stored, entry)| {
         let Id { namespace, name, .. } = stored.id();
         let of_namespace = &configuration.get(&Id::new(Kind::Namespace, "", namespace))?.resource.labels;
         let is_selected = [&entry.labels, of_namespace].iter().any(|labels| has_mode(labels, &["node", "ambient"]));
         let pod = name.strip_suffix(&format!(".{}", entry.service_account)).unwrap_or(name);
-        (is_selected && !has_mode(&entry.labels, &["none"])).then(|| format!("{namespace}/{pod}"))
+        (is_selected && !has_mode(&entry.labels, &["none"]))
+            .then(|| (namespace.as_str(), pod, entry.labels.contains_key(TLS_MODE_LABEL)))
     })
 }
 

@@ -169,3 +169,24 @@ fn only_a_cause_is_a_problem_and_an_invented_service_has_no_alert() {
     let affected = found.labels(kinds::SERVICE_FAILING, &[("namespace", "default"), ("service", "web")]);
     assert!(!found.is_resolved(&affected), "an earlier alert of an affected service stays");
 }
+
+#[test]
+fn a_pod_in_node_mode_needs_a_proxy_whatever_its_condition_says() {
+    let configuration = config::testing::mesh(
+        "{apiVersion: v1, kind: Namespace, metadata: {name: default, labels: {meshstore.io/dataplane-mode: node}}}
+---
+{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {name: web-1.web},
+ spec: {address: 10.0.0.1, serviceAccount: web, labels: {meshstore.io/pod-uid: a, security.istio.io/tlsMode: istio}}}",
+    );
+    let at = |now, proxies: &[ObservedProxy], previous: &Problems| {
+        evaluate(
+            &Observations { configuration: Some(configuration.clone()), ..observe(now, with_proxies(proxies), &[]) },
+            previous,
+        )
+    };
+    let starting = at(1000, &[], &Problems::default());
+    assert!(starting.active.is_empty());
+    let stuck = at(1030, &[], &starting);
+    assert_eq!(stuck.active[0].description, "default/web-1.");
+    assert_eq!(at(1031, &[proxy("sidecar", "web-1", 0)], &stuck).of_kind(kinds::POD_UNPROTECTED).count(), 0);
+}

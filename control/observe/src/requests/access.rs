@@ -2,15 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
+use control::Caller;
 use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
 use proto::mesh::{AccessLogEntries, TapRequest};
-use resources::{Id, Kind};
 use tokio::time::sleep;
 use tonic::Status;
-use types::{SpiffeId, UserRole, names::service_of_host};
+use types::{UserRole, names::service_of_host};
 
 use super::cluster::tap;
 use crate::ObserveState;
@@ -23,11 +23,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn tap_as(
     shared: &Arc<ObserveState>,
     request: TapRequest,
-    user: Option<SpiffeId>,
+    user: Option<Caller>,
     session: Option<String>,
 ) -> Result<BoxStream<'static, Result<AccessLogEntries, Status>>, Status> {
     let service = request.filter.as_ref().map(|filter| filter.service.clone()).unwrap_or_default();
-    let limited = user.clone().filter(|user| matches!(user.user(), Some((UserRole::Viewer | UserRole::Editor, _))));
+    let limited = user
+        .as_ref()
+        .map(|user| user.id.clone())
+        .filter(|user| matches!(user.user(), Some((UserRole::Viewer | UserRole::Editor, _))));
     let access = TapAccess { shared: Arc::clone(shared), service, user, session };
     access.check().await?;
     let denied = stream::once(async move {
@@ -45,7 +48,7 @@ pub(crate) async fn tap_as(
 struct TapAccess {
     shared: Arc<ObserveState>,
     service: String,
-    user: Option<SpiffeId>,
+    user: Option<Caller>,
     session: Option<String>,
 }
 
@@ -56,17 +59,17 @@ impl TapAccess {
         {
             return Err(Status::unauthenticated("the session is no longer valid"));
         }
-        check_service(&self.shared, self.user.as_ref(), &self.service).await
+        check_service(&self.shared, self.user.as_ref(), &self.service)
     }
 }
 
 /// Whether `user` may see the requests to a host. An empty one means all.
-pub(super) async fn check_service(shared: &ObserveState, user: Option<&SpiffeId>, host: &str) -> Result<(), Status> {
-    let Some((UserRole::Editor, name)) = user.and_then(SpiffeId::user) else { return Ok(()) };
-    let denied =
-        || Status::permission_denied("an editor sees only the requests of a Service of its namespaces: name one");
-    let (_, namespace) = service_of_host(host).ok_or_else(denied)?;
-    let grant = shared.clients.config_store.get(&Id::new(Kind::EditorGrant, namespace, name), None).await;
-    let grant = grant.map_err(|error| Status::unavailable(error.to_string()))?;
-    grant.filter(|grant| grant.content.is_ok()).map(drop).ok_or_else(denied)
+pub(super) fn check_service(shared: &ObserveState, user: Option<&Caller>, host: &str) -> Result<(), Status> {
+    let namespace = service_of_host(host).map_or("", |(_, namespace)| namespace);
+    let snapshot =
+        shared.clients.config_store.snapshot().ok_or_else(|| Status::unavailable("this member is starting"))?;
+    if user.is_none_or(|user| user.sees_requests(namespace, &snapshot)) {
+        return Ok(());
+    }
+    Err(Status::permission_denied("this user sees only the requests of a Service of its namespaces: name one"))
 }

@@ -66,7 +66,7 @@ pub(super) fn http(entry: HttpAccessLogEntry, own: &TrafficPeer) -> AccessLogEnt
         details: reason(response.response_code_details),
         trace_id: trace_id(&request),
         authority: request.authority,
-        path: if request.original_path.is_empty() { request.path } else { request.original_path },
+        path: without_credentials(if request.original_path.is_empty() { request.path } else { request.original_path }),
         request_id: request.request_id,
         user_agent: request.user_agent,
         ..common(common_properties.unwrap_or_default(), own)
@@ -214,6 +214,11 @@ fn flags(flags: &ResponseFlags) -> String {
     ];
     let names: Vec<_> = all.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name).collect();
     if names.is_empty() { "-".to_owned() } else { names.join(",") }
+}
+
+fn without_credentials(mut target: String) -> String {
+    types::secrets::redact_query(&mut target);
+    target
 }
 
 #[cfg(test)]

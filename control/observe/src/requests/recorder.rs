@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use control::Caller;
 use control::OpenStream;
 use prost::Message;
 use proto::mesh::{
@@ -280,9 +281,9 @@ impl ObserveState {
     pub(crate) async fn recorded_requests(
         &self,
         query: RecordedRequestsRequest,
-        user: Option<&SpiffeId>,
+        user: Option<&Caller>,
     ) -> Result<Vec<AccessLogEntry>, Status> {
-        check_service(self, user, query.filter.as_ref().map_or("", |filter| &filter.service)).await?;
+        check_service(self, user, query.filter.as_ref().map_or("", |filter| &filter.service))?;
         let mut all = self.requests.recorder.lock().find(&query, unix_time());
         if query.local_only {
             return Ok(all);

@@ -7,6 +7,7 @@ use proto::opentelemetry::collector::trace::v1::{
     ExportTraceServiceRequest, ExportTraceServiceResponse,
     trace_service_server::{TraceService, TraceServiceServer},
 };
+use proto::opentelemetry::{common::v1::any_value::Value, trace::v1::Span};
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
 use crate::{ObserveService, backends::messages::string_attribute};
@@ -37,6 +38,7 @@ impl TraceService for ObserveService {
             let attributes = &mut resource.resource.get_or_insert_default().attributes;
             attributes.retain(|attribute| attribute.key != SENDER);
             attributes.push(string_attribute(SENDER, &caller.to_string()));
+            resource.scope_spans.iter_mut().flat_map(|scope| &mut scope.spans).for_each(redact_url);
         }
         let export = || {
             self.0.requests.traces.lock().add(&spans);
@@ -47,6 +49,15 @@ impl TraceService for ObserveService {
             return Err(Status::resource_exhausted(text));
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))
+    }
+}
+
+/// An Envoy sends the URL of a request with its credentials.
+fn redact_url(span: &mut Span) {
+    for attribute in span.attributes.iter_mut().filter(|attribute| attribute.key == "http.url") {
+        if let Some(Value::StringValue(url)) = attribute.value.as_mut().and_then(|any| any.value.as_mut()) {
+            types::secrets::redact_query(url);
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
+use control::Caller;
 use proto::{
     mesh::{ObserveRequest, TraceRequest, TraceSpan, observe_client::ObserveClient},
     opentelemetry::{
@@ -14,7 +15,6 @@ use proto::{
     },
 };
 use tonic::Status;
-use types::SpiffeId;
 
 use super::access::check_service;
 use crate::{ObserveState, report::truncate};
@@ -147,8 +147,8 @@ fn waterfall(mut spans: Vec<TraceSpan>) -> Vec<TraceSpan> {
 
 impl ObserveState {
     /// The spans of a trace in the whole cluster. They cross namespaces, so an editor gets none.
-    pub(crate) async fn trace(&self, request: TraceRequest, user: Option<&SpiffeId>) -> Result<Vec<TraceSpan>, Status> {
-        check_service(self, user, "").await?;
+    pub(crate) async fn trace(&self, request: TraceRequest, user: Option<&Caller>) -> Result<Vec<TraceSpan>, Status> {
+        check_service(self, user, "")?;
         let invalid = |_| Status::invalid_argument("a trace ID has 32 hexadecimal digits");
         let id = const_hex::decode_to_array(&request.trace_id).map_err(invalid)?;
         let mut spans = self.requests.traces.lock().find(&id);

@@ -44,6 +44,7 @@ pub mod namespace;
 pub mod node_addresses;
 mod normalize;
 pub mod objective;
+pub mod oidc;
 mod other_kinds;
 pub mod peer_authentication;
 pub mod peer_state;
@@ -62,6 +63,7 @@ pub mod service_entry;
 pub mod service_export;
 pub mod service_import;
 pub mod sidecar;
+pub mod single_sign_on;
 mod strings;
 mod table;
 pub mod telemetry;
@@ -81,7 +83,7 @@ pub(crate) use names::{KindNames, OWN_GROUP, SECURITY};
 pub use other_kinds::UnsupportedKind;
 pub(crate) use other_kinds::other_kind;
 pub(crate) use redaction::redact_document;
-pub use redaction::redacted_url;
+pub use redaction::{jwks_name, redacted_url};
 pub use resource::{
     CREATED_ANNOTATION, CREATED_BY, CipherError, Creation, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Metadata, Resource,
     StoredResource, UID_ANNOTATION, UnreadableResource,
@@ -103,7 +105,7 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     /// Whether each resource belongs to a namespace. If not, the namespace in its name is empty.
     const IS_NAMESPACED: bool = true;
 
-    /// Whether the kind's resources are encrypted at rest. The mesh API shows them after [`Self::redact_secrets`].
+    /// Whether all resources of the kind are encrypted at rest, and not only those with secrets. The mesh API shows them after [`Self::redact_secrets`].
     const IS_ENCRYPTED_AT_REST: bool = false;
 
     /// Whether resources of this kind refer to others, or others to them. Of a change that takes several transactions,
@@ -171,6 +173,7 @@ table::kinds! {
     registration_entry::RegistrationEntry
     host_grant::HostGrant
     editor_grant::EditorGrant
+    single_sign_on::SingleSignOn
     rate_limit::RateLimit
     api::ApiProduct
     api::ApiClient

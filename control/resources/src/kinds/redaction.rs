@@ -1,18 +1,16 @@
 //! Redacts the credentials in kinds that are otherwise public: private and symmetric JWKs, the password and the query of a URL,
 //! and the values of headers such as `authorization` that the mesh sends.
 //!
+//! - What is redacted is also encrypted at rest, and a rollback does not replace it: see [`Resource::secrets`].
 //! - It works on JSON, so it also covers a resource that this release cannot decode.
 //! - A write that has a placeholder in such a field is rejected, since it would replace the credential.
 
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde_json::Value;
+use sha2::{Digest, Sha256};
+use types::secrets::{REDACTED, is_credential};
 
-use super::{
-    Resource,
-    check::ResourceCheck,
-    config_map::MESH,
-    resource::LAST_APPLIED,
-    secret::{REDACTED, has_key},
-};
+use super::{Resource, check::ResourceCheck, config_map::MESH, resource::LAST_APPLIED, secret::has_key};
 
 /// The members of a JWK that are not public. Source: RFC 7518, section 6.
 const PRIVATE_MEMBERS: [&str; 8] = ["k", "d", "p", "q", "dp", "dq", "qi", "oth"];
@@ -21,11 +19,35 @@ const URLS: [&str; 4] = ["jwksUri", "url", "endpoint", "server"];
 /// The fields with headers to send: a map, or a list of names and values.
 const HEADERS: [&str; 6] =
     ["headers", "httpHeaders", "set", "add", "includeAdditionalHeadersInCheck", "include_additional_headers_in_check"];
-/// A header holds a credential if its name has one of these.
-const CREDENTIAL_WORDS: [&str; 7] = ["authorization", "cookie", "token", "secret", "password", "api-key", "apikey"];
 
 /// Gets the path of a field with a credential, its value, and its redacted value.
 type Visitor<'a> = dyn FnMut(&str, &mut String, String) + 'a;
+
+impl Resource {
+    /// The values of all fields that [`Self::redacted_document`] hides, wholly or in part.
+    pub fn secrets(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        collect_hidden(
+            serde_json::from_str(&self.to_json()).unwrap_or_default(),
+            &self.redacted_document(),
+            &mut found,
+        );
+        found
+    }
+}
+
+fn collect_hidden(value: Value, shown: &Value, found: &mut Vec<String>) {
+    match value {
+        Value::String(text) if shown.is_string() && *shown != text => found.push(text),
+        Value::Array(items) => {
+            items.into_iter().enumerate().for_each(|(index, item)| collect_hidden(item, &shown[index], found));
+        }
+        Value::Object(fields) => {
+            fields.into_iter().for_each(|(name, field)| collect_hidden(field, &shown[name], found));
+        }
+        _ => {}
+    }
+}
 
 /// Redacts the JSON of a resource.
 pub(crate) fn redact_document(document: &mut Value) {
@@ -124,11 +146,6 @@ fn visit(value: &mut Value, field: &str, visitor: &mut Visitor<'_>) {
     }
 }
 
-fn is_credential(header: &str) -> bool {
-    let header = header.to_ascii_lowercase().replace('_', "-");
-    CREDENTIAL_WORDS.iter().any(|word| header.contains(*word))
-}
-
 /// `None` if the embedded document has no credential.
 fn redacted_yaml(text: &str) -> Option<String> {
     let mut settings: Value = serde_saphyr::from_str(text).ok()?;
@@ -159,6 +176,12 @@ fn redacted_jwks(text: &str) -> Option<String> {
     has_credential.then(|| jwks.to_string())
 }
 
+/// The name under which the JWKS of a URL is stored. Keys of the store are not encrypted, so it has no credential.
+pub fn jwks_name(url: &str) -> String {
+    let hash = || BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(url));
+    redacted_url(url).map_or_else(|| url.to_owned(), |redacted| format!("{redacted}#{}", hash()))
+}
+
 /// `None` if the URL has neither user information nor a query.
 pub fn redacted_url(url: &str) -> Option<String> {
     let (scheme, rest) = url.split_once("://")?;
@@ -183,7 +206,9 @@ mod tests {
         let text = format!("{{{kind}, metadata: {{name: istio, namespace: istio-system}}, {fields}}}");
         let documents = Documents::parse(&[SourceText { name: "a.yaml".into(), text }], "default");
         assert_eq!(documents.parsed.len(), 1, "{:?}", documents.errors);
-        documents.parsed[0].resource.redacted_document().to_string()
+        let resource = &documents.parsed[0].resource;
+        assert_eq!(resource.secrets().len(), fields.matches("s3cr").count(), "{fields}");
+        resource.redacted_document().to_string()
     }
 
     #[test]

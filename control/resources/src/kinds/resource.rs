@@ -277,7 +277,7 @@ impl Resource {
         if let Spec::Secret(secret) = &mut resource.spec {
             secret.assume_redacted_values_are_pem();
         }
-        Ok((resource, json.contains(super::secret::REDACTED)))
+        Ok((resource, json.contains(types::secrets::REDACTED)))
     }
 
     /// Validates it by itself. Returns the errors, and the warnings.

@@ -4,6 +4,7 @@ use super::{
     ConfigKind, Id, Kind, KindNames,
     check::ResourceCheck,
     gateway_api::{ExternalAuth, SessionPersistence, check_required, items},
+    oidc::OidcClient,
 };
 use crate::document::{
     GoDuration,
@@ -20,6 +21,11 @@ message! {
         target_refs: Vec<RouteTarget>,
         /// Requires a user name and a password.
         basic_auth: Option<BasicAuth>,
+        /// Requires a login at an OIDC provider. The client's redirect URI is `/.login/callback` at each host of the routes. The user's
+        /// claims serve the gateway's `AuthorizationPolicy` resources as the claims of a JWT do.
+        oidc: Option<OidcClient>,
+        /// Sends the ID token of `oidc` to the backend, as `Authorization: Bearer`.
+        forward_id_token: bool,
         /// Asks a service whether to allow each request, as the filter of an `HTTPRoute` does.
         external_auth: Option<ExternalAuth>,
         /// Redirects a client to this URL if `externalAuth` denies it with status 401. The query parameter `rd` is added, with
@@ -86,6 +92,18 @@ impl RouteTarget {
     }
 }
 
+impl RouteSettings {
+    /// Whether it keeps some clients out.
+    pub fn authenticates(&self) -> bool {
+        self.basic_auth.is_some() || self.oidc.is_some() || self.external_auth.is_some()
+    }
+
+    /// The Secrets whose content a gateway gets with the routes.
+    pub fn secret_names(&self) -> impl Iterator<Item = &String> {
+        self.basic_auth.iter().map(|auth| &auth.secret_name).chain(self.oidc.iter().map(|client| &client.secret_name))
+    }
+}
+
 impl ConfigKind for RouteSettings {
     const NAMES: KindNames = KindNames::meshstore("RouteSettings", "routesettings", &[]);
     /// So a large change stores it before the route that it protects.
@@ -98,6 +116,12 @@ impl ConfigKind for RouteSettings {
         if let Some(BasicAuth { secret_name, realm }) = &self.basic_auth {
             check_required(check, "spec.basicAuth.secretName", secret_name);
             check.header_text("spec.basicAuth.realm", realm);
+        }
+        if let Some(client) = &self.oidc {
+            client.validate(check);
+            check_required(check, "spec.oidc.secretName", &client.secret_name);
+        } else if self.forward_id_token {
+            check.error("spec.forwardIdToken", "there is no ID token without a login", "add oidc");
         }
         match &self.external_auth {
             Some(auth) => auth.validate(check, "spec.externalAuth"),

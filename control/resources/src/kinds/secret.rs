@@ -11,6 +11,7 @@ use rustls::{
     server::WebPkiClientVerifier,
 };
 use serde::{Deserialize, Serialize};
+use types::secrets::REDACTED;
 
 use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::document::{
@@ -29,6 +30,7 @@ message! {
         /// Base64 values by key. Proxies read `tls.crt` with `tls.key` (or `cert` with `key`), `ca.crt` (or `cacert`),
         /// and `ca.crl` (or `crl`), all in PEM. Basic authentication reads `auth` (or `.htpasswd`).
         /// An `AcmeIssuer` reads `hmac`, and a `TelemetryBackend` reads `webhook-url`.
+        /// A login by OIDC reads `client-secret` and `cookie-secret`.
         data: BTreeMap<String, SecretString>,
         /// The same as plain strings. A key here takes precedence over `data`.
         string_data: BTreeMap<String, SecretString>,
@@ -77,12 +79,15 @@ const CRLS: [&str; 2] = ["crl", "ca.crl"];
 const MAC_KEY: &str = "hmac";
 /// The key of the URL of a webhook for alerts.
 const WEBHOOK_URL: &str = "webhook-url";
+/// The keys of an OIDC client, as in the Helm chart of oauth2-proxy.
+const CLIENT_SECRET: &str = "client-secret";
+const COOKIE_SECRET: &str = "cookie-secret";
+/// A shorter cookie secret could be guessed from a cookie.
+pub const COOKIE_SECRET_BYTES_MIN: usize = 32;
 /// The keys of an htpasswd file in ingress-nginx, and in Envoy Gateway.
 const HTPASSWD: [&str; 2] = ["auth", ".htpasswd"];
 /// The keys of an OCSP staple.
 const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
-/// What the mesh API shows instead of a confidential value. It is not valid base64.
-pub const REDACTED: &str = "(redacted)";
 
 /// Some tools keep a certificate and its key in one file.
 pub(super) fn has_key(pem: &[u8]) -> bool {
@@ -99,7 +104,7 @@ pub fn is_used_key(name: &str) -> bool {
         || CA_CERTIFICATES.contains(&name)
         || CRLS.contains(&name)
         || HTPASSWD.contains(&name)
-        || [MAC_KEY, WEBHOOK_URL].contains(&name)
+        || [MAC_KEY, WEBHOOK_URL, CLIENT_SECRET, COOKIE_SECRET].contains(&name)
 }
 
 fn has_other_type(document: &Node) -> bool {
@@ -186,9 +191,8 @@ impl ConfigKind for Secret {
             check.warn(self.field(name), "this is not a certificate in PEM, so no proxy gets it", "");
         } else if certificate.is_none()
             && ca_certificates.is_none()
-            && self.mac_key().is_none()
             && self.htpasswd().is_none()
-            && self.webhook_url().is_none()
+            && [MAC_KEY, WEBHOOK_URL, CLIENT_SECRET, COOKIE_SECRET].iter().all(|name| self.get(name).is_none())
         {
             check.unused(if self.get("ca-cert.pem").is_some() {
                 "delete it, and plug in this CA with: meshstore identity rotate --cacerts DIR"
@@ -234,7 +238,7 @@ impl Secret {
         for name in redacted {
             self.data.remove(&name);
             let value = if (name == "key" && !has_cert) || HTPASSWD.contains(&&*name) { "#" } else { "-----BEGIN " };
-            self.string_data.insert(name, SecretString(value.to_owned()));
+            self.string_data.insert(name, SecretString(format!("{value:COOKIE_SECRET_BYTES_MIN$}")));
         }
     }
 
@@ -251,6 +255,16 @@ impl Secret {
     /// The URL for the webhook of a `TelemetryBackend`, without the line break that a file ends with.
     pub fn webhook_url(&self) -> Option<String> {
         Some(String::from_utf8_lossy(&self.get(WEBHOOK_URL)?).trim().to_owned())
+    }
+
+    /// The secret of an OIDC client, without the line break that a file ends with.
+    pub fn client_secret(&self) -> Option<String> {
+        Some(String::from_utf8_lossy(&self.get(CLIENT_SECRET)?).trim().to_owned())
+    }
+
+    /// The secret that encrypts the cookies of a login. `None` if it is missing or too short.
+    pub fn cookie_secret(&self) -> Option<Vec<u8>> {
+        self.get(COOKIE_SECRET).filter(|secret| secret.len() >= COOKIE_SECRET_BYTES_MIN)
     }
 
     /// The value of this key. An empty one counts as missing, since some tools write an empty `ca.crt`.

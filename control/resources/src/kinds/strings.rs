@@ -35,8 +35,15 @@ const KINDS: [Kind; 21] = [
 ];
 
 /// The fields that hold a body or a document, or that have a parser of their own.
-const MULTI_LINE: [&str; 6] =
-    [".directResponse.body", ".jwks", ".filter.expression", ".tagOverrides", ".retries.retryOn", ".annotations"];
+const MULTI_LINE: [&str; 7] = [
+    ".directResponse.body",
+    ".jwks",
+    ".caBundle",
+    ".filter.expression",
+    ".tagOverrides",
+    ".retries.retryOn",
+    ".annotations",
+];
 
 pub(super) fn validate(resource: &Resource, check: &mut ResourceCheck) {
     if KINDS.contains(&resource.id.kind) {

@@ -122,13 +122,31 @@ groups:
     for: 0s
     keep_firing_for: 30s
     labels: {severity: critical}
-    annotations: {summary: "The certificate of the active CA or its root is expiring.", description: "Replace it with 'meshstore identity rotate'. A plugged-in CA is not rotated automatically."}
+    annotations: {summary: "The certificate of the active CA or its root is expiring.", description: "Replace it with 'meshstore identity rotate', or fix its automatic renewal."}
+  - alert: MeshBackupTooOld
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshBackupTooOld"}) == 1
+    for: 60s
+    keep_firing_for: 30s
+    labels: {severity: critical}
+    annotations: {summary: "The newest scheduled backup is older than two intervals.", description: "Check the bucket, its credentials and the passphrase file. Meanwhile, run 'meshstore backup'."}
   - alert: MeshPeerUnreachable
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshPeerUnreachable"}) == 1
     for: 30s
     keep_firing_for: 10s
     labels: {severity: critical}
     annotations: {summary: "The peering stream to a federated cluster is down.", description: "Check that cluster, and the network path to its control plane port."}
+  - alert: MeshCARenewalFailing
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshCARenewalFailing"}) == 1
+    for: 30s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "The automatic renewal of the plugged-in CA is due, and its last attempt has failed.", description: "Check the issuer or the command. The server keeps trying, and 'meshstore identity rotate --status' shows the time left."}
+  - alert: MeshBackupFailing
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshBackupFailing"}) == 1
+    for: 300s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "The last attempt of a scheduled backup has failed.", description: "Check the bucket, its credentials and the passphrase file. The server keeps trying."}
   - alert: MeshServiceDegraded
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshServiceDegraded"}) == 1
     for: 120s
@@ -152,7 +170,7 @@ groups:
     for: 60s
     keep_firing_for: 30s
     labels: {severity: warning}
-    annotations: {summary: "Pods have the label of node mode, but no proxy. They accept plaintext, and enforce no policy.", description: "Check that their nodes have a node agent, and read their condition meshstore.io/InMesh. The value none of the label exempts a pod."}
+    annotations: {summary: "Pods have the label of node mode, but no proxy. They cannot start, or they accept plaintext and enforce no policy.", description: "Check that their nodes have a node agent, and read their condition meshstore.io/InMesh. The value none of the label exempts a pod."}
   - alert: MeshProxyUnhealthy
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshProxyUnhealthy"}) == 1
     for: 300s

@@ -15,7 +15,7 @@ metadata:
   annotations: {{- merge $keep $.Values.commonAnnotations | toYaml | nindent 4 }}
 spec:
   group: {{ .group }}
-  scope: Namespaced
+  scope: {{ or .scope "Namespaced" }}
   names:
     kind: {{ .kind }}
     plural: {{ .plural }}

@@ -21,6 +21,9 @@ rules:
 {{- end }}
 # The identities of pods.
 - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
+# The logins of users. The servers approve and sign no request in Kubernetes.
+- {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
+- {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [get, delete]}
 # The trust bundle. Server-side apply names the object that it creates, so resourceNames applies.
 - {apiGroups: [""], resources: [configmaps], resourceNames: [meshstore-trust-bundle], verbs: [create, patch]}
 - apiGroups: [admissionregistration.k8s.io]
@@ -51,6 +54,7 @@ metadata: {{- template "meshstore.metadata" . }}
 rules:
 - {apiGroups: [""], resources: [secrets], resourceNames: [meshstore-ca], verbs: [create, patch]}
 - {apiGroups: [apps], resources: [statefulsets], resourceNames: [meshstore], verbs: [get]}
+- {apiGroups: [cert-manager.io], resources: [certificaterequests], verbs: [get, create, delete]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

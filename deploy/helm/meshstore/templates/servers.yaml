@@ -1,4 +1,6 @@
 {{- $image := or .Values.image (print "meshstore:" .Chart.AppVersion) }}
+{{- $backup := .Values.backup }}
+{{- $usesBucket := or $backup.url $backup.restoreFrom }}
 {{- $server := .Values.server -}}
 apiVersion: v1
 kind: Service
@@ -8,6 +10,17 @@ spec:
   ports:
   - {name: tls-mesh, port: 15012, targetPort: 15012, protocol: TCP}
   - {name: tls-webhooks, port: 443, targetPort: 15017, protocol: TCP}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: meshstore-dashboard
+  namespace: {{ toJson .Release.Namespace }}
+  {{- template "meshstore.common" . }}
+spec:
+  selector: {{ template "meshstore.selector" }}
+  ports:
+  - {name: http, port: 15016, targetPort: 15016, protocol: TCP}
 ---
 apiVersion: v1
 kind: Service
@@ -94,6 +107,7 @@ spec:
         - --listen-mesh-addr=0.0.0.0:15012
         # The control plane port is advertised at this host, too.
         - --initial-advertise-peer-urls=https://$(POD_NAME).meshstore-peers.{{ .Release.Namespace }}.svc:2380
+        - --listen-dashboard-addr=0.0.0.0:15016
         - --listen-metrics-urls=http://0.0.0.0:2381
         - --kubernetes
         - {{ print "--kubernetes-image=" $image | toJson }}
@@ -108,16 +122,36 @@ spec:
         {{- if .Values.prometheus.podMonitors }}
         - --open-alert-metrics
         {{- end }}
+        {{- if .Values.ca.issuer }}
+        - {{ print "--ca-issuer=" .Values.ca.issuer | toJson }}
+        - {{ print "--ca-duration=" .Values.ca.duration | toJson }}
+        {{- end }}
+        {{- if $backup.url }}
+        - {{ print "--backup-url=" $backup.url | toJson }}
+        - {{ print "--backup-interval=" $backup.interval | toJson }}
+        - {{ print "--backup-retention=" $backup.retention | toJson }}
+        {{- end }}
+        {{- with $backup.restoreFrom }}
+        - {{ print "--restore-from=" . | toJson }}
+        {{- end }}
+        {{- if $usesBucket }}
+        - --backup-passphrase-file=/var/run/backup/passphrase
+        {{- end }}
         {{- range $server.extraArgs }}
         - {{ toJson . }}
         {{- end }}
         env:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+        {{- if $usesBucket }}
+        # A missing Secret fails the backups, and must not keep the control plane from starting.
+        envFrom: [{secretRef: {name: {{ toJson $backup.secretName }}, optional: true}}]
+        {{- end }}
         # Commands that `kubectl exec` runs find credentials/ there.
         workingDir: /var/lib/meshstore
         ports:
         - {name: mesh, containerPort: 15012, protocol: TCP}
         - {name: peer, containerPort: 2380, protocol: TCP}
+        - {name: dashboard, containerPort: 15016, protocol: TCP}
         - {name: webhooks, containerPort: 15017, protocol: TCP}
         - {name: metrics, containerPort: 2381, protocol: TCP}
         {{- with $server.resources }}
@@ -131,7 +165,13 @@ spec:
         volumeMounts:
         - {name: data, mountPath: /var/lib/meshstore}
         - {name: token, mountPath: /var/run/meshstore, readOnly: true}
+        {{- if $usesBucket }}
+        - {name: backup, mountPath: /var/run/backup, readOnly: true}
+        {{- end }}
       volumes:
+      {{- if $usesBucket }}
+      - {name: backup, secret: {secretName: {{ toJson $backup.secretName }}, optional: true}}
+      {{- end }}
       - name: token
         projected:
           sources:

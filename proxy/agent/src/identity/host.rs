@@ -10,7 +10,7 @@ use tasks::Backoff;
 use tls::{Credentials, TrustBundle};
 use tokio::time::{sleep, timeout};
 
-use super::{Attestation, FIRST_KEY_FILE, Identity, IdentityError, new_key, request};
+use super::{Attestation, FIRST_KEY_FILE, Identity, IdentityError, IssuedCertificate, new_key, request};
 use crate::{servers::Servers, settings::Config, state_dir::StateDir, trusted_directory};
 
 /// A certificate of this age is renewed.
@@ -43,7 +43,7 @@ pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityEr
             obtain(&identity, &identity.first_key()?, Attestation::Token(token)).await?;
             identity.dir.remove(FIRST_KEY_FILE)?;
         }
-        (None, None) => return Err(IdentityError::HostExpired),
+        (None, None) => recover(&identity).await?,
         (None, Some(_)) if is_due(&identity) => {
             if let Err(error) = obtain(&identity, &new_key()?, Attestation::Certificate).await {
                 tracing::warn!(%error, "cannot renew the certificate of this host");
@@ -60,8 +60,11 @@ pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityEr
 /// The host has no valid certificate, or the control plane issues none.
 pub async fn renew_host(config: &Config, expected: Option<&TrustBundle>) -> Result<Credentials, IdentityError> {
     let identity = Identity::load(config, lock(config).await?)?;
-    identity.credentials.svid().ok_or(IdentityError::HostExpired)?;
-    if is_due(&identity) || expected.is_none_or(|expected| expected.roots() != identity.credentials.bundle().roots()) {
+    if identity.credentials.svid().is_none() {
+        recover(&identity).await?;
+    } else if is_due(&identity)
+        || expected.is_none_or(|expected| expected.roots() != identity.credentials.bundle().roots())
+    {
         obtain(&identity, &new_key()?, Attestation::Certificate).await?;
     }
     Ok(identity.credentials)
@@ -116,7 +119,15 @@ async fn lock(config: &Config) -> io::Result<StateDir> {
 
 async fn obtain(identity: &Identity, key: &rcgen::KeyPair, attestation: Attestation<'_>) -> Result<(), IdentityError> {
     let servers = Servers::load(&identity.config.servers, &identity.credentials, identity.dir.clone(), None)?;
-    let issued = request(&servers, &identity.id(), key, attestation).await?;
+    install(identity, request(&servers, &identity.id(), key, attestation).await?).await
+}
+
+/// Replaces an expired certificate, which is possible only if it has expired together with its CA.
+async fn recover(identity: &Identity) -> Result<(), IdentityError> {
+    install(identity, identity.renew_after_ca_expiry().await?.ok_or(IdentityError::HostExpired)?).await
+}
+
+async fn install(identity: &Identity, issued: IssuedCertificate) -> Result<(), IdentityError> {
     // A host has no SDS stream that would push removed roots. The response has the whole trust bundle.
     identity.trust_store.replace(issued.root.as_bytes(), b"")?;
     identity.credentials.replace_svid(&issued.svid)?;

@@ -8,6 +8,7 @@
 //! - Renewal starts at half of the certificate's lifetime: see [`schedule`].
 //! - Each attempt chooses its credential: the certificate; once that has expired or its CA is removed, the host's credentials, else a new token of
 //!   the [`TokenSource`](crate::TokenSource), else an unused token. With none left, the proxy exits.
+//! - A certificate that has expired together with its CA is renewed by its key, as soon as the mesh has another CA.
 //! - In a pod, each attempt sends the service account token instead, which the kubelet keeps fresh.
 //! - A revoked certificate is reissued only with a token that an administrator gives to the proxy.
 //! - With a valid certificate on disk, the proxy starts without a token and without the control plane.
@@ -395,8 +396,27 @@ impl Identity {
         }
     }
 
+    /// Renews the saved certificate by its key, if that certificate has expired together with its CA. `None` if it has not, or if the
+    /// control plane refuses.
+    async fn renew_after_ca_expiry(&self) -> Result<Option<IssuedCertificate>, IdentityError> {
+        let saved = self.dir.read(IDENTITY_FILE)?.as_deref().and_then(parse_certificate);
+        let Some(expired) = saved.filter(has_expired_with_ca) else { return Ok(None) };
+        let anonymous = Credentials::new(self.credentials.bundle(), None)?;
+        let servers = Servers::load(&self.config.servers, &anonymous, self.dir.clone(), None)?;
+        let key = KeyPair::try_from(expired.private_key())?;
+        match request_reissue(Some(&expired), &servers, &self.id(), &key, Attestation::Certificate).await {
+            Err(error) if error.is_permanent() => Ok(None),
+            issued => issued.map(Some),
+        }
+    }
+
     /// Requests a certificate without a valid one, with the best other credential.
     async fn reattest(&self, servers: &Servers, key: &KeyPair) -> Result<IssuedCertificate, IdentityError> {
+        if !self.config.is_in_pod()
+            && let Some(issued) = self.renew_after_ca_expiry().await?
+        {
+            return Ok(issued);
+        }
         let id = self.id();
         let expired = self.credentials.svid();
         // The control plane rejects a connection that presents the expired certificate.
@@ -465,6 +485,10 @@ impl Identity {
 
 pub(crate) fn has_expired(svid: &Svid) -> bool {
     svid.validity().not_after <= SystemTime::now()
+}
+
+fn has_expired_with_ca(svid: &Svid) -> bool {
+    has_expired(svid) && svid.chain().chunks(1).skip(1).any(|ca| tls::not_after(ca) == Some(svid.validity().not_after))
 }
 
 pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {

@@ -1,6 +1,10 @@
 //! A probe of a container, which the sidecar of its pod runs for the kubelet.
 
-use std::{str::FromStr, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    str::FromStr,
+    time::Duration,
+};
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
@@ -8,6 +12,7 @@ use http::{
     uri::{Authority, PathAndQuery},
 };
 use serde_json::Value;
+use url::{Position, Url};
 use xds::{CheckMethod, HttpCheck};
 
 /// `NAME=JSON`, with a `Probe` of Kubernetes whose port is a number.
@@ -53,15 +58,14 @@ impl PodProbe {
         (head.starts_with(start.as_bytes()) && memchr::memmem::find(head, user_agent).is_some()).then_some(start.len())
     }
 
-    /// The probe that follows a redirect. `None` unless `location` is an absolute path, or a URL with the address of the `pod`.
-    pub fn redirected(&self, location: &HeaderValue, pod: std::net::IpAddr) -> Option<Self> {
-        let Action::Http(_, headers) = &self.action else { return None };
-        let url = http::Uri::try_from(location.as_bytes()).ok().filter(|_| !location.as_bytes().starts_with(b"//"))?;
-        let next = Self { action: Action::Http(url.path_and_query()?.clone(), headers.clone()), ..self.clone() };
-        let Some(host) = url.host() else { return Some(next) };
-        let is_https = url.scheme_str() == Some("https");
-        let port = url.port_u16().unwrap_or(if is_https { 443 } else { 80 });
-        (host.parse() == Ok(pod)).then_some(Self { port, is_https, ..next })
+    /// The probe that follows a redirect. `None` if `location` leads to another host than the `pod`.
+    pub fn redirected(&self, location: &HeaderValue, pod: IpAddr) -> Option<Self> {
+        let Action::Http(path, headers) = &self.action else { return None };
+        let scheme = if self.is_https { "https" } else { "http" };
+        let current = Url::parse(&format!("{scheme}://{}{path}", SocketAddr::new(pod, self.port))).ok()?;
+        let next = current.join(location.to_str().ok()?).ok().filter(|next| next.host() == current.host())?;
+        let action = Action::Http(next[Position::BeforePath..Position::AfterQuery].parse().ok()?, headers.clone());
+        Some(Self { action, port: next.port_or_known_default()?, is_https: next.scheme() == "https", ..self.clone() })
     }
 
     /// What it does with its connection to `authority`. `defaults`: headers that it sends unless it has its own.
@@ -124,6 +128,23 @@ fn field<'a>(object: &'a Value, name: &str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_redirect_is_followed_within_the_pod() {
+        let probe: PodProbe = r#"a={"httpGet":{"path":"/app/up","port":80}}"#.parse().unwrap();
+        for (location, expected) in [
+            ("login?a=1", Some("80 /app/login?a=1")),
+            ("../x", Some("80 /x")),
+            ("https://[fd00::1]/x", Some("443 /x")),
+            ("//other.test/x", None),
+        ] {
+            let next = probe.redirected(&HeaderValue::from_static(location), "fd00::1".parse().unwrap());
+            let target = |next: PodProbe| {
+                if let Action::Http(path, _) = next.action { Some(format!("{} {path}", next.port)) } else { None }
+            };
+            assert_eq!(next.and_then(target).as_deref(), expected, "{location}");
+        }
+    }
 
     #[test]
     fn probes_have_the_defaults_of_kubernetes() {

@@ -442,7 +442,10 @@ impl Drop for RequestRecord {
                 None => self.telemetry().record(&self.finish(self.summarized(), &request_stats)),
             }
         }
-        if let Some(details) = details {
+        if let Some(mut details) = details {
+            if let Some(http) = &mut details.http {
+                types::secrets::redact_query(&mut http.path);
+            }
             self.publish(&details);
         }
     }

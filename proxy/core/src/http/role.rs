@@ -12,7 +12,7 @@ use xds::{Direction, HttpConfig};
 use super::{
     connection::HttpConnection,
     exchange::{ResponseStep, Step},
-    steps::{filters, forwarded, mirror, receive, rewrite, route, upstream, watch},
+    steps::{filters, forwarded, login, mirror, receive, rewrite, route, upstream, watch},
 };
 
 /// How a listener treats its HTTP clients.
@@ -54,6 +54,7 @@ static GATEWAY: Role = Role {
         receive::begin_trace,
         receive::reject_connect,
         route::find,
+        login::authenticate,
         watch::keep_head,
         filters::run,
         route::respond_locally,

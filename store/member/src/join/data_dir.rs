@@ -161,7 +161,7 @@ pub fn ca_keys_from_wire(keys: &pb::IssuingCa) -> CaKeys {
 }
 
 /// Converts keys to their protobuf message.
-pub(crate) fn wire_ca(keys: &CaKeys) -> pb::IssuingCa {
+pub fn wire_ca(keys: &CaKeys) -> pb::IssuingCa {
     pb::IssuingCa {
         root: keys.root.clone(),
         issuing: keys.issuing.clone(),

@@ -6,6 +6,7 @@ mod basic_auth;
 mod client_certificate;
 mod clients;
 mod headers;
+mod login;
 
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use crate::{
 
 pub use basic_auth::PasswordCheck;
 pub use clients::{ClientLimits, parse_range};
+pub use login::{LoggedIn, Login};
 
 /// A route's own filters.
 #[derive(Debug)]
@@ -26,6 +28,7 @@ pub struct OwnFilters {
     pub(super) filters: Vec<Arc<dyn HttpFilter>>,
     /// Removes the headers that these filters set, and all trailers.
     pub sanitizer: Arc<Sanitizer>,
+    pub(crate) login: Option<Arc<Login>>,
     /// A hash of their configuration.
     pub version: u64,
     /// Whether they keep some clients out.
@@ -39,8 +42,11 @@ impl OwnFilters {
 
     pub(super) fn compile(config: &Any) -> Result<Self, XdsError> {
         let wire: Wire = unpack(config)?;
-        let restricts_access =
-            wire.basic_auth.is_some() || !wire.external_auth.is_empty() || !wire.source_ranges.is_empty();
+        let login = wire.login.map(Login::compile);
+        let restricts_access = login.is_some()
+            || wire.basic_auth.is_some()
+            || !wire.external_auth.is_empty()
+            || !wire.source_ranges.is_empty();
         let body_limit = (wire.body_bytes_max > 0).then(|| Ok(Arc::new(RequestBodyLimit(wire.body_bytes_max)) as _));
         let real_ip = wire.forwarded_headers.as_ref().and_then(clients::real_ip).transpose()?;
         let mut filters = std::iter::empty()
@@ -51,6 +57,7 @@ impl OwnFilters {
             .chain(body_limit)
             .chain(wire.client_limits.map(clients::limits))
             .chain(wire.basic_auth.iter().map(basic_auth::compile))
+            .chain(login.clone().map(|login| Ok(login as _)))
             .chain(wire.external_auth.iter().map(ext_authz::compile_for_route))
             .chain(wire.location_rewrite.iter().map(headers::location_rewrite))
             .collect::<Result<Vec<Arc<dyn HttpFilter>>, _>>()?;
@@ -63,7 +70,7 @@ impl OwnFilters {
         // A trusted proxy may name the client in a header that the sanitizer removes, such as `X-Real-IP`.
         filters.splice(..0, real_ip.into_iter().chain([sanitizer.clone() as _]));
         let version = crate::xxhash(0, &config.value);
-        Ok(Self { filters, sanitizer, version, restricts_access, keeps_path_spelling: wire.keeps_path_spelling })
+        Ok(Self { filters, sanitizer, login, version, restricts_access, keeps_path_spelling: wire.keeps_path_spelling })
     }
 
     /// The clusters that they call.

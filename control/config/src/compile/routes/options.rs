@@ -14,6 +14,7 @@ use resources::{
     kinds::{
         gateway_api::{CookieLifetime, SessionPersistence, SessionType},
         route_settings::RouteSettings,
+        secret::{COOKIE_SECRET_BYTES_MIN, Secret},
     },
 };
 use types::names::{ClusterName, DISCOVERY_METADATA, REVOKED_BACKENDS_KEY};
@@ -25,7 +26,12 @@ use crate::{
         ext_authz,
         wire::{any, duration, inline, string_value},
     },
-    mesh::{Snapshot, gateway_api::Resolver, ingress::Finding, namespace_trust::has_untrusted_gateways},
+    mesh::{
+        Snapshot,
+        gateway_api::Resolver,
+        ingress::Finding,
+        namespace_trust::{has_untrusted_gateways, is_from_untrusted_namespace},
+    },
 };
 
 /// The body of a closed route. It does not say which setting that is, because any client may read it.
@@ -55,9 +61,11 @@ impl RouteOptions {
         }
         let mut merged = self.filters.clone();
         let earlier = route.typed_per_filter_config.remove(OwnFilters::NAME).unwrap_or_default();
-        // A request has only one password, so it cannot pass two different files.
+        // A request has only one password and one set of claims, so it cannot pass two different files or logins.
+        let login = merged.login.take();
         if merged.merge(&earlier.value[..]).is_err()
             || self.filters.basic_auth.is_some() && merged.basic_auth != self.filters.basic_auth
+            || login.is_some_and(|login| *merged.login.get_or_insert_with(|| login.clone()) != login)
         {
             return close(route);
         }
@@ -101,17 +109,20 @@ pub(super) fn apply_settings(routes: &mut [Route], name: &str, context: RouteCon
         let settings = stored.spec::<RouteSettings>()?;
         let mut targets = settings.target_refs.iter().filter(|one| one.name == id.name && one.id(&id.namespace) == *id);
         let target = targets.find(|target| target.section_name.as_ref().is_none_or(is_rule))?;
-        Some(((target.section_name.is_none(), stored.age()), stored.id(), settings))
+        Some(((target.section_name.is_none(), stored.age()), stored, settings))
     });
     let mut targeting: Vec<_> = targeting.collect();
     targeting.sort_by(|left, right| left.0.cmp(&right.0));
-    for (_, owner, settings) in targeting {
+    for (_, stored, settings) in targeting {
         let filters = match context.gateway {
             MESH => Some(RouteFilters::default()),
-            _ if settings.basic_auth.is_some() && !may_have_passwords(context) => None,
-            _ => filters_of(Resolver { snapshot, registry }, owner, settings).ok(),
+            _ if settings.secret_names().next().is_some() && !may_have_secrets(context) => None,
+            _ => filters_of(Resolver { snapshot, registry }, stored.id(), settings).ok(),
         };
-        let Some(filters) = filters else { return routes.iter_mut().for_each(close) };
+        let Some(mut filters) = filters else { return routes.iter_mut().for_each(close) };
+        if let Some(login) = &mut filters.login {
+            login.is_untrusted = is_from_untrusted_namespace(snapshot, stored, context.namespace);
+        }
         let options = RouteOptions {
             filters,
             idle_timeout: settings.idle_timeout.map(|timeout| timeout.0),
@@ -124,7 +135,7 @@ pub(super) fn apply_settings(routes: &mut [Route], name: &str, context: RouteCon
 }
 
 /// Istio's Gateway selects proxies by their labels, which any user of Kubernetes can give to a pod.
-fn may_have_passwords(RouteContext { snapshot, service, gateway, namespace, .. }: RouteContext<'_>) -> bool {
+fn may_have_secrets(RouteContext { snapshot, service, gateway, namespace, .. }: RouteContext<'_>) -> bool {
     service.namespace == namespace
         || gateway.split('/').next() == Some(namespace)
         || !has_untrusted_gateways(snapshot, namespace)
@@ -138,6 +149,22 @@ pub(crate) fn filters_of(resolver: Resolver<'_>, id: &Id, settings: &RouteSettin
     if let Some(auth) = &settings.basic_auth {
         let secret = Id::new(Kind::Secret, &id.namespace, &auth.secret_name);
         filters.basic_auth = Some(basic_auth(resolver.snapshot, &secret, &auth.realm, "spec.basicAuth.secretName")?);
+    }
+    if let Some(client) = &settings.oidc {
+        let secret = resolver.snapshot.secret(&id.namespace, &client.secret_name);
+        let cookie_secret = secret.and_then(Secret::cookie_secret).ok_or_else(|| {
+            let secret = Id::new(Kind::Secret, &id.namespace, &client.secret_name);
+            let message = format!(
+                "there is no {secret} whose key \"cookie-secret\" has at least {COOKIE_SECRET_BYTES_MIN} bytes"
+            );
+            Finding::closing("spec.oidc.secretName", message, "")
+        })?;
+        filters.login = Some(wire::Login {
+            client: Some(client.registration(secret)),
+            cookie_secret: cookie_secret.into(),
+            forwards_id_token: settings.forward_id_token,
+            is_untrusted: false,
+        });
     }
     if let Some(auth) = &settings.external_auth {
         let filter = ext_authz::for_route(resolver, id, auth);
@@ -157,7 +184,7 @@ pub(crate) fn basic_auth(
     realm: &str,
     field: &str,
 ) -> Result<wire::BasicAuth, Finding> {
-    let found = snapshot.secret(&secret.namespace, &secret.name).and_then(resources::kinds::secret::Secret::htpasswd);
+    let found = snapshot.secret(&secret.namespace, &secret.name).and_then(Secret::htpasswd);
     let htpasswd =
         found.ok_or_else(|| Finding::closing(field, format!("there is no {secret} with the key \"auth\""), ""))?;
     Htpasswd::parse(&htpasswd).map_err(|error| Finding::closing(field, format!("{secret} is invalid: {error}"), ""))?;

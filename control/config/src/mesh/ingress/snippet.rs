@@ -6,7 +6,8 @@ use std::{collections::BTreeMap, sync::LazyLock};
 
 use http::HeaderValue;
 use regex::Regex;
-use resources::kinds::{secret::REDACTED, virtual_service::HeaderOperations};
+use resources::kinds::virtual_service::HeaderOperations;
+use types::secrets::REDACTED;
 
 use super::{
     Finding,

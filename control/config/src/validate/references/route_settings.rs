@@ -12,15 +12,24 @@ use resources::{
 use super::References;
 use crate::{
     compile::routes::options::filters_of,
-    mesh::{Mesh, gateway_api::Resolver},
+    mesh::{
+        Mesh,
+        gateway_api::Resolver,
+        namespace_trust::{TRUSTED_LABEL, has_untrusted_gateways},
+    },
 };
 
 pub(super) fn check(settings: &RouteSettings, id: &Id, mesh: &Mesh, references: &mut References) {
     if let Err(finding) = filters_of(Resolver::of(mesh), id, settings) {
         references.missing(id, finding.field, format!("{}; its routes respond with status 503", finding.message), "");
     }
-    let needs_gateway =
-        settings.basic_auth.is_some() || settings.external_auth.is_some() || settings.max_request_body_bytes.is_some();
+    if settings.oidc.is_some() && !settings.forward_id_token && has_untrusted_gateways(&mesh.snapshot, &id.namespace) {
+        let message = "the policies of a gateway in another namespace do not see the claims of this login";
+        let fix =
+            format!("label this namespace {TRUSTED_LABEL}=true, or set forwardIdToken for the sidecar's policies");
+        references.warn(id, "spec.oidc", message, &fix);
+    }
+    let needs_gateway = settings.authenticates() || settings.max_request_body_bytes.is_some();
     for (index, target) in settings.target_refs.iter().enumerate() {
         let field = format!("spec.targetRefs[{index}]");
         let route = target.id(&id.namespace);

@@ -23,6 +23,8 @@ message! {
     /// `meshstore cluster credential create --role editor` creates it. It has the name of the editor, and covers only its own
     /// namespace.
     EditorGrant {
+        /// Groups of the `SingleSignOn` provider. Each of their members is an editor with this grant, too. Default: none.
+        groups: Vec<String>,
         /// Host names that belong to the editor besides the namespace's Services, such as `shop.example.com` or
         /// `*.shop.example.com`. It may route them at the gateways of other namespaces, and get ACME certificates for
         /// them. Default: none.

@@ -390,7 +390,7 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         }
         Kind::InstanceName => Some("an applied one is never evicted, and all callers of its Service get it"),
         Kind::Gateway => Some("Istio's selects the proxies of all namespaces, unlike that of the Gateway API"),
-        Kind::WorkloadGroup | Kind::RegistrationEntry | Kind::HostGrant | Kind::EditorGrant => {
+        Kind::WorkloadGroup | Kind::RegistrationEntry | Kind::HostGrant | Kind::EditorGrant | Kind::SingleSignOn => {
             Some("it grants identities, labels or roles")
         }
         Kind::AcmeIssuer | Kind::AcmeCertificate => Some("it makes the control plane connect to a CA"),

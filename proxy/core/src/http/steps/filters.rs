@@ -7,7 +7,7 @@ use xds::{
     RequestBodyLimit, ResponseFlags, apply_response_mutations,
 };
 
-use super::route;
+use super::{login, route};
 use crate::{
     body::RequestBody,
     http::{
@@ -120,7 +120,10 @@ async fn enforce(exchange: &mut Exchange, first: Decision, mut position: usize) 
                 exchange.record.concurrency =
                     Box::pin(limits::admit(&exchange.connection.shared, &of_route, client)).await?;
             }
-            Decision::ClearRouteCache => route::find_again(exchange),
+            Decision::ClearRouteCache => {
+                route::find_again(exchange);
+                login::check_new_route(exchange)?;
+            }
         }
     }
     if !charges.is_empty() {

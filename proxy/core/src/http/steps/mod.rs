@@ -2,6 +2,7 @@
 
 pub(super) mod filters;
 pub(super) mod forwarded;
+pub(super) mod login;
 pub(super) mod mirror;
 pub(super) mod receive;
 pub(super) mod rewrite;

@@ -25,7 +25,7 @@ const HEADER_LINES: usize = 4;
 const HEADER_BYTES_MAX: u64 = 256;
 
 /// The logarithm of scrypt's cost N for a new file, as in the `age` command. It takes 256 MiB.
-pub(super) const LOG_N: u8 = 18;
+pub const LOG_N: u8 = 18;
 /// The highest cost that is accepted. It takes 1 GiB.
 const LOG_N_MAX: u8 = 20;
 

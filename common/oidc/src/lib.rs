@@ -1,0 +1,66 @@
+//! The OIDC client (relying party) of the dashboard and of gateways. Source: OIDC Core 1.0, section 3.1, and RFC 7636.
+//!
+//! Owns: the cached metadata of providers.
+//! In:   the query of a browser's callback; the provider's responses.
+//! Out:  the URL of the provider's login page; the verified claims of a user.
+//!
+//! - The crate `oauth2` speaks the protocol, and `jsonwebtoken` verifies ID tokens.
+//! - A login needs no state on the server, so another replica can finish it. Its `state` parameter is the encrypted
+//!   PKCE verifier and nonce, and only the browser with the cookie from the start of that login can use it.
+//! - No error quotes a token or a secret.
+
+mod cookies;
+mod flow;
+mod id_token;
+mod provider;
+mod sealing;
+
+use std::time::SystemTime;
+
+use http::StatusCode;
+
+pub use self::{
+    cookies::{Cookies, Origin},
+    flow::{Client, Redirect, Tokens},
+    provider::Providers,
+    sealing::{CookieKey, Seal},
+};
+
+/// The claims about a user, by name.
+pub type Claims = serde_json::Map<String, serde_json::Value>;
+
+/// Why a login or a refresh has failed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum LoginError {
+    /// The `state` is forged or too old, or it belongs to another browser.
+    #[error("this login has expired, or it was not started in this browser")]
+    State,
+    /// The provider has refused the user, the code, or this client. It has the provider's error code.
+    #[error("the identity provider has refused the login: {0}")]
+    Refused(String),
+    /// The provider's ID token fails a check.
+    #[error("the ID token is invalid: {0}")]
+    IdToken(String),
+    /// The provider cannot be reached, or its response is malformed. Another attempt may succeed.
+    #[error("the identity provider is unavailable: {0}")]
+    Unavailable(String),
+    /// The session exceeds what browsers store.
+    #[error("the user's tokens are too large for cookies: configure the provider to send fewer groups")]
+    TooLarge,
+}
+
+impl LoginError {
+    /// The status of the response that reports it.
+    pub fn status(&self) -> StatusCode {
+        match self {
+            Self::State => StatusCode::BAD_REQUEST,
+            Self::Refused(_) | Self::IdToken(_) | Self::TooLarge => StatusCode::FORBIDDEN,
+            Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+}
+
+/// Seconds of Unix time.
+pub fn now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}

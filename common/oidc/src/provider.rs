@@ -1,0 +1,172 @@
+//! The endpoints of an identity provider, and the HTTP calls to them. Source: OIDC Discovery 1.0.
+//!
+//! - All calls use TLS. Only an issuer on loopback may use plaintext, and only for its own port.
+//! - Each provider has a limit of concurrent calls, so one that hangs delays no other.
+
+use std::{
+    fmt::Display,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use http::{Request, Response, header};
+use net::{AddressFilter, Connector, HttpClient, read_body};
+use oauth2::url::Url;
+use proto::route::OidcClient;
+use quick_cache::sync::Cache;
+use serde::{Deserialize, de::DeserializeOwned};
+use tls::web::{self, ServerVerification};
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::timeout,
+};
+
+use crate::LoginError;
+
+const PROVIDERS_MAX: usize = 1_000;
+const METADATA_TTL: Duration = Duration::from_mins(10);
+/// For this long, a failed discovery is not repeated.
+const FAILURE_TTL: Duration = Duration::from_secs(2);
+const CALLS_MAX: usize = 32;
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
+
+/// A result, and until when it is used.
+type Discovered = (Result<Arc<Provider>, LoginError>, Instant);
+
+/// The providers that were discovered, by issuer and CA bundle.
+pub struct Providers(Cache<(String, String), Discovered>);
+
+impl Default for Providers {
+    fn default() -> Self {
+        Self(Cache::new(PROVIDERS_MAX))
+    }
+}
+
+impl Providers {
+    /// Concurrent calls share one discovery.
+    pub(crate) async fn get(&self, registration: &OidcClient) -> Result<Arc<Provider>, LoginError> {
+        let key = (registration.issuer.clone(), registration.ca_bundle.clone());
+        self.0.remove_if(&key, |(_, until)| *until <= Instant::now());
+        let discover = Box::pin(async {
+            let result = Provider::discover(registration).await.map(Arc::new);
+            let ttl = if result.is_ok() { METADATA_TTL } else { FAILURE_TTL };
+            Ok::<_, LoginError>((result, Instant::now() + ttl))
+        });
+        self.0.get_or_insert_async(&key, discover).await?.0
+    }
+}
+
+pub(crate) struct Provider {
+    pub(crate) metadata: Metadata,
+    pub(crate) transport: Transport,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Metadata {
+    issuer: String,
+    pub(crate) authorization_endpoint: Url,
+    pub(crate) token_endpoint: Url,
+    pub(crate) jwks_uri: Url,
+    pub(crate) userinfo_endpoint: Option<Url>,
+    pub(crate) revocation_endpoint: Option<Url>,
+    pub(crate) end_session_endpoint: Option<Url>,
+    pub(crate) token_endpoint_auth_methods_supported: Option<Vec<String>>,
+}
+
+impl Provider {
+    async fn discover(registration: &OidcClient) -> Result<Self, LoginError> {
+        let issuer = &registration.issuer;
+        let transport = Transport::new(registration)?;
+        let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let metadata: Metadata = transport.get(&url, None).await?;
+        if metadata.issuer != *issuer {
+            return Err(unavailable(format!("its issuer is {:?}, but {issuer:?} is configured", metadata.issuer)));
+        }
+        Ok(Self { metadata, transport })
+    }
+}
+
+pub(crate) struct Transport {
+    client: HttpClient,
+    /// The beginning of all URLs that may be called.
+    allowed: String,
+    calls: Semaphore,
+    code_exchanges: Semaphore,
+}
+
+impl Transport {
+    pub(crate) fn new(OidcClient { issuer, ca_bundle, .. }: &OidcClient) -> Result<Self, LoginError> {
+        let issuer = Url::parse(issuer).map_err(unavailable)?;
+        let (connector, allowed) = if issuer.scheme() == "http" {
+            (Connector::plain(), format!("{}/", issuer.origin().ascii_serialization()))
+        } else {
+            let verification = match ca_bundle.as_str() {
+                "" => ServerVerification::System,
+                pem => ServerVerification::Pem { ca_certificates: pem.into(), crls: Vec::new() },
+            };
+            let tls = web::client_config(&verification, None, &[b"http/1.1"]).map_err(unavailable)?;
+            (Connector::tls(tls), "https://".to_owned())
+        };
+        let client = HttpClient::external(connector.filtered(AddressFilter::RoutableOrLoopback));
+        Ok(Self { client, allowed, calls: Semaphore::new(CALLS_MAX), code_exchanges: Semaphore::new(CALLS_MAX / 2) })
+    }
+
+    /// An anonymous client can send any number of codes. They get only half of the calls, so that sessions are still refreshed.
+    pub(crate) async fn admit_code(&self) -> Result<SemaphorePermit<'_>, LoginError> {
+        let permit = timeout(CALL_TIMEOUT, self.code_exchanges.acquire()).await.ok().and_then(Result::ok);
+        permit.ok_or_else(|| unavailable("too many logins are in progress"))
+    }
+
+    /// Fetches a JSON document.
+    pub(crate) async fn get<T: DeserializeOwned>(
+        &self,
+        url: &str,
+        access_token: Option<&str>,
+    ) -> Result<T, LoginError> {
+        let mut request = Request::get(url).header(header::ACCEPT, "application/json");
+        if let Some(token) = access_token {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let response = self.send(request.body(Vec::new()).map_err(unavailable)?).await?;
+        if !response.status().is_success() {
+            return Err(unavailable(format!("{url} responds with status {}", response.status())));
+        }
+        serde_json::from_slice(response.body())
+            .map_err(|_| unavailable(format!("{url} does not respond as OIDC specifies")))
+    }
+
+    pub(crate) async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, LoginError> {
+        let url = request.uri().to_string();
+        if !url.starts_with(&self.allowed) {
+            return Err(unavailable(format!("its endpoint {url} does not begin with {}", self.allowed)));
+        }
+        let call = async {
+            let _permit = self.calls.acquire().await;
+            let (head, body) = self.client.send(request.map(Bytes::from)).await.map_err(unavailable)?.into_parts();
+            // Otherwise its body could pass for a refusal, which ends a session.
+            if head.status.is_server_error() {
+                return Err(unavailable(format!("{url} responds with status {}", head.status)));
+            }
+            let body = read_body(Response::new(body), RESPONSE_BYTES_MAX).await.map_err(unavailable)?;
+            Ok(Response::from_parts(head, body.into()))
+        };
+        timeout(CALL_TIMEOUT, call)
+            .await
+            .map_err(|_| unavailable(format!("{url} does not respond within {CALL_TIMEOUT:?}")))?
+    }
+}
+
+impl<'a> oauth2::AsyncHttpClient<'a> for Transport {
+    type Error = LoginError;
+    type Future = std::pin::Pin<Box<dyn Future<Output = Result<Response<Vec<u8>>, LoginError>> + Send + 'a>>;
+
+    fn call(&'a self, request: Request<Vec<u8>>) -> Self::Future {
+        Box::pin(self.send(request))
+    }
+}
+
+pub(crate) fn unavailable(reason: impl Display) -> LoginError {
+    LoginError::Unavailable(format!("{reason:.300}"))
+}

@@ -1,0 +1,19 @@
+//! The jobs that one member runs for the cluster: the renewal of the CA, and backups.
+
+use super::{Problems, kinds, observations::Observations, timestamp};
+
+pub(super) fn check(observed: &Observations, found: &mut Problems) {
+    for member in observed.members.values() {
+        if let Some(renewal) = member.ca_renewal.as_ref().filter(|renewal| !renewal.error.is_empty()) {
+            found.add(kinds::CA_RENEWAL_FAILING, &[], "The CA cannot be renewed.").describe(&renewal.error);
+        }
+        let Some(backups) = &member.backups else { continue };
+        if (1..observed.now).contains(&backups.overdue_at) {
+            let summary = format!("A backup is overdue since {}.", timestamp(backups.overdue_at));
+            found.add(kinds::BACKUP_OVERDUE, &[], &summary).describe(&backups.error);
+            found.supersede(kinds::BACKUP_FAILING, &[]);
+        } else if !backups.error.is_empty() {
+            found.add(kinds::BACKUP_FAILING, &[], "The last backup has failed.").describe(&backups.error);
+        }
+    }
+}

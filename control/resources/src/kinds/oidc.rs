@@ -1,0 +1,112 @@
+//! The registration of an OIDC client, which `RouteSettings` and `SingleSignOn` share.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use http::Uri;
+
+use super::{check::ResourceCheck, gateway_api::check_required, secret::Secret};
+use crate::document::field::message;
+
+/// The parameters of an authorization request that the flow itself sets or depends on.
+const RESERVED_PARAMETERS: [&str; 9] = [
+    "client_id",
+    "code_challenge",
+    "code_challenge_method",
+    "nonce",
+    "redirect_uri",
+    "response_mode",
+    "response_type",
+    "scope",
+    "state",
+];
+
+message! {
+    /// A client that is registered at an OIDC provider for the authorization code flow.
+    OidcClient {
+        /// Required. The provider's issuer URL, exactly as its discovery document has it. It needs `https`, except on loopback.
+        issuer: String,
+        /// Required. The ID of the client.
+        client_id: String,
+        /// A Secret with the key `client-secret`, which only a public client lacks. A `RouteSettings` also needs the key
+        /// `cookie-secret`, with at least 32 random bytes.
+        secret_name: String,
+        /// The scopes to request besides `openid`. Many providers need `groups` for the groups, and `offline_access` for a refresh
+        /// token. Default: `email` and `profile`.
+        scopes: Option<Vec<String>>,
+        /// More query parameters for the provider's login page, such as `prompt: consent`.
+        authorization_parameters: BTreeMap<String, String>,
+        /// The CA certificates that verify the provider, PEM. Default: the system's trust store.
+        ca_bundle: String,
+    }
+}
+
+impl OidcClient {
+    /// The registration for the crate `oidc`. `secret`: the one that `secretName` names.
+    pub fn registration(&self, secret: Option<&Secret>) -> proto::route::OidcClient {
+        let scopes = self.scopes.clone().unwrap_or_else(|| vec!["email".to_owned(), "profile".to_owned()]);
+        proto::route::OidcClient {
+            issuer: self.issuer.clone(),
+            client_id: self.client_id.clone(),
+            client_secret: secret.and_then(Secret::client_secret).unwrap_or_default(),
+            scopes: ["openid".to_owned()]
+                .into_iter()
+                .chain(scopes.into_iter().filter(|scope| scope != "openid"))
+                .collect(),
+            authorization_parameters: self.authorization_parameters.clone(),
+            ca_bundle: self.ca_bundle.clone(),
+        }
+    }
+
+    pub(super) fn validate(&self, check: &mut ResourceCheck) {
+        if secure_url(&self.issuer).is_none() {
+            check.error(
+                "spec.oidc.issuer",
+                "this is not an https URL without a query",
+                "write it like https://login.example.com/realms/staff",
+            );
+        }
+        check_required(check, "spec.oidc.clientId", &self.client_id);
+        for name in self.authorization_parameters.keys().filter(|name| RESERVED_PARAMETERS.contains(&name.as_str())) {
+            check.error(
+                format_args!("spec.oidc.authorizationParameters.{name}"),
+                "the login itself decides this parameter",
+                "remove it",
+            );
+        }
+        if !self.ca_bundle.is_empty()
+            && let Err(error) = tls::web::ca_certificates(self.ca_bundle.as_bytes())
+        {
+            check.error("spec.oidc.caBundle", error.to_string(), "use certificates in PEM");
+        }
+    }
+}
+
+/// `None` unless the URL has TLS or stays on this host, and has neither user information, a query nor a fragment.
+pub fn secure_url(text: &str) -> Option<Uri> {
+    let url: Uri = text.parse().ok().filter(|_| !text.contains(['@', '?', '#']))?;
+    let host = url.host()?.trim_matches(['[', ']']);
+    let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    (text.starts_with("https://") || (text.starts_with("http://") && is_loopback)).then_some(url)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_may_use_plaintext() {
+        for url in ["https://a.test/realm", "http://localhost:1", "http://[::1]:1/"] {
+            assert!(secure_url(url).is_some(), "{url}");
+        }
+        for url in [
+            "",
+            "a.test",
+            "http://a.test",
+            "http://localhost@a.test",
+            "http://localhost:15000/quit?",
+            "https://a.test#",
+        ] {
+            assert!(secure_url(url).is_none(), "{url}");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! `SingleSignOn`: how people log in to the dashboard and the command line, and which roles their groups have.
+
+use types::SYSTEM_NAMESPACE;
+
+use super::{
+    ConfigKind, Id, Kind, KindNames,
+    check::{ResourceCheck, is_dns_label},
+    oidc::{OidcClient, secure_url},
+};
+use crate::document::field::message;
+
+const NAME: &str = "default";
+
+message! {
+    /// Lets people log in to the dashboard and the command line at an OIDC provider.
+    ///
+    /// A mesh has at most one, with the name `default`. This resource names the groups of administrators and viewers. The
+    /// field `groups` of an `EditorGrant` names the groups of editors. A person without such a group cannot log in.
+    SingleSignOn {
+        /// Required. The provider, and the mesh's client. Its redirect URI is `dashboardUrl` with the path `/v1/login/callback`.
+        oidc: OidcClient,
+        /// The namespace of the client's Secret. Default: `meshstore-system`.
+        secret_namespace: Option<String>,
+        /// Required. Where browsers reach the dashboard, such as `https://mesh.example.com`. It has no path.
+        dashboard_url: String,
+        /// The claim that names a person in the history. Default: `email`.
+        username_claim: Option<String>,
+        /// The claim with a person's groups. Default: `groups`.
+        groups_claim: Option<String>,
+        /// The groups whose members are administrators.
+        administrators: Vec<String>,
+        /// The groups whose members are viewers.
+        viewers: Vec<ViewerGroup>,
+    }
+}
+
+message! {
+    /// A group that may read the configuration and the telemetry.
+    ViewerGroup {
+        /// Required. A value of the claim with the groups.
+        group: String,
+        /// Required. The namespaces that it sees, or `*` for the whole mesh.
+        namespaces: Vec<String>,
+    }
+}
+
+impl SingleSignOn {
+    /// The name of the only one.
+    pub fn id() -> Id {
+        Id::new(Kind::SingleSignOn, "", NAME)
+    }
+
+    /// The client's Secret. `None` for a public client.
+    pub fn secret(&self) -> Option<Id> {
+        let namespace = self.secret_namespace.as_deref().unwrap_or(SYSTEM_NAMESPACE);
+        (!self.oidc.secret_name.is_empty()).then(|| Id::new(Kind::Secret, namespace, &self.oidc.secret_name))
+    }
+}
+
+impl ConfigKind for SingleSignOn {
+    const NAMES: KindNames = KindNames::meshstore("SingleSignOn", "singlesignons", &["sso"]);
+    /// On Kubernetes, the owner of a namespace must not be able to name administrators.
+    const IS_NAMESPACED: bool = false;
+
+    fn validate(&self, check: &mut ResourceCheck) {
+        if check.id().name != NAME {
+            check.error("metadata.name", "a mesh has only one SingleSignOn", format!("name it {NAME}"));
+        }
+        self.oidc.validate(check);
+        if secure_url(&self.dashboard_url).is_none_or(|url| url.path() != "/") {
+            check.error(
+                "spec.dashboardUrl",
+                "this is not an https URL without a path",
+                "write it like https://mesh.example.com",
+            );
+        }
+        for (index, ViewerGroup { group, namespaces }) in self.viewers.iter().enumerate() {
+            if group.is_empty()
+                || namespaces.is_empty()
+                || !namespaces.iter().all(|name| name == "*" || is_dns_label(name))
+            {
+                let example = r#"write it like {group: support, namespaces: [shop]}, or with "*" for all namespaces"#;
+                check.error(format_args!("spec.viewers[{index}]"), "this needs a group and its namespaces", example);
+            }
+        }
+    }
+}

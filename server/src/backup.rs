@@ -1,0 +1,80 @@
+//! Backups: the store and the CA's keys in one encrypted file. The command line and the schedule of a server share this module.
+//!
+//! - A backup counts only after it was decrypted again. Only then are older ones deleted.
+//! - No plaintext is written while a backup is taken. A restore decrypts into an unlinked temporary file, which no crash leaves behind.
+
+mod bucket;
+mod encryption;
+mod file;
+mod schedule;
+mod transport;
+
+use std::{fs, io, path::Path, time::SystemTime};
+
+use chrono::{NaiveDateTime, Utc};
+use client::Password;
+use types::TrustDomain;
+use zeroize::Zeroizing;
+
+pub(crate) use self::schedule::Backups;
+pub use self::{
+    bucket::{Bucket, BucketUrl},
+    encryption::LOG_N,
+    file::{Extracted, Header, extract, save},
+    schedule::Schedule,
+};
+
+/// The end of the name of each backup.
+const EXTENSION: &str = ".backup";
+/// What follows the trust domain in the name of a backup. Such names sort by age.
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+
+/// The name of a backup that is taken now.
+pub fn new_name(trust_domain: &TrustDomain) -> String {
+    format!("{trust_domain}-{}{EXTENSION}", Utc::now().format(TIME_FORMAT))
+}
+
+/// The trust domain and the time in a name of [`new_name`]. `None` for any other name.
+pub fn parse_name(name: &str) -> Option<(&str, SystemTime)> {
+    let (trust_domain, time) = name.strip_suffix(EXTENSION)?.rsplit_once('-')?;
+    Some((trust_domain, NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?.and_utc().into()))
+}
+
+/// Those of `names` that are backups of the same mesh as `newest`, and older. The newest of them is first.
+pub fn older_than(newest: &str, mut names: Vec<String>) -> Vec<String> {
+    let mesh_of = |name: &str| parse_name(name).map(|(trust_domain, _)| trust_domain.to_owned());
+    names.retain(|name| mesh_of(name).is_some() && mesh_of(name) == mesh_of(newest) && name.as_str() < newest);
+    names.sort_by(|one, other| other.cmp(one));
+    names
+}
+
+/// Reads a passphrase of at least `length_min` bytes, without the line break that a file ends with.
+pub fn read_passphrase(file: &Path, length_min: usize) -> io::Result<Password> {
+    let text = Zeroizing::new(fs::read_to_string(file)?);
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(io::Error::other("it is empty")),
+        short if short.len() < length_min => {
+            Err(io::Error::other(format!("it needs at least {length_min} random characters")))
+        }
+        passphrase => Ok(Password::new(passphrase.to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_older_backups_of_the_same_mesh_can_be_deleted() {
+        let names = [
+            "prod-20260102T000000Z.backup",
+            "prod-20250101T000000Z.backup",
+            "prod-20260103T000000Z.backup",
+            "prod-20270101T000000Z.backup",
+            "prod-2-20250101T000000Z.backup",
+            "prod-20250101T000000Z.backup.keep",
+            "prod-before-upgrade.backup",
+        ];
+        assert_eq!(older_than(names[2], names.map(str::to_owned).into()), names[..2]);
+    }
+}

@@ -1,0 +1,155 @@
+//! The format of a backup: one line of JSON and then a snapshot, encrypted with a passphrase.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, Read, Seek, Write},
+    os::fd::AsRawFd,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use anyhow::{Context, anyhow};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use ca::CaKeys;
+use client::{Password, Snapshot, membership::IssuingCa};
+use prost::Message;
+use serde::{Deserialize, Serialize};
+use tokio::{sync::mpsc, task::spawn_blocking};
+use types::TrustDomain;
+use zeroize::Zeroizing;
+
+use super::encryption::{Decryptor, Encryptor, HeaderError};
+
+const FORMAT: &str = "meshstore-backup/v1";
+const HEADER_BYTES_MAX: u64 = 1 << 20;
+/// Is added to the revision, so that no proxy or etcd client sees a revision twice. Source: etcd's guide to disaster recovery.
+const REVISION_BUMP: u64 = 1_000_000_000;
+
+/// The first line.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Header {
+    format: String,
+    /// Names the mesh.
+    pub trust_domain: String,
+    /// RFC 3339.
+    pub created: String,
+    /// Secret: the protobuf message `IssuingCa`, in base64.
+    ca_keys: String,
+}
+
+impl Header {
+    /// For a backup that is taken now.
+    pub fn new(trust_domain: &TrustDomain, keys: &IssuingCa) -> Self {
+        Self {
+            format: FORMAT.to_owned(),
+            trust_domain: trust_domain.to_string(),
+            created: types::rfc3339(SystemTime::now()),
+            ca_keys: BASE64_STANDARD.encode(keys.encode_to_vec()),
+        }
+    }
+
+    fn parse(line: &[u8]) -> Option<(Self, CaKeys)> {
+        let header = serde_json::from_slice::<Self>(line).ok().filter(|header| header.format == FORMAT)?;
+        let keys = IssuingCa::decode(BASE64_STANDARD.decode(&header.ca_keys).ok()?.as_slice()).ok()?;
+        Some((header, member::ca_keys_from_wire(&keys)))
+    }
+}
+
+/// Writes a backup into an empty file, syncs it, and verifies it. `log_n`: the cost of scrypt, such as [`LOG_N`](super::LOG_N).
+pub async fn save(
+    file: &File,
+    header: Header,
+    mut snapshot: Snapshot,
+    passphrase: Password,
+    log_n: u8,
+) -> anyhow::Result<()> {
+    let file = file.try_clone()?;
+    let (chunks, mut received) = mpsc::channel::<bytes::Bytes>(4);
+    let written = spawn_blocking(move || {
+        let mut writer = Encryptor::new(&file, &passphrase, log_n)?;
+        serde_json::to_writer(&mut writer, &header)?;
+        writeln!(writer)?;
+        while let Some(chunk) = received.blocking_recv() {
+            writer.write_all(&chunk)?;
+        }
+        writer.finish()?.sync_all()?;
+        // The download verifies the snapshot's checksum, and the decryption authenticates each byte and the end of the file.
+        decrypt(&file, "the new backup", &passphrase, &mut io::sink()).map(drop)
+    });
+    // If the writer has failed, its result says why.
+    while let Some(chunk) = snapshot.next().await?
+        && chunks.send(chunk).await.is_ok()
+    {}
+    drop(chunks);
+    written.await?
+}
+
+/// A decrypted backup.
+pub struct Extracted {
+    /// Its mesh and its time.
+    pub header: Header,
+    keys: CaKeys,
+    snapshot: File,
+}
+
+impl Extracted {
+    /// The path of its snapshot, while this value exists.
+    pub fn snapshot(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.snapshot.as_raw_fd()).into()
+    }
+
+    /// Creates the data directory of the first member of a new cluster.
+    pub async fn restore(self, config: member::Config) -> Result<(), member::SnapshotError> {
+        // With new IDs, a member of the old cluster that starts again cannot be mistaken for one of this.
+        let config = member::Config { cluster_token: format!("restored-{:x}", rand::random::<u64>()), ..config };
+        let options = member::RestoreOptions {
+            snapshot: self.snapshot(),
+            config,
+            skip_hash_check: false,
+            bump_revision: Some(REVISION_BUMP),
+            ca_keys: Some(self.keys),
+        };
+        member::restore_snapshot(options, |_| ()).await.map(drop)
+    }
+}
+
+/// Decrypts a backup into an unlinked temporary file in `directory`. `name` is for errors.
+pub fn extract(file: &File, name: &str, passphrase: &Password, directory: &Path) -> anyhow::Result<Extracted> {
+    let mut snapshot =
+        tempfile::tempfile_in(directory).with_context(|| format!("cannot write in {}", directory.display()))?;
+    let (header, keys) = decrypt(file, name, passphrase, &mut snapshot)?;
+    Ok(Extracted { header, keys, snapshot })
+}
+
+/// Decrypts the whole file, and copies its snapshot to `snapshot`.
+fn decrypt(
+    mut file: &File,
+    name: &str,
+    passphrase: &Password,
+    snapshot: &mut impl Write,
+) -> anyhow::Result<(Header, CaKeys)> {
+    let corrupt = || anyhow!("{name} is corrupt or incomplete: use another copy, or an earlier backup");
+    // A pipe is read from where it is.
+    let _ = file.rewind();
+    let mut plaintext = Decryptor::new(BufReader::new(file), passphrase).map_err(|error| match error {
+        HeaderError::ForeignFile => anyhow!(
+            "{name} is not a file of 'meshstore backup': for a snapshot, use 'meshstore store snapshot restore'"
+        ),
+        HeaderError::Corrupt => corrupt(),
+        HeaderError::CostTooHigh(_) | HeaderError::WrongPassphrase | HeaderError::Io(_) => {
+            anyhow!("cannot decrypt {name}: {error}")
+        }
+    })?;
+    let failed = |error: io::Error| match error.kind() {
+        io::ErrorKind::InvalidData => corrupt(),
+        _ => anyhow!("cannot extract the snapshot of {name}: {error}"),
+    };
+    let mut line = Zeroizing::new(Vec::new());
+    plaintext.by_ref().take(HEADER_BYTES_MAX).read_until(b'\n', &mut line).map_err(failed)?;
+    let parsed = Header::parse(&line).with_context(|| {
+        format!("{name} does not have the format {FORMAT}: restore it with the release that saved it")
+    })?;
+    io::copy(&mut plaintext, snapshot).map_err(failed)?;
+    Ok(parsed)
+}

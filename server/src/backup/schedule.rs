@@ -1,0 +1,131 @@
+//! Takes backups into a bucket, and deletes old ones.
+//!
+//! - A member takes a backup when it gets the job, and then at each interval.
+//! - A revocation or a step of a CA rotation causes one soon. Otherwise a restore would revive the certificate, or lack the CA that
+//!   all proxies trust.
+
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use anyhow::Context;
+use ca::Issuer;
+use client::{Client, Get};
+use member::{wire_ca, workload_ca_keys};
+use tokio::{sync::watch, task::spawn_blocking};
+use tracing::info;
+
+use super::{Bucket, BucketUrl, Header, new_name, older_than, parse_name, read_passphrase, save};
+use crate::job::Job;
+
+/// The shortest time between two backups, unless the interval is shorter.
+const PAUSE: Duration = Duration::from_mins(1);
+/// The cost of scrypt. It takes 32 MiB of a server's memory, in place of the usual 256 MiB. A long passphrase makes up for that.
+const LOG_N: u8 = 15;
+const PASSPHRASE_BYTES_MIN: usize = 20;
+/// The newest backups stay at any age. So the first backup after a long outage does not delete all earlier ones.
+const KEPT_MIN: usize = 3;
+
+/// The flags of scheduled backups.
+#[derive(Clone, Debug)]
+pub struct Schedule {
+    /// The prefix of the backups.
+    pub url: BucketUrl,
+    /// It is read again for each backup.
+    pub passphrase_file: PathBuf,
+    /// The longest time between two backups.
+    pub interval: Duration,
+    /// After each backup, those of this mesh that are older than this are deleted.
+    pub retention: Duration,
+}
+
+#[derive(Clone)]
+pub(crate) struct Backups {
+    schedule: Schedule,
+    store: Client,
+    issuer: Arc<Issuer>,
+    data_dir: PathBuf,
+    /// Has changed if the last backup lacks a revocation or a CA.
+    trust_bundle: watch::Receiver<()>,
+    /// When this member has taken its last backup, and that backup's name.
+    last: Option<(SystemTime, String)>,
+    /// Whether the backups before that one are still to be deleted.
+    needs_pruning: bool,
+    /// The time of the newest backup that is known. Without one, the time of the first attempt.
+    newest: Option<SystemTime>,
+}
+
+impl Job for Backups {
+    const NAME: &str = "backups";
+
+    async fn run_if_due(&mut self) -> anyhow::Result<()> {
+        let interval = self.schedule.interval;
+        let interval = if self.trust_bundle.has_changed()? { interval.min(PAUSE) } else { interval };
+        if self.last.as_ref().is_none_or(|(time, _)| !time.elapsed().is_ok_and(|age| age < interval)) {
+            self.take().await?;
+        }
+        // It is retried by itself, so that a bucket which refuses deletions does not get a backup at each attempt.
+        if self.needs_pruning {
+            self.prune().await?;
+        }
+        Ok(())
+    }
+
+    fn overdue_at(&self) -> u64 {
+        let newest = self.newest.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+        newest.map_or(0, |time| time.saturating_add(self.schedule.interval.saturating_mul(2)).as_secs())
+    }
+}
+
+impl Backups {
+    pub(crate) fn new(schedule: Schedule, store: Client, issuer: Arc<Issuer>, data_dir: PathBuf) -> Self {
+        let trust_bundle = issuer.ca_log().trust_bundle_changes();
+        Self { schedule, store, issuer, data_dir, trust_bundle, last: None, needs_pruning: false, newest: None }
+    }
+
+    async fn take(&mut self) -> anyhow::Result<()> {
+        let Schedule { url, passphrase_file, .. } = &self.schedule;
+        let started = SystemTime::now();
+        self.newest.get_or_insert(started);
+        let bucket = Bucket::open(url)?;
+        let trust_domain = self.issuer.trust_domain()?;
+        let name = new_name(&trust_domain);
+        // This also finds a bucket that is down, before a snapshot is made for it.
+        if let Some((_, time)) = older_than(&name, bucket.list().await?).first().and_then(|name| parse_name(name)) {
+            self.newest = Some(time);
+        }
+        let passphrase = read_passphrase(passphrase_file, PASSPHRASE_BYTES_MIN);
+        let passphrase =
+            passphrase.with_context(|| format!("cannot use the passphrase in {}", passphrase_file.display()))?;
+        let later_changes = self.issuer.ca_log().trust_bundle_changes();
+        // Without this linearizable read, a member that is cut off would save stale state.
+        self.store.get(Get::key("/")).await?;
+        // The keys first: if a rotation replaces them meanwhile, the snapshot has the later ones.
+        let key_store = workload_ca_keys(&self.data_dir);
+        let header = Header::new(&trust_domain, &wire_ca(&spawn_blocking(move || key_store.export()).await??));
+        let file = tempfile::tempfile_in(&self.data_dir)?;
+        save(&file, header, self.store.snapshot().await?, passphrase, LOG_N).await?;
+        bucket.upload(&name, file).await?;
+        info!(url = %format_args!("{url}/{name}"), "saved a backup");
+        self.trust_bundle = later_changes;
+        self.newest = Some(started);
+        self.last = Some((started, name));
+        self.needs_pruning = true;
+        Ok(())
+    }
+
+    async fn prune(&mut self) -> anyhow::Result<()> {
+        let Some((_, newest)) = &self.last else { return Ok(()) };
+        let bucket = Bucket::open(&self.schedule.url)?;
+        for name in older_than(newest, bucket.list().await?).into_iter().skip(KEPT_MIN - 1) {
+            if parse_name(&name).is_some_and(|(_, time)| time.elapsed().is_ok_and(|age| age > self.schedule.retention))
+            {
+                bucket.delete(&name).await?;
+            }
+        }
+        self.needs_pruning = false;
+        Ok(())
+    }
+}

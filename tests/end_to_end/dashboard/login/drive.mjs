@@ -1,0 +1,143 @@
+// Logs in to an application, the dashboard and the command line, in Chromium. Prints each step; it exits at the first failure.
+import { doesNotMatch, equal, match, rejects } from "node:assert/strict";
+import { once } from "node:events";
+import { setTimeout } from "node:timers/promises";
+import { checkAccessibility, step } from "../steps.mjs";
+import { control, groups } from "./provider.mjs";
+import { apply, balancer, browser, call, dashboard, eventually, logIn, meshstore, open, text, wiki } from "./stage.mjs";
+
+/** The names of the other team. */
+const FOREIGN = /treasury|vault/;
+
+await apply();
+await logsInToAnApplication();
+await refreshesAndLogsOut();
+await refusesAttacks(`${wiki}/`);
+await refusesAttacks(`${dashboard}/v1/login`);
+const ann = await logsInToTheDashboard();
+await rollsBackOnlyItsOwn(ann);
+await logsInToTheCommandLine();
+await losesItsAccess(ann);
+await browser.close();
+process.exit();
+
+async function logsInToAnApplication() {
+  const page = await logIn(await open(`${wiki}/staff?page=1`), "bob");
+  const seen = JSON.parse(await text(page));
+  equal(`${seen.url} ${seen["x-forwarded-email"]} ${seen.cookie}`, "/staff?page=1 bob@example.com undefined");
+  match(seen.authorization, /^Bearer ey/);
+  for (const _gateway of [0, 1]) {
+    const response = await call(page, "/staff", { headers: { "x-forwarded-user": "root", x_forwarded_email: "root" } });
+    match(response, /^200 .*"x-forwarded-user":"bob"/);
+    doesNotMatch(response, /"root"/);
+  }
+  doesNotMatch(await call(page, "/public"), /"cookie"/);
+  match(await text(await logIn(await open(`${wiki}/staff`), "eve")), /RBAC: access denied/);
+  step("both gateways accept a session, and a policy reads its claims");
+  match(await call(await open(`${wiki}/public`), "/", { method: "POST" }), /^401/);
+  equal(new URL((await logIn(await open(`${wiki}//evil.test/?rd=https://evil.test`), "eve")).url()).origin, wiki);
+  step("a script gets no redirect, and a login returns only to its own host");
+  await apply("first-", "second-");
+  match(await call(page, "/"), /^401/);
+  await apply();
+  step("another cookie secret ends the sessions");
+}
+
+async function refreshesAndLogsOut() {
+  control.tokenSeconds = 5;
+  const page = await logIn(await open(wiki), "eve");
+  const other = await logIn(await open(wiki), "bob");
+  await setTimeout(control.tokenSeconds * 1000);
+  control.omitsIdToken = true;
+  match(await call(other, "/staff"), /^401/);
+  step("a refresh without an ID token does not keep the old claims");
+  Object.assign(control, { omitsIdToken: false, tokenSeconds: 3600, refreshes: 0 });
+  groups.eve.push("staff");
+  balancer.pinned = true;
+  for (const response of await Promise.all([1, 2, 3, 4, 5].map((n) => call(page, `/staff?${n}`)))) match(response, /^200/);
+  balancer.pinned = false;
+  for (const _gateway of [0, 1]) match(await call(page, "/staff"), /^200/);
+  equal(control.refreshes, 1);
+  step("the requests of a page share one refresh, which brings the current groups");
+  await page.goto(`${wiki}/.login/logout`);
+  match(await text(page), /sign-out/);
+  equal(control.revocations, 1);
+  await page.goto(`${wiki}/public`);
+  match(await call(page, "/"), /^401/);
+  step("a logout revokes the refresh token, and leads to the provider");
+}
+
+async function refusesAttacks(start) {
+  const page = await logIn(await open(start), "ann");
+  const callback = balancer.callback;
+  match(await call(page, callback.replace("state=", "state=AAAA")), /^400 .*not started in this browser/);
+  match(await text(await open(new URL(callback, start).href)), /not started in this browser/);
+  match(await call(page, callback), /^403 .*invalid_grant/);
+  control.audience = "another-client";
+  match(await text(await logIn(await open(start), "ann")), /another audience/);
+  control.audience = undefined;
+  await page.close();
+  step(`${start} refuses a forged state, a replayed code, and a token for another audience`);
+}
+
+async function logsInToTheDashboard() {
+  match(await text(await logIn(await open(`${dashboard}/v1/login`), "eve")), /eve@example.com has no role/);
+  match(await text(await open(`${dashboard}/v1/login?port=1@evil.test`)), /Cannot log in/);
+  const page = await open(`${dashboard}/dashboard/#/services`);
+  match(await call(page, "/v1/prometheus/metrics"), /^401/);
+  const asGateway = { method: "POST", headers: { "content-type": "application/grpc" }, body: "\0".repeat(5) };
+  match(await call(page, "/meshstore.mesh.v1.Workloads/Servers", asGateway), /^404/);
+  await page.getByRole("button", { name: /company account/ }).click();
+  await logIn(page, "ann");
+  await page.getByRole("link", { name: "wiki" }).waitFor();
+  match(await text(page), /ann@example.com, you see only these namespaces: cart/);
+  await checkAccessibility(page);
+  const administrator = await logIn(await open(`${dashboard}/v1/login`), "pat");
+  for (const path of ["graph?seconds=900", "services", "changes", "search?q=a"]) {
+    match(await call(administrator, `/v1/mesh/${path}`), FOREIGN);
+    const response = await call(page, `/v1/mesh/${path}`);
+    match(response, /^200 .*wiki/);
+    doesNotMatch(response, FOREIGN);
+  }
+  for (const path of ["mesh/services/treasury/vault", "mesh/requests?service=treasury/vault", "mesh/tap", "prometheus/metrics"]) {
+    match(await call(page, `/v1/${path}`), /^403/);
+  }
+  await administrator.close();
+  step("the member of a group sees only its namespace");
+  return page;
+}
+
+async function rollsBackOnlyItsOwn(page) {
+  await apply("20s", "30s");
+  const to = Number((await meshstore("mesh history")).stdout.match(/^ *\d+/m)[0]) - 1;
+  const headers = { "content-type": "application/json", "x-csrf-token": await page.evaluate("localStorage['x-csrf-token']") };
+  const rollBack = (namespace) => call(page, "/v1/mesh/rollback", { method: "POST", headers, body: JSON.stringify({ to, namespace }) });
+  match(await rollBack("treasury"), /^403/);
+  match(await rollBack(""), /^200 .*"errors":\[\]/);
+  match((await meshstore("mesh get httproute -n cart -o yaml")).stdout, /20s/);
+  match((await meshstore("mesh get httproute -n treasury -o yaml")).stdout, /30s/);
+  match((await meshstore("mesh history")).stdout, /ann@example.com/);
+  step("it rolls back only its own resources, and the history names the person");
+}
+
+async function logsInToTheCommandLine() {
+  const login = meshstore(`login ${dashboard} --cacert web-ca.pem --no-open --name ann`);
+  const [link] = await once(login.child.stdout, "data");
+  match(await text(await logIn(await open(link), "ann")), /return to the terminal/);
+  match((await login).stderr, /ann@example.com .* Role: editor. Namespaces: cart./);
+  for (const command of ["get all -A", "graph --since 15m", "history"]) {
+    const { stdout } = await meshstore(`mesh ${command} --context ann`);
+    match(stdout, /wiki/);
+    doesNotMatch(stdout, FOREIGN);
+  }
+  await rejects(meshstore("mesh delete httproute vault -n treasury --context ann"), /EditorGrant/);
+  await rejects(meshstore("identity renew --context ann"), /renew/);
+  step("the command line has the same access, and cannot extend it");
+}
+
+async function losesItsAccess(page) {
+  await apply("[cart-team]", "[another-team]");
+  await page.getByRole("button", { name: /company account/ }).waitFor();
+  await eventually(() => rejects(meshstore("mesh get all -A --context ann"), /revoked/));
+  step("the removal of its group from the grant ends both logins");
+}
