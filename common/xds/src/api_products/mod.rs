@@ -53,7 +53,7 @@ pub type Secrets = HashMap<Arc<str>, SecretContent>;
 
 /// Stored in the extensions of an authorized request whose API key or login session expires.
 #[derive(Clone, Copy, Debug)]
-pub struct KeyExpiry(pub SystemTime);
+pub struct CredentialExpiry(pub SystemTime);
 
 /// Stored in the extensions of a request in place of its API keys. A product accepts only a key from one of its own locations.
 #[derive(Clone, Debug, Hash)]
@@ -209,7 +209,7 @@ impl ApiProducts {
     }
 
     /// Authorizes a normalized request, after [`Self::take_key`] and the JWT filter. Returns what it costs. If its client is known,
-    /// it gets an [`ApiCall`] as an extension. It may get a [`KeyExpiry`], too.
+    /// it gets an [`ApiCall`] as an extension. It may get a [`CredentialExpiry`], too.
     ///
     /// # Errors
     /// The response to a denied request.
@@ -393,7 +393,7 @@ fn identify(
     head.headers.insert(PRODUCT_HEADER, product.name.as_bytes());
     if let Some(expiry) = expiry {
         // The session of a login may end before the key expires.
-        let KeyExpiry(earliest) = head.extensions.get_or_insert(KeyExpiry(expiry));
+        let CredentialExpiry(earliest) = head.extensions.get_or_insert(CredentialExpiry(expiry));
         *earliest = expiry.min(*earliest);
     }
     Ok(product.charges(client, operation.cost))

@@ -20,8 +20,8 @@ use http::{Method, StatusCode};
 use message::RequestHead;
 use tokio::task::unconstrained;
 use xds::{
-    Authorizer, AuthzError, AuthzResponse, BufferedBody, Decision, FilterRequest, KeyExpiry, LocalReply, RequestAge,
-    RequestView, ResponseFlags, Route,
+    Authorizer, AuthzError, AuthzResponse, BufferedBody, CredentialExpiry, Decision, FilterRequest, LocalReply,
+    RequestAge, RequestView, ResponseFlags, Route,
 };
 
 use super::{
@@ -60,7 +60,7 @@ pub(super) struct AuthorizedRequest {
     pub(super) has_body: bool,
     pub(super) started: Instant,
     pub(super) checks: Vec<ExtAuthzResult>,
-    pub(super) key_expiry: Option<KeyExpiry>,
+    pub(super) key_expiry: Option<CredentialExpiry>,
 }
 
 /// The response of an external authorization service. Later filters may depend on the headers that it sets.
@@ -118,7 +118,7 @@ impl RequestAuthorization {
         }
         loop {
             let key_expiry = self.grant.authorized.as_ref().and_then(|authorized| authorized.key_expiry);
-            let mut expiry = key_expiry.map(|KeyExpiry(time)| Box::pin(net::expiry(Some(time))));
+            let mut expiry = key_expiry.map(|CredentialExpiry(time)| Box::pin(net::expiry(Some(time))));
             let mut has_expired = false;
             let done = poll_fn(|cx| {
                 has_expired = expiry.as_mut().is_some_and(|expiry| expiry.as_mut().poll(cx).is_ready());

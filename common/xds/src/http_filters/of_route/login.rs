@@ -14,7 +14,9 @@ use proto::route::{self as wire, OidcClient};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::{Decision, FilterRequest, KeyExpiry, LocalReply, Sanitizer, http_filters::HttpFilter, matcher::Claims};
+use crate::{
+    CredentialExpiry, Decision, FilterRequest, LocalReply, Sanitizer, http_filters::HttpFilter, matcher::Claims,
+};
 
 /// The headers that name the user, each with its claim. Source: oauth2-proxy, whose headers many applications read.
 const USER_HEADERS: [(HeaderName, &str); 4] = [
@@ -64,7 +66,7 @@ impl LoggedIn {
         if self.is_trusted() {
             head.extensions.insert(Claims(self.claims.clone()));
         }
-        head.extensions.insert(KeyExpiry(self.ends));
+        head.extensions.insert(CredentialExpiry(self.ends));
         head.extensions.insert(self);
     }
 }
@@ -129,4 +131,25 @@ impl HttpFilter for Login {
 fn text(claim: &Value) -> String {
     let elements = claim.as_array().into_iter().flatten().filter_map(Value::as_str).filter(|one| !one.contains(','));
     claim.as_str().into_iter().chain(elements).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn policies_do_not_see_the_claims_of_an_untrusted_login() {
+        for is_untrusted in [false, true] {
+            let mut head = RequestHead::from(http::Request::new(()).into_parts().0);
+            let user = LoggedIn {
+                login: Login::compile(wire::Login { is_untrusted, ..wire::Login::default() }),
+                claims: Arc::default(),
+                ends: SystemTime::now(),
+                id_token: String::new(),
+                cookies: HeaderMap::new(),
+            };
+            user.attach(&mut head);
+            assert_eq!(head.extensions.get::<Claims>().is_none(), is_untrusted);
+        }
+    }
 }
