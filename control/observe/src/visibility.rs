@@ -80,6 +80,27 @@ mod tests {
     }
 
     #[test]
+    fn only_a_call_between_visible_namespaces_is_explained() {
+        let service = |namespace| {
+            format!(
+                "{{apiVersion: v1, kind: Service, metadata: {{name: api, namespace: {namespace}}}, spec: {{ports: [{{port: 80}}]}}}}"
+            )
+        };
+        let snapshot = config::testing::mesh(&["shop", "bank"].map(service).join("\n---\n"));
+        for (from, to, expected) in [
+            ("shop/web", "api:80", true),
+            ("shop/web", "api.shop.svc.cluster.local", true),
+            ("shop/web", "api.bank", false),
+            ("shop/web", "10.96.0.7", false),
+            ("bank/web", "api.shop", false),
+            ("web", "api.shop", false),
+        ] {
+            let request = ExplainRequest { from: from.into(), to: to.into(), ..ExplainRequest::default() };
+            assert_eq!(may_explain(&only_shop(), &request, &snapshot), expected, "{from} {to}");
+        }
+    }
+
+    #[test]
     fn a_call_is_visible_from_either_of_its_ends() {
         for (cluster, from, to, expected) in [
             ("", "shop", "bank", true),

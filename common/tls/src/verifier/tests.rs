@@ -39,6 +39,7 @@ fn both_sides_get_the_peer_identity() {
     assert_eq!(peer_id(client.peer_certificates().unwrap()), Ok(test_ca.id("server")));
     assert_eq!(client.alpn_protocol(), Some(&b"h2"[..]));
     assert_eq!(client.protocol_version(), Some(rustls::ProtocolVersion::TLSv1_3));
+    assert_eq!(client.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519MLKEM768);
     send_hello(&mut server, &mut client);
 }
 
