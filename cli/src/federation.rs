@@ -14,6 +14,7 @@ pub(crate) enum Federation {
     #[command(alias = "invite")]
     GenerateToken(peers::GenerateTokenArgs),
     Join(peers::JoinArgs),
+    Manifest(peers::ManifestArgs),
     Export(exports::ExportArgs),
     Unexport(exports::UnexportArgs),
     /// Lists the peers, and the services that are shared with each
@@ -31,6 +32,7 @@ impl Federation {
         match self {
             Self::GenerateToken(arguments) => arguments.run().await,
             Self::Join(arguments) => arguments.run().await,
+            Self::Manifest(arguments) => arguments.run().await,
             Self::Export(arguments) => arguments.run().await,
             Self::Unexport(arguments) => arguments.run().await,
             Self::List(arguments) => arguments.print(status::services).await,

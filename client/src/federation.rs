@@ -4,9 +4,11 @@
 
 pub use proto::federation::{
     Addresses, Gateway, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, ListLaggingResponse, ListPeersResponse,
-    PeerStatus, VerifyRequest, VerifyResponse,
+    PeerClusterInfo, PeerStatus, VerifyRequest, VerifyResponse,
 };
-use proto::federation::{ListLaggingRequest, ListPeersRequest, federation_client::FederationClient};
+use proto::federation::{
+    DescribeClusterRequest, ListLaggingRequest, ListPeersRequest, federation_client::FederationClient,
+};
 
 use crate::{
     Client, ClientError,
@@ -28,6 +30,15 @@ impl Client {
     /// [`ClientError::Rejected`] if the other cluster cannot be reached, or either side rejects the other.
     pub async fn federation_join(&self, request: JoinRequest) -> Result<JoinResponse, ClientError> {
         rpc!(self, Retry::IfUnsent, FederationClient::join(request))
+    }
+
+    /// The name, trust bundle and addresses by which other clusters peer with this one. `own` overrides the addresses.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if other clusters have no address at which they could reach this one.
+    pub async fn describe_cluster(&self, own: Addresses) -> Result<PeerClusterInfo, ClientError> {
+        let request = DescribeClusterRequest { own: Some(own) };
+        rpc!(self, Retry::Always, FederationClient::describe_cluster(request))
     }
 
     /// The peers, and the state of the peering with each.

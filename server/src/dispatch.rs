@@ -96,7 +96,9 @@ impl Router for Services {
             ca_log: None,
             ..self.clone()
         };
-        let services = if is_federated { for_federated() } else { self.clone() };
+        // An east-west gateway forwards only this SNI, so its load balancer exposes neither the CA nor the mesh API.
+        let is_for_peers = connection.server_name() == Some(types::names::PEERING_SNI);
+        let services = if is_federated || is_for_peers { for_federated() } else { self.clone() };
         Dispatcher {
             caller: services.authenticate(connection.peer()),
             services,

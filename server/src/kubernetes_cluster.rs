@@ -118,6 +118,7 @@ impl KubernetesCluster {
             config_store,
             configuration,
             proxies,
+            peers: federation::PeerStatusReader::new(store.clone(), control.federation.clone()),
             credentials,
             ca_log: certificate_log::of(issuer),
             control_plane,

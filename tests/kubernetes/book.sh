@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Follows docs/start/kubernetes.md as it is written, within five minutes. run.sh starts it, as `book.sh BINARY`.
-# Only the name of the image is replaced. As in tests/end_to_end/book.rs, a code block says what to do with it:
+# Follows a page of docs/start/ as it is written, within five minutes: `book.sh BINARY [PAGE]`, by default kubernetes.md.
+# Only the names of the images are replaced. As in tests/end_to_end/book.rs, a code block says what to do with it:
 # - `sh` has commands. `sh until Ctrl-C` keeps running.
 # - `yaml NAME` is a file that the reader saves.
 # - `text` is the output of the commands before it, which are repeated until they print it. `…` matches any text within a line.
@@ -61,6 +61,7 @@ sign_in() {
 
 infos=() texts=() open=
 while IFS= read -r line; do
+  line=${line//busybox:1.37/${BUSYBOX_IMAGE:-busybox:1.37}}
   if [[ $line != '```'* ]]; then
     [ -z "$open" ] || texts[-1]+=${line//registry.example.com\/meshstore:1/$MESHSTORE_IMAGE}$'\n'
   elif [ "$open" ]; then
@@ -68,7 +69,7 @@ while IFS= read -r line; do
   else
     infos+=("${line#'```'}") texts+=('') open=yes
   fi
-done <"$ROOT/docs/start/kubernetes.md"
+done <"$ROOT/docs/start/${2:-kubernetes.md}"
 
 for block in "${!infos[@]}"; do
   info=${infos[block]} text=${texts[block]} shown=

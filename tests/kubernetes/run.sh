@@ -15,13 +15,18 @@ skip() {
   exit 0
 }
 
-start_cluster() {
+prepare() {
   local reason
   reason=$(cluster check 2>&1) || skip "$reason. Set KUBECONFIG to use another one"
   export MESHSTORE_IMAGE=meshstore:test BUSYBOX_IMAGE=busybox:local
-  KUBE_DIR=$(mktemp -d /tmp/meshstore-kubernetes.XXXX); export KUBE_DIR
+  ROOT=$(mktemp -d /tmp/meshstore-kubernetes.XXXX)
   cluster install
-  trap 'status=$?; cluster down "$KUBE_DIR"; if ((status)); then echo "The logs are in $KUBE_DIR/logs" >&2; else rm -rf "$KUBE_DIR"; fi' EXIT
+  trap 'status=$?; for dir in "$ROOT"{,/east,/west}; do cluster down "$dir"; done
+    if ((status)); then echo "The logs are below $ROOT" >&2; else rm -rf "$ROOT"; fi' EXIT
+}
+
+start_cluster() { # DIR FLAG...
+  export KUBE_DIR=$1
   if [ "$SUITE" = store ]; then
     # Without the API server's cache, the store itself serves the lists and watches of ConfigMaps.
     APISERVER_FLAGS='--etcd-compaction-interval=20s --watch-cache-sizes=configmaps#0' cluster up "$KUBE_DIR" --nodes 2 \
@@ -37,7 +42,7 @@ start_cluster() {
     export MINIO=${KUBE_TOOLS:-/opt/kubernetes}/minio/bin/minio
     [ -x "$MINIO" ] || micromamba create -y -q -p "${MINIO%/bin/minio}" -c conda-forge minio-server
   fi
-  cluster up "$KUBE_DIR" --nodes 2
+  cluster up "$KUBE_DIR" --nodes 2 "${@:2}"
   "$HERE/../../scripts/image.sh" archive "$BINARY" "$KUBE_DIR/state/image.tar" $MESHSTORE_IMAGE
   cluster load "$KUBE_DIR/state/image.tar"
   case $SUITE in
@@ -76,15 +81,21 @@ run_conformance() { # REPORT FLAG...
 
 [[ $SUITE != @(conformance|node-agent) ]] || conformance build
 if [ "${KUBECONFIG:-}" ]; then
-  [[ $SUITE != @(chart|company|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
+  [[ $SUITE != @(chart|company|multi-cluster|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
   on_cluster() { "$@"; }
   : "${MESHSTORE_IMAGE:?name an image of the binary that the cluster can pull}"
   # The tests end with `uninstall --purge`.
   existing=$(kubectl get namespace meshstore-system --ignore-not-found -o name)
   [ -z "$existing" ] || { echo "run.sh: the cluster of KUBECONFIG has a mesh already" >&2; exit 1; }
+elif [ "$SUITE" = multi-cluster ]; then
+  on_cluster() { CLUSTERS=$ROOT cluster link "$ROOT"/{east,west} -- "$@"; }
+  prepare
+  start_cluster "$ROOT/east" --nodes 1
+  start_cluster "$ROOT/west" --nodes 1 --number 2
 else
   on_cluster() { cluster exec -- "$@"; }
-  start_cluster
+  prepare
+  start_cluster "$ROOT"
 fi
 
 mesh_profiles=(-exempt-features Gateway -conformance-profiles "MESH-HTTP,MESH-GRPC")

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use serde_json::json;
 
-use super::status::NO_GATEWAY;
+use super::status::no_gateway;
 use crate::{
     failure::Failure,
     mesh::{AdminFlags, apply_and_print, delete_one, failed},
@@ -45,7 +45,7 @@ impl ExportArgs {
         let client = self.admin.client().await?;
         apply_and_print(&client, &export).await?;
         if client.federation_peers().await.map_err(failed)?.gateways.is_empty() {
-            writeln!(io::stderr(), "warning: {NO_GATEWAY}")?;
+            writeln!(io::stderr(), "warning: {}", no_gateway())?;
         }
         Ok(())
     }

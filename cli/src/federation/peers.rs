@@ -11,10 +11,12 @@ use client::{
     federation::{Addresses, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, VerifyRequest, VerifyResponse},
 };
 use proxy::ServerAddress;
-use resources::kinds::cluster_peer::PEERS_NAMESPACE;
+use resources::kinds::cluster_peer::{ClusterPeer, PEERS_NAMESPACE};
+use serde_json::json;
 use tokio::time::sleep;
 
 use crate::{
+    document::Output,
     duration,
     failure::{Exit, Failure},
     mesh::{AdminFlags, delete_one, failed},
@@ -26,7 +28,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 struct AdvertisedAddresses {
-    /// Where the other cluster reaches this one's control plane ports [default: those of --server, else what the members advertise]
+    /// Where the other cluster reaches this one's control plane ports [default: those of --server, else the east-west gateway on Kubernetes, else what the members advertise]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     advertise: Vec<ServerAddress>,
     /// Where it reaches this one's east-west gateways, if they are behind a load balancer or NAT [default: their own addresses]
@@ -77,7 +79,7 @@ impl GenerateTokenArgs {
 pub(crate) struct JoinArgs {
     /// The token that 'federation generate-token' has printed; - for standard input
     token: String,
-    /// What this cluster will call the other one [default: the first label of its trust domain]
+    /// What this cluster will call the other one [default: its name in the Helm chart, else the first label of its trust domain]
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
@@ -108,6 +110,39 @@ impl JoinArgs {
             }
         }
         Ok(())
+    }
+}
+
+/// Prints this cluster as a resource for other clusters; two clusters are peered once each has applied the other's
+///
+/// It has no secret, so it can be kept in Git.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  meshstore federation manifest --context east | kubectl --context west apply -f -")]
+pub(crate) struct ManifestArgs {
+    /// What other clusters will call this one [default: its name in the Helm chart, else the first label of its trust domain]
+    #[arg(long)]
+    name: Option<String>,
+    /// Output format
+    #[arg(short, long, default_value = "yaml", value_parser = Output::one_of(&[("yaml", Output::Yaml), ("json", Output::Json)]))]
+    output: Output,
+    #[command(flatten)]
+    own: AdvertisedAddresses,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl ManifestArgs {
+    pub(super) async fn run(mut self) -> Result<(), Failure> {
+        let own = self.own.resolve(&mut self.admin)?;
+        let cluster = self.admin.reader().await?.describe_cluster(own).await.map_err(failed)?;
+        let Addresses { servers, gateways } = cluster.addresses.unwrap_or_default();
+        let manifest = json!({
+            "apiVersion": "meshstore.io/v1",
+            "kind": "ClusterPeer",
+            "metadata": {"name": self.name.unwrap_or(cluster.name), "namespace": PEERS_NAMESPACE},
+            "spec": ClusterPeer { trust_domain: cluster.trust_domain, roots: cluster.roots, servers, gateways },
+        });
+        self.output.print(&manifest, &mut io::stdout().lock(), |_| Ok(()))
     }
 }
 

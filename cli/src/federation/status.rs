@@ -13,8 +13,9 @@ use crate::{
     output::table::columns,
 };
 
-pub(super) const NO_GATEWAY: &str =
-    "no peer reaches this cluster's services yet: start 'meshstore proxy gateway --east-west'";
+pub(super) fn no_gateway() -> String {
+    format!("no peer reaches this cluster's services yet: {}", config::east_west_gateway::NO_GATEWAY_HINT)
+}
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
@@ -78,7 +79,7 @@ pub(super) fn peerings(all: &ListPeersResponse, out: &mut dyn Write) -> io::Resu
         peer.problems.iter().try_for_each(|problem| writeln!(out, "{}: {problem}", peer.name))?;
     }
     if all.gateways.is_empty() && peers.iter().any(|peer| !peer.exports.is_empty()) {
-        writeln!(out, "{NO_GATEWAY}")?;
+        writeln!(out, "{}", no_gateway())?;
     }
     Ok(())
 }

@@ -51,10 +51,26 @@ impl GraphArgs {
         let admin = self.watch.with_timeout(self.admin);
         let client = admin.observer().await?;
         let show = async |request, out: &mut Vec<u8>| {
-            let response = client.mesh_traffic(request).await.map_err(failed)?;
+            let mut response = client.mesh_traffic(request).await.map_err(failed)?;
+            name_clusters(&mut response, &client).await;
             print(&response, self.output, out)
         };
         self.watch.show(show).await
+    }
+}
+
+/// Replaces the trust domain of each peer by its name. A user who may not list the peers sees the trust domains.
+async fn name_clusters(response: &mut TrafficResponse, client: &client::Client) {
+    let ends = response.edges.iter_mut().flat_map(|edge| edge.source.iter_mut().chain(&mut edge.destination));
+    let mut remote: Vec<_> = ends.filter(|end| !end.cluster.is_empty()).collect();
+    if remote.is_empty() {
+        return;
+    }
+    for peer in client.federation_peers().await.unwrap_or_default().peers {
+        remote
+            .iter_mut()
+            .filter(|end| end.cluster == peer.trust_domain)
+            .for_each(|end| end.cluster.clone_from(&peer.name));
     }
 }
 

@@ -126,6 +126,7 @@ fn explain(error: &io::Error) -> String {
 #[derive(Clone)]
 pub struct Connector {
     tls: Option<TlsConnector>,
+    server_name: Option<&'static str>,
     /// Closes connections to servers whose certificates are revoked.
     credentials: Option<Credentials>,
     filter: AddressFilter,
@@ -135,7 +136,7 @@ pub struct Connector {
 impl Connector {
     /// Without TLS.
     pub fn plain() -> Self {
-        Self { tls: None, credentials: None, filter: AddressFilter::Any, proxies: None }
+        Self { tls: None, server_name: None, credentials: None, filter: AddressFilter::Any, proxies: None }
     }
 
     /// With TLS. `config` decides which servers are accepted. The URI's host is sent as SNI.
@@ -157,6 +158,12 @@ impl Connector {
             return Ok(Self::plain());
         }
         web::client_config(&ServerVerification::System, None, alpn).map(Self::tls)
+    }
+
+    /// Sends this SNI in place of the URI's host.
+    #[must_use]
+    pub fn with_server_name(self, name: &'static str) -> Self {
+        Self { server_name: Some(name), ..self }
     }
 
     /// Connects only to the addresses that `filter` allows.
@@ -238,7 +245,8 @@ impl Connector {
             }));
         };
         let own = self.credentials.as_ref().and_then(Credentials::svid);
-        let name = ServerName::try_from(host).map_err(|_| ConnectorError::Address(uri.clone()))?;
+        let name = self.server_name.map_or(host, str::to_owned);
+        let name = ServerName::try_from(name).map_err(|_| ConnectorError::Address(uri.clone()))?;
         let handshake = tls.connect(name, tcp);
         let stream = timeout(CONNECT_TIMEOUT, handshake).await.map_err(|_| timed_out())?;
         let stream = stream.map_err(|source| ConnectorError::Handshake { endpoint: endpoint.clone(), source })?;

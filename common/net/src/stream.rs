@@ -60,6 +60,12 @@ impl Connection {
         if self.is_authenticated { self.slot.activity().clone() } else { Arc::default() }
     }
 
+    /// The SNI that the client has sent.
+    pub fn server_name(&self) -> Option<&str> {
+        let Stream::Right(tls) = &self.stream else { return None };
+        tls.get_ref().1.server_name()
+    }
+
     /// Whether the connection uses TLS.
     pub fn is_tls(&self) -> bool {
         matches!(self.stream, Stream::Right(_))

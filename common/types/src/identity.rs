@@ -121,9 +121,11 @@ impl ClusterDomain {
         }
     }
 
-    /// The namespace of a host such as `reviews.shop.svc.cluster.local`, or of an instance below it. `None` outside this domain.
+    /// The namespace of a host such as `reviews.shop.svc.cluster.local`, or of an instance below it. `None` outside this domain and
+    /// the clusterset domain.
     pub fn namespace_of<'a>(&self, host: &'a str) -> Option<&'a str> {
-        Some(host.strip_suffix(self.as_str())?.strip_suffix(".svc.")?.rsplit_once('.')?.1)
+        let below = |domain: &str| host.strip_suffix(domain)?.strip_suffix(".svc.");
+        Some(below(self.as_str()).or_else(|| below(crate::names::CLUSTERSET_DOMAIN))?.rsplit_once('.')?.1)
     }
 }
 

@@ -39,6 +39,13 @@ pub const TLS_MODE_KEY: &str = "tlsMode";
 pub const PEER_KEY: &str = "peer";
 /// The field of an endpoint's [`DISCOVERY_METADATA`] with the SNI that selects one instance behind an east-west gateway.
 pub const SNI_KEY: &str = "server_name";
+/// The field of an endpoint's [`DISCOVERY_METADATA`] with the DNS name of its instance below a clusterset host: `INSTANCE.CLUSTER`.
+pub const HOSTNAME_KEY: &str = "hostname";
+/// The SNI with which a server calls the servers of a peer. An east-west gateway routes by it, and the control plane port offers such
+/// a client only the services for peers.
+pub const PEERING_SNI: &str = "servers.peer";
+/// The DNS domain of the Services that span clusters. Source: KEP-1645, the Multi-Cluster Services API.
+pub const CLUSTERSET_DOMAIN: &str = "clusterset.local";
 /// The field of an inbound listener's [`DISCOVERY_METADATA`] with the SPIFFE IDs of the mesh's gateways, separated by commas.
 pub const GATEWAYS_KEY: &str = "gateways";
 /// The sibling field of [`GATEWAYS_KEY`] with the request headers that pass only from those gateways, separated by
@@ -93,6 +100,23 @@ pub const OTHER_PORTS_HOST: &str = "other_ports";
 /// The name and the namespace in `NAME.NAMESPACE.svc.DOMAIN`, whatever the cluster domain is. `None` for another host.
 pub fn service_of_host(host: &str) -> Option<(&str, &str)> {
     host.split_once(".svc.")?.0.rsplit_once('.')
+}
+
+/// `NAME.NAMESPACE.svc.clusterset.local`.
+pub fn clusterset_host(name: &str, namespace: &str) -> String {
+    format!("{name}.{namespace}.svc.{CLUSTERSET_DOMAIN}")
+}
+
+/// Whether a name is a [`clusterset_host`], or lies below one.
+pub fn is_in_clusterset(name: &str) -> bool {
+    name.strip_suffix(CLUSTERSET_DOMAIN).is_some_and(|rest| rest.ends_with(".svc."))
+}
+
+/// Splits the DNS name of an instance into the instance and its host. In the clusterset domain the instance has two labels,
+/// `INSTANCE.CLUSTER`. Elsewhere it has one.
+pub fn instance_and_host(name: &str) -> Option<(&str, &str)> {
+    let (dot, _) = name.match_indices('.').nth(is_in_clusterset(name).into())?;
+    Some((&name[..dot], &name[dot + 1..]))
 }
 
 /// Followed by an address, the problem that a proxy reports about a listener that it cannot bind.

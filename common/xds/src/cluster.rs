@@ -163,6 +163,8 @@ pub struct EndpointConfig<A = SocketAddr> {
     pub is_terminating: bool,
     /// The SNI that selects it behind an east-west gateway, whose address it shares with other instances.
     pub sni: Option<String>,
+    /// `INSTANCE.CLUSTER`, if it is an instance of a headless Service that spans clusters.
+    pub hostname: Option<String>,
 }
 
 /// The identity of an endpoint within its cluster.
@@ -451,6 +453,7 @@ fn endpoint_config<A>(
         is_address_unverified: discovery.contains_key(types::names::UNVERIFIED_ADDRESS_LABEL),
         is_terminating: health == HealthStatus::Draining,
         sni: discovery.remove(SNI_KEY),
+        hostname: discovery.remove(types::names::HOSTNAME_KEY),
     })
 }
 
@@ -480,8 +483,11 @@ impl EndpointConfig {
         self.app_port.unwrap_or(self.address.port())
     }
 
-    /// The first label of its DNS name: the workload's name, or as in Kubernetes its address with dashes.
+    /// Its DNS name below its host: the [`Self::hostname`], else the workload's name, else as in Kubernetes its address with dashes.
     pub fn instance_name(&self) -> Cow<'_, str> {
+        if let Some(hostname) = &self.hostname {
+            return hostname.into();
+        }
         match self.workload.name.as_str() {
             "" => self.address.ip().to_string().replace(['.', ':'], "-").into(),
             name if name.contains('.') => name.replace('.', "-").into(),
@@ -504,6 +510,7 @@ impl<A> EndpointConfig<A> {
             is_address_unverified: self.is_address_unverified,
             is_terminating: self.is_terminating,
             sni: self.sni.clone(),
+            hostname: self.hostname.clone(),
         }
     }
 }

@@ -29,9 +29,8 @@ mod wire;
 pub use analyze::{Level, LiveMesh, Message, analyze, declared_resources, summarize};
 pub use compile::{
     AffectedProxies, ApiConfig, CompiledMesh, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources,
-    Stage, StandbyConfig, TLS_MODE_LABEL,
-    east_west::{GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT, exports, gateways},
-    hardened_for_envoy, named, roots_secret, with_network_ext_authz, with_secrets_from,
+    Stage, StandbyConfig, TLS_MODE_LABEL, east_west::exports, hardened_for_envoy, named, roots_secret,
+    with_network_ext_authz, with_secrets_from,
 };
 pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
@@ -42,9 +41,13 @@ pub use mesh::acme::{AcmeRequest, acme_requests};
 pub use mesh::agents::affected_agents;
 pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};
 pub use mesh::{
-    InstanceNameChanges, Mesh, Peer, PeerSyncState, ReadSet, ResolvedEntry, Snapshot, StaleResults, complete_entry,
-    grant_of, host_grant_name, ingress, namespace_trust, policies::jwks_urls, probe_of, recording, referenced_objects,
-    registration_entries_for, telemetry::TelemetrySettings,
+    ClustersetService, InstanceNameChanges, Mesh, Peer, PeerSyncState, ReadSet, ResolvedEntry, Snapshot, StaleResults,
+    complete_entry,
+    east_west_gateway::{self, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT},
+    grant_of, host_grant_name, ingress, namespace_trust,
+    policies::jwks_urls,
+    probe_of, recording, referenced_objects, registration_entries_for,
+    telemetry::TelemetrySettings,
 };
 pub use proxy::{NodeType, Pod, Proxy};
 pub use prune::{Deletions, Pruner};

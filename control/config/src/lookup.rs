@@ -12,8 +12,10 @@ use resources::{
 };
 
 use crate::{
-    compile::{Authorization, CompiledMesh},
-    mesh::{EndpointSource, Host, complete_proxy, registered_name, sidecars::sidecar_of},
+    compile::{Authorization, CompiledMesh, east_west::hostname, remote::imports},
+    mesh::{
+        EndpointSource, Host, complete_proxy, east_west_gateway::cluster_name, registered_name, sidecars::sidecar_of,
+    },
     proxy::{Inbound, NodeType, Pod, Proxy, TcpOutbound},
 };
 
@@ -67,7 +69,7 @@ pub struct CalledInstance<'a> {
     pub host: ServiceHost<'a>,
     /// The port of the Service that is called.
     pub port: Option<u16>,
-    /// If not, only its `InstanceName` exists.
+    /// Whether it is an endpoint of the Service now.
     pub is_registered: bool,
     /// Whether it is called by its address from another namespace. A sidecar recognizes that only after a lookup in this namespace.
     pub needs_lookup: bool,
@@ -103,7 +105,27 @@ impl CompiledMesh {
                     needs_lookup,
                 })
             });
-        by_address.or_else(by_name)
+        by_address.or_else(by_name).or_else(|| self.find_clusterset_instance(name, port, namespace))
+    }
+
+    /// The instance `INSTANCE.CLUSTER` below the clusterset host of a headless Service.
+    fn find_clusterset_instance(&self, name: &str, port: Option<u16>, namespace: &str) -> Option<CalledInstance<'_>> {
+        let (name, host) = types::names::instance_and_host(name)?;
+        let (instance, cluster) = name.split_once('.')?;
+        let host = self.registry.find(host, namespace).filter(|host| host.is_clusterset() && host.is_headless())?;
+        let is_registered = if cluster == cluster_name(&self.snapshot, self.trust_domain()) {
+            host.endpoints().into_iter().any(|(id, workload)| hostname(id, workload) == instance)
+        } else {
+            let of_cluster = imports(&self.snapshot, host).into_iter().filter(|(peer, _)| peer.name() == cluster);
+            of_cluster.flat_map(|(_, import)| &import.instances).any(|one| one.hostname == instance)
+        };
+        Some(CalledInstance {
+            name: name.to_owned(),
+            host: ServiceHost(host),
+            port,
+            is_registered,
+            needs_lookup: false,
+        })
     }
 
     /// The host that a client in `namespace` means by a name or an address.

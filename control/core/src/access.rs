@@ -71,7 +71,7 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.mesh.v1.Mesh", &["Get", "History", "Diff"], Users(Viewer)),
     (
         "meshstore.federation.v1.Federation",
-        &["GeneratePeeringToken", "Join", "ListLagging", "Verify"],
+        &["DescribeCluster", "GeneratePeeringToken", "Join", "ListLagging", "Verify"],
         Users(Administrator),
     ),
     ("meshstore.mesh.v1.Hosts", &["ListHosts", "DrainHost", "RemoveHost"], Users(Administrator)),

@@ -207,7 +207,7 @@ id: string, kind: NodeKind,
  */
 name: string, namespace: string,
 /**
- * The trust domain of another cluster; empty for this one. Services of other clusters have no page here.
+ * The name of a peer, or the trust domain of another mesh; empty for this one. Services of other clusters have no page here.
  */
 cluster: string,
 /**
@@ -571,6 +571,10 @@ trustDomain: string,
  * `connected`, `unreachable`, or `connecting` if it has never responded.
  */
 state: "connected" | "connecting" | "unreachable",
+/**
+ * `Connected`, or the first step of the peering that fails, such as `Refused`.
+ */
+reason: string,
 /**
  * The time since its last update; null if it has never responded.
  */

@@ -152,10 +152,6 @@ impl Walk<'_> {
             let transport = to.cluster.transport_of(&endpoint.transport_labels);
             let port = endpoint.address.port();
             if endpoint.is_remote_gateway() {
-                if others.insert("remote") {
-                    let text = "another cluster has endpoints, and its own policies decide there".to_owned();
-                    self.step(Stage::Authorization, Outcome::Indeterminate, text, String::new());
-                }
                 continue;
             }
             match workloads.get(&endpoint.address).filter(|(_, entry)| self.proxies.has_proxy(entry, port)) {
@@ -171,6 +167,7 @@ impl Walk<'_> {
                 None => {}
             }
         }
+        self.peers(xds, &to.cluster.name, endpoints);
     }
 
     /// Reports why a cluster has no endpoints.
@@ -224,6 +221,9 @@ impl Walk<'_> {
                     ),
                     fix,
                 )
+            } else if host.id().kind == Kind::ServiceImport {
+                let text = "no cluster that exports it has a ready workload behind an east-west gateway";
+                (text.to_owned(), "start a workload, or see 'meshstore federation status'".to_owned())
             } else {
                 let text = host.selector().map_or_else(
                     || "it lists none".to_owned(),

@@ -12,6 +12,7 @@
 mod call;
 mod endpoints;
 mod filters;
+mod peers;
 mod plan;
 mod proxies;
 mod suggest;

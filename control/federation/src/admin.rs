@@ -6,9 +6,9 @@ use ca::proof;
 use control::require_role;
 use proto::ca::{ProveRequest, proofs_client::ProofsClient};
 use proto::federation::{
-    GeneratePeeringTokenRequest, GeneratePeeringTokenResponse, JoinRequest, JoinResponse, ListLaggingRequest,
-    ListLaggingResponse, ListPeersRequest, ListPeersResponse, VerifyRequest, VerifyResponse,
-    federation_server::Federation,
+    DescribeClusterRequest, GeneratePeeringTokenRequest, GeneratePeeringTokenResponse, JoinRequest, JoinResponse,
+    ListLaggingRequest, ListLaggingResponse, ListPeersRequest, ListPeersResponse, PeerClusterInfo, VerifyRequest,
+    VerifyResponse, federation_server::Federation,
 };
 use tonic::{Request, Response, Status};
 use types::UserRole;
@@ -37,6 +37,14 @@ impl Federation for AdminService {
         let response = peering_token::join(&self.0, request.into_inner()).await?;
         let event = format!("peered with the cluster {}", response.name);
         Ok(proto::audited(response, event))
+    }
+
+    async fn describe_cluster(
+        &self,
+        request: Request<DescribeClusterRequest>,
+    ) -> Result<Response<PeerClusterInfo>, Status> {
+        require_role(&request, UserRole::Administrator)?;
+        peering_token::cluster_info(&self.0, request.into_inner().own).await.map(Response::new)
     }
 
     async fn list_peers(&self, request: Request<ListPeersRequest>) -> Result<Response<ListPeersResponse>, Status> {

@@ -1,7 +1,8 @@
 //! Checks that the CA log of a peer is append-only, and that it contains a certificate.
 //!
-//! - A rewritten CA log is reported until the peer is removed. Traffic continues, since a restored backup looks the
-//!   same.
+//! - A rewritten CA log is reported for a day. Traffic continues, since a restored backup and a lost volume look the same.
+
+use std::time::{Duration, SystemTime};
 
 use ca::{
     Time, TreeHead,
@@ -14,6 +15,9 @@ use tonic::{Code, transport::Channel};
 
 use crate::{dial, error::PeerCallError};
 
+/// How long an inconsistent tree is a problem. Its alert has to resolve, since the peer cannot undo a restore.
+const REPORT_TIME: Duration = Duration::from_hours(24);
+
 /// The last verified tree head of a peer's CA log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -24,9 +28,17 @@ pub(crate) struct VerifiedTreeHead {
     /// The last time that a tree was inconsistent with the previous one.
     #[serde(rename = "problem")]
     pub(crate) last_error: String,
+    /// When that was.
+    failed_at: Option<SystemTime>,
 }
 
 impl VerifiedTreeHead {
+    /// The last inconsistency, if it is recent. Otherwise it is empty.
+    pub(crate) fn problem(&self) -> String {
+        let is_recent = self.failed_at.is_some_and(|at| at.elapsed().unwrap_or_default() < REPORT_TIME);
+        if is_recent { self.last_error.clone() } else { String::new() }
+    }
+
     /// Requests the peer's current tree head, and a consistency proof from this one.
     pub(crate) async fn advance(&self, peer: Channel, roots: &TrustBundle) -> Result<Self, PeerCallError> {
         let mut client = ProofsClient::new(peer);
@@ -39,11 +51,12 @@ impl VerifiedTreeHead {
             response => response.map_err(|status| PeerCallError::Status(dial::reason(&status)))?,
         };
         let head = signed_head(&proofs, roots)?;
-        let last_error = match self.check_consistent(&head, &proofs) {
-            Ok(()) => self.last_error.clone(),
-            Err(error) => format!("at {}, {error}", Time::now().rfc3339()),
-        };
-        Ok(Self { size: head.size, root: head.root, last_error })
+        let mut next = Self { size: head.size, root: head.root, ..self.clone() };
+        if let Err(error) = self.check_consistent(&head, &proofs) {
+            next.last_error = format!("at {}, {error}", Time::now().rfc3339());
+            next.failed_at = Some(SystemTime::now());
+        }
+        Ok(next)
     }
 
     fn check_consistent(&self, head: &TreeHead, proofs: &ProveResponse) -> Result<(), ProofError> {

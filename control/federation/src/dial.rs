@@ -1,17 +1,17 @@
 //! Connections to the servers of other clusters.
 
-use std::time::Duration;
+use std::{error::Error, iter::successors, time::Duration};
 
 use config::Peer;
-use net::Connector;
+use net::{Connector, ConnectorError};
 use rand::seq::SliceRandom;
 use tls::{CaCertHash, ExpectedPeer};
 use tokio::time::timeout;
 use tonic::{
-    Response, Status,
+    Code, Response, Status,
     transport::{Channel, Endpoint},
 };
-use types::{Namespace, ServiceAccount, SpiffeId};
+use types::{Namespace, ServiceAccount, SpiffeId, names::PEERING_SNI};
 
 use crate::{Config, error::PeerCallError, excerpt};
 
@@ -48,6 +48,12 @@ pub(crate) async fn with_timeout<T>(call: impl Future<Output = Result<Response<T
     timeout(CALL_TIMEOUT, call).await.map_err(|_| Status::deadline_exceeded(""))?.map(Response::into_inner)
 }
 
+/// Why the first call on a connection has failed. Only the status of a broken connection has a source.
+pub(crate) fn first_call_error(status: &Status) -> PeerCallError {
+    let is_refusal = status.source().is_some() || status.code() == Code::PermissionDenied;
+    if is_refusal { PeerCallError::Refused(reason(status)) } else { PeerCallError::Status(reason(status)) }
+}
+
 /// Why a call to a peer has failed.
 pub(crate) fn reason(status: &Status) -> String {
     excerpt(&net::call_error(status))
@@ -65,6 +71,14 @@ async fn any(mut servers: Vec<String>, connector: &Connector) -> Result<Channel,
 async fn connect(server: String, connector: Connector) -> Result<Channel, PeerCallError> {
     // The connector performs the TLS handshake, whatever the scheme says.
     let endpoint = Endpoint::from_shared(format!("http://{server}")).map_err(|_| PeerCallError::Address(server))?;
-    let connected = endpoint.connect_with_connector(connector).await;
-    connected.map_err(|error| PeerCallError::Connect(excerpt(&net::connect_error(&error))))
+    endpoint.connect_with_connector(connector.with_server_name(PEERING_SNI)).await.map_err(|error| {
+        let text = excerpt(&net::connect_error(&error));
+        match successors(error.source(), |&cause| cause.source()).find_map(|cause| cause.downcast_ref()) {
+            Some(ConnectorError::Handshake { source, .. }) if tls::handshake_error(source).is_some() => {
+                PeerCallError::Untrusted(text)
+            }
+            Some(_) => PeerCallError::Connect(text),
+            None => PeerCallError::Refused(text),
+        }
+    })
 }

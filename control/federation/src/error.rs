@@ -2,6 +2,7 @@
 
 use ca::proof::ProofError;
 use control::federation::ImportError;
+use serde::{Deserialize, Serialize};
 use tls::CredentialsError;
 use types::SpiffeId;
 
@@ -15,9 +16,16 @@ pub(crate) enum PeerCallError {
     /// None of these servers accepted a connection in time.
     #[error("{0} does not respond: is a firewall blocking it?")]
     Unreachable(String),
-    /// The TCP connection or the TLS handshake failed.
+    /// The TCP connection failed, or no server completed the TLS handshake.
     #[error("{0}")]
     Connect(String),
+    /// This cluster does not accept the server's certificate.
+    #[error("{0}")]
+    Untrusted(String),
+    /// The server has denied the call, or has closed the connection after the TLS handshake. In TLS 1.3, that is when a client learns
+    /// that its certificate is rejected.
+    #[error("it does not accept this cluster ({0}): it needs a ClusterPeer with this cluster's current roots")]
+    Refused(String),
     /// The peer returned an error status, or the call timed out.
     #[error("{0}")]
     Status(String),
@@ -27,6 +35,28 @@ pub(crate) enum PeerCallError {
     /// The peer's CA log proof does not verify.
     #[error(transparent)]
     Proof(#[from] ProofError),
+}
+
+impl PeerCallError {
+    pub(crate) fn reason(&self) -> FailureReason {
+        match self {
+            Self::Untrusted(_) => FailureReason::Untrusted,
+            Self::Refused(_) => FailureReason::Refused,
+            _ => FailureReason::Unreachable,
+        }
+    }
+}
+
+/// The step at which a peering stream has failed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum FailureReason {
+    /// No server of the peer responds.
+    #[default]
+    Unreachable,
+    /// This cluster does not accept the certificate of the peer's server.
+    Untrusted,
+    /// The peer does not accept this cluster.
+    Refused,
 }
 
 /// Why a peer has not acknowledged this cluster's trust bundle.

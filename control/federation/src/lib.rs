@@ -123,9 +123,10 @@ impl Federation {
         ExpectedPeer::OwnTrustDomainOr(Namespace::system(), ServiceAccount::server())
     }
 
-    /// All services for clients of other trust domains. The control plane port must offer them no others.
+    /// All services for clients of other trust domains, and for those that an east-west gateway forwards. The control plane port must
+    /// offer them no others.
     pub fn routes_for_peers(&self) -> Routes {
-        peering::routes(&self.0)
+        peering::routes(&self.0).add_service(self.handshake())
     }
 
     /// The service for administrators.
@@ -179,15 +180,27 @@ impl Config {
         Ok(PeerTrustBundle { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, crls })
     }
 
-    fn own_servers(&self) -> Vec<String> {
-        self.directory.servers().into_values().map(|server| server.address).collect()
+    /// Where peers reach the control plane port. Empty if they cannot.
+    async fn own_servers(&self) -> Vec<String> {
+        let forwarded = self.configuration.clone().current().await.forwarded_servers();
+        if !forwarded.is_empty() {
+            return forwarded;
+        }
+        // In another Kubernetes cluster, the name of a server's pod would mean that cluster's own server.
+        let direct = self.directory.servers().into_values().map(|server| server.address);
+        direct.filter(|address| !address.contains(".svc:")).collect()
     }
 
-    /// Whether the next CA has waited long enough. An unreachable peer must not make the active CA expire.
+    /// Whether the next CA has waited long enough. An unreachable peer must not make the active CA expire, so the wait
+    /// also ends after half of the time that the active CA had left.
     fn has_waited_for_peers(&self) -> bool {
         let cas = self.issuer.ca_log().trusted_cas().unwrap_or_default();
         let mut prepared = cas.iter().filter(|one| one.phase == CaPhase::Prepared);
-        prepared.any(|one| Time::now().since(one.since) >= self.limits.peer_rotation_wait)
+        let active = cas.iter().filter(|one| one.phase == CaPhase::Active);
+        let wait = active
+            .map(|one| one.issuer_not_after.since(Time::now()))
+            .fold(self.limits.peer_rotation_wait, Duration::min);
+        prepared.any(|one| Time::now().since(one.since) >= wait)
     }
 }
 

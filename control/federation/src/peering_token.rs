@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use client::{Delete, Get, Put};
+use config::east_west_gateway::{NO_GATEWAY_HINT, default_cluster_name};
 use control::{Change, Mode};
 use prost::Message;
 use proto::federation::{
@@ -45,6 +46,7 @@ pub(crate) async fn generate(config: &Config, request: GeneratePeeringTokenReque
         trust_domain: own.trust_domain,
         ca_cert_hash: CaCertHash::of(&config.issuer.oldest_ca().map_err(unavailable)?.issuing).to_string(),
         secret: secret.to_vec().into(),
+        name: own.name,
     };
     let lease = config.store.lease_grant(ttl, None).await.map_err(unavailable)?.id;
     // The value has the expiry too, because a lease's TTL restarts with each new leader and with a restored backup.
@@ -60,11 +62,17 @@ pub(crate) async fn join(
     config: &Config,
     JoinRequest { token, name, own }: JoinRequest,
 ) -> Result<JoinResponse, Status> {
-    let (PeeringToken { servers, trust_domain, secret, .. }, ca_cert_hash) = parse(&token).ok_or_else(|| {
-        Status::invalid_argument("this is not the whole token that 'meshstore federation generate-token' has printed")
-    })?;
-    let name =
-        if name.is_empty() { trust_domain.split('.').next().unwrap_or_default().replace('_', "-") } else { name };
+    let (PeeringToken { servers, trust_domain, secret, name: suggested, .. }, ca_cert_hash) = parse(&token)
+        .ok_or_else(|| {
+            Status::invalid_argument(
+                "this is not the whole token that 'meshstore federation generate-token' has printed",
+            )
+        })?;
+    // The token of release 0.3 suggests no name.
+    let name = [name, suggested]
+        .into_iter()
+        .find(|name| !name.is_empty())
+        .unwrap_or_else(|| default_cluster_name(&trust_domain));
     check_name(&name)?;
     check_available(config, &name, &trust_domain).await?;
     let request = AcceptRequest { secret, cluster_info: Some(cluster_info(config, own).await?) };
@@ -122,7 +130,7 @@ fn parse(token: &str) -> Option<(PeeringToken, CaCertHash)> {
 
 /// This cluster's trust domain, roots and addresses, for a new peer. `given`: the addresses that the administrator has
 /// specified.
-async fn cluster_info(config: &Config, given: Option<Addresses>) -> Result<PeerClusterInfo, Status> {
+pub(crate) async fn cluster_info(config: &Config, given: Option<Addresses>) -> Result<PeerClusterInfo, Status> {
     let trust_domain = config.credentials.trust_domain().to_string();
     if trust_domain == "cluster.local" {
         return Err(Status::failed_precondition(
@@ -132,12 +140,23 @@ async fn cluster_info(config: &Config, given: Option<Addresses>) -> Result<PeerC
     }
     let mut addresses = given.unwrap_or_default();
     if addresses.servers.is_empty() {
-        addresses.servers = config.directory.clone().listed().await;
+        // A member that has just started does not know the servers yet.
+        config.directory.clone().listed().await;
+        addresses.servers = config.own_servers().await;
+    }
+    if addresses.servers.is_empty() {
+        return Err(Status::failed_precondition(format!("other clusters cannot reach this one: {NO_GATEWAY_HINT}")));
     }
     if let Some(wrong) = addresses.servers.iter().chain(&addresses.gateways).find(|address| !is_host_port(address)) {
         return Err(Status::invalid_argument(format!("{wrong:?} is not HOST:PORT")));
     }
-    Ok(PeerClusterInfo { trust_domain, roots: config.own_trust_bundle().await?.roots, addresses: Some(addresses) })
+    let name = config.configuration.clone().current().await.cluster_name();
+    Ok(PeerClusterInfo {
+        name,
+        trust_domain,
+        roots: config.own_trust_bundle().await?.roots,
+        addresses: Some(addresses),
+    })
 }
 
 fn check_name(name: &str) -> Result<(), Status> {

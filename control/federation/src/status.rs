@@ -10,7 +10,7 @@ use control::federation::FederationWatch;
 use proto::federation::{ListPeersResponse, PeerStatus};
 use serde::{Deserialize, Serialize};
 
-use crate::{KEY_PREFIX, ca_log::VerifiedTreeHead};
+use crate::{KEY_PREFIX, ca_log::VerifiedTreeHead, error::FailureReason};
 
 /// The status of the peering with a cluster, stored for all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +21,10 @@ pub(crate) struct PeeringStatus {
     pub(crate) connected: bool,
     #[serde(rename = "problem")]
     pub(crate) last_error: String,
+    /// Only valid while the stream is down.
+    pub(crate) reason: FailureReason,
+    /// One of the two clusters does not accept the other. Only a working stream resets this, since an outage restores no trust.
+    pub(crate) lacks_mutual_trust: bool,
     /// When the last update before this status arrived, in Unix seconds.
     #[serde(rename = "heard_at")]
     pub(crate) last_update_at: Option<u64>,
@@ -28,6 +32,22 @@ pub(crate) struct PeeringStatus {
 }
 
 impl PeeringStatus {
+    /// The first step that fails, and its error. `lacks_gateway`: the peer exports services, but none of its gateways is reachable.
+    fn failure(&self, lacks_gateway: bool) -> Option<(&'static str, &str)> {
+        let step = match self.reason {
+            _ if self.connected && self.last_error.is_empty() => {
+                let message = "it exports services, but has no east-west gateway that this cluster can reach";
+                return lacks_gateway.then_some(("GatewayUnreachable", message));
+            }
+            _ if self.connected => "UpdateRejected",
+            _ if self.last_error.is_empty() => "Pending",
+            FailureReason::Unreachable => "Unreachable",
+            FailureReason::Untrusted => "Untrusted",
+            FailureReason::Refused => "Refused",
+        };
+        Some((step, &self.last_error))
+    }
+
     pub(crate) fn key(peer: &str) -> String {
         format!("{KEY_PREFIX}peerings/{peer}")
     }
@@ -64,19 +84,25 @@ impl PeerStatusReader {
         let view = self.configuration.clone().current().await;
         let mut peers = Vec::new();
         for peer in view.peers() {
-            let PeeringStatus { trust_domain, connected, last_error, last_update_at, ca_log } =
-                PeeringStatus::read(&self.store, &peer).await?;
+            let status = PeeringStatus::read(&self.store, &peer).await?;
+            let imports = view.imported_hosts(&peer);
+            let failure = status.failure(!imports.is_empty() && !peer.has_reachable_gateway());
+            let (reason, problem) = failure.unwrap_or(("Connected", ""));
             peers.push(PeerStatus {
                 name: peer.name().to_owned(),
-                trust_domain,
-                connected,
-                problem: last_error,
-                lag_seconds: last_update_at.map(|at| if connected { 0 } else { now().saturating_sub(at) }),
+                trust_domain: peer.trust_domain().to_string(),
+                connected: status.connected,
+                ready: failure.is_none(),
+                reason: reason.to_owned(),
+                problem: problem.to_owned(),
+                lag_seconds: status
+                    .last_update_at
+                    .map(|at| if status.connected { 0 } else { now().saturating_sub(at) }),
                 gateways: peer.sync_state().gateways,
-                imports: view.imports(&peer).into_iter().map(|import| import.host).collect(),
+                imports,
                 exports: view.export_names(&peer),
-                ca_log_size: ca_log.size,
-                ca_log_problem: ca_log.last_error,
+                ca_log_size: status.ca_log.size,
+                ca_log_problem: status.ca_log.problem(),
             });
         }
         Ok(ListPeersResponse { peers, gateways: view.gateways() })

@@ -109,7 +109,8 @@ impl UpdateStream {
     async fn delta(&mut self, trigger: Trigger) -> Result<Update, Status> {
         self.config.read_barrier().await?;
         let mut update = Update::default();
-        let mut topology = Topology { servers: self.config.own_servers(), ..self.topology.clone().unwrap_or_default() };
+        let mut topology =
+            Topology { servers: self.config.own_servers().await, ..self.topology.clone().unwrap_or_default() };
         if matches!(trigger, Trigger::Start | Trigger::Configuration) {
             let view = self.configuration.current().await;
             let peer = peer_of(&view, &self.caller)?;

@@ -30,6 +30,8 @@ pub struct Context {
     pub configuration: watch::Receiver<Option<Arc<CompiledMesh>>>,
     /// Lists the proxies, to check whether they have acknowledged a change.
     pub proxies: AllProxies,
+    /// Reads the state of the peerings, for the status of each `ClusterPeer`.
+    pub peers: federation::PeerStatusReader,
     /// The member's certificate, which also has the name of the servers' Service, and the trust bundle.
     pub credentials: Credentials,
     /// Issues the certificates of logins.

@@ -1,7 +1,7 @@
 //! Kubernetes as one more configuration source of the store.
 //!
 //! Owns: the resources of the owner `controller/kubernetes`; in the cluster, the status of the synced objects, the Deployments of
-//!       Gateways, and the copies of the trust bundle.
+//!       Gateways, the imports of the Multi-Cluster Services API, and the copies of the trust bundle.
 //! In:   watches of the API server, admission reviews, and the service account tokens of pods.
 //! Out:  commits of the configuration, patches of pods, and the manifests of an installation.
 //!
@@ -25,6 +25,7 @@ mod proxy_flags;
 mod proxy_resources;
 pub mod rebuild;
 mod server_pod;
+mod service_imports;
 mod settings;
 mod syncer;
 mod token_review;
@@ -62,10 +63,12 @@ async fn lead(context: Arc<Context>) {
     let context = &*context;
     let work = |fence| async move {
         let (publish_failures, failures) = tokio::sync::watch::channel(context::DeployFailures::new());
+        // These futures are large. Unboxed, their copies overflow the stack of a debug build.
         tokio::select! {
-            failed = syncer::run(context, fence, failures) => failed,
-            never = gateways::run(context, &publish_failures) => match never {},
-            never = trust_bundle::run(context) => match never {},
+            failed = Box::pin(syncer::run(context, fence, failures)) => failed,
+            never = Box::pin(gateways::run(context, &publish_failures)) => match never {},
+            never = Box::pin(service_imports::run(context)) => match never {},
+            never = Box::pin(trust_bundle::run(context)) => match never {},
         }
     };
     context.store.run_as_leader(LOCK, LOCK_TTL, || async {}, work).await;

@@ -93,11 +93,29 @@ gateway:
   affinity: {}
   priorityClassName: ""
 
+# The name of this cluster among its peers: a DNS label. Empty for its trust domain, which is random.
+clusterName: ""
+
+# The gateway by which other clusters reach this one, in the namespace meshstore-east-west. Its pods have the settings of `gateway`.
+eastWestGateway:
+  enabled: false
+  replicas: 2
+  # Where peers reach it, as HOST:PORT. Empty for the addresses of its load balancer. It is needed behind NAT, and for a NodePort.
+  addresses: []
+  service:
+    type: LoadBalancer
+    # Such as those that make your cloud's load balancer internal. It must pass TCP through, without the PROXY protocol.
+    annotations: {}
+    loadBalancerClass: ""
+    loadBalancerSourceRanges: []
+
 # Which CRDs to create. Those of the Gateway API are never part of the chart.
 crds:
   meshstore: true
   # Turn this off if Istio's own CRDs are installed and the chart is rendered without a cluster, as by Argo CD.
   istio: true
+  # ServiceExport and ServiceImport, together with the east-west gateway.
+  multicluster: true
 
 # Objects for the Prometheus Operator. A Prometheus that follows the prometheus.io annotations needs none.
 prometheus:

@@ -36,12 +36,15 @@ pub struct PeeringToken {
     pub ca_cert_hash: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "4")]
     pub secret: ::prost::bytes::Bytes,
+    /// As in PeerClusterInfo.
+    #[prost(string, tag = "5")]
+    pub name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
-    /// What this cluster will call the other one. Empty means the first label of its trust domain.
+    /// What this cluster will call the other one. Empty means the name that the other one gives itself.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
@@ -54,6 +57,11 @@ pub struct JoinResponse {
     #[prost(string, tag = "2")]
     pub trust_domain: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeClusterRequest {
+    #[prost(message, optional, tag = "1")]
+    pub own: ::core::option::Option<Addresses>,
+}
 /// What a cluster sends a new peer about itself.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerClusterInfo {
@@ -64,6 +72,9 @@ pub struct PeerClusterInfo {
     pub roots: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub addresses: ::core::option::Option<Addresses>,
+    /// What it calls itself.
+    #[prost(string, tag = "4")]
+    pub name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcceptRequest {
@@ -147,6 +158,11 @@ pub struct ExportedService {
     /// The healthy workloads. Of a very large service, a sample.
     #[prost(message, repeated, tag = "6")]
     pub instances: ::prost::alloc::vec::Vec<ExportedInstance>,
+    #[prost(bool, tag = "7")]
+    pub headless: bool,
+    /// Whether the Service has `sessionAffinity: ClientIP`.
+    #[prost(bool, tag = "8")]
+    pub client_ip_affinity: bool,
 }
 /// A workload behind the gateways. With NAME as the SNI of all workloads of a port, the gateways route ID.only.NAME to this
 /// one alone, and ID.any.NAME to another one once it no longer exists.
@@ -169,6 +185,9 @@ pub struct ExportedInstance {
     /// The numbers of the service's ports that it serves.
     #[prost(uint32, repeated, tag = "5")]
     pub ports: ::prost::alloc::vec::Vec<u32>,
+    /// The first label of its DNS name. Empty unless the service is headless.
+    #[prost(string, tag = "6")]
+    pub hostname: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExportedPort {
@@ -223,7 +242,7 @@ pub struct PeerStatus {
     pub trust_domain: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub connected: bool,
-    /// Why the peering is down, or which of the peer's updates were rejected.
+    /// The error of the step in `reason`.
     #[prost(string, tag = "4")]
     pub problem: ::prost::alloc::string::String,
     /// The replication lag behind the peer: 0 while its heartbeats arrive. Missing if it has never responded.
@@ -240,9 +259,15 @@ pub struct PeerStatus {
     /// The size of the last verified tree of the peer's CA log.
     #[prost(uint64, tag = "9")]
     pub ca_log_size: u64,
-    /// Set if a consistency proof of the peer's CA log has failed.
+    /// Set for a day after a consistency proof of the peer's CA log has failed.
     #[prost(string, tag = "10")]
     pub ca_log_problem: ::prost::alloc::string::String,
+    /// Whether this cluster can call all that the peer exports.
+    #[prost(bool, tag = "11")]
+    pub ready: bool,
+    /// Connected, or the first step that fails: Pending, Unreachable, Untrusted, Refused, UpdateRejected or GatewayUnreachable.
+    #[prost(string, tag = "12")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListLaggingRequest {}
@@ -408,6 +433,36 @@ pub mod federation_client {
                 .insert(GrpcMethod::new("meshstore.federation.v1.Federation", "Join"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns what the ClusterPeer for this cluster has to say in other clusters.
+        pub async fn describe_cluster(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeClusterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeerClusterInfo>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.federation.v1.Federation/DescribeCluster",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "meshstore.federation.v1.Federation",
+                        "DescribeCluster",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the peers, and the state of each peering.
         pub async fn list_peers(
             &mut self,
@@ -512,6 +567,11 @@ pub mod federation_server {
             &self,
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
+        /// Returns what the ClusterPeer for this cluster has to say in other clusters.
+        async fn describe_cluster(
+            &self,
+            request: tonic::Request<super::DescribeClusterRequest>,
+        ) -> std::result::Result<tonic::Response<super::PeerClusterInfo>, tonic::Status>;
         /// Lists the peers, and the state of each peering.
         async fn list_peers(
             &self,
@@ -685,6 +745,51 @@ pub mod federation_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = JoinSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.federation.v1.Federation/DescribeCluster" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeClusterSvc<T: Federation>(pub Arc<T>);
+                    impl<
+                        T: Federation,
+                    > tonic::server::UnaryService<super::DescribeClusterRequest>
+                    for DescribeClusterSvc<T> {
+                        type Response = super::PeerClusterInfo;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeClusterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Federation>::describe_cluster(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeClusterSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -1175,7 +1280,7 @@ pub mod peering_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// For the servers of peers. They reach only this service and meshstore.ca.v1.Proofs.
+    /// For the servers of peers. They reach only this service, PeeringTokens and meshstore.ca.v1.Proofs.
     #[derive(Debug, Clone)]
     pub struct PeeringClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1340,7 +1445,7 @@ pub mod peering_server {
             tonic::Status,
         >;
     }
-    /// For the servers of peers. They reach only this service and meshstore.ca.v1.Proofs.
+    /// For the servers of peers. They reach only this service, PeeringTokens and meshstore.ca.v1.Proofs.
     #[derive(Debug)]
     pub struct PeeringServer<T> {
         inner: Arc<T>,

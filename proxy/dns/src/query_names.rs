@@ -5,10 +5,10 @@ pub fn port_and_host(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix('_')?.split_once("._tcp.")
 }
 
-/// The hosts that a name may belong to. An instance's name has one label more than its host, and an SRV record's has two.
+/// The hosts that a name may belong to. The names of instances and of SRV records have more labels than their host.
 pub fn possible_hosts(name: &str) -> Vec<&str> {
     let host = port_and_host(name).map_or(name, |(_, host)| host);
-    let parent = host.split_once('.').map(|(_, parent)| parent).filter(|parent| parent.contains('.'));
+    let parent = types::names::instance_and_host(host).map(|(_, parent)| parent).filter(|parent| parent.contains('.'));
     [host].into_iter().chain(parent).collect()
 }
 

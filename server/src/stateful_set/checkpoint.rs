@@ -259,7 +259,9 @@ fn is_saved(stored: &StoredResource) -> bool {
 /// security policies come first.
 fn rank(stored: &StoredResource) -> [bool; 3] {
     let kind = stored.id().kind;
-    let is_of_no_user = stored.resource.is_from_kubernetes() || stored.is_by_workload || kind.is_system_managed();
+    // Only a `PeerState` has the revocations of a peer, and its roots since a rotation.
+    let is_recoverable = kind.is_system_managed() && kind != Kind::PeerState;
+    let is_of_no_user = stored.resource.is_from_kubernetes() || stored.is_by_workload || is_recoverable;
     [is_of_no_user, stored.is_by_editor, kind.group() != Kind::AuthorizationPolicy.group()]
 }
 

@@ -44,6 +44,7 @@ async fn partition(east: &Cluster, west: &mut Cluster) {
     for _ in 0..10 {
         assert_eq!(west.call("reviews").await, "north");
     }
+    west.expect_response(EAST_REVIEWS, "503").await;
     // Meanwhile the whole west restarts, issues a certificate, and changes its routes.
     for at in 0..west.members {
         west.process(&format!("member-{at}")).kill();
@@ -80,6 +81,20 @@ async fn moving_gateway(east: &mut Cluster, west: &mut Cluster) {
     .await;
     east.process("gateway-15443").kill();
     west.expect_response(EAST_REVIEWS, "east").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manifests_peer_two_clusters_and_their_status_names_the_step_that_fails() {
+    let Some([mut east, mut west]) = Cluster::several([1, 1]).await else { return };
+    for (flag, expected) in
+        [("--advertise 10.0.0.1:1", "Unreachable"), ("--advertise 10.0.0.2:15012", "Untrusted"), ("", "Refused")]
+    {
+        west.apply(&east.admin(&format!("federation manifest {flag}")).await).await;
+        west.expect_peer_status("east", expected, |east| east["reason"] == expected).await;
+    }
+    east.apply(&west.admin("federation manifest").await).await;
+    tokio::join!(east.export_reviews(""), west.start_shop());
+    west.expect_response("reviews.default.svc.clusterset.local", "east").await;
 }
 
 /// The services also need more than one update.

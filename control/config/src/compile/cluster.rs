@@ -47,7 +47,7 @@ use super::{
     listener::{loopback_assignment, single_endpoint},
     names::{self, outbound_cluster},
     proxy_protocol::send,
-    remote::transports,
+    remote::{partition_check, transports},
     rollouts::RolloutVersion,
     wire::{any, duration, fields, from_ads, list, metadata, string_value, structure},
 };
@@ -63,6 +63,8 @@ pub(super) use http::isolate_clients;
 
 /// The timeout for new connections. Source: Istio's `connectTimeout`.
 pub(super) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+/// The same for a host with endpoints in other clusters. A broken link between clusters usually drops packets silently.
+const PEER_CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 /// The interval between DNS queries. Source: Istio's `dnsRefreshRate`.
 const DNS_REFRESH: std::time::Duration = std::time::Duration::from_mins(1);
 /// The base interval of the backoff after a failed DNS query. It grows up to the refresh rate. With Istio's default, which is the
@@ -91,6 +93,11 @@ impl Destination<'_> {
         outbound_cluster(self.port.number, version.as_deref().unwrap_or(self.subset_name()), &self.host.name)
     }
 
+    /// Whether its instances in all clusters have DNS names.
+    pub(super) fn names_instances(&self) -> bool {
+        self.host.is_clusterset() && self.host.is_headless()
+    }
+
     pub(super) fn subset_name(&self) -> &str {
         self.subset.map_or("", |subset| &subset.name)
     }
@@ -101,11 +108,12 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
     let Destination { host, policy, caller, snapshot, .. } = destination;
     let version = Version::of(destination);
     let protocol = version.protocol().unwrap_or(destination.port.protocol);
+    let check = policy.health_check.clone().or_else(|| partition_check(destination));
     let mut cluster = Cluster {
         outlier_detection: limits::outlier_detection(policy),
-        health_checks: policy.health_check.iter().map(|check| health_check(check, &host.name, protocol)).collect(),
+        health_checks: check.iter().map(|check| health_check(check, &host.name, protocol)).collect(),
         // Otherwise Envoy keeps a workload that has deregistered, as long as it passes the checks.
-        ignore_health_on_host_removal: policy.health_check.is_some(),
+        ignore_health_on_host_removal: check.is_some(),
         metadata: Some(Metadata {
             typed_filter_metadata: tcp::metadata(policy),
             ..service_metadata(&[host], destination.subset_name())
@@ -126,6 +134,9 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
         send(&mut cluster, setting.version);
     }
     let of_peers = transports(destination, transport::alpn(destination, version));
+    if !of_peers.is_empty() && configured_connect_timeout(policy, &snapshot.mesh_config).is_none() {
+        cluster.connect_timeout = Some(duration(PEER_CONNECT_TIMEOUT));
+    }
     cluster.transport_socket_matches.splice(..0, of_peers);
     cluster
 }
@@ -179,10 +190,14 @@ pub(super) fn by_sni(destination: &Destination<'_>) -> Cluster {
     }
 }
 
+fn configured_connect_timeout(policy: &Policy, mesh: &MeshConfig) -> Option<std::time::Duration> {
+    policy.pool.tcp.as_ref().and_then(|tcp| tcp.connect_timeout).or(mesh.connect_timeout).map(|value| value.0)
+}
+
 /// A cluster with its connection pool settings: those of the policy, else those of the mesh.
 fn with_pool(name: String, version: Version, policy: &Policy, mesh: &MeshConfig) -> Cluster {
     let tcp = policy.pool.tcp.clone().unwrap_or_default();
-    let connect_timeout = tcp.connect_timeout.or(mesh.connect_timeout).map_or(CONNECT_TIMEOUT, |value| value.0);
+    let connect_timeout = configured_connect_timeout(policy, mesh).unwrap_or(CONNECT_TIMEOUT);
     Cluster {
         name,
         connect_timeout: Some(duration(connect_timeout)),
@@ -336,7 +351,9 @@ fn target(port: &Port) -> u16 {
 /// The services of a cluster, in the form that Istio's telemetry reads.
 pub(super) fn service_metadata(hosts: &[&Host], subset: &str) -> Metadata {
     let service = |host: &&Host| -> Value {
-        let entries = [("host", host.name.as_str()), ("name", host.service_name()), ("namespace", host.namespace())];
+        // A Service is one service in graphs and SLOs, by whichever of its two hosts it is called.
+        let name = if host.is_clusterset() { host.stored.fqdn(host.service_name()) } else { host.name.clone() };
+        let entries = [("host", name.as_str()), ("name", host.service_name()), ("namespace", host.namespace())];
         structure(fields(entries.map(|(key, value)| (key, string_value(value)))))
     };
     let mut entries = vec![("services", list(hosts.iter().map(service).collect()))];

@@ -2,6 +2,7 @@
 //!
 //! - A gateway routes by the SNI `[SUBSET.]PORT.SERVICE.NAMESPACE.PEER.peer`, and cannot authenticate the client. So it
 //!   forwards only to proxies that terminate mutual TLS, and never to another cluster.
+//! - A gateway in a pod also forwards the SNI `servers.peer` to the control plane port.
 //! - `INSTANCE.only.` or `INSTANCE.any.` in place of the subset names one workload: see [`Fallback`].
 //! - An exported port has filter chains for each peer. They use that peer's trust bundle, and accept only its trust domain. All other
 //!   chains trust our own roots alone.
@@ -9,20 +10,19 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     iter::once,
-    net::SocketAddr,
 };
 
 use prost::Message;
 use proto::{
     envoy::config::{
         cluster::v3::Cluster,
-        endpoint::v3::{ClusterLoadAssignment, LocalityLbEndpoints},
+        endpoint::v3::{ClusterLoadAssignment, LbEndpoint, LocalityLbEndpoints},
         listener::v3::{FilterChain, Listener},
     },
-    federation::{ExportedInstance, ExportedPort, ExportedService, ExportedSubset, Gateway},
+    federation::{ExportedInstance, ExportedPort, ExportedService, ExportedSubset},
 };
 use resources::{
-    Protocol, ROOT_NAMESPACE,
+    Id, Protocol, is_dns_label,
     kinds::{
         service_export::ServiceExport,
         service_import::INSTANCES_MAX,
@@ -30,13 +30,19 @@ use resources::{
     },
     selects,
 };
+use types::{names::PEERING_SNI, pod::STATE_LABEL};
 
 use super::{
     CompiledMesh, cluster, endpoint, listener, tls,
-    wire::{duration, socket},
+    wire::{duration, ip_socket, socket},
 };
 use crate::{
-    mesh::{Host, Peer, Port, Snapshot, destination_rules::MergedRules, export_of},
+    mesh::{
+        Host, Peer, Port, Snapshot,
+        destination_rules::MergedRules,
+        east_west_gateway::{self, locality},
+        export_of, registered_name,
+    },
     proxy::Proxy,
 };
 
@@ -54,7 +60,7 @@ const INSTANCES_BYTES_MAX: usize = 48 << 10;
 pub(super) enum Fallback {
     /// It chooses another instance.
     AnyInstance,
-    /// It closes the connection: another instance might not be in the caller's subset.
+    /// It closes the connection: another instance might not be in the caller's subset, or have the name that it has called.
     None,
 }
 
@@ -95,17 +101,17 @@ impl Target<'_> {
         let endpoints = workloads
             .iter()
             .map(|(workload, port)| endpoint::plain(socket(&*workload.address, *port), workload.weight));
-        let endpoints = vec![LocalityLbEndpoints { lb_endpoints: endpoints.collect(), ..Default::default() }];
-        Cluster {
-            load_assignment: Some(ClusterLoadAssignment {
-                cluster_name: name.clone(),
-                endpoints,
-                ..Default::default()
-            }),
-            connect_timeout: Some(duration(CONNECT_TIMEOUT)),
-            metadata: Some(cluster::service_metadata(&[self.host], &self.subset)),
-            ..cluster::tcp_passthrough(name)
-        }
+        static_cluster(name, self.host, &self.subset, endpoints.collect())
+    }
+}
+
+fn static_cluster(name: String, host: &Host, subset: &str, lb_endpoints: Vec<LbEndpoint>) -> Cluster {
+    let endpoints = vec![LocalityLbEndpoints { lb_endpoints, ..Default::default() }];
+    Cluster {
+        load_assignment: Some(ClusterLoadAssignment { cluster_name: name.clone(), endpoints, ..Default::default() }),
+        connect_timeout: Some(duration(CONNECT_TIMEOUT)),
+        metadata: Some(cluster::service_metadata(&[host], subset)),
+        ..cluster::tcp_passthrough(name)
     }
 }
 
@@ -117,7 +123,7 @@ fn domain(peer: &Peer) -> String {
 fn exported_hosts(compiled: &CompiledMesh) -> impl Iterator<Item = (&Host, &ServiceExport)> {
     compiled.snapshot.all::<ServiceExport>().filter_map(|(stored, export)| {
         let host = compiled.registry.first(&stored.fqdn(&stored.id().name))?;
-        host.is_service().then_some((&**host, export))
+        (host.is_service() && host.external_name().is_none()).then_some((&**host, export))
     })
 }
 
@@ -129,6 +135,11 @@ fn with_mtls<'a>(compiled: &CompiledMesh, host: &'a Host, port: &Port) -> Vec<(&
     serving
         .filter(|(workload, number)| workload.has_ip() && endpoint::terminates_mtls(&policies, port, workload, *number))
         .collect()
+}
+
+/// Whether a host has ready workloads, of which peers can call none.
+pub(crate) fn lacks_mtls(compiled: &CompiledMesh, host: &Host) -> bool {
+    host.has_ready_endpoint() && host.ports.iter().all(|port| with_mtls(compiled, host, port).is_empty())
 }
 
 fn targets<'a>(compiled: &CompiledMesh, host: &'a Host, port: &'a Port) -> Vec<Target<'a>> {
@@ -146,7 +157,7 @@ fn targets<'a>(compiled: &CompiledMesh, host: &'a Host, port: &'a Port) -> Vec<T
 fn instance_id(workload: &WorkloadEntry) -> String {
     let WorkloadEntry { address, ports, labels, .. } = workload;
     let ports = ports.iter().map(|(name, port)| format!("{name}:{port}"));
-    let labels = labels.iter().map(|(name, value)| format!("{name}={value}"));
+    let labels = labels.iter().filter(|(name, _)| *name != STATE_LABEL).map(|(name, value)| format!("{name}={value}"));
     let fields = once(address.clone()).chain(ports).chain(labels);
     format!("i{:016x}", fields.fold(0, |hash, field| xds::xxhash(hash, field.as_bytes())))
 }
@@ -161,10 +172,13 @@ fn instances(compiled: &CompiledMesh, host: &Host) -> Vec<ExportedInstance> {
                 labels: workload.labels.clone().into_iter().filter(|(name, _)| !is_internal_label(name)).collect(),
                 locality: locality(workload),
                 weight: workload.weight,
-                ports: Vec::new(),
+                ..ExportedInstance::default()
             });
             instance.ports.push(port.number.into());
         }
+    }
+    for (id, workload) in host.endpoints().into_iter().filter(|_| host.is_headless()) {
+        instances.entry(instance_id(workload)).and_modify(|instance| instance.hostname = hostname(id, workload));
     }
     let mut size = 0;
     let fits = |instance: &ExportedInstance| {
@@ -179,8 +193,10 @@ fn instances(compiled: &CompiledMesh, host: &Host) -> Vec<ExportedInstance> {
     instances.into_iter().take(INSTANCES_MAX).take_while(fits).collect()
 }
 
-fn locality(workload: &WorkloadEntry) -> String {
-    workload.locality().0.join("/").trim_end_matches('/').to_owned()
+/// The first label of a workload's DNS name. As in Kubernetes, it is generated if the workload's own name is no DNS label.
+pub(crate) fn hostname(id: Option<&Id>, workload: &WorkloadEntry) -> String {
+    let own = id.map(|id| registered_name(id, workload)).filter(|name| is_dns_label(name));
+    own.map_or_else(|| instance_id(workload), str::to_owned)
 }
 
 /// The services that are exported to `peer`. They include no workload addresses.
@@ -206,6 +222,8 @@ pub fn exports(compiled: &CompiledMesh, peer: &Peer) -> Vec<ExportedService> {
             service_accounts: service_accounts.into_iter().filter(|name| !name.is_empty()).cloned().collect(),
             ports: host.ports.iter().map(port).collect(),
             instances: instances(compiled, host),
+            headless: host.is_headless(),
+            client_ip_affinity: host.has_client_ip_affinity(),
         }
     };
     exported_hosts(compiled).filter(|(_, export)| export.is_for(peer.name())).map(|(host, _)| service(host)).collect()
@@ -222,30 +240,20 @@ fn protocol_name(protocol: Protocol) -> &'static str {
     }
 }
 
-/// The gateways that have registered. Only their service account can receive the traffic of peers.
-pub fn gateways(snapshot: &Snapshot) -> Vec<Gateway> {
-    let workloads =
-        snapshot.all_in::<WorkloadEntry>(GATEWAY_NAMESPACE).filter_map(|stored| stored.spec::<WorkloadEntry>());
-    let gateway = |workload: &WorkloadEntry| {
-        let host = &workload.address;
-        let port = u16::try_from(*workload.ports.get(GATEWAY_PORT_NAME)?).ok()?;
-        let address =
-            host.parse().map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
-        Some(Gateway { address, locality: locality(workload), unreachable: false })
-    };
-    workloads.filter(|workload| workload.service_account == GATEWAY_SERVICE_ACCOUNT).filter_map(gateway).collect()
-}
-
 /// The listener and the clusters of `proxy`, if it is an east-west gateway.
 pub(super) fn gateway(compiled: &CompiledMesh, proxy: &Proxy) -> Option<(Listener, Vec<Cluster>)> {
-    let is_gateway = proxy.namespace == GATEWAY_NAMESPACE && proxy.service_account == GATEWAY_SERVICE_ACCOUNT;
-    let inbound = proxy.inbound.iter().find(|inbound| is_gateway && inbound.name == GATEWAY_PORT_NAME)?;
-    let stats = listener::stat_prefix("gateway", inbound.bind, inbound.port, Protocol::Tcp);
+    let address = east_west_gateway::listen_address(proxy)?;
+    let stats = listener::stat_prefix("gateway", address.ip(), address.port(), Protocol::Tcp);
     let chain =
         |names, cluster: &str| listener::chain(names, None, vec![listener::tcp(&stats, vec![(cluster.to_owned(), 1)])]);
     let peers = Peer::all(&compiled.snapshot);
     let mut chains = Vec::new();
     let mut clusters = Vec::new();
+    if let Some((host, servers)) = proxy.pod.as_ref().and_then(|_| east_west_gateway::servers(compiled)) {
+        chains.push(chain(vec![PEERING_SNI.to_owned()], PEERING_SNI));
+        let endpoint = endpoint::plain(ip_socket(servers.ip(), servers.port()), 1);
+        clusters.push(static_cluster(PEERING_SNI.to_owned(), host, "", vec![endpoint]));
+    }
     for (host, export) in exported_hosts(compiled) {
         for target in host.ports.iter().flat_map(|port| targets(compiled, host, port)) {
             // With chains for each peer, a new peer changes none, and Envoy keeps the connections of the others.
@@ -275,7 +283,7 @@ pub(super) fn gateway(compiled: &CompiledMesh, proxy: &Proxy) -> Option<(Listene
     if chains.is_empty() {
         chains.push(chain(vec![PLACEHOLDER_NAME.to_owned()], PLACEHOLDER_NAME));
     }
-    Some((listener::by_sni(inbound.bind, inbound.port, chains), clusters))
+    Some((listener::by_sni(address.ip(), address.port(), chains), clusters))
 }
 
 /// Adds filter chains to an inbound listener for the peers that one of its `hosts` is exported to. Their callers pass
@@ -305,11 +313,3 @@ fn chain_for(peer: &Peer, own: &FilterChain) -> Option<FilterChain> {
     chain.filter_chain_match.get_or_insert_default().server_names = vec![format!("*.{}", domain(peer))];
     Some(chain)
 }
-
-/// The namespace of east-west gateways.
-pub const GATEWAY_NAMESPACE: &str = ROOT_NAMESPACE;
-
-/// Their service account.
-pub const GATEWAY_SERVICE_ACCOUNT: &str = "east-west-gateway";
-/// The name under which they register their port.
-pub const GATEWAY_PORT_NAME: &str = "east-west";

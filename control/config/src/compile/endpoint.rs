@@ -28,11 +28,13 @@ use types::{
 
 use super::{
     cluster::Destination,
-    remote::add_endpoints,
+    east_west::hostname,
+    remote::{add_endpoints, imports},
     wire::{fields, metadata, number, socket, string_value},
 };
 use crate::mesh::{
     Host, Port, ResolvedTargetPort,
+    east_west_gateway::cluster_name,
     mutual_tls::{Policies, mode},
     registered_name,
     rollouts::version_of,
@@ -51,8 +53,7 @@ pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment
     let mut assignment = local_assignment(destination);
     add_endpoints(&mut assignment.endpoints, destination);
     // As kube-proxy does, fall back to the terminating pods that still serve. Source: KEP-1669.
-    let mut all = assignment.endpoints.iter().flat_map(|locality| &locality.lb_endpoints);
-    if all.all(|endpoint| endpoint.health_status() == HealthStatus::Unhealthy) {
+    if !has_healthy(&assignment.endpoints) {
         let terminating =
             by_address(destination).into_values().filter(|(workload, _)| workload.label(STATE_LABEL) == TERMINATING);
         let terminating: Vec<_> = terminating.map(|(_, endpoint)| endpoint).collect();
@@ -62,6 +63,18 @@ pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment
         }
     }
     assignment
+}
+
+pub(super) fn has_healthy(localities: &[LocalityLbEndpoints]) -> bool {
+    let mut all = localities.iter().flat_map(|locality| &locality.lb_endpoints);
+    all.any(|endpoint| endpoint.health_status() != HealthStatus::Unhealthy)
+}
+
+/// Gives an endpoint of a clusterset host the DNS name `INSTANCE.CLUSTER`.
+pub(super) fn set_hostname(endpoint: &mut LbEndpoint, instance: &str, cluster: &str) {
+    let discovery =
+        endpoint.metadata.get_or_insert_default().filter_metadata.entry(DISCOVERY_METADATA.to_owned()).or_default();
+    discovery.fields.insert(types::names::HOSTNAME_KEY.to_owned(), string_value(&format!("{instance}.{cluster}")));
 }
 
 /// Adds the terminating instances to the assignment of all instances of a host. They are `DRAINING`, and have a priority of their own, so
@@ -90,6 +103,7 @@ pub(super) fn local_assignment(destination: &Destination<'_>) -> ClusterLoadAssi
     let Destination { host, policy, caller, snapshot, .. } = destination;
     let setting = policy.locality(&snapshot.mesh_config);
     let mut priorities = BTreeMap::<(usize, Distance), BTreeMap<Locality<'_>, Vec<LbEndpoint>>>::new();
+    let spans_clusters = !imports(snapshot, host).is_empty();
     for (workload, endpoint) in by_address(destination).into_values() {
         // A caller outside Kubernetes has no node, and may call the endpoints of all nodes.
         let is_shared = |label: &&&str| caller.labels.get(**label).is_none_or(|own| own == workload.label(label));
@@ -97,8 +111,11 @@ pub(super) fn local_assignment(destination: &Destination<'_>) -> ClusterLoadAssi
         if tier > 0 && host.topology() == Topology::SameNode {
             continue;
         }
-        // As in Istio, the locality setting of a destination rule replaces the Service's `trafficDistribution`.
-        if policy.load_balancer.locality_lb_setting.is_some() {
+        if spans_clusters && !host.is_ready(workload) {
+            // Otherwise each rolling update would make a share of the calls fail over to other clusters.
+            tier = usize::MAX;
+        } else if policy.load_balancer.locality_lb_setting.is_some() {
+            // As in Istio, the locality setting of a destination rule replaces the Service's `trafficDistribution`.
             tier = 0;
         } else if !host.is_ready(workload) {
             // Among the preferred endpoints, an unready one would make a share of the calls fail over.
@@ -147,8 +164,13 @@ fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a Worklo
             && (host.resolution != Resolution::Static || workload.has_ip())
     });
     workloads.sort_by_key(|(_, workload, _)| !host.is_ready(workload));
+    let own_cluster =
+        destination.names_instances().then(|| cluster_name(destination.snapshot, destination.trust_domain));
     for (id, workload, number) in workloads {
         let mut endpoint = workload_endpoint(policies, port, id, workload, number);
+        if let Some(cluster) = &own_cluster {
+            set_hostname(&mut endpoint, &hostname(id, workload), cluster);
+        }
         // It stays an endpoint, so that callers of its address know its identity.
         if !host.is_ready(workload) {
             endpoint.health_status = HealthStatus::Unhealthy.into();

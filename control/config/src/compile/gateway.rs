@@ -87,7 +87,10 @@ pub(super) struct Gateways<'a> {
 pub(crate) fn serves(snapshot: &Snapshot, proxy: &Proxy, stored: &StoredResource, gateway: &Gateway) -> bool {
     // Its Gateway decides which namespaces a managed gateway proxy serves. Others are shared, as in Istio.
     let is_managed = proxy.labels.contains_key(MANAGED_LABEL);
+    // The chart's east-west gateway carries the traffic of all namespaces, and serves nothing else.
+    let is_east_west = proxy.pod.is_some() && crate::mesh::east_west_gateway::listen_address(proxy).is_some();
     selects(&gateway.selector, &proxy.labels)
+        && !is_east_west
         && !(is_managed && is_from_untrusted_namespace(snapshot, stored, &proxy.namespace))
 }
 

@@ -158,7 +158,10 @@ impl<'a> Router<'a> {
             return !self.is_untrusted(stored);
         }
         let candidates = host_names.candidates(name, caller, &snapshot.domain);
-        let services = candidates.iter().flat_map(|name| registry.named(name)).filter(|host| host.is_service());
+        let services = candidates
+            .iter()
+            .flat_map(|name| registry.named(name))
+            .filter(|host| host.is_service() || host.is_imported());
         let of_address = cluster_addresses.owners(name).into_iter().map(|(_, owner)| owner.namespace.as_str());
         let mut owners =
             services.map(|host| host.namespace()).chain(of_address).chain(snapshot.domain.namespace_of(name));

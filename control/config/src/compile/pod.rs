@@ -13,7 +13,7 @@ use proto::envoy::config::{
     route::v3::{RouteConfiguration, VirtualHost},
 };
 use resources::kinds::{
-    peer_authentication::MutualTlsMode, service::Service, sidecar::OutboundTrafficMode, workload_entry::WorkloadEntry,
+    peer_authentication::MutualTlsMode, sidecar::OutboundTrafficMode, workload_entry::WorkloadEntry,
 };
 use types::{
     names::{ANY_PORT, HTTP_PROXY_ROUTES, PASSTHROUGH_CLUSTER},
@@ -126,7 +126,7 @@ impl<'a> DestinationPod<'a> {
     pub(super) fn table(&self) -> RouteConfiguration {
         let address = &self.entry.address;
         // The sidecar prefers the cluster of a headless Service, and gets it by this read.
-        for host in self.hosts.iter().filter(|host| host.stored.spec::<Service>().is_some_and(Service::is_headless)) {
+        for host in self.hosts.iter().filter(|host| host.is_headless()) {
             record_read(|| Read::Clusters(host.name.clone()));
         }
         let policies = self.compiled.peer_authentications.of(self.namespace);

@@ -3,7 +3,7 @@
 //! - The endpoint of an instance has the address of a gateway, and an SNI of its own. Envoy keeps one endpoint for each
 //!   address, so its endpoints are the gateways themselves.
 //! - They follow all local endpoints in priority: first the reachable ones, and among those the nearest.
-//! - Only this cluster's own `ServiceExport` merges a service with those of peers. A peer cannot cause that.
+//! - Only this cluster's own `ServiceExport` merges a Service's own host with the services of peers. A peer cannot cause that.
 //! - The caller's TLS terminates at the peer's workload, which must present an identity of that peer and of the service's
 //!   namespace.
 
@@ -14,14 +14,15 @@ use std::{
 
 use proto::envoy::config::{
     cluster::v3::cluster::TransportSocketMatch,
+    core::v3::HealthStatus,
     endpoint::v3::{LbEndpoint, LocalityLbEndpoints},
 };
 use resources::{
-    Id, Kind, Protocol, Resolution,
+    Protocol, Resolution,
     kinds::{
         destination_rule::Locality,
+        health_check::HealthCheck,
         peer_state::PeerGateway,
-        service_export::ServiceExport,
         service_import::{ImportedInstance, ImportedSubset, ServiceImport},
         workload_entry::WorkloadEntry,
     },
@@ -67,18 +68,26 @@ pub(crate) fn imports<'a>(snapshot: &'a Snapshot, host: &'a Host) -> Vec<(Peer, 
     if let Some((_, peer)) = ServiceImport::service_and_peer(id) {
         return Peer::named(snapshot, peer).zip(host.stored.spec()).into_iter().collect();
     }
-    if !host.is_service() || host.resolution != Resolution::Static {
+    if !(host.is_service() || host.is_clusterset()) || host.resolution != Resolution::Static {
         return Vec::new();
     }
-    let export = snapshot.get_for_merge(&Id { kind: Kind::ServiceExport, ..id.clone() });
-    let Some(export) = export.and_then(|stored| stored.spec::<ServiceExport>()).filter(|export| export.merge) else {
+    let (export, imports) = snapshot.exports_of(id, &host.name);
+    if host.is_service() && !export.is_some_and(|export| export.merge) {
         return Vec::new();
-    };
-    let merged = |peer: Peer| {
-        let import = snapshot.get_for_merge(&ServiceImport::id(&id.namespace, &id.name, peer.name()))?.spec()?;
-        export.is_for(peer.name()).then_some((peer, import))
-    };
-    Peer::all(snapshot).into_iter().filter_map(merged).collect()
+    }
+    imports.into_iter().filter_map(|(peer, import)| Some((Peer::named(snapshot, peer)?, import))).collect()
+}
+
+/// The health check that makes calls fail fast, if their only endpoints are behind gateways that the control plane cannot reach.
+///
+/// Without it, each call over a link that drops packets would wait for a timeout. The endpoints are not simply removed, because
+/// the proxy may have a route that the control plane lacks, and the link may return while the control plane is down.
+pub(super) fn partition_check(destination: &Destination<'_>) -> Option<HealthCheck> {
+    let mut serving = serving(destination);
+    serving.retain(|remote| !remote.endpoints(destination).is_empty());
+    let is_cut_off = !serving.is_empty() && !serving.iter().any(|remote| remote.peer.has_reachable_gateway());
+    (is_cut_off && !endpoint::has_healthy(&endpoint::local_assignment(destination).endpoints))
+        .then(HealthCheck::default)
 }
 
 /// The peers that have the port of `destination`.
@@ -127,11 +136,17 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
     let mut taken: BTreeSet<_> = workloads
         .filter_map(|one| Some((SocketAddr::new(one.address.parse().ok()?, destination.port.at(one)?), None)))
         .collect();
+    let has_alternative =
+        endpoint::has_healthy(local) || serving.iter().any(|remote| remote.peer.has_reachable_gateway());
     let mut priorities = BTreeMap::<_, BTreeMap<Locality<'_>, Vec<LbEndpoint>>>::new();
     for remote in &serving {
         for endpoint in remote.endpoints(destination) {
             let RemoteEndpoint { gateway, instance, .. } = endpoint;
-            let fallback = if destination.subset.is_some() { Fallback::None } else { Fallback::AnyInstance };
+            let hostname = instance
+                .map(|instance| instance.hostname.as_str())
+                .filter(|name| !name.is_empty() && destination.names_instances());
+            let fallback =
+                if destination.subset.is_some() || hostname.is_some() { Fallback::None } else { Fallback::AnyInstance };
             let server_name = instance.map(|instance| fallback.server_name(&instance.id, &remote.subset.server_name));
             let Ok(address) = gateway.address.parse() else { continue };
             if !taken.insert((address, server_name.clone())) {
@@ -150,6 +165,13 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
                 let workload = WorkloadEntry { labels: instance.labels.clone(), ..WorkloadEntry::default() };
                 let (name, labels) = endpoint::telemetry_metadata("", destination.host.namespace(), &workload);
                 compiled.metadata.get_or_insert_default().filter_metadata.insert(name.to_owned(), labels);
+            }
+            if let Some(hostname) = hostname {
+                endpoint::set_hostname(&mut compiled, hostname, remote.peer.name());
+                // The application chooses among the instances that DNS returns, so priorities do not keep it from this one.
+                if gateway.unreachable && has_alternative {
+                    compiled.set_health_status(HealthStatus::Unhealthy);
+                }
             }
             localities.entry(Locality::parse(locality)).or_default().push(compiled);
         }

@@ -1,5 +1,6 @@
 //! Compiles configurations and checks the fields of the encoded resources.
 
+mod clusterset;
 mod istio_parity;
 
 use std::net::Ipv4Addr;

@@ -21,7 +21,7 @@ use types::{ClusterDomain, Revision};
 
 use crate::{
     compile::{CompiledMesh, remote::imports},
-    mesh::{Host, Port, registered_name},
+    mesh::{Host, Peer, Port, east_west_gateway::host_port, export_of, registered_name},
 };
 use effects::{DescribedService, services_at};
 
@@ -150,6 +150,11 @@ impl MeshDescription {
         self.compiled().map(|compiled| compiled.snapshot.domain.clone()).unwrap_or_default()
     }
 
+    /// The peers of this cluster, ordered by name.
+    pub fn peers(&self) -> Vec<Peer> {
+        self.compiled().map(|compiled| Peer::all(&compiled.snapshot)).unwrap_or_default()
+    }
+
     /// All services, by namespace and name.
     pub fn services(&self) -> Arc<Vec<ServiceDescription>> {
         let Some(compiled) = self.compiled() else { return Arc::default() };
@@ -157,7 +162,8 @@ impl MeshDescription {
         match &*known {
             Some((revision, services)) if *revision == compiled.revision() => services.clone(),
             _ => {
-                let mut services: Vec<_> = compiled.registry.all().map(|host| service(host, &compiled)).collect();
+                let hosts = compiled.registry.all().filter(|host| !host.is_clusterset());
+                let mut services: Vec<_> = hosts.map(|host| service(host, &compiled)).collect();
                 services.sort_by(|left, right| (&left.namespace, &left.name).cmp(&(&right.namespace, &right.name)));
                 let services = Arc::new(services);
                 *known = Some((compiled.revision(), services.clone()));
@@ -281,24 +287,23 @@ fn endpoints(host: &Host) -> Vec<EndpointDescription> {
         EndpointDescription {
             workload: id.map(|id| registered_name(id, workload).to_owned()).unwrap_or_default(),
             version: workload.labels.get("version").cloned().unwrap_or_default(),
-            addresses: ports.map(|port| address(&workload.address, port)).collect(),
+            addresses: ports.map(|port| host_port(&workload.address, port)).collect(),
         }
     });
     endpoints.collect()
 }
 
-/// One endpoint for each other cluster that has workloads for the host.
+/// One endpoint for each other cluster that has workloads for the host. An exported Service also gets those of its clusterset host,
+/// because the calls to both hosts count as its own.
 fn peers<'a>(host: &'a Host, compiled: &'a CompiledMesh) -> impl Iterator<Item = EndpointDescription> {
-    let imports = imports(&compiled.snapshot, host).into_iter();
+    let clusterset = export_of(&compiled.snapshot, host)
+        .and_then(|_| compiled.registry.first(&types::names::clusterset_host(host.service_name(), host.namespace())));
+    let imports = imports(&compiled.snapshot, clusterset.map_or(host, Arc::as_ref)).into_iter();
     imports.filter(|(_, import)| import.has_endpoints()).map(|(peer, _)| EndpointDescription {
         workload: String::new(),
         version: format!("cluster {}", peer.name()),
         addresses: peer.gateways().iter().map(|gateway| gateway.address.clone()).collect(),
     })
-}
-
-fn address(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 fn resource(stored: &StoredResource, effect: String) -> ResourceDescription {

@@ -28,6 +28,7 @@ use super::{
 fn service_of(stored: &StoredResource) -> Option<Id> {
     let name = match stored.id().kind {
         Kind::Service | Kind::Endpoints => &stored.id().name,
+        Kind::ServiceImport if stored.spec::<Service>().is_some() => &stored.id().name,
         Kind::EndpointSlice => stored.resource.labels.get(SERVICE_LABEL)?,
         _ => return None,
     };

@@ -6,7 +6,11 @@ use resources::{
     StoredResource, covers,
     kinds::{instance_name::InstanceName, virtual_service::VirtualService},
 };
-use types::{ClusterDomain, virtual_ip};
+use types::{
+    ClusterDomain,
+    names::{clusterset_host, is_in_clusterset},
+    virtual_ip,
+};
 
 use super::{ChangedResource, Changes, Host, OrderedMap, Read, hosts::declared_hosts, record_read};
 
@@ -145,9 +149,10 @@ fn domains_of(host: String, domain: &ClusterDomain) -> Vec<String> {
     let service = host.strip_suffix(domain.as_str()).and_then(|name| name.strip_suffix(".svc.")?.split_once('.'));
     match service {
         Some((_, rest)) => vec![format!("*.{rest}"), format!("*.{rest}.svc"), format!("*.{rest}.svc.{domain}")],
-        // The same for the services of another cluster, `SERVICE.NAMESPACE.PEER.mesh`.
+        // The same for the services of other clusters.
         None => match host.split('.').collect::<Vec<_>>()[..] {
             [_, namespace, peer, "mesh"] => vec![format!("*.{namespace}.{peer}.mesh")],
+            [_, namespace, _, _, _] if is_in_clusterset(&host) => vec![clusterset_host("*", namespace)],
             _ => vec![host],
         },
     }

@@ -3,15 +3,25 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use resources::{
-    Protocol, Resolution, Spec, StoredResource,
+    Id, Kind, Protocol, Resolution, Spec, StoredResource,
     kinds::{
         service::{EXPORT_TO, Service, TargetPort},
         service_entry::ServiceEntry,
         service_import::{ImportedPort, ServiceImport},
     },
 };
+use types::{ClusterDomain, names::clusterset_host};
 
 use super::{EndpointSource, Host, Port, ResolvedTargetPort, namespace_trust::namespace_local_export_to};
+
+/// The host of a Service, or of a derived resource of [`super::clusterset`].
+pub(super) fn service_host_name(id: &Id, domain: &ClusterDomain) -> String {
+    if id.kind == Kind::ServiceImport {
+        clusterset_host(&id.name, &id.namespace)
+    } else {
+        domain.fqdn(&id.name, &id.namespace)
+    }
+}
 
 fn service_host(stored: &Arc<StoredResource>, service: &Service) -> Host {
     let id = stored.id();
@@ -35,7 +45,7 @@ fn service_host(stored: &Arc<StoredResource>, service: &Service) -> Host {
     });
     let export_to = stored.resource.annotations.get(EXPORT_TO);
     Host {
-        name: stored.fqdn(&id.name),
+        name: service_host_name(id, &stored.domain),
         ports: ports.chain(web).collect(),
         source: if is_alias { EndpointSource::Inline } else { EndpointSource::Selector(service.selector.clone()) },
         resolution: if is_alias { Resolution::Dns } else { Resolution::Static },

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use resources::kinds::service_export::merged_host;
+use resources::kinds::service_export::shared_service;
+use types::names::clusterset_host;
 
 use super::{
     Changes, Read, ServiceRegistry, Snapshot, attachments,
     cluster_addresses::ClusterAddresses,
+    clusterset,
     destination_rules::{Caller, DestinationRules},
     gateway_service_accounts::GatewayServiceAccounts,
     host_names::HostNames,
@@ -51,6 +53,7 @@ impl Mesh {
         let earlier = earlier.filter(|earlier| !snapshot.visibility_changed(&earlier.snapshot));
         let before = earlier.unwrap_or(&empty);
         let mut changed = snapshot.differences(&before.snapshot);
+        changed.extend(clusterset::derived_changes(&changed, &before.snapshot, &snapshot));
         snapshot.apply_visibility(&mut changed);
         let mut mesh = Self { snapshot, ..before.clone() };
         let history = Arc::make_mut(&mut mesh.changes);
@@ -68,8 +71,9 @@ impl Mesh {
             history.change(Read::Kind(change.key.kind));
             history.change(Read::KindIn(change.key.kind, change.key.namespace.clone()));
             history.change(Read::Resource(change.key.clone()));
-            if let Some(host) = merged_host(&change.key, &mesh.snapshot.domain) {
-                history.change(Read::Host(host));
+            if let Some(name) = shared_service(&change.key) {
+                history.change(Read::Host(mesh.snapshot.domain.fqdn(name, &change.key.namespace)));
+                history.change(Read::Host(clusterset_host(name, &change.key.namespace)));
             }
             instance_names::record_change(&mesh.snapshot, &change.key, history);
         }

@@ -7,7 +7,9 @@ pub(crate) mod acme;
 pub(crate) mod agents;
 mod attachments;
 pub(crate) mod cluster_addresses;
+mod clusterset;
 pub(crate) mod destination_rules;
+pub mod east_west_gateway;
 mod endpoints;
 pub(crate) mod gateway_api;
 mod gateway_service_accounts;
@@ -37,6 +39,7 @@ mod workload_addresses;
 mod workload_groups;
 
 pub(crate) use attachments::{Attached, ByAge};
+pub use clusterset::ClustersetService;
 pub(crate) use endpoints::listing_service;
 pub use identities::{ResolvedEntry, grant_of, host_grant_name, registration_entries_for};
 pub use indexed::Mesh;

@@ -39,7 +39,7 @@ pub(crate) fn is_tenant_of_other(snapshot: &Snapshot, stored: &StoredResource, o
         || own != owner && snapshot.all_in::<EditorGrant>(own).next().is_some()
 }
 
-/// The `exportTo` of a service entry's host that lies in the cluster domain, or covers it. `None` if the entry's own, `export_to`, applies.
+/// The `exportTo` of a service entry's host that lies in the cluster domain or the clusterset domain, or covers it. `None` if the entry's own, `export_to`, applies.
 ///
 /// A pod's resolver tries such names first, as `web.shop.cluster.local` for `web.shop`. No label overrides this, so
 /// that the hosts do not depend on the Namespaces.
@@ -52,9 +52,9 @@ pub(super) fn namespace_local_export_to(
     if !entry.resource.is_from_kubernetes() || own == ROOT_NAMESPACE || entry.domain.namespace_of(host) == Some(own) {
         return None;
     }
-    let cluster = format!("*.{}", entry.domain);
+    let domains = [entry.domain.as_str(), types::names::CLUSTERSET_DOMAIN].map(|domain| format!("*.{domain}"));
     let only = if visible(export_to, own, own) { "." } else { "~" };
-    (covers(&cluster, host) || covers(host, &cluster)).then(|| vec![only.to_owned()])
+    domains.iter().any(|domain| covers(domain, host) || covers(host, domain)).then(|| vec![only.to_owned()])
 }
 
 fn find<'a>(snapshot: &'a Snapshot, namespace: &str) -> Option<&'a Resource> {

@@ -47,10 +47,14 @@ impl Peer {
         snapshot.all::<ClusterPeer>().filter_map(|(stored, _)| Self::named(snapshot, &stored.id().name)).collect()
     }
 
-    /// The peer with this name.
+    /// The peer with this name. `None` also if an older peer has its trust domain, since Kubernetes accepts such a conflict.
     pub fn named(snapshot: &Snapshot, name: &str) -> Option<Self> {
         let declared = snapshot.get(&peer_id(Kind::ClusterPeer, name))?.clone();
         let trust_domain = TrustDomain::parse(&declared.spec::<ClusterPeer>()?.trust_domain).ok()?;
+        let mut others = snapshot.all::<ClusterPeer>();
+        if others.any(|(other, spec)| spec.trust_domain == trust_domain.as_str() && other.age() < declared.age()) {
+            return None;
+        }
         Some(Self { declared, state: snapshot.get(&peer_id(Kind::PeerState, name)).cloned(), trust_domain })
     }
 
@@ -133,6 +137,11 @@ impl Peer {
         }
     }
 
+    /// Whether any of its gateways has passed the last probe of this cluster's control plane.
+    pub fn has_reachable_gateway(&self) -> bool {
+        self.gateways().iter().any(|gateway| !gateway.unreachable)
+    }
+
     /// Its roots and its CRLs, PEM.
     pub(crate) fn trust_bundle(&self) -> (&str, &str) {
         self.state().map_or((&self.spec().roots, ""), |state| (&state.roots, &state.revocations))
@@ -152,7 +161,9 @@ impl Peer {
     }
 
     fn state(&self) -> Option<&PeerState> {
-        self.state.as_ref()?.spec::<PeerState>().filter(|state| state.first_roots == self.spec().roots)
+        // After a rotation, an administrator may update the `ClusterPeer` to the roots that the peer has sent already.
+        let is_current = |state: &&PeerState| [&state.first_roots, &state.roots].contains(&&self.spec().roots);
+        self.state.as_ref()?.spec::<PeerState>().filter(is_current)
     }
 }
 

@@ -12,16 +12,17 @@ use resources::{
     kinds::{
         service::{Service, Topology},
         service_entry::ServiceEntry,
+        service_import::ServiceImport,
         workload_entry::{WorkloadEntry, app_ports},
     },
     selects, visible,
 };
 
 use super::{
-    ChangedResource, Changes, OrderedMap, Read, Snapshot,
+    ChangedResource, Changes, ClustersetService, OrderedMap, Read, Snapshot,
     cluster_addresses::ClusterAddresses,
     endpoints::{self, with_all_labels},
-    hosts::{declared_hosts, merge_entries},
+    hosts::{declared_hosts, merge_entries, service_host_name},
     record_read,
 };
 
@@ -96,12 +97,28 @@ impl Host {
 
     /// The name of a `Service`, or the host of a `ServiceEntry`, which may have several.
     pub(crate) fn service_name(&self) -> &str {
-        if self.is_service() { &self.stored.id().name } else { &self.name }
+        if self.is_service() || self.is_clusterset() { &self.stored.id().name } else { &self.name }
     }
 
-    /// Whether it is a service of another cluster.
+    /// Whether it is a service of another cluster, or one that spans clusters.
     pub(crate) fn is_imported(&self) -> bool {
         self.stored.id().kind == Kind::ServiceImport
+    }
+
+    /// Whether it is a host of [`super::clusterset`].
+    pub(crate) fn is_clusterset(&self) -> bool {
+        self.is_imported() && self.stored.spec::<Service>().is_some()
+    }
+
+    /// Whether DNS returns its instances, and no virtual IP.
+    pub(crate) fn is_headless(&self) -> bool {
+        self.stored.spec::<Service>().is_some_and(Service::is_headless)
+    }
+
+    /// Whether its Service, here or in a peer, has `sessionAffinity: ClientIP`.
+    pub(crate) fn has_client_ip_affinity(&self) -> bool {
+        self.stored.spec::<Service>().is_some_and(|service| service.kube_proxy.client_ip_affinity)
+            || self.stored.spec::<ServiceImport>().is_some_and(|import| import.client_ip_affinity)
     }
 
     /// Whether it is a Service, which also has shorter names.
@@ -137,6 +154,10 @@ impl Host {
     pub(crate) fn is_ready(&self, workload: &WorkloadEntry) -> bool {
         !workload.labels.contains_key(types::pod::STATE_LABEL)
             || self.stored.spec::<Service>().is_some_and(|service| service.publish_not_ready_addresses)
+    }
+
+    pub(crate) fn has_ready_endpoint(&self) -> bool {
+        self.endpoints().iter().any(|(_, workload)| self.is_ready(workload))
     }
 
     /// Its endpoints, also unready ones, but no [terminating](Self::terminating) ones. Those that are resources of their own have a name.
@@ -191,7 +212,7 @@ impl Host {
 /// All hosts of a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServiceRegistry {
-    /// By name. Several namespaces may declare the same host. Services come first, then the oldest resource.
+    /// By name. Several namespaces may declare the same host. A Service or an import comes first, then the oldest service entry.
     hosts: OrderedMap<String, Vec<Arc<Host>>>,
     /// The names of the hosts that select workloads.
     selecting: OrderedMap<SelectorKey, ()>,
@@ -260,12 +281,15 @@ impl ServiceRegistry {
 
     /// Gives Services the addresses of their endpoint slices.
     fn list_workloads(&mut self, snapshot: &Snapshot, changed: &[ChangedResource], addresses: &ClusterAddresses) {
-        for id in endpoints::affected_services(snapshot, changed) {
-            let name = snapshot.domain.fqdn(&id.name, &id.namespace);
-            let mut declared = self.hosts.get(&name).cloned().unwrap_or_default();
-            if let Some(host) = declared.iter_mut().find(|host| *host.stored.id() == id) {
-                Arc::make_mut(host).listed = endpoints::listed_workloads(snapshot, &id, addresses);
-                self.hosts.insert(name, declared);
+        for service in endpoints::affected_services(snapshot, changed) {
+            let clusterset = ClustersetService::find(snapshot, &service).map(|found| (found.id, found.local.is_some()));
+            for (id, has_local) in [(service.clone(), true)].into_iter().chain(clusterset) {
+                let name = service_host_name(&id, &snapshot.domain);
+                let mut declared = self.hosts.get(&name).cloned().unwrap_or_default();
+                if let Some(host) = declared.iter_mut().find(|host| has_local && *host.stored.id() == id) {
+                    Arc::make_mut(host).listed = endpoints::listed_workloads(snapshot, &service, addresses);
+                    self.hosts.insert(name, declared);
+                }
             }
         }
     }
@@ -293,7 +317,8 @@ impl ServiceRegistry {
         declared.sort_by(|left, right| {
             let left = &left.stored;
             let right = &right.stored;
-            (left.id().kind, left.age()).cmp(&(right.id().kind, right.age()))
+            let is_entry = |stored: &StoredResource| stored.id().kind == Kind::ServiceEntry;
+            (is_entry(left), left.age()).cmp(&(is_entry(right), right.age()))
         });
         self.hosts.insert(name, merge_entries(declared));
     }
@@ -461,7 +486,8 @@ impl ServiceRegistry {
         self.hosts.values().flatten()
     }
 
-    /// The hosts that select workloads of `namespace` with these labels, ordered by name.
+    /// The hosts that select workloads of `namespace` with these labels, ordered by name. A clusterset host would only repeat
+    /// its Service, and is left out.
     pub(crate) fn serving(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<&Arc<Host>> {
         let names = labels.iter().flat_map(|(label, value)| {
             record_read(|| Read::Selector {
@@ -473,6 +499,6 @@ impl ServiceRegistry {
         });
         let names: std::collections::BTreeSet<_> = names.collect();
         let declared = names.into_iter().filter_map(|name| self.hosts.get(name)).flatten();
-        declared.filter(|host| host.selects(namespace, labels)).collect()
+        declared.filter(|host| host.selects(namespace, labels) && !host.is_clusterset()).collect()
     }
 }

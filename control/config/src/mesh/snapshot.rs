@@ -11,7 +11,8 @@ use resources::{
         config_map::{self, MeshConfig},
         namespace::{CLUSTER_DOMAIN_ANNOTATION, KUBE_SYSTEM},
         secret::Secret,
-        service_export::merged_host,
+        service_export::ServiceExport,
+        service_import::ServiceImport,
         sidecar::{OutboundTrafficMode, OutboundTrafficPolicy},
     },
 };
@@ -218,11 +219,19 @@ impl Snapshot {
         self.get(&Id::new(Kind::Secret, namespace, name))?.spec()
     }
 
-    /// An export or an import. It counts as a part of the Service that it may be merged with, so that one changes one host.
-    pub(crate) fn get_for_merge(&self, id: &Id) -> Option<&Arc<StoredResource>> {
-        let host = merged_host(id, &self.domain)?;
-        record_read(|| Read::Host(host));
-        self.kinds.get(&id.kind)?.get(id)
+    /// The local export with the namespace and name of `id`, and the imports of that name with their peers. The export's `to` limits
+    /// those peers. They all count as a part of `host`, so that a change of one recompiles only the hosts of its name.
+    pub(crate) fn exports_of(&self, id: &Id, host: &str) -> (Option<&ServiceExport>, Vec<(&str, &ServiceImport)>) {
+        record_read(|| Read::Host(host.to_owned()));
+        let exports = self.kinds.get(&Kind::ServiceExport);
+        let export =
+            exports.and_then(|all| all.get(&Id { kind: Kind::ServiceExport, ..id.clone() })?.spec::<ServiceExport>());
+        let first = ServiceImport::id(&id.namespace, &id.name, "");
+        let from_first = self.kinds.get(&Kind::ServiceImport).into_iter().flat_map(|all| all.from(&first));
+        let imports = from_first.map_while(|(import, stored)| {
+            import.name.strip_prefix(&first.name).filter(|_| import.namespace == id.namespace).zip(stored.spec())
+        });
+        (export, imports.filter(|(peer, _)| export.is_none_or(|export| export.is_for(peer))).collect())
     }
 
     /// The resources that attach to `parent`, the oldest first.

@@ -225,6 +225,8 @@ pub const RESOURCES: &[(&str, &str, &[&str])] = &[
             "action: DENY, targetRefs: [{kind: Service, name: a}], rules: [{to: [{operation: {methods: [GET]}}]}]",
         ],
     ),
+    ("meshstore.io/v1/ServiceExport", "default/a", &["", "merge: true", "to: [north]"]),
+    ("meshstore.io/v1/ServiceExport", "default/b", &[""]),
 ];
 
 /// The resource of a row, with one of its specs.

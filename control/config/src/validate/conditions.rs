@@ -2,7 +2,7 @@
 //!
 //! - They are computed when they are read, so they are always those of the current revision, and cost no write.
 //! - Gateway API kinds have the status that their standard defines. An `AcmeCertificate` has `Ready`. All others have `Accepted` and `ResolvedRefs`,
-//!   a `Rollout` also `Promoted`, and a security policy from Kubernetes also `Enforced`.
+//!   a `Rollout` also `Promoted`, and a security policy from Kubernetes also `Enforced`. For exports, see [`super::export_conditions`].
 
 use std::{cell::RefCell, collections::HashMap};
 
@@ -88,6 +88,9 @@ impl<'a> Conditions<'a> {
         ];
         conditions.extend(self.promoted(id, generation));
         conditions.extend(self.enforced(id, generation));
+        for (kind, is_true, reason, message) in super::export_conditions::of(self.compiled, id) {
+            conditions.push(condition_with(generation, kind, is_true, reason, &message));
+        }
         json!({"conditions": conditions})
     }
 
@@ -145,7 +148,11 @@ impl<'a> Conditions<'a> {
 
 /// A condition that is true unless there are `messages`.
 fn condition(generation: i64, kind: &str, reason: &str, messages: &[String]) -> Value {
-    let (status, reason) = if messages.is_empty() { ("True", kind) } else { ("False", reason) };
-    let message = messages.join("; ");
+    let reason = if messages.is_empty() { kind } else { reason };
+    condition_with(generation, kind, messages.is_empty(), reason, &messages.join("; "))
+}
+
+fn condition_with(generation: i64, kind: &str, is_true: bool, reason: &str, message: &str) -> Value {
+    let status = if is_true { "True" } else { "False" };
     json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": generation})
 }

@@ -10,6 +10,7 @@ mod dependents;
 #[cfg(test)]
 mod documentation;
 mod empty_subsets;
+mod export_conditions;
 mod mesh_wide_mtls;
 mod mtls_conflicts;
 mod proxyless;

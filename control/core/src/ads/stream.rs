@@ -327,7 +327,10 @@ impl<F: XdsVariant> Connection<F> {
         if self.config.log.allows(self.open.quota_identity()) {
             info!(peer = %self.peer(), node = %proxy.id, protocol = ?F::PROTOCOL, revision = %compiled.revision(), "proxy connected");
             let domain = &compiled.snapshot.domain;
-            if service_of_host(&proxy.id).is_some() && !proxy.id.ends_with(&format!(".svc.{domain}")) {
+            if proxy.pod.is_none()
+                && service_of_host(&proxy.id).is_some()
+                && !proxy.id.ends_with(&format!(".svc.{domain}"))
+            {
                 warn!(node = %proxy.id, %domain, "the proxy has another cluster domain than the mesh: start it with --cluster-domain");
             }
         }

@@ -23,8 +23,6 @@ pub struct Import {
     id: Id,
     /// `NAMESPACE/NAME`, as the peer calls it.
     pub service: String,
-    /// The name by which this cluster's workloads call it.
-    pub host: String,
     /// The peer's digest of its content.
     pub digest: String,
     /// The number of its ports, subsets, service accounts and ports of instances. Each takes memory on every member.
@@ -44,7 +42,6 @@ impl Import {
         Some(Self {
             id: id.clone(),
             service: format!("{}/{service}", id.namespace),
-            host: ServiceImport::host_name(id)?,
             digest: import.digest.clone(),
             items: import.service_accounts.len()
                 + ports.chain(instances).sum::<usize>()
@@ -68,8 +65,8 @@ fn port(ExportedPort { number, name, protocol, subsets }: ExportedPort) -> Impor
     ImportedPort { number, name, protocol, subsets: subsets.into_iter().map(subset).collect() }
 }
 
-fn instance(ExportedInstance { id, labels, locality, weight, ports }: ExportedInstance) -> ImportedInstance {
-    ImportedInstance { id, labels, locality, weight, ports }
+fn instance(ExportedInstance { id, labels, locality, weight, ports, hostname }: ExportedInstance) -> ImportedInstance {
+    ImportedInstance { id, labels, locality, weight, ports, hostname }
 }
 
 /// The services of `peer` in the store, which may be ahead of this member's configuration.
@@ -98,10 +95,11 @@ pub fn put_import(peer: &Peer, service: ExportedService) -> Result<(Import, Chan
 
 /// The valid `ServiceImport` of a service of the peer with this name.
 pub(crate) fn service_import(peer: &str, service: ExportedService) -> Result<Resource, ImportError> {
-    let ExportedService { namespace, name, digest, service_accounts, ports, instances } = service;
+    let ExportedService { namespace, name, digest, service_accounts, ports, instances, headless, client_ip_affinity } =
+        service;
     let ports = ports.into_iter().map(port).collect();
     let instances = instances.into_iter().map(instance).collect();
-    let import = ServiceImport { digest, service_accounts, ports, instances };
+    let import = ServiceImport { digest, service_accounts, ports, instances, headless, client_ip_affinity };
     let import = Resource::new(ServiceImport::id(&namespace, &name, peer), Spec::ServiceImport(import));
     let json = import.to_json();
     if json.len() > BYTES_MAX {

@@ -12,11 +12,14 @@ pub(crate) mod imports;
 use std::sync::Arc;
 
 use client::{Compare, Comparison};
-use config::{CompiledMesh, Peer};
+use config::{CompiledMesh, Peer, east_west_gateway};
 use proto::federation::{ExportedService, Gateway};
 use resources::{
     Id, Kind,
-    kinds::{config_map::DEFAULT_TRUST_DOMAIN, peer_state::PeerState, service_export::ServiceExport},
+    kinds::{
+        config_map::DEFAULT_TRUST_DOMAIN, peer_state::PeerState, service_export::ServiceExport,
+        service_import::ServiceImport,
+    },
 };
 use tokio::sync::watch;
 use types::Revision;
@@ -89,7 +92,17 @@ impl FederationView {
 
     /// The east-west gateways of this cluster.
     pub fn gateways(&self) -> Vec<Gateway> {
-        config::gateways(&self.0.snapshot)
+        east_west_gateway::advertised(&self.0.snapshot)
+    }
+
+    /// The addresses at which the east-west gateways forward peering streams to the servers. Only gateways on Kubernetes do that.
+    pub fn forwarded_servers(&self) -> Vec<String> {
+        east_west_gateway::load_balancer_addresses(&self.0.snapshot)
+    }
+
+    /// The name that this cluster suggests to its peers.
+    pub fn cluster_name(&self) -> String {
+        east_west_gateway::cluster_name(&self.0.snapshot, self.0.trust_domain())
     }
 
     /// The services that `peer` may call, without their digests. Takes time in proportion to their workloads.
@@ -103,9 +116,11 @@ impl FederationView {
         all.map(|(stored, _)| format!("{}/{}", stored.id().namespace, stored.id().name)).collect()
     }
 
-    /// The services that `peer` exports to this cluster.
-    pub fn imports(&self, peer: &Peer) -> Vec<Import> {
-        imports::in_snapshot(&self.0.snapshot, peer.name())
+    /// The hosts of the services that `peer` exports to this cluster.
+    pub fn imported_hosts(&self, peer: &Peer) -> Vec<String> {
+        let ids = self.0.snapshot.all::<ServiceImport>().map(|(stored, _)| stored.id());
+        let is_of_peer = |id: &&Id| ServiceImport::service_and_peer(id).is_some_and(|(_, name)| name == peer.name());
+        ids.filter(is_of_peer).filter_map(ServiceImport::host_name).collect()
     }
 
     /// The orphaned resources of peers that have been removed.

@@ -45,7 +45,7 @@ fn a_peer_declares_only_hosts_below_its_own_name() {
             ports: vec![ExportedPort { number: 80, subsets, ..Default::default() }],
             ..Default::default()
         };
-        put_import(&west, service).ok().map(|(import, _)| import.host)
+        put_import(&west, service).ok().and_then(|(_, put)| ServiceImport::host_name(&put.id()?))
     };
     assert_eq!(host(["shop", "cart", "cart", "a.peer"]).as_deref(), Some("cart.shop.west.mesh"));
     for position in 0..4 {

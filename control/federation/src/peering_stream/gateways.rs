@@ -2,6 +2,8 @@
 //!
 //! - A gateway that fails a probe is marked unreachable, not removed: the proxies may have a route to it that this
 //!   member lacks.
+//! - While the clusters do not trust each other, all gateways count as unreachable. They still accept a probe's TCP connection, but
+//!   every call through them fails.
 //! - A failed lookup removes no address.
 
 use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, time::Duration};
@@ -36,7 +38,10 @@ pub(super) async fn probe_loop(peering: &Peering<'_>) -> Infallible {
     let probing = async {
         loop {
             let addresses = resolved.borrow_and_update().clone();
-            let gateways = join_all(addresses.into_iter().map(probe)).await;
+            let mut gateways = join_all(addresses.into_iter().map(probe)).await;
+            for gateway in &mut gateways {
+                gateway.unreachable |= peering.status.borrow().lacks_mutual_trust;
+            }
             change(&peering.sync_state, |sync_state| sync_state.gateways = gateways);
             let _either = timeout(PROBE_INTERVAL, resolved.changed()).await;
         }

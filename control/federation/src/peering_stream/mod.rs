@@ -30,6 +30,8 @@ use crate::{Config, ca_log::VerifiedTreeHead, dial, error::PeerCallError, status
 
 /// The backoff after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
+/// How long a peering continues after the store has rejected an import.
+const REJECTED_RESTART_DELAY: Duration = Duration::from_secs(2);
 /// Maximum number of changes that are charged to the write rate limit and committed together.
 const CHANGES_MAX: usize = 100;
 /// The shortest wait of a throttled write.
@@ -103,13 +105,28 @@ async fn run_once(
     tokio::select! {
         failed = store_on_change(peering.sync_state.subscribe(), |sync_state| peering.store_sync_state(sync_state)) => failed,
         failed = store_on_change(peering.status.subscribe(), |status| peering.store_status(status)) => failed,
-        failed = updates::watch(&peering) => failed,
+        failed = peering.watch_updates() => failed,
         never = gateways::probe_loop(&peering) => Ok(never),
         never = peering.audit_loop() => Ok(never),
     }
 }
 
 impl Peering<'_> {
+    /// During an upgrade, the store rejects an import with a field that older members lack. The other parts of the peering then
+    /// continue for a while, so that they store the revocations of the same update.
+    async fn watch_updates(&self) -> Result<Infallible, PeeringError> {
+        let Err(error) = updates::watch(self).await;
+        if matches!(error, PeeringError::Rejected(_)) {
+            change(&self.status, |status| {
+                status.connected = true;
+                status.lacks_mutual_trust = false;
+                status.last_error = error.to_string();
+            });
+            sleep(REJECTED_RESTART_DELAY).await;
+        }
+        Err(error)
+    }
+
     async fn connect(&self) -> Result<Channel, PeerCallError> {
         let servers = self.sync_state.borrow().servers.clone();
         dial::peer(self.config, self.peer, servers).await

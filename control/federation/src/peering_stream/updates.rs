@@ -30,7 +30,7 @@ use tracing::{info, warn};
 use super::{Peering, PeeringError, change};
 use crate::{
     HEARTBEAT, MESSAGE_BYTES_MAX, dial,
-    error::{PeerCallError, UpdateRejection},
+    error::{FailureReason, PeerCallError, UpdateRejection},
     excerpt,
     status::now,
 };
@@ -42,7 +42,9 @@ const RECONNECT: Backoff = Backoff::new(Duration::from_millis(50), Duration::fro
 /// The reasons of this many consecutive failures are all stored.
 const FIRST_FAILURES: u64 = 6;
 /// While a peer is unreachable, a new reason is stored at most this often. Each of its servers has another.
-const REASON_INTERVAL: Duration = Duration::from_secs(30);
+const REASON_INTERVAL: Duration = Duration::from_secs(10);
+/// A refusal counts only if all attempts are refused for this long. A server that restarts can close a connection in the same way.
+const REFUSAL_GRACE_PERIOD: Duration = Duration::from_secs(4);
 /// Maximum number of rejections that are kept.
 const REJECTIONS_MAX: usize = 16;
 /// The memory of one decoded update.
@@ -70,20 +72,31 @@ pub(super) async fn watch(peering: &Peering<'_>) -> Result<Infallible, PeeringEr
     let mut backoff = RECONNECT;
     let mut failures = 0;
     let mut next_reason = Instant::now();
+    let mut refused_since = None;
     loop {
-        let reason = receiver.receive().await?;
+        let error = receiver.receive().await?;
         if peering.status.borrow().connected {
             warn!(
                 peer = peering.peer.name(),
-                reason, "lost the peering stream to a peer cluster, keeping its last state"
+                %error, "lost the peering stream to a peer cluster, keeping its last state"
             );
             backoff.reset();
             failures = 0;
+            refused_since = None;
+        }
+        if error.reason() == FailureReason::Unreachable {
+            refused_since = None;
+        } else if refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_GRACE_PERIOD {
+            change(&peering.status, |status| status.lacks_mutual_trust = true);
         }
         // The errors of the first reconnects are more useful than that of the closed stream.
         if failures < FIRST_FAILURES || next_reason <= Instant::now() {
             next_reason = Instant::now() + REASON_INTERVAL;
-            change(&peering.status, |status| (status.connected, status.last_error) = (false, reason));
+            change(&peering.status, |status| {
+                status.connected = false;
+                status.reason = error.reason();
+                status.last_error = error.to_string();
+            });
         }
         failures += 1;
         backoff.sleep().await;
@@ -92,20 +105,21 @@ pub(super) async fn watch(peering: &Peering<'_>) -> Result<Infallible, PeeringEr
 
 impl UpdateReceiver<'_> {
     /// Reads one stream. Returns why it has closed.
-    async fn receive(&mut self) -> Result<String, PeeringError> {
+    async fn receive(&mut self) -> Result<PeerCallError, PeeringError> {
         let mut updates = match self.open().await {
             Ok(updates) => updates,
-            Err(error) => return Ok(error.to_string()),
+            Err(error) => return Ok(error),
         };
         self.rejections.clear();
-        loop {
+        let reason = loop {
             match timeout(HEARTBEAT_TIMEOUT, updates.message()).await {
                 Ok(Ok(Some(update))) => self.apply(update).await?,
-                Ok(Ok(None)) => return Ok("the peer has closed the stream".to_owned()),
-                Ok(Err(status)) => return Ok(dial::reason(&status)),
-                Err(_) => return Ok(format!("no heartbeat within {HEARTBEAT_TIMEOUT:?}")),
+                Ok(Ok(None)) => break "the peer has closed the stream".to_owned(),
+                Ok(Err(status)) => break dial::reason(&status),
+                Err(_) => break format!("no heartbeat within {HEARTBEAT_TIMEOUT:?}"),
             }
-        }
+        };
+        Ok(PeerCallError::Status(reason))
     }
 
     async fn open(&self) -> Result<Streaming<Update>, PeerCallError> {
@@ -114,7 +128,8 @@ impl UpdateReceiver<'_> {
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         let trust_bundle = self.peering.sync_state.borrow().trust_bundle.digest.clone();
         let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
-        dial::response_of(client.watch_updates(WatchUpdatesRequest { trust_bundle, services })).await
+        let opened = dial::with_timeout(client.watch_updates(WatchUpdatesRequest { trust_bundle, services })).await;
+        opened.map_err(|status| dial::first_call_error(&status))
     }
 
     async fn apply(
@@ -154,6 +169,7 @@ impl UpdateReceiver<'_> {
             self.rejections.first_key_value().map(|(part, reason)| format!("rejected its {part}: {reason}"));
         change(&peering.status, |status| {
             status.connected = true;
+            status.lacks_mutual_trust = false;
             status.last_error = last_error.unwrap_or_default();
         });
         Ok(())

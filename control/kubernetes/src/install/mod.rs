@@ -15,6 +15,7 @@ mod values;
 
 use std::time::Duration;
 
+use config::east_west_gateway;
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use kube::api::{Api, ApiResource, ListParams};
 use resources::Kind;
@@ -163,7 +164,8 @@ fn installed_values(namespace: &Value) -> Option<Values> {
 /// All objects that the chart can have, except the CRDs, in the order in which they are deleted.
 fn all_objects(namespace: &str) -> Result<Vec<Value>, InstallError> {
     let all = json!({
-        "crds": {"istio": false, "meshstore": false},
+        "crds": {"istio": false, "meshstore": false, "multicluster": false},
+        "eastWestGateway": {"enabled": true},
         "nodeAgent": {"enabled": true},
         "prometheus": {"podMonitors": true, "rules": true},
     });
@@ -192,6 +194,10 @@ async fn delete_all(cluster: &Cluster, objects: &[Value], report: &dyn Fn(&str))
     for object in objects {
         if cluster.delete(object).await? {
             report(&format!("{} deleted", object_ref(object)));
+        }
+        // A new installation would fail while the namespace is terminating.
+        if object["metadata"]["name"] == east_west_gateway::POD_NAMESPACE {
+            wait_until_deleted(cluster, std::slice::from_ref(object), report).await?;
         }
         // The node agents need their permissions until they have taken their pods out of the mesh. The agent of a dead node never does.
         if object["kind"] == "DaemonSet" {

@@ -104,6 +104,10 @@ fn validate(value: &Value, path: &str, schema: &Value, root: &Value) -> Result<(
     if let Some(allowed) = schema.get("enum").filter(|allowed| !items(allowed).contains(value)) {
         return Err(format!("{path} is {value}, but must be one of {allowed}"));
     }
+    let matches = |pattern: &&str| regex::Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(text(value)));
+    if let Some(pattern) = schema["pattern"].as_str().filter(|pattern| !matches(pattern)) {
+        return Err(format!("{path} is {value}, but must match {pattern}"));
+    }
     let child = |key: &str| if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") };
     if let Some(missing) = items(&schema["required"]).iter().map(text).find(|key| value.get(key).is_none()) {
         return Err(format!("{} is missing", child(missing)));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use config::east_west_gateway::{self, ADDRESSES_ANNOTATION, CLUSTER_NAME_ANNOTATION, SERVERS_ANNOTATION};
 use resources::{
     Id, Kind, Resource, Spec,
     kinds::{
@@ -38,7 +39,11 @@ pub(super) fn resource(kind: Kind, object: &Value) -> Option<Resource> {
     let mut metadata = pick(&object["metadata"], &["name", "namespace", "labels"]);
     let mut document = match kind {
         Kind::Service => {
-            metadata["annotations"] = pick(&object["metadata"]["annotations"], &[EXPORT_TO]);
+            metadata["annotations"] = if id == east_west_gateway::service_id() {
+                east_west_settings(object)
+            } else {
+                pick(&object["metadata"]["annotations"], &[EXPORT_TO])
+            };
             json!({"spec": service(object)})
         }
         Kind::EndpointSlice => slice(object),
@@ -51,6 +56,20 @@ pub(super) fn resource(kind: Kind, object: &Value) -> Option<Resource> {
     };
     document["metadata"] = metadata;
     Resource::from_json(&id, document.to_string().as_bytes()).ok()
+}
+
+/// The annotations of the east-west gateways' Service. The advertised addresses default to those of its load balancer.
+fn east_west_settings(service: &Value) -> Value {
+    let names = [ADDRESSES_ANNOTATION, CLUSTER_NAME_ANNOTATION, SERVERS_ANNOTATION];
+    let mut settings = pick(&service["metadata"]["annotations"], &names);
+    if text(&settings[ADDRESSES_ANNOTATION]).is_empty() {
+        let ingress = items(&service["status"]["loadBalancer"]["ingress"]).iter();
+        let hosts = ingress.filter_map(|one| one["ip"].as_str().or(one["hostname"].as_str()));
+        let addresses: Vec<_> =
+            hosts.map(|host| east_west_gateway::host_port(host, east_west_gateway::POD_PORT)).collect();
+        settings[ADDRESSES_ANNOTATION] = addresses.join(",").into();
+    }
+    settings
 }
 
 fn service(service: &Value) -> Value {

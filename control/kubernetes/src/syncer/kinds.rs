@@ -1,7 +1,14 @@
 //! Which kinds are synced, from where, and in which order.
 
 use kube::api::ApiResource;
-use resources::{Kind, kinds::UnsupportedKind};
+use resources::{
+    Id, Kind,
+    kinds::{
+        UnsupportedKind,
+        cluster_peer::PEERS_NAMESPACE,
+        service_export::{MCS_GROUP, MCS_VERSIONS},
+    },
+};
 
 /// A resource of the API server that the syncer watches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -35,6 +42,7 @@ impl Source {
     pub(crate) fn versions(self) -> &'static [&'static str] {
         match self {
             Self::Pod | Self::Node => &["v1"],
+            Self::Kind(Kind::ServiceExport | Kind::ServiceImport) => MCS_VERSIONS,
             Self::Kind(kind) => kind.names().versions,
             Self::Unsupported(kind) => std::slice::from_ref(&kind.version),
         }
@@ -54,6 +62,7 @@ impl Source {
         let (group, plural) = match self {
             Self::Pod => ("", "pods"),
             Self::Node => ("", "nodes"),
+            Self::Kind(kind @ (Kind::ServiceExport | Kind::ServiceImport)) => (MCS_GROUP, kind.names().plural),
             Self::Kind(kind) => (kind.group(), kind.names().plural),
             Self::Unsupported(kind) => (kind.group, kind.plural),
         };
@@ -122,18 +131,18 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::ApiKey
         | Kind::Telemetry
         | Kind::Rollout
-        // It grants roles, but it is cluster-scoped, as a ClusterRoleBinding is.
+        | Kind::Objective
+        | Kind::ServiceExport
+        // These grant access, but they are cluster-scoped, as a ClusterRoleBinding is.
         | Kind::SingleSignOn
-        | Kind::Objective => Access::Custom,
+        | Kind::ClusterPeer => Access::Custom,
         // They make the control plane, or the proxies of all namespaces, connect to an address of their choice.
         Kind::AcmeIssuer | Kind::HealthCheck | Kind::TelemetryBackend => Access::RootNamespace,
-        // They grant identities, roles or access from other clusters, or have another writer. Kubernetes copies
+        // They grant identities or roles, or have another writer. Kubernetes copies
         // `Endpoints` into slices.
         Kind::RegistrationEntry
         | Kind::HostGrant
         | Kind::EditorGrant
-        | Kind::ClusterPeer
-        | Kind::ServiceExport
         | Kind::ServiceImport
         | Kind::PeerState
         | Kind::AcmeCertificate
@@ -141,6 +150,11 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::InstanceName
         | Kind::Endpoints => Access::Never,
     }
+}
+
+/// The name of an object in the store. A `ClusterPeer` has a namespace there, but not in Kubernetes.
+pub(super) fn stored_id(kind: Kind, namespace: &str, name: &str) -> Id {
+    Id::new(kind, if kind == Kind::ClusterPeer { PEERS_NAMESPACE } else { namespace }, name)
 }
 
 pub(super) fn is_custom(kind: Kind) -> bool {
@@ -173,7 +187,7 @@ pub(super) const LISTED_FIRST: [Source; 13] = [
 pub(super) fn stage(kind: Kind, is_deletion: bool) -> u8 {
     let stage = match kind {
         Kind::WorkloadEntry | Kind::EndpointSlice => 1,
-        Kind::Service | Kind::ServiceEntry => 2,
+        Kind::Service | Kind::ServiceEntry | Kind::ServiceExport => 2,
         Kind::VirtualService | Kind::Ingress | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => 3,
         _ => 0,
     };

@@ -2,7 +2,7 @@
 
 use config::ingress;
 use resources::{
-    CREATED_ANNOTATION, Diagnostic, Documents, Id, Kind, ROOT_NAMESPACE, Resource, SourceText, UID_ANNOTATION,
+    CREATED_ANNOTATION, Diagnostic, Documents, Id, Kind, ROOT_NAMESPACE, Resource, SourceText, Spec, UID_ANNOTATION,
     kinds::{
         endpoints::SERVICE_LABEL,
         namespace::{CLUSTER_DOMAIN_ANNOTATION, KUBE_SYSTEM},
@@ -10,10 +10,11 @@ use resources::{
     },
 };
 use serde_json::{Value, json};
+use types::TrustDomain;
 
 use super::{
     builtin,
-    kinds::{Access, Source, access, is_custom},
+    kinds::{Access, Source, access, is_custom, stored_id},
 };
 use crate::{
     json::{pick, text},
@@ -112,6 +113,8 @@ impl Object {
             }
             Source::Kind(kind) if is_custom(kind) || matches!(kind, Kind::Ingress | Kind::IngressClass) => {
                 let ParsedObject { resource, errors, .. } = parse(kind, object);
+                // An invalid export is withdrawn. Its previous version may admit a peer that this version is meant to exclude.
+                let resource = resource.filter(|_| kind != Kind::ServiceExport || errors.is_empty());
                 (resource, errors, ObjectDetails::Custom(Box::new(CustomResourceDetails::of(object))))
             }
             Source::Kind(kind) => {
@@ -150,6 +153,18 @@ impl Object {
             _ => settings.warnings(source.name(), &object["metadata"]).join("; "),
         };
         Some(Self { version, uid, resource, errors, ignored, details })
+    }
+
+    /// Rejects a `ClusterPeer` with this cluster's own trust domain. A repository may apply the manifests of all clusters to each.
+    pub(super) fn unless_own_peer(self, own: &TrustDomain) -> Self {
+        let spec = self.resource.as_ref().map(|resource| &resource.spec);
+        if !matches!(spec, Some(Spec::ClusterPeer(peer)) if peer.trust_domain == own.as_str()) {
+            return self;
+        }
+        let message = "it describes this cluster itself".to_owned();
+        let ParsedObject { resource, errors, .. } =
+            rejection("spec.trustDomain", message, "apply it to the other clusters");
+        Self { resource, errors, ..self }
     }
 }
 
@@ -256,7 +271,7 @@ fn document(kind: Kind, object: &Value) -> Value {
 
 /// The name of an object as a resource of `kind`.
 pub(super) fn id(kind: Kind, object: &Value) -> Id {
-    Id::new(kind, text(&object["metadata"]["namespace"]), text(&object["metadata"]["name"]))
+    stored_id(kind, text(&object["metadata"]["namespace"]), text(&object["metadata"]["name"]))
 }
 
 /// A diagnostic in one line.

@@ -80,6 +80,7 @@ pub(super) struct StatusView {
     /// Those Gateways that have a ready pod, by namespace and gateway label.
     pub(super) ready_gateways: BTreeSet<(String, String)>,
     pub(super) deploy_failures: DeployFailures,
+    pub(super) peers: Vec<proto::federation::PeerStatus>,
 }
 
 #[derive(Debug, Default)]

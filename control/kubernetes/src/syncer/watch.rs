@@ -154,6 +154,7 @@ async fn served_version(client: &Client, source: Source, updates: &mpsc::Sender<
 
 /// Sends the objects of a source. It never returns.
 async fn objects(context: &Context, source: Source, version: &'static str, updates: &mpsc::Sender<Update>) {
+    let trust_domain = context.credentials.trust_domain();
     let is_slice = source == Source::Kind(Kind::EndpointSlice);
     let config = if is_slice { Config::default().labels(OTHER_SLICES) } else { Config::default() };
     let mut watch = Watch::<DynamicObject>::new(&context.api, &source.api_resource(version), config);
@@ -165,7 +166,8 @@ async fn objects(context: &Context, source: Source, version: &'static str, updat
                 let object = json!(object);
                 Update::Object(
                     ObjectKey::of(source, &object),
-                    Object::new(source, version, &object, &context.settings).map(Arc::new),
+                    Object::new(source, version, &object, &context.settings)
+                        .map(|object| Arc::new(object.unless_own_peer(&trust_domain))),
                 )
             }
             Event::Delete(object) => Update::Object(ObjectKey::of(source, &json!({"metadata": object.meta()})), None),

@@ -48,8 +48,10 @@ pub(super) fn validate(request: &Value, settings: &Settings) -> AdmissionRespons
         };
     }
     let is_new = |pointer| old.is_null() || object.pointer(pointer) != old.pointer(pointer);
+    // The settings of a ServiceExport are annotations.
+    let has_new_settings = is_new("/spec") || object["kind"] == "ServiceExport" && is_new("/metadata/annotations");
     let mut review =
-        if is_new("/spec") { syncer::review(object, &settings.domain) } else { syncer::ValidationResult::default() };
+        if has_new_settings { syncer::review(object, &settings.domain) } else { syncer::ValidationResult::default() };
     // An invalid value would keep all pods of the namespace from being created.
     if object["kind"] == "Namespace" && is_new("/metadata/annotations") {
         let invalid = Annotations::of_namespace(&object["metadata"]["annotations"]).err();
@@ -128,6 +130,19 @@ mod tests {
             let response = &validate(&request, &Settings::default()).into_review("1")["response"];
             assert_eq!(response["allowed"], is_allowed, "{request}");
             assert_eq!(response["status"].to_string().contains("hostz"), !is_allowed, "{response}");
+        }
+    }
+
+    #[test]
+    fn a_new_annotation_of_an_export_is_validated() {
+        let export = |peers| {
+            let metadata =
+                json!({"name": "web", "namespace": "shop", "annotations": {"meshstore.io/export-to-peers": peers}});
+            json!({"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceExport", "metadata": metadata})
+        };
+        for (peers, is_allowed) in [("north", true), ("North", false), ("", false)] {
+            let request = json!({"operation": "UPDATE", "object": export(peers), "oldObject": export("west")});
+            assert_eq!(validate(&request, &Settings::default()).denial.is_none(), is_allowed, "{peers:?}");
         }
     }
 

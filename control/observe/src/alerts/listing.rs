@@ -63,9 +63,10 @@ impl ObserveState {
         Ok(super::visibility::alerts(visible, &incidents, &callees, all))
     }
 
-    /// The problems that have alerts, in Prometheus' text format.
+    /// The problems that have alerts, and the state of each peering, in Prometheus' text format.
     pub(crate) async fn problem_metrics(&self) -> Result<String, Status> {
         let problems = self.alerts().await?.problems;
+        let peers = self.if_store_responds(Box::pin(self.peers.read())).await.and_then(Result::ok);
         let mut exposition = Exposition::default();
         let help =
             "1 for each problem of the mesh, or 0 while its alert is silenced. The label `problem` has its kind.";
@@ -74,6 +75,12 @@ impl ObserveState {
             let mut labels = vec![("problem", problem.name.as_str()), ("cluster", self.trust_domain.as_str())];
             labels.extend(problem.subject.iter().map(|(name, value)| (name.as_str(), value.as_str())));
             gauge.with(&labels, u8::from(problem.alert != "silenced"));
+        }
+        let help = "1 for each peering that works, else 0. The label `reason` has the first step that fails.";
+        let mut gauge = exposition.gauge("meshstore_peering_ready", help);
+        for peer in peers.into_iter().flat_map(|list| list.peers) {
+            let labels = [("cluster", self.trust_domain.as_str()), ("peer", &peer.name), ("reason", &peer.reason)];
+            gauge.with(&labels, u8::from(peer.ready));
         }
         Ok(exposition.into_text())
     }

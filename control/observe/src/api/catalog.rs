@@ -38,7 +38,7 @@ pub(crate) enum NodeKey {
     Version(NamespacedName, String),
     /// An external service.
     External(String),
-    /// A service or workload in the cluster with this trust domain.
+    /// A service or workload in the peer with this name. A cluster that is no peer has its trust domain as its name.
     Remote(String, NamespacedName),
     /// A machine. It can be the cause of an incident, but it is not drawn.
     Host(String),
@@ -165,6 +165,8 @@ pub(crate) struct Catalog {
     /// The workloads of a service, by their names.
     workloads_by_service: BTreeMap<NamespacedName, BTreeMap<String, KnownWorkload>>,
     gateways: HashSet<NamespacedName>,
+    /// The names of the peers, by their trust domains.
+    peers: HashMap<String, String>,
     /// The instances of each service, gateway and caller that have a proxy, by their names.
     placements: BTreeMap<NodeKey, BTreeMap<String, Placement>>,
 }
@@ -205,6 +207,12 @@ impl Catalog {
             catalog.place(catalog.node_of(proxy), proxy);
         }
         catalog
+    }
+
+    /// Names the nodes of other clusters after these peers.
+    pub(crate) fn with_peers(self, peers: &[config::Peer]) -> Self {
+        let peers = peers.iter().map(|peer| (peer.trust_domain().to_string(), peer.name().to_owned()));
+        Self { peers: peers.collect(), ..self }
     }
 
     fn place(&mut self, node: NodeKey, proxy: &ObservedProxy) {
@@ -321,7 +329,8 @@ impl Catalog {
         let Some(known) = names else { return NodeKey::Client };
         let app = if app.is_empty() { known } else { app };
         if !traffic_peer.cluster.is_empty() {
-            return NodeKey::Remote(traffic_peer.cluster.clone(), name(app));
+            let cluster = self.peers.get(&traffic_peer.cluster).unwrap_or(&traffic_peer.cluster);
+            return NodeKey::Remote(cluster.clone(), name(app));
         }
         if self.is_gateway(namespace, known) {
             return NodeKey::Gateway(name(workload_name(known)));

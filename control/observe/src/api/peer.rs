@@ -15,6 +15,8 @@ pub struct PeerDescription {
     /// `connected`, `unreachable`, or `connecting` if it has never responded.
     #[cfg_attr(test, ts(type = r#""connected" | "connecting" | "unreachable""#))]
     pub state: &'static str,
+    /// `Connected`, or the first step of the peering that fails, such as `Refused`.
+    pub reason: String,
     /// The time since its last update; null if it has never responded.
     pub lag_seconds: Option<u64>,
     /// The addresses of its east-west gateways.
@@ -36,11 +38,10 @@ impl From<PeerStatus> for PeerDescription {
         let PeerStatus { name, trust_domain, lag_seconds, gateways, imports, exports, ca_log_size, .. } = peer;
         let mut problems: Vec<_> =
             [peer.problem, peer.ca_log_problem].into_iter().filter(|one| !one.is_empty()).collect();
-        let unreachable = gateways.iter().filter(|gateway| gateway.unreachable);
+        // Without mutual trust all gateways count as unreachable, and naming them would point to the network.
+        let lacks_trust = matches!(&*peer.reason, "Refused" | "Untrusted");
+        let unreachable = gateways.iter().filter(|gateway| gateway.unreachable && !lacks_trust);
         problems.extend(unreachable.map(|gateway| format!("its gateway {} is unreachable", gateway.address)));
-        if gateways.is_empty() && !imports.is_empty() {
-            problems.push("it exports services, but has no east-west gateway that other hosts can reach".to_owned());
-        }
         let state = match (peer.connected, lag_seconds) {
             (true, _) => "connected",
             (false, Some(_)) => "unreachable",
@@ -52,6 +53,7 @@ impl From<PeerStatus> for PeerDescription {
             name,
             trust_domain,
             state,
+            reason: peer.reason,
             lag_seconds,
             gateways,
             reachable_gateways,

@@ -199,7 +199,7 @@ pub(crate) struct GraphNode {
     /// The display name: "reviews", "v2", "api.example.com".
     pub(crate) name: String,
     pub(crate) namespace: String,
-    /// The trust domain of another cluster; empty for this one. Services of other clusters have no page here.
+    /// The name of a peer, or the trust domain of another mesh; empty for this one. Services of other clusters have no page here.
     pub(crate) cluster: String,
     /// It is slower than its baseline, or it has hung requests.
     pub(crate) slow: bool,

@@ -44,7 +44,8 @@ impl ObserveState {
             // A member without a leader has sent its proxies away. They may be with members that it cannot reach.
             let known =
                 proxies.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0 || self.directory.has_leader());
-            let catalog = Catalog::new(self.description.services(), &traffic.edges, known);
+            let catalog =
+                Catalog::new(self.description.services(), &traffic.edges, known).with_peers(&self.description.peers());
             let diagnosis =
                 Box::pin(self.diagnose(&catalog, &traffic.edges, &inbound, (until.unsigned_abs(), seconds))).await?;
             Ok(Arc::new(MeshView { catalog, traffic, proxies, diagnosis }))
@@ -73,7 +74,8 @@ impl ObserveState {
         let callers = traffic.edges.iter().filter_map(|edge| Some(whole.catalog.caller(edge.source.as_ref()?)));
         let gateways: HashSet<_> = callers.filter(|node| matches!(node, NodeKey::Gateway(_))).collect();
         let of_gateways = whole.proxies.proxies.iter().filter(|proxy| gateways.contains(&whole.catalog.node_of(proxy)));
-        let catalog = Catalog::new(Arc::new(services), &traffic.edges, proxies.proxies.iter().chain(of_gateways));
+        let catalog = Catalog::new(Arc::new(services), &traffic.edges, proxies.proxies.iter().chain(of_gateways))
+            .with_peers(&self.description.peers());
         let incidents = whole.diagnosis.incidents.iter().filter_map(|incident| incident.limited_to(visible)).collect();
         let diagnosis = Diagnosis { incidents, ..whole.diagnosis.clone() };
         Ok(Arc::new(MeshView { catalog, traffic, proxies: Arc::new(proxies), diagnosis }))

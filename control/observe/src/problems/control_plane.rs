@@ -140,7 +140,7 @@ fn check_peers(observed: &Observations, previous: &Problems, found: &mut Problem
         return found.keep_previous(previous, &[kinds::PEER_UNREACHABLE, kinds::PEER_UNHEALTHY]);
     };
     for peer in peers {
-        let subject = [("peer", peer.trust_domain.as_str())];
+        let subject = [("peer", peer.name.as_str())];
         let details = peer.problems.join("; ");
         if peer.state == "unreachable" {
             let problem =

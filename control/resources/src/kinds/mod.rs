@@ -131,8 +131,7 @@ pub trait Typed: Sized {
     fn of(spec: &Spec) -> Option<&Self>;
 }
 
-// The table of kinds. `meshstore mesh get` lists resources in this order. If two kinds declare the same host, the kind
-// that comes first wins.
+// The table of kinds. `meshstore mesh get` lists resources in this order.
 table::kinds! {
     service::Service
     service_entry::ServiceEntry

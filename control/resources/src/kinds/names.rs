@@ -1,5 +1,6 @@
 //! The names of kinds: in documents, in keys of the store, and on the command line.
 
+use super::service_export::{MCS_GROUP, MCS_VERSIONS};
 use super::{Kind, gateway_api::GROUP};
 use crate::document::closest;
 
@@ -93,9 +94,11 @@ impl Kind {
         !matches!(self.group(), "" | GROUP)
     }
 
-    /// The kind with exactly this API group and name. The core group is empty or `core`.
+    /// The kind with exactly this API group and name. The core group is empty or `core`. The kinds of the Multi-Cluster
+    /// Services API are aliases of ours.
     pub fn of_name(group: &str, name: &str) -> Option<Self> {
-        Self::named(name).find(|kind| kind.group() == group || kind.key_group() == group)
+        let is_alias = |kind: &Self| group == MCS_GROUP && matches!(kind, Self::ServiceExport | Self::ServiceImport);
+        Self::named(name).find(|kind| kind.group() == group || kind.key_group() == group || is_alias(kind))
     }
 
     /// The kinds of all API groups with exactly this name.
@@ -107,7 +110,8 @@ impl Kind {
     pub(crate) fn of_document(api_version: &str, name: &str) -> Result<Self, UnknownKind> {
         let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
         let kind = Self::of_name(group, name).or_else(|| Self::named(name).next()).ok_or_else(|| unknown_kind(name))?;
-        if group == kind.group() && kind.names().versions.contains(&version) {
+        let is_mcs_export = (kind, group) == (Self::ServiceExport, MCS_GROUP) && MCS_VERSIONS.contains(&version);
+        if is_mcs_export || group == kind.group() && kind.names().versions.contains(&version) {
             return Ok(kind);
         }
         Err(UnknownKind {

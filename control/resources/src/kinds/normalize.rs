@@ -1,6 +1,8 @@
-//! Rewrites what Istio accepts in several spellings to the one that the mesh stores.
+//! Rewrites what has several spellings, mostly in Istio, to the one that the mesh stores.
 //!
 //! It runs when a document is parsed. So validation, an editor's scope and the compiler all see the same name.
+
+use std::collections::BTreeMap;
 
 use super::{
     Spec,
@@ -8,7 +10,7 @@ use super::{
 };
 use crate::document::StringMatch;
 
-pub(super) fn normalize(spec: &mut Spec) {
+pub(super) fn normalize(spec: &mut Spec, annotations: &BTreeMap<String, String>) {
     match spec {
         Spec::ServiceEntry(entry) => {
             entry.hosts.iter_mut().for_each(host);
@@ -26,6 +28,7 @@ pub(super) fn normalize(spec: &mut Spec) {
             let policy = sidecar.outbound_traffic_policy.iter_mut();
             policy.flat_map(|policy| &mut policy.egress_proxy).for_each(destination);
         }
+        Spec::ServiceExport(export) => export.read_annotations(annotations),
         _ => {}
     }
 }

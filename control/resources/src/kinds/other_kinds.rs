@@ -69,7 +69,8 @@ const MESH_GROUPS: [&str; 4] = ["istio.io", "gateway.networking.k8s.io", "gatewa
 /// What happens to a document of a kind that is not stored. `None` for stored kinds and for misspelled ones.
 pub(crate) fn other_kind(api_version: &str, name: &str) -> Option<Unsupported> {
     let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
-    if name.is_empty() || Kind::named(name).any(|kind| is_misspelling(group, kind.key_group())) {
+    let is_export = Kind::of_name(group, name) == Some(Kind::ServiceExport);
+    if name.is_empty() || is_export || Kind::named(name).any(|kind| is_misspelling(group, kind.key_group())) {
         return None;
     }
     let is_foreign = !group.is_empty() && !MESH_GROUPS.iter().any(|suffix| group.ends_with(suffix));
@@ -138,6 +139,8 @@ mod tests {
             ("serving.knative.dev/v1", "Service", Some(true)),
             ("policy.linkerd.io/v1alpha1", "AuthorizationPolicy", Some(true)),
             ("meshstore.io/v1", "Rollout", None),
+            ("multicluster.x-k8s.io/v1beta1", "ServiceExport", None),
+            ("multicluster.x-k8s.io/v1beta1", "ServiceImport", Some(true)),
             ("networking.istio.io/v1", "AuthorizationPolicy", None),
             ("networking.istio.io/v1alpha3", "EnvoyFilter", Some(false)),
             ("rbac.istio.io/v1alpha1", "ServiceRole", Some(false)),

@@ -8,7 +8,7 @@ message! {
     ///
     /// Read-only: the control plane writes it, under the name of the `ClusterPeer`.
     PeerState {
-        /// The `roots` of the `ClusterPeer` at the time. If those change, this state is ignored.
+        /// The `roots` of the `ClusterPeer` at the time. If those change to others than `roots`, this state is ignored.
         first_roots: String,
         /// The peer's digest of `roots` and `revocations`.
         digest: String,

@@ -251,7 +251,7 @@ impl Resource {
         issues: &mut Vec<DocumentIssue>,
     ) -> Option<Self> {
         let (metadata, mut spec) = kind.decode(node, issues)?;
-        super::normalize::normalize(&mut spec);
+        super::normalize::normalize(&mut spec, &metadata.annotations);
         let namespace = if metadata.namespace.is_empty() { default_namespace.to_owned() } else { metadata.namespace };
         let id = Id::new(kind, &namespace, &metadata.name);
         Some(Self { id, labels: metadata.labels, annotations: metadata.annotations, spec })

@@ -271,7 +271,7 @@ impl ServicePort {
 pub(super) const TCP_ONLY: &str = "this port has no effect here: proxies forward TCP only";
 const USE_GATEWAY: &str = "use a Gateway for ingress traffic";
 /// The `clusterIP` of a headless Service.
-const HEADLESS: &str = "None";
+pub const HEADLESS: &str = "None";
 
 /// The annotation that lists the namespaces a `Service` is exported to. Other kinds have a field for it.
 pub const EXPORT_TO: &str = "networking.istio.io/exportTo";

@@ -1,7 +1,7 @@
 //! `ServiceImport`: a service that a peer exports to this cluster. The control plane writes it, under the name `SERVICE.PEER`.
 //!
-//! - Its content comes from the peer. It has no address and no trust domain, and its only host is below `PEER.mesh`. So a peer
-//!   cannot hijack the traffic of any other host.
+//! - Its content comes from the peer. It has no address and no trust domain, and its hosts are below `PEER.mesh` and
+//!   `clusterset.local`. So a peer cannot hijack the traffic of any other host.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ message! {
     /// A service that a federated cluster exports to this one.
     ///
     /// Read-only: the control plane writes it, under the name `SERVICE.PEER`. Clients call it as
-    /// `SERVICE.NAMESPACE.PEER.mesh`.
+    /// `SERVICE.NAMESPACE.PEER.mesh`, or together with its namesakes as `SERVICE.NAMESPACE.svc.clusterset.local`.
     ServiceImport {
         /// The peer's digest of this content.
         digest: String,
@@ -35,6 +35,10 @@ message! {
         ports: Vec<ImportedPort>,
         /// Its healthy workloads, at most 500.
         instances: Vec<ImportedInstance>,
+        /// Whether the Service is headless.
+        headless: bool,
+        /// Whether the Service has `sessionAffinity: ClientIP`.
+        client_ip_affinity: bool,
     }
 }
 
@@ -51,6 +55,8 @@ message! {
         weight: u32,
         /// The ports of the service that it serves.
         ports: Vec<u32>,
+        /// The first label of its DNS name. Only the instances of a headless Service have one.
+        hostname: String,
     }
 }
 
@@ -108,6 +114,9 @@ impl ConfigKind for ServiceImport {
             let field = format!("spec.instances[{index}]");
             if !is_dns_label(&instance.id) || self.instances[..index].iter().any(|earlier| earlier.id == instance.id) {
                 check.error(&field, "the ID of an instance is a unique DNS label", "");
+            }
+            if !instance.hostname.is_empty() && !is_dns_label(&instance.hostname) {
+                check.error(&field, "the hostname of an instance is a DNS label", "");
             }
             if instance.locality.len() > LOCALITY_BYTES_MAX {
                 check.error(&field, format!("a locality has at most {LOCALITY_BYTES_MAX} bytes"), "");

@@ -32,6 +32,9 @@ kinds:
 - {group: telemetry.istio.io, plural: telemetries, crd: istio, kind: Telemetry, versions: [v1, v1alpha1], shortNames: [telemetry]}
 - {group: meshstore.io, plural: telemetrybackends, crd: meshstore, kind: TelemetryBackend, versions: [v1], shortNames: []}
 - {group: meshstore.io, plural: objectives, crd: meshstore, kind: Objective, versions: [v1], shortNames: [slo]}
+- {group: meshstore.io, plural: clusterpeers, scope: Cluster, crd: meshstore, kind: ClusterPeer, versions: [v1], shortNames: []}
+- {group: multicluster.x-k8s.io, plural: serviceexports, crd: multicluster, kind: ServiceExport, versions: [v1beta1, v1alpha1], shortNames: []}
+- {group: multicluster.x-k8s.io, plural: serviceimports, crd: multicluster, kind: ServiceImport, versions: [v1beta1, v1alpha1], shortNames: []}
 - {group: networking.istio.io, plural: envoyfilters}
 - {group: networking.istio.io, plural: proxyconfigs}
 - {group: extensions.istio.io, plural: wasmplugins}

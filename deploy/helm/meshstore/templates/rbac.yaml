@@ -30,6 +30,8 @@ rules:
   resources: [mutatingwebhookconfigurations, validatingwebhookconfigurations]
   resourceNames: [meshstore]
   verbs: [get, list, watch, patch]
+# The services of other clusters.
+- {apiGroups: [multicluster.x-k8s.io], resources: [serviceimports], verbs: [create, patch, delete]}
 # Gateways.
 - {apiGroups: [""], resources: [namespaces], resourceNames: [meshstore-ingress], verbs: [create, patch]}
 - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses], resourceNames: [meshstore], verbs: [create, patch]}

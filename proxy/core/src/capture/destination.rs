@@ -134,7 +134,10 @@ impl CapturedRoutes<'_> {
     fn is_service(self, name: &str) -> bool {
         let snapshot = self.shared.snapshot.load();
         let found = self.state.names.find(&snapshot, name).filter(|name| name.is_service);
-        found.is_some_and(|name| !self.state.is_in_pod || snapshot.services().is_in_cluster_dns(&name.host))
+        // If the cluster's DNS has resolved a clusterset host, another controller, such as Submariner, serves that address.
+        let is_kubernetes_name =
+            |host| snapshot.services().is_in_cluster_dns(host) || types::names::is_in_clusterset(host);
+        found.as_ref().is_some_and(|name| !self.state.is_in_pod || is_kubernetes_name(&name.host))
     }
 
     /// Whether the destination is a Service, with a port that neither it nor a route has.

@@ -81,8 +81,8 @@ impl Cluster {
 
     /// The endpoint of an instance, whatever its health: the request is addressed to that instance.
     pub(crate) fn instance(&self, instance: &Instance) -> Option<&Arc<Endpoint>> {
-        let address = self.endpoint_of(instance)?.address;
-        self.balancer.endpoints().find(|endpoint| endpoint.id() == address.into()).or(self.terminating.get(&address))
+        let id = self.endpoint_of(instance)?.id();
+        self.balancer.endpoints().find(|endpoint| endpoint.id() == id).or(self.terminating.get(&id.address))
     }
 
     /// Whether this proxy may call an endpoint. Only its peers may call a terminating one.
@@ -103,14 +103,14 @@ impl Cluster {
     /// What EDS says about an instance.
     pub(crate) fn endpoint_of(&self, instance: &Instance) -> Option<&EndpointConfig> {
         match instance {
-            Instance::Named(name) => self.local_endpoints().find(|one| one.instance_name() == **name),
-            Instance::At(address) => self.local_endpoints().find(|one| one.address == *address),
+            Instance::Named(name) => self.instances().find(|one| one.instance_name() == **name),
+            Instance::At(address) => self.instances().find(|one| one.address == *address),
         }
     }
 
-    /// The endpoints that are not behind an east-west gateway.
-    pub(crate) fn local_endpoints(&self) -> impl Iterator<Item = &EndpointConfig> {
-        self.endpoints.iter().filter(|one| !one.is_remote_gateway())
+    /// The endpoints that an application can call one by one. An endpoint behind an east-west gateway needs a name for that.
+    pub(crate) fn instances(&self) -> impl Iterator<Item = &EndpointConfig> {
+        self.endpoints.iter().filter(|one| !one.is_remote_gateway() || one.hostname.is_some())
     }
 
     /// Chooses the endpoint of a connection that is not HTTP, for the client at `source`. Those in `tried` come last.

@@ -208,6 +208,7 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
         is_address_unverified: false,
         is_terminating: false,
         sni: None,
+        hostname: None,
     }
 }
 

@@ -198,6 +198,7 @@ mod tests {
             is_address_unverified: false,
             is_terminating: false,
             sni: None,
+            hostname: None,
         }
     }
 

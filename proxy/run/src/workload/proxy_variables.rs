@@ -27,7 +27,7 @@ pub fn proxy_variables(
             let services = format!(".svc.{domain}");
             suffix == "."
                 || services.ends_with(&suffix)
-                || [".svc", ".mesh", &services].iter().any(|end| suffix.ends_with(end))
+                || [".svc", ".mesh", ".clusterset.local", &services].iter().any(|end| suffix.ends_with(end))
         };
         let kept = exceptions.split([',', ' ', '\t', '\r', '\n']).filter(|exception| !covers_mesh(exception));
         no_proxy.extend(kept.flat_map(|exception| [",", exception]));

@@ -57,7 +57,7 @@ impl Version {
     pub(super) fn of(destination: &Destination<'_>) -> Self {
         // A host outside the mesh may not support HTTP/2, so it needs a rule of its own.
         let by_mesh = destination.snapshot.mesh_config.h2_upgrade_policy == H2UpgradePolicy::Upgrade
-            && destination.host.is_service();
+            && (destination.host.is_service() || destination.host.is_clusterset());
         match (destination.port.protocol, &destination.policy.pool) {
             (Protocol::Unknown, pool) if destination.caller.is_gateway => Self::of_pool(Protocol::Http, pool, false),
             (declared, pool) => Self::of_pool(declared, pool, by_mesh),

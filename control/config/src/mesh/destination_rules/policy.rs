@@ -16,7 +16,6 @@ use resources::{
             SimpleLb, Subset, TrafficPolicy, Tunnel,
         },
         health_check::HealthCheck,
-        service::Service,
     },
 };
 
@@ -94,8 +93,7 @@ impl<'a> MergedRules<'a> {
         if let Some(own) = subset.and_then(|subset| subset.traffic_policy.as_ref()) {
             policy.replace(own, port.number);
         }
-        let has_affinity = host.stored.spec::<Service>().is_some_and(|service| service.kube_proxy.client_ip_affinity);
-        if has_affinity && policy.load_balancer.simple == SimpleLb::Unspecified {
+        if host.has_client_ip_affinity() && policy.load_balancer.simple == SimpleLb::Unspecified {
             let by_source = || ConsistentHash { use_source_ip: true, ..ConsistentHash::default() };
             policy.load_balancer.consistent_hash.get_or_insert_with(by_source);
         }

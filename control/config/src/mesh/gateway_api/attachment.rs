@@ -6,6 +6,7 @@ use resources::{
         gateway_api::{
             AttachmentPoint, Backend, ConditionError, Filter, FromNamespaces, ListenerSpec, ParentRef, Route,
         },
+        service_export::MCS_GROUP,
         virtual_service::{Destination, PortSelector},
     },
 };
@@ -128,7 +129,7 @@ impl<'a> Resolver<'a> {
         let host = self.registry.resolve(&name, &route.namespace);
         if attachment_point == AttachmentPoint::Gateway {
             // A Service also needs a `ReferenceGrant` if a hostname or an `ExternalName` resolves to it.
-            let reached = host.filter(|host| host.is_service()).map(|host| host.stored.id());
+            let reached = host.filter(|host| host.is_service() || host.is_clusterset()).map(|host| host.stored.id());
             target.id().iter().chain(reached).try_for_each(|service| permit(self.snapshot, route, service))?;
         }
         let host = host.ok_or_else(|| ConditionError::new(NO_BACKEND, format!("there is no {target}")))?;
@@ -161,6 +162,10 @@ impl<'a> Resolver<'a> {
         // Istio's way to name the host of a `ServiceEntry`.
         if (target.group, target.kind) == (Kind::ServiceEntry.group(), "Hostname") {
             return Ok(target.name.to_owned());
+        }
+        // Source: GEP-1748.
+        if (target.group, target.kind) == (MCS_GROUP, Kind::ServiceImport.name()) {
+            return Ok(types::names::clusterset_host(target.name, target.namespace));
         }
         target.of_kinds(&[Kind::Service], "InvalidKind")?;
         Ok(format!("{}.{}.svc.{}", target.name, target.namespace, self.snapshot.domain))

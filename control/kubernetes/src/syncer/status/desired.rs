@@ -89,7 +89,7 @@ impl Planner<'_> {
                 ..Plan::default()
             };
         };
-        let id = Id::new(kind, &name.namespace, &name.name);
+        let id = crate::syncer::kinds::stored_id(kind, &name.namespace, &name.name);
         let custom_resource = CustomResource { compiled: self.compiled, id, entry, custom };
         if matches!(kind, Kind::Ingress | Kind::IngressClass) {
             return self.plan_ingress(name, &custom_resource);
@@ -188,7 +188,7 @@ struct CustomResource<'a> {
 }
 
 impl CustomResource<'_> {
-    /// Whether it is meant for this mesh, and not only for other controllers of the Gateway API.
+    /// Whether it is meant for this mesh, and not only for other controllers of the Gateway API or the Multi-Cluster Services API.
     fn is_ours(&self) -> bool {
         let spec = &self.custom.spec;
         match self.id.kind {
@@ -196,6 +196,7 @@ impl CustomResource<'_> {
             Kind::KubernetesGateway => {
                 is_served(self.compiled, &Id::new(Kind::GatewayClass, "", text(&spec["gatewayClassName"])))
             }
+            Kind::ServiceExport => config::east_west_gateway::service(&self.compiled.snapshot).is_some(),
             Kind::ListenerSet => self.is_our_parent(&spec["parentRef"]),
             kind if is_route(kind) => items(&spec["parentRefs"]).iter().any(|parent| self.is_our_parent(parent)),
             _ => true,
@@ -231,13 +232,17 @@ impl CustomResource<'_> {
                 |one: &Value| json!({field: one, "controllerName": GATEWAY_CONTROLLER, "conditions": conditions});
             items(&self.custom.spec[references]).iter().map(entry).collect()
         };
+        let invalid = |types: &[&str]| {
+            let conditions: Vec<_> = types.iter().map(|kind| self.failed(kind, "Invalid", message)).collect();
+            json!({"conditions": conditions})
+        };
         match self.id.kind {
             kind if is_route(kind) => json!({"parents": entries("parentRefs", "parentRef", "UnsupportedValue")}),
             Kind::BackendTlsPolicy => json!({"ancestors": entries("targetRefs", "ancestorRef", "Invalid")}),
             Kind::GatewayClass => json!({"conditions": [self.failed(ACCEPTED, "Unsupported", message)]}),
-            _ => {
-                json!({"conditions": [self.failed(ACCEPTED, "Invalid", message), self.failed(PROGRAMMED, "Invalid", message)]})
-            }
+            Kind::ClusterPeer => invalid(&[ACCEPTED, "Ready"]),
+            Kind::ServiceExport => invalid(&[ACCEPTED, "Valid", "Ready"]),
+            _ => invalid(&[ACCEPTED, PROGRAMMED]),
         }
     }
 
@@ -286,12 +291,21 @@ impl CustomResource<'_> {
         progress == Progress::Complete
     }
 
-    /// Adds what only Kubernetes knows to a status of the Gateway API, and removes what belongs to other controllers.
+    /// Adds what the configuration does not know to a status, and removes what belongs to other controllers.
     fn complete(&self, ours: &mut Value, view: &StatusView) {
         if let Some(Value::Array(parents)) = ours.get_mut("parents") {
             parents.retain(|parent| self.is_our_parent(&parent["parentRef"]));
         }
         let kind = self.id.kind;
+        if kind == Kind::ClusterPeer
+            && is_true(ours, ACCEPTED)
+            && let Some(peer) = view.peers.iter().find(|peer| peer.name == self.id.name)
+        {
+            let status = if peer.ready { "True" } else { "False" };
+            set(ours, condition(self.custom, "Ready", status, &peer.reason, &peer.problem));
+        } else if kind == Kind::ClusterPeer && self.entry.rejection().is_none() {
+            set(ours, self.failed("Ready", "Invalid", "see the condition Accepted"));
+        }
         if kind == Kind::GatewayClass {
             ours["supportedFeatures"] = FEATURES.split(' ').map(|name| json!({"name": name})).collect();
         }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::json::{items, text};
 
-/// The types of conditions that we write. One that we no longer have is removed.
+/// The types of conditions that only we write. One that we no longer have is removed.
 const OWN_CONDITIONS: [&str; 9] = [
     "Accepted",
     "Programmed",
@@ -40,7 +40,8 @@ pub(super) fn merge(current: &Value, ours: &Value, now: &str) -> Value {
 }
 
 fn conditions(known: &[Value], ours: &[Value], now: &str) -> Value {
-    let others = known.iter().filter(|one| !OWN_CONDITIONS.contains(&text(&one["type"]))).cloned();
+    let is_own = |kind: &Value| OWN_CONDITIONS.contains(&text(kind)) || ours.iter().any(|own| own["type"] == *kind);
+    let others = known.iter().filter(|one| !is_own(&one["type"])).cloned();
     let ours = ours.iter().map(|condition| {
         let same = known.iter().find(|one| one["type"] == condition["type"] && one["status"] == condition["status"]);
         let mut condition = condition.clone();

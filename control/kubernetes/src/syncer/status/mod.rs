@@ -55,9 +55,13 @@ use crate::{
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The backoff while a proxy has not acknowledged a change, or a write has failed.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// How often the state of the peerings is read, while there is a `ClusterPeer`. That state is no part of the configuration.
+const PEERS_INTERVAL: Duration = Duration::from_secs(1);
 const CONCURRENT_WRITES: usize = 8;
 /// How long the problem of an Ingress has to last for an Event. Its Secrets are synced only after it, and its Services may follow, too.
 const INGRESS_EVENT_DELAY: Duration = Duration::from_secs(5);
+
+const CLUSTER_PEER: Source = Source::Kind(resources::Kind::ClusterPeer);
 
 /// A status that differs from that in the API server.
 #[derive(Debug)]
@@ -105,13 +109,18 @@ pub(super) async fn run(
         unsettled: BTreeSet::new(),
     };
     let mut backoff = RETRY;
+    let mut peers_due = tokio::time::interval(PEERS_INTERVAL);
+    peers_due.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut peers = Vec::new();
     let mut retry_at: Option<Instant> = None;
     loop {
         let mut due = BTreeSet::new();
+        let has_peers = writer.peers().next().is_some();
         tokio::select! {
             () = changed.notified() => {}
             Ok(()) = failures.changed() => due.extend(writer.objects.keys().filter(|name| [GATEWAY, INGRESS_CLASS].contains(&name.source)).cloned()),
             Ok(()) = configuration.changed() => {}
+            _ = peers_due.tick(), if has_peers => due.extend(writer.peers().cloned()),
             Some(()) = OptionFuture::from(retry_at.map(sleep_until)) => {}
         }
         sleep(DEBOUNCE).await;
@@ -121,7 +130,12 @@ pub(super) async fn run(
             due.append(&mut writer.unsettled);
         }
         let Some(view) = state.lock().take_status_view(due) else { continue };
-        let view = StatusView { deploy_failures: failures.borrow().clone(), ..view };
+        if view.entries.iter().any(|(name, _)| name.source == CLUSTER_PEER)
+            && let Ok(list) = context.peers.read().await
+        {
+            peers = list.peers;
+        }
+        let view = StatusView { deploy_failures: failures.borrow().clone(), peers: peers.clone(), ..view };
         writer.reconcile(compiled, view).await;
         if writer.unsettled.is_empty() {
             backoff.reset();
@@ -141,6 +155,11 @@ struct StatusWriter<'a> {
 }
 
 impl StatusWriter<'_> {
+    fn peers(&self) -> impl Iterator<Item = &ObjectKey> {
+        let first = ObjectKey { source: CLUSTER_PEER, namespace: String::new(), name: String::new() };
+        self.objects.range(first..).map(|(name, _)| name).take_while(|name| name.source == CLUSTER_PEER)
+    }
+
     async fn reconcile(&mut self, compiled: Arc<CompiledMesh>, mut view: StatusView) {
         for name in std::mem::take(&mut view.without_status) {
             self.objects.remove(&name);

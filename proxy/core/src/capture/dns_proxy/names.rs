@@ -11,6 +11,7 @@ use agent::Config;
 use dns::AddressAllocator;
 use types::{
     ClusterDomain, Namespace,
+    names::{CLUSTERSET_DOMAIN, instance_and_host},
     virtual_ip::{self, SEPARATOR, instance_key},
 };
 use xds::EndpointConfig;
@@ -72,7 +73,7 @@ impl MeshNames {
     pub(in crate::capture) fn find(&self, snapshot: &Snapshot, name: &str) -> Option<MeshName> {
         let services = snapshot.services();
         let instance = || {
-            let (instance, service) = name.split_once('.')?;
+            let (instance, service) = instance_and_host(name)?;
             let name = MeshName {
                 instance: Some(instance.to_owned()),
                 ..self.host(snapshot, service, instance == self.own_name)?
@@ -82,7 +83,7 @@ impl MeshNames {
         };
         // The resolver has added a search domain of the host to an FQDN. It has to continue its search with that
         // name.
-        if name.contains(&format!(".svc.{}.", self.domain)) {
+        if [self.domain.as_str(), CLUSTERSET_DOMAIN].iter().any(|domain| name.contains(&format!(".svc.{domain}."))) {
             return None;
         }
         let wildcard_match = || {
@@ -106,7 +107,7 @@ impl MeshNames {
     }
 
     fn of_host(&self, host: &str) -> MeshName {
-        let is_service = host.strip_suffix(self.domain.as_str()).is_some_and(|rest| rest.ends_with(".svc."));
+        let is_service = self.domain.namespace_of(host).is_some();
         MeshName { host: host.to_owned(), instance: None, is_service }
     }
 
@@ -121,7 +122,7 @@ impl MeshNames {
             return vec![name.clone()];
         }
         let named = |instance: Cow<'_, str>| MeshName { instance: Some(instance.into_owned()), ..name.clone() };
-        let ready = endpoints(ports).filter(|endpoint| !endpoint.is_terminating).map(EndpointConfig::instance_name);
+        let ready = endpoints(ports).filter(|endpoint| endpoint.healthy).map(EndpointConfig::instance_name);
         ready.collect::<BTreeSet<_>>().into_iter().map(named).collect()
     }
 
@@ -182,7 +183,7 @@ impl MeshNames {
 }
 
 fn endpoints(ports: &[HostPort]) -> impl Iterator<Item = &EndpointConfig> {
-    ports.iter().flat_map(|port| port.cluster.local_endpoints())
+    ports.iter().flat_map(|port| port.cluster.instances())
 }
 
 /// Also the stopped instances, which each port lists: nginx does not start if one of its upstreams does not resolve.

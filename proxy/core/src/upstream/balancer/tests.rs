@@ -40,6 +40,7 @@ fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Clus
         is_address_unverified: false,
         is_terminating: false,
         sni: None,
+        hostname: None,
     });
     cluster_builder().cluster(&Arc::new(config), &Arc::new(endpoints.collect()), old)
 }
