@@ -561,6 +561,9 @@ pub(crate) async fn apply_one(
 /// Adds the hints of the control plane port to an error.
 pub(crate) fn failed(error: ClientError) -> Failure {
     let hint = match &error {
+        ClientError::Unavailable { text } if tls::mentions_revocation(text) => {
+            "your certificate was revoked: log in again, or use other --credentials"
+        }
         ClientError::Unavailable { .. } => "is the server running? use --server for another address",
         ClientError::Uncertain { .. } => "run the same command again: it is safe to repeat",
         ClientError::Rejected { code: Code::OutOfRange, text } if text.contains("message length too large") => {

@@ -130,7 +130,7 @@ async function logsInToTheCommandLine() {
     match(stdout, /wiki/);
     doesNotMatch(stdout, FOREIGN);
   }
-  await rejects(meshstore("mesh delete httproute vault -n treasury --context ann"), /EditorGrant/);
+  await rejects(meshstore("mesh delete httproute vault -n treasury --context ann"), /cannot change the namespace treasury/);
   await rejects(meshstore("identity renew --context ann"), /renew/);
   step("the command line has the same access, and cannot extend it");
 }
