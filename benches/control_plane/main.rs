@@ -11,7 +11,7 @@
 mod changes;
 mod mesh;
 mod storm;
-#[path = "../xds/mod.rs"]
+#[path = "../xds/lib.rs"]
 mod xds;
 
 use std::path::PathBuf;

@@ -14,7 +14,7 @@
 #[expect(dead_code, reason = "the store's benchmark uses the rest")]
 #[path = "../store/client.rs"]
 mod client;
-#[path = "../cluster/mod.rs"]
+#[path = "../cluster/lib.rs"]
 #[expect(dead_code, reason = "the store's benchmark uses the rest")]
 mod cluster;
 #[path = "../store/grpc.rs"]

@@ -13,7 +13,7 @@
 #[expect(dead_code, reason = "the tests use the rest")]
 #[path = "../../tests/end_to_end/large_mesh/setup.rs"]
 mod setup;
-#[path = "../xds/mod.rs"]
+#[path = "../xds/lib.rs"]
 mod xds;
 
 use std::{

@@ -17,7 +17,7 @@
 #![expect(clippy::print_stdout, reason = "a benchmark prints what it measured")]
 
 mod client;
-#[path = "../cluster/mod.rs"]
+#[path = "../cluster/lib.rs"]
 #[expect(dead_code, reason = "the benchmark of failover uses the rest")]
 mod cluster;
 mod echo;

@@ -65,7 +65,7 @@ fn an_injected_cycle_is_found() {
             "mod a; mod b; mod c; mod d; #[cfg(feature = \"fuzzing\")] mod absent; pub use {a::Inner as Renamed, d::D};",
         ),
         ("a.rs", "use crate::{b::{self, B}, D};"),
-        ("b/mod.rs", "mod deep; use super::d;"),
+        ("b.rs", "mod deep; use super::d;"),
         ("b/deep.rs", "fn f() { assert!(super::super::c::g::<u8>()); }"),
         ("c.rs", "mod inline { fn g(_: crate::Renamed) {} }"),
         ("d.rs", "// crate::a\nconst S: &str = \"crate::a\";\n#[cfg(test)]\nmod tests {\n    use crate::a;\n}\n"),

@@ -105,7 +105,6 @@ impl Sources {
         let dir = dir.join(name.trim_start_matches("r#"));
         match body {
             TokenTree::Group(inline) => self.scan(inline.stream(), &dir, &module),
-            _ if dir.join("mod.rs").exists() => self.read_file(&dir.join("mod.rs"), &dir, &module),
             _ => self.read_file(&dir.with_extension("rs"), &dir, &module),
         }
     }
