@@ -3,12 +3,13 @@
 //! `tests/end_to_end/cli.rs` compares the output with that of etcdctl 3.5, byte for byte. It differs where that helps:
 //!
 //! - Prompts and progress go to standard error, and `-w json` prints nothing but JSON.
-//! - `--count-only` works in every format; `user` and `auth status` have `-w fields`.
+//! - `--count-only` works in every format.
 //! - Every command has the formats `table`, `wide` and `yaml`. `-o` is the same as `-w`.
 //! - A hint follows most errors.
+//!
+//! `check`, `watch --interactive` and the formats `fields` and `protobuf` are left to etcdctl.
 
 mod auth;
-mod check;
 mod elect;
 mod endpoint;
 mod exec;
@@ -40,7 +41,7 @@ use crate::{
 /// The commands that the top-level help shows. The others work there too, for scripts that were written for etcdctl.
 pub(super) const TOP_LEVEL: [&str; 5] = ["get", "put", "del", "watch", "txn"];
 
-/// All commands of etcdctl. They are those of `meshstore store`, and top-level commands.
+/// etcdctl's commands. Each is available below `meshstore store`, and at the top level.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     Get(keys::GetArgs),
@@ -76,9 +77,6 @@ pub(crate) enum Command {
     /// Manages roles and their permissions
     #[command(subcommand)]
     Role(role::Role),
-    /// Measures the performance of a cluster
-    #[command(subcommand)]
-    Check(check::Check),
 }
 
 /// Where the store is, and how to print responses.
@@ -102,12 +100,6 @@ impl Context {
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         self.connection.client()
-    }
-
-    /// Fails if `--write-out` is one of `formats`, which the command does not support.
-    fn reject_formats(self, formats: &[Format]) -> Result<Self, Failure> {
-        self.connection.printer.reject_formats(formats)?;
-        Ok(self)
     }
 
     pub(crate) fn format(&self) -> Format {
@@ -164,7 +156,6 @@ impl Command {
             Self::Auth(command) => command.run(context.await?).await,
             Self::User(command) => command.run(context.await?).await,
             Self::Role(command) => command.run(context.await?).await,
-            Self::Check(command) => command.run(context.await?).await,
         }
     }
 }

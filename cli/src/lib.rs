@@ -274,7 +274,7 @@ fn with_kubectl_hint(mut error: clap::Error, words: &[OsString]) -> clap::Error 
 }
 
 /// Flags with a fixed set of values. For an unknown value, etcdctl has an exit code of its own.
-const ENUM_FLAGS: [&str; 5] = ["--consistency", "--load", "--order", "--sort-by", "--write-out"];
+const ENUM_FLAGS: [&str; 4] = ["--consistency", "--order", "--sort-by", "--write-out"];
 
 /// Prints clap's message, and returns etcdctl's exit code for it. Requests for help and version are no errors.
 fn print_parse_error(error: &clap::Error) -> ExitCode {

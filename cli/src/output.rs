@@ -1,12 +1,10 @@
 //! Prints responses in etcdctl's formats, byte for byte.
 
-mod fields;
 mod json;
 mod quote;
 mod simple;
 pub(crate) mod table;
 
-use super::failure::{Exit, Failure};
 use bytes::Bytes;
 use client::{
     AlarmKind, AlarmsResponse, AuthStatusResponse, DeleteResponse, GetResponse, HashKvResponse, Header, LeaseResponse,
@@ -24,8 +22,6 @@ pub(crate) enum Format {
     Simple,
     /// One JSON object per response
     Json,
-    /// `"Name" : value` lines
-    Fields,
     /// Columns, where a command has several values
     Table,
     /// More columns, where there are more
@@ -112,21 +108,10 @@ pub(crate) enum Response<'a> {
 }
 
 impl Printer {
-    /// Fails if the format is one of `formats`, which the command does not support.
-    pub(crate) fn reject_formats(self, formats: &[Format]) -> Result<Self, Failure> {
-        if formats.contains(&self.format) {
-            let name = format!("{:?}", self.format).to_lowercase();
-            let failure = Failure::new(Exit::BadFeature, format!("{name} not supported as output format"));
-            return Err(failure.hint("all commands support -w simple and -w json"));
-        }
-        Ok(self)
-    }
-
     pub(crate) fn print(self, response: &Response<'_>, out: &mut dyn io::Write) -> io::Result<()> {
         match self.format {
             Format::Simple => simple::print(response, self.hex, out),
             Format::Json => json::print(response, self.hex, out),
-            Format::Fields => fields::print(response, out),
             Format::Table | Format::Wide => table::print(response, self.hex, out),
             Format::Yaml => json::print_yaml(response, self.hex, out),
         }

@@ -124,11 +124,10 @@ fn run(command: &mut Command, input: &str) -> CommandOutput {
 #[tokio::test]
 async fn keys_and_values_may_be_binary() {
     let pair = CliPair::start().await;
-    let lines: [&[&[u8]]; 6] = [
+    let lines: [&[&[u8]]; 5] = [
         &[b"put", b"a\xff", b"\x01\xff\xfe"],
         &[b"get", b"a\xff", b"-w", b"json"],
         &[b"get", b"a\xfe", b"b\xff", b"--hex"],
-        &[b"get", b"--prefix", b"a\xff", b"-w", b"fields"],
         &[b"del", b"a\xff", b"--prev-kv", b"--hex"],
         &[b"get", b"a\xff"],
     ];
@@ -146,7 +145,6 @@ async fn keys_are_put_read_and_deleted() {
         "put b 2 --prev-kv",
         "put b 3 --prev-kv",
         "put b 4 --prev-kv -w json",
-        "put b 5 --prev-kv -w fields",
         "put c -- -1",
         "put d 4 --lease 0",
         "put d 5 --lease 123",
@@ -154,9 +152,7 @@ async fn keys_are_put_read_and_deleted() {
         "put a --ignore-value",
         "get a",
         "get a -w json",
-        "get a -w fields",
         "get a --hex",
-        "get a --hex -w fields",
         "get --prefix ''",
         "get --prefix=true ''",
         "get --prefix=false a",
@@ -190,11 +186,7 @@ async fn keys_are_put_read_and_deleted() {
     ]);
     pair.same_with_input(&[("put piped", "from standard input"), ("get piped", "")]);
     if pair.is_recent() {
-        pair.same(&[
-            "get --prefix --count-only '' -w fields",
-            "get --prefix --print-value-only '' -w json",
-            "get --prefix --print-value-only '' -w fields",
-        ]);
+        pair.same(&["get --prefix --print-value-only '' -w json"]);
     }
 }
 
@@ -212,7 +204,6 @@ async fn transactions_are_parsed_and_printed() {
         ("txn", "mod(\"a\") > \"x\"\n\n\n"),
         ("txn", "\nfoo a\n\n"),
         ("txn", writes),
-        ("txn -w fields", writes),
         ("txn --interactive", writes),
         ("txn --hex", "\nput a b --prev-kv\nget a --keys-only\n\n\n"),
         ("txn", "\nput z 1\nput z 2\n\n\n"),
@@ -232,7 +223,6 @@ async fn leases_print_the_same() {
         "lease list -w json",
         "lease timetolive 1234",
         "lease timetolive 1234 -w json",
-        "lease timetolive 1234 -w fields",
         "lease revoke 1234",
         "lease keep-alive 1234",
         "lease keep-alive --once 1234",
@@ -249,7 +239,6 @@ async fn members_and_endpoints_print_the_same() {
         "member promote 12",
         "alarm list",
         "alarm list -w json",
-        "alarm list -w fields",
         "alarm disarm",
         "defrag",
         "endpoint hashkv",
@@ -280,7 +269,6 @@ async fn users_and_roles_print_the_same() {
         "role add r",
         "role add other",
         "role list",
-        "role list -w fields",
         "role get nothing",
         "role grant-permission r readwrite foo",
         "role grant-permission r READ a b",
@@ -289,7 +277,6 @@ async fn users_and_roles_print_the_same() {
         "role grant-permission nothing read k",
         "role get r",
         "role get r -w json",
-        "role get r -w fields",
         "user grant-role ann r",
         "user grant-role ann nothing",
         "user grant-role ann other",
@@ -351,7 +338,6 @@ async fn errors_have_the_same_exit_code() {
         "elect a",
         "elect -l a b",
         "make-mirror",
-        "check perf --load q",
         "snapshot save",
         "snapshot save /nonexistent/file",
         "user add",
@@ -389,10 +375,6 @@ impl RunningCommand {
         lines
     }
 
-    fn write_line(&mut self, line: &str) {
-        writeln!(self.child.stdin.as_mut().unwrap(), "{line}").unwrap();
-    }
-
     /// Sends SIGINT, like Ctrl-C. Returns the exit code.
     fn interrupt(&mut self) -> Option<i32> {
         let id = self.child.id().to_string();
@@ -414,11 +396,10 @@ async fn watches_print_events_and_run_commands() {
     let pair = CliPair::start().await;
     pair.same(&["put k1 v1", "put k2 v2", "del k1", "put k3 quo\"te"]);
     // Formats that show batches get one event: a server may split past events into any number of batches.
-    let cases: [(&str, usize); 6] = [
+    let cases: [(&str, usize); 5] = [
         ("watch --rev 2 --prefix k", 12),
         ("watch --rev 4 k1 k3 -w json", 1),
         ("watch --rev 4 --prefix --prev-kv k1 -w json", 1),
-        ("watch --rev 4 --prev-kv k1 -w fields", 17),
         ("watch --rev 4 --prev-kv k1", 5),
         ("watch --rev 2 --prefix k --hex", 12),
     ];
@@ -435,24 +416,6 @@ async fn watches_print_events_and_run_commands() {
     assert_eq!(variables(&mut pair.theirs()), variables(&mut pair.own()));
     pair.same(&["compaction 4", "watch --rev 2 k1"]);
     pair.same_code(&["watch --rev 5 --prefix k -- sh -c false"]);
-}
-
-#[tokio::test]
-async fn watches_are_started_by_lines_of_input() {
-    let pair = CliPair::start().await;
-    let mut watcher = RunningCommand::start(pair.own().args(["watch", "-i"]));
-    watcher.write_line("nonsense");
-    watcher.write_line("watch --rev 1 a");
-    pair.same(&["put a 1"]);
-    assert_eq!(watcher.lines(3), ["PUT", "a", "1"]);
-    watcher.write_line("watch --prefix --rev 1 b -- echo ran");
-    pair.same(&["put b1 2"]);
-    assert_eq!(watcher.lines(4), ["PUT", "b1", "2", "ran"]);
-    watcher.write_line("progress");
-    let reports = watcher.lines(2);
-    assert!(reports.iter().all(|line| line == "progress notify: 3"), "{reports:?}");
-    pair.compare(Comparison::Code, &["watch", "-i"], "");
-    pair.compare(Comparison::Code, &["watch", "-i"], "watch a --rev 2 -- echo hi\n");
 }
 
 #[tokio::test]

@@ -149,7 +149,7 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
         Format::Json => Output::Json,
         Format::Yaml => Output::Yaml,
         Format::Wide => Output::Wide,
-        Format::Table | Format::Simple | Format::Fields => Output::Table,
+        Format::Table | Format::Simple => Output::Table,
     };
     render::print(&cluster, output, &mut io::stdout().lock())?;
     if cluster.has_quorum() {

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     failure::{Exit, Failure},
-    output::{Format, Response},
+    output::Response,
 };
 use client::{AlarmsResponse, Header};
 use std::io::{self, Write};
@@ -65,7 +65,7 @@ impl DefragArgs {
 }
 
 /// Defragments one endpoint. An etcd does not serve requests meanwhile.
-pub(crate) async fn defragment(context: &Context, endpoint: &str) -> Result<(), Failure> {
+async fn defragment(context: &Context, endpoint: &str) -> Result<(), Failure> {
     Ok(context.connection.client_of(vec![endpoint.to_owned()])?.defragment().await?)
 }
 
@@ -82,7 +82,6 @@ pub(crate) struct MoveLeaderArgs {
 
 impl MoveLeaderArgs {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
-        let context = context.reject_formats(&[Format::Fields])?;
         let (leader, client) = endpoint::leader(&context).await?;
         client.move_leader(self.target).await?;
         let line = format!("Leadership transferred from {leader:x} to {:x}", self.target);

@@ -61,13 +61,9 @@ pub(crate) fn member_id(text: &str) -> Result<u64, String> {
 
 impl Member {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
-        if let Self::List = self {
-            return context.print(&Response::Members(&context.client()?.member_list().await?));
-        }
-        let context = context.reject_formats(&[Format::Fields])?;
         let client = context.client()?;
         let (members, id, verb) = match self {
-            Self::List => return Ok(()),
+            Self::List => return context.print(&Response::Members(&client.member_list().await?)),
             Self::Add { name, peer_urls, learner } => {
                 let added = client.member_add(peer_urls, learner).await?;
                 context.print(&Response::MemberAdded(&added))?;

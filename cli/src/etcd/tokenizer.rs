@@ -1,4 +1,4 @@
-//! Splits the input lines of `txn` and `watch --interactive` into tokens.
+//! Splits the input lines of `txn` into tokens.
 //!
 //! A token may have single quotes, or double quotes with Go's escapes.
 

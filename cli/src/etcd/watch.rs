@@ -1,7 +1,5 @@
 //! `watch`: prints changes of keys, or runs a command for each.
 
-mod interactive;
-
 use super::{Context, exec, key_range, keys::revision};
 use crate::{
     failure::{Exit, Failure},
@@ -26,19 +24,8 @@ use types::KeyRange;
   meshstore watch foo
   meshstore watch --prefix /mesh/ --rev 42
   meshstore watch a z --prev-kv -w json
-  meshstore watch --prefix /config/ -- ./reload.sh
-  echo 'watch --prefix /config/' | meshstore watch --interactive")]
+  meshstore watch --prefix /config/ -- ./reload.sh")]
 pub(crate) struct WatchArgs {
-    #[command(flatten)]
-    spec: WatchSpec,
-    /// Read 'watch' and 'progress' commands from standard input
-    #[arg(short, long)]
-    interactive: bool,
-}
-
-/// Arguments of a watch, also on a line of interactive input.
-#[derive(Debug, clap::Args)]
-pub(crate) struct WatchSpec {
     /// The key, or the first key of a range
     #[arg(value_parser = key_range::bytes())]
     key: Option<Bytes>,
@@ -62,7 +49,7 @@ pub(crate) struct WatchSpec {
     command: Vec<String>,
 }
 
-impl WatchSpec {
+impl WatchArgs {
     /// The range from the arguments or from environment variables, but not from both.
     fn keys(&self, env: impl Fn(&str) -> Option<OsString>) -> Result<KeyRange, Failure> {
         let env = |name: &str| env(name).map(OsString::into_encoded_bytes).map(Bytes::from);
@@ -99,17 +86,12 @@ impl WatchSpec {
     }
 
     /// Prints events until the watch is canceled, which is always a failure.
-    async fn print(&self, context: &Context, mut watch: Watch) -> Failure {
-        loop {
-            let printed = match watch.next().await {
-                Some(Ok(batch)) => self.print_batch(context, &batch).await,
-                Some(Err(error)) => Err(canceled(&error)),
-                None => Err(Failure::new(Exit::Interrupted, "watch is canceled by the server")),
-            };
-            if let Err(failure) = printed {
-                return failure;
-            }
+    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
+        let mut watch = self.open(&context).await?;
+        while let Some(batch) = watch.next().await {
+            self.print_batch(&context, &batch.map_err(|error| canceled(&error))?).await?;
         }
+        Err(Failure::new(Exit::Interrupted, "watch is canceled by the server"))
     }
 
     async fn print_batch(&self, context: &Context, batch: &WatchBatch) -> Result<(), Failure> {
@@ -143,16 +125,6 @@ fn variables(batch: &WatchBatch, event: &Event) -> [(&'static str, String); 4] {
     ]
 }
 
-impl WatchArgs {
-    pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
-        if self.interactive {
-            return interactive::run(&context).await;
-        }
-        let watch = self.spec.open(&context).await?;
-        Err(self.spec.print(&context, watch).await)
-    }
-}
-
 /// Prints the cancellation of a watch like etcdctl. The hint has the revision to continue from.
 fn canceled(error: &ClientError) -> Failure {
     // Standard error may be closed. The exit code reports the same.
@@ -174,7 +146,7 @@ mod tests {
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
-        spec: WatchSpec,
+        args: WatchArgs,
     }
 
     type Variables<'a> = &'a [(&'a str, &'a str)];
@@ -198,16 +170,16 @@ mod tests {
             (&["b"], &[("ETCDCTL_WATCH_KEY", "a")], None),
         ];
         for (words, variables, expected) in cases {
-            let spec = Line::try_parse_from(["watch"].iter().chain(words)).unwrap().spec;
+            let args = Line::try_parse_from(["watch"].iter().chain(words)).unwrap().args;
             let env = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| value.into());
-            assert_eq!(spec.keys(env).ok(), expected, "{words:?} {variables:?}");
+            assert_eq!(args.keys(env).ok(), expected, "{words:?} {variables:?}");
         }
     }
 
     #[test]
     fn a_command_follows_two_dashes() {
-        let spec = Line::try_parse_from(["watch", "a", "--rev", "3", "--", "sh", "-c", "x"]).unwrap().spec;
-        assert_eq!((spec.key.as_deref(), spec.rev), (Some(&b"a"[..]), 3));
-        assert_eq!(spec.command, ["sh", "-c", "x"]);
+        let args = Line::try_parse_from(["watch", "a", "--rev", "3", "--", "sh", "-c", "x"]).unwrap().args;
+        assert_eq!((args.key.as_deref(), args.rev), (Some(&b"a"[..]), 3));
+        assert_eq!(args.command, ["sh", "-c", "x"]);
     }
 }

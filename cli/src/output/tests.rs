@@ -38,16 +38,12 @@ fn keys_are_printed_as_etcdctl_prints_them() {
         r#""create_revision":2,"mod_revision":4,"version":2,"value":"Ygo="}],"count":1}"#,
         "\n"
     );
-    let fields = "\"ClusterID\" : 1\n\"MemberID\" : 171\n\"Revision\" : 4\n\"RaftTerm\" : 2\n\"Key\" : \"foo\"\n\
-                  \"CreateRevision\" : 2\n\"ModRevision\" : 4\n\"Version\" : 2\n\"Value\" : \"b\\n\"\n\"Lease\" : 0\n\
-                  \"More\" : false\n\"Count\" : 1\n";
     let cases = [
         (Format::Simple, false, GetOutput::KeyAndValue, "foo\nb\n\n"),
         (Format::Simple, true, GetOutput::KeyAndValue, "\\x66\\x6f\\x6f\n\\x62\\x0a\n"),
         (Format::Simple, false, GetOutput::Value, "b\n\n"),
         (Format::Simple, false, GetOutput::Count, "1\n"),
         (Format::Json, false, GetOutput::KeyAndValue, json),
-        (Format::Fields, false, GetOutput::KeyAndValue, fields),
     ];
     for (format, hex, shown, expected) in cases {
         assert_eq!(printed(format, hex, &get(shown)), expected, "{format:?} hex={hex} {shown:?}");
@@ -58,10 +54,6 @@ fn keys_are_printed_as_etcdctl_prints_them() {
 fn writes_are_printed_as_etcdctl_prints_them() {
     let put = PutResponse { header: HEADER, revision: revision(5), prev_kv: Some(foo()) };
     assert_eq!(printed(Format::Simple, false, &Response::Put(&put)), "OK\nfoo\nb\n\n");
-    assert!(
-        printed(Format::Fields, false, &Response::Put(&put))
-            .contains("\"PrevKey\" : \"foo\"\n\"PrevCreateRevision\" : 2\n")
-    );
     let delete = DeleteResponse { header: HEADER, revision: revision(5), deleted: 0, prev_kvs: Vec::new() };
     assert_eq!(printed(Format::Simple, false, &Response::Delete(&delete)), "0\n");
     let json = "{\"header\":{\"cluster_id\":1,\"member_id\":171,\"revision\":5,\"raft_term\":2}}\n";
@@ -209,15 +201,12 @@ fn users_and_roles_are_printed_as_etcdctl_prints_them() {
         "\n"
     );
     assert_eq!(printed(Format::Json, false, &role), json);
-    let fields = printed(Format::Fields, false, &role);
-    assert!(fields.ends_with("\"PermType\" :  READ\n\"Key\" : \"zz\"\n\"RangeEnd\" : \"\\x00\"\n"), "{fields}");
 
     let names = NamesResponse { header: HEADER, revision: revision(7), names: vec!["a".into(), "b".into()] };
     let none = NamesResponse { names: Vec::new(), ..names.clone() };
     assert_eq!(printed(Format::Simple, false, &Response::User(&names, "u")), "User: u\nRoles: a b\n");
     assert_eq!(printed(Format::Simple, false, &Response::User(&none, "u")), "User: u\nRoles:\n");
     assert_eq!(printed(Format::Simple, false, &Response::Users(&names)), "a\nb\n");
-    assert!(printed(Format::Fields, false, &Response::Roles(&names)).ends_with("\"Roles\" : \"a\" \"b\"\n"));
     assert!(printed(Format::Json, false, &Response::Users(&names)).ends_with("\"users\":[\"a\",\"b\"]}\n"));
 }
 
@@ -228,7 +217,6 @@ fn alarms_are_printed_as_etcdctl_prints_them() {
     let response = Response::Alarms(&response);
     assert_eq!(printed(Format::Simple, false, &response), "memberID:7 alarm:NOSPACE \n");
     assert!(printed(Format::Json, false, &response).ends_with("\"alarms\":[{\"memberID\":7,\"alarm\":1}]}\n"));
-    assert!(printed(Format::Fields, false, &response).ends_with("\"MemberID\" : 7\n\"AlarmType\" : NOSPACE\n\n"));
 }
 
 #[test]

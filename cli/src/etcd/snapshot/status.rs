@@ -62,10 +62,6 @@ fn print(status: &SnapshotStatus, format: Format, out: &mut dyn Write) -> io::Re
             }
             write!(out, "{}", serde_saphyr::to_string(&object).map_err(io::Error::other)?)
         }
-        Format::Fields => {
-            writeln!(out, "\"Hash\" : {hash}\n\"Revision\" : {revision}\n\"Keys\" : {total_keys}")?;
-            writeln!(out, "\"Size\" : {total_bytes}\n\"Version\" : {version}")
-        }
     }
 }
 
@@ -88,10 +84,6 @@ mod tests {
             (
                 Format::Json,
                 "{\"hash\":4261531479,\"revision\":10,\"totalKey\":7,\"totalSize\":20480,\"version\":\"3.6.0\"}\n",
-            ),
-            (
-                Format::Fields,
-                "\"Hash\" : 4261531479\n\"Revision\" : 10\n\"Keys\" : 7\n\"Size\" : 20480\n\"Version\" : 3.6.0\n",
             ),
         ];
         for (format, expected) in cases {

@@ -1,5 +1,6 @@
 //! The book's commands for a cluster on up to four hosts.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use harness::{Process, eventually};
 use types::Release;
 
@@ -107,12 +108,10 @@ async fn put(testbed: &Testbed, key: &str, value: &str) {
 /// The value of a key on one host's member, and the response's revision.
 async fn get_value(testbed: &Testbed, host: usize, key: &str) -> (String, i64) {
     let reported =
-        testbed.retry(host, &format!("meshstore get {key} -w fields --endpoints https://10.0.0.{host}:2379")).await;
-    let field = |name: &str| {
-        let line = reported.lines().find_map(|line| line.strip_prefix(&format!("\"{name}\" : ")));
-        line.unwrap_or_else(|| panic!("no {name} in {reported}")).trim_matches('"').to_owned()
-    };
-    (field("Value"), field("Revision").parse().unwrap())
+        testbed.retry(host, &format!("meshstore get {key} -w json --endpoints https://10.0.0.{host}:2379")).await;
+    let response: serde_json::Value = serde_json::from_str(&reported).unwrap();
+    let value = BASE64_STANDARD.decode(response["kvs"][0]["value"].as_str().unwrap()).unwrap();
+    (String::from_utf8(value).unwrap(), response["header"]["revision"].as_i64().unwrap())
 }
 
 async fn bootstrap_cluster(book: &mut Commands, hosts: &mut Hosts<'_>) {
