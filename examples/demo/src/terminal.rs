@@ -18,7 +18,7 @@ const RED: &str = "31";
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terminal {
     /// Whether the output is coloured.
-    pub(crate) colour: bool,
+    colour: bool,
 }
 
 impl Terminal {

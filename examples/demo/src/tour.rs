@@ -19,8 +19,6 @@ mod rotation;
 mod routes;
 mod traffic;
 
-use anyhow::bail;
-
 use self::{load_generator::LoadGenerator, report::Report};
 use super::{bookinfo::Bookinfo, terminal::Terminal};
 
@@ -50,7 +48,7 @@ pub(crate) async fn run(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::
     report.add(revocation::under_traffic(bookinfo, &load).await?);
     report.add(restart::under_traffic(bookinfo, &load).await?);
     report.add(incident::rolled_back(bookinfo).await?);
-    conclude(&report)
+    report.conclude()
 }
 
 /// The tour of two clusters, as users of the east see it.
@@ -64,13 +62,5 @@ pub(crate) async fn fail_over(east: &mut Bookinfo, terminal: Terminal) -> anyhow
     report.add(failover::local_first(&load).await);
     report.add(failover::killed(east, &load).await?);
     report.add(failover::fail_back(east, &load).await?);
-    conclude(&report)
-}
-
-fn conclude(report: &Report) -> anyhow::Result<()> {
-    report.print();
-    match report.failures() {
-        0 => Ok(()),
-        failures => bail!("{failures} of {} steps of the tour failed", report.steps()),
-    }
+    report.conclude()
 }
