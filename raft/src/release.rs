@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_release_runs_at_its_own_version_and_the_one_before() {
-        let [previous, this, later] = [3, 4, 5].map(|minor| Release::new(0, minor));
+        let [previous, this, later] = [4, 5, 6].map(|minor| Release::new(0, minor));
         let check = |own, version| Releases::new(own, watch::channel(None).1).check(version);
         assert!(check(this, this).is_ok() && check(this, previous).is_ok() && check(previous, previous).is_ok());
         let too_old = check(previous, this).unwrap_err();
@@ -82,13 +82,13 @@ mod tests {
         let too_new = check(later, previous).unwrap_err();
         assert!(matches!(too_new, RaftError::TooNew { .. }));
         assert!(too_new.to_string().ends_with(&format!("upgrades from is {this}")), "{too_new}");
-        assert!(matches!(check(Release::FIRST, Release::new(0, 2)), Err(RaftError::TooNew { .. })));
+        assert!(matches!(check(Release::FIRST, Release::new(0, 3)), Err(RaftError::TooNew { .. })));
     }
 
     #[test]
     fn the_last_reported_release_counts() {
         let (applied, version) = watch::channel(None);
-        let second = Release::new(0, 4);
+        let second = Release::new(0, 5);
         let releases = Releases::new(second, version);
         assert_eq!(releases.record(2, Release::FIRST), None);
         applied.send_replace(Some(Release::FIRST));

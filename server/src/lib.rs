@@ -198,6 +198,8 @@ pub enum ListenerKind {
 
 /// Runs a member until `stop`, or until its disk or a task fails that cannot be restarted.
 pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<()> {
+    // Opening a port may write a certificate into the data directory. A directory of another format must fail first.
+    member::last_boot(&settings.member.data_dir)?;
     let ports = open_ports(&settings)?;
     let peer_ports = open_peer_ports(&settings)?;
     let kubernetes = KubernetesCluster::open(&settings).await?;

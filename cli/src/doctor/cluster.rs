@@ -163,10 +163,10 @@ mod tests {
 
     #[test]
     fn an_unfinished_upgrade_names_the_members_of_each_version() {
-        let upgraded = ObservedMember { version: "0.4.0".to_owned(), ..member("b", "b:1") };
+        let upgraded = ObservedMember { version: "99.0.0".to_owned(), ..member("b", "b:1") };
         let result =
             versions(&ProxiesResponse { members: vec![member("a", "a:1"), upgraded], ..ProxiesResponse::default() });
-        assert!(result.severity == Severity::Warning && result.message.contains("0.4.0 (member b)"), "{result:?}");
+        assert!(result.severity == Severity::Warning && result.message.contains("99.0.0 (member b)"), "{result:?}");
     }
 
     #[test]

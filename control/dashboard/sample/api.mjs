@@ -11,7 +11,7 @@ const NODES_MAX = 600;
 /** The JSON for a path below /v1/, or undefined. */
 export function respond(mesh, { pathname, searchParams: query }) {
   const [area, endpoint, ...rest] = pathname.replace("/v1/", "").split("/").map(decodeURIComponent);
-  if (area === "session") return { member: "sample", release: "0.3.0", mayWrite: true, user: "admin" };
+  if (area === "session") return { member: "sample", release: "0.4.0", mayWrite: true, user: "admin" };
   const until = Number(query.get("until") ?? Math.floor(Date.now() / 1000));
   const endpoints = {
     graph: () => graph(mesh, until, query),

@@ -128,7 +128,7 @@ fn earlier_boot_ids(engine: &Engine, boot_count: u64) -> Result<Vec<u64>, RaftEr
     match meta(engine, BOOT_IDS, codec::decode_boot_ids)? {
         Some(earlier) if earlier.boot_count == boot_count => Ok(earlier.boot_ids),
         None if boot_count == 0 => Ok(Vec::new()),
-        Some(_) | None => Err(corrupt("boot history", "it lacks the last boot. Is the log older than release 0.3?")),
+        Some(_) | None => Err(corrupt("boot history", "it lacks the last boot")),
     }
 }
 

@@ -12,8 +12,8 @@ use super::{
 use crate::{Config, InitialClusterState, KEYSPACES, MemberId, Raft, RaftError, codec};
 
 const FIRST: Release = Release::FIRST;
-const SECOND: Release = Release::new(0, 4);
-const THIRD: Release = Release::new(0, 5);
+const SECOND: Release = Release::new(0, 5);
+const THIRD: Release = Release::new(0, 6);
 
 /// Starts one member for each of `releases`.
 async fn cluster_of(releases: &[Release]) -> Cluster {

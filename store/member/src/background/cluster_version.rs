@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     const FIRST: Release = Release::FIRST;
-    const SECOND: Release = Release::new(0, 4);
+    const SECOND: Release = Release::new(0, 5);
 
     fn member(name: &str, release: Option<Release>, is_connected: bool) -> MemberRelease {
         MemberRelease { id: MemberId(0xa), name: name.to_owned(), release, is_connected }
@@ -96,14 +96,14 @@ mod tests {
         assert_eq!(due(Some(SECOND), &[member("", Some(SECOND), true)]), None, "it is there already");
         assert_eq!(due(Some(SECOND), &[member("", Some(FIRST), true)]), None, "it never decreases");
         assert_eq!(due(None, &[member("", Some(FIRST), true)]), Some(FIRST), "a new cluster records its version");
-        assert_eq!(due(Some(FIRST), &[member("", Some(Release::new(0, 5)), true)]), None, "it skips no release");
+        assert_eq!(due(Some(FIRST), &[member("", Some(Release::new(0, 6)), true)]), None, "it skips no release");
     }
 
     proptest! {
         #[test]
         fn the_version_is_never_above_a_members_release_and_never_decreases(
-            version in 3..7_u32,
-            members in vec((proptest::option::of(3..7_u32), any::<bool>()), 0..7),
+            version in 4..8_u32,
+            members in vec((proptest::option::of(4..8_u32), any::<bool>()), 0..7),
         ) {
             let release = |number: u32| Release::from_number(number);
             let members: Vec<_> = members.into_iter().map(|(number, is_connected)| member("", number.map(release), is_connected)).collect();

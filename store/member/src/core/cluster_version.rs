@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     const FIRST: Release = Release::FIRST;
-    const SECOND: Release = Release::new(0, 4);
+    const SECOND: Release = Release::new(0, 5);
 
     fn member(name: &str, release: Option<Release>, is_connected: bool) -> MemberRelease {
         MemberRelease { id: MemberId(0xa), name: name.to_owned(), release, is_connected }
@@ -115,8 +115,8 @@ mod tests {
             member("e", Some(SECOND), false),
         ];
         let text = VersionTooLow { needed: SECOND, version: FIRST, members }.to_string();
-        let expected = "all members must run release 0.4 for this, but the cluster is at 0.3: \
-            b runs 0.3, a runs 0.3, d is not connected, e is not connected";
+        let expected = "all members must run release 0.5 for this, but the cluster is at 0.4: \
+            b runs 0.4, a runs 0.4, d is not connected, e is not connected";
         assert_eq!(text, expected);
         let text = VersionTooLow { needed: SECOND, version: FIRST, members: vec![member("a", Some(SECOND), true)] }
             .to_string();

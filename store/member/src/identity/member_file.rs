@@ -2,6 +2,7 @@
 //!
 //! - Flags determine the identity only when the file is created.
 //! - The file is written atomically, and before the member contacts a peer.
+//! - The file is read before any database is opened. So a directory in another format is rejected unchanged.
 
 use std::{
     fs, io,
@@ -15,6 +16,8 @@ use crate::durable_file::write_durably;
 
 /// The file's name in a data directory.
 const FILE: &str = "member.json";
+/// The format of the data directory. Raise it with each change after which an existing directory would be misread.
+const FORMAT: u32 = 1;
 
 /// Why the file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -35,12 +38,32 @@ pub enum IdentityError {
         /// What is wrong with it.
         reason: String,
     },
+    /// A build with another format has created the data directory.
+    #[error(
+        "data directory {} has format {format}, but this build of meshstore reads only format {FORMAT}. \
+         Start the build that created the directory, or choose an empty --data-dir. The directory was not changed",
+        .data_dir.display()
+    )]
+    OtherFormat {
+        /// The rejected directory.
+        data_dir: PathBuf,
+        /// The directory's format. It is 0 for development builds that recorded none.
+        format: u32,
+    },
+}
+
+/// The part of the file that all formats share.
+#[derive(Deserialize)]
+struct Header {
+    #[serde(default)]
+    format: u32,
 }
 
 /// Which member of which cluster this is, and the settings of its last boot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Identity {
+    format: u32,
     #[serde(with = "hexadecimal")]
     cluster: u64,
     #[serde(with = "hexadecimal")]
@@ -56,7 +79,7 @@ pub(crate) struct Identity {
 impl Identity {
     /// An initial member of a new cluster.
     pub(crate) fn initial_member(cluster: ClusterId, member: MemberId, name: String, peer_urls: Vec<String>) -> Self {
-        Self { cluster: cluster.0, member: member.0, joined: false, name, peer_urls }
+        Self { format: FORMAT, cluster: cluster.0, member: member.0, joined: false, name, peer_urls }
     }
 
     /// A member that was added to a cluster.
@@ -85,7 +108,12 @@ impl Identity {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(IdentityError::Io { path, source }),
         };
-        let malformed = |reason: serde_json::Error| IdentityError::Malformed { path, reason: reason.to_string() };
+        let malformed =
+            |reason: serde_json::Error| IdentityError::Malformed { path: path.clone(), reason: reason.to_string() };
+        let Header { format } = serde_json::from_slice(&text).map_err(malformed)?;
+        if format != FORMAT {
+            return Err(IdentityError::OtherFormat { data_dir: data_dir.to_owned(), format });
+        }
         serde_json::from_slice(&text).map(Some).map_err(malformed)
     }
 
@@ -130,9 +158,20 @@ mod tests {
     }
 
     #[test]
+    fn a_directory_of_another_format_is_rejected() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let older = r#"{"cluster": "1", "member": "2", "joined": false, "name": "a", "peer_urls": []}"#;
+        for (text, expected) in [(older, 0), (r#"{"format": 99, "new_field": true}"#, 99)] {
+            fs::write(dir.path().join(FILE), text).expect("written");
+            let error = Identity::load(dir.path()).expect_err("another format");
+            assert!(matches!(error, IdentityError::OtherFormat { format, .. } if format == expected), "{error}");
+        }
+    }
+
+    #[test]
     fn a_corrupt_identity_file_is_an_error() {
         let dir = tempfile::tempdir().expect("a directory");
-        for text in ["", "{}", r#"{"cluster": 1}"#, r#"{"cluster":"x","member":"1","joined":false}"#] {
+        for text in ["", "{", &format!(r#"{{"format": {FORMAT}, "cluster": "x"}}"#)] {
             fs::write(dir.path().join(FILE), text).expect("written");
             let error = Identity::load(dir.path()).expect_err("malformed");
             assert!(matches!(error, IdentityError::Malformed { .. }), "{text}: {error}");

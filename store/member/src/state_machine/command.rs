@@ -256,7 +256,7 @@ mod tests {
         let cleanup = Command::Store(anonymous(store::Command::CleanUpLeases));
         assert_eq!(Command::decode(&written, Release::CURRENT).expect("readable"), cleanup);
         let version = ClusterCommand::Version(Release::FIRST);
-        assert_eq!(Proposal::cluster(version).into_bytes(), Bytes::from_static(b"C\x01\0\0\0\x03"));
+        assert_eq!(Proposal::cluster(version).into_bytes(), Bytes::from_static(b"C\x01\0\0\0\x04"));
         assert_eq!(Proposal::cluster(ClusterCommand::Probe).into_bytes(), Bytes::from_static(b"C\x02"));
     }
 

@@ -1,7 +1,7 @@
 //! The versions that clients see.
 //!
 //! - etcd's clients derive a server's features from its version. They see the version of etcd's API, never ours: they
-//!   would take our 0.3 for a very old etcd.
+//!   would take our 0.4 for a very old etcd.
 
 use types::Release;
 
