@@ -214,7 +214,6 @@ mod tests {
         let user = || (select(["root", "a"].as_slice()), 0..12_u64);
         let principal = prop_oneof![
             2 => Just(Principal::Trusted),
-            1 => Just(Principal::Exempt),
             1 => Just(Principal::Anonymous),
             3 => user().prop_map(|(name, revision)| Principal::User { name: name.into(), revision }),
         ];

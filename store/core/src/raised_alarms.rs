@@ -12,7 +12,6 @@
 use std::collections::BTreeSet;
 
 use engine::Read;
-use types::names::LAST_CHANGE_KEY;
 
 use crate::{Alarm, AlarmChange, AlarmKind, Command, Op, Principal, Rejection, StoreError, Txn, layout};
 
@@ -47,20 +46,12 @@ impl Alarms {
         let is_raised = |kind: AlarmKind| self.0.iter().any(|alarm| alarm.kind == kind);
         if is_raised(AlarmKind::Corrupt) && writes(command) {
             Some(Rejection::Corrupt)
-        } else if is_raised(AlarmKind::NoSpace) && grows(command) && !is_exempt_from_quota(principal, command) {
+        } else if is_raised(AlarmKind::NoSpace) && grows(command) && !principal.is_trusted() {
             Some(Rejection::NoSpace)
         } else {
             None
         }
     }
-}
-
-/// Whether a command may write to a full store. Release 0.3.0 exempts only users' changes of the mesh, by their marker. Its log
-/// entries must keep their effect.
-fn is_exempt_from_quota(principal: &Principal, command: &Command) -> bool {
-    let is_marker = |op: &Op| matches!(op, Op::Put(put) if put.key == LAST_CHANGE_KEY.as_bytes());
-    *principal == Principal::Exempt
-        || matches!((principal, command), (Principal::Trusted, Command::Txn(txn)) if txn.success.iter().any(is_marker))
 }
 
 /// Whether the alarm CORRUPT blocks a command.

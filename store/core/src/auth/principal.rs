@@ -7,14 +7,11 @@ use crate::Command;
 /// The origin of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Principal {
-    /// An unauthenticated client. Also used for log entries that were written before there were users.
+    /// An unauthenticated client.
     #[default]
     Anonymous,
-    /// The member itself, or its control plane, which authenticates its own clients.
+    /// The member itself, or its control plane, which authenticates its own clients. It is exempt from the alarm NOSPACE.
     Trusted,
-    /// As `Trusted`, and exempt from the alarm NOSPACE. The control plane is that while the alarm is raised. It is a principal of its
-    /// own so that a member of release 0.3.0, which would reject the command, stops at it and does not diverge.
-    Exempt,
     /// A user who was authenticated by a token or a certificate.
     User {
         /// The user's name. The user may have been deleted since.
@@ -27,7 +24,7 @@ pub enum Principal {
 impl Principal {
     /// Whether it is the member or its control plane, which have all permissions.
     pub fn is_trusted(&self) -> bool {
-        matches!(self, Self::Trusted | Self::Exempt)
+        matches!(self, Self::Trusted)
     }
 }
 

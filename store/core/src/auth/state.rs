@@ -142,7 +142,7 @@ impl Auth {
     fn user_to_check<'a>(&self, principal: &'a Principal) -> Result<Option<(&'a str, u64)>, AuthRejection> {
         match principal {
             _ if !self.enabled => Ok(None),
-            Principal::Trusted | Principal::Exempt => Ok(None),
+            Principal::Trusted => Ok(None),
             Principal::Anonymous => Err(AuthRejection::UserEmpty),
             Principal::User { name, revision } => Ok(Some((name, *revision))),
         }

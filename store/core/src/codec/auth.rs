@@ -24,7 +24,6 @@ mod auth_tag {
 
     pub(super) const TRUSTED: u8 = 1;
     pub(super) const USER: u8 = 2;
-    pub(super) const EXEMPT: u8 = 3;
 }
 
 /// Appends a principal. `Anonymous` is expressed by the entry's format instead.
@@ -32,7 +31,6 @@ pub(super) fn put_principal(out: &mut Vec<u8>, principal: &Principal) {
     match principal {
         Principal::Anonymous => {}
         Principal::Trusted => out.push(auth_tag::TRUSTED),
-        Principal::Exempt => out.push(auth_tag::EXEMPT),
         Principal::User { name, revision } => {
             out.tagged(auth_tag::USER).bytes(name.as_bytes());
             out.varint(*revision);
@@ -96,7 +94,6 @@ impl Reader<'_> {
     pub(super) fn principal(&mut self) -> Result<Principal> {
         match self.byte()? {
             auth_tag::TRUSTED => Ok(Principal::Trusted),
-            auth_tag::EXEMPT => Ok(Principal::Exempt),
             auth_tag::USER => Ok(Principal::User { name: self.text()?.into(), revision: self.varint()? }),
             _ => Err(DecodeError::Malformed("unknown principal")),
         }

@@ -8,16 +8,15 @@
 use std::{fs, io, sync::atomic::Ordering, time::Duration};
 
 use futures_util::future::join_all;
-use proto::member::{DiskSpaceRequest, DiskSpaceResponse};
+use proto::member::DiskSpaceRequest;
 use raft::{MemberId, Role};
 use store::{Alarm, AlarmChange, AlarmKind, Command, Rejection};
 use tokio::time::timeout;
-use tonic::{Code, Response, Status};
+use tonic::Status;
 use tracing::{info, warn};
 
 use crate::{
     auth::caller::Caller,
-    command_cost::cost,
     core::Core,
     storage::quota::Shortage,
     wire::status::{database_failed, rejected},
@@ -43,25 +42,6 @@ impl Core {
             Some(shortage) => self.raise_no_space(shortage).await?,
         }
         Err(rejected(&Rejection::NoSpace))
-    }
-
-    /// Whether this command of the control plane needs an exemption from the alarm, and can have one.
-    pub(super) async fn is_exempt(&self, command: &Command) -> bool {
-        let is_blocked = cost(command) > 0 && self.view.alarms().iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
-        is_blocked && !self.has_member_of_first_release().await
-    }
-
-    /// A member of release 0.3.0 cannot decode an exempt entry, and would stop. Such a member also lacks the method `DiskSpace`.
-    async fn has_member_of_first_release(&self) -> bool {
-        if self.space.all_members_know_exemption.load(Ordering::Relaxed) {
-            return false;
-        }
-        let members = self.raft.members();
-        let others = members.iter().filter(|member| member.id != self.member);
-        let responses = join_all(others.map(|member| self.disk_space_of(member))).await;
-        let has_one = responses.into_iter().any(|response| response == Err(Code::Unimplemented));
-        self.space.all_members_know_exemption.store(!has_one, Ordering::Relaxed);
-        has_one
     }
 
     /// Raises or clears this member's alarm, by the last measurement of its space.
@@ -103,13 +83,9 @@ impl Core {
     }
 
     async fn if_it_has_space(&self, member: &raft::Member) -> Option<MemberId> {
-        self.disk_space_of(member).await.ok()?.has_space.then_some(member.id)
-    }
-
-    async fn disk_space_of(&self, member: &raft::Member) -> Result<DiskSpaceResponse, Code> {
-        let mut peers = self.connections.to(member).ok_or(Code::Unavailable)?;
-        let response = timeout(PEER_TIMEOUT, peers.disk_space(DiskSpaceRequest {})).await;
-        response.map_err(|_| Code::DeadlineExceeded)?.map(Response::into_inner).map_err(|status| status.code())
+        let mut peers = self.connections.to(member)?;
+        let response = timeout(PEER_TIMEOUT, peers.disk_space(DiskSpaceRequest {})).await.ok()?.ok()?;
+        response.get_ref().has_space.then_some(member.id)
     }
 
     fn own_alarm(&self) -> Alarm {

@@ -33,8 +33,6 @@ impl Core {
         }
         let principal = if Bug::AuthorizedBeforeApply.is_injected() {
             self.authorize_early(command, caller)?
-        } else if !caller.is_client() && self.is_exempt(command).await {
-            Principal::Exempt
         } else {
             caller.principal()
         };

@@ -54,8 +54,6 @@ pub(crate) struct SpaceQuota {
     disk_free_bytes: AtomicU64,
     /// Set while this member's disk is full, and the cluster does not need this member.
     has_stepped_aside: AtomicBool,
-    /// Whether it is known that no running member is too old for the exemption from NOSPACE.
-    pub(crate) all_members_know_exemption: AtomicBool,
     /// Estimated cost of the writes since the last measurement.
     estimated_bytes: AtomicU64,
     /// The database is being compacted.
@@ -79,7 +77,6 @@ impl SpaceQuota {
             measured_bytes: AtomicU64::new(0),
             disk_free_bytes: AtomicU64::new(u64::MAX),
             has_stepped_aside: AtomicBool::new(false),
-            all_members_know_exemption: AtomicBool::new(false),
             estimated_bytes: AtomicU64::new(0),
             reclaiming: AtomicBool::new(false),
             reclaimed: Notify::new(),
