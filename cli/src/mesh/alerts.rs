@@ -98,7 +98,7 @@ impl AlertsArgs {
     }
 }
 
-/// For a command that is also useful without the problems. A member of release 0.3.0 cannot list them.
+/// For a command that is also useful without the problems.
 pub(super) fn or_warn(alerts: Result<AlertsResponse, ClientError>) -> io::Result<AlertsResponse> {
     if let Err(error) = &alerts {
         writeln!(io::stderr(), "warning: cannot list the problems: {}", printable(&error.to_string()))?;

@@ -58,8 +58,6 @@ pub const CREATE_SERVICE_LABEL: &str = "meshstore.io/create-service";
 /// The control plane gives this label to a workload that registers another address than it connects from. It is also the key of the
 /// endpoint's metadata.
 pub const UNVERIFIED_ADDRESS_LABEL: &str = "meshstore.io/unverified-address";
-/// The key that each change of the mesh by a user writes. A commit compares it, to detect changes since its validation.
-pub const LAST_CHANGE_KEY: &str = "/mesh/last-change";
 
 /// The names of gRPC's codes, by number, as Envoy's logs and etcd's metrics have them.
 pub const GRPC_CODES: [&str; 17] = [

@@ -278,9 +278,8 @@ pub(crate) fn forward(
     // The proxy always cancels a call at its `grpc-timeout` or at the route's timeout, whichever comes first.
     #[expect(deprecated, reason = "Istio sets it")]
     wire.max_grpc_timeout.take_if(|limit| Some(*limit) == wire.timeout);
-    if matches!(matched, PathMatch::Connect) && !terminates_connect(mem::take(&mut wire.upgrade_configs))? {
-        // A control plane of 0.3.0 sends such a route for inbound ports. Rejecting it would reject their whole listener.
-        return Ok(Action::DirectResponse(DirectResponse { status: StatusCode::FORBIDDEN, body: Bytes::new() }));
+    if matches!(matched, PathMatch::Connect) {
+        require_connect_termination(mem::take(&mut wire.upgrade_configs))?;
     }
     let forward = Forward {
         clusters,
@@ -297,14 +296,13 @@ pub(crate) fn forward(
     Ok(Action::Forward(Box::new(forward)))
 }
 
-/// Whether a route for CONNECT terminates it, which a `connect_config` says. The proxy never forwards a CONNECT request.
-fn terminates_connect(upgrades: Vec<UpgradeConfig>) -> Result<bool, XdsError> {
+/// A route for CONNECT must terminate it by a `connect_config`. The proxy never forwards a CONNECT request.
+fn require_connect_termination(upgrades: Vec<UpgradeConfig>) -> Result<(), XdsError> {
     let upgrade = upgrades.into_iter().find(|upgrade| upgrade.upgrade_type.eq_ignore_ascii_case("CONNECT"));
-    match upgrade.filter(|upgrade| enabled(upgrade.enabled)).map(|upgrade| upgrade.connect_config) {
-        Some(None) => Ok(false),
-        Some(Some(config)) if config == ConnectConfig::default() => Ok(true),
+    match upgrade.filter(|upgrade| enabled(upgrade.enabled)).and_then(|upgrade| upgrade.connect_config) {
+        Some(config) if config == ConnectConfig::default() => Ok(()),
         _ => Err(XdsError::Unsupported(
-            "a route for CONNECT without its upgrade, or with settings in connect_config".to_owned(),
+            "a route for CONNECT without an upgrade that has an empty connect_config".to_owned(),
         )),
     }
 }

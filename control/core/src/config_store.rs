@@ -162,11 +162,6 @@ impl ConfigStore {
         Ok(records)
     }
 
-    /// Whether another member runs an earlier release, as during a rolling upgrade.
-    pub async fn has_older_members(&self) -> bool {
-        !OlderMembers::find(&self.client, self.compiled()).await.is_empty()
-    }
-
     /// The configuration that this member has compiled last, which may lag behind the store. `None` before the first.
     pub fn snapshot(&self) -> Option<Snapshot> {
         self.compiled().map(|compiled| compiled.snapshot.clone())

@@ -48,10 +48,6 @@ impl OlderMembers {
         Self(skews.iter().filter_map(|(id, skew)| Some((name(id)?, skew.clone()))).collect())
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// The error for storing a resource that one of them could not decode.
     pub(crate) fn diagnostic(&self, parsed: Option<&ParsedResource>) -> Option<Diagnostic> {
         let ParsedResource { resource, origin, .. } = parsed?;

@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use client::{Delete, Get, Put};
-use config::east_west_gateway::{NO_GATEWAY_HINT, default_cluster_name};
+use config::east_west_gateway::NO_GATEWAY_HINT;
 use control::{Change, Mode};
 use prost::Message;
 use proto::federation::{
@@ -68,11 +68,7 @@ pub(crate) async fn join(
                 "this is not the whole token that 'meshstore federation generate-token' has printed",
             )
         })?;
-    // The token of release 0.3 suggests no name.
-    let name = [name, suggested]
-        .into_iter()
-        .find(|name| !name.is_empty())
-        .unwrap_or_else(|| default_cluster_name(&trust_domain));
+    let name = if name.is_empty() { suggested } else { name };
     check_name(&name)?;
     check_available(config, &name, &trust_domain).await?;
     let request = AcceptRequest { secret, cluster_info: Some(cluster_info(config, own).await?) };

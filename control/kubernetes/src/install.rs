@@ -69,12 +69,6 @@ impl Plan {
         let installed = installed_values(&existing);
         let is_of_other_tool = !servers.is_null()
             && (installed.is_none() || servers["metadata"]["annotations"]["meta.helm.sh/release-name"].is_string());
-        // The image of that release rejects this chart's flags, and has not written the Secret that scaling down needs.
-        let is_release_0_3_0 = text(&existing["metadata"]["annotations"][VALUES_ANNOTATION]).contains("strictMtls");
-        let scales_down = given.0["servers"] == 1 && servers["spec"]["replicas"] == 3;
-        if is_release_0_3_0 && (given.0["image"].is_null() || scales_down) {
-            return Err(InstallError::UpgradeFirst);
-        }
         let mut chosen = installed.clone().unwrap_or_default().merge(given);
         if installed.as_ref().is_some_and(|installed| installed.0["mtls"] != chosen.0["mtls"]) {
             return Err(InstallError::MtlsChanged);
@@ -152,13 +146,10 @@ async fn choose_namespace(cluster: &Cluster, given: Option<String>) -> Result<St
 }
 
 fn installed_values(namespace: &Value) -> Option<Values> {
-    let mut values: Value =
-        serde_json::from_str(text(&namespace["metadata"]["annotations"][VALUES_ANNOTATION])).ok()?;
-    // Release 0.3.0 had this name for the value.
-    if let Some(is_strict) = values.as_object_mut()?.remove("strictMtls") {
-        values["mtls"] = json!(if is_strict == true { "strict" } else { "permissive" });
-    }
-    Some(Values(values))
+    serde_json::from_str(text(&namespace["metadata"]["annotations"][VALUES_ANNOTATION]))
+        .ok()
+        .filter(Value::is_object)
+        .map(Values)
 }
 
 /// All objects that the chart can have, except the CRDs, in the order in which they are deleted.
@@ -277,16 +268,4 @@ fn needs_mesh(pod: &Value) -> bool {
     let lists = ["initContainers", "containers"].into_iter().filter_map(|list| pod["spec"][list].as_array());
     !matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
         && lists.flatten().any(|container| container["name"] == CONTAINER || container["name"] == PROXY_GATE)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_options_of_release_0_3_0_are_valid_values() {
-        let options = r#"{"image":"m:1","servers":3,"strictMtls":true,"istioInjection":false,"storageClass":null}"#;
-        let installed = installed_values(&json!({"metadata": {"annotations": {VALUES_ANNOTATION: options}}}));
-        assert_eq!(installed.unwrap().complete().unwrap()["mtls"], "strict");
-    }
 }

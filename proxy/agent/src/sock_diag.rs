@@ -135,8 +135,7 @@ impl ListeningSockets {
         Self { kernel: kernel.map(|kernel| Arc::new(Mutex::new(kernel))), pid }
     }
 
-    /// Their local addresses. Without `sock_diag`, they come from `/proc`, which takes milliseconds. That is so after a hot restart from
-    /// release 0.3.0, whose namespace holder passes no socket, and on a kernel without `tcp_diag`.
+    /// Their local addresses. On a kernel without `tcp_diag`, they come from `/proc`, which takes milliseconds.
     ///
     /// # Errors
     /// The process has exited, or a sandbox hides both sources.

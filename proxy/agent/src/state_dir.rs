@@ -43,7 +43,7 @@ impl StateDir {
     /// [`io::ErrorKind::ResourceBusy`] if another proxy uses it, [`io::ErrorKind::PermissionDenied`] if another user controls it;
     /// otherwise the OS error.
     pub fn open(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
-        trusted_directory::create_or_inherit(hot_restart, path, MODE, FLAG)?;
+        trusted_directory::create(path, MODE, FLAG)?;
         Self::lock(path, hot_restart)
     }
 

@@ -15,7 +15,7 @@ use std::{
 
 use nix::unistd::{Group, User, geteuid};
 
-use crate::{hot_restart::HotRestart, settings::Config};
+use crate::settings::Config;
 
 const WRITABLE_BY_GROUP: u32 = 0o020;
 const WRITABLE_BY_OTHERS: u32 = 0o002;
@@ -48,18 +48,7 @@ pub(crate) fn create_for_proxy(config: &Config, directory: &Path, mode: u32, fla
     if config.is_in_pod() {
         return DirBuilder::new().recursive(true).mode(mode).create(directory);
     }
-    create_or_inherit(&config.hot_restart, directory, mode, flag)
-}
-
-/// As [`create`], but a hot restart only warns. Its parent process uses the directory anyway, and release 0.3.0 has not checked it.
-pub(crate) fn create_or_inherit(hot_restart: &HotRestart, directory: &Path, mode: u32, flag: &str) -> io::Result<()> {
-    match create(directory, mode, flag) {
-        Err(error) if hot_restart.is_taking_over() => {
-            tracing::warn!(%error, "the next start of this proxy will fail");
-            Ok(())
-        }
-        created => created,
-    }
+    create(directory, mode, flag)
 }
 
 /// Checks each component of a path. With a `mode`, it creates the missing ones.
@@ -175,13 +164,11 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_and_a_hot_restart_accept_a_directory_that_all_can_write_to() {
+    fn a_pod_accepts_a_directory_that_all_can_write_to() {
         let volume = tempfile::tempdir().expect("a directory");
         fs::set_permissions(volume.path(), fs::Permissions::from_mode(0o777)).expect("changed");
         let open = |config: Config| create_for_proxy(&config, &volume.path().join("proxy"), 0o700, "--state-dir");
         open(Config::default()).expect_err("on a host");
         open(Config { pod_token: Some("token".into()), ..Config::default() }).expect("in a pod");
-        let hot_restart = HotRestart::new([("lock".to_owned(), Vec::new())].into());
-        open(Config { hot_restart, ..Config::default() }).expect("in a hot restart");
     }
 }

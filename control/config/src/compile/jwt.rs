@@ -81,8 +81,7 @@ fn provider(rule: &JwtRule, snapshot: &Snapshot, is_gateway: bool) -> JwtProvide
     let inline_jwks = || public_keys(&rule.jwks).ok().and_then(|keys| serde_json::to_string(&keys).ok());
     let keys = match rule.jwks_url() {
         None => inline_jwks(),
-        // Release 0.3.0 has stored each JWKS under its whole URL.
-        Some(url) => snapshot.jwks.get(&resources::kinds::jwks_name(&url)).or(snapshot.jwks.get(&url)).cloned(),
+        Some(url) => snapshot.jwks.get(&resources::kinds::jwks_name(&url)).cloned(),
     };
     let header = |header: &resources::kinds::request_authentication::JwtHeader| JwtHeader {
         name: header.name.clone(),

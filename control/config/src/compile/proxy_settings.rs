@@ -122,7 +122,7 @@ fn add_filters(manager: &mut HttpConnectionManager, settings: &AppliedSettings<'
     filters.extend(router);
     let response_mutations = operations(&settings.all(|one| one.headers.as_ref()?.response.as_ref()), "RESP");
     let for_responses = header_mutation(HEADER_MUTATION, Mutations { response_mutations, ..Default::default() });
-    filters.splice(..0, compressors(settings, proxy).into_iter().chain(for_responses));
+    filters.splice(..0, compressors(settings).into_iter().chain(for_responses));
 }
 
 fn configure_connections(manager: &mut HttpConnectionManager, settings: &AppliedSettings<'_>, proxy: &Proxy) {
@@ -219,7 +219,7 @@ pub(super) fn remove_all_spellings(name: &str) -> Action {
 }
 
 /// One filter for each algorithm.
-fn compressors(settings: &AppliedSettings<'_>, proxy: &Proxy) -> Vec<HttpFilter> {
+fn compressors(settings: &AppliedSettings<'_>) -> Vec<HttpFilter> {
     if settings.get(|one| one.compression.as_ref()).is_none() {
         return Vec::new();
     }
@@ -233,8 +233,7 @@ fn compressors(settings: &AppliedSettings<'_>, proxy: &Proxy) -> Vec<HttpFilter>
             ..Default::default()
         }),
         uncompressible_response_codes: vec![PARTIAL_CONTENT],
-        // Our proxy always does so, and its previous release rejects the field.
-        weaken_etag_on_compress: proxy.is_envoy,
+        weaken_etag_on_compress: true,
         ..Default::default()
     };
     let compressor = |(index, algorithm): (usize, &CompressionAlgorithm)| {

@@ -65,7 +65,7 @@ pub fn cluster_name(snapshot: &Snapshot, trust_domain: &TrustDomain) -> String {
 }
 
 /// The first label of a trust domain, as a DNS label.
-pub fn default_cluster_name(trust_domain: &str) -> String {
+fn default_cluster_name(trust_domain: &str) -> String {
     trust_domain.split('.').next().unwrap_or_default().replace('_', "-")
 }
 

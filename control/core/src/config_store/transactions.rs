@@ -6,12 +6,15 @@
 
 use client::{Client, ClientError, Compare, CompareResult, Comparison, Get, KeyValue, Op, Put, Txn};
 use resources::Key;
-use types::{LeaseId, Revision, names::LAST_CHANGE_KEY};
+use types::{LeaseId, Revision};
 
 use crate::{
     Cipher,
     history::{Attribution, RecordedChange},
 };
+
+/// The key that each change of the mesh by a user writes. A commit compares it, to detect changes since its validation.
+const LAST_CHANGE_KEY: &str = "/mesh/last-change";
 
 /// Maximum number of bytes of keys and values in one transaction. A member accepts 7 MiB from its control plane.
 pub(super) const TXN_BYTES_MAX: usize = 6 << 20;

@@ -14,7 +14,6 @@ use tracing::warn;
 use super::WorkloadsState;
 use crate::{
     config_store::{Change, ConfigStore, Mode},
-    schemas::OlderMembers,
     status::status,
     stream_limiter::OpenStream,
 };
@@ -35,12 +34,6 @@ pub(super) async fn create_or_update(
     let InstanceNameChanges { created, updated, evicted } =
         compiled.instance_name_changes(entry, config.limits.stopped_instance_names_max);
     if created.is_empty() && updated.is_empty() {
-        return Ok(());
-    }
-    // During a rolling upgrade, the commit would store the name as an invalid resource.
-    let older_members = OlderMembers::find(&config.client, Some(compiled.clone())).await;
-    let mut names = created.iter().chain(updated.iter().map(|(name, _)| name));
-    if names.any(|name| older_members.diagnostic(Some(&name.clone().into())).is_some()) {
         return Ok(());
     }
     let updates = updated.into_iter().map(|(name, stored)| Change::put(name).if_revision(Some(stored.modified)));

@@ -317,12 +317,9 @@ async fn only_the_response_to_a_write_has_a_revision() {
 }
 
 #[tokio::test]
-async fn a_name_is_stored_once_all_members_can_decode_it() {
+async fn a_stable_name_is_stored_without_a_lease() {
     const NAME: &str = "/mesh/config/meshstore.io/InstanceName/default/reviews-1.reviews";
-    const SCHEMA: &str = "/mesh/config-schemas/a1";
     let store = Store::new();
-    let older: Vec<_> = resources::SCHEMA.lines().filter(|line| !line.contains("InstanceName")).collect();
-    store.client().put(client::Put::new(SCHEMA, older.join("\n"))).await.expect("stored");
     let stop = CancellationToken::new();
     let server = serve(&store, REVIEWS, &stop).await;
     let mut named = Workload { has_stable_name: true, ..workload() };
@@ -330,9 +327,7 @@ async fn a_name_is_stored_once_all_members_can_decode_it() {
     named.labels.extend(wants_service.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let mut peer = Peer::open(&server, register(named)).await.expect("opened");
     peer.response().await.expect("registered");
-    assert_eq!(store.get(NAME), None);
 
-    store.client().put(client::Put::new(SCHEMA, resources::SCHEMA)).await.expect("stored");
     let stored = async {
         while store.get(NAME).is_none() {
             peer.requests.send(keep_alive()).await.expect("open");

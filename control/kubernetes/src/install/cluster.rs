@@ -56,9 +56,6 @@ pub enum InstallError {
         "another tool has installed this mesh, and has its values: change it with that tool, such as 'helm upgrade'"
     )]
     OtherTool,
-    /// The servers are too old for the chart.
-    #[error("release 0.3.0 has installed this mesh. Upgrade it by --image first, with the same number of servers")]
-    UpgradeFirst,
     /// A pod has no proxy whose log could be read.
     #[error("the pod has no sidecar, and its node has no node agent")]
     NoProxy,

@@ -74,15 +74,8 @@ impl LoginServer {
 
     /// The chain for the `CertificateSigningRequest` with this name, as JSON. It is of use only to the holder of that request's key.
     async fn certificate(&self, name: &str, namespaces: impl FnOnce() -> BTreeSet<String>) -> Result<String, Refusal> {
-        let Context { api, ca_log, config_store, .. } = &*self.context;
+        let Context { api, ca_log, .. } = &*self.context;
         let _permit = self.logins.acquire().await;
-        // Release 0.3.0 cannot apply the CA log entry of a login.
-        if config_store.has_older_members().await {
-            return Err(Refusal(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "the servers are being upgraded: try again soon".to_owned(),
-            ));
-        }
         let requests = Api::<CertificateSigningRequest>::all(api.clone());
         // The name becomes a part of a URL.
         let found = if types::is_dns_subdomain(name) { call(requests.get_opt(name)).await? } else { None };

@@ -52,8 +52,6 @@ pub const GATEWAY_TLS_MODE: &str = "disabled";
 pub const GROUP_LABEL: &str = "meshstore.io/workload-group";
 /// See [`app_ports`].
 const APP_PORT_PREFIX: &str = "app-port.meshstore.io/";
-/// The labels in which a proxy describes its application's sockets. Only entries of release 0.3.0 have the last two, which have no effect.
-const SOCKET_PREFIXES: [&str; 3] = [APP_PORT_PREFIX, "secondary-address.meshstore.io/", "bound-address.meshstore.io/"];
 /// See [`WorkloadEntry::is_terminating`].
 pub const TERMINATING_LABEL: &str = "meshstore.io/terminating";
 
@@ -71,7 +69,7 @@ pub fn is_self_assignable_label(key: &str) -> bool {
 pub fn is_internal_label(key: &str) -> bool {
     [TLS_MODE_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL, PROXYLESS_LABEL, TERMINATING_LABEL].contains(&key)
         || POD_LABELS.contains(&key)
-        || SOCKET_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+        || key.starts_with(APP_PORT_PREFIX)
 }
 
 /// The labels that only the control plane gives to a pod.

@@ -196,7 +196,7 @@ impl AcceptLoop {
             address = client.unwrap_or(address);
         }
         let mut inspected = match self.inspect(&stream, config).await {
-            // Load balancers and the sidecars of release 0.3.0 check a port by an empty connection.
+            // Load balancers check a port by an empty connection.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && has_mtls(config) => return Ok(()),
             inspected => inspected?,
         };

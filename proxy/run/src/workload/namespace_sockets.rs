@@ -15,7 +15,6 @@ use anyhow::Context;
 use proxy::{
     Capture, Egress, HotRestart, InboundUpstream, InboundUpstreamV6, SocketRequest, sock_diag::ListeningSockets,
 };
-use rustix::net::{AddressFamily, sockopt::socket_domain};
 use serde::{Deserialize, Serialize};
 use tasks::TaskGroup;
 use tokio::sync::mpsc;
@@ -75,8 +74,6 @@ impl NamespaceSockets {
             published.with_context(|| format!("--udp-port {port}: cannot open it on this host"))
         };
         let sock_diag = request_sockets(&hot_restart.require(HOLDER_SOCKET)?, SOCK_DIAG_SOCKET).await?.pop();
-        // A holder of release 0.3.0 does not know the request, and responds with TCP sockets.
-        let sock_diag = sock_diag.filter(|socket| socket_domain(socket) == Ok(AddressFamily::NETLINK));
         Ok(Some(Self {
             listeners: ListeningSockets::new(sock_diag, layout.holder_pid),
             hot_restart: hot_restart.clone(),

@@ -2,7 +2,7 @@
 //! their addresses, and the configuration alone does not say which name matching a wildcard, or which external host, an
 //! address belongs to.
 
-use std::{collections::BTreeMap, io, net::IpAddr};
+use std::{io, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -18,11 +18,6 @@ struct ResolvedNames {
     external: Vec<(IpAddr, Vec<String>)>,
     /// The hosts and addresses that were used without a subscription.
     used: Vec<Box<str>>,
-    /// Always empty, as is `pins`. Release 0.3.0 requires both, and a reload may roll back to it.
-    #[serde(skip_deserializing)]
-    instances: Vec<()>,
-    #[serde(skip_deserializing)]
-    pins: BTreeMap<String, String>,
 }
 
 impl Egress {
@@ -38,7 +33,6 @@ impl Egress {
             mesh: self.state.names.addresses.hosts(),
             external: external.collect(),
             used: self.state.used.all(),
-            ..ResolvedNames::default()
         };
         self.state.hot_restart.save(HOT_RESTART_NAME, &names)
     }
@@ -48,8 +42,7 @@ impl Egress {
     /// # Errors
     /// They cannot be read.
     pub fn load_names(&self) -> io::Result<()> {
-        let ResolvedNames { mesh, external, used, .. } =
-            self.state.hot_restart.load(HOT_RESTART_NAME)?.unwrap_or_default();
+        let ResolvedNames { mesh, external, used } = self.state.hot_restart.load(HOT_RESTART_NAME)?.unwrap_or_default();
         for host in used {
             self.state.used.record(&host);
         }
