@@ -44,7 +44,7 @@ pub use self::{
     checkpoint::CaLogCheckpoint,
     command::{
         AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaLogCommand, Caller, CreateMemberToken, CreateToken,
-        DeleteToken, Issue, Labels, PrepareCa, Profile, RotationStep, UseMemberToken,
+        DeleteToken, Issue, Labels, PrepareCa, RotationStep, UseMemberToken,
     },
     lineage::{Delegator, Lineage},
     listing::{IssuedPage, IssuedQuery, ListedCertificate},
@@ -208,7 +208,7 @@ impl CaLog {
         if is_system(&token.spiffe_id) {
             return Err(Rejection::IdentityNotAllowed(token.spiffe_id.clone()).into());
         }
-        require_valid("labels", token.labels.as_ref().is_none_or(labels::are_valid))?;
+        require_valid("labels", labels::are_valid(&token.labels))?;
         let exists = self.rows.get(&key::token(&token.token_hash))?.is_some();
         if exists { Err(Rejection::TokenExists.into()) } else { Ok(time) }
     }
@@ -296,7 +296,7 @@ impl CaLog {
     fn put_token(&mut self, batch: &mut Batch, token: CreateToken) {
         let CreateToken { token_hash, spiffe_id, expires, labels, time: _ } = token;
         self.rows.put(batch, key::token_expiry(expires, &token_hash), Bytes::new());
-        let token = Token { spiffe_id, expires, used: false, labels: labels.unwrap_or_default() };
+        let token = Token { spiffe_id, expires, used: false, labels };
         self.rows.put(batch, key::token(&token_hash), token.encode());
     }
 }

@@ -13,8 +13,8 @@ use x509_parser::{certificate::TbsCertificate, prelude::FromDer};
 
 use crate::{
     AdvanceRotation, AttestedWorkload, CaInit, CaLog, CaLogCommand, CaLogResponse, CaLogView, Caller,
-    CreateMemberToken, CreateToken, DeleteToken, Issue, Labels, LeafIndex, PrepareCa, Profile, RevocationTarget,
-    Revoke, RotationStep, Time, TokenId, UseMemberToken, csr, der,
+    CreateMemberToken, CreateToken, DeleteToken, Issue, Labels, LeafIndex, PrepareCa, RevocationTarget, Revoke,
+    RotationStep, Time, TokenId, UseMemberToken, csr, der,
 };
 
 /// When the CA log is created; its issuing certificate expires 30 days later.
@@ -161,7 +161,7 @@ fn issue_command(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
     let requested = next();
     let names = next();
     let caller = match caller % 8 {
-        0 => Caller::Token(hash(caller / 4)),
+        0 | 6 => Caller::Token(hash(caller / 4)),
         1 => Caller::Svid(spiffe_id_of(caller / 4)),
         2 => Caller::Certificate(spiffe_id_of(caller / 4), [1 + caller / 64; 16]),
         3 => Caller::AttestedWorkload(AttestedWorkload {
@@ -171,12 +171,14 @@ fn issue_command(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
             selectors: vec!["unix:uid:1".to_owned(); usize::from(caller / 64)],
         }),
         4 => Caller::Administrator(spiffe_id_of(caller / 4)),
-        6 => Caller::RecordedToken(hash(caller / 4)),
         7 => Caller::Pod(crate::AttestedPod { name: "a".to_owned(), uid: caller.to_string(), node: String::new() }),
         _ => Caller::Internal,
     };
     let mut serial = [next(); 16];
     serial[15] = next();
+    if let Caller::Certificate(_, parent) = &caller {
+        serial = crate::ca_log::in_lineage_of(parent, serial);
+    }
     let dns = (0..names % 3).map(|number| format!("{}.example", char::from(b'a' + number))).collect();
     let key = key_bits(next());
     let spki = match names / 3 % 4 {
@@ -185,7 +187,6 @@ fn issue_command(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
     };
     Issue {
         time,
-        profile: Profile::SvidV1,
         issuer_key_id: issuer(names / 24),
         caller,
         spiffe_id: spiffe_id_of(requested),
@@ -216,10 +217,9 @@ fn hash(number: u8) -> [u8; 32] {
 }
 
 /// None, or up to two.
-fn labels(number: u8) -> Option<Labels> {
+fn labels(number: u8) -> Labels {
     let label = |number: u8| (format!("{}", char::from(b'a' + number)), "x".repeat(number.into()));
-    let end = number % 4;
-    (end > 0).then(|| (1..end).map(label).collect())
+    (1..number % 4).map(label).collect()
 }
 
 fn spiffe_id_of(number: u8) -> SpiffeId {
@@ -276,7 +276,7 @@ impl TestCaLog {
                 (Ok(CaLogResponse::Issued(leaf_index)), CaLogCommand::Issue(issue)) => {
                     // The same request may get the same response again.
                     let is_new = self.leaf_indexes.insert(leaf_index.get());
-                    if let (true, Caller::Token(hash) | Caller::RecordedToken(hash)) = (is_new, &issue.caller) {
+                    if let (true, Caller::Token(hash)) = (is_new, &issue.caller) {
                         assert!(self.used.insert(*hash), "a token is single-use");
                     }
                     issued.push((leaf_index, issue));

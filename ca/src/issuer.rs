@@ -46,7 +46,7 @@ use self::rate_limits::IssueRateLimits;
 use crate::{
     ca_log::{
         CaInit, CaLogCommand, CaLogError, CaLogResponse, CaLogView, Caller, CreateToken, Issue, IssuedRecord, Labels,
-        LeafIndex, Profile, Rejection, TrustedCa, in_lineage_of, is_server,
+        LeafIndex, Rejection, TrustedCa, in_lineage_of, is_server,
     },
     csr::{self, CsrError},
     log::{Log, LogError},
@@ -268,7 +268,7 @@ impl Issuer {
         {
             return Err(IssueError::SpiffeIdMismatch { token: Box::new(spiffe_id), requested: Box::new(requested) });
         }
-        self.sign_csr(Caller::RecordedToken(hash), spiffe_id, csr, ttl).await
+        self.sign_csr(Caller::Token(hash), spiffe_id, csr, ttl).await
     }
 
     /// Issues a new certificate to a workload or an administrator that proved its identity `id` by mTLS, with the
@@ -344,8 +344,7 @@ impl Issuer {
         let token = JoinToken::random()?;
         let time = Time::now();
         let expires = time.saturating_add(ttl);
-        let command =
-            CreateToken { time, token_hash: token.hash(), spiffe_id: spiffe_id.clone(), expires, labels: Some(labels) };
+        let command = CreateToken { time, token_hash: token.hash(), spiffe_id: spiffe_id.clone(), expires, labels };
         self.log.propose(CaLogCommand::CreateToken(command)).await??;
         info!(%spiffe_id, %expires, "join token created");
         Ok((token, spiffe_id, expires))
@@ -412,7 +411,6 @@ impl Issuer {
             || random_serial().map(|random| renewed.map_or(random, |renewed| in_lineage_of(&renewed, random)));
         let mut issue = Issue {
             time: Time::now(),
-            profile: Profile::SvidV2,
             issuer_key_id: self.issuer_key_id(by_oldest)?,
             caller: request.caller,
             spiffe_id: request.spiffe_id,

@@ -44,8 +44,8 @@ pub use ca_log::{
     AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaLog, CaLogCheckpoint, CaLogCommand, CaLogError,
     CaLogResponse, CaLogView, CaPhase, Caller, CreateMemberToken, CreateToken, DecodeError, Delegator, DeleteToken,
     Issue, IssuedPage, IssuedQuery, IssuedRecord, Labels, LeafIndex, Lineage, ListedCertificate, MemberToken, Outcome,
-    PendingCsr, PluggedInCa, PrepareCa, Profile, Rejection, Revocation, RevocationTarget, Revoke, RotationStep,
-    TokenId, TreeHead, TrustedCa, UnusedToken, UnusedTokens, UseMemberToken,
+    PendingCsr, PluggedInCa, PrepareCa, Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId,
+    TreeHead, TrustedCa, UnusedToken, UnusedTokens, UseMemberToken,
 };
 pub use csr::CsrError;
 pub use grpc::{PodAttestor, ca_admin_service, certificate_service, jwt_svid_service, proof_service};

@@ -1,7 +1,7 @@
 //! The X.509 profile of our certificates.
 //!
 //! Owns: the encoding of the to-be-signed bytes. Every member must build the same bytes from the same entry: any change
-//! needs a new [`Profile`].
+//! needs a new kind of CA log command.
 //!
 //! Source: SPIFFE X509-SVID, sections 2 to 5; RFC 5280, section 4.
 

@@ -102,7 +102,7 @@ impl CaLogView {
         let mut lineages = BTreeMap::new();
         self.scan(key::ISSUED_EXPIRY, |expiry, _| {
             let Some(record) = self.issued(LeafIndex::decode(key::after_time(expiry))?)? else { return Ok(()) };
-            let is_renewable = record.lineage.as_ref().is_some_and(|lineage| lineage.is_renewable);
+            let is_renewable = record.lineage.is_renewable;
             if checkpoint.rows.contains_key(&key::revoked(&record.serial)[..]) {
                 checkpoint.add_record(Bytes::copy_from_slice(expiry), record);
             } else if is_renewable && !is_server(&record.spiffe_id) {

@@ -160,8 +160,8 @@ pub struct CreateToken {
     pub spiffe_id: SpiffeId,
     /// When the token expires.
     pub expires: Time,
-    /// Labels that a workload with this token must have. Only 0.3.0 writes `None`, until a new cluster has a version.
-    pub labels: Option<Labels>,
+    /// Labels that a workload with this token must have.
+    pub labels: Labels,
 }
 
 /// Deletes an unused join token.
@@ -178,8 +178,6 @@ pub struct DeleteToken {
 pub struct Issue {
     /// The proposer's clock.
     pub time: Time,
-    /// The certificate profile.
-    pub profile: Profile,
     /// The identifier of the issuing key that will sign it.
     pub issuer_key_id: [u8; 20],
     /// How the caller is authenticated.
@@ -198,28 +196,17 @@ pub struct Issue {
     pub ttl_seconds: u32,
 }
 
-/// The certificate profile. The encoder of an existing profile never changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Profile {
-    /// An X509-SVID for servers and clients alike. Only 0.3.0 writes it, until a new cluster has a version.
-    SvidV1,
-    /// An X509-SVID with more tolerance for clock skew. The CA log records its lineage.
-    SvidV2,
-}
-
 /// The authenticated caller. Apply checks that it may have the requested identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
-    /// The bearer of the join token with this hash. Only 0.3.0 writes it, until a new cluster has a version.
+    /// The bearer of the join token with this hash. The CA log records the token's ID, so that all descendants of the
+    /// token can be revoked.
     Token([u8; 32]),
-    /// The bearer of a join token whose ID the CA log records, so that all descendants of the token can be revoked.
-    RecordedToken([u8; 32]),
     /// A workload that renews its certificate, authenticated by mTLS.
     Svid(SpiffeId),
     /// A renewing workload, with the serial number of its certificate. The new certificate allows the same labels.
     Certificate(SpiffeId, [u8; 16]),
-    /// The member itself, for its own certificate or the first administrator's. 0.3.0 also writes it for an
-    /// administrator, until a new cluster has a version.
+    /// The member itself, for its own certificate or the first administrator's.
     Internal,
     /// An administrator, authenticated by mTLS, who requests a certificate for a workload or for another administrator.
     Administrator(SpiffeId),
@@ -296,11 +283,7 @@ impl CaLogCommand {
         match self {
             Self::CaInit(ca_init) => ca_init.write(out.byte(0)),
             Self::CreateToken(CreateToken { time, token_hash, spiffe_id, expires, labels }) => {
-                out.byte(if labels.is_some() { 6 } else { 1 });
-                out.time(*time).array(token_hash).text(spiffe_id).time(*expires);
-                if let Some(labels) = labels {
-                    out.labels(labels);
-                }
+                out.byte(1).time(*time).array(token_hash).text(spiffe_id).time(*expires).labels(labels);
             }
             Self::Issue(issue) => issue.write(out.byte(2)),
             Self::Tick { time } => {
@@ -341,12 +324,12 @@ impl CaLogCommand {
         }
         let command = match input.byte()? {
             0 => Self::CaInit(CaInit::read(&mut input)?),
-            kind @ (1 | 6) => Self::CreateToken(CreateToken {
+            1 => Self::CreateToken(CreateToken {
                 time: input.time()?,
                 token_hash: input.array()?,
                 spiffe_id: input.spiffe_id()?,
                 expires: input.time()?,
-                labels: if kind == 6 { Some(input.labels()?) } else { None },
+                labels: input.labels()?,
             }),
             2 => Self::Issue(Issue::read(&mut input)?),
             3 => Self::Tick { time: input.time()? },
@@ -363,7 +346,6 @@ impl CaLogCommand {
                 nonce: input.array()?,
                 member: input.u64()?,
             }),
-            // 8 is reserved.
             9 => Self::RevokeTokens,
             kind @ (10 | 14) => Self::PrepareCa(PrepareCa::read(&mut input, kind == 14)?),
             11 => Self::AdvanceRotation(AdvanceRotation {
@@ -452,9 +434,9 @@ impl PrepareCa {
 
 impl Issue {
     fn write(&self, out: &mut Writer) {
-        let Self { time, profile, issuer_key_id, caller, spiffe_id, dns, ips, spki, serial, ttl_seconds } = self;
+        let Self { time, issuer_key_id, caller, spiffe_id, dns, ips, spki, serial, ttl_seconds } = self;
         let (issuer_key_id, serial): (&KeyId, &Serial) = (issuer_key_id, serial);
-        out.time(*time).byte(profile.encode()).array(issuer_key_id);
+        out.time(*time).array(issuer_key_id);
         caller.encode(out);
         out.text(spiffe_id).list(dns, Writer::text).list(ips, Writer::ip);
         out.bytes(spki).array(serial).u32(*ttl_seconds);
@@ -463,7 +445,6 @@ impl Issue {
     fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             time: input.time()?,
-            profile: Profile::decode(input)?,
             issuer_key_id: input.array()?,
             caller: Caller::decode(input)?,
             spiffe_id: input.spiffe_id()?,
@@ -473,23 +454,6 @@ impl Issue {
             serial: input.array()?,
             ttl_seconds: input.u32()?,
         })
-    }
-}
-
-impl Profile {
-    pub(super) fn encode(self) -> u8 {
-        match self {
-            Self::SvidV1 => 1,
-            Self::SvidV2 => 2,
-        }
-    }
-
-    fn decode(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        match input.byte()? {
-            1 => Ok(Self::SvidV1),
-            2 => Ok(Self::SvidV2),
-            _ => Err(input.error()),
-        }
     }
 }
 
@@ -504,7 +468,6 @@ impl Caller {
             Self::AttestedWorkload(AttestedWorkload { proxy, serial, entry, selectors }) => {
                 out.byte(5).text(proxy).array(serial).text(entry).list(selectors, Writer::text)
             }
-            Self::RecordedToken(hash) => out.byte(6).array(hash),
             Self::Pod(AttestedPod { name, uid, node }) => out.byte(7).text(name).text(uid).text(node),
             Self::Login(description) => out.byte(8).text(description),
         };
@@ -523,7 +486,6 @@ impl Caller {
                 entry: input.text()?,
                 selectors: input.list(Reader::text)?,
             })),
-            6 => Ok(Self::RecordedToken(input.array()?)),
             7 => Ok(Self::Pod(AttestedPod { name: input.text()?, uid: input.text()?, node: input.text()? })),
             8 => Ok(Self::Login(input.text()?)),
             _ => Err(input.error()),

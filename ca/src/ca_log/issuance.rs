@@ -10,7 +10,7 @@ use types::SpiffeId;
 
 use super::{
     CaLog, CaLogError, CaLogResponse, Caller, CheckError, CheckOutcome, EntryPosition, Issue, IssuedRecord, Labels,
-    LeafIndex, Profile, Rejection, TokenId, is_system,
+    LeafIndex, Lineage, Rejection, TokenId, is_system,
     record::{RequestId, Token, key},
     require_valid,
     trusted_cas::Signer,
@@ -28,16 +28,8 @@ const TTL_MAX: Duration = Duration::from_hours(366 * 24);
 const SANS_MAX: usize = 64;
 /// Longest public key, bytes of DER: RSA with 8192 bits takes 1070.
 const SPKI_BYTES_MAX: usize = 1100;
-
-impl Profile {
-    /// How far `notBefore` is backdated from the entry's time, to tolerate clock skew.
-    fn backdate(self) -> Duration {
-        match self {
-            Self::SvidV1 => Duration::from_mins(1),
-            Self::SvidV2 => Duration::from_mins(3),
-        }
-    }
-}
+/// How far `notBefore` is backdated from the entry's time, to tolerate clock skew.
+const BACKDATE: Duration = Duration::from_mins(3);
 
 impl CaLog {
     pub(super) fn check_issue(&self, issue: &Issue) -> Result<CheckOutcome, CheckError> {
@@ -49,9 +41,7 @@ impl CaLog {
             return Ok(CheckOutcome::Duplicate(CaLogResponse::Issued(leaf_index)));
         }
         self.check_caller(issue, time)?;
-        if issue.profile != Profile::SvidV1 {
-            self.check_lineage(issue)?;
-        }
+        self.check_lineage(issue)?;
         if self.is_key_revoked(&Sha256::digest(&issue.spki).into())? {
             return Err(Rejection::KeyRevoked.into());
         }
@@ -68,10 +58,7 @@ impl CaLog {
         let leaf_index = LeafIndex::decode(&leaf_index)?;
         let Some(record) = self.rows.get(&key::issued(leaf_index))? else { return Ok(None) };
         let record = IssuedRecord::decode(&record)?;
-        let lifetime = match issue.profile {
-            Profile::SvidV1 => record.not_after.since(record.not_before),
-            Profile::SvidV2 => record.not_after.since(record.not_before.saturating_add(issue.profile.backdate())),
-        };
+        let lifetime = record.not_after.since(record.not_before.saturating_add(BACKDATE));
         let is_usable = record.not_after.since(time) > lifetime / 2 && !self.is_revoked(&record.serial)?;
         Ok(is_usable.then_some(leaf_index))
     }
@@ -94,7 +81,7 @@ impl CaLog {
             // Nor a pod a host: a user of Kubernetes may choose any name for a namespace.
             Caller::Pod(_) if issue.spiffe_id.is_reserved() => Err(not_allowed()),
             Caller::AttestedWorkload(_) | Caller::Pod(_) => Ok(()),
-            Caller::Token(hash) | Caller::RecordedToken(hash) => match self.token(hash)? {
+            Caller::Token(hash) => match self.token(hash)? {
                 None => Err(Rejection::TokenUnknown),
                 Some(token) if token.used => Err(Rejection::TokenUsed),
                 Some(token) if token.expires <= time => Err(Rejection::TokenExpired),
@@ -117,10 +104,10 @@ impl CaLog {
         let signer = self.signer(issue)?.expect("checked: this CA may issue it");
         let mut record = build(&signer, position, issue);
         match &issue.caller {
-            Caller::Token(hash) | Caller::RecordedToken(hash) => {
+            Caller::Token(hash) => {
                 let token = self.token(hash)?.expect("checked: the token is there");
                 record.labels.clone_from(&token.labels);
-                record.token = matches!(issue.caller, Caller::RecordedToken(_)).then(|| TokenId::of(hash));
+                record.token = Some(TokenId::of(hash));
                 self.rows.put(batch, key::token(hash), Token { used: true, ..token }.encode());
             }
             Caller::Certificate(_, serial) => {
@@ -135,9 +122,7 @@ impl CaLog {
             }
             Caller::AttestedWorkload(_) | Caller::Svid(_) | Caller::Internal | Caller::Administrator(_) => {}
         }
-        if issue.profile == Profile::SvidV2 {
-            self.put_lineage(batch, &issue.caller, &mut record)?;
-        }
+        self.put_lineage(batch, &issue.caller, &mut record)?;
         let leaf_index = position.leaf_index;
         let tbs_hash = record.tbs_hash();
         self.rows.put(batch, key::serial(&record.serial), leaf_index.encode());
@@ -150,7 +135,7 @@ impl CaLog {
 
 /// Builds the record of one certificate, with the exact to-be-signed bytes.
 fn build(signer: &Signer, position: EntryPosition, issue: &Issue) -> IssuedRecord {
-    let not_before = position.time.saturating_sub(issue.profile.backdate());
+    let not_before = position.time.saturating_sub(BACKDATE);
     let not_after = position.time.saturating_add(ttl(issue)).min(signer.not_after);
     let tbs = profile::leaf_tbs(&Leaf {
         serial: &issue.serial,
@@ -176,7 +161,7 @@ fn build(signer: &Signer, position: EntryPosition, issue: &Issue) -> IssuedRecor
         tbs: tbs.into(),
         labels: Labels::new(),
         token: None,
-        lineage: None,
+        lineage: Lineage::default(),
     }
 }
 
@@ -209,12 +194,7 @@ fn may_issue_for(by: &SpiffeId, id: &SpiffeId) -> bool {
 /// The idempotency key of a request: a hash of caller, identity, SANs and public key.
 fn request_id(issue: &Issue) -> RequestId {
     let mut writer = Writer::default();
-    // A repeated request may follow the end of a cluster's upgrade, with another profile and another kind of caller.
-    writer.byte(Profile::SvidV1.encode());
-    match &issue.caller {
-        Caller::RecordedToken(hash) => Caller::Token(*hash).encode(&mut writer),
-        caller => caller.encode(&mut writer),
-    }
+    issue.caller.encode(&mut writer);
     writer.text(&issue.spiffe_id).list(&issue.dns, Writer::text).list(&issue.ips, Writer::ip).bytes(&issue.spki);
     Sha256::digest(writer.finish()).into()
 }

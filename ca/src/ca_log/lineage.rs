@@ -34,7 +34,7 @@ const KEY_LIFETIMES: u32 = 30;
 pub(super) type LineageId = [u8; LINEAGE_ID_BYTES];
 
 /// The ancestry of a certificate.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     /// The certificate that authenticated the request.
     pub parent: Option<[u8; 16]>,
@@ -79,7 +79,7 @@ impl Lineage {
 impl IssuedRecord {
     /// See [`Lineage::delegators`].
     pub fn delegators(&self) -> &[Delegator] {
-        self.lineage.as_ref().map_or(&[], |lineage| &lineage.delegators)
+        &self.lineage.delegators
     }
 
     /// The joined host that it belongs to or descends from.
@@ -101,8 +101,7 @@ impl IssuedRecord {
     /// Whether it belongs to one of `lineages`, or was delegated by one.
     pub(super) fn descends_from(&self, lineages: &BTreeSet<LineageId>) -> bool {
         let mut serials = self.delegators().iter().map(|delegator| &delegator.serial).chain([&self.serial]);
-        // Earlier profiles have no lineage, and their entries must apply as they always did.
-        self.lineage.is_some() && serials.any(|serial| lineages.contains(&lineage_id(serial)))
+        serials.any(|serial| lineages.contains(&lineage_id(serial)))
     }
 }
 
@@ -141,7 +140,6 @@ impl Caller {
             Self::Certificate(_, serial) => Some(serial),
             Self::AttestedWorkload(workload) => Some(&workload.serial),
             Self::Token(_)
-            | Self::RecordedToken(_)
             | Self::Svid(_)
             | Self::Internal
             | Self::Administrator(_)
@@ -158,7 +156,7 @@ impl CaLog {
         if self.is_revoked(serial)? || restored::is_revoked(&self.rows, serial)? {
             return Err(Rejection::CertificateRevoked.into());
         }
-        let lineage = self.with_serial(serial)?.and_then(|parent| parent.lineage);
+        let lineage = self.with_serial(serial)?.map(|parent| parent.lineage);
         let rejection = match (&issue.caller, lineage) {
             (Caller::Certificate(..), _) if !same_lineage(serial, &issue.serial) => Rejection::Malformed("serial"),
             (Caller::Certificate(..), Some(lineage)) if !lineage.is_renewable => Rejection::NotRenewable,
@@ -205,13 +203,9 @@ impl CaLog {
             // Each certificate needs a fresh token, so a deleted pod or user gets no more.
             Caller::Pod(_) | Caller::Login(_) => false,
             Caller::Administrator(_) => is_system(&record.spiffe_id),
-            Caller::Token(_)
-            | Caller::RecordedToken(_)
-            | Caller::Svid(_)
-            | Caller::Certificate(..)
-            | Caller::Internal => true,
+            Caller::Token(_) | Caller::Svid(_) | Caller::Certificate(..) | Caller::Internal => true,
         };
-        record.lineage = Some(Lineage { parent: caller.parent().copied(), delegators, is_renewable });
+        record.lineage = Lineage { parent: caller.parent().copied(), delegators, is_renewable };
         Ok(())
     }
 

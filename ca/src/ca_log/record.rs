@@ -66,10 +66,10 @@ pub struct IssuedRecord {
     pub tbs: Bytes,
     /// The labels that a workload with this certificate must have.
     pub labels: Labels,
-    /// The join token that it was issued for, or that a certificate before it was. `None` for [`Caller::Token`](super::Caller::Token).
+    /// The join token that it was issued for, or that a certificate before it was.
     pub token: Option<TokenId>,
-    /// What it descends from. `None` for the first profile.
-    pub lineage: Option<Lineage>,
+    /// What it descends from.
+    pub lineage: Lineage,
 }
 
 impl IssuedRecord {
@@ -91,23 +91,15 @@ impl IssuedRecord {
         out.u64(self.leaf_index.0).u64(self.log_index).array(serial).text(&self.spiffe_id);
         out.array(&self.spki_hash).array(&self.request).array(issuer_key_id);
         out.time(self.not_before).time(self.not_after).bytes(&self.tbs).array(&self.tbs_hash());
-        // The trailing fields are optional in the stored format.
-        if !self.labels.is_empty() || self.token.is_some() || self.lineage.is_some() {
-            out.labels(&self.labels);
-        }
-        if self.token.is_some() || self.lineage.is_some() {
-            out.array(&self.token.map_or(NO_TOKEN, |token| *token.bytes()));
-        }
-        if let Some(lineage) = &self.lineage {
-            lineage.write(&mut out);
-        }
+        out.labels(&self.labels).array(&self.token.map_or(NO_TOKEN, |token| *token.bytes()));
+        self.lineage.write(&mut out);
         out.finish()
     }
 
     /// Decodes a row, and checks the hash of the to-be-signed bytes.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes, "issued row");
-        let mut record = Self {
+        let record = Self {
             leaf_index: LeafIndex(input.u64()?),
             log_index: input.u64()?,
             serial: input.array()?,
@@ -117,27 +109,20 @@ impl IssuedRecord {
             issuer_key_id: input.array()?,
             not_before: input.time()?,
             not_after: input.time()?,
-            tbs: input.bytes()?,
-            labels: Labels::new(),
-            token: None,
-            lineage: None,
+            tbs: read_tbs(&mut input)?,
+            labels: input.labels()?,
+            token: Some(input.array()?).filter(|token| *token != NO_TOKEN).map(TokenId::from_bytes),
+            lineage: Lineage::read(&mut input)?,
         };
-        let hash: [u8; 32] = input.array()?;
-        if hash != record.tbs_hash() {
-            return Err(input.error());
-        }
-        if !input.is_empty() {
-            record.labels = input.labels()?;
-        }
-        if !input.is_empty() {
-            record.token = Some(TokenId::from_bytes(input.array()?));
-        }
-        if !input.is_empty() {
-            record.token = record.token.filter(|token| *token.bytes() != NO_TOKEN);
-            record.lineage = Some(Lineage::read(&mut input)?);
-        }
         input.finish().map(|()| record)
     }
+}
+
+/// Reads the to-be-signed bytes, and checks the hash that follows them.
+fn read_tbs(input: &mut Reader<'_>) -> Result<Bytes, DecodeError> {
+    let tbs = input.bytes()?;
+    let hash: [u8; 32] = input.array()?;
+    if Sha256::digest(&tbs)[..] == hash { Ok(tbs) } else { Err(input.error()) }
 }
 
 /// A join token.
@@ -153,11 +138,7 @@ pub(super) struct Token {
 impl Token {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = Writer::default();
-        out.text(&self.spiffe_id).time(self.expires).byte(self.used.into());
-        // The trailing field is optional in the stored format.
-        if !self.labels.is_empty() {
-            out.labels(&self.labels);
-        }
+        out.text(&self.spiffe_id).time(self.expires).byte(self.used.into()).labels(&self.labels);
         out.finish()
     }
 
@@ -166,7 +147,7 @@ impl Token {
         let spiffe_id = input.spiffe_id()?;
         let expires = input.time()?;
         let used = input.flag()?;
-        let labels = if input.is_empty() { Labels::new() } else { input.labels()? };
+        let labels = input.labels()?;
         input.finish().map(|()| Self { spiffe_id, expires, used, labels })
     }
 }

@@ -28,7 +28,7 @@ impl CaLog {
         let mut batch = Batch::new();
         view.scan(key::ISSUED_EXPIRY, |expiry, _| {
             let Some(record) = view.issued(LeafIndex::decode(key::after_time(expiry))?)? else { return Ok(()) };
-            let is_renewable = record.lineage.as_ref().is_some_and(|lineage| lineage.is_renewable);
+            let is_renewable = record.lineage.is_renewable;
             if is_renewable && view.revocation(&record.serial)?.is_none() {
                 let expires = now.saturating_add(record.not_after.since(record.not_before)).max(record.not_after);
                 batch.delete(KEYSPACE, Bytes::copy_from_slice(expiry));

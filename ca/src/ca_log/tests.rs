@@ -24,7 +24,7 @@ pub(super) fn create_token() -> CaLogCommand {
     let (time, expires) = (time(START), time(START + 3600));
     let token_hash = HASH;
     let spiffe_id = id("default", "reviews");
-    CaLogCommand::CreateToken(CreateToken { time, token_hash, spiffe_id, expires, labels: None })
+    CaLogCommand::CreateToken(CreateToken { time, token_hash, spiffe_id, expires, labels: Labels::new() })
 }
 
 fn delete_token(hash: u8) -> CaLogCommand {
@@ -37,7 +37,6 @@ pub(super) fn issue_request(caller: Caller, number: u8, at: u64) -> Issue {
     serial[15] = number;
     Issue {
         time: time(at),
-        profile: Profile::SvidV1,
         issuer_key_id: [7; 20],
         caller,
         spiffe_id: id("default", "reviews"),
@@ -132,7 +131,7 @@ fn a_forbidden_request_is_rejected_and_changes_nothing() {
             token_hash,
             spiffe_id,
             expires: time(expires),
-            labels: None,
+            labels: Labels::new(),
         })
     };
     let admin = id(SYSTEM_NAMESPACE, "admin");
@@ -256,7 +255,7 @@ fn time_is_monotonic_and_advances_by_bounded_steps() {
     assert_eq!(log.apply_one(by_svid(1, START + 3600)), issued(1));
     assert_eq!(log.apply_one(by_svid(2, 5)), issued(2));
     let record = view.issued(LeafIndex::new(2)).unwrap().unwrap();
-    assert_eq!((record.not_before, record.not_after), (time(START + 3540), time(START + 3600 + 24 * 3600)));
+    assert_eq!((record.not_before, record.not_after), (time(START + 3420), time(START + 3600 + 24 * 3600)));
     let tick = |at| log.apply_one(CaLogCommand::Tick { time: time(at) });
     assert_eq!(tick(5), Ok(CaLogResponse::Time(time(START + 3600))));
     assert_eq!(tick(START * 2), Ok(CaLogResponse::Time(time(START + 7200))));
@@ -517,7 +516,7 @@ fn any_member_token() -> impl Strategy<Value = CaLogCommand> {
 }
 
 fn any_command() -> impl Strategy<Value = CaLogCommand> {
-    let labels = proptest::option::of(proptest::collection::btree_map("[a-c]{1,2}", "[x-z]{0,2}", 0..3));
+    let labels = proptest::collection::btree_map("[a-c]{1,2}", "[x-z]{0,2}", 0..3);
     let token = (any_time(), 0..4_u8, any_id(), any_time(), labels);
     let token = token.prop_map(|(time, hash, spiffe_id, expires, labels)| {
         CaLogCommand::CreateToken(CreateToken { time, token_hash: [hash; 32], spiffe_id, expires, labels })

@@ -71,7 +71,7 @@ fn listed(issued: &ListedCertificate) -> IssuedCertificate {
 
 fn attestation(caller: &Caller, id: &SpiffeId) -> Kind {
     match caller {
-        Caller::Token(hash) | Caller::RecordedToken(hash) => Kind::JoinToken(TokenId::of(hash).to_string()),
+        Caller::Token(hash) => Kind::JoinToken(TokenId::of(hash).to_string()),
         Caller::Svid(_) => Kind::Certificate(String::new()),
         Caller::Certificate(_, serial) => Kind::Certificate(const_hex::encode(serial)),
         Caller::Administrator(by) => Kind::Administrator(by.to_string()),

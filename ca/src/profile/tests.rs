@@ -18,7 +18,7 @@ fn leaf() -> Vec<u8> {
 }
 
 /// The bytes that every member, of every version, must build for this leaf. They were checked field by field with
-/// `openssl asn1parse`; if this test fails, the encoder has changed, and needs a profile of its own.
+/// `openssl asn1parse`; if this test fails, the encoder has changed, and needs a new kind of command.
 const GOLDEN: &str = "\
     308201d8a00302010202105a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a300a06082a8648ce3d040302304f311a30180603550403\
     0c116d65736873746f72652069737375696e673131302f060355040513283037303730373037303730373037303730373037\

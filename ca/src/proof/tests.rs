@@ -13,7 +13,7 @@ fn add(log: &TestLog, number: u32, at: u64) {
     token_hash[..4].copy_from_slice(&number.to_be_bytes());
     let spiffe_id = id("default", "reviews");
     let expires = time(at + 60);
-    let token = CreateToken { time: time(at), token_hash, spiffe_id, expires, labels: Some(Labels::new()) };
+    let token = CreateToken { time: time(at), token_hash, spiffe_id, expires, labels: Labels::new() };
     log.apply_one(CaLogCommand::CreateToken(token)).unwrap();
 }
 

@@ -3,7 +3,7 @@ use sha2::{Digest, Sha256};
 use super::*;
 use crate::{
     ca_log::{
-        AttestedWorkload, CaLogCommand, CaLogResponse, Outcome, Profile, Revoke,
+        AttestedWorkload, CaLogCommand, CaLogResponse, Outcome, Revoke,
         tests::{ca_log_with_ca, issue_request, wait_until},
     },
     testing::{START, TestLog, id, spki},
@@ -30,8 +30,7 @@ impl Fixture {
             _ => [number; 16],
         };
         let request = issue_request(caller, number, self.view.time().unwrap().get());
-        let issue =
-            Issue { profile: Profile::SvidV2, spiffe_id: spiffe_id.clone(), serial, ttl_seconds: 3600, ..request };
+        let issue = Issue { spiffe_id: spiffe_id.clone(), serial, ttl_seconds: 3600, ..request };
         self.log.apply_one(CaLogCommand::Issue(issue)).map(|_| (spiffe_id, serial))
     }
 

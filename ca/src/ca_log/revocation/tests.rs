@@ -10,7 +10,7 @@ use crate::{
 };
 
 fn by_token(number: u8) -> CaLogCommand {
-    CaLogCommand::Issue(issue_request(Caller::RecordedToken(HASH), number, START))
+    CaLogCommand::Issue(issue_request(Caller::Token(HASH), number, START))
 }
 
 /// Renews the certificate with the serial `old`.
@@ -63,7 +63,7 @@ fn a_revoked_identity_rejoins_only_with_a_new_token() {
     let by_svid = CaLogCommand::Issue(issue_request(Caller::Svid(id("default", "reviews")), 3, START));
     assert_eq!(log.apply_one(by_svid), Err(Rejection::CertificateRevoked));
     assert_eq!(log.apply_one(by_token(1)), Err(Rejection::TokenUsed), "a repeated request gets no revoked certificate");
-    let by = |hash, number| CaLogCommand::Issue(issue_request(Caller::RecordedToken(hash), number, START));
+    let by = |hash, number| CaLogCommand::Issue(issue_request(Caller::Token(hash), number, START));
     assert_eq!(log.apply_one(by([1; 32], 3)), Err(Rejection::TokenUnknown));
 
     log.apply_one(token([2; 32])).unwrap();
@@ -73,20 +73,11 @@ fn a_revoked_identity_rejoins_only_with_a_new_token() {
 }
 
 #[test]
-fn a_certificate_of_the_first_profile_is_revoked_alone() {
-    let (log, view) = with_two();
-    let target = RevocationTarget::Serial(serial(1));
-    assert_eq!(revoke(&log, &view, target.clone()), revoked(1, 0));
-    assert_eq!(revoke(&log, &view, target), Err(Rejection::NothingToRevoke));
-    assert!(log.apply_one(renew(2, 3)).is_ok());
-}
-
-#[test]
 fn a_revoked_key_never_gets_a_certificate_again() {
     let (log, view) = with_two();
     let target = RevocationTarget::Key(Sha256::digest(spki(1)).into());
-    assert_eq!(revoke(&log, &view, target), revoked(1, 0));
-    let mut again = issue_request(Caller::Certificate(id("default", "reviews"), serial(2)), 3, START);
+    assert_eq!(revoke(&log, &view, target), revoked(2, 0), "with its renewal");
+    let mut again = issue_request(Caller::Internal, 3, START);
     again.spki = spki(1);
     assert_eq!(log.apply_one(CaLogCommand::Issue(again)), Err(Rejection::KeyRevoked));
 }
