@@ -61,8 +61,9 @@ impl ChangeResult {
         }
         // An unchanged resource is live when its last change is, so a retried command waits too.
         let resources = self.changes.iter().filter_map(|change| change.resource.as_ref());
-        let opens_ports =
-            resources.clone().any(|resource| ["Gateway", "ListenerSet", "Sidecar"].contains(&&*resource.kind));
+        let opens_ports = resources
+            .clone()
+            .any(|resource| ["Gateway", "Ingress", "ListenerSet", "Sidecar"].contains(&&*resource.kind));
         let revisions = resources.map(|resource| resource.mod_revision).collect();
         if matches!(output, Output::Table | Output::Wide) {
             self.print_lines(&mut io::stdout())?;

@@ -20,7 +20,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// The time that the proxies of an unresponsive member get to reconnect to another one, where they are seen.
 const FAILOVER_TIME: Duration = Duration::from_secs(5);
-/// A proxy acknowledges a listener before it binds it, and sends a report each second.
+/// A proxy also acknowledges a listener whose port it cannot bind. The failure is in its next report, within a second.
 const BIND_REPORT_TIME: Duration = Duration::from_millis(1500);
 /// Proxies that are named.
 const NAMED_MAX: usize = 20;

@@ -314,9 +314,9 @@ impl ProxyHandle {
         self.with(|status| (status.node, status.client_version) = (node.to_owned(), client_version.to_owned()));
     }
 
-    pub(crate) fn update<'a>(
+    pub(crate) fn update(
         &self,
-        ack_state: impl Iterator<Item = (ResourceType, &'a AckState)>,
+        ack_state: impl Iterator<Item = (ResourceType, AckState)>,
         trust_bundle_version: Option<Revision>,
     ) {
         self.with(|status| {
@@ -327,7 +327,7 @@ impl ProxyHandle {
                 *known = AckState {
                     sent: known.sent.max(ack_state.sent),
                     acknowledged: known.acknowledged.max(ack_state.acknowledged),
-                    ..ack_state.clone()
+                    ..ack_state
                 };
             }
         });

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, net::SocketAddr, path::Path, slice};
 
-use harness::{Mesh, eventually, free_port, listening};
+use harness::{Mesh, eventually, free_port};
 
 use super::{Backends, Case, Proxy, Via, case, certificates, exchange, outcome};
 use crate::envoy::headers::start_proxy;
@@ -49,8 +49,6 @@ impl Gateway {
         let output = self.mesh.mesh_output(&["apply", "--wait", "-f", &self.file(documents)]).await;
         let warnings = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.success(), "{warnings}");
-        // A proxy acknowledges a new listener before it has the listener's routes, and binds the port only then.
-        listening(self.address()).await;
         warnings
     }
 
@@ -59,7 +57,6 @@ impl Gateway {
         let mut failures = Vec::new();
         for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let case = parse(line);
-            listening(case.address(&self.proxy)).await;
             let found = outcome(&case, &self.backends, &self.proxy).await;
             failures.extend(found.mismatch(&case.expected).map(|problem| format!("{line}\n  {problem}\n  {found}")));
         }

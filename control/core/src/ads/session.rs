@@ -16,6 +16,8 @@
 //! - Virtual hosts change atomically, since Envoy rejects two with the same domain. All are sent again after a NACK and a change,
 //!   and after their route table: Envoy does not subscribe again when it recreates that.
 //! - The trust bundle is sent in its own response, so that its ACK shows that the client has it.
+//! - Listeners count as acknowledged only when the client has responded to everything that their revision has led to.
+//!   A client ACKs a listener at once, but binds its port only when it has the listener's routes and secrets.
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
@@ -88,6 +90,8 @@ pub(super) struct Response {
 struct Unacked {
     nonce: String,
     revision: Revision,
+    /// The oldest revision that the client may not run until it has this response.
+    needed_by: Revision,
     resources: Vec<Arc<EncodedResource>>,
     removed: Vec<String>,
 }
@@ -116,6 +120,9 @@ struct Subscription {
     has_unsubscribed: bool,
     /// Names to send even if the client has their current content.
     resend: BTreeSet<Name>,
+    /// The oldest revision that was incomplete when the client subscribed to those names. A client subscribes to what a
+    /// response refers to before it ACKs that response.
+    resend_needed_by: Option<Revision>,
     /// Names that the client knows not to exist.
     reported_missing: BTreeSet<Name>,
     /// The memory that names of missing resources take.
@@ -174,9 +181,26 @@ impl Session {
     }
 
     /// The sync status of each type that the client subscribed to.
-    pub(super) fn ack_state(&self) -> impl Iterator<Item = (ResourceType, &AckState)> {
+    pub(super) fn ack_state(&self) -> impl Iterator<Item = (ResourceType, AckState)> {
         let open = self.subscriptions.iter().filter(|(_, subscription)| subscription.is_open);
-        open.map(|(resource_type, subscription)| (*resource_type, &subscription.ack_state))
+        open.map(|(&resource_type, subscription)| {
+            let mut ack_state = subscription.ack_state.clone();
+            if resource_type == ResourceType::Listener
+                && let Some(incomplete) = self.oldest_incomplete()
+            {
+                ack_state.acknowledged = ack_state.acknowledged.min(incomplete.previous());
+                ack_state.is_up_to_date = false;
+            }
+            (resource_type, ack_state)
+        })
+    }
+
+    /// The oldest revision that needs a response which is unsent, or which has no ACK or NACK yet.
+    fn oldest_incomplete(&self) -> Option<Revision> {
+        let needing = self.subscriptions.values().flat_map(|subscription| {
+            subscription.unacked.iter().map(|response| response.needed_by).chain(subscription.resend_needed_by)
+        });
+        needing.min()
     }
 
     /// The version of the trust bundle that the client has acknowledged.
@@ -191,11 +215,13 @@ impl Session {
         {
             self.roots_acknowledged = Some(version);
         }
+        let incomplete = self.oldest_incomplete();
         let resources = self.config.resources(resource_type);
         let subscription = self.subscriptions.get_mut(&resource_type).expect("every type has a subscription");
         subscription.handle_ack(&request);
         subscription.ack_state.is_up_to_date = false;
         let first = !std::mem::replace(&mut subscription.is_open, true);
+        let requested_before = subscription.resend.len();
         match request.names {
             ResourceNames::All(names) => subscription.replace(first, resource_type, names, resources),
             ResourceNames::Change { subscribe, unsubscribe, client_resources } => {
@@ -207,6 +233,9 @@ impl Session {
                     }
                 }
             }
+        }
+        if subscription.resend.len() > requested_before {
+            subscription.resend_needed_by = incomplete;
         }
         subscription.count_missing(resources);
     }
@@ -386,9 +415,13 @@ impl Session {
         subscription.unacked.push_back(Unacked {
             nonce: nonce.clone(),
             revision,
+            needed_by: subscription.resend_needed_by.unwrap_or(revision),
             resources: resources.clone(),
             removed: removed.clone(),
         });
+        if subscription.resend.is_empty() {
+            subscription.resend_needed_by = None;
+        }
         subscription.ack_state.is_up_to_date = false;
         subscription.ack_state.sent = Some(revision);
         Response { resource_type, nonce, revision, resources, removed }
@@ -398,6 +431,10 @@ impl Session {
     fn mark_up_to_date(&mut self) {
         let config = self.config.clone();
         for (resource_type, subscription) in &mut self.subscriptions {
+            // State-of-the-world has no response for a name that does not exist.
+            if subscription.may_send() {
+                subscription.resend_needed_by = None;
+            }
             let resources = config.resources(*resource_type);
             let has_stale = subscription.stale(resources).next().is_some();
             if !subscription.is_open || !subscription.may_send() || has_stale {

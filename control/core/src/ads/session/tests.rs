@@ -2,7 +2,7 @@
 
 use config::{
     CompiledMesh, Snapshot,
-    testing::{gateway, mesh, sidecar, trust_domain, with},
+    testing::{gateway, istio, mesh, sidecar, trust_domain, with},
 };
 
 use super::*;
@@ -181,6 +181,41 @@ fn a_route_waits_until_its_new_cluster_is_warm() {
             fixture.session.end_warming();
         }
         assert_eq!(fixture.session.next().expect("the route").resource_type, ResourceType::Route);
+    }
+}
+
+#[test]
+fn a_new_listener_is_acknowledged_only_with_its_routes() {
+    let edge = |port: u16| {
+        let server = format!("{{port: {{number: {port}, name: http, protocol: HTTP}}, hosts: ['*']}}");
+        istio("Gateway", &format!("edge-{port}"), &format!("selector: {{istio: ingressgateway}}, servers: [{server}]"))
+    };
+    let listeners = |fixture: &Fixture| {
+        let states: BTreeMap<_, _> = fixture.session.ack_state().collect();
+        states[&ResourceType::Listener].acknowledged
+    };
+    for (protocol, is_overtaken) in BOTH.into_iter().flat_map(|protocol| [(protocol, true), (protocol, false)]) {
+        let mut fixture = Fixture { proxy: gateway(), ..Fixture::new(protocol) };
+        fixture.apply(&edge(8080));
+        fixture.subscribe(ResourceType::Listener, &[]);
+        fixture.subscribe(ResourceType::Route, &["http.8080"]);
+        fixture.ack_all();
+
+        fixture.apply(&edge(8081));
+        let listener = fixture.session.next().expect("the new listener");
+        assert!(fixture.session.next().is_none());
+        if is_overtaken {
+            fixture.apply(WORKLOAD);
+        }
+        fixture.subscribe(ResourceType::Route, &["http.8080", "http.8081"]);
+        let routes = fixture.session.next().expect("its routes");
+        fixture.acknowledge(&listener, None);
+        assert!(fixture.session.next().is_none());
+        assert!(listeners(&fixture) < Some(listener.revision), "the port is not bound yet");
+
+        fixture.acknowledge(&routes, None);
+        assert!(fixture.session.next().is_none());
+        assert_eq!(listeners(&fixture), Some(fixture.snapshot.revision));
     }
 }
 
