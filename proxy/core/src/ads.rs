@@ -6,6 +6,8 @@
 //!
 //! - Resources of one response are accepted one by one: an invalid one is rejected (NACK) by name, and the valid ones
 //!   apply. The same holds for the virtual hosts of a route table.
+//! - While routes wait for the first DNS lookup of a cluster, their ACK waits too. The control plane cannot see that
+//!   lookup, and would report the change as live. The ACK is sent early only if further routes arrive.
 //! - A resource that arrives again unchanged changes nothing; connections stay open.
 //! - Without the control plane, the last accepted configuration stays active, also after a restart. A host that is not
 //!   loaded yet then comes from the [`standby`] configuration.
@@ -44,6 +46,8 @@ pub(crate) struct Client {
     trust_store: TrustStore,
     ready: Arc<SharedFlag>,
     open: watch::Sender<BTreeSet<SocketAddr>>,
+    /// Whether routes wait for the first DNS lookup of a cluster.
+    awaits_dns: watch::Sender<bool>,
     /// When to apply the configuration again without a message from the control plane.
     reapply_at: Option<Instant>,
     /// Whether it was logged that no Service uses a port.
@@ -75,6 +79,7 @@ impl Client {
             trust_store,
             ready,
             open: watch::Sender::default(),
+            awaits_dns: watch::Sender::default(),
             reapply_at: None,
             was_unselected: false,
             draining: CancellationToken::new(),
@@ -241,6 +246,7 @@ impl Client {
         }
         self.shared.telemetry.problems.set(ProblemSource::Service, unselected.into_iter().map(unused));
         let rebind_at = self.listeners.apply(&self.workers, &built.listeners);
+        self.awaits_dns.send_replace(built.awaits_dns);
         self.reapply_at = built.rebuild_at.into_iter().chain(rebind_at).min();
         // A Gateway without a valid listener must not block the rollout of its pods.
         let needs_none = self.config.is_in_pod()

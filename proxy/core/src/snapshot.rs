@@ -98,6 +98,8 @@ pub(crate) struct BuiltSnapshot {
     pub(crate) listeners: Vec<Arc<ListenerConfig>>,
     /// When the next warming timeout expires. Build again then.
     pub(crate) rebuild_at: Option<Instant>,
+    /// Whether routes are warming while a new cluster waits for its first DNS lookup.
+    pub(crate) awaits_dns: bool,
 }
 
 impl SnapshotBuilder {
@@ -263,6 +265,8 @@ impl SnapshotBuilder {
             let accepted = self.clusters.get(name).is_some_and(|(config, _)| uses_dns(config));
             accepted || clusters.get(name).is_some_and(|cluster| uses_dns(&cluster.config))
         });
+        let is_resolving =
+            self.clusters.iter().any(|(name, (config, _))| uses_dns(config) && !clusters.contains_key(name));
         let loaded = self.hosts.loaded(&routes);
         let is_active = |name: &str| routes.get(name).is_some_and(|table| is_accepted(&self.routes, name, table));
         let warming_tables = self.routes.keys().filter(|name| !is_active(name)).cloned().collect();
@@ -275,9 +279,10 @@ impl SnapshotBuilder {
             secrets: self.secrets.clone(),
             services: OnceLock::new(),
         });
+        let awaits_dns = is_resolving && !self.current.warming_tables.is_empty();
         self.current_listeners = listeners;
         let listeners = self.current_listeners.values().cloned().collect();
-        BuiltSnapshot { snapshot: self.current.clone(), listeners, rebuild_at }
+        BuiltSnapshot { snapshot: self.current.clone(), listeners, rebuild_at, awaits_dns }
     }
 }
 

@@ -45,6 +45,15 @@ pub(crate) enum SessionError {
     QueueFull,
 }
 
+/// What an open stream reacts to.
+enum Event {
+    Response(Result<Option<DeltaDiscoveryResponse>, SessionError>),
+    /// Downstream requests wait for hosts that are not loaded.
+    HostsAwaited,
+    /// No cluster waits for DNS any more.
+    Resolved,
+}
+
 /// Runs one stream. `Ok` after `stop`.
 pub(super) async fn run(
     client: &mut Client,
@@ -55,7 +64,8 @@ pub(super) async fn run(
         .max_decoding_message_size(client.shared.limits.xds_message_bytes_max);
     let node = node(&client.config, client.config.advertise_address(connection.address));
     let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
-    let mut session = Session { requests, node: Some(node), subscribed: HashMap::new(), awaits_hosts: false };
+    let mut session =
+        Session { requests, node: Some(node), subscribed: HashMap::new(), awaits_hosts: false, delayed_ack: None };
     session.open(client)?;
     let outgoing = stream::poll_fn(move |cx| queue.poll_recv(cx));
     let opened = unless_lost(connection, api.delta_aggregated_resources(outgoing));
@@ -64,16 +74,19 @@ pub(super) async fn run(
     client.shared.telemetry.proxy_stats.xds_connected.set(true);
     tracing::info!("xDS stream open");
     let shared = client.shared.clone();
+    let mut awaits_dns = client.awaits_dns.subscribe();
     loop {
         let next = async {
             tokio::select! {
-                response = unless_lost(connection, responses.message()) => Some(response),
-                () = shared.awaited_hosts.added.notified(), if !session.awaits_hosts => None,
+                response = unless_lost(connection, responses.message()) => Event::Response(response),
+                () = shared.awaited_hosts.added.notified(), if !session.awaits_hosts => Event::HostsAwaited,
+                _ = awaits_dns.wait_for(|awaits| !awaits), if session.delayed_ack.is_some() => Event::Resolved,
             }
         };
         match client.apply_while(next, stop).await {
-            Some(Some(response)) => session.acknowledge(client, response?.ok_or(SessionError::Closed)?)?,
-            Some(None) => session.subscribe_to_hosts(client)?,
+            Some(Event::Response(response)) => session.acknowledge(client, response?.ok_or(SessionError::Closed)?)?,
+            Some(Event::Resolved) => session.send_delayed_ack()?,
+            Some(Event::HostsAwaited) => session.subscribe_to_hosts(client)?,
             None => return Ok(()),
         }
     }
@@ -97,6 +110,9 @@ struct Session {
     subscribed: HashMap<&'static str, HashSet<Arc<str>>>,
     /// Whether an on-demand xDS request is pending. Further hosts wait for the response, and then share one request.
     awaits_hosts: bool,
+    /// The ACK of the last routes, while a cluster waits for DNS. Only one ACK is delayed, because the control plane
+    /// stops sending updates to a proxy that owes several.
+    delayed_ack: Option<DeltaDiscoveryRequest>,
 }
 
 impl Session {
@@ -147,7 +163,9 @@ impl Session {
     fn acknowledge(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionError> {
         let type_url = response.type_url.clone();
         let nonce = response.nonce.clone();
-        if type_url == RouteConfiguration::type_url() {
+        let has_routes = type_url == RouteConfiguration::type_url();
+        if has_routes {
+            self.send_delayed_ack()?;
             self.awaits_hosts = false;
             client.shared.awaited_hosts.got_response();
         }
@@ -164,12 +182,16 @@ impl Session {
             tracing::warn!(type_url, error = message, "xDS resources rejected (NACK)");
             WireStatus { code: INVALID_ARGUMENT, message, ..WireStatus::default() }
         });
-        self.send(DeltaDiscoveryRequest {
-            type_url,
-            response_nonce: nonce,
-            error_detail,
-            ..DeltaDiscoveryRequest::default()
-        })
+        let ack = DeltaDiscoveryRequest { type_url, response_nonce: nonce, error_detail, ..Default::default() };
+        if has_routes && rejected.is_empty() && *client.awaits_dns.borrow() {
+            self.delayed_ack = Some(ack);
+            return Ok(());
+        }
+        self.send(ack)
+    }
+
+    fn send_delayed_ack(&mut self) -> Result<(), SessionError> {
+        self.delayed_ack.take().map_or(Ok(()), |ack| self.send(ack))
     }
 
     /// Subscribes to the names that accepted resources refer to, and unsubscribes from all others. `remove`: also drop

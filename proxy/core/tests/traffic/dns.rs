@@ -124,6 +124,24 @@ fn forward_proxy(base: Cluster) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn routes_are_acknowledged_when_their_cluster_has_resolved() {
+    let DnsFixture { mesh, name_server, .. } = &DnsFixture::strict(ZoneEntry::Addresses(vec![ONE], 60)).await;
+    let route_acks =
+        || mesh.state.acks.lock().unwrap().iter().filter(|url| url.ends_with("RouteConfiguration")).count();
+    eventually("the ACK of the first routes", async || route_acks() == 1).await;
+    let port = free_port();
+    let queries = name_server.query_count();
+    name_server.set_entry("slow.example.com", ZoneEntry::NoResponse);
+    mesh.state.put("slow", &dns_cluster("slow", DiscoveryType::StrictDns, "slow.example.com", 80));
+    mesh.state.put("new-routes", &table("new-routes", vec![route_to("slow")]));
+    mesh.state.put("new", &http_listener("new", port, &manager("new-routes")));
+    eventually("a lost query", async || name_server.query_count() > queries).await;
+    name_server.set_addresses("slow.example.com", &[ONE]);
+    eventually("the ACK of the new routes", async || route_acks() > 1).await;
+    TcpStream::connect(local(port)).await.expect("the listener is bound");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_dynamic_forward_proxy_resolves_the_authority() {
     let fixture = DnsFixture::start(DiscoveryType::StrictDns, forward_proxy, addresses(&[ONE])).await;
     let app_port = fixture.one.address.port();

@@ -76,6 +76,8 @@ pub(crate) struct ControlPlaneState {
     tokens: Mutex<HashMap<String, SpiffeId>>,
     resources: Mutex<ResourcesByType>,
     revision: watch::Sender<u64>,
+    /// The type URLs of the responses that have got an ACK.
+    pub(crate) acks: Mutex<Vec<String>>,
     pub(crate) nacks: Mutex<Vec<String>>,
     pub(crate) registered: Mutex<Vec<Workload>>,
     /// How often a workload has deregistered.
@@ -120,6 +122,7 @@ impl ControlPlaneState {
             tokens: Mutex::default(),
             resources: Mutex::default(),
             revision: watch::Sender::new(1),
+            acks: Mutex::default(),
             nacks: Mutex::default(),
             registered: Mutex::default(),
             deregistered: AtomicUsize::new(0),
@@ -417,6 +420,8 @@ fn handle_request(
 ) {
     if let Some(error) = request.error_detail {
         state.nacks.lock().unwrap().push(error.message);
+    } else if !request.response_nonce.is_empty() {
+        state.acks.lock().unwrap().push(request.type_url.clone());
     }
     let first = !subscriptions.contains_key(&request.type_url);
     let subscription = subscriptions.entry(request.type_url.clone()).or_default();
