@@ -18,7 +18,7 @@ use super::{
     proxy::{local_addresses, report_failure, request_service, token_config, wildcard_address},
     token::{label, token_source},
 };
-use crate::host_address;
+use crate::{credentials::CREDENTIALS, host_address};
 use futures_util::future::select_ok;
 use proxy::{
     Application, Config, HealthCheck, HotRestart, InboundPort, JoinToken, Limits, OutboundUser, PORTS_UNPROTECTED,
@@ -51,6 +51,8 @@ use types::{ClusterDomain, Namespace, ServiceAccount};
 const TOKEN_TTL: Duration = Duration::from_mins(10);
 /// Startup timeout for a server that was started together with the application.
 const SERVER_START_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much longer a server's first start may take, in which it also creates the mesh.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_mins(1);
 /// Each port has a listener, and a cluster in the sidecars of its callers.
 const RANGE_PORTS_MAX: usize = 50;
 const START_INTERVAL: Duration = Duration::from_millis(50);
@@ -439,14 +441,21 @@ impl Args {
     /// Waits for a server that was started a moment ago.
     async fn wait_for_server(&self, servers: &[ServerAddress]) {
         let connect = |server: &ServerAddress| Box::pin(TcpStream::connect(server.to_string()));
-        let started = async {
+        let had_credentials = self.admin.has_credentials();
+        let started = || async {
             // There is at least one server.
             while !self.admin.has_credentials() || select_ok(servers.iter().map(connect)).await.is_err() {
                 sleep(START_INTERVAL).await;
             }
         };
-        // The next steps report what is missing.
-        let _started = timeout(SERVER_START_TIMEOUT, started).await;
+        let is_late = timeout(SERVER_START_TIMEOUT, started()).await.is_err();
+        // A server that creates a mesh begins with the directory of the credentials, and fills it at the end.
+        let has_directory = self.admin.directory().unwrap_or_else(|_| CREDENTIALS.into()).is_dir();
+        if is_late && has_directory && !had_credentials {
+            tracing::warn!("waiting for the server to create the mesh and the administrator's credentials");
+            // The next steps report what is missing.
+            let _started = timeout(BOOTSTRAP_TIMEOUT, started()).await;
+        }
     }
 
     /// The application's network namespace, unless it uses proxy variables.

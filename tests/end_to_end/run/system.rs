@@ -185,6 +185,16 @@ print('response', dns.makefile('rb').read(4)[2:].decode())
 ";
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_application_waits_for_a_server_that_is_slow_to_create_the_mesh() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.run("mkdir credentials").await.unwrap();
+    host.start("client", "meshstore run --service shop -- echo application started");
+    host.printed("client", "waiting for the server").await;
+    host.start("server", "meshstore server");
+    host.printed("client", "application started").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_dns_proxy_pauses_while_it_cannot_accept() {
     let Some(mut host) = Host::new(User::Root) else { return };
     host.write("query.py", QUERY_AT_THE_LIMIT);
