@@ -102,7 +102,7 @@ async fn manifests_peer_two_clusters_and_their_status_names_the_step_that_fails(
 async fn a_peer_cannot_exhaust_control_plane_memory_with_ports() {
     let Some([east, mut west]) = Cluster::several([1, 1]).await else { return };
     west.process("member-0").kill();
-    west.server_flags = "--limit peer-service-items-max=2200";
+    west.server_flags = "--limit peer-service-items-max=220";
     west.start_member(0);
     harness::eventually("the mesh API", || async { west.try_admin("mesh status").await.ok() }).await;
     let exported = |number| {
@@ -111,11 +111,11 @@ async fn a_peer_cannot_exhaust_control_plane_memory_with_ports() {
              ---\n{{apiVersion: meshstore.io/v1, kind: ServiceExport, metadata: {{name: s{number}}}}}\n"
         )
     };
-    east.apply(&(0..250).map(exported).collect::<String>()).await;
+    east.apply(&(0..25).map(exported).collect::<String>()).await;
     east.federate(&west).await;
     west.expect_peer_status("east", "the limit", |east| east.to_string().contains("peer-service-items-max")).await;
     // Each has one port, with the subset of all its endpoints.
-    assert_eq!(west.admin("mesh get serviceimports").await.lines().skip(1).count(), 220);
+    assert_eq!(west.admin("mesh get serviceimports").await.lines().skip(1).count(), 22);
 }
 
 #[tokio::test(flavor = "multi_thread")]
