@@ -24,8 +24,9 @@ async fn a_failing_command_is_a_problem_until_a_retry_succeeds() {
 
     fs::write(pki.path().join("unsealed"), "").unwrap();
     eventually("the new CA", || async {
-        let status = mesh.command("identity", &["rotate", "--status"]).await.ok()?;
-        status.lines().any(|line| line.contains("active") && line.contains("Example Root")).then_some(())
+        let cas = mesh.json("identity", &["rotate", "--status"]).await;
+        let active = cas.as_array()?.iter().find(|ca| ca["phase"] == "active")?;
+        active["externalRoot"].as_str()?.contains("Example Root").then_some(())
     })
     .await;
     assert!(!problems().await.contains("MeshCA"));

@@ -36,7 +36,7 @@ async fn a_third_party_can_verify_that_a_certificate_is_recorded() {
 
     let bundle = identity(&mesh, &["bundle"]).await;
     assert_eq!(bundle, std::fs::read_to_string(&roots).unwrap());
-    let keys: Value = serde_json::from_str(&identity(&mesh, &["bundle", "-o", "json"]).await).unwrap();
+    let keys = mesh.json("identity", &["bundle"]).await;
     assert_eq!(keys["keys"][0]["use"], "x509-svid");
 
     // Without a server.
@@ -70,9 +70,9 @@ async fn certificates_are_listed_with_their_attestation() {
     .await;
     let serial = reviews["serial"].as_str().unwrap();
     assert!(reviews["attestation"]["joinToken"].is_string(), "{reviews}");
-    assert_eq!(identity(&mesh, &["tokens"]).await, "No unused join tokens\n");
-    let shown = identity(&mesh, &["show", serial]).await;
-    assert!(shown.contains("Attestation   join token") && shown.contains("Proof         entry "), "{shown}");
+    assert_eq!(mesh.json("identity", &["tokens"]).await["tokens"], serde_json::json!([]));
+    let shown = mesh.json("identity", &["show", serial]).await;
+    assert!(shown["attestation"] == reviews["attestation"] && shown["proof"]["tree_size"].is_u64(), "{shown}");
     let attestation =
         |one: &Value| (one["attestation"]["server"].is_boolean(), one["attestation"]["administrator"].is_string());
     let system: Vec<_> = listed(&mesh, &["meshstore-system"]).await.iter().map(attestation).collect();
@@ -81,7 +81,7 @@ async fn certificates_are_listed_with_their_attestation() {
     let rejection = mesh.command("identity", &["issue", "meshstore-system/server", "--out", &mesh.path("s")]).await;
     assert!(rejection.unwrap_err().contains("servers and administrators"));
     mesh.create_token("default/orders", &["--labels", "tier=gold"]).await;
-    let tokens: Value = serde_json::from_str(&identity(&mesh, &["tokens", "-o", "json"]).await).unwrap();
+    let tokens = mesh.json("identity", &["tokens"]).await;
     let [token] = &tokens["tokens"].as_array().unwrap()[..] else { panic!("{tokens}") };
     assert_eq!(token["labels"]["tier"], "gold");
     identity(&mesh, &["tokens", "--delete", token["id"].as_str().unwrap()]).await;

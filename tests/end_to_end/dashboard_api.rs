@@ -146,8 +146,9 @@ async fn the_api_shows_real_traffic() {
     assert_eq!(read("/v1/mesh/services/default/nothing").await.status, 404);
     let found = read("/v1/mesh/search?q=RATI").await.json();
     assert_eq!(found["results"][0]["link"], "#/service/default/ratings", "{found}");
-    let top = mesh.mesh(&["top"]).await.unwrap();
-    assert!(top.lines().any(|line| line.starts_with("default/ratings") && line.contains("100.0 %")), "{top}");
+    let top = mesh.json("mesh", &["top"]).await;
+    let listed = top["services"].as_array().unwrap().iter().find(|service| service["name"] == "ratings").unwrap();
+    assert_eq!(listed["successPercent"], 100.0, "{top}");
 
     let targets = read("/v1/prometheus/targets").await.json();
     let targets: Vec<_> = targets.as_array().unwrap().iter().map(|one| one["targets"][0].clone()).collect();

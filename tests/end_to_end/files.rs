@@ -53,11 +53,14 @@ async fn pruning_deletes_what_left_the_files_in_the_same_change() {
     let grant =
         "{apiVersion: meshstore.io/v1, kind: HostGrant, metadata: {name: vm-1}, spec: {serviceAccounts: [web]}}";
     mesh.apply_text("grant.yaml", grant).await;
-    let output = mesh.mesh(&["apply", "-R", "-f", &dir, "--prune", "--all"]).await.unwrap();
+    let output = mesh.json("mesh", &["apply", "-R", "-f", &dir, "--prune", "--all"]).await;
     let elsewhere = mesh.path("before.yaml");
     let rejection = mesh.mesh(&["delete", "-f", &elsewhere, "-n", "staging"]).await.unwrap_err();
     assert!(rejection.contains("put Service far into the namespace other"), "{rejection}");
-    assert!(output.contains("service/web deleted") && !output.contains("vm-1"), "{output}");
+    let is_deleted = |name| {
+        output["changes"].as_array().unwrap().iter().any(|one| one["name"] == name && one["action"] == "deleted")
+    };
+    assert!(is_deleted("web") && !is_deleted("vm-1"), "{output}");
 }
 
 #[test]

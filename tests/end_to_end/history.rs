@@ -20,6 +20,16 @@ async fn json_of(mesh: &Mesh, args: &[&str]) -> Value {
     serde_json::from_str(&mesh.mesh(&[args, &["-o", "json"]].concat()).await.unwrap()).unwrap()
 }
 
+/// Waits until this many proxies have the newest configuration.
+async fn synced(mesh: &Mesh, count: usize) {
+    eventually("all proxies", || async {
+        let status = json_of(mesh, &["status"]).await;
+        (status["proxies"].as_array()?.iter().filter(|proxy| proxy["config"] == "synced").count() == count)
+            .then_some(())
+    })
+    .await;
+}
+
 /// The newest revision in the history.
 pub(crate) async fn latest(mesh: &Mesh) -> String {
     json_of(mesh, &["history"]).await["entries"][0]["revision"].to_string()
@@ -163,24 +173,23 @@ async fn wait_names_a_paused_proxy_and_an_envoy_that_rejects() {
     }
     let labels = "--labels=istio=ingressgateway".to_owned();
     start_proxy(&mut mesh, "gateway", "edge", Some(&envoy_binary()), &[labels]).await;
-    eventually("all proxies", || async {
-        (mesh.mesh(&["status"]).await.ok()?.matches("synced").count() == count + 1).then_some(())
-    })
-    .await;
+    synced(&mesh, count + 1).await;
     let file = mesh.path("change.yaml");
     let apply = async |text: &str, timeout: &str| {
         fs::write(&file, text).unwrap();
-        mesh.mesh(&["apply", "-f", &file, "--wait", "--timeout", timeout]).await
+        let output = mesh.mesh_output(&["apply", "-f", &file, "--wait", "--timeout", timeout, "-o", "json"]).await;
+        let result: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(output.status.success(), result["proxies"]["synced"] == count + 1, "{result}");
+        result
     };
-    let everywhere = format!("live on {0} of {0} proxies", count + 1);
-    assert!(apply(&route("1s"), "1m").await.unwrap().contains(&everywhere));
+    assert_eq!(apply(&route("1s"), "1m").await["proxies"]["synced"], count + 1);
 
     mesh.signal("app1-sidecar", Signal::STOP);
-    let lagging = apply(&route("2s"), "2s").await.unwrap_err();
+    let lagging = apply(&route("2s"), "2s").await;
     mesh.signal("app1-sidecar", Signal::CONT);
-    assert!(lagging.contains("proxy default/app1-sidecar: has not acknowledged it"), "{lagging}");
-    let retried = apply(&route("2s"), "1m").await.unwrap();
-    assert!(retried.contains("unchanged") && retried.contains(&everywhere), "{retried}");
+    assert_eq!(lagging["proxies"]["lagging"][0]["name"], "default/app1-sidecar", "{lagging}");
+    let retried = apply(&route("2s"), "1m").await;
+    assert!(retried["changes"][0]["action"] == "unchanged" && retried["proxies"]["synced"] == count + 1, "{retried}");
 
     let good = latest(&mesh).await;
     let gateway = format!(
@@ -189,20 +198,23 @@ async fn wait_names_a_paused_proxy_and_an_envoy_that_rejects() {
          tls: {{mode: SIMPLE, serverCertificate: /missing.crt, privateKey: /missing.key}}}}]}}}}",
         free_port().port()
     );
-    let rejected = apply(&gateway, "1m").await.unwrap_err();
-    assert!(rejected.contains("proxy default/edge-gateway: rejected") && rejected.contains("/missing"), "{rejected}");
-    assert!(mesh.mesh(&["rollback", "--to", &good, "--wait"]).await.unwrap().contains(&everywhere));
+    let rejecting = &apply(&gateway, "1m").await["proxies"]["rejecting"][0];
+    assert!(
+        rejecting["name"] == "default/edge-gateway" && rejecting["reason"].to_string().contains("/missing"),
+        "{rejecting}"
+    );
+    assert_eq!(json_of(&mesh, &["rollback", "--to", &good, "--wait"]).await["proxies"]["synced"], count + 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_outlasts_a_restart_and_names_a_port_in_use() {
     let mut mesh = Mesh::start(&[]).await;
     start_proxy(&mut mesh, "gateway", "edge", None, &["--labels=istio=ingressgateway".to_owned()]).await;
-    eventually("the gateway", || async { mesh.mesh(&["status"]).await.ok()?.contains("synced").then_some(()) }).await;
+    synced(&mesh, 1).await;
     mesh.restart_server().await;
     let file = mesh.path("change.yaml");
     fs::write(&file, route("1s")).unwrap();
-    assert!(mesh.mesh(&["apply", "-f", &file, "--wait"]).await.unwrap().contains("live on 1 of 1"));
+    assert_eq!(json_of(&mesh, &["apply", "-f", &file, "--wait"]).await["proxies"]["synced"], 1);
 
     let port_in_use = std::net::TcpListener::bind(("0.0.0.0", free_port().port())).unwrap();
     let gateway = format!(

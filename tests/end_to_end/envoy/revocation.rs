@@ -142,8 +142,8 @@ async fn only_the_revoked_workload_is_rejected() {
 
     // The revocation persists after a restart, and a new token lets the workload rejoin.
     mesh.restart_server().await;
-    let listed = mesh.command("identity", &["list", "default/shop"]).await.unwrap();
-    assert!(listed.contains("revoked by admin: stolen"), "{listed}");
+    let listed = mesh.json("identity", &["list", "default/shop"]).await;
+    assert!(listed["certificates"][0]["revoked"].to_string().contains("stolen"), "{listed}");
     for (name, inbound) in servers {
         assert!(stolen.connect(inbound).await.is_none(), "{name}");
     }

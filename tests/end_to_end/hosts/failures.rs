@@ -105,7 +105,9 @@ async fn start_servers(testbed: &mut Testbed) {
 async fn all_servers_respond(testbed: &Testbed) {
     for server in SERVERS {
         testbed
-            .retry(server, "meshstore cluster members", |printed| printed.contains("3 of 3 voters are healthy"))
+            .retry(server, "meshstore cluster members -o json", |printed| {
+                serde_json::from_str::<serde_json::Value>(printed).is_ok_and(|report| report["votersHealthy"] == 3)
+            })
             .await;
     }
 }

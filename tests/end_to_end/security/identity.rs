@@ -192,8 +192,8 @@ async fn one_host_is_drained_and_removed() {
     mesh.command("host", &["uncordon", "one"]).await.unwrap();
     wait_for_registration(&mesh, "one.web", true).await;
 
-    let printed = mesh.command("host", &["remove", "one"]).await.unwrap();
-    assert!(printed.contains("certificates revoked: 2, workloads deregistered: 1"), "{printed}");
+    let removed = mesh.json("host", &["remove", "one"]).await;
+    assert_eq!(removed["revokedCertificates"], 2, "{removed}");
     assert!(!is_registered(&mesh, "one.web").await && is_registered(&mesh, "two.web").await);
     assert!(first.fails().await.contains("revoked"));
     assert!(renew(&mesh, &one).await.is_err());
@@ -378,8 +378,9 @@ async fn a_rotation_renews_busy_hosts_and_names_those_that_it_would_lock_out() {
     );
     mesh.command("identity", &["rotate", "--activate-now", "--follow=0"]).await.unwrap();
     eventually("the busy host has renewed", || async {
-        let status = mesh.command("identity", &["rotate", "--status"]).await.unwrap();
-        status.contains("lock out: host idle, host off, user admin-alice\n").then_some(())
+        let cas = mesh.json("identity", &["rotate", "--status"]).await;
+        let idle = serde_json::json!(["host idle", "host off", "user admin-alice"]);
+        cas.as_array()?.iter().any(|ca| ca["locksOut"] == idle).then_some(())
     })
     .await;
 

@@ -162,9 +162,13 @@ impl Mesh {
 
     /// Runs `meshstore mesh` for a test that needs the exit status, or the output of a command that fails.
     pub async fn mesh_output(&self, args: &[&str]) -> std::process::Output {
+        self.output("mesh", args).await
+    }
+
+    async fn output(&self, group: &str, args: &[&str]) -> std::process::Output {
         let flags = ["--credentials", &self.path("credentials"), "--server", &self.address.to_string()];
         Command::new(&self.program)
-            .arg("mesh")
+            .arg(group)
             .args(args)
             .args(flags)
             .current_dir(self.dir.path())
@@ -182,6 +186,12 @@ impl Mesh {
             self.address.to_string(),
         ];
         self.run([group].iter().chain(args).map(|word| (*word).to_owned()).chain(flags)).await
+    }
+
+    /// Runs a command of a group with `-o json`. Returns its document, which a command may also print when it fails.
+    pub async fn json(&self, group: &str, args: &[&str]) -> serde_json::Value {
+        let output = self.output(group, &[args, &["-o", "json"]].concat()).await;
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{group} {args:?}: {error}: {output:?}"))
     }
 
     /// Applies files of `examples/`.
