@@ -129,9 +129,11 @@ fuzz: setup-fuzz ## Runs each of FUZZ_TARGETS, all of them, for FUZZ_SECONDS, a 
 fmt: ## Formats all code
 	cargo fmt --all
 
-lint: setup-lint $(dashboard) ## Formatters and linters for Rust, the dashboard and the workflow; warnings are errors
+lint: setup-lint $(dashboard) ## Formatters and linters for Rust, the dashboard, the scripts and the workflows; warnings are errors
 	control/dashboard/node_modules/.bin/tsc --project control/dashboard
-	$(TOOLS)/actionlint
+	$(TOOLS)/actionlint -shellcheck $(TOOLS)/shellcheck
+	{ git ls-files '*.sh'; git grep -l '^#!.*sh$$' -- ':(exclude,glob)**/*.*'; } | xargs $(TOOLS)/shellcheck
+	$(TOOLS)/ruff check --no-cache
 	cd control/dashboard && node_modules/.bin/biome ci --error-on-warnings
 	cargo fmt --all --check
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings

@@ -85,7 +85,7 @@ class Sandbox:
         }
         self.options = {"cwd": self.directory, "env": environment, "stdin": subprocess.DEVNULL}
 
-    def __enter__(self) -> "Sandbox":
+    def __enter__(self):
         return self
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
@@ -116,7 +116,7 @@ class Sandbox:
     def run(self, program: str | Path, *arguments: object, timeout: int = 120) -> str:
         """Runs a command that must succeed, and returns its standard output."""
         command = [find_program(program), *map(str, arguments)]
-        result = subprocess.run(command, capture_output=True, text=True, timeout=timeout, **self.options)
+        result = subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False, **self.options)
         if result.returncode:
             raise BenchmarkError(f"`{' '.join(command)}` failed:\n{result.stdout}{result.stderr}")
         return result.stdout

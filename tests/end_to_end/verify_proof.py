@@ -1,6 +1,13 @@
 """Verifies an inclusion proof of the CA log by RFC 6962 and RFC 9162 alone: verify_proof.py CERTIFICATE PROOF."""
 
-import base64, hashlib, json, pathlib, ssl, subprocess, sys, tempfile
+import base64
+import hashlib
+import json
+import pathlib
+import ssl
+import subprocess
+import sys
+import tempfile
 
 
 def node(left, right):
@@ -16,7 +23,8 @@ def element(der):
     return der[start:start + length], start + length
 
 
-pem, proof = pathlib.Path(sys.argv[1]).read_text(), json.load(open(sys.argv[2]))
+pem = pathlib.Path(sys.argv[1]).read_text()
+proof = json.loads(pathlib.Path(sys.argv[2]).read_text())
 certificate = ssl.PEM_cert_to_DER_cert(pem[:pem.index("-----END") + len("-----END CERTIFICATE-----")])
 decode = base64.b64decode
 entry, root, size = decode(proof["leaf_input"]), decode(proof["sha256_root_hash"]), proof["tree_size"]

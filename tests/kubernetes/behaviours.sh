@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # What the mesh promises on Kubernetes beyond smoke.sh, on the cluster of KUBECONFIG. run.sh starts it, as `behaviours.sh BINARY`.
 # ONLY="5 7" selects behaviours, and LONG=1 runs them in long mode. They share the pods of behaviours/shared.yaml.
-# shellcheck source-path=SCRIPTDIR
 set -euo pipefail
 shopt -s inherit_errexit
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-behaviours TIMEOUT=120

@@ -3,7 +3,6 @@
 # run.sh starts it, as `chart.sh BINARY`.
 set -euo pipefail
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=shop SERVERS_NAMESPACE=platform TIMEOUT=120 WORK=$KUBE_DIR/state/work
-# shellcheck source-path=SCRIPTDIR
 source "$HERE/lib.sh"
 mkdir "$WORK"
 export XDG_STATE_HOME=$WORK
@@ -35,7 +34,7 @@ kubectl taint nodes --all dedicated=infrastructure:NoSchedule
 create_namespace platform pod-security.kubernetes.io/enforce=restricted
 KUBECONFIG=/dev/null helm template mesh "$HERE/../../deploy/helm/meshstore" --namespace platform \
   -f "$HERE/chart/values.yaml" --set "image=$MESHSTORE_IMAGE" | kubectl apply -f - >/dev/null
-system rollout status statefulset/meshstore --timeout ${TIMEOUT}s
+system rollout status statefulset/meshstore --timeout "${TIMEOUT}s"
 expect True kubectl get gatewayclass meshstore
 
 step "sidecars and gateways fit a quota and a limit range"

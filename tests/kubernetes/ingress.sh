@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Ingresses, and a migration from ingress-nginx. run.sh starts it, as `ingress.sh BINARY`.
 # The steps up to the default backend cover the scenarios of kubernetes-sigs/ingress-controller-conformance.
-# shellcheck source-path=SCRIPTDIR
 set -euo pipefail
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-ingress-test NGINX=nginx.ingress.kubernetes.io
 : "${TOOLS_IMAGE:?name an image with the programs that README.md lists}"

@@ -12,6 +12,7 @@ east() { KUBE_DIR=$CLUSTERS/east KUBECONFIG=$CLUSTERS/east/state/router.conf "$@
 west() { KUBE_DIR=$CLUSTERS/west KUBECONFIG=$CLUSTERS/west/state/router.conf "$@"; }
 data() { NAMESPACE=data "$@"; }
 peering() { kubectl get clusterpeers; }
+# shellcheck disable=SC2016 # The backticks are Markdown's.
 example() { sed -n '/^```yaml '"$1"'/,/^```$/{/```/!p}' "$HERE/../../docs/concepts/multi-cluster-kubernetes.md"; } # NAME
 addresses() { echo "$(k exec client -c app -- nslookup -type=a "$1" | grep -c '^Name:') addresses"; } # HOST
 scale() { k scale deployment/web --replicas "$1"; eventually has_pods "$1"; } # REPLICAS

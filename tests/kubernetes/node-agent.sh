@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # The node agent, in a namespace that enforces the Pod Security Standard `restricted`. run.sh starts it on node 1, as `node-agent.sh BINARY`.
-# shellcheck source-path=SCRIPTDIR
 set -euo pipefail
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-node-test MODE=meshstore.io/dataplane-mode
 source "$HERE/lib.sh"
@@ -201,6 +200,7 @@ k exec plain -c app -- sh -c 'touch /tmp/scan.on
 # Only the control plane of Kubernetes and this script survive.
 for daemon in kubelet1 containerd1 proxy1; do kill_daemon $daemon; done
 pkill -KILL containerd-shim
+# shellcheck disable=SC2038 # xargs reads PIDs, not file names.
 find /sys/fs/cgroup/memory/{kubepods,meshstore} -name cgroup.procs -exec cat {} + | xargs kill -KILL 2>/dev/null || true
 rm -r /run/meshstore-node
 restart_daemon containerd1

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Measures node mode: the time from a label to mTLS, and the memory for 30 idle pods. run.sh starts it on node 1, as `node-scale.sh BINARY`.
-# shellcheck source-path=SCRIPTDIR
 set -euo pipefail
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-node-scale LABEL=meshstore.io/dataplane-mode=node
 source "$HERE/lib.sh"

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Proxyless gRPC pods under the Pod Security Standard `restricted`. run.sh starts it, as `proxyless.sh BINARY`.
-# shellcheck source-path=SCRIPTDIR
 set -euo pipefail
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-proxyless
 : "${GRPC_IMAGE:?name an image whose entry point is the program grpc-echo}"

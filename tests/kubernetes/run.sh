@@ -21,6 +21,7 @@ prepare() {
   export MESHSTORE_IMAGE=meshstore:test BUSYBOX_IMAGE=busybox:local
   ROOT=$(mktemp -d /tmp/meshstore-kubernetes.XXXX)
   cluster install
+  # shellcheck disable=SC2154 # The trap assigns its variables itself.
   trap 'status=$?; for dir in "$ROOT"{,/east,/west}; do cluster down "$dir"; done
     if ((status)); then echo "The logs are below $ROOT" >&2; else rm -rf "$ROOT"; fi' EXIT
 }

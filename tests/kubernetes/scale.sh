@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Measures the mesh with 2,000 pods and 500 Services in the API server. run.sh starts it, as `scale.sh BINARY`.
-# shellcheck source-path=SCRIPTDIR
 set -euo pipefail
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-scale
 : "${TOOLS_IMAGE:?name an image with the programs that README.md lists}"

@@ -26,7 +26,7 @@ expect_one_member() {
 }
 start_pod() { # NAME
   expect created kubectl -n meshstore-servers run "$1" --image "${BUSYBOX_IMAGE:-busybox:1.37}" --command -- sleep 1d
-  kubectl -n meshstore-servers wait --timeout ${TIMEOUT}s --for condition=Ready "pod/$1"
+  kubectl -n meshstore-servers wait --timeout "${TIMEOUT}s" --for condition=Ready "pod/$1"
 }
 trap '(($? == 0)) || { system get pods,pvc -o wide; system logs -l app.kubernetes.io/name=meshstore --prefix --tail 40; } >&2' EXIT
 
@@ -46,7 +46,7 @@ compare image=example.com/m:1,servers=3,mtls=strict,istioInjection=true,storageC
   --image example.com/m:1 --servers 3 --mtls strict --istio-injection --storage-class fast --set sidecar.resources.limits.cpu=null
 
 step "Helm installs one server"
-chart install --create-namespace --set "image=$MESHSTORE_IMAGE" --wait --timeout ${TIMEOUT}s
+chart install --create-namespace --set "image=$MESHSTORE_IMAGE" --wait --timeout "${TIMEOUT}s"
 expect CERTIFICATE roots
 on 0 mesh status
 apply_invalid() { kubectl apply --dry-run=server -f - <<<'{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {name: a}, spec: {b: 1}}'; }
@@ -58,7 +58,7 @@ create_namespace meshstore-servers meshstore.io/inject=enabled
 start_pod early
 
 step "a rollback from three servers to one keeps the data"
-chart upgrade --reuse-values --set servers=3 --wait --timeout ${TIMEOUT}s
+chart upgrade --reuse-values --set servers=3 --wait --timeout "${TIMEOUT}s"
 expect_same_mesh
 helm rollback meshstore 1 --namespace meshstore-system
 expect_one_member
@@ -66,7 +66,7 @@ start_pod rolled-back
 
 step "the volumes of the two removed servers form no second cluster"
 on 0 put marker kept-alone
-chart upgrade --reuse-values --set servers=3 --wait --timeout ${TIMEOUT}s
+chart upgrade --reuse-values --set servers=3 --wait --timeout "${TIMEOUT}s"
 expect_same_mesh
 check kept-alone on 2 get marker
 
@@ -95,7 +95,7 @@ expect 'there is no Secret' system logs meshstore-0
 step "after a purge, there is a new mesh"
 helm uninstall meshstore --namespace meshstore-system
 "$MESHSTORE" uninstall --purge
-kubectl wait --timeout ${TIMEOUT}s --for delete namespace/meshstore-system
+kubectl wait --timeout "${TIMEOUT}s" --for delete namespace/meshstore-system
 kubectl -n meshstore-servers delete pod --all --now
 provide_volume; provide_volume; provide_volume
 "$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict
@@ -112,7 +112,7 @@ first_members=$(members)
 
 step "a rolling restart"
 system rollout restart statefulset/meshstore
-system rollout status statefulset/meshstore --timeout ${TIMEOUT}s
+system rollout status statefulset/meshstore --timeout "${TIMEOUT}s"
 expect_same_mesh
 
 step "all stop at once"

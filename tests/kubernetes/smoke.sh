@@ -2,7 +2,6 @@
 # From installation to removal, on the cluster of KUBECONFIG. run.sh starts it, as `smoke.sh BINARY`.
 set -euo pipefail
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")")
-# shellcheck source-path=SCRIPTDIR
 source "$HERE/lib.sh"
 trap '(($? == 0)) || diagnose >&2' EXIT
 

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
 # Kubernetes runs with `meshstore server` as its etcd. run.sh starts such a cluster, and then `store.sh BINARY`.
-# shellcheck source-path=SCRIPTDIR
 set -euo pipefail
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-store
 source "$HERE/lib.sh"

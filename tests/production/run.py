@@ -17,6 +17,7 @@ import sys
 import tempfile
 import threading
 import time
+from functools import partial
 from pathlib import Path
 
 sys.dont_write_bytecode = True
@@ -75,7 +76,7 @@ class Guide:
             print(f"\n== {title}", flush=True)
             for may_wait, names, script, expected in STEP.findall(self.sections.pop(title)):
                 for name in NAMES if names == "all" else names.split():
-                    step = lambda: self.step(self.hosts[name], script, expected)
+                    step = partial(self.step, self.hosts[name], script, expected)
                     eventually(step) if may_wait else step()
             self.load.check()
 

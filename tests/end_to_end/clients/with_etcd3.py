@@ -6,6 +6,7 @@ import time
 import unittest
 
 import etcd3
+import grpc
 
 HOST, PORT = os.environ["ENDPOINT"].split(":")
 
@@ -95,7 +96,7 @@ class Etcd3(unittest.TestCase):
         for number in range(3):
             put = self.client.put("k", str(number))
         self.client.compact(put.header.revision)
-        with self.assertRaises(Exception):
+        with self.assertRaises(grpc.RpcError):
             self.client.compact(put.header.revision)
         self.assertEqual(self.client.get("k")[0], b"2")
 
@@ -107,7 +108,7 @@ class Etcd3(unittest.TestCase):
         self.assertEqual(list(self.client.list_alarms()), [])
         self.addCleanup(self.client.disarm_alarm)
         self.assertEqual([alarm.alarm_type for alarm in self.client.create_alarm()], [1])
-        with self.assertRaises(Exception):
+        with self.assertRaises(grpc.RpcError):
             self.client.put("k", "no space")
         self.client.disarm_alarm()
         self.client.put("k", "space again")

@@ -142,7 +142,7 @@ without_servers() {
   apply < <(for number in {1..200}; do service "$number"; done)
   apply < <(responding routed | sed s/web/s7/g)
   apply < <(policy "action: DENY, rules: [{to: [{operation: {paths: [/admin]}}]}]")
-  apply < <(manifest api | sed "s/SHA256/$(printf $key | sha256sum | cut -d' ' -f1)/")
+  apply < <(manifest api | sed "s/SHA256/$(printf %s "$key" | sha256sum | cut -d' ' -f1)/")
   api="http://$(gateway_address edge)/db"
   expect status=401 call plain -H 'Host: api.test' "$api"
   expect status=200 call plain -H 'Host: api.test' -H "x-api-key: $key" "$api"

@@ -1,3 +1,4 @@
+# shellcheck shell=sh
 # Runs busybox with these arguments in a container whose file system is ./root. It needs a mount namespace of its own, and changes
 # nothing outside of its directory.
 mount -t cgroup2 none /sys/fs/cgroup &&

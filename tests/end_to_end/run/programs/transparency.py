@@ -4,13 +4,21 @@
     transparency.py call HOST CASE...   prints one line for each case
 """
 
-import http.client, os, queue, re, socket, struct, sys, threading, time
+import http.client
+import os
+import queue
+import re
+import socket
+import struct
+import sys
+import threading
+import time
 
 TCP, HTTP, UDP, CLOSED, UNDECLARED = 7001, 7002, 7003, 7004, 7005
 # More than the socket buffers hold.
 EARLY_BYTES = 16 << 20
 # What proxies add to a message of HTTP.
-ADDED = re.compile(rb"^(x-|date:|connection:)[^\n]*\n", re.I | re.M)
+ADDED = re.compile(rb"^(x-|date:|connection:)[^\n]*\n", re.IGNORECASE | re.MULTILINE)
 seen_by_server = queue.Queue()
 
 
