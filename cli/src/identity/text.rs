@@ -122,6 +122,7 @@ pub(super) fn document(one: &IssuedCertificate, proxies: &ProxiesByCertificate) 
         "leafIndex": one.leaf_index,
         "logIndex": one.log_index,
         "usedBy": proxies.of(one),
+        "revoked": Some(&one.revoked).filter(|reason| !reason.is_empty()),
     })
 }
 
