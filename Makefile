@@ -14,6 +14,9 @@ endif
 # Optimized builds leave these flags out, because they turn on features for tests, such as tokio's paused clock.
 CARGO_FLAGS := --workspace --features meshstore-config/testing
 PROFILE := debug
+# AWS-LC measures CPU jitter to seed its random numbers, once in each process. The tests start thousands of processes, so debug
+# builds take the seed from the kernel. Optimized builds keep the library's default.
+export AWS_LC_SYS_NO_JITTER_ENTROPY = $(if $(filter debug,$(PROFILE)),1,0)
 BINARY = $(CARGO_TARGET_DIR)/$(PROFILE)/meshstore
 PREFIX ?= /usr/local
 TOOLS := $(HOME)/.cache/meshstore/bin
@@ -53,6 +56,7 @@ image: $(if $(IMAGE_BINARY),,setup-build $(dashboard)) ## Builds the container i
 	$(if $(IMAGE_BINARY),,cargo build --release)
 	scripts/image.sh archive $(or $(IMAGE_BINARY),$(BINARY)) $(IMAGE_FILE) $(IMAGE)
 
+dist: PROFILE := dist
 dist: setup-dist $(dashboard) ## Builds a release into target/dist: tarball, .deb, image, SBOM and checksums
 	binary=$$(scripts/dist.sh binary) && scripts/dist.sh all $$binary target/dist
 
