@@ -12,7 +12,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future::join_all, stream};
 use harness::{Mesh, Server, eventually, free_port};
 use net::Connector;
 use proto::etcdserverpb::{
@@ -43,13 +43,14 @@ async fn no_request_body_is_read_before_authentication() {
         "/meshstore.member.v1.Membership/Join",
         "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources",
     ] {
-        for _ in 0..20 {
+        let attack = |_| async {
             let mut caller = Caller::tls(mesh.address(), &mesh.trust_bundle()).await;
             for _ in 0..8 {
                 caller.send_unfinished(path, APPLY_BYTES).await;
             }
-            callers.push(caller);
-        }
+            caller
+        };
+        callers.extend(join_all((0..20).map(attack)).await);
     }
     let sent: usize = callers.iter().map(|caller| caller.sent).sum();
     assert!(sent < 200 << 20, "{} MiB were accepted", sent >> 20);

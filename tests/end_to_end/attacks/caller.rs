@@ -15,7 +15,8 @@ use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerNam
 
 /// A server that reads nothing for this long has stopped reading.
 const WAIT_MAX: Duration = Duration::from_millis(200);
-const CHUNK_BYTES: usize = 64 << 10;
+/// The largest chunk of a message.
+static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 pub(crate) struct Caller {
     requests: SendRequest<Bytes>,
@@ -65,15 +66,14 @@ impl Caller {
             return;
         };
         let length = u32::try_from(bytes).expect("short").to_be_bytes();
-        let mut message = Bytes::from([&[0][..], &length, &vec![0; bytes - 1]].concat());
-        while !message.is_empty() {
-            stream.reserve_capacity(message.len().min(CHUNK_BYTES));
+        let mut chunk = Bytes::from([&[0][..], &length].concat());
+        let mut remaining = bytes - 1;
+        while stream.send_data(chunk, false).is_ok() && remaining > 0 {
+            stream.reserve_capacity(remaining.min(ZEROS.len()));
             let Ok(Some(Ok(window))) = timeout(WAIT_MAX, poll_fn(|cx| stream.poll_capacity(cx))).await else { break };
-            let chunk = message.split_to(window.min(message.len()));
+            chunk = Bytes::from_static(&ZEROS[..window.min(remaining).min(ZEROS.len())]);
+            remaining -= chunk.len();
             self.sent += chunk.len();
-            if stream.send_data(chunk, false).is_err() {
-                break;
-            }
         }
         self.open.push(stream);
     }

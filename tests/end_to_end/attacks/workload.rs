@@ -142,7 +142,7 @@ async fn workloads_register_while_a_tenant_writes_as_fast_as_it_can() {
 /// Regression test: 1.2 GB of xDS resource names were kept.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workload_cannot_fill_the_memory_of_a_member() {
-    const NAMES: usize = 3000;
+    const NAMES: usize = 100;
     let mesh = Mesh::start(&["noisy"]).await;
     let before = memory(mesh.server_pid());
     let channel = connect(&mesh, "noisy").await;
@@ -154,7 +154,7 @@ async fn a_workload_cannot_fill_the_memory_of_a_member() {
         let mut api = AggregatedDiscoveryServiceClient::new(channel.clone());
         let mut responses = api.delta_aggregated_resources(ReceiverStream::new(outgoing)).await.unwrap().into_inner();
         for request in 0..20 {
-            let names = (0..NAMES).map(|name| format!("{stream}-{request}-{name}-{}", "a".repeat(1000)));
+            let names = (0..NAMES).map(|name| format!("{stream}-{request}-{name}-{}", "a".repeat(30_000)));
             let _ = requests.send(subscription(None, names.collect())).await;
             if responses.message().await.is_err() {
                 rejection += 1;
