@@ -12,8 +12,8 @@ use std::{
 };
 
 use cel::{
-    Context, Env, IdedExpr, ParseErrors, Program, Value,
-    common::ast::{EntryExpr, Expr, IdedEntryExpr},
+    Context, Env, ExecutionError, IdedExpr, ParseErrors, Program, Value,
+    common::ast::{EntryExpr, Expr, IdedEntryExpr, operators},
     objects::Key,
 };
 use message::Headers;
@@ -88,22 +88,19 @@ impl Expression {
 
     /// Whether an access log with this filter gets an entry.
     ///
-    /// Envoy drops the entry when the evaluation fails, so `response.code >= 500` hides the requests that got no response.
-    /// Here such an entry is kept if it has a response flag. The first entry that is dropped causes a warning.
+    /// Envoy drops the entry if the filter reads an absent attribute. Here [`holds`] decides instead. Such an entry is
+    /// always kept if it has a response flag, so that `response.code >= 500` hides no request without a response.
     pub(crate) fn matches(&self, record: &StreamInfo) -> bool {
-        match self.value(record) {
-            Some(value) => matches!(value, Value::Bool(true)),
-            None if record.flags != ResponseFlags::default() => true,
-            None => {
-                self.warning.call_once(|| {
-                    tracing::warn!(
-                        filter = self.source,
-                        "an access log drops the entries for which its filter fails: test optional attributes with has() or in"
-                    );
-                });
-                false
-            }
+        let context = self.context(record);
+        if record.flags != ResponseFlags::default() && self.program.execute(&context).is_err() {
+            return true;
         }
+        holds(self.program.expression(), &context).unwrap_or_else(|| {
+            self.warning.call_once(|| {
+                tracing::warn!(filter = self.source, "an access log drops the entries for which its filter fails");
+            });
+            false
+        })
     }
 
     /// Its value as a string. `None` if it fails, or has another type than a label can have.
@@ -118,12 +115,35 @@ impl Expression {
     }
 
     fn value(&self, record: &StreamInfo) -> Option<Value> {
+        self.program.execute(&self.context(record)).ok()
+    }
+
+    fn context(&self, record: &StreamInfo) -> Context<'static, 'static> {
         let mut context = Context::with_env(ENVIRONMENT.clone());
         for (name, attributes) in self.roots.iter().map(|position| ROOTS[*position]) {
             context.add_variable_from_value(name, Value::from(attributes(record)));
         }
-        self.program.execute(&context).ok()
+        context
     }
+}
+
+/// Whether a condition is true. An absent attribute differs from every value, and passes no other test.
+/// `None` if the evaluation fails for another reason, such as a wrong type.
+fn holds(condition: &IdedExpr, context: &Context<'_, '_>) -> Option<bool> {
+    match context.resolve(condition) {
+        Ok(value) => return Some(matches!(value, Value::Bool(true))),
+        Err(ExecutionError::NoSuchKey(_)) => {}
+        Err(_) => return None,
+    }
+    let Expr::Call(call) = &condition.expr else { return Some(false) };
+    let part = |operand| holds(operand, context);
+    Some(match (call.func_name.as_str(), call.args.as_slice()) {
+        (operators::LOGICAL_NOT, [operand]) => !part(operand)?,
+        (operators::LOGICAL_AND, [left, right]) => part(left)? && part(right)?,
+        (operators::LOGICAL_OR, [left, right]) => part(left)? || part(right)?,
+        (operators::CONDITIONAL, [test, then, otherwise]) => part(if part(test)? { then } else { otherwise })?,
+        (operator, _) => operator == operators::NOT_EQUALS,
+    })
 }
 
 /// Checks the syntax and the depth of an expression, with a bounded stack.
@@ -308,12 +328,23 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_attribute_does_not_hide_a_failure() {
-        let filter = Expression::compile("response.code >= 500").unwrap();
-        let failed = StreamInfo { http: None, ..record() };
-        assert!(filter.matches(&failed) && !filter.warning.is_completed());
-        let succeeded = StreamInfo { flags: ResponseFlags::default(), ..failed };
-        assert!(!filter.matches(&succeeded) && filter.warning.is_completed());
+    fn an_absent_attribute_matches_no_value_and_hides_no_failure() {
+        let request = StreamInfo { flags: ResponseFlags::default(), ..record() };
+        let connection = StreamInfo { http: None, flags: ResponseFlags::default(), ..record() };
+        for (source, expected) in [
+            ("request.useragent.startsWith('probe')", false),
+            ("!request.useragent.startsWith('probe')", true),
+            ("request.headers['x-debug'] == '1' || response.grpc_status > 0", false),
+            ("request.headers['x-probe'] != '1' && !has(request.referer)", true),
+            ("request.host == 'a' || !(request.method in ['HEAD'])", true),
+            ("request.host == 'a' ? false : connection.mtls", true),
+            ("!(int('a') == 1)", false),
+        ] {
+            let filter = Expression::compile(source).expect(source);
+            assert_eq!([filter.matches(&request), filter.matches(&connection)], [expected; 2], "{source}");
+            assert!(filter.matches(&record()), "{source} hides a failure");
+            assert_eq!(filter.warning.is_completed(), source.contains("int("), "{source}");
+        }
     }
 
     #[test]
