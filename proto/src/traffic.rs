@@ -123,6 +123,11 @@ impl TapFilter {
 }
 
 impl AccessLogEntry {
+    /// The duration without the lifetime of a stream, such as a WebSocket.
+    pub fn latency_micros(&self) -> u64 {
+        self.stream_latency_micros.unwrap_or(self.duration_micros)
+    }
+
     /// Without a complete response, with a status from 400, or with a gRPC status other than OK. A TCP connection has no status: its
     /// flags say whether it failed.
     pub fn has_failed(&self) -> bool {

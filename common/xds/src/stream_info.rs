@@ -73,6 +73,8 @@ pub struct HttpInfo {
     pub response_trailers: Headers,
     /// Until the response headers were sent.
     pub response_time: Option<Duration>,
+    /// For a response that may be a stream, the time until the stream began.
+    pub stream_latency: Option<Duration>,
     /// The time that the last attempt took, up to the response headers.
     pub upstream_time: Option<Duration>,
     /// Envoy's response code details, such as the policy that denied the request.

@@ -22,7 +22,6 @@ pub fn quantile(traffic: &Traffic, fraction: f64) -> Option<Duration> {
 
 /// The mean latency, within 3.2 %. `None` without requests.
 pub fn mean_latency(traffic: &Traffic) -> Option<Duration> {
-    // `duration_micros` would be exact, but it includes the lifetimes of streams.
     let total =
         traffic.latencies.iter().map(|(micros, count)| micros.saturating_mul(*count)).fold(0, u64::saturating_add);
     total.checked_div(latency_sample_count(traffic)).map(Duration::from_micros)

@@ -62,7 +62,7 @@ pub(crate) fn series(edges: &[Edge], domain: &TrustDomain) -> Vec<Series> {
 type Family = (&'static str, &'static str, fn(&Edge, &Traffic) -> Vec<(Labels, Sample)>);
 const FAMILIES: [Family; 8] = [
     ("istio_requests_total", "Requests.", |edge, _| edge.responses.iter().map(response).collect()),
-    ("istio_request_duration_milliseconds", "Request duration, until the response was sent.", |edge, traffic| {
+    ("istio_request_duration_milliseconds", "Request duration, without a stream's lifetime.", |edge, traffic| {
         histogram(edge, &traffic.durations, number(traffic.duration_micros) / 1000.0)
     }),
     ("istio_request_bytes", "Request body sizes.", |edge, traffic| {

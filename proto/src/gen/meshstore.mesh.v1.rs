@@ -4089,6 +4089,9 @@ pub struct AccessLogEntry {
     /// 16 hexadecimal digits; empty without a trace.
     #[prost(string, tag = "24")]
     pub span_id: ::prost::alloc::string::String,
+    /// For a response that became a stream, the time until then. `duration_micros` includes the stream.
+    #[prost(uint64, optional, tag = "25")]
+    pub stream_latency_micros: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordedRequestsRequest {

@@ -149,8 +149,8 @@ mod tests {
         let traffic = edge.traffic.expect("set");
         let classes = [traffic.succeeded, traffic.client_errors, traffic.server_errors, traffic.no_response];
         assert_eq!(classes, [2, 1, 2, 1]);
-        assert_eq!((traffic.durations[2], traffic.request_bytes, traffic.response_bytes), (6, 60, 120));
-        assert_eq!(traffic.duration_micros, 18_000);
+        assert_eq!((traffic.durations[2], traffic.request_bytes, traffic.response_bytes), (4, 60, 120));
+        assert_eq!(traffic.duration_micros, 14_000);
         let latencies = [(proto::latency_bucket(1_000), 2), (proto::latency_bucket(3_000), 4)];
         assert_eq!(traffic.latencies, latencies.into(), "a stream's lifetime is not its latency");
         assert_eq!((traffic.request_sizes[3], traffic.response_sizes[4]), (6, 6));

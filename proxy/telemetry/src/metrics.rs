@@ -87,8 +87,8 @@ pub struct TcpKey {
 pub struct RequestStats {
     /// From the start of the request to the end of the response.
     pub duration: Duration,
-    /// For a response that may be a stream, the time until the stream began. It is the request's latency in the reports to
-    /// the control plane, because a stream's `duration` is its lifetime.
+    /// For a response that may be a stream, the time until the stream began. It is the request's latency in metrics
+    /// and reports, because a stream's `duration` is its lifetime.
     pub stream_latency: Option<Duration>,
     /// Bytes of the request's body.
     pub received: u64,

@@ -98,8 +98,11 @@ fn batches(telemetry: Arc<Telemetry>) -> impl Stream<Item = AccessLogEntries> + 
     })
 }
 
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
 fn log_entry(stream_info: &StreamInfo) -> AccessLogEntry {
-    let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     let time = stream_info.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let connection = AccessLogEntry {
         time: i64::try_from(time.as_micros()).unwrap_or(i64::MAX),
@@ -136,6 +139,7 @@ fn with_http(connection: AccessLogEntry, http: &HttpInfo) -> AccessLogEntry {
         trace_id: http.trace_id.clone(),
         span_id: http.span_id.clone(),
         user_agent: http.user_agent.clone(),
+        stream_latency_micros: http.stream_latency.map(micros),
         ..connection
     }
 }

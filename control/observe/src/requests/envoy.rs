@@ -155,11 +155,11 @@ fn traffic(request: &AccessLogEntry) -> Traffic {
         };
     }
     let mut traffic = Traffic { request_bytes, response_bytes, denied_requests: denied, ..Traffic::default() };
-    proto::add_latency(&mut traffic.latencies, request.duration_micros, 1);
+    proto::add_latency(&mut traffic.latencies, request.latency_micros(), 1);
     *traffic.class_mut(request.response_code, request.grpc_status, &request.response_flags) = 1;
-    let duration = Duration::from_micros(request.duration_micros);
+    let duration = Duration::from_micros(request.latency_micros());
     traffic.durations = single_count(DurationHistogram::MESH.iter().take_while(|bound| **bound < duration).count());
-    traffic.duration_micros = request.duration_micros;
+    traffic.duration_micros = request.latency_micros();
     traffic.request_sizes = single_count(size_bucket(request_bytes));
     traffic.response_sizes = single_count(size_bucket(response_bytes));
     traffic

@@ -56,10 +56,13 @@ pub(super) fn http(entry: HttpAccessLogEntry, own: &TrafficPeer) -> AccessLogEnt
         HttpVersion::Http3 => "HTTP/3",
         HttpVersion::Http11 | HttpVersion::ProtocolUnspecified => "HTTP/1.1",
     };
+    let properties = common_properties.unwrap_or_default();
+    let response_code = response.response_code.as_ref().map_or(0, |code| code.value);
+    let is_tunnel = response_code == 101 || method == RequestMethod::Connect;
     AccessLogEntry {
         method: if method == RequestMethod::MethodUnspecified { "" } else { method.as_str_name() }.to_owned(),
         protocol: protocol.to_owned(),
-        response_code: response.response_code.as_ref().map_or(0, |code| code.value),
+        response_code,
         grpc_status: grpc_status(&response),
         request_bytes: request.request_body_bytes,
         response_bytes: response.response_body_bytes,
@@ -69,7 +72,8 @@ pub(super) fn http(entry: HttpAccessLogEntry, own: &TrafficPeer) -> AccessLogEnt
         path: without_credentials(if request.original_path.is_empty() { request.path } else { request.original_path }),
         request_id: request.request_id,
         user_agent: request.user_agent,
-        ..common(common_properties.unwrap_or_default(), own)
+        stream_latency_micros: properties.time_to_first_downstream_tx_byte.as_ref().filter(|_| is_tunnel).map(micros),
+        ..common(properties, own)
     }
 }
 
@@ -224,6 +228,22 @@ fn without_credentials(mut target: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_lifetime_of_a_tunnel_is_not_its_latency() {
+        use RequestMethod::{Connect, Get};
+        for (method, value, expected) in [(Get, 200, 60_000_000), (Get, 101, 5), (Connect, 200, 5)] {
+            let mut entry = HttpAccessLogEntry::default();
+            entry.request.get_or_insert_default().request_method = method.into();
+            entry.response.get_or_insert_default().response_code = Some(pb::UInt32Value { value });
+            let properties = entry.common_properties.get_or_insert_default();
+            properties.duration = Some(pb::Duration { seconds: 60, nanos: 0 });
+            properties.time_to_first_downstream_tx_byte = Some(pb::Duration { seconds: 0, nanos: 5000 });
+            let traffic = crate::requests::envoy::edge(&http(entry, &TrafficPeer::default())).traffic.expect("set");
+            assert_eq!(traffic.duration_micros, expected);
+            assert_eq!(traffic.latencies, [(proto::latency_bucket(expected), 1)].into());
+        }
+    }
 
     #[test]
     fn an_outbound_request_names_the_destination_workload() {

@@ -107,8 +107,8 @@ impl EdgeRequests {
             return true;
         }
         let is_recent = |kept: &AccessLogEntry| kept.time >= now - micros(SLOWEST_RETENTION);
-        let rank = |at: &usize| (is_recent(&self.slowest[*at]), self.slowest[*at].duration_micros);
-        let least = (0..SLOWEST_MAX).min_by_key(rank).filter(|at| rank(at) < (true, request.duration_micros));
+        let rank = |at: &usize| (is_recent(&self.slowest[*at]), self.slowest[*at].latency_micros());
+        let least = (0..SLOWEST_MAX).min_by_key(rank).filter(|at| rank(at) < (true, request.latency_micros()));
         least.map(|at| self.slowest.swap_remove(at)).is_some()
     }
 }
@@ -247,7 +247,7 @@ fn end(request: &AccessLogEntry) -> i64 {
 }
 
 fn order(query: &RecordedRequestsRequest, request: &AccessLogEntry) -> Reverse<(u64, i64)> {
-    Reverse((if query.slowest { request.duration_micros } else { 0 }, request.time))
+    Reverse((if query.slowest { request.latency_micros() } else { 0 }, request.time))
 }
 
 fn limit(query: &RecordedRequestsRequest) -> usize {
@@ -330,6 +330,7 @@ mod tests {
             add(request("pay", 200, number, Duration::ZERO));
             add(request("pay", 503, 0, Duration::from_secs(100 - number)));
         }
+        add(AccessLogEntry { stream_latency_micros: Some(1), ..request("pay", 101, 9000, Duration::ZERO) });
         let found = recorder.find(&RecordedRequestsRequest { slowest: true, ..Default::default() }, NOW);
         let (slowest, failed) = found.split_at(SLOWEST_MAX);
         assert!(slowest.iter().map(|request| request.duration_micros).eq((91..=100).rev()));

@@ -487,6 +487,7 @@ impl RequestRecord {
         let finish_http = |http| HttpInfo {
             status: self.status,
             grpc_status: self.grpc_status,
+            stream_latency: self.stream_latency,
             upstream_time: self.attempts.upstream_time,
             details: self.summary.response_code_details.clone(),
             ..http

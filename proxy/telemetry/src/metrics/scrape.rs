@@ -99,7 +99,7 @@ const REQUEST_FAMILIES: [Family<RequestCounts>; 4] = [
     (
         Metric::RequestDuration,
         "istio_request_duration_milliseconds",
-        "Request duration, until the response was sent.",
+        "Request duration, without a stream's lifetime.",
         |counts| Sample::Histogram(&counts.duration),
     ),
     (Metric::RequestSize, "istio_request_bytes", "Request body sizes.", |counts| Sample::Histogram(&counts.received)),

@@ -207,10 +207,10 @@ impl Shard {
         }
         let unknown = PeerLabelsId::UNKNOWN;
         let entry = entry(&mut self.requests, key, RequestKey { source: unknown, destination: unknown, ..key });
-        entry.counts.duration.observe(stats.duration.as_secs_f64() * 1_000.0);
+        let latency = stats.stream_latency.unwrap_or(stats.duration);
+        entry.counts.duration.observe(latency.as_secs_f64() * 1_000.0);
         entry.counts.received.observe(bytes(stats.received));
         entry.counts.sent.observe(bytes(stats.sent));
-        let latency = stats.stream_latency.unwrap_or(stats.duration);
         proto::add_latency(&mut entry.latencies, micros(latency), 1);
         let is_slowest = latency > entry.slowest;
         entry.slowest = entry.slowest.max(latency);
