@@ -11,8 +11,7 @@ use std::{
 
 use control::{ServerEntry, store_status};
 use proto::mesh::{
-    Edge, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, TrafficResponse,
-    observe_client::ObserveClient,
+    ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, TrafficResponse, observe_client::ObserveClient,
 };
 use tokio::time::timeout;
 use tonic::{Status, transport::Channel};
@@ -197,22 +196,8 @@ impl ObserveState {
     /// The traffic in the whole mesh.
     pub(crate) async fn all_traffic(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
         let is_totals = request.totals;
-        let mut all = self.all_reports(request).await?;
-        if !is_totals {
-            all.edges = edges::deduplicate(all.edges, &all.reporting.iter().cloned().collect());
-        }
-        Ok(all)
-    }
-
-    /// The traffic of a time range as [`Self::all_traffic`] returns it, and also the edges as the callees' proxies report them.
-    pub(crate) async fn traffic_of_both_sides(
-        &self,
-        request: ObserveRequest,
-    ) -> Result<(TrafficResponse, Vec<Edge>), Status> {
-        let mut all = self.all_reports(request).await?;
-        let inbound = all.edges.iter().filter(|edge| edge.inbound).cloned().collect();
-        all.edges = edges::deduplicate(all.edges, &all.reporting.iter().cloned().collect());
-        Ok((all, inbound))
+        let all = self.all_reports(request).await?;
+        Ok(if is_totals { all } else { edges::counted_once(all) })
     }
 
     /// The traffic as each proxy has reported it, so that most calls are in two edges.

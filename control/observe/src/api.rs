@@ -28,6 +28,7 @@ mod response_cache;
 mod search;
 mod series;
 mod service_page;
+mod source;
 mod split;
 mod status;
 mod suspects;
@@ -48,7 +49,7 @@ use proto::mesh::ProxiesResponse;
 use tonic::{Status, body::Body};
 use tower::ServiceExt;
 
-use self::{diagnosis::TrafficSums, json::BodyCache, view::TimeRange};
+use self::{json::BodyCache, view::TimeRange};
 use crate::{
     ObserveState,
     metrics::{ALERT_METRICS, SLO_METRICS},
@@ -87,8 +88,7 @@ pub(crate) struct ResponseCaches {
     live_view: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
     proxies: ResponseCache<(), Arc<ProxiesResponse>>,
     bodies: BodyCache,
-    /// The baselines that latencies are compared with.
-    baselines: ResponseCache<TimeRange, Option<Arc<TrafficSums>>>,
+    baselines: source::BaselineCache,
 }
 
 impl ResponseCaches {

@@ -2,9 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::mesh::{Edge, Traffic, TrafficPeer};
+use proto::mesh::{Edge, Traffic, TrafficPeer, TrafficResponse};
 
 use crate::{counts::requests, history::merge_steps};
+
+/// The reports of all proxies, with each call in one edge.
+pub(crate) fn counted_once(reports: TrafficResponse) -> TrafficResponse {
+    TrafficResponse { edges: deduplicate(reports.edges, &reports.reporting.iter().cloned().collect()), ..reports }
+}
+
+/// The result of [`counted_once`], and the edges as the callees' proxies report them.
+pub(crate) fn both_sides(reports: TrafficResponse) -> (TrafficResponse, Vec<Edge>) {
+    let inbound = reports.edges.iter().filter(|edge| edge.inbound).cloned().collect();
+    (counted_once(reports), inbound)
+}
 
 /// The edges of all members, each once, ordered by source and destination. A destination-reported edge is dropped if the
 /// source proxy reports the same traffic. `reporting`: the service accounts whose proxies report.

@@ -15,11 +15,13 @@ use super::{
     catalog::{Catalog, NamespacedName, NodeKey},
     graph::{MergedEdges, merged_edges},
     health::{HealthStatus, Symptom},
+    source::DiagnosisSource,
     types::{Health, Incident},
+    view::TimeRange,
 };
 use crate::{
-    ObserveState,
     counts::{failures, refused_connections, requests},
+    edges::counted_once,
 };
 
 /// The earlier time ranges that latencies are compared with: the age of the end, the length, and the multiple that the end is rounded
@@ -65,6 +67,16 @@ impl TrafficSums {
             }
         }
         sums
+    }
+
+    /// `None` if the time range cannot be read.
+    pub(super) async fn read(
+        source: &impl DiagnosisSource,
+        catalog: &Catalog,
+        (until, seconds): TimeRange,
+    ) -> Option<Self> {
+        let request = ObserveRequest { until: i64::try_from(until).ok()?, seconds, ..ObserveRequest::default() };
+        Some(Self::new(catalog, &counted_once(source.reports(request).await.ok()?).edges))
     }
 
     /// The nodes that clients outside the mesh have called at least `calls_min` times.
@@ -215,20 +227,14 @@ fn explained(status: HealthStatus, why: &str) -> HealthStatus {
     status.map_reason(|reason| if applies { format!("{reason} ({why})") } else { reason })
 }
 
-impl ObserveState {
-    /// The traffic before a time, in seconds of Unix time. A range that cannot be read is empty.
-    pub(super) async fn baselines(&self, catalog: &Catalog, before: u64) -> Vec<Arc<TrafficSums>> {
-        let ranges = BASELINES
-            .into_iter()
-            .map(|(age, seconds, multiple)| (before.saturating_sub(age) / multiple * multiple, seconds));
-        let all = ranges.filter(|(until, _)| *until > 0).map(|(until, seconds)| {
-            let read = Box::pin(async move {
-                let request =
-                    ObserveRequest { until: i64::try_from(until).ok()?, seconds, ..ObserveRequest::default() };
-                Some(Arc::new(TrafficSums::new(catalog, &self.all_traffic(request).await.ok()?.edges)))
-            });
-            self.response_cache.baselines.get((until, seconds), read)
-        });
-        join_all(all).await.into_iter().map(|sums| sums.flatten().unwrap_or_default()).collect()
-    }
+/// The traffic before a time, in seconds of Unix time. A range that cannot be read is empty.
+pub(super) async fn baselines(source: &impl DiagnosisSource, catalog: &Catalog, before: u64) -> Vec<Arc<TrafficSums>> {
+    let ranges = BASELINES
+        .into_iter()
+        .map(|(age, seconds, multiple)| (before.saturating_sub(age) / multiple * multiple, seconds));
+    let all = ranges.filter(|(until, _)| *until > 0).map(|range| {
+        let read = Box::pin(async move { TrafficSums::read(source, catalog, range).await.map(Arc::new) });
+        source.baseline_cache().get(range, read)
+    });
+    join_all(all).await.into_iter().map(|sums| sums.flatten().unwrap_or_default()).collect()
 }

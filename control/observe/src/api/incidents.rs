@@ -10,11 +10,12 @@ use super::{
     causes::{CauseAnalysis, RootCause, affected, time_above},
     health::{HealthStatus, Symptom, approximate},
     series::by_step,
+    source::DiagnosisSource,
     types::{Health, Incident, IncidentNode},
 };
 use crate::{
-    ObserveState,
     counts::{connections_without_response, mean_latency, requests, slower_than},
+    edges::counted_once,
     history::{MINUTE, RAW_RESOLUTION, RAW_RETENTION},
     series::number,
 };
@@ -164,48 +165,53 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     })
 }
 
-impl ObserveState {
-    /// The incidents of a time range that ends at `until`, in seconds of Unix time.
-    pub(super) async fn incidents(&self, analysis: CauseAnalysis<'_>, until: u64) -> Vec<Incident> {
-        let described = analysis.causes().into_iter().take(INCIDENTS_MAX).enumerate().map(async |(rank, cause)| {
-            let mut incident = analysis.incident(&cause);
-            if rank < ONSET_QUERIES_MAX {
-                self.add_onset(&mut incident, &cause, until).await;
-            }
-            incident
-        });
-        join_all(described.collect::<Vec<_>>()).await
-    }
-
-    /// Adds when it began, and after which change.
-    async fn add_onset(&self, incident: &mut Incident, cause: &RootCause, until: u64) -> Option<()> {
-        let host =
-            if let NodeKey::External(host) = &cause.node { host.clone() } else { self.host_of(cause.node.service()?) };
-        let seconds = RAW_RETENTION - MINUTE;
-        let request = ObserveRequest {
-            until: i64::try_from(until).ok()?,
-            seconds: u32::try_from(seconds).ok()?,
-            step_seconds: 1,
-            service: host.clone(),
-            ..ObserveRequest::default()
-        };
-        let step = crate::history::range(&request, crate::report::unix_time()).step;
-        let edges = self.all_traffic(request).await.ok()?.edges;
-        let steps =
-            by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
-        // A disconnected proxy need not fail any call. Then the last failures belong to an earlier incident.
-        if cause.status.symptom == Symptom::Endpoints {
-            steps.range(until.saturating_sub(MINUTE)..).find(|(_, traffic)| affected(Symptom::Errors, traffic) > 0)?;
+/// The incidents of a time range that ends at `until`, in seconds of Unix time.
+pub(super) async fn incidents(source: &impl DiagnosisSource, analysis: CauseAnalysis<'_>, until: u64) -> Vec<Incident> {
+    let described = analysis.causes().into_iter().take(INCIDENTS_MAX).enumerate().map(async |(rank, cause)| {
+        let mut incident = analysis.incident(&cause);
+        if rank < ONSET_QUERIES_MAX {
+            add_onset(source, &mut incident, &cause, until).await;
         }
-        let since = onset(cause.status.symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
-        incident.since = Some(since);
-        let steps = if cause.status.symptom == Symptom::Hung { 2 } else { 1 };
-        let suspects = Box::pin(self.suspects(&host, cause.status.symptom, since..since + steps * step));
-        let suspects = self.if_store_responds(suspects).await??;
-        incident.summary = format!("{} {suspects}", incident.summary);
-        incident.revision = Some(suspects.revision());
-        Some(())
+        incident
+    });
+    join_all(described.collect::<Vec<_>>()).await
+}
+
+/// Adds when it began, and after which change.
+async fn add_onset(
+    source: &impl DiagnosisSource,
+    incident: &mut Incident,
+    cause: &RootCause,
+    until: u64,
+) -> Option<()> {
+    let host = if let NodeKey::External(host) = &cause.node {
+        host.clone()
+    } else {
+        source.service_host(cause.node.service()?)
+    };
+    let seconds = RAW_RETENTION - MINUTE;
+    let request = ObserveRequest {
+        until: i64::try_from(until).ok()?,
+        seconds: u32::try_from(seconds).ok()?,
+        step_seconds: 1,
+        service: host.clone(),
+        ..ObserveRequest::default()
+    };
+    let step = crate::history::range(&request, source.now()).step;
+    let edges = counted_once(source.reports(request).await.ok()?).edges;
+    let steps =
+        by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
+    // A disconnected proxy need not fail any call. Then the last failures belong to an earlier incident.
+    if cause.status.symptom == Symptom::Endpoints {
+        steps.range(until.saturating_sub(MINUTE)..).find(|(_, traffic)| affected(Symptom::Errors, traffic) > 0)?;
     }
+    let since = onset(cause.status.symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
+    incident.since = Some(since);
+    let steps = if cause.status.symptom == Symptom::Hung { 2 } else { 1 };
+    let suspects = source.suspect_changes(&host, cause.status.symptom, since..since + steps * step).await?;
+    incident.summary = format!("{} {suspects}", incident.summary);
+    incident.revision = Some(suspects.revision());
+    Some(())
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ const CLOSE_MICROS: i64 = 3 * MICROS_PER_SECOND;
 
 /// The revisions that may have caused an incident. It displays as a sentence.
 #[derive(Debug)]
-pub(super) struct Suspects {
+pub(crate) struct Suspects {
     /// At least one, in ascending order.
     revisions: Vec<i64>,
     /// The longest time that can lie between one of them and the start, in seconds.

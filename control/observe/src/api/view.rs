@@ -6,16 +6,18 @@ use std::{
 };
 
 use control::Namespaces;
-use proto::mesh::{Edge, ObserveRequest, ObservedProxy, ProxiesResponse, TrafficResponse};
+use proto::mesh::{Edge, ObjectiveState, ObserveRequest, ObservedProxy, ProxiesResponse, TrafficResponse};
 use tonic::Status;
 
 use super::{
     catalog::{Catalog, NodeKey},
     causes::CauseAnalysis,
-    diagnosis::{Diagnosis, TrafficSums},
+    diagnosis::{Diagnosis, TrafficSums, baselines},
+    incidents::incidents,
     network::Timings,
+    source::DiagnosisSource,
 };
-use crate::{ObserveState, history::MINUTE, report::unix_time, visibility};
+use crate::{ObserveState, edges::both_sides, history::MINUTE, visibility};
 
 /// The mesh in one time range.
 #[derive(Debug, Default)]
@@ -38,16 +40,17 @@ impl ObserveState {
         let compute = Box::pin(async {
             let until = i64::try_from(until).unwrap_or_default();
             let request = ObserveRequest { until, seconds, ..ObserveRequest::default() };
-            let (traffic, proxies) = tokio::join!(self.traffic_of_both_sides(request), self.recent_proxies());
-            let (traffic, inbound) = traffic?;
+            let (traffic, proxies) = tokio::join!(self.all_reports(request), self.recent_proxies());
+            let (traffic, inbound) = both_sides(traffic?);
             let proxies = proxies?;
             // A member without a leader has sent its proxies away. They may be with members that it cannot reach.
             let known =
                 proxies.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0 || self.directory.has_leader());
             let catalog =
                 Catalog::new(self.description.services(), &traffic.edges, known).with_peers(&self.description.peers());
-            let diagnosis =
-                Box::pin(self.diagnose(&catalog, &traffic.edges, &inbound, (until.unsigned_abs(), seconds))).await?;
+            let objectives = if until == 0 { Box::pin(self.objectives()).await } else { Vec::new() };
+            let time = (until.unsigned_abs(), seconds);
+            let diagnosis = Box::pin(diagnose(self, &catalog, &traffic.edges, &inbound, &objectives, time)).await?;
             Ok(Arc::new(MeshView { catalog, traffic, proxies, diagnosis }))
         });
         let caches = &self.response_cache;
@@ -81,39 +84,39 @@ impl ObserveState {
         Ok(Arc::new(MeshView { catalog, traffic, proxies: Arc::new(proxies), diagnosis }))
     }
 
-    async fn diagnose(
-        &self,
-        catalog: &Catalog,
-        edges: &[Edge],
-        inbound: &[Edge],
-        (until, seconds): TimeRange,
-    ) -> Result<Diagnosis, Status> {
-        let is_live = until == 0;
-        let earlier = u64::from(seconds).saturating_sub(MINUTE);
-        let sum = |edges: &[Edge], inbound: &[Edge]| {
-            (TrafficSums::new(catalog, edges), Timings::new(catalog, edges, inbound))
-        };
-        let (sums, timings) = if is_live && earlier > 0 {
-            let (last_minute, inbound) = self.traffic_of_both_sides(ObserveRequest::default()).await?;
-            sum(&last_minute.edges, &inbound)
-        } else {
-            sum(edges, inbound)
-        };
-        let now = unix_time().as_secs();
-        let until = if is_live { now } else { until.min(now) };
-        let baselines = self.baselines(catalog, if is_live { until } else { until.saturating_sub(earlier) }).await;
-        let objectives = if is_live { self.objectives().await } else { Vec::new() };
-        let diagnosis = Diagnosis::new(catalog, &sums, &baselines, &objectives);
-        let analysis =
-            CauseAnalysis { catalog, diagnosis: &diagnosis, sums: &sums, baselines: &baselines, timings: &timings };
-        Ok(Diagnosis { incidents: self.incidents(analysis, until).await, ..diagnosis })
-    }
-
     /// The proxies of all members, not older than a second.
     pub(crate) async fn recent_proxies(&self) -> Result<Arc<ProxiesResponse>, Status> {
         let proxies = self.response_cache.proxies.get((), Box::pin(async { Arc::new(self.proxies().await) })).await;
         proxies.map_or_else(too_many_queries, Ok)
     }
+}
+
+/// The health and the incidents of a time range. `edges` and `inbound` are its traffic, from [`both_sides`].
+pub(crate) async fn diagnose(
+    source: &impl DiagnosisSource,
+    catalog: &Catalog,
+    edges: &[Edge],
+    inbound: &[Edge],
+    objectives: &[ObjectiveState],
+    (until, seconds): TimeRange,
+) -> Result<Diagnosis, Status> {
+    let is_live = until == 0;
+    let earlier = u64::from(seconds).saturating_sub(MINUTE);
+    let sum =
+        |edges: &[Edge], inbound: &[Edge]| (TrafficSums::new(catalog, edges), Timings::new(catalog, edges, inbound));
+    let (sums, timings) = if is_live && earlier > 0 {
+        let (last_minute, inbound) = both_sides(source.reports(ObserveRequest::default()).await?);
+        sum(&last_minute.edges, &inbound)
+    } else {
+        sum(edges, inbound)
+    };
+    let now = source.now().as_secs();
+    let until = if is_live { now } else { until.min(now) };
+    let baselines = baselines(source, catalog, if is_live { until } else { until.saturating_sub(earlier) }).await;
+    let diagnosis = Diagnosis::new(catalog, &sums, &baselines, objectives);
+    let analysis =
+        CauseAnalysis { catalog, diagnosis: &diagnosis, sums: &sums, baselines: &baselines, timings: &timings };
+    Ok(Diagnosis { incidents: incidents(source, analysis, until).await, ..diagnosis })
 }
 
 pub(crate) fn too_many_queries<T>() -> Result<T, Status> {
