@@ -5,7 +5,8 @@
 //! Out:  notifications, through `backends`; the problems with the state of their alerts, for users and as metrics.
 //!
 //! - One elected member notifies, and only while there is a receiver. It writes only when an alert fires, resolves or is delivered.
-//! - An alert is stored before it is sent, and its delivery right after. Only a crash between a response and that write repeats a notification.
+//! - An alert is stored before it is sent, and its delivery right after.
+//!   A notification repeats if its response is lost or late, or if that write fails.
 //! - Without a quorum nobody is elected, and nothing can be stored. So a surviving member sends the alert about that from its memory.
 //! - A problem that cannot be evaluated resolves no alert.
 

@@ -9,6 +9,7 @@ import collections
 import http.server
 import itertools
 import json
+import os
 import pathlib
 import socket
 import ssl
@@ -48,7 +49,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self):
         for alert in json.loads(self.rfile.read(int(self.headers["content-length"])))["alerts"]:
-            print(json.dumps(alert), flush=True)
+            # One write, on a line of its own: other threads print alerts and tracebacks to the same log.
+            os.write(sys.stdout.fileno(), f"\n{json.dumps(alert)}\n".encode())
         self.respond(200)
 
     def respond(self, status):

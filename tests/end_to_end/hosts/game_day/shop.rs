@@ -7,6 +7,7 @@
 //! ```
 
 use std::{
+    collections::BTreeMap,
     net::Ipv4Addr,
     time::{Duration, Instant, SystemTime},
 };
@@ -159,13 +160,12 @@ impl Shop {
         of_mesh.map(|finding| finding["message"].to_string()).collect()
     }
 
-    /// The names and summaries of the alerts that the webhook has got with this status, in order.
-    pub(super) fn notified(&self, status: &str) -> Vec<(String, String)> {
+    /// The alerts that the webhook has got with this status, by start and fingerprint. A delivery may repeat.
+    fn notified(&self, status: &str) -> BTreeMap<String, Value> {
         let log = self.testbed.log("webhook");
         let alerts = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let text = |value: &Value| value.as_str().unwrap().to_owned();
         let alerts = alerts.filter(|alert| alert["status"] == status);
-        alerts.map(|alert| (text(&alert["labels"]["alertname"]), text(&alert["annotations"]["summary"]))).collect()
+        alerts.map(|alert| (format!("{} {}", alert["startsAt"], alert["fingerprint"]), alert)).collect()
     }
 
     /// Waits until the first page and `doctor` each list one problem, and until those and the last alert all have the texts of `cause`.
@@ -173,7 +173,9 @@ impl Shop {
         let is_named = |problems: &[String]| matches!(problems, [only] if cause.iter().all(|text| only.contains(text)));
         until(async || {
             let page = self.first_page().await;
-            let alert = Vec::from_iter(self.notified("firing").pop().map(|(_, summary)| summary));
+            let alert = Vec::from_iter(
+                self.notified("firing").pop_last().map(|(_, alert)| alert["annotations"]["summary"].to_string()),
+            );
             let doctor = if is_named(&alert) { self.doctor().await } else { Vec::new() };
             let state = format!("page: {page:?}, alert: {alert:?}, doctor: {doctor:?}");
             eprintln!("{state}");
@@ -185,9 +187,11 @@ impl Shop {
     async fn is_healthy(&self) {
         until(async || {
             let page = self.first_page().await;
-            let unresolved = self.notified("firing").len() - self.notified("resolved").len();
-            let is_clear = page.is_empty() && unresolved == 0 && self.doctor().await.is_empty();
-            is_clear.then_some(()).ok_or_else(|| format!("page: {page:?}, unresolved alerts: {unresolved}"))
+            let resolved = self.notified("resolved");
+            let mut unresolved = self.notified("firing");
+            unresolved.retain(|id, _| !resolved.contains_key(id));
+            let is_clear = page.is_empty() && unresolved.is_empty() && self.doctor().await.is_empty();
+            is_clear.then_some(()).ok_or_else(|| format!("page: {page:?}, unresolved alerts: {unresolved:?}"))
         })
         .await;
     }
@@ -197,6 +201,6 @@ impl Shop {
         self.serves(4).await;
         self.is_healthy().await;
         let fired = self.notified("firing");
-        assert!(fired.iter().map(|(name, _)| name).eq(alerts), "{fired:?}");
+        assert!(fired.values().map(|alert| &alert["labels"]["alertname"]).eq(alerts), "{fired:?}");
     }
 }
