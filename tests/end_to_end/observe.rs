@@ -51,6 +51,11 @@ async fn the_status_names_problems_of_proxies() {
 
     ingress.kill();
     line_with(&mesh, "disconnected for ").await;
+    eventually("the Gateway without a proxy", || async {
+        let alerts: Value = serde_json::from_str(&mesh.mesh(&["alerts", "-o", "json"]).await.ok()?).ok()?;
+        (alerts["problems"][0]["name"] == "MeshGatewayWithoutProxy").then_some(())
+    })
+    .await;
     let mut ingress = start_gateway(&mesh).await;
     line_with(&mesh, " synced ").await;
     ingress.terminate();

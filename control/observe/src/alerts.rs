@@ -13,6 +13,8 @@
 mod evaluator;
 mod listing;
 mod notification;
+#[cfg(test)]
+mod replay;
 mod silences;
 mod tracker;
 mod visibility;

@@ -62,6 +62,7 @@ pub(crate) use self::{
     incidents::enumerate,
     response_cache::ResponseCache,
     service_page::ServiceHealth,
+    source::BaselineCache,
     types::{Health, Incident, NodeKind},
     view::{MeshView, too_many_queries},
 };
@@ -75,6 +76,9 @@ pub(crate) use {
     catalog::Catalog,
     diagnosis::Diagnosis,
     graph::{GraphFilter, draw},
+    source::DiagnosisSource,
+    suspects::Suspects,
+    view::diagnose,
 };
 
 /// Enough for the live view, and for a few users who query earlier time ranges.
@@ -88,7 +92,7 @@ pub(crate) struct ResponseCaches {
     live_view: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
     proxies: ResponseCache<(), Arc<ProxiesResponse>>,
     bodies: BodyCache,
-    baselines: source::BaselineCache,
+    baselines: BaselineCache,
 }
 
 impl ResponseCaches {

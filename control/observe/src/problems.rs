@@ -24,10 +24,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tonic::Status;
 
-use self::observations::Observations;
 pub(crate) use self::{
     certificates::timestamp,
     list::{Labels, Problem, Problems},
+    observations::Observations,
 };
 use crate::{
     ObserveState,
@@ -47,7 +47,7 @@ impl Default for Evaluations {
 }
 
 /// What is wrong in the mesh. `previous` is the result of the last evaluation, which tells when each problem began.
-fn evaluate(observed: &Observations, previous: &Problems) -> Problems {
+pub(crate) fn evaluate(observed: &Observations, previous: &Problems) -> Problems {
     let mut found = Problems::new(&observed.cluster, observed.now);
     // Causes come before their effects, because each check leaves out what an earlier one explains.
     control_plane::check(observed, previous, &mut found);

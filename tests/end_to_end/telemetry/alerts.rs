@@ -31,7 +31,7 @@ async fn each_receiver_gets_an_alert_and_its_resolution_once_although_the_evalua
     let router = Router::new().route("/s3cret-hook", post(receive)).fallback(echo);
     let _hooks = tokio::spawn(async { axum::serve(listener, router).await });
 
-    let mut resources = ["orders", "web"].map(rollout).concat();
+    let mut resources = ["ads", "orders", "web"].map(rollout).concat();
     resources += &backend("alertmanager", &format!("alertmanager: {{url: 'http://{alertmanager}'}}"));
     resources += &backend("hook", &format!("webhook: {{url: 'http://{hooks}/s3cret-hook'}}"));
     resources += &backend("wrong", &format!("webhook: {{url: 'http://{hooks}/s3cret-typo'}}"));
@@ -41,6 +41,9 @@ async fn each_receiver_gets_an_alert_and_its_resolution_once_although_the_evalua
     );
     std::fs::write(cluster.path("alerts.yaml"), resources + &secret).unwrap();
     mesh(&cluster, 0, &["apply", "-f", &cluster.path("alerts.yaml")]).await.unwrap();
+    // No receiver may get the silenced alert.
+    mesh(&cluster, 0, &["alerts", "silence", "service=ads", "-m", "later"]).await.unwrap();
+    mesh(&cluster, 0, &["rollout", "abort", "ads"]).await.unwrap();
     mesh(&cluster, 0, &["rollout", "abort", "web"]).await.unwrap();
 
     let in_alertmanager = |expected: &'static [&'static str]| {

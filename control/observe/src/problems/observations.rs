@@ -18,26 +18,26 @@ const ROLLBACK_SECONDS: u64 = 600;
 
 /// What should exist, and what is observed.
 #[derive(Default)]
-pub(super) struct Observations {
+pub(crate) struct Observations {
     /// In seconds of Unix time.
-    pub(super) now: u64,
+    pub(crate) now: u64,
     /// The trust domain.
-    pub(super) cluster: String,
+    pub(crate) cluster: String,
     /// The proxies, and the traffic of the last minute.
-    pub(super) view: Arc<MeshView>,
+    pub(crate) view: Arc<MeshView>,
     /// All members of the Raft group, by their IDs.
-    pub(super) members: BTreeMap<u64, ObservedMember>,
-    pub(super) configuration: Option<Snapshot>,
+    pub(crate) members: BTreeMap<u64, ObservedMember>,
+    pub(crate) configuration: Option<Snapshot>,
     /// The Gateways that have a listener which accepts no connections, each with the reason.
-    pub(super) broken_gateways: Vec<(Id, String)>,
-    pub(super) rollouts: Vec<RolloutDescription>,
-    pub(super) objectives: Option<Vec<ObjectiveState>>,
-    pub(super) peers: Option<Vec<PeerDescription>>,
-    pub(super) recent_changes: Option<Vec<HistoryEntry>>,
+    pub(crate) broken_gateways: Vec<(Id, String)>,
+    pub(crate) rollouts: Vec<RolloutDescription>,
+    pub(crate) objectives: Option<Vec<ObjectiveState>>,
+    pub(crate) peers: Option<Vec<PeerDescription>>,
+    pub(crate) recent_changes: Option<Vec<HistoryEntry>>,
     /// The certificates of the active CA and of its issuers, in DER.
-    pub(super) ca_chain: Option<Vec<Vec<u8>>>,
+    pub(crate) ca_chain: Option<Vec<Vec<u8>>>,
     /// The lifetime of workload certificates, in seconds.
-    pub(super) svid_ttl: u64,
+    pub(crate) svid_ttl: u64,
 }
 
 impl ObserveState {

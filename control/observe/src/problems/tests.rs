@@ -64,6 +64,13 @@ fn an_alarm_that_all_members_report_is_one_problem() {
 }
 
 #[test]
+fn a_nearly_full_disk_names_its_member() {
+    let full = ObservedMember { store_errors: vec!["etcdserver: the disk is nearly full".into()], ..member("b", "") };
+    let found = summaries_of(ProxiesResponse { members: vec![member("a", ""), full], ..Default::default() });
+    assert_eq!(found, ["At the member b, the disk is nearly full."]);
+}
+
+#[test]
 fn a_gateway_has_no_proxy_unless_that_is_only_changing_its_member() {
     let unserved = |proxies: &[_]| {
         summaries_of(ProxiesResponse { unserved_gateways: vec!["default/edge".into()], ..with_proxies(proxies) })
@@ -105,6 +112,27 @@ fn handshakes_are_a_problem_if_many_and_most_of_them_fail() {
         summaries_of(with_proxies(&[ObservedProxy { handshakes, ..proxy("router", "edge", 0) }])).len()
     };
     assert_eq!([(0, 9), (500, 100), (5, 20)].map(count), [0, 0, 1]);
+}
+
+#[test]
+fn an_expired_certificate_replaces_its_warning_and_explains_failed_handshakes() {
+    const START_OF_2030: u64 = 1_893_456_000;
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut parameters = rcgen::CertificateParams::new(["shop.example".to_owned()]).unwrap();
+    parameters.not_after = rcgen::date_time_ymd(2030, 1, 1);
+    let pem = parameters.self_signed(&key).unwrap().pem();
+    let data = serde_json::json!({"tls.crt": pem, "tls.key": key.serialize_pem()});
+    let secret = format!("{{apiVersion: v1, kind: Secret, metadata: {{name: shop}}, stringData: {data}}}");
+    let at = |now, failed| {
+        let handshakes = Some(Handshakes { succeeded: 0, failed, error: "CertificateExpired".into() });
+        let observed = observe(now, with_proxies(&[ObservedProxy { handshakes, ..proxy("router", "edge", 0) }]), &[]);
+        let configuration = Some(config::testing::mesh(&secret));
+        evaluate(&Observations { configuration, ..observed }, &Problems::default())
+    };
+    assert_eq!(summaries(&at(START_OF_2030, 0)), ["The certificate in the Secret default/shop is expiring."]);
+    let expired = at(START_OF_2030 + 5, 20);
+    assert_eq!(summaries(&expired), ["The certificate in the Secret default/shop has expired."]);
+    assert!(expired.active[0].description.starts_with("20 of 20 TLS handshakes with default/edge"));
 }
 
 #[test]

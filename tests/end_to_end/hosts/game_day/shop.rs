@@ -9,7 +9,7 @@
 use std::{
     collections::BTreeMap,
     net::Ipv4Addr,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ pub(super) const EDGE: Ipv4Addr = address(4);
 pub(super) const APP_1: Ipv4Addr = address(5);
 pub(super) const APP_2: Ipv4Addr = address(6);
 /// Has the clients, the bank and the webhook.
-pub(super) const OUTSIDE: Ipv4Addr = address(9);
+const OUTSIDE: Ipv4Addr = address(9);
 /// Alerts have their default timing, which takes minutes.
 const TIMEOUT: Duration = Duration::from_mins(4);
 
@@ -76,7 +76,11 @@ impl Shop {
         self.testbed.start("webhook", OUTSIDE, "python3 shop.py webhook");
         self.testbed.start("bank", OUTSIDE, "python3 shop.py service bank");
         let redis = "./redis-server --protected-mode no --save '' --unixsocket redis.sock";
-        self.testbed.start("redis", APP_2, &format!("meshstore run --service redis --port 6379 -- {redis}"));
+        self.testbed.start(
+            "redis",
+            APP_2,
+            &format!("meshstore run --service redis --name redis-1 --port 6379 -- {redis}"),
+        );
         self.mesh_prints("get workloadentries", "redis").await;
         for (name, host, callees) in [
             ("payments-1", APP_1, "api.bank.example"),
@@ -94,7 +98,7 @@ impl Shop {
             "meshstore proxy gateway --name edge --service-account edge --labels istio=ingressgateway --state-dir edge",
         );
         self.mesh_prints("status", "gateway").await;
-        self.set_certificate(Duration::from_hours(24)).await;
+        self.set_certificate().await;
         self.apply(include_str!("shop.yaml")).await;
         self.testbed.start("clients", OUTSIDE, "python3 shop.py clients");
     }
@@ -111,17 +115,15 @@ impl Shop {
         self.testbed.prints(SERVERS[0], &format!("meshstore mesh {command}"), expected).await
     }
 
-    pub(super) async fn apply(&self, resources: &str) {
+    async fn apply(&self, resources: &str) {
         self.testbed.write(SERVERS[0], "applied.yaml", resources);
         self.mesh_prints("apply -f applied.yaml --wait", "").await;
     }
 
-    /// Gives the gateway a new certificate, which the clients trust.
-    pub(super) async fn set_certificate(&self, lifetime: Duration) {
+    /// Gives the gateway a certificate, which the clients trust.
+    async fn set_certificate(&self) {
         let key = rcgen::KeyPair::generate().unwrap();
-        let mut parameters = rcgen::CertificateParams::new([EDGE.to_string()]).unwrap();
-        parameters.not_before = (SystemTime::now() - Duration::from_hours(1)).into();
-        parameters.not_after = (SystemTime::now() + lifetime).into();
+        let parameters = rcgen::CertificateParams::new([EDGE.to_string()]).unwrap();
         let certificate = parameters.self_signed(&key).unwrap().pem();
         let data = json!({"tls.crt": certificate, "tls.key": key.serialize_pem()});
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "shop"}, "type": "kubernetes.io/tls", "stringData": data});
@@ -168,14 +170,15 @@ impl Shop {
         alerts.map(|alert| (format!("{} {}", alert["startsAt"], alert["fingerprint"]), alert)).collect()
     }
 
-    /// Waits until the first page and `doctor` each list one problem, and until those and the last alert all have the texts of `cause`.
-    pub(super) async fn names(&self, cause: &[&str]) {
+    /// Waits until the first page and `doctor` each list one problem, and the last alert has this name. All three
+    /// must mention the instances, hosts or members of `cause`.
+    pub(super) async fn names(&self, alert_name: &str, cause: &[&str]) {
         let is_named = |problems: &[String]| matches!(problems, [only] if cause.iter().all(|text| only.contains(text)));
         until(async || {
             let page = self.first_page().await;
-            let alert = Vec::from_iter(
-                self.notified("firing").pop_last().map(|(_, alert)| alert["annotations"]["summary"].to_string()),
-            );
+            let last = self.notified("firing").into_values().next_back();
+            let last = last.filter(|alert| alert["labels"]["alertname"] == alert_name);
+            let alert = Vec::from_iter(last.map(|alert| alert["annotations"]["summary"].to_string()));
             let doctor = if is_named(&alert) { self.doctor().await } else { Vec::new() };
             let state = format!("page: {page:?}, alert: {alert:?}, doctor: {doctor:?}");
             eprintln!("{state}");

@@ -1,0 +1,217 @@
+//! Replays a shop's recorded traffic through the history, the diagnosis, the problems and the alerts.
+//!
+//! The clock is simulated. `testdata/README.md` describes the recordings. The services and proxies are written by hand.
+
+use std::{fs, ops::Range, sync::Arc, time::Duration};
+
+use config::{EndpointDescription, ServiceDescription};
+use parking_lot::Mutex;
+use proto::mesh::{ObserveRequest, ObservedProxy, ProxiesResponse, ProxyState, Traffic, TrafficPeer, TrafficResponse};
+use tonic::Status;
+use types::SpiffeId;
+
+use super::tracker::Tracker;
+use crate::{
+    api::{BaselineCache, Catalog, DiagnosisSource, MeshView, Suspects, Symptom, diagnose},
+    edges::both_sides,
+    history::{Capacity, EdgeKey, History, RAW_RESOLUTION},
+    problems::{Observations, Problems, evaluate},
+};
+
+/// The node type, the name and the host of each proxy.
+const PROXIES: [(&str, &str, &str); 8] = [
+    ("router", "edge", "edge-1"),
+    ("sidecar", "web-1", "app-1"),
+    ("sidecar", "catalog-1", "app-1"),
+    ("sidecar", "catalog-2", "app-1"),
+    ("sidecar", "catalog-3", "app-2"),
+    ("sidecar", "cart-1", "app-2"),
+    ("sidecar", "payments-1", "app-1"),
+    ("sidecar", "redis-1", "app-2"),
+];
+
+#[tokio::test]
+async fn a_slow_redis() {
+    assert_incident(&recording("slow_redis"), &["cart is slow", "in itself or in redis"], "MeshServiceDegraded").await;
+}
+
+#[tokio::test]
+async fn one_bad_instance() {
+    let cause = ["catalog is failing at catalog-3 on the host app-2"];
+    assert_incident(&recording("bad_instance"), &cause, "MeshServiceFailing").await;
+}
+
+#[tokio::test]
+async fn a_failing_external_api() {
+    let cause = ["api.bank.example is failing", "it affects payments, cart, web and edge"];
+    assert_incident(&recording("failing_bank"), &cause, "MeshServiceFailing").await;
+}
+
+#[tokio::test]
+async fn a_wrong_policy_on_redis() {
+    assert_incident(&recording("wrong_policy"), &["redis denies calls"], "MeshServiceFailing").await;
+}
+
+#[tokio::test]
+async fn a_retry_storm() {
+    let cause = ["payments is degraded", "times its load"];
+    assert_incident(&recording("retry_storm"), &cause, "MeshServiceDegraded").await;
+}
+
+#[tokio::test]
+async fn packet_loss_at_a_host() {
+    assert_incident(&recording("packet_loss"), &["The host app-2 has a slow network"], "MeshHostUnhealthy").await;
+}
+
+#[tokio::test]
+async fn traffic_that_stops() {
+    assert_incident("", &["The traffic from clients to edge has stopped"], "MeshTrafficStopped").await;
+}
+
+/// The incident must be one problem and one alert, both with the texts of `cause`. Both must clear after the repair.
+async fn assert_incident(traffic: &str, cause: &[&str], alert_name: &str) {
+    let mut shop = Replay::of_healthy_shop().await;
+    shop.play(traffic, 150).await;
+    assert_eq!(shop.alerts(), [(alert_name, true)]);
+    assert_eq!(shop.problems.active.len(), 1, "{:#?}", shop.problems.active);
+    for summary in shop.tracker.alerts.values().map(|alert| &alert.summary).chain([&shop.problems.active[0].summary]) {
+        assert!(cause.iter().all(|text| summary.contains(text)), "{summary}");
+    }
+    shop.play(&recording("healthy"), 100).await;
+    assert!(shop.problems.active.is_empty(), "{:#?}", shop.problems.active);
+    assert_eq!(shop.alerts(), [(alert_name, false)]);
+}
+
+struct Replay {
+    /// Seconds of Unix time.
+    now: u64,
+    history: Mutex<History>,
+    baselines: BaselineCache,
+    problems: Problems,
+    tracker: Tracker,
+}
+
+impl Replay {
+    /// With 200 seconds of healthy traffic as the baseline.
+    async fn of_healthy_shop() -> Self {
+        let mut shop = Self {
+            now: 1_800_000_002,
+            history: Mutex::new(History::new(Capacity { edges: 100, service_account_edges: 100, bytes: 1 << 20 })),
+            baselines: BaselineCache::new(usize::MAX).with_ttl(Duration::MAX),
+            problems: Problems::default(),
+            tracker: Tracker::default(),
+        };
+        steps(&recording("healthy"), 200).for_each(|step| shop.receive(step));
+        shop.evaluate().await;
+        assert!(shop.problems.active.is_empty(), "{:#?}", shop.problems.active);
+        shop
+    }
+
+    async fn play(&mut self, traffic: &str, seconds: u64) {
+        for step in steps(traffic, seconds) {
+            self.receive(step);
+            self.evaluate().await;
+        }
+    }
+
+    fn receive(&mut self, step: &str) {
+        self.now += RAW_RESOLUTION;
+        let reporter = SpiffeId::parse("spiffe://cluster.local/shop").unwrap();
+        for (key, traffic) in step.lines().map(parse_edge) {
+            self.history.lock().add(&reporter, key, &traffic, &[], self.now());
+        }
+    }
+
+    async fn evaluate(&mut self) {
+        let (traffic, inbound) = both_sides(self.reports(ObserveRequest::default()).await.unwrap());
+        let proxies = Arc::new(ProxiesResponse { proxies: PROXIES.map(proxy).into(), ..Default::default() });
+        let services = ["api.bank.example", "cart", "catalog", "payments", "redis", "web"].map(service);
+        let catalog = Catalog::new(Arc::new(services.into()), &traffic.edges, &proxies.proxies);
+        let diagnosis = diagnose(self, &catalog, &traffic.edges, &inbound, &[], (0, 0)).await.unwrap();
+        let view = Arc::new(MeshView { catalog, traffic, proxies, diagnosis });
+        self.problems = evaluate(&Observations { now: self.now, view, ..Default::default() }, &self.problems);
+        self.tracker.update(&self.problems, |_| true);
+    }
+
+    /// The name of each alert that has ever fired, and whether it still does.
+    fn alerts(&self) -> Vec<(&str, bool)> {
+        self.tracker.alerts.values().map(|alert| (alert.label("alertname"), alert.is_firing())).collect()
+    }
+}
+
+impl DiagnosisSource for Replay {
+    fn now(&self) -> Duration {
+        Duration::from_secs(self.now)
+    }
+
+    async fn reports(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
+        let reporting = PROXIES.map(|(_, name, _)| format!("default/{}", peer(name).service_account)).into();
+        Ok(TrafficResponse { reporting, ..self.history.lock().in_memory(request, self.now()) })
+    }
+
+    fn baseline_cache(&self) -> &BaselineCache {
+        &self.baselines
+    }
+
+    fn service_host(&self, (_, name): &(String, String)) -> String {
+        service(name).host
+    }
+
+    async fn suspect_changes(&self, _: &str, _: Symptom, _: Range<u64>) -> Option<Suspects> {
+        None
+    }
+}
+
+fn proxy((node_type, name, host): (&str, &str, &str)) -> ObservedProxy {
+    let state = Some(ProxyState { id: format!("{node_type}~1~{name}.default~x"), ..Default::default() });
+    ObservedProxy { state, host: host.into(), ..Default::default() }
+}
+
+fn service(name: &str) -> ServiceDescription {
+    let instances = PROXIES.into_iter().map(|(_, instance, _)| instance).filter(|instance| instance.starts_with(name));
+    let endpoints = instances.map(|name| EndpointDescription { workload: name.into(), ..Default::default() }).collect();
+    let host = if name.contains('.') { name.into() } else { format!("{name}.default.svc.cluster.local") };
+    ServiceDescription { namespace: "default".into(), name: name.into(), host, endpoints, ports: Vec::new() }
+}
+
+/// The instance `SERVICE-NUMBER`, or `-` for a peer outside the mesh.
+fn peer(name: &str) -> TrafficPeer {
+    let Some(app) = name.split('-').next().filter(|app| !app.is_empty()) else { return TrafficPeer::default() };
+    let [namespace, service_account, app, workload] = ["default", app, app, name].map(str::to_owned);
+    TrafficPeer { namespace, service_account, app, workload, ..Default::default() }
+}
+
+fn recording(name: &str) -> String {
+    fs::read_to_string(format!("{}/testdata/{name}.txt", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
+
+/// The steps of a recording, repeated to fill this time.
+fn steps(traffic: &str, seconds: u64) -> impl Iterator<Item = &str> {
+    traffic.split("\n\n").cycle().take(usize::try_from(seconds / RAW_RESOLUTION).unwrap())
+}
+
+fn parse_edge(line: &str) -> (EdgeKey, Traffic) {
+    let words: Vec<_> = line.split_whitespace().collect();
+    let (&[direction, tls, from, to, service], fields) = words.split_first_chunk().unwrap();
+    let key = EdgeKey {
+        source: peer(from),
+        destination: TrafficPeer { service: service.into(), ..peer(to) },
+        mutual_tls: tls == "mtls",
+        inbound: direction == "inbound",
+        ..EdgeKey::default()
+    };
+    let field = |name: &str| fields.iter().find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
+    let histogram = |name| {
+        let buckets = field(name).unwrap_or_default().split(',').filter_map(|bucket| bucket.split_once(':'));
+        buckets.map(|(value, count)| (value.parse().unwrap(), count.parse().unwrap())).collect()
+    };
+    let mut traffic =
+        Traffic { latencies: histogram("latencies"), statuses: histogram("statuses"), ..Default::default() };
+    macro_rules! read {
+        ($($name:ident)*) => { $(traffic.$name = field(stringify!($name)).map_or(0, |text| text.parse().unwrap());)* };
+    }
+    read!(succeeded client_errors server_errors no_response denied_requests retried_attempts);
+    read!(connections failed_connections denied_connections tcp_received_bytes tcp_sent_bytes);
+    read!(open_connections active_requests hung_requests longest_wait_micros);
+    (key, traffic)
+}
