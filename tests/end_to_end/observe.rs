@@ -31,36 +31,31 @@ async fn the_graph_shows_calls_between_services() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_status_names_problems_of_proxies() {
     let mesh = Mesh::start(&["ingress"]).await;
-    assert!(mesh.mesh(&["status"]).await.unwrap().contains("No proxy is connected"));
     let port_in_use = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = port_in_use.local_addr().unwrap().port();
     mesh.apply_text("gateway.yaml", &gateway(port)).await;
     let mut ingress = start_gateway(&mesh).await;
 
-    let problem = format!("cannot listen on 0.0.0.0:{port}: in use by another process");
-    let line = line_with(&mesh, &problem).await;
-    assert!(line.starts_with("default/ingress") && line.contains(" gateway ") && line.contains("h left"), "{line}");
+    let proxy = wait_for_proxy(&mesh, |proxy| proxy["problems"].to_string().contains(&format!("0.0.0.0:{port}"))).await;
+    assert_eq!([&proxy["name"], &proxy["kind"]], ["ingress", "gateway"]);
+    assert!(proxy["certificateNotAfter"].is_string(), "{proxy}");
     let failures = ingress.log().matches("cannot listen").count();
     drop(port_in_use);
-    eventually("the gateway's port", || async {
-        let status = mesh.mesh(&["status"]).await.ok()?;
-        (!status.contains("cannot listen") && status.contains(" synced ")).then_some(())
-    })
-    .await;
+    wait_for_proxy(&mesh, |proxy| proxy["config"] == "synced" && proxy["problems"][0].is_null()).await;
     assert_eq!(failures, 1, "it is logged once:\n{}", ingress.log());
 
     ingress.kill();
-    line_with(&mesh, "disconnected for ").await;
+    wait_for_proxy(&mesh, |proxy| proxy["config"] == "disconnected").await;
     eventually("the Gateway without a proxy", || async {
         let alerts: Value = serde_json::from_str(&mesh.mesh(&["alerts", "-o", "json"]).await.ok()?).ok()?;
         (alerts["problems"][0]["name"] == "MeshGatewayWithoutProxy").then_some(())
     })
     .await;
     let mut ingress = start_gateway(&mesh).await;
-    line_with(&mesh, " synced ").await;
+    wait_for_proxy(&mesh, |proxy| proxy["config"] == "synced").await;
     ingress.terminate();
     ingress.wait();
-    line_with(&mesh, "No proxy is connected").await;
+    wait_for_proxy(&mesh, Value::is_null).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,11 +122,11 @@ async fn each_member_reports_for_the_whole_cluster() {
     .await;
 }
 
-/// The line of `mesh status` with this text, as soon as there is one.
-async fn line_with(mesh: &Mesh, text: &str) -> String {
-    eventually(text, || async {
-        let status = mesh.mesh(&["status"]).await.ok()?;
-        status.lines().find(|line| line.contains(text)).map(str::to_owned)
+/// Waits until the first proxy in `mesh status` passes `test`. Without a proxy, that is null.
+async fn wait_for_proxy(mesh: &Mesh, test: impl Fn(&Value) -> bool) -> Value {
+    eventually("the state of the proxy", || async {
+        let status: Value = serde_json::from_str(&mesh.mesh(&["status", "-o", "json"]).await.ok()?).ok()?;
+        Some(status["proxies"][0].clone()).filter(&test)
     })
     .await
 }

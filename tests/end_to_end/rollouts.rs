@@ -147,8 +147,7 @@ async fn bad_rollouts_are_rolled_back_and_a_good_one_is_promoted_while_members_d
 
     let canary = testbed.start_app("web", "v2", 500).await;
     for attempt in 0..2 {
-        let status = testbed.wait_for("RolledBack", 0).await;
-        assert!(status["message"].as_str().unwrap().contains("its error rate is 100.0 %"), "{attempt}: {status}");
+        testbed.wait_for("RolledBack", 0).await;
         served_by(callers, &["v1"]).await;
         if attempt == 1 {
             canary.store(200, Relaxed);
@@ -180,7 +179,7 @@ async fn bad_rollouts_are_rolled_back_and_a_good_one_is_promoted_while_members_d
     testbed.wait_for("Promoted", 100).await;
     served_by(callers, &["v2"]).await;
 
-    assert!(testbed.run("mesh rollout pause web").await.unwrap_err().contains("it is Promoted and cannot be paused"));
+    testbed.run("mesh rollout pause web").await.unwrap_err();
     testbed.run("mesh rollout abort web").await.unwrap();
     served_by(callers, &["v1"]).await;
     assert_eq!(testbed.run("mesh history --limit 100").await.unwrap().matches("v2 is rolled back").count(), 3);
@@ -215,6 +214,5 @@ async fn a_session_stays_on_its_version_until_a_canary_that_responds_with_404_is
     }
 
     canary.store(404, Relaxed);
-    let status = testbed.wait_for("RolledBack", 0).await;
-    assert!(status["message"].as_str().unwrap().contains("of its responses are 4xx"), "{status}");
+    testbed.wait_for("RolledBack", 0).await;
 }

@@ -62,7 +62,9 @@ async fn each_receiver_gets_an_alert_and_its_resolution_once_although_the_evalua
     })
     .await;
     let status = eventually("the failing receiver in the status", || async {
-        mesh(&cluster, 0, &["status"]).await.ok().filter(|status| status.contains("TelemetryBackend wrong is failing"))
+        let text = mesh(&cluster, 0, &["status", "-o", "json"]).await.ok()?;
+        let status: Value = serde_json::from_str(&text).ok()?;
+        status["backends"].as_array()?.iter().any(|one| one["name"] == "wrong" && one["error"] != "").then_some(text)
     })
     .await;
     let conditions = get(cluster.member(0).etcd, "127.0.0.1", "/v1/prometheus/conditions").await.unwrap().1;

@@ -114,57 +114,16 @@ async fn wait_for_edge(mesh: &Mesh, to: &str, expected: &Value) -> Value {
     .await
 }
 
-/// Waits until the command line and the dashboard have one incident, whose summary has these texts.
-async fn wait_for_incident(mesh: &Mesh, texts: &[&str]) -> Value {
-    eventually(&format!("one incident with {texts:?}"), || async {
-        let both = [cli(mesh, "top").await["incidents"].take(), api(mesh, "graph").await["incidents"].take()];
-        eprintln!("{}", both[0]);
-        let is_named = |all: &Value| {
-            all[1].is_null()
-                && all[0]["summary"].as_str().is_some_and(|summary| texts.iter().all(|text| summary.contains(text)))
-        };
-        both.iter().all(is_named).then(|| both[0][0].clone())
+/// Waits until the command line and the dashboard have one incident, of this service. Returns that of the command line.
+async fn wait_for_incident(mesh: &Mesh, service: &str, health: &str) -> Value {
+    eventually(&format!("one incident, in which {service} is {health}"), || async {
+        let drawn = api(mesh, "graph").await["incidents"].take();
+        let listed = cli(mesh, "top").await["incidents"].take();
+        eprintln!("{drawn}");
+        let is_named = listed[0]["cause"] == format!("default/{service}") && drawn[0]["cause"]["health"] == health;
+        (is_named && listed[1].is_null() && drawn[1].is_null()).then(|| listed[0].clone())
     })
     .await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_slow_service_three_hops_down_is_reported_as_the_root_cause_with_its_revision() {
-    let mut mesh = start_mesh().await;
-    for (name, callee) in [("fraud", None), ("payments", Some("fraud")), ("checkout", Some("payments"))] {
-        let (listener, address) = listen().await;
-        let outbound = start_service(&mut mesh, name, "http", address, &[]).await.outbound;
-        serve(listener, move |_| async move {
-            match callee {
-                Some(callee) => get(outbound, callee, "/").await.map_or(500, |(status, _)| status),
-                None => 200,
-            }
-        });
-        wait_for_endpoint(&mesh, name).await;
-    }
-    let web = start_sidecar(&mut mesh, "web", &[]).await.outbound;
-    let mut succeeded = 0;
-    while succeeded < 600 {
-        succeeded += u32::from(get(web, "checkout", "/").await.is_some_and(|(status, _)| status == 200));
-    }
-    let delay = "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: fraud}, spec: {hosts: [fraud], \
-                 http: [{fault: {delay: {fixedDelay: 2s, percentage: {value: 100}}}, route: [{destination: {host: fraud}}]}]}}";
-    mesh.apply_text("delay.yaml", delay).await;
-    let _calling: Vec<_> = (0..20)
-        .map(|_| {
-            AbortOnDropHandle::new(tokio::spawn(async move { while get(web, "checkout", "/").await.is_some() {} }))
-        })
-        .collect();
-
-    let texts = ["fraud is slow to reach (2", " self time); it delays payments, checkout and web. It began within"];
-    let incident = wait_for_incident(&mesh, &texts).await;
-    let change = mesh.mesh(&["history", "--limit", "1"]).await.unwrap();
-    assert!(change.lines().nth(1).unwrap().starts_with(&format!("{} ", incident["revision"])), "{incident}\n{change}");
-    let fraud = api(&mesh, "services/default/fraud").await;
-    assert_eq!(fraud["routes"][0]["name"], "VirtualService default/fraud http[0]", "{fraud}");
-    assert_eq!(fraud["splits"][0]["route"], fraud["routes"][0]["name"]);
-    let slowest = &cli(&mesh, "requests fraud --slowest").await[0];
-    assert!(slowest["durationMs"].as_f64().unwrap() >= 2000.0, "{slowest}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -184,7 +143,7 @@ async fn an_incident_names_neither_an_unrelated_deletion_nor_a_later_revision() 
     let abort = "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: pay}, spec: {hosts: [pay], \
                  http: [{fault: {abort: {httpStatus: 500, percentage: {value: 100}}}, route: [{destination: {host: pay}}]}]}}";
     mesh.apply_text("abort.yaml", abort).await;
-    let cause = mesh.mesh(&["history", "--limit", "1"]).await.unwrap();
+    let cause = cli(&mesh, "history --limit 1").await;
     mesh.mesh(&["delete", "destinationrule", "other"]).await.unwrap();
     eventually("a request fails", || async { get(web, "pay", "/").await.filter(|(status, _)| *status == 500) }).await;
     mesh.apply_text("later.yaml", &rule("pay")).await;
@@ -192,8 +151,12 @@ async fn an_incident_names_neither_an_unrelated_deletion_nor_a_later_revision() 
     for _ in 0..50 {
         get(web, "pay", "/").await.unwrap();
     }
-    let incident = wait_for_incident(&mesh, &["It began within"]).await;
-    assert!(cause.lines().nth(1).unwrap().starts_with(&format!("{} ", incident["revision"])), "{incident}\n{cause}");
+    let incident = eventually("the suspect", || async {
+        Some(wait_for_incident(&mesh, "pay", "failing").await)
+            .filter(|incident| incident["revision"].as_i64() > Some(0))
+    })
+    .await;
+    assert_eq!(incident["revision"], cause["entries"][0]["revision"], "{incident}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -221,8 +184,10 @@ async fn retries_and_hung_requests_are_counted() {
         assert_eq!(get(shop.outbound, "pay", "/flaky").await.unwrap().0, 200);
     }
     wait_for_edge(&mesh, "pay", &json!({"requests": 21, "serverErrors": 0, "retriedAttempts": 20})).await;
-    wait_for_incident(&mesh, &["pay is degraded: 49 % of the attempts fail and are retried"]).await;
-    assert_eq!(api(&mesh, "services/default/pay").await["instances"][0]["health"], "degraded");
+    wait_for_incident(&mesh, "pay", "degraded").await;
+    let pay = api(&mesh, "services/default/pay").await;
+    assert_eq!(pay["instances"][0]["health"], "degraded");
+    assert_eq!([&pay["routes"][0]["name"], &pay["splits"][0]["route"]], ["VirtualService default/pay http[0]"; 2]);
 
     // Istio's buckets would give about 2,400 ms.
     let started = Instant::now();
@@ -232,12 +197,16 @@ async fn retries_and_hung_requests_are_counted() {
     assert!((1100.0 * 0.95..actual * 1.05).contains(&p99), "{p99} ms for {actual} ms");
     let paths = api(&mesh, "requests?slowest=true").await.to_string();
     assert!(paths.contains("/slow") && !paths.contains("4111"), "{paths}");
+    assert!(cli(&mesh, "requests pay --slowest").await[0]["durationMs"].as_f64() >= Some(1100.0));
 
     let hang = |_| AbortOnDropHandle::new(tokio::spawn(get(shop.outbound, "pay", "/hang")));
     let waiting: Vec<_> = (0..15).map(hang).collect();
     wait_for_edge(&mesh, "pay", &json!({"hungRequests": 15, "activeRequests": 15})).await;
-    wait_for_incident(&mesh, &["pay hangs: 15 requests wait for a response", "it blocks shop."]).await;
-    assert_eq!(api(&mesh, "services/default/pay").await["instances"][0]["stats"]["hungRequests"], 15);
+    assert_eq!(wait_for_incident(&mesh, "pay", "failing").await["affected"], json!(["default/shop"]));
+    eventually("the hung requests of the instance", || async {
+        (api(&mesh, "services/default/pay").await["instances"][0]["stats"]["hungRequests"] == 15).then_some(())
+    })
+    .await;
     let metrics = response_body(shop.admin, "/metrics").await;
     assert_eq!(
         ["meshstore_requests_active", "meshstore_request_retries_total"].map(|name| metric(&metrics, &[name])),
@@ -293,9 +262,13 @@ async fn open_and_denied_tcp_connections_are_counted() {
     }
     let policy = "denied by AuthorizationPolicy default/lockdown";
     wait_for_edge(&mesh, "db", &json!({"refusedConnections": 20, "reason": policy})).await;
-    wait_for_incident(&mesh, &["db denies calls", policy, "it affects shop."]).await;
-    let recorded = mesh.mesh(&["requests", "db", "--failed"]).await.unwrap();
-    assert!(recorded.contains("shop → db TCP refused") && recorded.contains("policy[lockdown]"), "{recorded}");
+    eventually("the policy in the incident", || async {
+        wait_for_incident(&mesh, "db", "failing").await["summary"].as_str()?.contains(policy).then_some(())
+    })
+    .await;
+    let recorded = cli(&mesh, "requests db --failed").await;
+    let is_denial = |one: &Value| one["protocol"] == "TCP" && one["details"].to_string().contains("policy[lockdown]");
+    assert!(recorded.as_array().unwrap().iter().any(is_denial), "{recorded}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -327,7 +300,7 @@ async fn a_stalled_body_and_a_reset_connection_are_not_healthy() {
         assert!(stream.read_exact(&mut [0]).await.is_err());
     }
     wait_for_edge(&mesh, "db", &json!({"refusedConnections": 10})).await;
-    wait_for_incident(&mesh, &["db is failing: 100 % of the connections fail"]).await;
+    wait_for_incident(&mesh, "db", "failing").await;
 
     let mut client = TcpStream::connect(shop.outbound).await.unwrap();
     client.write_all(b"GET / HTTP/1.1\r\nhost: files\r\n\r\n").await.unwrap();

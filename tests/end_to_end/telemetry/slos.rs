@@ -28,7 +28,7 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failing_requests_burn_the_error_budget() {
+async fn failing_requests_burn_the_error_budget_and_the_history_is_deleted_with_its_slo() {
     let (mut mesh, details) = two_services().await;
     mesh.apply_text("objective.yaml", SLO).await;
     let healthy = eventually("requests in the SLO", || async {
@@ -48,14 +48,9 @@ async fn failing_requests_burn_the_error_budget() {
 
     mesh.restart_server().await;
     eventually("the SLO after a restart", || slo(&mesh)).await;
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_history_is_deleted_with_its_slo() {
-    let (mesh, _) = two_services().await;
     let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
     let keys = || async { store.get(client::Get::prefix("/mesh/objectives/")).await.unwrap().count };
-    mesh.apply_text("objective.yaml", SLO).await;
     eventually("the stored state", || async { (keys().await > 0).then_some(()) }).await;
     mesh.mesh(&["delete", "objective", "ratings"]).await.unwrap();
     eventually("the history is deleted", || async { (keys().await == 0).then_some(()) }).await;
