@@ -68,6 +68,19 @@ async fn traffic_that_stops() {
     assert_incident("", &["The traffic from clients to edge has stopped"], "MeshTrafficStopped").await;
 }
 
+/// This outage is written by hand. It begins within a step, and clients that wait for a timeout send few requests.
+#[tokio::test]
+async fn failures_count_from_the_start_of_their_incident() {
+    let outage = "outbound mtls edge web-1 web.default.svc.cluster.local server_errors=4
+                  outbound mtls web-1 cart-1 cart.default.svc.cluster.local no_response=4";
+    let mut shop = Replay::of_healthy_shop().await;
+    shop.play(&format!("{outage}\n{}", recording("healthy")), 5).await;
+    shop.play(outage, 25).await;
+    let problem = &shop.problems.active[0];
+    assert_eq!(problem.summary, "cart is failing: 100 % of the requests get no response; it affects web and edge.");
+    assert_eq!(problem.description, "At web, 100 % of the requests fail.");
+}
+
 /// The incident must be one problem and one alert, both with the texts of `cause`. Both must clear after the repair.
 async fn assert_incident(traffic: &str, cause: &[&str], alert_name: &str) {
     let mut shop = Replay::of_healthy_shop().await;

@@ -198,6 +198,21 @@ impl Diagnosis {
         }
     }
 
+    /// Takes the percentages of the services in an incident from `recent`, which covers only the time since its start.
+    /// Their health stays that of the whole time range, so that one error in a few seconds is not critical.
+    pub(super) fn recount(&mut self, recent: &Self, services: &BTreeSet<&NodeKey>) {
+        let is_involved = |node: &NodeKey| services.contains(&node.clone().without_version());
+        for (node, status) in self.nodes.iter_mut().filter(|(node, _)| is_involved(node)) {
+            status.recount(recent.node(node));
+        }
+        for ((from, to), status) in self.edges.iter_mut().filter(|((_, to), _)| is_involved(to)) {
+            status.recount(recent.edge(from, to));
+        }
+        for ((node, name), status) in self.instances.iter_mut().filter(|((node, _), _)| is_involved(node)) {
+            status.recount(recent.instance(node, name));
+        }
+    }
+
     pub(crate) fn node(&self, node: &NodeKey) -> HealthStatus {
         self.nodes.get(node).cloned().unwrap_or_default()
     }

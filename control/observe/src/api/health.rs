@@ -92,6 +92,13 @@ pub(crate) enum Symptom {
     Endpoints,
 }
 
+impl Symptom {
+    /// Whether its reason states a percentage of the calls.
+    pub(super) fn is_share(self) -> bool {
+        matches!(self, Self::Errors | Self::ClientErrors | Self::Denials | Self::Retries)
+    }
+}
+
 /// Health, with the reason if it is degraded or worse.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HealthStatus {
@@ -153,6 +160,13 @@ impl HealthStatus {
 
     pub(crate) fn is_slow(&self) -> bool {
         matches!(self.symptom, Symptom::Slow(_) | Symptom::Hung)
+    }
+
+    /// Takes the percentage in its reason from a shorter time range, if that shows the same symptom no less.
+    pub(super) fn recount(&mut self, recent: Self) {
+        if self.symptom.is_share() && recent.symptom == self.symptom && recent.health >= self.health {
+            self.reason = recent.reason;
+        }
     }
 
     /// Applies `change` to the reason.

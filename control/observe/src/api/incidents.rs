@@ -6,11 +6,13 @@ use futures_util::future::join_all;
 use proto::mesh::{self, ObserveRequest, Traffic};
 
 use super::{
-    catalog::NodeKey,
+    catalog::{Catalog, NodeKey},
     causes::{CauseAnalysis, RootCause, affected, time_above},
+    diagnosis::{Diagnosis, TrafficSums},
     health::{HealthStatus, Symptom, approximate},
     series::by_step,
     source::DiagnosisSource,
+    suspects::Suspects,
     types::{Health, Incident, IncidentNode},
 };
 use crate::{
@@ -165,25 +167,42 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     })
 }
 
-/// The incidents of a time range that ends at `until`, in seconds of Unix time.
-pub(super) async fn incidents(source: &impl DiagnosisSource, analysis: CauseAnalysis<'_>, until: u64) -> Vec<Incident> {
-    let described = analysis.causes().into_iter().take(INCIDENTS_MAX).enumerate().map(async |(rank, cause)| {
-        let mut incident = analysis.incident(&cause);
-        if rank < ONSET_QUERIES_MAX {
-            add_onset(source, &mut incident, &cause, until).await;
-        }
-        incident
-    });
-    join_all(described.collect::<Vec<_>>()).await
+/// The start of an incident.
+struct Onset {
+    /// In seconds of Unix time.
+    since: u64,
+    suspects: Option<Suspects>,
+    /// The traffic since then, if that is less than a minute.
+    traffic: Option<TrafficSums>,
 }
 
-/// Adds when it began, and after which change.
-async fn add_onset(
-    source: &impl DiagnosisSource,
-    incident: &mut Incident,
-    cause: &RootCause,
-    until: u64,
-) -> Option<()> {
+/// The diagnosis with its incidents. Its time range ends at `until`, in seconds of Unix time.
+pub(super) async fn add_incidents(source: &impl DiagnosisSource, analysis: CauseAnalysis<'_>, until: u64) -> Diagnosis {
+    let causes = analysis.causes();
+    let queries = causes.iter().take(ONSET_QUERIES_MAX).map(|cause| find_onset(source, analysis.catalog, cause, until));
+    let onsets = join_all(queries.collect::<Vec<_>>()).await;
+    let mut diagnosis = analysis.diagnosis.clone();
+    for (rank, mut cause) in causes.into_iter().take(INCIDENTS_MAX).enumerate() {
+        let onset = onsets.get(rank).and_then(Option::as_ref);
+        let traffic = onset.and_then(|onset| onset.traffic.as_ref());
+        if let Some(traffic) = traffic {
+            let recent = Diagnosis::new(analysis.catalog, traffic, &[], &[]);
+            diagnosis.recount(&recent, &cause.affected.iter().chain([&cause.node]).collect());
+            cause.status.recount(recent.node(&cause.node));
+        }
+        let sums = traffic.filter(|_| cause.status.symptom.is_share()).unwrap_or(analysis.sums);
+        let mut incident = CauseAnalysis { diagnosis: &diagnosis, sums, ..analysis }.incident(&cause);
+        incident.since = onset.map(|onset| onset.since);
+        if let Some(suspects) = onset.and_then(|onset| onset.suspects.as_ref()) {
+            incident.summary = format!("{} {suspects}", incident.summary);
+            incident.revision = Some(suspects.revision());
+        }
+        diagnosis.incidents.push(incident);
+    }
+    diagnosis
+}
+
+async fn find_onset(source: &impl DiagnosisSource, catalog: &Catalog, cause: &RootCause, until: u64) -> Option<Onset> {
     let host = if let NodeKey::External(host) = &cause.node {
         host.clone()
     } else {
@@ -206,19 +225,22 @@ async fn add_onset(
         steps.range(until.saturating_sub(MINUTE)..).find(|(_, traffic)| affected(Symptom::Errors, traffic) > 0)?;
     }
     let since = onset(cause.status.symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
-    incident.since = Some(since);
     let steps = if cause.status.symptom == Symptom::Hung { 2 } else { 1 };
-    let suspects = source.suspect_changes(&host, cause.status.symptom, since..since + steps * step).await?;
-    incident.summary = format!("{} {suspects}", incident.summary);
-    incident.revision = Some(suspects.revision());
-    Some(())
+    let suspects = source.suspect_changes(&host, cause.status.symptom, since..since + steps * step).await;
+    // The first step also has calls from before the incident. It is skipped once a whole step has followed it.
+    let from = if until >= since + 2 * step { since + step } else { since };
+    let traffic = match until.next_multiple_of(step).saturating_sub(from) {
+        seconds @ 1..MINUTE => TrafficSums::read(source, catalog, (until, u32::try_from(seconds).ok()?)).await,
+        _ => None,
+    };
+    Some(Onset { since, suspects, traffic })
 }
 
 #[cfg(test)]
-impl super::Diagnosis {
+impl Diagnosis {
     /// The health of `edges` against one baseline, and their incidents without a start time. Inbound edges only provide timings.
-    pub(crate) fn with_incidents(catalog: &super::Catalog, edges: &[mesh::Edge], baseline: &[mesh::Edge]) -> Self {
-        use super::{diagnosis::TrafficSums, network::Timings};
+    pub(crate) fn with_incidents(catalog: &Catalog, edges: &[mesh::Edge], baseline: &[mesh::Edge]) -> Self {
+        use super::network::Timings;
         let (inbound, edges): (Vec<_>, Vec<_>) = edges.iter().cloned().partition(|edge| edge.inbound);
         let sums = &TrafficSums::new(catalog, &edges);
         let baselines = &[TrafficSums::new(catalog, baseline).into()];
@@ -252,10 +274,7 @@ mod tests {
     use proto::mesh::{Edge, ObservedProxy, ProxyState, TrafficPeer};
 
     use super::*;
-    use crate::{
-        api::{Catalog, Diagnosis},
-        counts::traffic,
-    };
+    use crate::counts::traffic;
 
     fn edge(from: &str, to: &str, traffic: Traffic) -> Edge {
         let peer = |app: &str| TrafficPeer { namespace: "default".into(), app: app.into(), ..TrafficPeer::default() };

@@ -13,7 +13,7 @@ use super::{
     catalog::{Catalog, NodeKey},
     causes::CauseAnalysis,
     diagnosis::{Diagnosis, TrafficSums, baselines},
-    incidents::incidents,
+    incidents::add_incidents,
     network::Timings,
     source::DiagnosisSource,
 };
@@ -116,7 +116,7 @@ pub(crate) async fn diagnose(
     let diagnosis = Diagnosis::new(catalog, &sums, &baselines, objectives);
     let analysis =
         CauseAnalysis { catalog, diagnosis: &diagnosis, sums: &sums, baselines: &baselines, timings: &timings };
-    Ok(Diagnosis { incidents: incidents(source, analysis, until).await, ..diagnosis })
+    Ok(add_incidents(source, analysis, until).await)
 }
 
 pub(crate) fn too_many_queries<T>() -> Result<T, Status> {
