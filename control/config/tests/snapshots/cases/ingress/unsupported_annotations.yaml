@@ -1,0 +1,26 @@
+# An unsupported or unknown annotation that cannot restrict access gets a warning. The route stays open.
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: shop
+  annotations:
+    nginx.ingress.kubernetes.io/auth-cache-key: $cookie_session
+    nginx.ingress.kubernetes.io/auth-cache-duration: 200 5m
+    nginx.ingress.kubernetes.io/custom-headers: default/headers
+    nginx.ingress.kubernetes.io/custom-http-errors: '404'
+    nginx.ingress.kubernetes.io/default-backend: api
+    nginx.ingress.kubernetes.io/proxy-cookie-domain: inner shop.test
+    nginx.ingress.kubernetes.io/proxy-cookie-path: / /app
+    nginx.ingress.kubernetes.io/proxy-ssl-secret: default/shop-tls
+    nginx.ingress.kubernetes.io/mirror-target: https://mirror.test$request_uri
+    nginx.ingress.kubernetes.io/mirror-host: mirror.test
+    nginx.ingress.kubernetes.io/mirror-request-body: 'on'
+    nginx.ingress.kubernetes.io/enable-access-log: 'true'
+    nginx.ingress.kubernetes.io/enable-opentelemetry: 'true'
+    nginx.ingress.kubernetes.io/ssl-ciphers: HIGH
+    nginx.ingress.kubernetes.io/ssl-prefer-server-ciphers: 'true'
+    nginx.ingress.kubernetes.io/proxy-bodysize: 8m
+spec:
+  rules:
+  - host: shop.test
+    http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}

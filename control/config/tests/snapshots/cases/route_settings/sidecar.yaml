@@ -1,0 +1,17 @@
+# A sidecar applies the idle timeout and session persistence, but no authentication.
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: web}
+spec:
+  hosts: [web]
+  http:
+  - route: [{destination: {host: web}}]
+---
+apiVersion: meshstore.io/v1
+kind: RouteSettings
+metadata: {name: web}
+spec:
+  targetRefs: [{kind: VirtualService, name: web}]
+  basicAuth: {secretName: users}
+  idleTimeout: 30s
+  sessionPersistence: {sessionName: cart, type: Cookie, absoluteTimeout: 1h, cookieConfig: {lifetimeType: Permanent}}
