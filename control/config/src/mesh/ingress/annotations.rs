@@ -455,6 +455,15 @@ mod tests {
     }
 
     #[test]
+    fn every_annotation_has_a_snapshot_case() {
+        let dir = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/snapshots/cases/ingress")).unwrap();
+        let cases: String = dir.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
+        for name in ANNOTATIONS.iter().flat_map(|(names, _)| names.split(' ')) {
+            assert!(cases.contains(&format!("  {PREFIX}{name}: ")), "add {name} to a case");
+        }
+    }
+
+    #[test]
     fn what_may_restrict_access_closes_its_routes_unless_it_is_honoured() {
         for (key, value, with_nginx, without) in [
             ("proxy-body-size", "8M", None, Some(false)),
