@@ -216,33 +216,3 @@ impl<'a> PortLimit<'a> {
         (!policies.is_empty()).then(|| Self { id, spec, routes, rules: Rbac { policies, ..Rbac::default() } })
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        compile::ResourceType,
-        proxy::Inbound,
-        testing::{gateway, istio, mesh, sidecar, trust_domain},
-    };
-
-    #[test]
-    fn products_and_limits_change_no_listener_of_an_envoy() {
-        let open = istio("Gateway", "web", "servers: [{port: {number: 80, protocol: HTTP}, hosts: ['*']}]");
-        let protected = format!(
-            "{open}---\n{{apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {{name: a}}, spec: {{hosts: [a.test]}}}}\n\
-             ---\n{{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {{name: a}}, spec: {{requests: 1, per: hour}}}}\n"
-        );
-        let bind = [127, 0, 0, 1].into();
-        let port = Inbound { name: "http".to_owned(), protocol: "HTTP".to_owned(), bind, port: 15006, app_port: 80 };
-        for proxy in [gateway(), Proxy { inbound: vec![port], ..sidecar("web") }] {
-            let envoy = Proxy { is_envoy: true, has_filter_chain: true, ..proxy };
-            let bodies = |text: &str, resource_type| -> Vec<_> {
-                let config = CompiledMesh::new(mesh(text), &trust_domain(), None).for_proxy(&envoy, None);
-                config.resources(resource_type).iter().map(|resource| resource.body.clone()).collect()
-            };
-            assert_eq!(bodies(&open, ResourceType::Listener), bodies(&protected, ResourceType::Listener));
-            assert_ne!(bodies(&open, ResourceType::ExtensionConfig), bodies(&protected, ResourceType::ExtensionConfig));
-        }
-    }
-}

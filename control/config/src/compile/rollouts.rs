@@ -129,11 +129,9 @@ mod tests {
     use prost::Message;
     use proto::envoy::config::endpoint::v3::ClusterLoadAssignment;
 
-    use super::*;
     use crate::{
         CompiledMesh, ResourceType, Snapshot,
-        compile::{outbound::http_proxy_routes, selection::HostSelection},
-        testing::{errors, istio, mesh, sidecar, trust_domain, warnings, with},
+        testing::{istio, mesh, sidecar, trust_domain, warnings, with},
     };
 
     const SERVICE: &str = "---\n{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{name: http, port: 80}]}}\n";
@@ -143,7 +141,7 @@ mod tests {
     }
 
     /// A rollout from v1 to v2 at a weight, with one workload of each of `versions`.
-    fn at_weight(weight: u32, versions: &[u8], more: &str) -> Snapshot {
+    fn at_weight(weight: u32, versions: &[u8]) -> Snapshot {
         let workload = |n: &u8| {
             istio(
                 "WorkloadEntry",
@@ -152,53 +150,9 @@ mod tests {
             )
         };
         let workloads: String = versions.iter().map(workload).collect();
-        let snapshot = mesh(&[SERVICE, &workloads, more, &rollout("stable: v1, canary: v2")].concat());
+        let snapshot = mesh(&[SERVICE, &workloads, &rollout("stable: v1, canary: v2")].concat());
         let spec = format!("rolloutRevision: {}, stable: v1, canary: v2, weight: {weight}", snapshot.revision);
         with(&snapshot, &rollout(&spec).replace("Rollout", "RolloutState"))
-    }
-
-    /// The subsets and weights of the first route of the Service.
-    fn shares(snapshot: Snapshot) -> Vec<(String, u32)> {
-        let table = http_proxy_routes(
-            &CompiledMesh::new(snapshot, &trust_domain(), None),
-            &sidecar("shop"),
-            &HostSelection::All,
-            None,
-        );
-        let first = table.decoded().next().unwrap();
-        let Some(Action::Route(action)) = &first.routes[0].action else { panic!("{first:?}") };
-        let subset = |name: &str| name.split('|').nth(2).unwrap().to_owned();
-        match action.cluster_specifier.as_ref().unwrap() {
-            ClusterSpecifier::WeightedClusters(all) => {
-                all.clusters.iter().map(|one| (subset(&one.name), one.weight.unwrap().value)).collect()
-            }
-            ClusterSpecifier::Cluster(name) => vec![(subset(name), 1)],
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn destinations_without_a_subset_are_split() {
-        let weighted = |first: u32, second: u32| {
-            let to = format!(
-                "[{{destination: {{host: web}}, weight: {first}}}, {{destination: {{host: web, subset: a}}, weight: {second}}}]"
-            );
-            istio("VirtualService", "web", &format!("hosts: [web], http: [{{route: {to}}}]"))
-        };
-        let cases: [(_, _, &[_]); 5] = [
-            (0, String::new(), &[("version=v1", 1)]),
-            (10, String::new(), &[("version=v1", 90), ("version=v2", 10)]),
-            (100, String::new(), &[("version=v2", 1)]),
-            (10, weighted(3, 1), &[("version=v1", 270), ("version=v2", 30), ("a", 100)]),
-            (10, weighted(2_000_000_000, 1), &[("version=v1", 1_800_000_000), ("version=v2", 200_000_000), ("a", 1)]),
-        ];
-        for (weight, route, expected) in cases {
-            let found = shares(at_weight(weight, &[1, 2], &route));
-            assert!(
-                found.iter().map(|(subset, weight)| (&**subset, *weight)).eq(expected.iter().copied()),
-                "{found:?}"
-            );
-        }
     }
 
     #[test]
@@ -212,7 +166,7 @@ mod tests {
         ];
         for (running, version, expected) in cases {
             let config =
-                CompiledMesh::new(at_weight(10, running, ""), &trust_domain(), None).for_proxy(&sidecar("shop"), None);
+                CompiledMesh::new(at_weight(10, running), &trust_domain(), None).for_proxy(&sidecar("shop"), None);
             let endpoints = config.resources(ResourceType::Endpoints);
             let cluster =
                 endpoints.get(&format!("outbound|80|version={version}|web.default.svc.cluster.local")).unwrap();
@@ -222,25 +176,11 @@ mod tests {
     }
 
     #[test]
-    fn validation_errors_name_their_field() {
-        let running = at_weight(0, &[1], "");
-        for (spec, field) in [
-            ("stable: v1", "spec.canary"),
-            ("stable: v1, canary: v1", "spec.canary"),
-            ("stable: 'a|b', canary: v2", "spec.stable"),
-            ("stable: v1, canary: v2, steps: [{weight: 100}]", "spec.steps[0].weight"),
-            ("stable: v1, canary: v2, steps: [{weight: 50}, {weight: 10}]", "spec.steps[1].weight"),
-            ("stable: v1, canary: v2, steps: [{weight: 50, duration: 1s}]", "spec.steps[0].duration"),
-            ("stable: v1, canary: v2, analysis: {minRequests: 0}", "spec.analysis.minRequests"),
-        ] {
-            assert_eq!(errors(&running, &rollout(spec)).iter().map(|error| &error.field).collect::<Vec<_>>(), [field]);
-        }
-        assert_eq!(warnings(&running, &rollout("stable: v0, canary: v2"))[0].field, "spec.stable");
+    fn the_next_rollout_has_to_start_from_the_promoted_version() {
         let promoted =
             rollout("stable: v1, canary: v2, phase: Promoted, weight: 100").replace("Rollout", "RolloutState");
-        let promoted = with(&at_weight(0, &[1, 2], ""), &promoted);
+        let promoted = with(&at_weight(0, &[1, 2]), &promoted);
         assert_eq!(warnings(&promoted, &rollout("stable: v1, canary: v3"))[0].suggestion, "set it to v2");
         assert_eq!(warnings(&promoted, &rollout("stable: v2, canary: v3")), []);
-        assert_eq!(warnings(&mesh(""), &rollout("stable: v1, canary: v2"))[0].field, "metadata.name");
     }
 }

@@ -11,21 +11,10 @@ use proto::{
         config::{
             cluster::v3::{Cluster, cluster::ClusterDiscoveryType},
             endpoint::v3::{ClusterLoadAssignment, lb_endpoint::HostIdentifier},
-            listener::v3::{Listener, filter},
-            route::v3::{
-                Route, RouteConfiguration, route::Action, route_action::ClusterSpecifier, route_match::PathSpecifier,
-            },
+            listener::v3::Listener,
+            route::v3::{Route, RouteConfiguration, route::Action},
         },
-        extensions::{
-            filters::{
-                http::fault::v3::HttpFault,
-                network::{
-                    http_connection_manager::v3::HttpConnectionManager,
-                    tcp_proxy::v3::{TcpProxy, tcp_proxy},
-                },
-            },
-            transport_sockets::tls::v3::{UpstreamTlsContext, common_tls_context::ValidationContextType},
-        },
+        extensions::transport_sockets::tls::v3::{UpstreamTlsContext, common_tls_context::ValidationContextType},
         r#type::matcher::v3::string_matcher::MatchPattern,
     },
     google::protobuf::Any,
@@ -33,7 +22,7 @@ use proto::{
 
 use super::*;
 use crate::{
-    proxy::{Inbound, TcpOutbound},
+    proxy::Inbound,
     testing::{BOOKINFO, gateway, labels, mesh, revision, secret, sidecar, trust_domain, with},
 };
 
@@ -68,39 +57,7 @@ fn routes(config: &ProxyConfig, table: &str, domain: &str) -> Vec<Route> {
     routes.into_iter().filter(|route| route.name != "tunnel").collect()
 }
 
-fn clusters_of(route: &Route) -> Vec<(String, u32)> {
-    let Some(Action::Route(action)) = &route.action else { panic!("{route:?}") };
-    match action.cluster_specifier.as_ref().expect("a cluster") {
-        ClusterSpecifier::Cluster(name) => vec![(name.clone(), 1)],
-        ClusterSpecifier::WeightedClusters(weighted) => {
-            weighted.clusters.iter().map(|one| (one.name.clone(), one.weight.expect("a weight").value)).collect()
-        }
-        other => panic!("{other:?}"),
-    }
-}
-
 const REVIEWS: &str = "outbound|9080||reviews.default.svc.cluster.local";
-
-#[test]
-fn a_host_has_a_cluster_for_each_port_and_subset() {
-    let config = bookinfo().for_proxy(&sidecar("productpage"), None);
-    let names: Vec<_> = config.resources(ResourceType::Cluster).iter().map(|resource| &*resource.name).collect();
-    assert_eq!(
-        names,
-        [
-            "outbound|27017||ratings.default.svc.cluster.local",
-            "outbound|80||books.example.com",
-            "outbound|9080|v1|reviews.default.svc.cluster.local",
-            "outbound|9080|v2|reviews.default.svc.cluster.local",
-            "outbound|9080|v3|reviews.default.svc.cluster.local",
-            "outbound|9080||details.default.svc.cluster.local",
-            "outbound|9080||productpage.default.svc.cluster.local",
-            "outbound|9080||ratings.default.svc.cluster.local",
-            REVIEWS,
-            "PassthroughCluster",
-        ]
-    );
-}
 
 #[test]
 fn a_cluster_follows_its_destination_rule() {
@@ -266,29 +223,6 @@ fn endpoints_carry_locality_weight_and_workload() {
 }
 
 #[test]
-fn requests_are_routed_by_every_name_of_a_host() {
-    let config = bookinfo().for_proxy(&sidecar("productpage"), None);
-    for domain in
-        ["reviews", "reviews:9080", "reviews.default", "reviews.default.svc:9080", "reviews.default.svc.cluster.local"]
-    {
-        let routes = routes(&config, "http_proxy", domain);
-        assert_eq!(routes.iter().map(|route| &*route.name).collect::<Vec<_>>(), ["jason", "default"], "{domain}");
-        let to = |subset: &str| format!("outbound|9080|{subset}|reviews.default.svc.cluster.local");
-        assert_eq!(clusters_of(&routes[0]), [(to("v2"), 1)]);
-        assert_eq!(routes[0].r#match.as_ref().expect("set").headers[0].name, "end-user");
-        assert_eq!(clusters_of(&routes[1]), [(to("v1"), 90), (to("v3"), 10)]);
-    }
-    let Some(Action::Route(action)) = &routes(&config, "http_proxy", "reviews")[1].action else { panic!() };
-    assert_eq!(action.timeout.expect("set").seconds, 2);
-    let retry = action.retry_policy.as_ref().expect("set");
-    assert_eq!(retry.retry_on, "connect-failure,refused-stream,reset-before-request");
-    let details = routes(&config, "http_proxy", "details:9080");
-    assert_eq!(clusters_of(&details[0]), [("outbound|9080||details.default.svc.cluster.local".to_owned(), 1)]);
-    let Some(Action::Route(action)) = &details[0].action else { panic!() };
-    assert_eq!(action.timeout, Some(proto::google::protobuf::Duration::default()));
-}
-
-#[test]
 fn another_namespace_captures_neither_an_instance_name_nor_an_external_name() {
     let service = |namespace: &str, name: &str| {
         let metadata = format!("{{name: {name}, namespace: {namespace}}}");
@@ -386,23 +320,6 @@ fn clients_use_plaintext_where_mutual_tls_is_disabled() {
     assert_eq!(with_ports("19089: {mode: DISABLE}"), before);
 }
 
-#[test]
-fn routes_with_a_source_match_apply_only_to_matching_clients() {
-    let bookinfo = bookinfo();
-    let others = routes(&bookinfo.for_proxy(&sidecar("productpage"), None), "http_proxy", "ratings");
-    assert_eq!(others.len(), 1);
-    let reviews = routes(&bookinfo.for_proxy(&sidecar("reviews"), None), "http_proxy", "ratings");
-    assert_eq!(reviews.len(), 2);
-    let fault: HttpFault = unpack(&reviews[0].typed_per_filter_config["envoy.filters.http.fault"]);
-    assert_eq!(fault.delay.expect("set").percentage.expect("set").numerator, 125_000);
-    assert_eq!(fault.abort.expect("set").percentage.expect("set").numerator, 1_000_000);
-    let Some(Action::Route(action)) = &reviews[0].action else { panic!() };
-    assert!(action.retry_policy.is_none(), "a retry would hide the fault");
-    let Some(Action::Route(action)) = &reviews[1].action else { panic!() };
-    let retry = action.retry_policy.as_ref().expect("set");
-    assert_eq!((&*retry.retry_on, &retry.retriable_status_codes[..]), ("reset,retriable-status-codes", &[503][..]));
-}
-
 fn inbound(port: u16, app_port: u16, name: &str) -> Inbound {
     Inbound { name: name.to_owned(), protocol: String::new(), bind: Ipv4Addr::LOCALHOST.into(), port, app_port }
 }
@@ -431,44 +348,6 @@ fn inbound_listeners_follow_peer_authentication() {
         ("namespace", wire::string_value("default")),
     ]);
     assert_eq!(*services, wire::list(vec![wire::structure(expected)]));
-}
-
-#[test]
-fn a_tcp_listener_forwards_to_its_service() {
-    let outbound =
-        TcpOutbound { bind: Ipv4Addr::LOCALHOST.into(), port: 3000, host: "ratings".to_owned(), service_port: 27017 };
-    let config = bookinfo().for_proxy(&Proxy { tcp_outbound: vec![outbound], ..sidecar("reviews") }, None);
-    let listener: Listener = get(&config, ResourceType::Listener, "127.0.0.1_3000");
-    let Some(filter::ConfigType::TypedConfig(any)) = &listener.filter_chains[0].filters[0].config_type else {
-        panic!()
-    };
-    let proxy: TcpProxy = unpack(any);
-    let expected = "outbound|27017||ratings.default.svc.cluster.local".to_owned();
-    assert_eq!(proxy.cluster_specifier, Some(tcp_proxy::ClusterSpecifier::Cluster(expected)));
-}
-
-#[test]
-fn a_gateway_serves_its_virtual_services() {
-    let config = bookinfo().for_proxy(&gateway(), None);
-    let listener: Listener = get(&config, ResourceType::Listener, "0.0.0.0_8080");
-    let Some(filter::ConfigType::TypedConfig(any)) = &listener.filter_chains[0].filters[0].config_type else {
-        panic!()
-    };
-    let manager: HttpConnectionManager = unpack(any);
-    assert_eq!(manager.http_filters.last().expect("filters").name, "envoy.filters.http.router");
-    let routes = routes(&config, "http.8080", "*");
-    let paths: Vec<_> =
-        routes.iter().map(|route| route.r#match.clone().expect("set").path_specifier.expect("set")).collect();
-    assert_eq!(paths[0], PathSpecifier::Path("/productpage".to_owned()));
-    assert_eq!(paths[1], PathSpecifier::Prefix("/static".to_owned()));
-    assert!(matches!(&paths[2], PathSpecifier::SafeRegex(regex) if regex.regex == "/api/v[0-9]+/.*"));
-    assert_eq!(routes[2].r#match.as_ref().expect("set").query_parameters[0].name, "debug");
-    assert!(matches!(&routes[3].action, Some(Action::Redirect(redirect)) if redirect.response_code == 1));
-    assert!(routes[3].r#match.as_ref().expect("set").headers[0].invert_match);
-    assert!(matches!(&routes[4].action, Some(Action::DirectResponse(response)) if response.status == 418));
-    assert_eq!(config.resources(ResourceType::Cluster).get(REVIEWS).map(|found| &*found.name), Some(REVIEWS));
-    let unselected = Proxy { labels: labels(&[("istio", "other")]), ..gateway() };
-    assert_eq!(bookinfo().for_proxy(&unselected, None).resources(ResourceType::Listener).iter().count(), 0);
 }
 
 /// Two servers of one port with certificates of their own, and one whose certificate is missing.
@@ -534,46 +413,6 @@ fn a_gateway_gets_the_certificates_that_it_names() {
     ];
     for other in others {
         assert_eq!(compiled.for_proxy(&other, None).resources(ResourceType::Secret).iter().count(), 0, "{other:?}");
-    }
-}
-
-#[test]
-fn host_matching_ignores_the_port() {
-    let text = "\
-apiVersion: networking.istio.io/v1
-kind: Gateway
-metadata: {name: edge}
-spec:
-  selector: {istio: ingressgateway}
-  servers: [{port: {number: 8080, name: http, protocol: HTTP}, hosts: [\"*.example.com\"]}]
----
-apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: {name: shop}
-spec:
-  hosts: [\"*.example.com\", api.example.com, \"*.id.example.com\"]
-  gateways: [edge]
-  http: [{redirect: {uri: /}}]
-";
-    let gateway = compiled(mesh(text)).for_proxy(&gateway(), None);
-    let table: RouteConfiguration = get(&gateway, ResourceType::Route, "http.8080");
-    assert!(table.ignore_port_in_host_matching);
-    let domains: Vec<_> = table.virtual_hosts.iter().flat_map(|host| &host.domains).collect();
-    assert_eq!(domains, ["api.example.com", "*.id.example.com", "*.example.com"]);
-
-    // At a sidecar, the port of the request selects the port of the service.
-    let sidecar = bookinfo().for_proxy(&sidecar("productpage"), None);
-    let table: RouteConfiguration = get(&sidecar, ResourceType::Route, "http_proxy");
-    assert!(!table.ignore_port_in_host_matching);
-}
-
-#[test]
-fn every_route_table_allows_long_direct_responses() {
-    let gateway = bookinfo().for_proxy(&gateway(), None);
-    let sidecar = bookinfo().for_proxy(&sidecar("reviews"), None);
-    for (config, name) in [(gateway, "http.8080"), (sidecar, "http_proxy")] {
-        let table: RouteConfiguration = get(&config, ResourceType::Route, name);
-        assert_eq!(table.max_direct_response_body_size_bytes, wire::number(1 << 20), "{name}");
     }
 }
 

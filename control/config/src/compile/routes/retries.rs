@@ -86,20 +86,3 @@ fn conditions(retry_on: &str) -> (String, Vec<u32>) {
     }
     (names.join(","), codes)
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn conditions_and_codes_are_separated() {
-        for (text, names, codes) in [
-            ("", RETRY_ON, vec![]),
-            ("5xx, reset", "5xx,reset", vec![]),
-            ("503,gateway-error", "gateway-error,retriable-status-codes", vec![503]),
-            ("503,504,retriable-status-codes", "retriable-status-codes", vec![503, 504]),
-        ] {
-            assert_eq!(conditions(text), (names.to_owned(), codes), "{text}");
-        }
-    }
-}

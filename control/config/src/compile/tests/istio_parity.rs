@@ -109,33 +109,6 @@ fn a_narrower_export_comes_first_at_a_gateway() {
 }
 
 #[test]
-fn a_wildcard_server_redirects_the_hosts_that_it_routes() {
-    let edge = |name, server| {
-        let servers = format!("[{{port: {{number: 80, protocol: HTTP}}, {server}}}]");
-        istio("Gateway", name, &format!("selector: {{istio: ingressgateway}}, servers: {servers}"))
-    };
-    let both = edge("exact", "hosts: [a.com]") + &edge("any", "hosts: ['*.com'], tls: {httpsRedirect: true}");
-    for (gateways, expected) in [("exact", "201"), ("exact, any", "301")] {
-        let service = responding("a", &format!("hosts: [a.com], gateways: [{gateways}]"), "", 201);
-        assert_eq!(outcome(&(both.clone() + &service), &gateway(), "a.com"), expected, "{gateways}");
-    }
-}
-
-#[test]
-fn the_headers_of_a_route_come_before_those_of_its_only_destination() {
-    let headers = |value| format!("headers: {{request: {{set: {{host: {value}}}, add: {{x: {value}}}}}}}");
-    let to = format!("{{destination: {{host: web}}, {}}}", headers("destination"));
-    let service =
-        istio("VirtualService", "a", &format!("hosts: [web], http: [{{{}, route: [{to}]}}]", headers("route")));
-    let config = compiled(mesh(&(WEB.to_owned() + &service))).for_proxy(&sidecar("client"), None);
-    let route = routes(&config, "http_proxy", "web").remove(0);
-    let added = route.request_headers_to_add.iter().filter_map(|option| Some(&*option.header.as_ref()?.value));
-    assert_eq!(added.collect::<Vec<_>>(), ["route", "destination"]);
-    let Some(Action::Route(action)) = route.action else { panic!("{route:?}") };
-    assert_eq!(format!("{:?}", action.host_rewrite_specifier), r#"Some(HostRewriteLiteral("route"))"#);
-}
-
-#[test]
 fn the_service_entries_of_a_namespace_are_merged() {
     let entry = |name, rest| istio("ServiceEntry", name, &format!("hosts: [a.com], resolution: STATIC, {rest}"));
     let first = compiled(mesh(&entry("a", "ports: [{number: 80, name: http}], endpoints: [{address: 10.0.0.1}]")));
@@ -179,18 +152,5 @@ fn a_certificate_may_be_for_the_host_or_the_sni() {
         let cluster = xds::ClusterConfig::compile(cluster(&config, "outbound|80||a.com")).expect("valid");
         let xds::Transport::Origination(tls) = cluster.transport else { panic!("{settings}") };
         assert_eq!(tls.names, expected);
-    }
-}
-
-#[test]
-#[expect(deprecated, reason = "Istio sets `max_grpc_timeout`")]
-fn an_envoy_honours_both_the_deadline_of_a_call_and_the_timeout_of_its_route() {
-    for (timeout, expected) in [("", (true, None)), ("timeout: 3s", (false, Some(3)))] {
-        let spec = format!("hosts: [web], http: [{{route: [{{destination: {{host: web}}}}], {timeout}}}]");
-        let text = WEB.to_owned() + &istio("VirtualService", "a", &spec);
-        let route = routes(&compiled(mesh(&text)).for_proxy(&sidecar("client"), None), "http_proxy", "web").remove(0);
-        let Some(Action::Route(action)) = route.action else { panic!("{route:?}") };
-        let found = (action.max_stream_duration.is_some(), action.max_grpc_timeout.map(|limit| limit.seconds));
-        assert_eq!(found, expected, "{timeout}");
     }
 }

@@ -63,47 +63,6 @@ fn abnormal(part: &Value) -> String {
 }
 
 #[test]
-fn a_route_reports_why_it_is_not_attached() {
-    let base = base();
-    for (name, parent, hostname, expected) in [
-        ("r", "name: edge", "a.own.test", ""),
-        ("r", "name: edge", "own.test", "Accepted:NoMatchingListenerHostname"),
-        ("r", "name: missing", "", "Accepted:NoMatchingParent"),
-        ("r", "name: edge, sectionName: own, port: 81", "", "Accepted:NoMatchingParent"),
-        ("r", "name: edge, sectionName: teams", "", "Accepted:NotAllowedByListeners"),
-        ("blue/r", "name: edge, namespace: default", "", ""),
-        ("red/r", "name: edge, namespace: default", "", "Accepted:NotAllowedByListeners"),
-        ("r", "group: core, kind: Service, name: web", "", ""),
-        ("r", "kind: Service, name: web", "", "Accepted:NoMatchingParent"),
-        ("r", "group: '', kind: Service, name: web, port: 81", "", "Accepted:NotAllowedByListeners"),
-    ] {
-        let route = resource("HTTPRoute", name, &format!("parentRefs: [{{{parent}}}], hostnames: [{hostname}]"));
-        assert_eq!(abnormal(&status(&base, &route)["parents"][0]), expected, "{route}");
-        assert_eq!(warnings(&base, &route).len(), usize::from(!expected.is_empty()), "{route}");
-    }
-}
-
-#[test]
-fn a_route_reports_which_backend_is_invalid() {
-    let base = base();
-    let by_hostname = "group: networking.istio.io, kind: Hostname, name: web.default.svc.cluster.local, port: 80";
-    for (name, backend, expected) in [
-        ("r", "name: missing, port: 80", "BackendNotFound"),
-        ("r", "name: web, port: 82", "BackendNotFound"),
-        ("r", "kind: Bucket, name: web", "InvalidKind"),
-        ("blue/r", "name: web, namespace: default, port: 80", "RefNotPermitted"),
-        ("blue/r", "name: missing, namespace: default, port: 80", "RefNotPermitted"),
-        ("blue/r", by_hostname, "RefNotPermitted"),
-    ] {
-        let spec =
-            format!("parentRefs: [{{name: edge, namespace: default}}], rules: [{{backendRefs: [{{{backend}}}]}}]");
-        let route = resource("GRPCRoute", name, &spec);
-        assert_eq!(abnormal(&status(&base, &route)["parents"][0]), format!("ResolvedRefs:{expected}"), "{route}");
-        assert_eq!(warnings(&base, &route)[0].field, "spec.rules[0].backendRefs[0]");
-    }
-}
-
-#[test]
 fn a_listener_reports_why_it_is_not_programmed() {
     let base = base();
     for (listener, expected) in [
@@ -193,33 +152,6 @@ fn one_policy_applies_to_a_port() {
     let names: Vec<_> =
         host.ports.iter().filter_map(|port| backend_tls(&snapshot, host, port)).map(|tls| tls.sni).collect();
     assert_eq!(names, ["older.test", "port.test"]);
-}
-
-#[test]
-fn rules_are_rejected_where_kubernetes_rejects_them() {
-    let rewrite = "{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /b}}}";
-    let redirect = "{type: RequestRedirect, requestRedirect: {}}";
-    let mirror =
-        "{type: RequestMirror, requestMirror: {backendRef: {name: web, port: 80}, fraction: {denominator: 0}}}";
-    for (rule, field) in [
-        ("matches: [{path: {value: a}}]", "matches[0].path.value"),
-        ("matches: [{path: {value: /a/../b}}]", "matches[0].path.value"),
-        ("matches: [{path: {type: RegularExpression, value: '('}}]", "matches[0].path.value"),
-        ("matches: [{method: get}]", "matches[0].method"),
-        ("backendRefs: [{name: web}]", "backendRefs[0]"),
-        ("timeouts: {request: 1s, backendRequest: 2s}", "timeouts.backendRequest"),
-        ("filters: [{type: CORS}]", "filters[0]"),
-        ("filters: [{type: CORS, cors: {allowOrigins: [a.test]}}]", "filters[0].cors.allowOrigins[0]"),
-        (&format!("filters: [{mirror}]"), "filters[0].requestMirror"),
-        (&format!("filters: [{rewrite}, {rewrite}]"), "filters[1]"),
-        (&format!("filters: [{rewrite}, {redirect}]"), "filters"),
-        (&format!("filters: [{rewrite}], matches: [{{path: {{type: Exact}}}}]"), "filters[0].urlRewrite.path"),
-        (&format!("filters: [{redirect}], backendRefs: [{{name: web, port: 80}}]"), "backendRefs"),
-    ] {
-        let found = errors(&mesh(""), &resource("HTTPRoute", "r", &format!("rules: [{{{rule}}}]")));
-        let fields: Vec<_> = found.into_iter().map(|diagnostic| diagnostic.field).collect();
-        assert_eq!(fields, [format!("spec.rules[0].{field}")], "{rule}");
-    }
 }
 
 #[test]

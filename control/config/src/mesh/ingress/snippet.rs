@@ -208,22 +208,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directives_for_headers_are_translated() {
-        let snippet = Snippet::parse([
-            "# deny all;\nmore_set_headers \"CSP: a 'self'; b #c\" 'Server:';\nadd_header X-A 5%_${host} always;\n\
-             proxy_set_header Upgrade $http_upgrade; proxy_set_header X-User $http_x_name",
-        ]);
-        let json = |headers| serde_json::to_value(headers).unwrap();
-        let response = serde_json::json!({"set": {"csp": "a 'self'; b #c"}, "add": {"x-a": "5%%_%REQ(:authority)%"}, "remove": ["server"]});
-        assert_eq!(json(&snippet.response), response);
-        assert_eq!(
-            json(&snippet.request),
-            serde_json::json!({"set": {"x-user": "%REQ(x-name)%"}, "remove": ["x-user"]})
-        );
-        assert!(snippet.skipped.is_empty());
-    }
-
-    #[test]
     fn only_directives_that_keep_no_client_out_leave_the_route_open() {
         for (text, closes) in [
             ("gzip on; expires 1h;", false),

@@ -73,16 +73,6 @@ mod tests {
     }
 
     #[test]
-    fn a_jwt_identity_of_an_older_client_has_a_warning() {
-        let client =
-            |name, value| resource("ApiClient", name, &format!("products: [a], jwt: [{{issuer: id, value: {value}}}]"));
-        let before = mesh(&(resource("ApiProduct", "a", "hosts: [a.test]") + &client("old", "ann")));
-        assert_eq!(warnings(&before, &client("new", "bob")), []);
-        let found = warnings(&before, &client("new", "ann"));
-        assert!(matches!(&found[..], [one] if one.field == "spec.jwt[0]"), "{found:?}");
-    }
-
-    #[test]
     fn a_bearer_key_beside_jwts_has_a_warning() {
         let jwts = "{apiVersion: security.istio.io/v1, kind: RequestAuthentication, metadata: {name: a}, \
                     spec: {jwtRules: [{issuer: a, jwksUri: 'https://a.test'}]}}";

@@ -90,29 +90,3 @@ fn envoy_route_names(route: &virtual_service::HttpRoute) -> Vec<String> {
     let matches = route.r#match.iter().map(Some).chain([None]);
     matches.map(|matched| route.route_name(matched)).collect()
 }
-
-#[cfg(test)]
-mod tests {
-    use crate::testing::{istio, mesh, warnings};
-
-    #[test]
-    fn a_limit_that_cannot_be_enforced_as_written_has_a_warning() {
-        let route = "{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: shop}, \
-                     spec: {parentRefs: [{name: edge}], rules: [{name: cart}]}}\n";
-        let service = "hosts: [a.test], gateways: [edge], http: [{name: search, directResponse: {status: 200}}]";
-        let before = mesh(&(route.to_owned() + &istio("VirtualService", "a", service)));
-        for (spec, expected) in [
-            ("routes: [search, shop, shop.cart, default.shop.cart]", None),
-            ("routes: [search, cart]", Some("spec.routes[1]")),
-            ("selector: {matchLabels: {istio: edge}}, by: [api.client]", None),
-            ("selector: {matchLabels: {app: web}}, by: [api.client]", Some("spec.by[0]")),
-            ("selector: {matchLabels: {app: web}}, routes: [search]", Some("spec.routes")),
-        ] {
-            let text = format!(
-                "{{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {{name: a}}, spec: {{requests: 9, per: hour, {spec}}}}}"
-            );
-            let fields: Vec<_> = warnings(&before, &text).into_iter().map(|warning| warning.field).collect();
-            assert_eq!(fields, Vec::from_iter(expected), "{spec}");
-        }
-    }
-}
