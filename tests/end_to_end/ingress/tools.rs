@@ -1,15 +1,19 @@
 //! What the commands and the dashboard say about Ingresses.
 
 use harness::eventually;
+use serde_json::Value;
 
 use super::{ingresses, serve};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn explain_plan_and_the_dashboard_name_the_ingress() {
     let gateway = serve("shop.test/ v1: {}").await;
-    let print = async |args: &[&str]| String::from_utf8(gateway.mesh.mesh_output(args).await.stdout).unwrap();
-    let explained = print(&["explain", "outside", &format!("shop.test:{}", gateway.address().port()), "GET /"]).await;
-    assert!(explained.contains("Ingress default/shop-test-v1"), "{explained}");
+    let json = async |args: &[&str]| {
+        let output = gateway.mesh.mesh_output(&[args, &["-o", "json"]].concat()).await;
+        serde_json::from_slice::<Value>(&output.stdout).unwrap()
+    };
+    let explained = json(&["explain", "outside", &format!("shop.test:{}", gateway.address().port()), "GET /"]).await;
+    assert!(names(&explained["steps"], "Ingress default/shop-test-v1"), "{explained}");
 
     let page = crate::envoy::get(gateway.mesh.client_address(), "localhost", "/v1/mesh/services/default/v1").await;
     assert!(page.as_ref().is_some_and(|(_, json)| json.contains("shop-test-v1")), "{page:?}");
@@ -17,12 +21,15 @@ async fn explain_plan_and_the_dashboard_name_the_ingress() {
     let change = gateway.file(&[&ingresses("shop.test/cart v2: {enable-modsecurity: true}")]);
     eventually("the plan finds the calls that the new Ingress breaks", || async {
         gateway.expect("GET shop.test/cart => 200").await;
-        let plan = print(&["plan", "-f", &change]).await;
-        plan.lines()
-            .any(|line| line.contains("503") && line.contains("Ingress default/shop-test-cart-v2"))
-            .then_some(())
+        let plan = json(&["plan", "-f", &change]).await;
+        (names(&plan["calls"], "Ingress default/shop-test-cart-v2") && plan["broken"].as_u64()? > 0).then_some(())
     })
     .await;
+}
+
+/// Whether a resource has decided one of these steps or calls.
+fn names(items: &Value, resource: &str) -> bool {
+    items.as_array().into_iter().flatten().any(|item| item["resource"].as_str().unwrap().contains(resource))
 }
 
 #[tokio::test]
@@ -36,14 +43,14 @@ async fn analyze_gives_each_ingress_of_a_directory_its_verdict() {
         closed.test/ web: {configuration-snippet: deny all;}";
     std::fs::write(dir.path().join("ingresses.yaml"), ingresses(table)).unwrap();
     let output = harness::commands::output(
-        tokio::process::Command::new(harness::meshstore()).args(["mesh", "analyze"]).arg(dir.path()),
+        tokio::process::Command::new(harness::meshstore()).args(["mesh", "analyze", "-o", "json"]).arg(dir.path()),
     )
     .await;
-    let text = String::from_utf8(output.stdout).unwrap();
+    let messages: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
     for (name, code) in [("same", "IST9001"), ("differs", "IST9002"), ("rest", "IST9002"), ("closed", "IST9003")] {
-        let verdicts: Vec<_> =
-            text.lines().filter(|line| line.contains(&format!("(Ingress default/{name}-"))).collect();
-        assert!(matches!(verdicts[..], [only] if only.contains(code)), "{text}");
+        let origin = format!("Ingress default/{name}-");
+        let verdicts = messages.iter().filter(|message| message["origin"].as_str().unwrap().starts_with(&origin));
+        assert_eq!(verdicts.map(|message| &message["code"]).collect::<Vec<_>>(), [code], "{messages:?}");
     }
     assert!(!output.status.success());
 }
