@@ -1,6 +1,7 @@
 //! Ingresses with the annotations of ingress-nginx, and the same features for other routes, by request and response.
 //!
 //! `envoy_parity/case.rs` describes the notation of requests. Plain Ingresses are in `envoy_parity/cases/ingress.yaml`.
+//! These tests cover what the proxy enforces. `control/config/tests/snapshots/` has the xDS of each annotation.
 
 mod access;
 mod route_settings;
@@ -38,20 +39,19 @@ fn settings(keys: &str) -> String {
 }
 
 /// One Ingress for each entry of a YAML map. The key is `HOST/PATH SERVICE`, and the value has the annotations without their prefix.
-/// It may also have the `type` of the path, a `namespace`, and under `tls` the name of a Secret.
+/// It may also have the `type` of the path, and under `tls` the name of a Secret.
 fn ingresses(table: &str) -> String {
     let ingress = |(rule, mut more): (String, BTreeMap<String, String>)| {
         let (url, service) = rule.split_once(' ').unwrap();
         let (host, path) = url.split_at(url.find('/').unwrap());
         let words: Vec<_> = rule.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
-        let [kind, namespace] = [("type", "Prefix"), ("namespace", "default")]
-            .map(|(key, default)| more.remove(key).unwrap_or(default.to_owned()));
+        let kind = more.remove("type").unwrap_or("Prefix".to_owned());
         let tls = Vec::from_iter(more.remove("tls").map(|secret| json!({"hosts": [host], "secretName": secret})));
         let annotations: Value =
             more.into_iter().map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), value)).collect();
         let path =
             json!({"path": path, "pathType": kind, "backend": {"service": {"name": service, "port": {"number": 80}}}});
-        let metadata = json!({"name": words.join("-"), "namespace": namespace, "annotations": annotations});
+        let metadata = json!({"name": words.join("-"), "annotations": annotations});
         let spec = json!({"tls": tls, "rules": [{"host": host, "http": {"paths": [path]}}]});
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata, "spec": spec}).to_string()
     };
@@ -60,8 +60,8 @@ fn ingresses(table: &str) -> String {
 }
 
 /// A Service with one endpoint, at a port of this machine.
-fn service(namespace: &str, name: &str, port: &str) -> String {
-    let metadata = format!("metadata: {{name: {name}, namespace: {namespace}, labels: {{app: {name}}}}}");
+fn service(name: &str, port: &str) -> String {
+    let metadata = format!("metadata: {{name: {name}, labels: {{app: {name}}}}}");
     format!(
         "{{apiVersion: v1, kind: Service, {metadata}, spec: {{selector: {{app: {name}}}, ports: [{{name: http, port: 80}}]}}}}\n---\n\
          {{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, {metadata}, spec: {{address: 127.0.0.1, ports: {{http: {port}}}}}}}"
@@ -71,7 +71,7 @@ fn service(namespace: &str, name: &str, port: &str) -> String {
 /// The ends of a stream to the Service `manual`, after its response's head: the client's end, and the backend's end.
 async fn open_stream(gateway: &Gateway, host: &str, is_websocket: bool) -> [BufReader<TcpStream>; 2] {
     let listener = TcpListener::bind(harness::free_port()).await.unwrap();
-    gateway.apply(&[&service("default", "manual", &listener.local_addr().unwrap().port().to_string())]).await;
+    gateway.apply(&[&service("manual", &listener.local_addr().unwrap().port().to_string())]).await;
     let (status, headers) =
         if is_websocket { (101, "connection: upgrade\r\nupgrade: websocket\r\n") } else { (200, "") };
     let mut client = BufReader::new(TcpStream::connect(gateway.address()).await.unwrap());

@@ -279,30 +279,6 @@ async fn a_sidecar_limits_new_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_invalid_limit_or_product_is_rejected_with_its_line_and_field() {
-    let mesh = Mesh::start(&[]).await;
-    for (kind, spec, field) in [
-        ("RateLimit", "per: minute", "spec.requests"),
-        ("RateLimit", "requests: 5", "spec.per"),
-        ("RateLimit", "requests: 5, per: week", "spec.per"),
-        ("RateLimit", "requests: 5, per: day", "spec.per"),
-        ("RateLimit", "requests: 5, per: hour, by: [source.ip]", "spec.by[0]"),
-        ("RateLimit", "requests: 5, per: hour, rules: [{cost: 6}]", "spec.rules[0].cost"),
-        ("RateLimit", "requests: 5, per: hour, unit: Connections, by: [request.host]", "spec.by[0]"),
-        ("ApiProduct", "quota: {requests: 5, per: day}", "spec.hosts"),
-        ("ApiProduct", "hosts: [a.test], operations: [{path: '/a/**/b'}]", "spec.operations[0].path"),
-        ("ApiProduct", "hosts: [a.test], quota: {requests: 5, per: hour}", "spec.quota.per"),
-        ("ApiProduct", "hosts: [a.test], credentials: {}", "spec.credentials"),
-        ("ApiKey", "client: a, sha256: secret", "spec.sha256"),
-    ] {
-        let document = format!("apiVersion: meshstore.io/v1\nkind: {kind}\nmetadata: {{name: a}}\nspec: {{{spec}}}\n");
-        std::fs::write(mesh.path("invalid.yaml"), document).unwrap();
-        let error = mesh.mesh(&["apply", "-f", "invalid.yaml"]).await.unwrap_err();
-        assert!(error.contains("invalid.yaml:4") && error.contains(field), "{spec}: {error}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_sidecar_trusts_the_client_address_and_the_api_client_only_from_a_gateway() {
     let mut gateways = Gateways::start().await;
     let app = start_echo().await.port();

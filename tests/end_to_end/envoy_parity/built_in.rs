@@ -44,12 +44,9 @@ impl Gateway {
         path
     }
 
-    /// Returns the warnings, once the gateway has the documents.
-    pub(crate) async fn apply(&self, documents: &[&str]) -> String {
-        let output = self.mesh.mesh_output(&["apply", "--wait", "-f", &self.file(documents)]).await;
-        let warnings = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.success(), "{warnings}");
-        warnings
+    /// Returns once the gateway has the documents.
+    pub(crate) async fn apply(&self, documents: &[&str]) {
+        self.mesh.mesh(&["apply", "--wait", "-f", &self.file(documents)]).await.unwrap();
     }
 
     /// Runs one case for each line, in order.

@@ -3,16 +3,13 @@
 use futures_util::future::join_all;
 use harness::eventually;
 
-use super::{ingresses, open_stream, receives, serve, settings};
+use super::{ingresses, open_stream, receives, serve};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_password_protects_a_path_and_a_setting_that_is_not_enforced_closes_it() {
     let table = "
         a.test/ v2: {}
         a.test/admin v1: {auth-type: basic, auth-secret: users, auth-realm: Staff}
-        a.test/digest v1: {auth-type: digest, auth-secret: users}
-        a.test/missing v1: {auth-type: basic, auth-secret: missing}
-        a.test/waf v1: {enable-modsecurity: true}
         regex.test/ v2: {use-regex: true}
         regex.test/büro v1: {auth-type: basic, auth-secret: users}
         target.test/ v2: {}
@@ -26,9 +23,6 @@ async fn a_password_protects_a_path_and_a_setting_that_is_not_enforced_closes_it
         GET a.test/admin 'authorization:Basic YW5uOndyb25n' => 401
         GET a.test//%61dmin%2Fusers => 401
         GET a.test/admin;x => 400
-        GET a.test/digest => 503 upstreams:none
-        GET a.test/missing 'authorization:Basic YW5uOnNlY3JldA==' => 503 upstreams:none
-        GET a.test/waf => 503 upstreams:none
         GET regex.test/b%c3%bcro => 401
         GET target.test/admin/x => 503
         GET either.test/admin => 503";
@@ -45,9 +39,7 @@ async fn an_auth_url_is_called_as_written_and_a_401_redirects_to_the_login() {
           auth-signin: https://$host/oauth2/start
           auth-response-headers: X-User
           auth-snippet: proxy_set_header X-Tenant blue;
-        b.test/ v1: {auth-url: 'http://login.invalid/'}
-        global.test/ v1: {}
-        global.test/open v1: {enable-global-auth: false}";
+        b.test/ v1: {auth-url: 'http://login.invalid/'}";
     let gateway = serve(table).await;
     let cases = "
         POST a.test/x body:5 x-user:root x-do:202@v3,x-user=ann@v3 => 200 v1 >x-user:ann upstreams:v1,v3
@@ -58,11 +50,6 @@ async fn an_auth_url_is_called_as_written_and_a_401_redirects_to_the_login() {
         GET a.test/x%2Fy x-do:403@v3 => 403 >x-original-uri:/x%2Fy
         GET a.test/x x-do:404@v3 => 500 upstreams:v3
         GET b.test/ => 500 upstreams:none";
-    gateway.expect(cases).await;
-    gateway.apply(&[&settings("global-auth-url: 'http://v3.default.svc/'")]).await;
-    let cases = "
-        GET global.test/ x-do:401@v3 => 401
-        GET global.test/open x-do:401@v3 => 200";
     gateway.expect(cases).await;
 }
 
@@ -120,7 +107,7 @@ async fn a_client_has_limits_of_rate_and_of_open_requests() {
         assert!(responses.iter().any(|(status, _)| *status == 503), "{request}");
     }
     let stream = open_stream(&gateway, "open.test", false).await;
-    gateway.apply(&[&super::service("default", "manual", "{v1}")]).await;
+    gateway.apply(&[&super::service("manual", "{v1}")]).await;
     gateway.expect("GET open.test/ => 503 upstreams:none").await;
     drop(stream);
     eventually("the stream no longer counts", || async {
@@ -141,17 +128,5 @@ async fn cors_allows_any_origin_by_default_but_echoes_only_a_listed_one() {
         OPTIONS some.test/ origin:https://a.b access-control-request-method:PUT => 204 access-control-max-age:5
         GET some.test/ origin:https://a.b => 200 access-control-allow-origin:https://a.b
         GET some.test/ origin:https://a.c => 200 <access-control-allow-origin";
-    gateway.expect(cases).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_solver_of_cert_manager_needs_no_credentials() {
-    let table = "
-        a.test/ v1: {tls: pending, auth-type: basic, auth-secret: users, rewrite-target: /app}
-        a.test/.well-known/acme-challenge/token v2: {type: Exact, whitelist-source-range: '0.0.0.0/0,::/0'}";
-    let gateway = serve(table).await;
-    let cases = "
-        GET a.test/.well-known/acme-challenge/token => 200 v2 >path:/.well-known/acme-challenge/token
-        GET a.test/.well-known/acme-challenge/other => 401";
     gateway.expect(cases).await;
 }

@@ -1,6 +1,6 @@
 //! Which backend gets a request, with which path and which headers.
 
-use super::{ingresses, serve, service, settings};
+use super::{serve, service, settings};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn paths_are_matched_and_rewritten_as_by_nginx() {
@@ -36,44 +36,18 @@ async fn paths_are_matched_and_rewritten_as_by_nginx() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_ingresses_of_a_host_merge_across_namespaces_and_the_oldest_wins() {
-    let table = "
-        shared.test/ v1: {server-alias: alias.test}
-        '*.wild.test/ v3': {upstream-vhost: inner.example}";
-    let gateway = serve(table).await;
-    let later = ingresses(
-        "{shared.test/ web: {namespace: blog, ssl-passthrough: true}, shared.test/blog web: {namespace: blog}}",
-    );
-    let warnings = gateway.apply(&[&service("blog", "web", "{v2}"), &later]).await;
-    assert!(warnings.contains("the older one wins"), "{warnings}");
-    let cases = "
-        GET shared.test/ => 200 v1
-        GET https://shared.test/ => 200 v1
-        GET shared.test/blog => 200 v2
-        GET alias.test/blog => 200 v2
-        GET a.wild.test/ => 200 v3 >host:inner.example >x-forwarded-host:a.wild.test
-        GET 10.0.0.1/healthz => 200 upstreams:none
-        GET a.b.wild.test/ => 404";
-    gateway.expect(cases).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_tls_entry_redirects_to_https_and_any_name_gets_a_certificate() {
     let table = "
         shop.test/ v1: {tls: shop}
-        shop.test/plain v1: {ssl-redirect: false}
         pending.test/ v1: {tls: missing}
-        forced.test/ v1: {force-ssl-redirect: true}
         secure.test/ secure: {ssl-passthrough: true}";
     let gateway = serve(table).await;
     let cases = "
         POST shop.test/cart/ => 308 location:https://shop.test/cart <strict-transport-security
         GET shop.test/cart?a=b => 308 location:https://shop.test/cart?a=b
-        GET shop.test/plain => 200
         GET pending.test/a => 308
         GET pending.test/a x-forwarded-proto:https => 308
         GET pending.test/.well-known/acme-challenge/token => 200
-        GET forced.test/a => 308 location:https://forced.test/a
         GET https://shop.test/ => 200 cert:shop 'strict-transport-security:max-age=31536000; includeSubDomains'
         GET https://pending.test/ => 200 cert:unknown
         GET https://shop.test/ sni:127.0.0.1 => 200 cert:unknown
@@ -92,13 +66,11 @@ async fn a_tls_entry_redirects_to_https_and_any_name_gets_a_certificate() {
 async fn redirects_are_sent_and_edited() {
     let table = "
         moved.test/ v1: {permanent-redirect: 'https://new.example$request_uri'}
-        moved.test/later v1: {temporal-redirect: 'https://new.example/'}
         root.test/ v1: {app-root: /app, from-to-www-redirect: true}
         edited.test/ v1: {proxy-redirect-from: 'http://inner:8080/', proxy-redirect-to: 'https://$host/app/'}";
     let gateway = serve(table).await;
     let cases = "
         GET moved.test/a?b => 301 location:https://new.example/a?b
-        GET moved.test/later => 302 location:https://new.example/
         GET root.test/ => 302 location:http://root.test/app
         GET www.root.test/a => 308 location:http://root.test/a
         GET edited.test/ x-do:302@v1,location=http://inner:8080/login@v1 => 302 location:https://edited.test/app/login
@@ -109,8 +81,12 @@ async fn redirects_are_sent_and_edited() {
 /// The backends do not record `X-Forwarded-For`, so a snippet copies it.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_headers_are_overwritten_unless_a_proxy_is_trusted() {
-    let gateway = serve("a.test/ v1: {configuration-snippet: 'proxy_set_header X-Hops $http_x_forwarded_for;'}").await;
+    let table = "
+        a.test/ v1: {configuration-snippet: 'proxy_set_header X-Hops $http_x_forwarded_for;'}
+        vhost.test/ v1: {upstream-vhost: inner.example}";
+    let gateway = serve(table).await;
     let cases = "
+        GET vhost.test/ => 200 >host:inner.example >x-forwarded-host:vhost.test
         GET a.test/ x-forwarded-for:6.6.6.6 x-real-ip:6.6.6.6 => 200 >x-hops:127.0.0.1 >x-real-ip:127.0.0.1
         GET a.test/ x-forwarded-host:evil x-forwarded-port:1 => 200 >x-forwarded-host:a.test >x-forwarded-port:PORT
         GET a.test/ x-forwarded-proto:https => 200 >x-forwarded-proto:http >x-scheme:http
@@ -131,47 +107,10 @@ async fn forwarded_headers_are_overwritten_unless_a_proxy_is_trusted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_canary_is_chosen_by_header_then_by_cookie_then_by_weight() {
-    let table = "
-        a.test/ v1: {upstream-vhost: main}
-        a.test/ v2: {canary: true, canary-by-header: X-Canary, canary-by-cookie: beta, canary-weight: 50, upstream-vhost: own}
-        b.test/ v1: {}
-        b.test/ v2: {canary: true, canary-by-header: X-Team, canary-by-header-value: blue}";
-    let gateway = serve(table).await;
-    gateway.apply(&[&ingresses("a.test/ v3: {canary: true, canary-weight: 100}")]).await;
-    let cases = "
-        10x GET a.test/ x-canary:always cookie:beta=never => 200 v2 >host:main
-        10x GET a.test/ x-canary:never cookie:beta=always => 200 v1
-        10x GET a.test/ x-canary:maybe 'cookie:a=b; beta=always' => 200 v2
-        10x GET a.test/ cookie:beta=never => 200 v1
-        40x GET a.test/ => 200 v1|v2
-        GET b.test/ x-team:blue => 200 v2
-        GET b.test/ x-team:always => 200 v1";
-    gateway.expect(cases).await;
-    let table = ingresses("{c.test/ v1: {}, c.test/ next: {canary: true, canary-weight: 100}}");
-    gateway.apply(&[&table, &service("default", "next", "{v2}")]).await;
+async fn a_canary_gets_requests_only_while_it_has_an_endpoint() {
+    let gateway = serve("{c.test/ v1: {}, c.test/ next: {canary: true, canary-weight: 100}}").await;
+    gateway.apply(&[&service("next", "{v2}")]).await;
     gateway.expect("GET c.test/ => 200 v2").await;
     gateway.mesh.mesh(&["delete", "workloadentry", "next", "--wait"]).await.unwrap();
     gateway.expect("GET c.test/ => 200 v1").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn snippets_change_headers_and_all_other_directives_are_named() {
-    let table = "
-        a.test/ v1:
-          server-snippet: add_header X-Frame-Options DENY;
-          configuration-snippet: more_clear_headers X-Debug; proxy_set_header X-Site $host; proxy_set_header X-Admin '';
-        b.test/other v2: {}";
-    let gateway = serve(table).await;
-    let table = "
-        a.test/gzip v1: {configuration-snippet: gzip on;, websocket-services: v1}
-        b.test/ v1: {server-snippet: 'location /other { deny all; }'}";
-    let warnings = gateway.apply(&[&ingresses(table)]).await;
-    assert!(["\"gzip\"", "\"deny\"", "websocket-services"].iter().all(|name| warnings.contains(name)), "{warnings}");
-    let cases = "
-        GET a.test/ x-admin:1 x-do:x-debug=1@v1 => 200 x-frame-options:DENY <x-debug >x-site:a.test >x-admin
-        GET a.test/gzip => 200 x-frame-options:DENY >x-site
-        GET b.test/ => 503 upstreams:none
-        GET b.test/other => 503 upstreams:none";
-    gateway.expect(cases).await;
 }

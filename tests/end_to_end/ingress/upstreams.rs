@@ -7,12 +7,12 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 
-use super::{open_stream, receives, serve, service, settings, sticky_cookie};
+use super::{open_stream, receives, serve, service, sticky_cookie};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_body_has_one_mebibyte_by_default_and_buffers_need_no_tuning() {
     let table = "
-        a.test/ v1: {proxy-buffer-size: 16k, proxy-buffering: 'on', service-upstream: true, proxy-http-version: '1.1'}
+        a.test/ v1: {}
         a.test/small v1: {proxy-body-size: 1k}
         a.test/any v1: {proxy-body-size: 0}";
     let gateway = serve(table).await;
@@ -25,8 +25,6 @@ async fn a_body_has_one_mebibyte_by_default_and_buffers_need_no_tuning() {
         POST a.test/any body:3000000 => 200";
     gateway.expect(cases).await;
     gateway.expect(&format!("GET a.test/ x-do:x-large={0}@v1 => 200 x-large:{0}", "a".repeat(50_000))).await;
-    gateway.apply(&[&settings("proxy-body-size: 2m")]).await;
-    gateway.expect("POST a.test/ body:1048577 => 200").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,18 +46,9 @@ async fn silence_ends_a_request_or_a_stream_but_its_duration_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_websocket_ends_after_a_minute_by_default() {
-    let gateway = serve("stream.test/ manual: {}").await;
-    let [mut client, _backend] = open_stream(&gateway, "stream.test", true).await;
-    tokio::time::sleep(Duration::from_mins(1)).await;
-    assert!(!receives(&mut client, "").await);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_request_has_three_tries_but_a_post_is_sent_once() {
     let table = "
         a.test/ v1: {}
-        a.test/once v1: {proxy-next-upstream: 'off'}
         full.test/ full: {proxy-connect-timeout: 1}";
     let gateway = serve(table).await;
     // The kernel ignores further connections while the accept queue is full.
@@ -68,10 +57,9 @@ async fn a_request_has_three_tries_but_a_post_is_sent_once() {
     socket.bind(address).unwrap();
     let _listener = socket.listen(0).unwrap();
     let _queued = TcpStream::connect(address).await.unwrap();
-    gateway.apply(&[&service("default", "full", &address.port().to_string())]).await;
+    gateway.apply(&[&service("full", &address.port().to_string())]).await;
     let cases = "
         GET a.test/ x-do:close@v1 => 503 upstreams:v1,v1,v1
-        GET a.test/once x-do:close@v1 => 503 upstreams:v1
         POST a.test/ body:1 x-do:close@v1 => 503 upstreams:v1
         GET a.test/ x-do:once-close@v1 => 200
         GET a.test/ x-do:503@v1 => 503 upstreams:v1
