@@ -13,7 +13,7 @@ use client::{Client, Config, Get, Put};
 use harness::{Server, eventually, quick_or_long};
 
 const WRITERS: usize = 64;
-/// Acknowledged puts before each kill, and after the last one.
+/// Acknowledged puts before each kill, and after the last one. A quick run has a quarter of them.
 const PHASES: [usize; 4] = [4_000, 5_000, 6_000, 5_000];
 const PREFIX: &str = "crash/";
 /// Time between an error and the next attempt.
@@ -75,7 +75,7 @@ async fn a_killed_server_loses_no_acknowledged_put() {
     let mut acknowledged = Vec::new();
     let mut target = 0;
     for (phase, puts) in PHASES.into_iter().enumerate() {
-        target += puts;
+        target += quick_or_long(puts / 4, puts);
         progress.over.store(false, Ordering::Relaxed);
         let client = connect(&server);
         let writers: Vec<_> =

@@ -21,9 +21,10 @@ use rcgen::{CertificateParams, KeyPair};
 use tls::{Credentials, ExpectedPeer, H2};
 use tokio::task::JoinSet;
 
-const CERTIFICATES: usize = 3000;
+/// More than one page of the list of certificates.
+const CERTIFICATES: usize = 1100;
 /// Issued certificates before each kill.
-const KILLS: [usize; 2] = [800, 1800];
+const KILLS: [usize; 2] = [300, 700];
 const CLIENTS: usize = 32;
 
 /// An admin client for the control plane ports of these members.
