@@ -181,8 +181,13 @@ impl Session {
     }
 
     /// The sync status of each type that the client subscribed to.
-    pub(super) fn ack_state(&self) -> impl Iterator<Item = (ResourceType, AckState)> {
-        let open = self.subscriptions.iter().filter(|(_, subscription)| subscription.is_open);
+    ///
+    /// A starting Envoy subscribes to listeners only when its first clusters are warm. Its listeners are pending until then.
+    pub(super) fn ack_state(&self, is_envoy: bool) -> impl Iterator<Item = (ResourceType, AckState)> {
+        let needs_listeners = is_envoy && self.subscriptions[&ResourceType::Cluster].is_open;
+        let open = self.subscriptions.iter().filter(move |(resource_type, subscription)| {
+            subscription.is_open || (needs_listeners && **resource_type == ResourceType::Listener)
+        });
         open.map(|(&resource_type, subscription)| {
             let mut ack_state = subscription.ack_state.clone();
             if resource_type == ResourceType::Listener

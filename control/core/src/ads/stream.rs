@@ -177,7 +177,7 @@ impl<F: XdsVariant> Connection<F> {
         let response = session.next();
         self.warming_deadline =
             session.is_warming().then(|| self.warming_deadline.unwrap_or_else(|| Instant::now() + WARMING_TIMEOUT));
-        self.entry.update(session.ack_state(), session.roots());
+        self.entry.update(session.ack_state(proxy.is_envoy), session.roots());
         let mut response = response?;
         if let Some(directory) = &proxy.secrets_dir {
             for resource in &mut response.resources {

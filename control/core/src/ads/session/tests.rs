@@ -191,7 +191,7 @@ fn a_new_listener_is_acknowledged_only_with_its_routes() {
         istio("Gateway", &format!("edge-{port}"), &format!("selector: {{istio: ingressgateway}}, servers: [{server}]"))
     };
     let listeners = |fixture: &Fixture| {
-        let states: BTreeMap<_, _> = fixture.session.ack_state().collect();
+        let states: BTreeMap<_, _> = fixture.session.ack_state(false).collect();
         states[&ResourceType::Listener].acknowledged
     };
     for (protocol, is_overtaken) in BOTH.into_iter().flat_map(|protocol| [(protocol, true), (protocol, false)]) {
@@ -217,6 +217,15 @@ fn a_new_listener_is_acknowledged_only_with_its_routes() {
         assert!(fixture.session.next().is_none());
         assert_eq!(listeners(&fixture), Some(fixture.snapshot.revision));
     }
+}
+
+#[test]
+fn an_envoy_that_has_only_clusters_lacks_its_listeners() {
+    let mut fixture = Fixture::new(Protocol::Delta);
+    fixture.subscribe(ResourceType::Cluster, &[]);
+    fixture.ack_all();
+    let states: BTreeMap<_, _> = fixture.session.ack_state(true).collect();
+    assert_eq!(states[&ResourceType::Listener].acknowledged, None);
 }
 
 #[test]
