@@ -6,8 +6,8 @@
 //!
 //! - Resources of one response are accepted one by one: an invalid one is rejected (NACK) by name, and the valid ones
 //!   apply. The same holds for the virtual hosts of a route table.
-//! - While routes wait for the first DNS lookup of a cluster, their ACK waits too. The control plane cannot see that
-//!   lookup, and would report the change as live. The ACK is sent early only if further routes arrive.
+//! - While routes or listeners wait for the first DNS lookup of a cluster, the ACK of the last such response waits too.
+//!   The control plane cannot see that lookup, and would report the change as live.
 //! - A resource that arrives again unchanged changes nothing; connections stay open.
 //! - Without the control plane, the last accepted configuration stays active, also after a restart. A host that is not
 //!   loaded yet then comes from the [`standby`] configuration.
@@ -46,7 +46,7 @@ pub(crate) struct Client {
     trust_store: TrustStore,
     ready: Arc<SharedFlag>,
     open: watch::Sender<BTreeSet<SocketAddr>>,
-    /// Whether routes wait for the first DNS lookup of a cluster.
+    /// Whether routes or listeners wait for the first DNS lookup of a cluster.
     awaits_dns: watch::Sender<bool>,
     /// When to apply the configuration again without a message from the control plane.
     reapply_at: Option<Instant>,

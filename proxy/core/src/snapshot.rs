@@ -98,7 +98,7 @@ pub(crate) struct BuiltSnapshot {
     pub(crate) listeners: Vec<Arc<ListenerConfig>>,
     /// When the next warming timeout expires. Build again then.
     pub(crate) rebuild_at: Option<Instant>,
-    /// Whether routes are warming while a new cluster waits for its first DNS lookup.
+    /// Whether routes or listeners are warming while a new cluster waits for its first DNS lookup.
     pub(crate) awaits_dns: bool,
 }
 
@@ -244,9 +244,17 @@ impl SnapshotBuilder {
         let is_warm = |table: &RouteTable| !table.clusters.iter().any(is_awaited);
         let routes: foldhash::HashMap<_, _> =
             choose(&self.routes, is_warm, |name| self.current.routes.get(name), &mut may_wait);
+        let uses_dns = |config: &ClusterConfig| matches!(config.discovery, Discovery::Dns(_));
+        let resolving =
+            self.clusters.iter().filter(|(name, (config, _))| uses_dns(config) && !clusters.contains_key(*name));
+        let resolving: Vec<_> = resolving.map(|(name, _)| name.clone()).collect();
+        let needs_dns = |listener: &ListenerConfig| {
+            !resolving.is_empty() && listener.clusters().any(|name| resolving.contains(&name))
+        };
         let complete = |listener: &ListenerConfig| {
             listener.route_names().iter().all(|name| routes.contains_key(name))
                 && listener.secret_names().iter().all(|name| self.secrets.contains_key(name))
+                && !needs_dns(listener)
         };
         let listeners: BTreeMap<_, _> =
             choose(&self.listeners, complete, |name| self.current_listeners.get(name), &mut may_wait);
@@ -260,13 +268,10 @@ impl SnapshotBuilder {
                 clusters.insert(name, sources.cluster(&old.config, Some(old)).unwrap_or_else(|| old.clone()));
             }
         }
-        let uses_dns = |config: &ClusterConfig| matches!(config.discovery, Discovery::Dns(_));
         self.dns_clusters.retain(|name| {
             let accepted = self.clusters.get(name).is_some_and(|(config, _)| uses_dns(config));
             accepted || clusters.get(name).is_some_and(|cluster| uses_dns(&cluster.config))
         });
-        let is_resolving =
-            self.clusters.iter().any(|(name, (config, _))| uses_dns(config) && !clusters.contains_key(name));
         let loaded = self.hosts.loaded(&routes);
         let is_active = |name: &str| routes.get(name).is_some_and(|table| is_accepted(&self.routes, name, table));
         let warming_tables = self.routes.keys().filter(|name| !is_active(name)).cloned().collect();
@@ -279,7 +284,8 @@ impl SnapshotBuilder {
             secrets: self.secrets.clone(),
             services: OnceLock::new(),
         });
-        let awaits_dns = is_resolving && !self.current.warming_tables.is_empty();
+        let awaits_dns = (!resolving.is_empty() && !self.current.warming_tables.is_empty())
+            || self.listeners.values().any(|(listener, _)| needs_dns(listener));
         self.current_listeners = listeners;
         let listeners = self.current_listeners.values().cloned().collect();
         BuiltSnapshot { snapshot: self.current.clone(), listeners, rebuild_at, awaits_dns }

@@ -10,7 +10,7 @@ use futures_util::stream;
 use prost::Name;
 use proto::{
     envoy::{
-        config::{core::v3::Node, route::v3::RouteConfiguration},
+        config::{core::v3::Node, listener::v3::Listener, route::v3::RouteConfiguration},
         service::discovery::v3::{
             DeltaDiscoveryRequest, DeltaDiscoveryResponse,
             aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
@@ -110,7 +110,7 @@ struct Session {
     subscribed: HashMap<&'static str, HashSet<Arc<str>>>,
     /// Whether an on-demand xDS request is pending. Further hosts wait for the response, and then share one request.
     awaits_hosts: bool,
-    /// The ACK of the last routes, while a cluster waits for DNS. Only one ACK is delayed, because the control plane
+    /// The ACK of the last routes or listeners, while a cluster waits for DNS. Only one ACK is delayed, because the control plane
     /// stops sending updates to a proxy that owes several.
     delayed_ack: Option<DeltaDiscoveryRequest>,
 }
@@ -163,9 +163,11 @@ impl Session {
     fn acknowledge(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionError> {
         let type_url = response.type_url.clone();
         let nonce = response.nonce.clone();
-        let has_routes = type_url == RouteConfiguration::type_url();
-        if has_routes {
+        let names_clusters = type_url == RouteConfiguration::type_url() || type_url == Listener::type_url();
+        if names_clusters {
             self.send_delayed_ack()?;
+        }
+        if type_url == RouteConfiguration::type_url() {
             self.awaits_hosts = false;
             client.shared.awaited_hosts.got_response();
         }
@@ -183,7 +185,7 @@ impl Session {
             WireStatus { code: INVALID_ARGUMENT, message, ..WireStatus::default() }
         });
         let ack = DeltaDiscoveryRequest { type_url, response_nonce: nonce, error_detail, ..Default::default() };
-        if has_routes && rejected.is_empty() && *client.awaits_dns.borrow() {
+        if names_clusters && rejected.is_empty() && *client.awaits_dns.borrow() {
             self.delayed_ack = Some(ack);
             return Ok(());
         }

@@ -124,6 +124,21 @@ fn forward_proxy(base: Cluster) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_tcp_route_changes_when_its_new_cluster_has_resolved() {
+    let DnsFixture { mesh, name_server, one, .. } = &DnsFixture::strict(ZoneEntry::Addresses(vec![ONE], 60)).await;
+    let port = free_port();
+    mesh.state.put("tcp", &tcp_listener("tcp", port, &[("books", 1)]));
+    eventually("the listener", async || get(local(port), "/", &[]).await.is_ok()).await;
+    let queries = name_server.query_count();
+    name_server.set_entry("slow.example.com", ZoneEntry::NoResponse);
+    mesh.state.put("slow", &dns_cluster("slow", DiscoveryType::StrictDns, "slow.example.com", one.address.port()));
+    mesh.state.put("tcp", &tcp_listener("tcp", port, &[("slow", 1)]));
+    eventually("a lost query", async || name_server.query_count() > queries).await;
+    name_server.set_addresses("slow.example.com", &[TWO]);
+    eventually("the new cluster", async || get(local(port), "/", &[]).await.expect("served").app() == "two").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn routes_are_acknowledged_when_their_cluster_has_resolved() {
     let DnsFixture { mesh, name_server, .. } = &DnsFixture::strict(ZoneEntry::Addresses(vec![ONE], 60)).await;
     let route_acks =
