@@ -50,7 +50,9 @@ struct CliPair {
 impl CliPair {
     async fn start() -> Self {
         let etcdctl = env::var(ETCDCTL).unwrap_or_else(|_| "etcdctl".to_owned());
-        Self { etcd: Server::start().await, ours: Server::start().await, etcdctl }
+        // On a busy machine, a password hash of the default cost can outlast the timeout of a command.
+        let flags = ["--bcrypt-cost=4"];
+        Self { etcd: Server::start_with(&flags).await, ours: Server::start_with(&flags).await, etcdctl }
     }
 
     /// Whether this etcdctl is of version 3.5 or newer.
