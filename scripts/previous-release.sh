@@ -3,8 +3,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# Release 0.3.0.
-readonly commit=1c616ce3f5b61d3e89a9d9289f7039c9d43cc415
+# Until 0.4.0 is released, this is a commit since which no format or protocol has changed incompatibly.
+readonly commit=78ca97057eee9fe81528360025f0ea374003165d
 readonly directory=${MESHSTORE_CACHE:-$HOME/.cache/meshstore}/releases/$commit
 
 if [ ! -x "$directory/meshstore" ]; then
