@@ -88,7 +88,6 @@ test-all: ## Both tiers, and the suites on Kubernetes except conformance and sca
 	@for suite in $(KUBERNETES_SUITES); do $(MAKE) test-kubernetes SUITE=$$suite || exit; done
 
 test-slow: export MESHSTORE_SIM_SEEDS ?= 16
-test-slow: TEST_THREADS = $(shell echo $$((4 * $$(nproc))))
 test-slow: setup-test-all $(dashboard) ## The slow tier alone; SHARD=2/4 runs the second of four parts
 	$(nextest) --ignore-default-filter --filterset 'not default() or test(all_seeds_pass)' $(if $(SHARD),--partition hash:$(SHARD))
 
