@@ -190,6 +190,8 @@ async fn an_application_waits_for_a_server_that_is_slow_to_create_the_mesh() {
     host.run("mkdir credentials").await.unwrap();
     host.start("client", "meshstore run --service shop -- echo application started");
     host.printed("client", "waiting for the server").await;
+    // A server creates no mesh if that directory exists already.
+    host.run("rmdir credentials").await.unwrap();
     host.start("server", "meshstore server");
     host.printed("client", "application started").await;
 }
