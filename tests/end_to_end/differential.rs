@@ -34,7 +34,7 @@ use self::{
 };
 
 /// Operations in a quick run: three sequences, one of them with auth enabled.
-const OPERATIONS_QUICK: usize = 3_000;
+const OPERATIONS_QUICK: usize = 9_000;
 const OPERATIONS_LONG: usize = 180_000;
 /// Operations in a sequence. Each sequence has its own pair of servers.
 const SEQUENCE: usize = 3_000;
