@@ -225,6 +225,11 @@ pub fn workload_name(instance: &str) -> &str {
     generated.map_or(owner, |(workload, _)| workload)
 }
 
+/// Whether `name` refers to the xDS route `route`. As in Istio, that has the name of its match after a dot.
+pub fn is_route(name: &str, route: &str) -> bool {
+    route.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
 /// How traffic is labelled with an entry of a `VirtualService`. `source`: for example `VirtualService default/reviews`.
 pub fn route_label(source: &str, entry: impl std::fmt::Display) -> String {
     format!("{source} http[{entry}]")

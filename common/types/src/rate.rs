@@ -21,7 +21,7 @@ pub fn unix_micros(time: SystemTime) -> u64 {
 }
 
 /// The unit of a [`Rate`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Period {
     /// One second.
     Second,
@@ -60,7 +60,7 @@ impl Period {
 }
 
 /// How many tokens a bucket holds, and how fast it is refilled.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Rate {
     requests: u64,
     per: Period,
@@ -76,7 +76,17 @@ impl Rate {
 
     /// For messages, such as `10 per minute`.
     pub fn text(self) -> String {
-        format!("{} per {:?}", self.requests, self.per).to_lowercase()
+        format!("{} per {}", self.requests, self.period_name())
+    }
+
+    /// The tokens that a bucket gains in one period.
+    pub fn requests(self) -> u64 {
+        self.requests
+    }
+
+    /// The name of its period, as [`Period::parse`] reads it.
+    pub fn period_name(self) -> String {
+        format!("{:?}", self.per).to_lowercase()
     }
 
     /// The size of a bucket.

@@ -1,0 +1,135 @@
+//! What a route or a backend does with a request, besides its action.
+
+pub(crate) mod access;
+pub(crate) mod external_auth;
+pub(crate) mod traffic;
+
+use std::{sync::Arc, time::Duration};
+
+use crate::{
+    BasicAuth, BodyLimit, ClientCertificate, ClientLimits, Cors, Destination, ExternalAuth, Fault, Feature,
+    ForwardedHeaders, Fraction, HeaderChanges, Login, PathRewrite, Retry, SessionPersistence, Source, SourceRanges,
+};
+
+/// A setting with its author. A clone shares the setting.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Policy {
+    /// The field or annotation. It may be in another resource than the route.
+    pub source: Source,
+    /// The setting.
+    pub kind: Arc<PolicyKind>,
+}
+
+/// Each kind has one meaning, however an API spells it.
+///
+/// Header changes, mirrors, source ranges and external authorization add up. For the other kinds, the last policy in a list wins.
+/// The order of a list is not the order in which a proxy runs the policies.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum PolicyKind {
+    /// Changes the headers that the backend gets.
+    RequestHeaders(HeaderChanges),
+    /// Changes the headers that the client gets.
+    ResponseHeaders(HeaderChanges),
+    /// The name and value of a header for each response that lacks it, unless a policy removes it. A closed route adds it, too.
+    DefaultResponseHeader(&'static str, String),
+    /// The authority that the backend gets.
+    HostRewrite(String),
+    /// The path that the backend gets.
+    PathRewrite(PathRewrite),
+    /// The backend gets escaped and repeated slashes as the client has sent them, although routes match the normalized path.
+    KeepPathSpelling,
+    /// Replaces the beginning of a response's `Location`.
+    LocationRewrite {
+        /// The format of the beginning.
+        from: String,
+        /// The format of its replacement.
+        to: String,
+    },
+    /// The time for the whole request, with its retries. Zero means no limit, which is the default.
+    Timeout(Duration),
+    /// The time that a request may carry no data in either direction. Zero means no limit.
+    IdleTimeout(Duration),
+    /// Replaces the default retry policy of the mesh.
+    Retry(Retry),
+    /// Delays or aborts some requests.
+    Fault(Fault),
+    /// Sends a copy of a share of the requests to the destination, and discards its responses.
+    Mirror(Destination, Fraction),
+    /// Cross-origin resource sharing.
+    Cors(Cors),
+    /// Sends all requests of a client to one endpoint.
+    SessionPersistence(SessionPersistence),
+    /// Finds the client's address, and overwrites the headers that name it.
+    ForwardedHeaders(ForwardedHeaders),
+    /// Checks the certificate of the TLS handshake.
+    ClientCertificate(ClientCertificate),
+    /// Allows or denies clients by their addresses.
+    SourceRanges(SourceRanges),
+    /// Responds with status 413 to a longer request.
+    BodyLimit(BodyLimit),
+    /// Limits the requests of each client address.
+    ClientLimits(ClientLimits),
+    /// Requires a password.
+    BasicAuth(BasicAuth),
+    /// Requires a login at an OIDC provider.
+    Login(Login),
+    /// Asks a service whether to allow each request.
+    ExternalAuth(Box<ExternalAuth>),
+}
+
+impl Policy {
+    /// The policy that the field `source` sets.
+    pub fn new(source: Source, kind: PolicyKind) -> Self {
+        Self { source, kind: Arc::new(kind) }
+    }
+}
+
+impl PolicyKind {
+    /// The feature without which a client must not serve the route. `None` if a client that lacks the policy may skip it.
+    pub(crate) fn required_feature(&self) -> Option<Feature> {
+        match self {
+            Self::KeepPathSpelling
+            | Self::LocationRewrite { .. }
+            | Self::ForwardedHeaders(_)
+            | Self::ClientCertificate(_)
+            | Self::SourceRanges(_)
+            | Self::BodyLimit(BodyLimit::Bytes(_))
+            | Self::ClientLimits(_)
+            | Self::BasicAuth(_)
+            | Self::Login(_)
+            | Self::ExternalAuth(_)
+            | Self::Cors(Cors { sends_wildcard: true, .. }) => Some(Feature::RouteFilters),
+            Self::PathRewrite(_) => Some(Feature::PathRewrite),
+            Self::RequestHeaders(_)
+            | Self::ResponseHeaders(_)
+            | Self::DefaultResponseHeader(..)
+            | Self::HostRewrite(_)
+            | Self::Timeout(_)
+            | Self::IdleTimeout(_)
+            | Self::Retry(_)
+            | Self::Fault(_)
+            | Self::Mirror(..)
+            | Self::Cors(_)
+            | Self::SessionPersistence(_)
+            | Self::BodyLimit(BodyLimit::Unlimited) => None,
+        }
+    }
+
+    /// The cluster that the proxy calls for this policy.
+    pub fn destination(&self) -> Option<&Destination> {
+        match self {
+            Self::Mirror(destination, _) => Some(destination),
+            Self::ExternalAuth(auth) => Some(&auth.service),
+            _ => None,
+        }
+    }
+
+    /// A request has only one password and one set of claims. So it cannot pass two different password files or logins.
+    pub(crate) fn contradicts(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::BasicAuth(own), Self::BasicAuth(other)) => own.htpasswd != other.htpasswd,
+            (Self::Login(own), Self::Login(other)) => own != other,
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! What each xDS client can do. The compiler asks this table for a feature, and never for the kind of a client.
+
+/// The programs that get their configuration by xDS.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+pub enum Client {
+    /// `meshstore proxy`.
+    #[default]
+    #[display("the built-in proxy")]
+    BuiltIn,
+    /// An unmodified Envoy.
+    Envoy,
+    /// A gRPC library without a proxy. Its configuration is derived from the configuration of a built-in sidecar.
+    #[display("gRPC")]
+    Grpc,
+}
+
+/// Something that not all clients do. Each variant says what a client without the feature gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Filters that only one route has, such as its authentication. Otherwise the route is closed.
+    RouteFilters,
+    /// Rewrites of the path. Otherwise the route is closed, because a call would reach another method than the route means.
+    PathRewrite,
+    /// A cache for the responses of an authorization service. Otherwise each request is checked.
+    AuthorizationCache,
+    /// Our own filters for rate limits and API products. Otherwise Envoy's filters call the control plane.
+    LimitFilters,
+    /// Rate limits that only report. Otherwise such a limit is left out.
+    LimitDryRun,
+    /// A body limit that buffers nothing. Otherwise streams and upgrades skip the buffer.
+    StreamingBodyLimit,
+    /// Open connections follow changes of policies and certificates. Otherwise their duration is bounded.
+    ConnectionRechecks,
+    /// A slow client stalls no other client on a shared HTTP/2 connection. Otherwise each client gets its own pool.
+    StreamIsolation,
+    /// The proxy knows which peers may set the mesh's own headers. Otherwise header mutations remove forged values.
+    HeaderTrust,
+    /// TCP timeouts come from the cluster. Otherwise each listener gets a copy.
+    ClusterTcpSettings,
+    /// Single instances have names, also behind an east-west gateway. Otherwise only services and subsets do.
+    Instances,
+    /// A self-signed certificate for a host without a Secret. Otherwise the host has no filter chain.
+    SelfSignedCertificate,
+    /// The client needs no configuration to name spans or to report. Otherwise it sends access logs to the control plane.
+    OwnTelemetry,
+    /// One port takes both TLS and plaintext. Otherwise the port takes what callers with automatic mTLS send.
+    TlsDetection,
+    /// The client gets the redirected connections of a pod's ports. Otherwise it has only the ports that it subscribes to.
+    Capture,
+}
+
+impl Client {
+    /// Whether the compiler may rely on the feature.
+    ///
+    /// gRPC is listed with the built-in proxy wherever it needs none of Envoy's substitutes. The crate `proxyless` then makes a
+    /// server deny the calls that depend on a listener filter which gRPC lacks.
+    pub fn has(self, feature: Feature) -> bool {
+        use Client::{BuiltIn, Envoy, Grpc};
+        let clients: &[Self] = match feature {
+            Feature::RouteFilters | Feature::SelfSignedCertificate => &[BuiltIn],
+            Feature::PathRewrite | Feature::LimitDryRun | Feature::TlsDetection | Feature::Capture => &[BuiltIn, Envoy],
+            Feature::AuthorizationCache
+            | Feature::LimitFilters
+            | Feature::StreamingBodyLimit
+            | Feature::ConnectionRechecks
+            | Feature::StreamIsolation
+            | Feature::HeaderTrust
+            | Feature::ClusterTcpSettings
+            | Feature::Instances
+            | Feature::OwnTelemetry => &[BuiltIn, Grpc],
+        };
+        clients.contains(&self)
+    }
+}
