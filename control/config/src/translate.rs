@@ -1,0 +1,109 @@
+//! The front ends: they translate the routes of Istio, of the Gateway API and of Ingress to the [`model`].
+//!
+//! - A front end knows its own API. It knows no other API, and nothing of xDS.
+//! - A front end resolves references. What cannot be resolved becomes a [`Reason`], and closes what depends on it.
+//! - The compiler translates a resource for each port that serves it. Everything else asks a [`Translator`].
+
+mod common;
+pub(crate) mod gateway_api;
+pub(crate) mod ingress;
+pub(crate) mod istio;
+
+use std::{cmp::Reverse, sync::Arc};
+
+use model::{Hosts, Reason, ResourceName, Routes, Source};
+use resources::{
+    Id, Spec, StoredResource,
+    kinds::gateway_api::{AttachmentPoint, ConditionError, Route},
+};
+
+use crate::mesh::{Mesh, gateway_api::Resolver, ingress::IngressCache};
+pub(crate) use common::{basic_auth, with_return_url};
+
+/// Translates single resources of one configuration, independently of any proxy.
+///
+/// The Ingresses of a host depend on each other, and a translator merges them only once. So a caller with many resources uses one
+/// translator for all of them.
+pub(crate) struct Translator<'a> {
+    pub(crate) mesh: &'a Mesh,
+    pub(crate) ingresses: IngressCache<'a>,
+}
+
+impl<'a> Translator<'a> {
+    pub(crate) fn new(mesh: &'a Mesh) -> Self {
+        Self { mesh, ingresses: IngressCache::default() }
+    }
+
+    /// The routes of a resource, in the order of their precedence. They include the routes of its delegates. Most kinds have none.
+    pub(crate) fn routes_of(&self, stored: &'a StoredResource) -> Routes {
+        self.add_routes(stored, Routes::default())
+    }
+
+    /// As [`Self::routes_of`], into `routes`, which has a limit. A route of the Gateway API is translated for a Gateway, whatever its
+    /// parents are, because a sidecar gets fewer of its policies.
+    pub(crate) fn largest_routes_of(&self, stored: &'a StoredResource, mut routes: Routes) -> Routes {
+        let Some(route) = Route::of(stored) else { return self.add_routes(stored, routes) };
+        gateway_api::Translation::new(Resolver::of(self.mesh), route, AttachmentPoint::Gateway, Hosts::default())
+            .add(&mut routes);
+        routes
+    }
+
+    fn add_routes(&self, stored: &'a StoredResource, mut routes: Routes) -> Routes {
+        let resolver = Resolver::of(self.mesh);
+        if let Spec::VirtualService(service) = &stored.resource.spec {
+            let hosts = service.hosts.iter().map(|host| stored.fqdn(host)).collect();
+            let translation = istio::Translation { resolver, id: stored.id(), service, hosts, port: 0 };
+            translation.add_http(&mut routes);
+            translation.add_tcp(&mut routes);
+        } else if let Spec::Ingress(_) = &stored.resource.spec {
+            ingress::add_routes(resolver, &self.ingresses, stored, &mut routes);
+        } else if let Some(route) = Route::of(stored) {
+            let (attachment_point, hosts) = first_parent(resolver, route);
+            gateway_api::Translation::new(resolver, route, attachment_point, hosts).add(&mut routes);
+            routes.http.sort_by_key(|route| Reverse(route.matches.iter().map(gateway_api::Precedence::of).max()));
+        }
+        routes
+    }
+}
+
+/// Where the first parent that accepts a route serves it, and under which hosts. A route that no parent accepts has no hosts.
+fn first_parent(resolver: Resolver<'_>, route: Route<'_>) -> (AttachmentPoint, Hosts) {
+    let Some(parent) = route.parent_refs.iter().find(|parent| resolver.attach(route, parent).is_ok()) else {
+        return (AttachmentPoint::Gateway, Hosts::default());
+    };
+    let hosts = match parent.attachment_point() {
+        AttachmentPoint::Sidecar => {
+            let service = parent.target(&route.id.namespace).id();
+            service.iter().flat_map(|id| resolver.hosts(id)).map(|host| host.name).collect()
+        }
+        AttachmentPoint::Gateway if route.hostnames.is_empty() => ["*".to_owned()].into(),
+        AttachmentPoint::Gateway => route.hostnames.into(),
+    };
+    (parent.attachment_point(), hosts)
+}
+
+/// The name of a resource in the model.
+pub(crate) fn name_of(Id { kind, namespace, name }: &Id) -> ResourceName {
+    ResourceName {
+        api_version: kind.api_version(),
+        kind: kind.name(),
+        namespace: namespace.clone(),
+        name: name.clone(),
+    }
+}
+
+/// The source of a whole resource.
+pub(crate) fn source_of(id: &Id) -> Source {
+    Source { resource: Some(Arc::new(name_of(id))), field: String::new() }
+}
+
+/// Whether `source` is a field of the resource `id`.
+pub(crate) fn is_from(source: &Source, id: &Id) -> bool {
+    let resource = source.resource.as_ref();
+    resource.is_some_and(|own| own.kind == id.kind.name() && own.namespace == id.namespace && own.name == id.name)
+}
+
+/// Why the reference at `source` cannot be resolved.
+fn unresolved(source: Source, error: ConditionError) -> Reason {
+    Reason { code: error.reason, ..Reason::new(source, error.message) }
+}
