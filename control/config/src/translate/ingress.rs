@@ -1,0 +1,183 @@
+//! The front end for Ingress. It translates all Ingresses of a host together, because their paths are ordered among each other.
+//!
+//! This file has what Kubernetes specifies. [`nginx`] adds what ingress-nginx does with a request, and [`access`] adds which clients
+//! it lets in.
+
+pub(crate) mod access;
+mod nginx;
+
+use model::{
+    Action, Backend, Cause, Closed, Destination, HttpMatch, HttpRoute, PathMatch, Policy, PolicyKind, Reason, Routes,
+    Rule, Source, StringMatch, TcpMatch, TcpRoute,
+};
+use resources::StoredResource;
+
+use super::{source_of, unresolved};
+use crate::mesh::{
+    gateway_api::Resolver,
+    ingress::{Annotations, Class, Dialect, IngressCache, IngressHost, Location, PathKind, ServedIngress},
+};
+pub(crate) use nginx::{health_route, www_redirect};
+
+/// The routes of one host at one port.
+#[derive(Clone, Copy)]
+pub(crate) struct Translation<'a> {
+    pub(crate) resolver: Resolver<'a>,
+    pub(crate) host: &'a IngressHost<'a>,
+    /// The port as clients name it.
+    pub(crate) port: u16,
+    pub(crate) has_tls: bool,
+}
+
+/// Adds the routes of the paths that one Ingress has, or for which it is the canary.
+pub(super) fn add_routes<'a>(
+    resolver: Resolver<'a>,
+    cache: &IngressCache<'a>,
+    stored: &'a StoredResource,
+    routes: &mut Routes,
+) {
+    let Some(class) = Class::of_ingress(resolver.snapshot, stored) else { return };
+    for merged in class.serve(stored).into_iter().flat_map(|ingress| cache.hosts_of(class, ingress)) {
+        let translation = Translation { resolver, host: &merged.host, port: 0, has_tls: false };
+        for route in merged.locations_of(stored.id()).flat_map(|location| translation.location_routes(location)) {
+            routes.add_http(route);
+        }
+    }
+}
+
+impl Translation<'_> {
+    /// All routes of the host, in order.
+    pub(crate) fn routes(self) -> Vec<HttpRoute> {
+        let (locations, _) = self.host.locations();
+        let mut routes = if self.host.class.dialect == Dialect::Nginx {
+            self.nginx_routes(&locations)
+        } else {
+            locations.iter().flat_map(|location| self.location_routes(location)).collect()
+        };
+        // The conformance suite of Ingress expects a `Server` header.
+        let server =
+            Policy::new(Source::default(), PolicyKind::DefaultResponseHeader("server", "meshstore".to_owned()));
+        let headers: Vec<_> = [server].into_iter().chain(self.hsts()).collect();
+        for route in &mut routes {
+            route.policies.extend_from_slice(&headers);
+        }
+        routes
+    }
+
+    /// The route of TLS that the backend terminates. `None` if the gateway terminates the host's TLS, which it also does to respond
+    /// that a route is closed.
+    pub(crate) fn passthrough(self) -> Option<TcpRoute> {
+        let location = self.host.passthrough().filter(|location| self.access_policies(location).is_ok())?;
+        let server_names = vec![self.host.name.to_owned()];
+        Some(TcpRoute {
+            source: self.source(location.ingress, "ssl-passthrough"),
+            hosts: server_names.clone().into(),
+            matches: vec![TcpMatch { server_names, ..TcpMatch::default() }],
+            backends: vec![Backend::new(self.destination(&location).ok()?, 1)],
+        })
+    }
+
+    fn location_routes(self, location: &Location<'_>) -> Vec<HttpRoute> {
+        let mut route = self.route(location);
+        let mut routes = if self.host.class.dialect == Dialect::Nginx {
+            // nginx redirects before it checks access.
+            if let Some(redirect) = self.own_redirect(location, &route) {
+                return vec![redirect];
+            }
+            route.policies = self.traffic_policies(location);
+            self.with_canary(location, route)
+        } else {
+            vec![route]
+        };
+        match self.access_policies(location) {
+            Ok(policies) => routes.iter_mut().for_each(|route| route.policies.extend_from_slice(&policies)),
+            Err(reason) => routes.iter_mut().for_each(|route| route.close(Cause::Unenforceable, reason.clone())),
+        }
+        routes
+    }
+
+    /// The route that forwards a location's requests to its backend, without policies.
+    fn route(self, location: &Location<'_>) -> HttpRoute {
+        let id = location.ingress.stored.id();
+        let source = source_of(id).at(&location.field);
+        let closed =
+            |reason| Action::Closed(Closed { cause: Cause::InvalidReference(503), reason, revoked_hosts: Vec::new() });
+        HttpRoute {
+            name: format!("{}.{}.{}", id.namespace, id.name, location.service()),
+            rules: vec![Rule { source: source.clone(), name: location.service().to_owned() }],
+            ..self.host_route(source, path(location), self.destination(location).map_or_else(closed, Action::forward))
+        }
+    }
+
+    /// A route of the host that belongs to no rule.
+    fn host_route(self, source: Source, path: PathMatch, action: Action) -> HttpRoute {
+        // The wildcard of a virtual host matches several labels, but the wildcard of an Ingress matches only one.
+        let one_label = |suffix: &str| StringMatch::Regex(format!(r"(?i)[^.]+\.{}(:[0-9]+)?", regex::escape(suffix)));
+        let authority = self.host.name.strip_prefix("*.").map(one_label);
+        HttpRoute {
+            source,
+            hosts: [self.host.name.to_owned()].into(),
+            matches: vec![HttpMatch { authority, ..HttpMatch::of_path(path) }],
+            ..HttpRoute::new("default", action)
+        }
+    }
+
+    fn destination(self, location: &Location<'_>) -> Result<Destination, Reason> {
+        let id = location.ingress.stored.id();
+        let source = source_of(id).at(&location.field);
+        match self.resolver.ingress_destination(id, location.backend) {
+            Ok((host, port)) => Ok(Destination::new(source, host, port)),
+            Err(error) => Err(unresolved(source, error)),
+        }
+    }
+
+    /// The source of a setting: an annotation of the Ingress, or else the `ConfigMap` of its class, or else the compiler's default.
+    fn source(self, ingress: ServedIngress<'_>, setting: &str) -> Source {
+        match ingress.annotations.as_written(setting) {
+            Some(_) => source_of(ingress.stored.id()).at(Annotations::field(setting)),
+            None => self.class_source(),
+        }
+    }
+
+    fn class_source(self) -> Source {
+        self.host.class.parameters().map(|id| source_of(&id).at("data")).unwrap_or_default()
+    }
+
+    /// A policy for each kind that is present. Its source is the first of its settings that the Ingress has as an annotation.
+    fn policies<const N: usize>(
+        self,
+        ingress: ServedIngress<'_>,
+        kinds: [(&[&str], Option<PolicyKind>); N],
+    ) -> Vec<Policy> {
+        let source = |settings: &[&str]| {
+            let written = settings.iter().find(|name| ingress.annotations.as_written(name).is_some());
+            written.map_or_else(|| self.class_source(), |name| self.source(ingress, name))
+        };
+        kinds.into_iter().filter_map(|(settings, kind)| kind.map(|kind| Policy::new(source(settings), kind))).collect()
+    }
+}
+
+fn path(location: &Location<'_>) -> PathMatch {
+    let path = xds::escape_path(location.path).to_string();
+    match location.kind {
+        PathKind::Exact | PathKind::AddsSlash => PathMatch::Exact(path),
+        PathKind::Segments => PathMatch::Segments(path),
+        PathKind::Characters => PathMatch::Prefix(path),
+        PathKind::Default => PathMatch::Any,
+        PathKind::Regex if access::check_regex(location).is_ok() => PathMatch::Regex(location.regex()),
+        // The route is closed. It matches at least what the expression would, so that no open route gets those requests.
+        PathKind::Regex => {
+            let end = path.find(|c: char| !c.is_ascii_alphanumeric() && !"/-_".contains(c)).unwrap_or(path.len());
+            let end = if has_alternatives(&path) { 0 } else { end };
+            let is_optional = path[end..].starts_with(['?', '*', '{']);
+            PathMatch::Regex(format!("(?i){}.*", &path[..end.saturating_sub(is_optional.into()).min(256)]))
+        }
+    }
+}
+
+/// Whether a regular expression may have a `|` outside its groups.
+fn has_alternatives(expression: &str) -> bool {
+    expression.match_indices('|').map(|(index, _)| &expression[..index]).any(|before| {
+        before.contains('[') || before.contains("\\(") || before.matches('(').count() <= before.matches(')').count()
+    })
+}

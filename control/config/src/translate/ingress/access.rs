@@ -1,0 +1,269 @@
+//! Which clients the routes of an Ingress let in, by ingress-nginx's annotations, and the reasons for which a route is closed.
+
+use model::{
+    AuthProtocol, BodyLimit, ClientCertificate, ClientLimits, Destination, Endpoints, ExternalAuth, ForwardedHeaders,
+    HttpAuth, Policy, PolicyKind, Reason, Source, SourceRanges, Subrequest, bytes_of,
+};
+use resources::Id;
+use types::rate::{Period, Rate};
+
+use super::{Translation, nginx};
+use crate::{
+    mesh::{
+        gateway_api::Resolver,
+        ingress::{
+            Annotations, AuthUrl, Dialect, Finding, IngressHost, Location, PathKind, ServedIngress, snippet::Snippet,
+        },
+    },
+    translate::{basic_auth, source_of, unresolved, with_return_url},
+};
+
+/// A CA has no credentials, and cert-manager may add this path to an Ingress that asks for them.
+pub(super) const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
+const BODY_BYTES_MAX: u64 = 1 << 20;
+const CLIENT_LIMITS: [&str; 3] = ["limit-rps", "limit-rpm", "limit-connections"];
+const BURST_FACTOR: u64 = 5;
+/// What the settings of one Ingress may add to a route table, which all Ingresses of its class share.
+const INGRESS_BYTES_MAX: usize = 2 << 20;
+
+/// Each path has a copy of the settings, and so has each alias of its host.
+fn check_size(ServedIngress { spec, annotations, .. }: ServedIngress<'_>, policies: &[Policy]) -> Result<(), Finding> {
+    let texts = ["configuration-snippet", "server-snippet", "proxy-redirect-from", "proxy-redirect-to"]
+        .into_iter()
+        .filter_map(|name| annotations.text(name));
+    let bytes = policies.iter().map(|policy| bytes_of(&policy.kind)).chain(texts.map(str::len)).sum::<usize>();
+    let copies = spec.paths().count() * (1 + annotations.list("server-alias", "").len());
+    if bytes * copies <= INGRESS_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!("{copies} paths with {bytes} bytes of settings each exceed {INGRESS_BYTES_MAX} bytes");
+    Err(Finding::closing("spec.rules", message, "use fewer paths, aliases or users"))
+}
+
+/// Checks that a proxy can match and rewrite the path of a location. PCRE has more features than RE2.
+pub(super) fn check_regex(location: &Location<'_>) -> Result<(), Finding> {
+    let mut expressions =
+        [location.path.to_owned(), location.regex()].into_iter().filter(|_| location.kind == PathKind::Regex);
+    let Some(error) = expressions.find_map(|expression| types::full_match_regex(&expression).err()) else {
+        return Ok(());
+    };
+    let message = format!("the paths of this host are regular expressions, and this one is not valid in RE2: {error}");
+    Err(Finding::closing(
+        format!("{}.path", location.field),
+        message,
+        "replace a lookaround by a longer path of its own",
+    ))
+}
+
+impl Translation<'_> {
+    /// What closes a location, apart from its own annotations and from resources that are missing.
+    pub(crate) fn check(self, location: &Location<'_>) -> Result<(), Finding> {
+        let IngressHost { class, ingresses, name, .. } = self.host;
+        self.host.shared().closed_by.clone().map_or(Ok(()), Err)?;
+        let annotations = location.ingress.annotations;
+        let closing = |name, message| Err(Finding::closing(Annotations::field(name), message, ""));
+        if annotations.text("auth-type").is_some() && annotations.text("auth-secret").is_none() {
+            return closing("auth-type", "this needs the annotation auth-secret");
+        }
+        if annotations.text("auth-url").is_some_and(|url| AuthUrl::parse(url, name).is_none()) {
+            return closing("auth-url", "with a wildcard, $host would let the client choose the server");
+        }
+        if *name == "*" && self.host.shared().verifies_clients.is_some() {
+            return closing("auth-tls-secret", "client certificates need a rule with a host");
+        }
+        let has_guard = || {
+            ["auth-type", "auth-url", "auth-tls-secret"].iter().any(|name| annotations.text(name).is_some())
+                || !self.source_ranges(location.ingress).is_empty()
+                || location.ingress.has_authenticating_settings(class.snapshot)
+        };
+        if annotations.flag("ssl-passthrough", false) && has_guard() {
+            return closing(
+                "ssl-passthrough",
+                "authentication and source ranges do not apply to TLS that passes through",
+            );
+        }
+        let is_of_owner = ingresses
+            .first()
+            .is_some_and(|oldest| oldest.stored.id().namespace == location.ingress.stored.id().namespace);
+        if annotations.flag("ssl-passthrough", false) && !is_of_owner {
+            return closing(
+                "ssl-passthrough",
+                "this would take the whole host from an older Ingress of another namespace",
+            );
+        }
+        check_regex(location)
+    }
+
+    /// The policies that decide whether a request of a location reaches the backend, or why the location's routes are closed.
+    pub(super) fn access_policies(self, location: &Location<'_>) -> Result<Vec<Policy>, Reason> {
+        let ingress @ ServedIngress { stored, annotations, .. } = location.ingress;
+        let reason = |Finding { field, message, suggestion, .. }| Reason {
+            suggestion,
+            ..Reason::new(source_of(stored.id()).at(field), message)
+        };
+        let closing = annotations.findings().into_iter().find(|finding| finding.closes);
+        closing.map_or_else(|| self.check(location), Err).map_err(reason)?;
+        if self.host.class.dialect != Dialect::Nginx {
+            return Ok(Vec::new());
+        }
+        let body_limit = BodyLimit::new(annotations.bytes("proxy-body-size").unwrap_or(BODY_BYTES_MAX));
+        let mut policies = self.policies(
+            ingress,
+            [
+                (&[], Some(PolicyKind::ForwardedHeaders(forwarded_headers(annotations, self.port)))),
+                (&["enable-cors"], nginx::cors(annotations)),
+                (&["proxy-body-size"], Some(PolicyKind::BodyLimit(body_limit))),
+                (&CLIENT_LIMITS, client_limits(stored.id(), annotations).map(PolicyKind::ClientLimits)),
+            ],
+        );
+        policies.extend(self.source_ranges(ingress));
+        if !location.path.starts_with(ACME_CHALLENGES) {
+            let clients = client_validation(self.host).map_err(reason)?;
+            policies.extend(clients.map(|one| Policy::new(one.source, PolicyKind::ClientCertificate(one.certificate))));
+            policies.extend(self.basic_auth(ingress)?);
+            policies.extend(self.external_auth(ingress));
+        }
+        check_size(ingress, &policies).map_err(reason)?;
+        Ok(policies)
+    }
+
+    fn source_ranges(self, ingress: ServedIngress<'_>) -> Vec<Policy> {
+        let ranges = |name, denies| {
+            ingress.annotations.text(name)?;
+            let ranges = SourceRanges { ranges: ingress.annotations.list(name, ""), denies };
+            Some(Policy::new(self.source(ingress, name), PolicyKind::SourceRanges(ranges)))
+        };
+        let allowed = ranges("allowlist-source-range", false).or_else(|| ranges("whitelist-source-range", false));
+        let denied = ["denylist-source-range", "block-cidrs"].map(|name| ranges(name, true));
+        denied.into_iter().chain([allowed]).flatten().collect()
+    }
+
+    fn basic_auth(self, ingress: ServedIngress<'_>) -> Result<Option<Policy>, Reason> {
+        let snapshot = self.resolver.snapshot;
+        let Some(secret) = ingress.annotations.text("auth-type").and(ingress.secret(snapshot, "auth-secret")) else {
+            return Ok(None);
+        };
+        let source = source_of(ingress.stored.id()).at(Annotations::field("auth-secret"));
+        let secret = secret.map_err(|error| unresolved(source.clone(), error))?;
+        let auth = basic_auth(snapshot, &secret, ingress.annotations.text("auth-realm").unwrap_or_default(), &source)?;
+        Ok(Some(Policy::new(source, PolicyKind::BasicAuth(auth))))
+    }
+
+    fn external_auth(self, ingress: ServedIngress<'_>) -> Option<Policy> {
+        let annotations = ingress.annotations;
+        let url = AuthUrl::parse(annotations.text("auth-url")?, self.host.name)?;
+        let source = self.source(ingress, "auth-url");
+        let service = auth_service(self.resolver, &url, source.clone());
+        let redirect = annotations.format("auth-request-redirect");
+        let added = [
+            ("x-original-url", "%REQ(:scheme)%://%REQ(:authority)%%REQ(:path)%"),
+            ("x-original-uri", "%REQ(:path)%"),
+            ("x-original-method", "%REQ(:method)%"),
+            ("x-auth-request-redirect", redirect.as_deref().unwrap_or("%REQ(:path)%")),
+            ("x-sent-from", "nginx-ingress-controller"),
+        ];
+        let of_snippet = Snippet::parse(annotations.text("auth-snippet")).request;
+        let added = added.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).chain(of_snippet.set);
+        let method = annotations.text("auth-method").unwrap_or("GET").to_ascii_uppercase();
+        let http = HttpAuth {
+            path_prefix: String::new(),
+            subrequest: Some(Subrequest { method, authority: url.authority, target: url.target }),
+            added_headers: added.collect(),
+            headers_to_backend: Some(annotations.list("auth-response-headers", "")),
+            headers_to_allowed_client: vec!["set-cookie".to_owned()],
+            headers_to_denied_client: vec!["set-cookie".to_owned()],
+        };
+        let parameter = annotations.text("auth-signin-redirect-param").unwrap_or("rd");
+        let sign_in_url = annotations.format("auth-signin").map(|url| with_return_url(&url, parameter));
+        let auth = ExternalAuth {
+            withheld_headers: of_snippet.remove,
+            status_on_error: 500,
+            sign_in_url: sign_in_url.unwrap_or_default(),
+            ..ExternalAuth::new(service, AuthProtocol::Http(http.into()))
+        };
+        Some(Policy::new(source, PolicyKind::ExternalAuth(auth.into())))
+    }
+}
+
+/// The server of an `auth-url`. If a plain HTTP URL names a Service, the check has mutual TLS with that service's sidecar.
+pub(crate) fn auth_service(resolver: Resolver<'_>, url: &AuthUrl, source: Source) -> Destination {
+    let domain = &resolver.snapshot.domain;
+    let names = [url.host.clone(), format!("{}.{domain}", url.host), format!("{}.svc.{domain}", url.host)];
+    let host = names.iter().find_map(|name| resolver.registry.resolve(name, domain.namespace_of(name)?));
+    match host.filter(|host| !url.has_tls && host.ports.iter().any(|port| port.number == url.port)) {
+        Some(host) => Destination::new(source, &host.name, url.port),
+        None => Destination {
+            endpoints: Endpoints::Dns { has_tls: url.has_tls },
+            ..Destination::new(source, &url.host, url.port)
+        },
+    }
+}
+
+/// How a host checks the certificates of its clients.
+pub(crate) struct ClientValidation {
+    source: Source,
+    /// The Secret with the CAs, for the handshake.
+    pub(crate) secret: Id,
+    /// The policy of the host's routes.
+    pub(crate) certificate: ClientCertificate,
+}
+
+/// `None` if the host asks for no certificate.
+pub(crate) fn client_validation(host: &IngressHost<'_>) -> Result<Option<ClientValidation>, Finding> {
+    let snapshot = host.class.snapshot;
+    let Some(ingress) = host.shared().verifies_clients.map(|index| host.ingresses[index]) else { return Ok(None) };
+    let Some(secret) = ingress.secret(snapshot, "auth-tls-secret") else { return Ok(None) };
+    let mode = ingress.annotations.text("auth-tls-verify-client").unwrap_or("on").to_ascii_lowercase();
+    let closing = |message| Finding::closing(Annotations::field("auth-tls-secret"), message, "");
+    let secret = secret.map_err(|error| closing(error.message))?;
+    if snapshot.secret(&secret.namespace, &secret.name).is_none_or(|secret| secret.ca_certificates().is_none()) {
+        return Err(closing(format!("there is no {secret} with the key \"ca.crt\"")));
+    }
+    let annotations = ingress.annotations;
+    let certificate = ClientCertificate {
+        is_required: mode == "on",
+        is_unverified: mode == "optional_no_ca",
+        intermediates_max: annotations.parse("auth-tls-verify-depth").unwrap_or(1),
+        subject: annotations.parse("auth-tls-match-cn").unwrap_or_default(),
+        error_page: annotations.parse("auth-tls-error-page").unwrap_or_default(),
+        forwards_certificate: annotations.flag("auth-tls-pass-certificate-to-upstream", false),
+    };
+    let source = source_of(ingress.stored.id()).at(Annotations::field("auth-tls-secret"));
+    Ok(Some(ClientValidation { source, secret, certificate }))
+}
+
+fn forwarded_headers(annotations: Annotations<'_>, port: u16) -> ForwardedHeaders {
+    let is_on = |name| annotations.flag(name, false);
+    let trusts_proxy = is_on("use-forwarded-headers");
+    let reads_header = (trusts_proxy || is_on("enable-real-ip")) && !is_on("use-proxy-protocol");
+    let header = annotations.text("forwarded-for-header").unwrap_or("x-forwarded-for");
+    // Without ranges, the listener's number of trusted hops decides.
+    let listener_decides = trusts_proxy
+        && header.eq_ignore_ascii_case("x-forwarded-for")
+        && annotations.text("proxy-real-ip-cidr").is_none();
+    ForwardedHeaders {
+        port,
+        trusts_proxy,
+        keeps_hops: trusts_proxy && is_on("compute-full-forwarded-for"),
+        allows_underscores: is_on("enable-underscores-in-headers"),
+        real_ip_header: if reads_header && !listener_decides { header.to_ascii_lowercase() } else { String::new() },
+        // Without ranges the listener would decide, which prefers `X-Forwarded-For` to the PROXY protocol.
+        trusted_ranges: annotations
+            .list("proxy-real-ip-cidr", if is_on("use-proxy-protocol") { "0.0.0.0/0,::/0" } else { "" }),
+    }
+}
+
+fn client_limits(id: &Id, annotations: Annotations<'_>) -> Option<ClientLimits> {
+    let limits = CLIENT_LIMITS.map(|name| annotations.parse(name).unwrap_or(0_u32));
+    let [per_second, per_minute, concurrent_requests_max] = limits;
+    let burst_factor = annotations.parse("limit-burst-multiplier").unwrap_or(BURST_FACTOR);
+    // In nginx, the burst is what may follow the first request.
+    let rate = |requests: u32, per| Rate::new(requests.into(), per, u64::from(requests) * burst_factor + 1);
+    (limits != [0; 3]).then(|| ClientLimits {
+        id: format!("ingress/{}/{}", id.namespace, id.name),
+        rates: rate(per_second, Period::Second).into_iter().chain(rate(per_minute, Period::Minute)).collect(),
+        concurrent_requests_max,
+        exempt_ranges: ["limit-whitelist", "limit-allowlist"].map(|name| annotations.list(name, "")).concat(),
+        status: annotations.parse("limit-req-status-code").unwrap_or(503),
+    })
+}
