@@ -1,0 +1,142 @@
+//! Adds the policies of each `RouteSettings` to the routes that it targets.
+
+use std::cmp::Reverse;
+
+use model::{BodyLimit, Cause, HttpRoute, Login, Placement, Policy, PolicyKind, Reason, RouteSelector, Rule, Source};
+use resources::{
+    Id, Kind, MESH, StoredResource,
+    kinds::{
+        oidc::OidcClient,
+        route_settings::{RouteSettings, RouteTarget},
+        secret::{COOKIE_SECRET_BYTES_MIN, Secret},
+    },
+};
+
+use crate::{
+    mesh::{
+        Snapshot,
+        gateway_api::Resolver,
+        namespace_trust::{has_untrusted_gateways, is_from_untrusted_namespace},
+    },
+    translate::{
+        basic_auth,
+        gateway_api::{external_auth, session_persistence},
+        name_of, source_of, with_return_url,
+    },
+};
+
+/// One `RouteSettings`.
+#[derive(Clone, Copy)]
+pub(crate) struct Settings<'a> {
+    pub(crate) stored: &'a StoredResource,
+    pub(crate) spec: &'a RouteSettings,
+}
+
+/// Applies all settings that target a rule of the route. Settings that cannot be enforced close the route.
+pub(crate) fn apply(route: &mut HttpRoute, resolver: Resolver<'_>, at: Placement<'_>) {
+    for rule in route.rules.clone() {
+        for settings in targeting(resolver.snapshot, route, &rule) {
+            match settings.protections(resolver, at) {
+                Ok(protections) => protections.into_iter().for_each(|policy| route.attach(policy)),
+                Err(reason) => route.close(Cause::Unenforceable, reason),
+            }
+            settings.attach_traffic_policies(route, &rule);
+        }
+    }
+}
+
+/// The routes that a target of a `RouteSettings` in `namespace` means.
+pub(crate) fn selector<'a>(target: &'a RouteTarget, namespace: &str) -> RouteSelector<'a> {
+    RouteSelector::Reference(name_of(&target.id(namespace)), target.section_name.as_deref())
+}
+
+/// The settings of one rule. The settings that win come last: those with a `sectionName`, and of several the oldest.
+fn targeting<'a>(snapshot: &'a Snapshot, route: &HttpRoute, rule: &Rule) -> Vec<Settings<'a>> {
+    let Some(resource) = &rule.source.resource else { return Vec::new() };
+    let found = snapshot.all_in::<RouteSettings>(&resource.namespace).filter_map(|stored| {
+        let spec = stored.spec::<RouteSettings>()?;
+        let mut targets = spec.target_refs.iter().filter(|target| target.name == resource.name);
+        let target = targets.find(|target| selector(target, &resource.namespace).selects_rule(route, rule))?;
+        Some((target.section_name.is_some(), Settings { stored, spec }))
+    });
+    let mut found: Vec<_> = found.collect();
+    found.sort_by_key(|(has_section, settings)| (*has_section, Reverse(settings.stored.age())));
+    found.into_iter().map(|(_, settings)| settings).collect()
+}
+
+impl Settings<'_> {
+    /// The authentication and the body limit. A sidecar gets neither, because a caller could evade a check in its own sidecar.
+    pub(crate) fn protections(self, resolver: Resolver<'_>, at: Placement<'_>) -> Result<Vec<Policy>, Reason> {
+        let (id, spec, source) = (self.stored.id(), self.spec, self.source());
+        let mut policies = Vec::new();
+        if at.gateway == MESH {
+            return Ok(policies);
+        }
+        if spec.secret_names().next().is_some() && !self.may_share_secrets(resolver.snapshot, at) {
+            return Err(Reason::new(source, "a gateway in an untrusted namespace does not get the Secret"));
+        }
+        let mut add = |field, kind| policies.push(Policy::new(source.at(field), kind));
+        if let Some(bytes) = spec.max_request_body_bytes {
+            add("maxRequestBodyBytes", PolicyKind::BodyLimit(BodyLimit::new(bytes)));
+        }
+        if let Some(auth) = &spec.basic_auth {
+            let secret = Id::new(Kind::Secret, &id.namespace, &auth.secret_name);
+            let auth = basic_auth(resolver.snapshot, &secret, &auth.realm, &source.at("basicAuth.secretName"))?;
+            add("basicAuth", PolicyKind::BasicAuth(auth));
+        }
+        if let Some(client) = &spec.oidc {
+            add("oidc", PolicyKind::Login(self.login(resolver.snapshot, client, at)?));
+        }
+        if let Some(auth) = &spec.external_auth {
+            let mut auth = external_auth(resolver, id, auth, source.at("externalAuth.backendRef"))?;
+            if !spec.sign_in_url.is_empty() {
+                auth.sign_in_url = with_return_url(&spec.sign_in_url.replace('%', "%%"), "rd");
+            }
+            add("externalAuth", PolicyKind::ExternalAuth(auth.into()));
+        }
+        Ok(policies)
+    }
+
+    fn attach_traffic_policies(self, route: &mut HttpRoute, rule: &Rule) {
+        let source = self.source();
+        if let Some(timeout) = self.spec.idle_timeout {
+            route.attach(Policy::new(source.at("idleTimeout"), PolicyKind::IdleTimeout(timeout.0)));
+        }
+        if let Some((spec, resource)) = self.spec.session_persistence.as_ref().zip(rule.source.resource.as_ref()) {
+            route.attach(session_persistence(spec, &source, resource, &route.name));
+        }
+    }
+
+    /// Istio's Gateway selects proxies by their labels, which any user of Kubernetes can give to a pod.
+    fn may_share_secrets(self, snapshot: &Snapshot, Placement { gateway, namespace, .. }: Placement<'_>) -> bool {
+        self.stored.id().namespace == namespace
+            || gateway.split('/').next() == Some(namespace)
+            || !has_untrusted_gateways(snapshot, namespace)
+    }
+
+    fn login(self, snapshot: &Snapshot, client: &OidcClient, at: Placement<'_>) -> Result<Login, Reason> {
+        let id = Id::new(Kind::Secret, &self.stored.id().namespace, &client.secret_name);
+        let secret = snapshot.secret(&id.namespace, &id.name);
+        let cookie_secret = secret.and_then(Secret::cookie_secret).ok_or_else(|| {
+            let message =
+                format!("there is no {id} whose key \"cookie-secret\" has at least {COOKIE_SECRET_BYTES_MIN} bytes");
+            Reason::new(self.source().at("oidc.secretName"), message)
+        })?;
+        let client = client.registration(secret);
+        Ok(Login {
+            issuer: client.issuer,
+            client_id: client.client_id,
+            client_secret: client.client_secret,
+            scopes: client.scopes,
+            authorization_parameters: client.authorization_parameters,
+            ca_bundle: client.ca_bundle,
+            cookie_secret,
+            forwards_id_token: self.spec.forward_id_token,
+            is_untrusted: is_from_untrusted_namespace(snapshot, self.stored, at.namespace),
+        })
+    }
+
+    fn source(self) -> Source {
+        source_of(self.stored.id()).at("spec")
+    }
+}
