@@ -81,6 +81,8 @@ mod generated {
     /// Rate limits, quotas and API products.
     pub mod ratelimit {
         include!("gen/meshstore.ratelimit.v1.rs");
+        // The generated code of other packages names this package as `ratelimit::v1`.
+        pub(crate) use super::ratelimit as v1;
     }
     /// The cache of external authorization.
     pub mod authz {

@@ -103,7 +103,7 @@ pub use normalize::{
 pub use peer::{PeerLabels, Service, Workload};
 pub use proxy_headers::GatewayHeaders;
 pub use proxy_protocol::ProxyProtocol;
-pub use rate_limits::{LimitAttribute, RateLimits, bucket_key, is_route};
+pub use rate_limits::{LimitAttribute, RateLimits, bucket_key};
 pub use request::{DryRun, FilterRequest, LocalReply, forwarded_address};
 pub use retry::RetryPolicy;
 pub use route::{Route, RouteTable};

@@ -229,7 +229,7 @@ impl Limit {
     }
 
     fn charge(&self, input: RbacInput<'_>, call: Option<&ApiCall>, route: &str) -> Option<Charge> {
-        if !self.routes.is_empty() && !self.routes.iter().any(|name| is_route(name, route)) {
+        if !self.routes.is_empty() && !self.routes.iter().any(|name| types::names::is_route(name, route)) {
             return None;
         }
         let cost = self.cost(input).filter(|cost| *cost > 0)?;
@@ -242,11 +242,6 @@ impl Limit {
             enforcement: self.enforcement,
         })
     }
-}
-
-/// Whether `name` refers to the xDS route `route`. As in Istio, that has the name of its match after a dot.
-pub fn is_route(name: &str, route: &str) -> bool {
-    route.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 #[cfg(test)]

@@ -22,18 +22,17 @@ mod envoy_agent;
 mod envoy_hardening;
 mod ext_authz;
 pub(crate) mod gateway;
-mod gateway_api;
 mod gateway_trust;
 pub(crate) mod http_filters;
 mod inbound;
 #[cfg(test)]
 mod incremental;
-pub(crate) mod ingress;
 pub(crate) mod jwt;
 mod listener;
 pub(crate) mod names;
 mod on_demand;
 mod outbound;
+mod pipeline;
 mod pod;
 mod protocol_detection;
 mod proxy_headers;
@@ -44,7 +43,6 @@ mod rate_limits;
 pub(crate) mod remote;
 mod resource;
 mod resource_type;
-mod rollouts;
 pub(crate) mod routes;
 mod selection;
 mod standby;
@@ -77,6 +75,7 @@ use crate::{
         sidecars::{selector_labels, sidecar_of},
     },
     proxy::{NodeType, Pod, Proxy},
+    translate::istio::authorizer,
 };
 use gateway::Gateways;
 use outbound::HostRoutes;
@@ -351,7 +350,8 @@ impl CompiledMesh {
             .filter(|_| *node_type == NodeType::Sidecar)
             .map(|(_, sidecar)| sidecar);
         let proxy = &inbound::with_ingress(&pod::with_ports(self, proxy), sidecar);
-        let authorization = Authorization::of(self, namespace, labels, *node_type, proxy.is_envoy);
+        let authorization =
+            Authorization::of(self, namespace, labels, *node_type, proxy.client, |name| authorizer(self, name));
         let settings = AppliedSettings::of(&self.snapshot, namespace, labels);
         let (clusters, mut listeners, mut secrets) = match proxy.node_type {
             NodeType::Sidecar => {

@@ -22,6 +22,7 @@ use types::{ClusterDomain, Revision};
 use crate::{
     compile::{CompiledMesh, remote::imports},
     mesh::{Host, Peer, Port, east_west_gateway::host_port, export_of, registered_name},
+    translate::Translator,
 };
 use effects::{DescribedService, services_at};
 
@@ -199,7 +200,10 @@ impl MeshDescription {
         let Some(compiled) = self.compiled() else { return Vec::new() };
         let Some(host) = compiled.registry.first(host) else { return Vec::new() };
         let subject = DescribedService::new(&compiled, host);
-        let effects = compiled.snapshot.iter().filter_map(|stored| Some((stored, subject.effect_of(stored)?)));
+        let translator = Translator::new(&compiled);
+        let candidates = compiled.snapshot.iter().filter(|stored| routes::may_route_to(stored, &host.name));
+        let effects = candidates
+            .filter_map(|stored| Some((stored, subject.effect_of(stored, &routes::served(&translator, stored))?)));
         effects.map(|(stored, effect)| resource(stored, effect)).collect()
     }
 
@@ -218,7 +222,8 @@ impl MeshDescription {
                 Spec::DestinationRule(rule) => covers(&stored.fqdn(&rule.host), host),
                 _ => {
                     let service = DescribedService::new(&compiled, compiled.registry.first(host)?);
-                    service.effect_of(&Arc::new(stored)).is_some()
+                    let routes = routes::served(&Translator::new(&compiled), &stored);
+                    service.effect_of(&Arc::new(stored), &routes).is_some()
                 }
             })
         };
@@ -239,8 +244,11 @@ impl MeshDescription {
             // slow.
             let mut bound = services_at(&compiled, stored.id());
             let stored = bound.next().map_or(stored, |(service, _)| service);
-            let affected =
-                compiled.registry.all().find(|host| DescribedService::new(&compiled, host).effect_of(stored).is_some());
+            let routes = routes::served(&Translator::new(&compiled), stored);
+            let affected = compiled
+                .registry
+                .all()
+                .find(|host| DescribedService::new(&compiled, host).effect_of(stored, &routes).is_some());
             affected.map(|host| (host.namespace().to_owned(), host.service_name().to_owned()))
         };
         let describe = |stored: &Arc<StoredResource>| FoundResource {

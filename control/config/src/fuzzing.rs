@@ -113,14 +113,13 @@ pub fn proxy(node_type: NodeType) -> Proxy {
         },
         tcp_outbound: if is_sidecar { vec![outbound] } else { Vec::new() },
         on_demand: None,
-        is_envoy: false,
+        client: model::Client::BuiltIn,
         has_filter_chain: false,
         trusted_proxies: None,
         secrets_dir: None,
         retained_hosts: [].into(),
         uses_vhds: false,
         agent_cluster: None,
-        is_proxyless: false,
     }
 }
 

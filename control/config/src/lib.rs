@@ -12,6 +12,7 @@
 //! `describe`, `analyze`, `lookup` and `prune` serve the queries of the dashboard and the command line.
 
 mod analyze;
+mod attach;
 mod compile;
 mod describe;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -20,9 +21,11 @@ mod lookup;
 mod mesh;
 mod proxy;
 mod prune;
+pub mod quota;
 mod selection;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+mod translate;
 mod validate;
 mod wire;
 
@@ -49,6 +52,7 @@ pub use mesh::{
     probe_of, recording, referenced_objects, registration_entries_for,
     telemetry::TelemetrySettings,
 };
+pub use model::{Client, Feature};
 pub use proxy::{NodeType, Pod, Proxy};
 pub use prune::{Deletions, Pruner};
 pub use selection::{has_labels, is_namespaced};

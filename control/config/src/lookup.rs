@@ -164,7 +164,8 @@ impl CompiledMesh {
 
     /// `NAMESPACE/NAME` of the policies of which one has to allow a request to a proxy, if there is any.
     pub fn allow_policies_of(&self, proxy: &Proxy) -> Vec<String> {
-        Authorization::of(self, &proxy.namespace, &self.labels_of(proxy), proxy.node_type, false).allowing()
+        Authorization::of(self, &proxy.namespace, &self.labels_of(proxy), proxy.node_type, proxy.client, |_| None)
+            .allowing()
     }
 }
 
@@ -211,7 +212,7 @@ impl From<&Proxy> for ProxyProperties {
         Self {
             id: proxy.id.clone(),
             gateway: proxy.node_type == NodeType::Gateway,
-            envoy: proxy.is_envoy,
+            envoy: proxy.client == model::Client::Envoy,
             pod: proxy.pod.is_some(),
             namespace: proxy.namespace.clone(),
             service_account: proxy.service_account.clone(),
@@ -251,14 +252,13 @@ impl From<ProxyProperties> for Proxy {
             inbound: properties.inbound.into_iter().filter_map(inbound).collect(),
             tcp_outbound: properties.tcp_outbound.into_iter().filter_map(outbound).collect(),
             on_demand: None,
-            is_envoy: false,
+            client: model::Client::BuiltIn,
             has_filter_chain: false,
             trusted_proxies: None,
             secrets_dir: None,
             retained_hosts: [].into(),
             uses_vhds: false,
             agent_cluster: None,
-            is_proxyless: false,
         }
     }
 }

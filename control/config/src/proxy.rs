@@ -9,6 +9,7 @@ use std::{
     sync::Arc,
 };
 
+use model::Client;
 use proto::{
     envoy::config::core::v3::{Node, node::UserAgentVersionType},
     google::protobuf::{Struct, Value, value::Kind},
@@ -33,7 +34,6 @@ pub enum NodeType {
 
 /// The properties of a proxy that its configuration depends on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent capabilities")]
 pub struct Proxy {
     /// The ID of its xDS node.
     pub id: String,
@@ -56,8 +56,8 @@ pub struct Proxy {
     pub on_demand: Option<OnDemandState>,
     /// The hosts that its earlier listeners and routes may still use. It keeps their clusters and endpoints.
     pub retained_hosts: BTreeSet<String>,
-    /// Whether it is an Envoy, which does not send its own telemetry reports.
-    pub is_envoy: bool,
+    /// The program, which decides the features that its configuration may use.
+    pub client: Client,
     /// Whether it has Envoy's `filter_chain` filter, which older Envoys lack.
     pub(crate) has_filter_chain: bool,
     /// Whether it gets its outbound virtual hosts one by one, by VHDS. That needs delta xDS.
@@ -69,8 +69,6 @@ pub struct Proxy {
     pub secrets_dir: Option<String>,
     /// The network `ext_authz` cluster in an Envoy's bootstrap file: see [`crate::with_network_ext_authz`].
     pub agent_cluster: Option<String>,
-    /// Whether it is a gRPC library, which gets a translation of a sidecar's configuration.
-    pub is_proxyless: bool,
 }
 
 /// What the API server reports about a proxy's pod, besides its labels.
@@ -119,13 +117,12 @@ impl Proxy {
             tcp_outbound: Vec::new(),
             on_demand: None,
             retained_hosts: BTreeSet::new(),
-            is_envoy: false,
+            client: Client::BuiltIn,
             has_filter_chain: false,
             uses_vhds: false,
             trusted_proxies: None,
             secrets_dir: None,
             agent_cluster: None,
-            is_proxyless: false,
         }
     }
 
@@ -159,6 +156,15 @@ impl Proxy {
         };
         let text = |name| metadata.fields.get(name).and_then(as_string);
         let http_proxy_port = metadata.fields.get("HTTP_PROXY_PORT").map(as_port);
+        let is_grpc = text("GENERATOR") == Some("grpc") || node.user_agent_name.starts_with("gRPC");
+        let client = match (is_grpc, node.user_agent_name == "envoy") {
+            (false, false) => Client::BuiltIn,
+            (false, true) => Client::Envoy,
+            (true, false) if node_type == NodeType::Sidecar => Client::Grpc,
+            (true, _) => {
+                return Err(error("a gRPC node is neither a gateway nor an Envoy: its id must start with sidecar~"));
+            }
+        };
         let mut proxy = Self {
             id: node.id.clone(),
             node_type,
@@ -180,7 +186,7 @@ impl Proxy {
                     ..OnDemandState::new(preloaded_max)
                 }
             }),
-            is_envoy: node.user_agent_name == "envoy",
+            client,
             has_filter_chain: node
                 .extensions
                 .iter()
@@ -189,12 +195,8 @@ impl Proxy {
             trusted_proxies: trusted_proxies(metadata),
             agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),
-            is_proxyless: text("GENERATOR") == Some("grpc") || node.user_agent_name.starts_with("gRPC"),
         };
-        if proxy.is_proxyless {
-            if node_type != NodeType::Sidecar || proxy.is_envoy {
-                return Err(error("a gRPC node is neither a gateway nor an Envoy: its id must start with sidecar~"));
-            }
+        if client == Client::Grpc {
             proxy.set_grpc_listeners(BTreeSet::new(), &BTreeSet::new());
         }
         Ok(proxy)

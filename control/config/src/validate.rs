@@ -11,6 +11,7 @@ mod dependents;
 mod documentation;
 mod empty_subsets;
 mod export_conditions;
+mod gateway_api_status;
 mod mesh_wide_mtls;
 mod mtls_conflicts;
 mod proxyless;
@@ -27,6 +28,7 @@ use types::TrustDomain;
 use crate::{
     mesh::ingress::Class,
     mesh::{Mesh, Snapshot},
+    translate::Translator,
 };
 use references::{CheckTarget, References};
 
@@ -79,8 +81,8 @@ fn run_checks(
     let origins: BTreeMap<&Id, &Origin> = changed.iter().map(|parsed| (&parsed.resource.id, &parsed.origin)).collect();
     // The checks run on both configurations, because a mesh may already be broken: a change is rejected only for the
     // errors that it adds. Suggestions search the whole mesh, so only the run that users see computes them.
-    let earlier = References::default().check(before, trust_domain, targets);
-    let now = References::with_suggestions().check(after, trust_domain, targets);
+    let earlier = References::default().check(&Translator::new(before), trust_domain, targets);
+    let now = References::with_suggestions().check(&Translator::new(after), trust_domain, targets);
     // A field that was broken before stays the old error, even if its message now names another resource.
     let caused = |now: Vec<FieldError>, earlier: &[FieldError]| {
         let known: BTreeSet<_> = earlier.iter().map(|error| (&error.id, &error.field)).collect();

@@ -130,8 +130,7 @@ fn route(mut sidecar: Route, target: &str, builder: &mut TranslationBuilder<'_>)
         return Vec::new();
     }
     let forward = match sidecar.action {
-        // Without its rewrite, a call would run another method than the route means.
-        Some(Action::Route(action)) if action.prefix_rewrite.is_empty() && action.regex_rewrite.is_none() => action,
+        Some(Action::Route(action)) => action,
         _ => RouteAction::default(),
     };
     let route = Route {

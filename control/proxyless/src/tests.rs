@@ -50,7 +50,7 @@ fn subscribed(listener: &str) -> Translator {
 
 fn compile(translator: &Translator, resources: &str) -> ProxyConfig {
     let mut proxy = sidecar("echo");
-    proxy.is_proxyless = true;
+    proxy.client = config::Client::Grpc;
     translator.configure(&mut proxy);
     CompiledMesh::new(mesh(&format!("{MESH}{resources}")), &trust_domain(), None).for_proxy(&proxy, None)
 }

@@ -95,7 +95,7 @@ impl MemberState {
             )));
         }
         let routes = spec.route_names(limit.namespace);
-        if !routes.is_empty() && !routes.iter().any(|name| xds::is_route(name, value("route.name"))) {
+        if !routes.is_empty() && !routes.iter().any(|name| types::names::is_route(name, value("route.name"))) {
             return Ok(None);
         }
         let enforcement = spec.enforcement();

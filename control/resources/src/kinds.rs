@@ -76,6 +76,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::document::{Ignored, Unsupported};
 
+pub use check::ADDED_BYTES_MAX;
 pub use check::{FieldError, ResourceCheck, is_dns_label};
 pub(crate) use envoy_filter::replacements;
 pub use names::KindFilter;

@@ -82,18 +82,13 @@ pub struct SourceRanges {
     pub denies: bool,
 }
 /// Limits for each client address, in each proxy. 0 is no limit.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClientLimits {
     /// Routes with the same ID count together.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    #[prost(uint32, tag = "2")]
-    pub requests_per_second: u32,
-    #[prost(uint32, tag = "3")]
-    pub requests_per_minute: u32,
-    /// A burst may have this many times the requests of one period.
-    #[prost(uint32, tag = "4")]
-    pub burst_factor: u32,
+    #[prost(message, repeated, tag = "8")]
+    pub rates: ::prost::alloc::vec::Vec<super::super::ratelimit::v1::Rate>,
     #[prost(uint32, tag = "5")]
     pub concurrent_requests_max: u32,
     #[prost(string, repeated, tag = "6")]

@@ -13,11 +13,15 @@ use resources::{
     kinds::{
         api::{ApiClient, ApiKey, ApiOperation, ApiProduct},
         editor_grant::EditorGrant,
+        rate_limit::Rate,
     },
 };
 use types::names::{API_SHARDS, api_shard};
 
-use super::{CompiledMesh, Dependencies, EncodedResource, rate_limits::rate, wire::inline};
+use super::{
+    CompiledMesh, Dependencies, EncodedResource,
+    wire::{inline, rate},
+};
 use crate::mesh::Snapshot;
 
 /// What a gateway, or the control plane on behalf of an Envoy gateway, needs to authorize API requests.
@@ -87,8 +91,8 @@ fn product(snapshot: &Snapshot, stored: &StoredResource, spec: &ApiProduct) -> P
         query: credentials.query,
         cookie: credentials.cookie,
         jwt_claim: credentials.jwt_claim,
-        limit: spec.limit.as_ref().map(rate),
-        quota: spec.quota.as_ref().map(rate),
+        limit: spec.limit.as_ref().and_then(Rate::bucket).map(rate),
+        quota: spec.quota.as_ref().and_then(Rate::bucket).map(rate),
         dry_run: spec.dry_run,
         fail_open: spec.fail_open,
         fail_closed: spec.fail_closed,
@@ -119,8 +123,8 @@ fn shards<'a>(snapshot: &'a Snapshot, namespace: &str) -> impl Iterator<Item = (
             name: name.clone(),
             products: spec.products.clone(),
             suspended: spec.suspended,
-            limit: spec.limit.as_ref().map(rate),
-            quota: spec.quota.as_ref().map(rate),
+            limit: spec.limit.as_ref().and_then(Rate::bucket).map(rate),
+            quota: spec.quota.as_ref().and_then(Rate::bucket).map(rate),
         });
     }
     for stored in snapshot.all_in::<ApiKey>(namespace) {

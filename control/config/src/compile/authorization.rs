@@ -72,13 +72,14 @@ struct Rules {
 }
 
 impl Authorization {
-    /// `namespace` and `labels` are those of the workload.
+    /// `namespace` and `labels` are those of the workload. `authorizer` finds the provider of a `CUSTOM` policy by its name.
     pub(crate) fn of(
         compiled: &CompiledMesh,
         namespace: &str,
         labels: &BTreeMap<String, String>,
         node_type: NodeType,
-        is_envoy: bool,
+        client: model::Client,
+        authorizer: impl Fn(&str) -> Option<model::ExternalAuth>,
     ) -> Self {
         let snapshot = &compiled.snapshot;
         let policies = authorization_policies(snapshot, namespace, labels);
@@ -86,7 +87,7 @@ impl Authorization {
         let peers = snapshot.all::<ClusterPeer>().map(|(_, peer)| peer.trust_domain.clone());
         let peers = peers.chain(snapshot.mesh_config.external_trust_domains(&compiled.trust_domain));
         Self {
-            providers: Providers::new(&policies, snapshot, &compiled.registry, is_envoy),
+            providers: Providers::new(&policies, authorizer, client),
             policies,
             jwt: jwt::filter(snapshot, namespace, labels, node_type == NodeType::Gateway),
             federated: peers.filter(|peer| !trust_domains.contains(peer)).collect(),

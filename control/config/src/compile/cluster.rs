@@ -6,7 +6,9 @@ mod http;
 mod limits;
 pub(super) mod tcp;
 pub(super) mod transport;
+mod versions;
 
+use model::Feature;
 use proto::{
     envoy::{
         config::{
@@ -48,7 +50,6 @@ use super::{
     names::{self, outbound_cluster},
     proxy_protocol::send,
     remote::{partition_check, transports},
-    rollouts::RolloutVersion,
     wire::{any, duration, fields, from_ads, list, metadata, string_value, structure},
 };
 use crate::mesh::{
@@ -60,6 +61,7 @@ use crate::mesh::{
 use health_check::health_check;
 use http::Version;
 pub(super) use http::isolate_clients;
+pub(crate) use versions::RolloutVersion;
 
 /// The timeout for new connections. Source: Istio's `connectTimeout`.
 pub(super) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
@@ -120,7 +122,10 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
         }),
         ..with_pool(destination.name(), version, policy, &snapshot.mesh_config)
     };
-    if caller.is_envoy && caller.is_gateway && version.protocol().is_none_or(Protocol::is_http2) {
+    if !caller.client.has(Feature::StreamIsolation)
+        && caller.is_gateway
+        && version.protocol().is_none_or(Protocol::is_http2)
+    {
         isolate_clients(&mut cluster);
     }
     set_dns_records(&mut cluster, destination);
@@ -159,7 +164,7 @@ fn set_dns_records(cluster: &mut Cluster, destination: &Destination<'_>) {
 
 /// The names that resolve without an endpoint, and their addresses. Envoy has no DNS proxy, and would drain the cluster's connections for each new name.
 fn instance_names(Destination { host, port, caller, snapshot, .. }: &Destination<'_>) -> Vec<(&'static str, Value)> {
-    if caller.is_envoy {
+    if !caller.client.has(Feature::Instances) {
         return Vec::new();
     }
     let instances = named_instances(snapshot, host);

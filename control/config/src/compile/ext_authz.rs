@@ -1,4 +1,4 @@
-//! Compiles policies with the action `CUSTOM` to `ext_authz` filters.
+//! Encodes external authorization as `ext_authz` filters, and limits those to the requests of policies with the action `CUSTOM`.
 //!
 //! - As in Istio, RBAC shadow rules set dynamic metadata for what they match, and that enables the `ext_authz` filter.
 //! - If the provider is unavailable, or policies name several, everything that their rules match is denied.
@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use model::{AuthBody, AuthCache, AuthProtocol, Client, ExternalAuth, Feature, HttpAuth};
 use proto::{
     authz::CachingExtAuthz,
     envoy::{
@@ -35,24 +36,14 @@ use proto::{
         },
     },
     google::protobuf::Any,
-    route,
-};
-use resources::{
-    GoDuration, Id,
-    kinds::config_map::{ExtAuthzCache, ExtAuthzHttpProvider, ExtAuthzProvider, ExtAuthzService, RequestBody},
-    kinds::{
-        config_map::ExtAuthzGrpcProvider,
-        gateway_api::{AttachmentPoint, AuthProtocol, ConditionError, ExternalAuth},
-    },
 };
 use types::names::EXT_AUTHZ_PREFIX;
 
 use super::{
-    names::outbound_cluster,
-    routes::{RouteContext, destination_cluster},
+    names::cluster_of,
     wire::{any, duration, prefix_matcher},
 };
-use crate::mesh::{ServiceRegistry, Snapshot, gateway_api::Resolver, policies::AppliedPolicy, provider_host};
+use crate::mesh::policies::AppliedPolicy;
 
 pub(super) const HTTP: &str = "envoy.filters.http.ext_authz";
 pub(super) const NETWORK: &str = "envoy.filters.network.ext_authz";
@@ -63,9 +54,6 @@ const DENY_SUFFIX: &str = "-deny-due-to-bad-CUSTOM-action";
 /// As [`EXT_AUTHZ_PREFIX`], for dry-run policies.
 const DRY_RUN_SHADOW_PREFIX: &str = "istio_ext_authz_dry_run_";
 
-/// The timeout of a route's own check. Source: nginx's `proxy_read_timeout`.
-pub(super) const ROUTE_CHECK_TIMEOUT: GoDuration = GoDuration(std::time::Duration::from_mins(1));
-
 /// The providers that policies name. `None`: the provider or its service does not exist.
 pub(super) struct Providers(BTreeMap<String, Option<Provider>>);
 
@@ -75,7 +63,7 @@ struct Provider {
     /// `None` for an HTTP provider, which checks only requests.
     tcp: Option<NetworkExtAuthz>,
     /// `None` if the proxy does not cache its responses.
-    cache: Option<ExtAuthzCache>,
+    cache: Option<AuthCache>,
 }
 
 /// The rules of all policies that name one provider.
@@ -95,15 +83,18 @@ pub(super) struct GatedProvider<'a> {
 }
 
 impl Providers {
+    /// `authorizer` finds a provider by its name.
     pub(super) fn new(
         policies: &[AppliedPolicy],
-        snapshot: &Snapshot,
-        registry: &ServiceRegistry,
-        is_envoy: bool,
+        authorizer: impl Fn(&str) -> Option<ExternalAuth>,
+        client: Client,
     ) -> Self {
         let find = |name: &str| {
-            let known = snapshot.mesh_config.extension_providers.iter().find(|provider| provider.name == name)?;
-            Provider::new(known.authorizer()?, registry, is_envoy)
+            authorizer(name).map(|auth| Provider {
+                http: http_filter(&auth),
+                tcp: network_filter(&auth),
+                cache: auth.cache.filter(|_| client.has(Feature::AuthorizationCache)),
+            })
         };
         let names = policies.iter().filter_map(|applied| applied.policy().provider.as_ref());
         Self(names.map(|provider| (provider.name.clone(), find(&provider.name))).collect())
@@ -152,13 +143,13 @@ impl GatedProvider<'_> {
             ..self.provider.http.clone()
         });
         let Some(cache) = &self.provider.cache else { return plain };
-        let millis = |GoDuration(duration)| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
+        let millis = |duration: std::time::Duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
         any(&CachingExtAuthz {
             ext_authz: plain.value.into(),
-            ttl_millis: cache.ttl.map_or(0, millis),
-            stale_if_error_millis: cache.stale_if_error.map_or(0, millis),
-            max_uses: cache.max_uses,
-            ignore_path: cache.ignore_path,
+            ttl_millis: millis(cache.ttl),
+            stale_if_error_millis: millis(cache.stale_if_error),
+            max_uses: cache.uses_max,
+            ignore_path: cache.ignores_path,
         })
     }
 
@@ -188,122 +179,62 @@ impl GatedProvider<'_> {
     }
 }
 
-impl Provider {
-    /// `None` if the mesh does not have its service.
-    fn new(authorizer: ExtAuthzProvider<'_>, registry: &ServiceRegistry, is_envoy: bool) -> Option<Self> {
-        let service = authorizer.service();
-        let host = provider_host(service.name, registry)?;
-        let port = host.ports.iter().find(|port| u32::from(port.number) == service.port)?;
-        Some(Self::at(authorizer, &host.name, outbound_cluster(port.number, "", &host.name), is_envoy))
-    }
-
-    fn at(authorizer: ExtAuthzProvider<'_>, host: &str, cluster: String, is_envoy: bool) -> Self {
-        let service = authorizer.service();
-        let (fail_open, clear_route_cache, body) = match authorizer {
-            ExtAuthzProvider::Http(http) => {
-                (http.fail_open, http.clear_route_cache, &http.include_request_body_in_check)
-            }
-            ExtAuthzProvider::Grpc(grpc) => {
-                (grpc.fail_open, grpc.clear_route_cache, &grpc.include_request_body_in_check)
-            }
-        };
-        let common = ExtAuthz {
-            transport_api_version: ApiVersion::V3.into(),
-            failure_mode_allow: fail_open,
-            clear_route_cache,
-            status_on_error: Some(HttpStatus { code: service.status_on_error().into() }),
-            with_request_body: body.as_ref().map(buffer),
-            ..ExtAuthz::default()
-        };
-        let cache = authorizer.cache().filter(|_| !is_envoy).cloned();
-        match authorizer {
-            ExtAuthzProvider::Http(http) => {
-                let upstream = Services::HttpService(http_service(http, &service, host, cluster));
-                let allowed_headers = headers(http.request_headers());
-                Self { http: ExtAuthz { services: Some(upstream), allowed_headers, ..common }, tcp: None, cache }
-            }
-            ExtAuthzProvider::Grpc(_) => {
-                let target = EnvoyGrpc { cluster_name: cluster, authority: host.to_owned(), ..EnvoyGrpc::default() };
-                let upstream = GrpcService {
-                    target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
-                    timeout: Some(duration(service.timeout())),
-                    ..GrpcService::default()
-                };
-                let tcp = NetworkExtAuthz {
-                    stat_prefix: "tcp.".to_owned(),
-                    transport_api_version: ApiVersion::V3.into(),
-                    failure_mode_allow: fail_open,
-                    grpc_service: Some(upstream.clone()),
-                    ..NetworkExtAuthz::default()
-                };
-                Self {
-                    http: ExtAuthz { services: Some(Services::GrpcService(upstream)), ..common },
-                    tcp: Some(tcp),
-                    cache,
-                }
-            }
-        }
+/// The filter that checks every request.
+pub(super) fn http_filter(auth: &ExternalAuth) -> ExtAuthz {
+    ExtAuthz {
+        services: Some(match &auth.protocol {
+            AuthProtocol::Http(http) => Services::HttpService(http_service(auth, http)),
+            AuthProtocol::Grpc => Services::GrpcService(grpc_service(auth)),
+        }),
+        transport_api_version: ApiVersion::V3.into(),
+        failure_mode_allow: auth.fails_open,
+        clear_route_cache: auth.reroutes,
+        status_on_error: Some(HttpStatus { code: auth.status_on_error.into() }),
+        with_request_body: auth.body.map(buffer),
+        allowed_headers: headers(&auth.sent_headers),
+        disallowed_headers: headers(&auth.withheld_headers),
+        ..ExtAuthz::default()
     }
 }
 
-/// The `ExternalAuth` of the resource `id`, as a filter of a route.
-pub(super) fn for_route(
-    resolver: Resolver<'_>,
-    id: &Id,
-    auth: &ExternalAuth,
-) -> Result<route::ExternalAuth, ConditionError> {
-    let destination = resolver.destination(id, &auth.backend(&id.namespace), AttachmentPoint::Gateway)?;
-    let cluster =
-        destination_cluster(Some(&destination), RouteContext::translated(resolver, id, AttachmentPoint::Gateway, 0));
-    let mut filter = if auth.protocol == AuthProtocol::Http {
-        let provider = ExtAuthzHttpProvider {
-            path_prefix: auth.http.path.clone(),
-            include_request_headers_in_check: auth.http.allowed_headers.clone(),
-            headers_to_upstream_on_allow: auth.http.allowed_response_headers.clone(),
-            timeout: Some(ROUTE_CHECK_TIMEOUT),
-            ..Default::default()
-        };
-        http_filter(&provider, &destination.host, cluster)
-    } else {
-        let provider = ExtAuthzGrpcProvider { timeout: Some(ROUTE_CHECK_TIMEOUT), ..Default::default() };
-        let filter = Provider::at(ExtAuthzProvider::Grpc(&provider), &destination.host, cluster, false).http;
-        ExtAuthz { allowed_headers: headers(&auth.grpc.allowed_headers), ..filter }
-    };
-    let max_request_bytes = auth.forward_body.max_size;
-    filter.with_request_body =
-        (max_request_bytes > 0).then(|| BufferSettings { max_request_bytes, ..Default::default() });
-    let copies_all_headers = auth.http.allowed_response_headers.is_empty();
-    Ok(route::ExternalAuth { ext_authz: any(&filter).value.into(), copies_all_headers, ..Default::default() })
+fn network_filter(auth: &ExternalAuth) -> Option<NetworkExtAuthz> {
+    (auth.protocol == AuthProtocol::Grpc).then(|| NetworkExtAuthz {
+        stat_prefix: "tcp.".to_owned(),
+        transport_api_version: ApiVersion::V3.into(),
+        failure_mode_allow: auth.fails_open,
+        grpc_service: Some(grpc_service(auth)),
+        ..NetworkExtAuthz::default()
+    })
 }
 
-/// The filter that calls an HTTP service with these settings, whatever service they name.
-pub(super) fn http_filter(provider: &ExtAuthzHttpProvider, host: &str, cluster: String) -> ExtAuthz {
-    Provider::at(ExtAuthzProvider::Http(provider), host, cluster, false).http
+fn grpc_service(ExternalAuth { service, timeout, .. }: &ExternalAuth) -> GrpcService {
+    let target =
+        EnvoyGrpc { cluster_name: cluster_of(service), authority: service.host.clone(), ..EnvoyGrpc::default() };
+    GrpcService {
+        target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
+        timeout: Some(duration(*timeout)),
+        ..GrpcService::default()
+    }
 }
 
-fn http_service(
-    http: &ExtAuthzHttpProvider,
-    service: &ExtAuthzService<'_>,
-    host: &str,
-    cluster: String,
-) -> HttpService {
-    let added = http.include_additional_headers_in_check.iter().map(|(name, value)| HeaderValue {
+fn http_service(ExternalAuth { service, timeout, .. }: &ExternalAuth, http: &HttpAuth) -> HttpService {
+    let added = http.added_headers.iter().map(|(name, value)| HeaderValue {
         key: name.clone(),
         value: value.clone(),
         ..HeaderValue::default()
     });
     let request = AuthorizationRequest { headers_to_add: added.collect(), ..AuthorizationRequest::default() };
     let response = AuthorizationResponse {
-        allowed_upstream_headers: headers(&http.headers_to_upstream_on_allow),
-        allowed_client_headers: headers(&http.headers_to_downstream_on_deny),
-        allowed_client_headers_on_success: headers(&http.headers_to_downstream_on_allow),
+        allowed_upstream_headers: http.headers_to_backend.as_deref().and_then(headers),
+        allowed_client_headers: headers(&http.headers_to_denied_client),
+        allowed_client_headers_on_success: headers(&http.headers_to_allowed_client),
         ..AuthorizationResponse::default()
     };
     HttpService {
         server_uri: Some(HttpUri {
-            uri: format!("http://{host}"),
-            timeout: Some(duration(service.timeout())),
-            http_upstream_type: Some(HttpUpstreamType::Cluster(cluster)),
+            uri: format!("http://{}", service.host),
+            timeout: Some(duration(*timeout)),
+            http_upstream_type: Some(HttpUpstreamType::Cluster(cluster_of(service))),
         }),
         path_prefix: http.path_prefix.clone(),
         authorization_request: (!request.headers_to_add.is_empty()).then_some(request),
@@ -312,11 +243,11 @@ fn http_service(
     }
 }
 
-fn buffer(body: &RequestBody) -> BufferSettings {
+fn buffer(body: AuthBody) -> BufferSettings {
     BufferSettings {
-        max_request_bytes: body.max_request_bytes,
-        allow_partial_message: body.allow_partial_message,
-        pack_as_bytes: body.pack_as_bytes,
+        max_request_bytes: body.bytes_max,
+        allow_partial_message: body.allows_partial,
+        pack_as_bytes: body.is_raw,
     }
 }
 

@@ -19,6 +19,7 @@ use std::{
     sync::Arc,
 };
 
+use model::{Feature, HttpMatch, HttpRoute};
 use prost::Message;
 use proto::envoy::{
     config::{
@@ -43,7 +44,8 @@ use super::{
     Authorization, CompiledMesh, EncodedResource,
     listener::{self, ListenerClass, Routes},
     names,
-    routes::{RouteContext, WeightedClusters, http_routes, is_catch_all, tcp_clusters},
+    pipeline::Pipeline,
+    routes::WeightedClusters,
 };
 use crate::{
     mesh::{
@@ -54,7 +56,7 @@ use crate::{
     proxy::Proxy,
 };
 pub(super) use encoder::GatewayRoutes;
-use encoder::{CompiledRoutes, EncodedRoutes, Encoder, Rank, Section, SectionRoutes, merged_hosts};
+use encoder::{EncodedRoutes, Encoder, Rank, Section, SectionRoutes, merged_hosts};
 use ingress::IngressPort;
 
 /// The servers of one port, those of the oldest gateway first.
@@ -108,6 +110,10 @@ impl<'a> Gateways<'a> {
         let ports = self.ports();
         let tables = ports.iter().flat_map(|(port, servers, declared)| port.route_tables(servers, declared, &encoder));
         (tables.collect(), encoder.finish())
+    }
+
+    fn pipeline(self) -> Pipeline<'a> {
+        Pipeline { mesh: self.compiled, proxy: self.proxy }
     }
 
     /// The clusters that only this gateway has.
@@ -237,6 +243,11 @@ impl GatewayPort<'_> {
             || self.ingress.is_some_and(|ingress| ingress.has_tls)
     }
 
+    /// Attaches policies to the routes of the Gateway API or of Ingresses. Their gateway is always in the namespace of its proxy.
+    fn attach(self, routes: Vec<HttpRoute>) -> Vec<HttpRoute> {
+        self.gateways.pipeline().attach(routes, &format!("{}/*", self.gateways.proxy.namespace), self.number)
+    }
+
     fn address(self) -> IpAddr {
         self.bind.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
     }
@@ -249,7 +260,10 @@ impl GatewayPort<'_> {
     ) -> Option<Listener> {
         if self.has_tls(servers, declared) {
             let mut chains = tls::chains(self, servers, declared, authorization);
-            for chain in chains.iter_mut().filter(|chain| self.gateways.proxy.is_envoy && verifies_clients(chain)) {
+            for chain in chains
+                .iter_mut()
+                .filter(|chain| !self.gateways.proxy.client.has(Feature::ConnectionRechecks) && verifies_clients(chain))
+            {
                 chain.filters.iter_mut().for_each(listener::set_max_connection_duration);
             }
             return (!chains.is_empty()).then(|| listener::by_sni(self.address(), self.port, chains));
@@ -283,8 +297,6 @@ impl GatewayPort<'_> {
 
     fn tcp_filters(self, clusters: WeightedClusters, authorization: &Authorization) -> Vec<Filter> {
         let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Tcp);
-        let clusters =
-            super::rollouts::split_clusters(clusters, self.gateways.compiled, &self.gateways.proxy.namespace);
         authorization.tcp(&[self.port], Protocol::Tcp).into_iter().chain([listener::tcp(&stats, clusters)]).collect()
     }
 
@@ -331,19 +343,6 @@ impl GatewayPort<'_> {
         format!("{}.{owner}", names::gateway_routes(self.bind, self.port).replacen("http", "https", 1))
     }
 
-    fn context<'b>(&'b self, gateway: &'b str, service: &'b BoundVirtualService<'_>) -> RouteContext<'b> {
-        let Gateways { compiled, proxy } = self.gateways;
-        RouteContext {
-            snapshot: &compiled.snapshot,
-            registry: &compiled.registry,
-            service: service.stored.id(),
-            gateway,
-            port: self.number,
-            namespace: &proxy.namespace,
-            labels: &proxy.labels,
-        }
-    }
-
     /// `redirects` says whether a host redirects plaintext requests to HTTPS.
     fn table(
         self,
@@ -385,23 +384,22 @@ impl GatewayPort<'_> {
             let service = bind_if_exported(&compiled.snapshot, stored, &name, &proxy.namespace)?;
             let hosts = Some(common_hosts(servers, gateway, &service)).filter(|hosts| !hosts.is_empty())?;
             let scope = self.gateways.export_scope(&service);
-            let ranked = |route| (Rank::VirtualService { is_catch_all: is_catch_all(&route), scope }, route);
-            let routes: Vec<_> =
-                http_routes(&service.spec.http, self.context(&name, &service)).into_iter().map(ranked).collect();
-            // A host without routes would shadow the routes of a wildcard.
-            (!routes.is_empty())
-                .then(|| CompiledRoutes { hosts: hosts.into_iter().map(str::to_owned).collect(), routes })
+            let rank = |matched: &HttpMatch| Rank::VirtualService { is_catch_all: matched.is_catch_all(), scope };
+            let hosts = hosts.into_iter().map(str::to_owned).collect();
+            let routes = self.gateways.pipeline().http_routes(&service, hosts, &name, self.number);
+            Some(routes.into_iter().flat_map(|route| route.ranked(rank)).collect())
         })
     }
 
     fn tcp_clusters(self, gateway: &Id, server: &Server) -> Option<WeightedClusters> {
         let name = format!("{}/{}", gateway.namespace, gateway.name);
         self.gateways.virtual_services(&name).iter().find_map(|service| {
-            let owner = &service.stored.id().namespace;
-            let mut hosts = server.hosts.iter().filter_map(|host| allowed_host(host, &gateway.namespace, owner));
-            let matches_host =
-                hosts.any(|served| service.hosts.iter().any(|host| intersection(host, served).is_some()));
-            matches_host.then(|| tcp_clusters(&service.spec.tcp, self.context(&name, service))).flatten()
+            let hosts =
+                Some(common_hosts(&vec![(gateway, server)], gateway, service)).filter(|hosts| !hosts.is_empty())?;
+            let pipeline = self.gateways.pipeline();
+            let routes =
+                pipeline.tcp_routes(service, hosts.into_iter().map(str::to_owned).collect(), &name, self.number);
+            Some(pipeline.encode_tcp(routes.into_iter().find(|route| !route.is_tls())?.backends))
         })
     }
 }

@@ -6,6 +6,7 @@
 //! - Our proxy reads this from its listener's metadata. An Envoy gets header mutations with CEL expressions. Those for the client's address
 //!   are in its listener, which drains when the gateways change. So it gets them only where something depends on them.
 
+use model::Feature;
 use proto::envoy::{
     config::{
         common::mutation_rules::v3::{HeaderMutation, header_mutation::Action},
@@ -62,9 +63,11 @@ pub(super) fn apply(
     let hops = settings.trusted_proxies_of_sidecar();
     if hops > 0 {
         // Without `use_remote_address`, Envoy always trusts its peer, and counts only the proxies before that.
-        edit_managers(listeners, |manager| manager.xff_num_trusted_hops = hops - u32::from(proxy.is_envoy));
+        edit_managers(listeners, |manager| {
+            manager.xff_num_trusted_hops = hops - u32::from(!proxy.client.has(Feature::HeaderTrust))
+        });
     }
-    if proxy.is_envoy {
+    if !proxy.client.has(Feature::HeaderTrust) {
         if hops == 0 && reads_client_address(snapshot, proxy) {
             let last_entry = r"re.extract(request.headers['x-forwarded-for'], '([^, ]*)$', r'\1')";
             let actions = [remove(CLIENT_ADDRESS), add(CLIENT_ADDRESS, of_gateway("x-forwarded-for", last_entry))];

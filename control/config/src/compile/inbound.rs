@@ -2,11 +2,11 @@
 
 use std::net::Ipv4Addr;
 
+use model::Feature;
 use proto::envoy::config::{cluster::v3::Cluster, listener::v3::Listener};
 use resources::{
     Protocol,
     kinds::{
-        config_map::MeshConfig,
         peer_authentication::MutualTlsMode,
         sidecar::{IngressListener, Sidecar},
     },
@@ -20,7 +20,7 @@ use super::{
     names::inbound_cluster,
     pod::target_port,
     protocol_detection::{self, AcceptedTransports},
-    routes::{default_route, inbound_retry_policy},
+    routes::to_workload,
     tls,
 };
 use crate::{
@@ -74,7 +74,7 @@ pub(super) fn listeners(compiled: &CompiledMesh, proxy: &Proxy, authorization: &
                 let mut declared = serving(registry, proxy, inbound).map(|(_, port)| port.protocol).chain([protocol]);
                 let class = ListenerClass::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
                 let mut http = listener::http(&stats, routes, class, authorization.http(&ports), snapshot);
-                if proxy.is_envoy {
+                if !proxy.client.has(Feature::ConnectionRechecks) {
                     listener::set_max_connection_duration(&mut http);
                 }
                 vec![http]
@@ -108,7 +108,7 @@ pub(super) fn clusters(registry: &ServiceRegistry, proxy: &Proxy, sidecar: Optio
         if inbound.app_port == ANY_PORT {
             cluster.load_assignment = None;
         }
-        if proxy.is_envoy && protocol.is_http2() {
+        if !proxy.client.has(Feature::StreamIsolation) && protocol.is_http2() {
             cluster::isolate_clients(&mut cluster);
         }
         cluster
@@ -117,13 +117,10 @@ pub(super) fn clusters(registry: &ServiceRegistry, proxy: &Proxy, sidecar: Optio
 }
 
 fn routes(cluster: &str, port: u16, proxy: &Proxy) -> proto::envoy::config::route::v3::RouteConfiguration {
-    let mut route = default_route(cluster.to_owned(), &MeshConfig::default());
-    if let Some(proto::envoy::config::route::v3::route::Action::Route(action)) = &mut route.action {
-        action.retry_policy = Some(inbound_retry_policy());
-    }
+    let route = to_workload(cluster.to_owned());
     let mut table = listener::single_route(cluster.to_owned(), format!("inbound|http|{port}"), route);
     table.request_headers_to_remove.extend(SPOOFED_IDENTITY.map(str::to_owned));
-    if proxy.is_envoy {
+    if !proxy.client.has(Feature::HeaderTrust) {
         // Callers trust this header to come from a sidecar, and not from its workload.
         table.response_headers_to_remove.push(WORKLOAD_CLOSED_HEADER.to_owned());
     }
@@ -171,8 +168,8 @@ pub(super) fn services(registry: &ServiceRegistry, proxy: &Proxy, inbound: &Inbo
 fn accepts(mode: MutualTlsMode, protocol: Protocol, proxy: &Proxy) -> AcceptedTransports {
     match mode {
         // A proxyless gRPC server cannot detect TLS. It accepts what callers with automatic mTLS send.
-        MutualTlsMode::Disable if proxy.is_proxyless => AcceptedTransports::Plain,
-        _ if proxy.is_proxyless => AcceptedTransports::Tls,
+        MutualTlsMode::Disable if !proxy.client.has(Feature::TlsDetection) => AcceptedTransports::Plain,
+        _ if !proxy.client.has(Feature::TlsDetection) => AcceptedTransports::Tls,
         MutualTlsMode::Strict => AcceptedTransports::Tls,
         // Clients receive the new mode slightly before or after this proxy, so their mTLS connections must still
         // succeed. On a TCP port that is not possible: the TLS may be the application's own.

@@ -1,7 +1,11 @@
 //! Names of generated resources. They are the same as in Istio, because its tools and dashboards expect them.
 
+use model::{Destination, Endpoints};
 use resources::Id;
-use types::{names::ClusterName, sidecar_protocol::MESH_SNI_PREFIX};
+use types::{
+    names::{ClusterName, PASSTHROUGH_CLUSTER, VERSION_SUBSET_PREFIX},
+    sidecar_protocol::MESH_SNI_PREFIX,
+};
 
 use crate::mesh::{Port, Read, record_read};
 
@@ -12,6 +16,21 @@ pub(crate) fn outbound_cluster(port: u16, subset: &str, host: &str) -> String {
     record_read(|| Read::Host(host.to_owned()));
     record_read(|| Read::Clusters(host.to_owned()));
     ClusterName::Outbound { port, subset, host }.to_string()
+}
+
+/// The cluster of a destination. The reference is recorded, as by [`outbound_cluster`].
+pub(crate) fn cluster_of(Destination { host, port, endpoints, .. }: &Destination) -> String {
+    match endpoints {
+        Endpoints::All => outbound_cluster(*port, "", host),
+        Endpoints::Subset(name) => outbound_cluster(*port, name, host),
+        Endpoints::Version(version) => outbound_cluster(*port, &format!("{VERSION_SUBSET_PREFIX}{version}"), host),
+        Endpoints::Dns { has_tls } => {
+            // No subset of a `DestinationRule` can have these names.
+            let subset = if *has_tls { "auth-url.https" } else { "auth-url.http" };
+            ClusterName::Outbound { port: *port, subset, host }.to_string()
+        }
+        Endpoints::Passthrough => PASSTHROUGH_CLUSTER.to_owned(),
+    }
 }
 
 /// The SNI of a cluster: `outbound_.9080_.v1_.reviews.default.svc.cluster.local`

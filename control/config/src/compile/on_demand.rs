@@ -21,6 +21,7 @@ use super::{
 use crate::{
     mesh::{Mesh, sidecars::SidecarScope},
     proxy::{NodeType, Proxy},
+    translate::istio::default_retry,
 };
 
 /// The key of the route table metadata that lists the domains whose routes come by on-demand xDS.
@@ -80,7 +81,7 @@ pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> 
     let mut domains = table.virtual_hosts.iter().flat_map(|host| &host.domains);
     let is_claimed = domains.any(|domain| domain.split(':').next() == Some(name));
     match (!is_claimed).then(|| DestinationPod::find(compiled, proxy, name)).flatten() {
-        Some(pod) => (pod.table(), Some(pod.cluster())),
+        Some(pod) => (pod.table(&default_retry(&snapshot.mesh_config)), Some(pod.cluster())),
         None => (table, None),
     }
 }

@@ -7,35 +7,30 @@
 //!   `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does not exist.
 //! - A host that the `Sidecar` does not import is unknown.
 
+mod connections;
 mod frontends;
 mod listeners;
 mod routes;
 mod table;
 
 pub(super) use frontends::frontend_routes;
-pub(super) use routes::tunnel;
 
 pub(super) use table::{HostRoutes, OutboundTable};
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
-use proto::envoy::config::route::v3::Route;
+use model::{Action, Backend, Destination, Endpoints, HttpRoute, Routes, Source, StringMatch};
 use resources::{
-    MESH, Protocol, Resolution, StoredResource, Subnet, covers,
+    Kind, MESH, Protocol, Resolution, StoredResource, Subnet, covers,
     kinds::{
         editor_grant::{EditorGrant, is_top_level_domain},
+        gateway_api::{AttachmentPoint, Route},
         sidecar::OutboundTrafficMode,
     },
     more_specific,
 };
 
-use super::{
-    CompiledMesh,
-    names::outbound_cluster,
-    routes::{RouteContext, connection_routes, default_route, direct_response, http_routes},
-    selection::HostSelection,
-    wire,
-};
+use super::{CompiledMesh, pipeline::Pipeline, selection::HostSelection};
 use crate::{
     mesh::{
         Host, Mesh, Port, Read,
@@ -46,11 +41,15 @@ use crate::{
         virtual_services::BoundVirtualService,
     },
     proxy::Proxy,
+    translate::{
+        gateway_api::{Precedence, Translation},
+        source_of,
+    },
 };
 pub(super) use listeners::listeners;
-use routes::{block, host_regex, only_for, tunnels, with_any_port};
+use routes::{block, default_routes, host_regex, only_for, tunnel, tunnels, with_any_port};
 use table::PartialRouteTable;
-use types::names::{ALLOW_ANY_ROUTE, PASSTHROUGH_CLUSTER, TCP_ONLY_ROUTE};
+use types::names::{ALLOW_ANY_ROUTE, TCP_ONLY_ROUTE};
 
 /// The port of HTTP requests whose host has none.
 const HTTP_PORT: u16 = 80;
@@ -89,9 +88,9 @@ pub(super) fn http_proxy_routes(
 }
 
 /// Adds a 404 route, so that requests which `routes` do not match never fall through to later routes.
-fn or_not_found(mut routes: Vec<Route>) -> Vec<Route> {
+fn or_not_found(mut routes: Vec<HttpRoute>) -> Vec<HttpRoute> {
     let is_tcp_only = !routes.is_empty() && routes.iter().all(routes::is_for_tunnels);
-    routes.push(direct_response(if is_tcp_only { TCP_ONLY_ROUTE } else { "no_route" }, 404));
+    routes.push(HttpRoute::new(if is_tcp_only { TCP_ONLY_ROUTE } else { "no_route" }, Action::status(404)));
     routes
 }
 
@@ -141,8 +140,13 @@ impl<'a> Router<'a> {
 
     /// The HTTP routes of the first virtual service that has any for this sidecar and port.
     /// Source: Istio's `BuildSidecarVirtualHostWrapper`.
-    fn first_routes(&self, services: impl Iterator<Item = BoundVirtualService<'a>>, port: u16) -> Option<Vec<Route>> {
-        let mut all = services.map(|service| http_routes(&service.spec.http, self.context(&service, port)));
+    fn first_routes(
+        &self,
+        services: impl Iterator<Item = BoundVirtualService<'a>>,
+        name: &str,
+        port: u16,
+    ) -> Option<Vec<HttpRoute>> {
+        let mut all = services.map(|service| self.http_routes(&service, name, port));
         all.find(|routes| !routes.is_empty())
     }
 
@@ -173,16 +177,40 @@ impl<'a> Router<'a> {
         is_from_untrusted_namespace(&self.mesh.snapshot, stored, &self.proxy.namespace)
     }
 
-    fn context(&self, service: &BoundVirtualService<'a>, port: u16) -> RouteContext<'a> {
-        RouteContext {
-            snapshot: &self.mesh.snapshot,
-            registry: &self.mesh.registry,
-            service: service.stored.id(),
-            gateway: MESH,
-            port,
-            namespace: &self.proxy.namespace,
-            labels: &self.proxy.labels,
-        }
+    fn pipeline(&self) -> Pipeline<'a> {
+        Pipeline { mesh: self.mesh, proxy: self.proxy }
+    }
+
+    fn http_routes(&self, service: &BoundVirtualService<'a>, name: &str, port: u16) -> Vec<HttpRoute> {
+        self.pipeline().http_routes(service, [name.to_owned()].into(), MESH, port)
+    }
+
+    /// The routes of the Gateway API that are attached to a port and have this kind, by resource. The oldest comes first.
+    fn attached(&self, host: &Host, port: &Port, has_kind: impl Fn(Route<'a>) -> bool) -> Vec<Routes> {
+        let resolver = Resolver::of(self.mesh);
+        let translate = |route| {
+            let translation = Translation::new(resolver, route, AttachmentPoint::Sidecar, [host.name.clone()].into());
+            Translation { port: port.number, ..translation }.routes()
+        };
+        resolver.routes_of_port(host, port, &self.proxy.namespace, has_kind).into_iter().map(translate).collect()
+    }
+
+    /// The attached HTTP and gRPC routes of a port, in the order of their precedence. `None` if no such resource is attached.
+    fn attached_http_routes(&self, host: &Host, port: &Port) -> Option<Vec<HttpRoute>> {
+        let resources = Some(self.attached(host, port, Route::is_l7)).filter(|all| !all.is_empty())?;
+        let routes = resources.into_iter().flat_map(|routes| self.pipeline().attach(routes.http, MESH, port.number));
+        let mut ranked: Vec<_> = routes.flat_map(|route| route.ranked(Precedence::of)).collect();
+        ranked.sort_by_key(|(precedence, _)| Reverse(*precedence));
+        Some(ranked.into_iter().map(|(_, route)| route).collect())
+    }
+
+    /// The backends of the oldest attached route for connections. A `TLSRoute` applies if its hostnames cover the host.
+    fn attached_backends(&self, host: &Host, port: &Port) -> Option<Vec<Backend>> {
+        let applies = |route: Route<'_>| {
+            let has_host = route.hostnames.is_empty() || route.hostnames.iter().any(|name| covers(name, &host.name));
+            matches!(route.id.kind, Kind::TcpRoute | Kind::TlsRoute) && has_host
+        };
+        Some(self.attached(host, port, applies).first()?.backends().cloned().collect())
     }
 
     /// The names of a host: `reviews.default.svc.cluster.local`, `reviews.default.svc`, `reviews.default` unless that is
@@ -240,37 +268,37 @@ impl<'a> Router<'a> {
 
     /// The routes of virtual services whose host is `NAME.NAMESPACE` or `NAME.NAMESPACE.svc` of a Service. Istio takes a host with a
     /// dot literally, so they apply only to requests for port 80 with exactly that authority.
-    fn partial_name_routes(&self, host: &Host) -> Vec<Route> {
+    fn partial_name_routes(&self, host: &Host) -> Vec<HttpRoute> {
         let may_route = |service: &BoundVirtualService<'_>| {
             service.stored.id().namespace == self.proxy.namespace
                 || !is_tenant_of_other(&self.mesh.snapshot, service.stored, host.namespace())
         };
         let routes_of = |name: String| {
-            let routes =
-                self.first_routes(self.exact_services(&name, HTTP_PORT).into_iter().filter(may_route), HTTP_PORT)?;
-            Some(only_for(wire::regex(&format!("{}(:{HTTP_PORT})?", host_regex(&name))), or_not_found(routes)))
+            let routes = self.first_routes(
+                self.exact_services(&name, HTTP_PORT).into_iter().filter(may_route),
+                &name,
+                HTTP_PORT,
+            )?;
+            Some(only_for(StringMatch::Regex(format!("{}(:{HTTP_PORT})?", host_regex(&name))), or_not_found(routes)))
         };
         let names = self.names_of(host).into_iter().filter(|name| *name != host.name && name.contains('.'));
         names.filter_map(routes_of).flatten().collect()
     }
 
     /// The routes of `name` on a port. Traffic that no virtual service routes goes to `host`.
-    fn port_routes(&self, name: &str, host: &Host, port: &Port) -> Vec<Route> {
-        let cluster = outbound_cluster(port.number, "", &host.name);
-        let resolver = Resolver::of(self.mesh);
-        let caller = &self.proxy.namespace;
+    fn port_routes(&self, name: &str, host: &Host, port: &Port) -> Vec<HttpRoute> {
+        let [all_requests, all_tunnels] = default_routes(Destination::new(Source::default(), &host.name, port.number));
         let of_services = || {
             let services = self.service(name, port.number).into_iter().chain(self.exact_services(name, port.number));
-            self.first_routes(services, port.number)
+            self.first_routes(services, name, port.number)
         };
         let mut routes = if port.protocol.is_http() {
-            let routes = resolver.service_routes(host, port, caller).or_else(of_services);
-            routes.unwrap_or_else(|| vec![default_route(cluster.clone(), &self.mesh.snapshot.mesh_config)])
+            self.attached_http_routes(host, port).or_else(of_services).unwrap_or_else(|| vec![all_requests])
         } else {
             Vec::new()
         };
-        if let Some(clusters) = resolver.service_clusters(host, port, caller) {
-            routes.push(tunnel(clusters));
+        if let Some(backends) = self.attached_backends(host, port) {
+            routes.push(tunnel(backends));
             return routes;
         }
         // Every port accepts CONNECT. As in Istio, `tls` and `tcp` routes do not apply to an HTTP port.
@@ -279,12 +307,18 @@ impl<'a> Router<'a> {
         {
             routes.extend(self.tunnels(&service, name, &host.addresses(), port.number));
         }
-        routes.push(tunnel(vec![(cluster, 1)]));
+        routes.push(all_tunnels);
         routes
     }
 
-    fn tunnels(&self, service: &BoundVirtualService<'a>, name: &str, addresses: &[Subnet], port: u16) -> Vec<Route> {
-        tunnels(connection_routes(service.spec, name, addresses, self.context(service, port)))
+    fn tunnels(
+        &self,
+        service: &BoundVirtualService<'a>,
+        name: &str,
+        addresses: &[Subnet],
+        port: u16,
+    ) -> Vec<HttpRoute> {
+        tunnels(self.connection_routes(service, name, addresses, port))
     }
 
     /// Adds a host that only a virtual service names. It has the ports of the `wildcards` that cover it. On other ports,
@@ -306,10 +340,10 @@ impl<'a> Router<'a> {
                 );
             }
         }
-        let mut routes = http_routes(&service.spec.http, self.context(service, HTTP_PORT));
+        let mut routes = self.http_routes(service, name, HTTP_PORT);
         let has_requests = !routes.is_empty();
         for port in service.spec.l4_ports().collect::<BTreeSet<_>>() {
-            routes.extend(only_for(wire::regex(&format!(".*:{port}")), self.tunnels(service, name, &[], port)));
+            routes.extend(only_for(StringMatch::Regex(format!(".*:{port}")), self.tunnels(service, name, &[], port)));
         }
         // No match names port 0, which leaves the routes for all ports.
         routes.extend(self.tunnels(service, name, &[], 0));
@@ -326,27 +360,34 @@ impl<'a> Router<'a> {
     }
 
     /// The routes of hosts outside the service registry.
-    fn unknown_hosts(&self) -> Vec<Route> {
+    fn unknown_hosts(&self) -> Vec<HttpRoute> {
         if self.scope.mode == OutboundTrafficMode::RegistryOnly {
             return block();
         }
         // The names of Services are never looked up outside the mesh.
         let services =
-            wire::short_regex(&format!(r".*\.svc\.{}(:[0-9]+)?", host_regex(self.mesh.snapshot.domain.as_str())));
+            StringMatch::SmallRegex(format!(r".*\.svc\.{}(:[0-9]+)?", host_regex(self.mesh.snapshot.domain.as_str())));
         let mut routes = only_for(services, block());
-        let cluster = self.egress_proxy().unwrap_or_else(|| PASSTHROUGH_CLUSTER.to_owned());
-        let all = std::iter::once(default_route(cluster.clone(), &self.mesh.snapshot.mesh_config))
-            .chain([tunnel(vec![(cluster, 1)])]);
-        routes.extend(all.map(|route| Route { name: ALLOW_ANY_ROUTE.to_owned(), ..route }));
+        let all = default_routes(self.egress_proxy().unwrap_or_else(Destination::passthrough));
+        routes.extend(all.map(|route| HttpRoute { name: ALLOW_ANY_ROUTE.to_owned(), ..route }));
         routes
     }
 
-    /// The cluster of the `egressProxy`. If its host is missing, traffic fails rather than bypassing it.
-    fn egress_proxy(&self) -> Option<String> {
+    /// The `egressProxy`. If its host is missing, traffic fails rather than bypassing it.
+    fn egress_proxy(&self) -> Option<Destination> {
         let (sidecar, destination) = self.scope.egress_proxy?;
         let name = self.mesh.snapshot.domain.fqdn(&destination.host, &sidecar.namespace);
         let name = self.mesh.registry.resolve(&name, &self.proxy.namespace).map_or(&name, |host| &host.name);
-        Some(outbound_cluster(u16::try_from(destination.port.as_ref()?.number).ok()?, &destination.subset, name))
+        Some(Destination {
+            source: source_of(sidecar).at("spec.outboundTrafficPolicy.egressProxy"),
+            host: name.clone(),
+            port: u16::try_from(destination.port.as_ref()?.number).ok()?,
+            endpoints: if destination.subset.is_empty() {
+                Endpoints::All
+            } else {
+                Endpoints::Subset(destination.subset.clone())
+            },
+        })
     }
 }
 

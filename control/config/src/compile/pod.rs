@@ -6,6 +6,7 @@
 
 use std::net::Ipv4Addr;
 
+use model::Feature;
 use proto::envoy::config::{
     cluster::v3::Cluster,
     core::v3::TrafficDirection,
@@ -24,8 +25,7 @@ use types::{
 use super::{
     CompiledMesh, cluster, listener,
     names::{self, outbound_cluster},
-    outbound::tunnel,
-    routes::default_route,
+    routes::to_pod,
     tls::{self, SanPolicy},
     wire::{boolean, number},
 };
@@ -49,7 +49,7 @@ pub(super) fn target_port(pod: &Pod, port: &Port) -> Option<u16> {
 
 /// The proxy with the inbound ports of its pod, if it is the sidecar of one. The last represents all other ports.
 pub(super) fn with_ports(compiled: &CompiledMesh, proxy: &Proxy) -> Proxy {
-    let Some(pod) = proxy.sidecar_pod().filter(|_| !proxy.is_proxyless) else { return proxy.clone() };
+    let Some(pod) = proxy.sidecar_pod().filter(|_| proxy.client.has(Feature::Capture)) else { return proxy.clone() };
     let mut ports = port_level_overrides(&compiled.peer_authentications.of(&proxy.namespace), &proxy.labels);
     let hosts = compiled.registry.serving(&proxy.namespace, &proxy.labels);
     ports.extend(hosts.iter().flat_map(|host| &host.ports).filter_map(|port| target_port(pod, port)));
@@ -123,7 +123,7 @@ impl<'a> DestinationPod<'a> {
     }
 
     /// The table `http_proxy/ADDRESS`.
-    pub(super) fn table(&self) -> RouteConfiguration {
+    pub(super) fn table(&self, retry: &model::Retry) -> RouteConfiguration {
         let address = &self.entry.address;
         // The sidecar prefers the cluster of a headless Service, and gets it by this read.
         for host in self.hosts.iter().filter(|host| host.is_headless()) {
@@ -135,8 +135,7 @@ impl<'a> DestinationPod<'a> {
                 || mode(&policies, &self.entry.labels, port.as_slice()) == MutualTlsMode::Disable;
             let cluster = if is_plain { PASSTHROUGH_CLUSTER.to_owned() } else { self.cluster_name() };
             let name = port.map_or_else(|| format!("{address}:*"), |port| format!("{address}:{port}"));
-            let requests = default_route(cluster.clone(), &self.compiled.snapshot.mesh_config);
-            let routes = vec![requests, tunnel(vec![(cluster, 1)])];
+            let routes = to_pod(cluster, retry);
             VirtualHost { domains: vec![name.clone()], name, routes, ..Default::default() }
         };
         let mut ports = port_level_overrides(&policies, &self.entry.labels);

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use model::Feature;
 use resources::kinds::config_map::namespace_and_host;
 
 use super::{
@@ -65,7 +66,8 @@ fn referrers<'a>(own: &'a [ReadSet], tables: &'a [Arc<RouteTables>]) -> impl Ite
 /// Records references to the clusters that a proxy may still use after its configuration has stopped referring to them.
 pub(super) fn retain_clusters(snapshot: &Snapshot, proxy: &Proxy) {
     // When a `CUSTOM` policy is deleted, Envoy's draining connections keep calling its provider, for a time that we do not know.
-    let providers = snapshot.mesh_config.extension_providers.iter().filter(|_| proxy.is_envoy);
+    let providers =
+        snapshot.mesh_config.extension_providers.iter().filter(|_| !proxy.client.has(Feature::ConnectionRechecks));
     let authorizers =
         providers.filter_map(|provider| Some(namespace_and_host(provider.authorizer()?.service().name).1));
     for host in authorizers.chain(proxy.retained_hosts.iter().map(String::as_str)) {

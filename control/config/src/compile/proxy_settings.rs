@@ -5,6 +5,7 @@
 //!   sees, and an Envoy buffers no body of a denied request.
 //! - `rate_limits` inserts its filters before both. Only on a port for gRPC-Web does the body limit precede them.
 
+use model::{BodyLimit, Feature};
 use proto::{
     envoy::{
         config::{
@@ -110,7 +111,8 @@ pub(super) fn apply(listeners: &mut [Listener], settings: &AppliedSettings<'_>, 
 fn add_filters(manager: &mut HttpConnectionManager, settings: &AppliedSettings<'_>, proxy: &Proxy) {
     let filters = &mut manager.http_filters;
     let router = filters.pop();
-    if let Some(bytes) = settings.get(|one| one.max_request_body_bytes).filter(|bytes| *bytes > 0) {
+    let limit = settings.get(|one| one.max_request_body_bytes).map(|bytes| BodyLimit::new(bytes.into()));
+    if let Some(bytes) = limit.and_then(BodyLimit::bytes) {
         // After the gRPC-Web filter, a call of a browser would be exempt as gRPC.
         let position = filters.iter().position(|one| one.name == GRPC_WEB).unwrap_or(filters.len());
         filters.insert(position, body_limit(bytes, proxy));
@@ -255,9 +257,9 @@ fn compressors(settings: &AppliedSettings<'_>) -> Vec<HttpFilter> {
 
 /// Envoy's buffer filter waits for the end of a request, which would stall gRPC streams and upgrades. So Envoy skips it
 /// for them. Our proxy buffers nothing, and exempts them by itself.
-fn body_limit(bytes: u32, proxy: &Proxy) -> HttpFilter {
-    let buffer = any(&Buffer { max_request_bytes: number(bytes) });
-    if !proxy.is_envoy {
+fn body_limit(bytes: u64, proxy: &Proxy) -> HttpFilter {
+    let buffer = any(&Buffer { max_request_bytes: number(bytes.try_into().unwrap_or(u32::MAX)) });
+    if proxy.client.has(Feature::StreamingBodyLimit) {
         return filter(BUFFER, buffer);
     }
     let predicate = vec![

@@ -12,6 +12,7 @@ use std::{
     sync::Arc,
 };
 
+use model::Feature;
 use proto::{
     envoy::{
         config::{
@@ -25,7 +26,7 @@ use proto::{
 };
 use resources::{
     StoredResource,
-    kinds::rate_limit::{LimitRule, Rate, RateLimit, Unit},
+    kinds::rate_limit::{LimitRule, RateLimit, Unit},
 };
 
 use super::{
@@ -36,7 +37,7 @@ use super::{
     listener::network_filter,
     names,
     proxy_settings::{BUFFER, REQUEST_HEADERS},
-    wire::{any, edit},
+    wire::{any, edit, rate},
 };
 use crate::{
     mesh::{Snapshot, complete_proxy, policies::applies_to},
@@ -85,15 +86,16 @@ pub(super) fn add(
     let snapshot = &compiled.snapshot;
     let limits = snapshot.policies::<RateLimit>(&proxy.namespace);
     // A proxyless gRPC server would deny all calls because of the filter.
-    let limits = limits.filter(|(_, spec)| !(proxy.is_proxyless && spec.dry_run));
+    let limits = limits.filter(|(_, spec)| !spec.dry_run || proxy.client.has(Feature::LimitDryRun));
     let limits: Vec<_> = limits.filter(|(stored, spec)| is_for(snapshot, stored, spec, proxy)).collect();
     let api =
         (proxy.node_type == NodeType::Gateway).then(|| compiled.api()).filter(|api| !api.filter.products.is_empty());
-    if limits.is_empty() && api.is_none() && !proxy.is_envoy {
+    let needs_services = !proxy.client.has(Feature::LimitFilters);
+    if limits.is_empty() && api.is_none() && !needs_services {
         return (Vec::new(), Vec::new());
     }
     let products = api.as_ref().map(|api| &api.filter);
-    let selector = products.filter(|_| proxy.is_envoy).map(envoy::select_api_requests);
+    let selector = products.filter(|_| needs_services).map(envoy::select_api_requests);
     let mut discovered = BTreeMap::new();
     for listener in listeners {
         let Some(ports) = ports(listener, proxy) else { continue };
@@ -105,7 +107,7 @@ pub(super) fn add(
         let of_requests = of_unit(Unit::Requests);
         let (before, after): (Vec<_>, Vec<_>) =
             of_requests.iter().partition(|limit| products.is_some() && limit.spec.precedes_key_check());
-        let (mut first, mut last) = if proxy.is_envoy {
+        let (mut first, mut last) = if needs_services {
             let first = match proxy.node_type {
                 NodeType::Sidecar => envoy::mutate_headers(gateway_trust::api_header_mutations(compiled, proxy)),
                 NodeType::Gateway => envoy::take_credentials(selector.as_ref(), authorization.has_provider()),
@@ -123,7 +125,7 @@ pub(super) fn add(
         let of_connections = of_unit(Unit::Connections);
         insert(listener, &first, &last, &network_filters(&of_connections, proxy));
     }
-    let secrets = api.filter(|_| !proxy.is_envoy).map(|api| api.secrets.clone()).unwrap_or_default();
+    let secrets = api.filter(|_| !needs_services).map(|api| api.secrets.clone()).unwrap_or_default();
     (secrets, discovered.into_iter().map(|(name, filters)| envoy::filter_chain(name, filters)).collect())
 }
 
@@ -167,7 +169,7 @@ fn native_http_filters(
 }
 
 fn network_filters(limits: &[PortLimit<'_>], proxy: &Proxy) -> Vec<Filter> {
-    if proxy.is_envoy {
+    if !proxy.client.has(Feature::LimitFilters) {
         return limits.iter().flat_map(envoy::connections).collect();
     }
     native_filter(limits.iter()).map(|config| network_filter(RATE_LIMITS, any(&config))).into_iter().collect()
@@ -176,7 +178,7 @@ fn network_filters(limits: &[PortLimit<'_>], proxy: &Proxy) -> Vec<Filter> {
 fn native_filter<'a>(limits: impl Iterator<Item = &'a PortLimit<'a>>) -> Option<RateLimitFilter> {
     let limit = |PortLimit { id, spec, routes, rules }: &PortLimit<'_>| wire::Limit {
         id: id.clone(),
-        rate: Some(rate(&spec.rate())),
+        rate: spec.rate().bucket().map(rate),
         global: spec.enforcement().is_global,
         dry_run: spec.dry_run,
         fail_open: spec.fail_open,
@@ -187,14 +189,6 @@ fn native_filter<'a>(limits: impl Iterator<Item = &'a PortLimit<'a>>) -> Option<
         by: spec.by.clone(),
     };
     Some(RateLimitFilter { limits: limits.map(limit).collect() }).filter(|config| !config.limits.is_empty())
-}
-
-pub(super) fn rate(rate: &Rate) -> wire::Rate {
-    wire::Rate {
-        requests: rate.requests.into(),
-        per: rate.per.unwrap_or_default().name().to_owned(),
-        burst: rate.burst.into(),
-    }
 }
 
 impl<'a> PortLimit<'a> {

@@ -12,6 +12,7 @@ use std::{
     net::SocketAddr,
 };
 
+use model::Feature;
 use proto::envoy::config::{
     cluster::v3::cluster::TransportSocketMatch,
     core::v3::HealthStatus,
@@ -93,7 +94,7 @@ pub(super) fn partition_check(destination: &Destination<'_>) -> Option<HealthChe
 /// The peers that have the port of `destination`.
 fn serving<'a>(destination: &Destination<'a>) -> Vec<RemoteService<'a>> {
     let remote = |(peer, import): (Peer, &'a ServiceImport)| {
-        let by_instance = !destination.caller.is_envoy;
+        let by_instance = destination.caller.client.has(Feature::Instances);
         let subset =
             import.subset(destination.port.number, if by_instance { "" } else { destination.subset_name() })?;
         Some(RemoteService { peer, import, subset, by_instance })

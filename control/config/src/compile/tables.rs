@@ -53,13 +53,12 @@ pub(super) struct TableContent {
 
 /// The properties of a proxy that its route tables depend on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::struct_excessive_bools, reason = "the properties are independent of each other")]
 pub(super) struct RouteKey {
     node_type: NodeType,
     is_pod: bool,
     loads_addresses: bool,
     uses_vhds: bool,
-    is_envoy_gateway: bool,
+    client: model::Client,
     namespace: String,
     /// For a sidecar, only the labels that some rule matches on.
     labels: BTreeMap<String, String>,
@@ -126,7 +125,7 @@ impl CompiledMesh {
             is_pod: proxy.pod.is_some(),
             loads_addresses: on_demand::loads_addresses(proxy),
             uses_vhds: proxy.uses_vhds,
-            is_envoy_gateway: proxy.is_envoy && proxy.node_type == NodeType::Gateway,
+            client: proxy.client,
             namespace: proxy.namespace.clone(),
             labels,
         }

@@ -8,6 +8,7 @@ mod format;
 
 use std::collections::BTreeMap;
 
+use model::Feature;
 use proto::{
     envoy::{
         config::{
@@ -124,11 +125,12 @@ impl ListenerTelemetry {
         let logs = logs.filter_map(|(name, filter)| AccessLogger::new(name, filter, snapshot));
         let dashboard = AccessLogger { target: AccessLogSink::ControlPlane(DASHBOARD.to_owned()), filter: None };
         let overrides = applied.overrides(side);
+        let lacks_telemetry = !proxy.client.has(Feature::OwnTelemetry);
         Self {
             tracing: traces.and_then(|traces| tracing(traces, proxy, snapshot, mesh)),
-            names_spans: proxy.is_envoy,
-            request_ids: (proxy.is_envoy && !by_request_id).then(request_ids),
-            logs: logs.chain(proxy.is_envoy.then_some(dashboard)).collect(),
+            names_spans: lacks_telemetry,
+            request_ids: (lacks_telemetry && !by_request_id).then(request_ids),
+            logs: logs.chain(lacks_telemetry.then_some(dashboard)).collect(),
             metrics: (!overrides.is_empty()).then(|| metrics(overrides)),
             side,
         }

@@ -5,6 +5,7 @@ mod istio_parity;
 
 use std::net::Ipv4Addr;
 
+use model::Client;
 use prost::Message;
 use proto::{
     envoy::{
@@ -623,16 +624,16 @@ fn an_instance_name_changes_the_cluster_of_our_sidecar_but_not_that_of_an_envoy(
         "{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, ports: [{port: 1}]}}";
     let name =
         "{apiVersion: meshstore.io/v1, kind: InstanceName, metadata: {name: db-0.db}, spec: {address: 10.0.0.7}}";
-    let proxies = [false, true].map(|is_envoy| Proxy { is_envoy, ..sidecar("client") });
+    let proxies = [Client::BuiltIn, Client::Envoy].map(|client| Proxy { client, ..sidecar("client") });
     let before = compiled(mesh(service));
     let configs = proxies.each_ref().map(|proxy| before.for_proxy(proxy, None));
     let after = CompiledMesh::new(with(&before.snapshot, name), &trust_domain(), Some(&before));
     for (proxy, last) in proxies.iter().zip(&configs) {
         let [old, new] = [last, &after.for_proxy(proxy, Some(last))]
             .map(|config| cluster(config, "outbound|1||db.default.svc.cluster.local"));
-        assert_eq!(old == new, proxy.is_envoy);
+        assert_eq!(old == new, proxy.client == Client::Envoy);
         let config = xds::ClusterConfig::compile(new).expect("supported");
-        let expected = if proxy.is_envoy { "[] {}" } else { r#"["db-0"] {"db-0": 10.0.0.7}"# };
+        let expected = if proxy.client == Client::Envoy { "[] {}" } else { r#"["db-0"] {"db-0": 10.0.0.7}"# };
         assert_eq!(format!("{:?} {:?}", config.instance_names, config.instance_addresses), expected);
     }
 }

@@ -11,6 +11,7 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use model::Feature;
 use parking_lot::Mutex;
 use resources::{
     Kind, Protocol, StoredResource,
@@ -19,10 +20,9 @@ use resources::{
 
 use super::{
     CompiledMesh, Dependencies, EncodedResource, ResourceMap,
-    cluster::{self, Destination},
+    cluster::{self, Destination, RolloutVersion},
     endpoint,
     resource::replaced,
-    rollouts::RolloutVersion,
     selection::HostSelection,
 };
 use crate::mesh::{
@@ -140,10 +140,13 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option
     // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
     let mut relevant = MergedRules(&rules).relevant(host, caller, &snapshot.mesh_config);
     let has_undeclared_port = || host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
-    relevant.is_gateway = caller.is_gateway && (caller.is_envoy || has_undeclared_port());
-    let differs_for_envoy =
+    let needs_own_pools = caller.is_gateway && !caller.client.has(Feature::StreamIsolation);
+    relevant.is_gateway = needs_own_pools || (caller.is_gateway && has_undeclared_port());
+    let has_instances =
         || !super::remote::imports(snapshot, host).is_empty() || !named_instances(snapshot, host).is_empty();
-    relevant.is_envoy = caller.is_envoy && (caller.is_gateway || differs_for_envoy());
+    if needs_own_pools || !caller.client.has(Feature::Instances) && has_instances() {
+        relevant.client = caller.client;
+    }
     // A Gateway may present a certificate of its own to a backend with TLS.
     let has_policy = || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);
     if let Some(gateway) = caller.labels.get(GATEWAY_LABEL).filter(|_| has_policy()) {

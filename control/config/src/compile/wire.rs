@@ -19,7 +19,7 @@ use proto::{
         protobuf::{Any, BoolValue, ListValue, Struct, UInt32Value, Value, value},
     },
 };
-use resources::StringMatch;
+use types::rate::Rate;
 
 use super::canonical::canonical;
 
@@ -130,17 +130,6 @@ pub fn safe_regex_matcher(expression: &str) -> StringMatcher {
     StringMatcher { ignore_case: false, match_pattern: Some(pattern) }
 }
 
-/// `None` for a presence match.
-pub(crate) fn string_matcher(matched: &StringMatch) -> Option<StringMatcher> {
-    let pattern = match matched {
-        StringMatch { exact: Some(text), .. } => string_matcher::MatchPattern::Exact(text.clone()),
-        StringMatch { prefix: Some(text), .. } => string_matcher::MatchPattern::Prefix(text.clone()),
-        StringMatch { regex: Some(text), .. } => string_matcher::MatchPattern::SafeRegex(regex(text)),
-        StringMatch { exact: None, prefix: None, regex: None } => return None,
-    };
-    Some(StringMatcher { ignore_case: false, match_pattern: Some(pattern) })
-}
-
 pub(crate) fn match_header(name: &str, specifier: HeaderMatchSpecifier) -> HeaderMatcher {
     HeaderMatcher { name: name.to_owned(), header_match_specifier: Some(specifier), ..Default::default() }
 }
@@ -148,4 +137,9 @@ pub(crate) fn match_header(name: &str, specifier: HeaderMatchSpecifier) -> Heade
 #[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
 pub(crate) fn inline(content: Vec<u8>) -> Option<DataSource> {
     Some(DataSource { specifier: Some(data_source::Specifier::InlineBytes(content)), ..Default::default() })
+}
+
+/// The token bucket of a `RateLimit`, of an `ApiProduct` or its client, or of an Ingress.
+pub(crate) fn rate(rate: Rate) -> proto::ratelimit::Rate {
+    proto::ratelimit::Rate { requests: rate.requests(), per: rate.period_name(), burst: rate.burst() }
 }

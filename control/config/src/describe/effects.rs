@@ -1,9 +1,13 @@
 //! What a resource does to the requests of a service, in one sentence.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use model::{HttpRoute, Policy, PolicyKind, Routes};
 use resources::{
-    Id, MESH, ROOT_NAMESPACE, Spec, StoredResource, covers,
+    GoDuration, Id, MESH, ROOT_NAMESPACE, Spec, StoredResource, covers,
     kinds::{
         authorization_policy::{Action, AuthorizationPolicy, is_dry_run},
         destination_rule::{ClientTlsMode, DestinationRule, LoadBalancerSettings, SimpleLb, TrafficPolicy},
@@ -17,7 +21,7 @@ use resources::{
         service_export::ServiceExport,
         sidecar::{OutboundTrafficMode, Sidecar},
         telemetry::{ProviderRef, Telemetry},
-        virtual_service::{HttpRoute, VirtualService},
+        virtual_service::VirtualService,
     },
     selects,
 };
@@ -30,6 +34,7 @@ use crate::{
         EndpointSource, Host,
         policies::{applies_to, selector_applies_to},
     },
+    translate::Translator,
 };
 
 /// A service whose requests resources change.
@@ -49,12 +54,11 @@ impl<'a> DescribedService<'a> {
         Self { compiled, host, labels }
     }
 
-    /// `None` if the resource changes nothing here.
-    pub(super) fn effect_of(&self, stored: &Arc<StoredResource>) -> Option<String> {
+    /// `None` if the resource changes nothing here. `routes` are the resource's [served](routes::served) routes.
+    pub(super) fn effect_of(&self, stored: &Arc<StoredResource>, routes: &Routes) -> Option<String> {
         match &stored.resource.spec {
             Spec::Service(_) | Spec::ServiceEntry(_) | Spec::ServiceImport(_) => self.declaration(stored),
             Spec::ServiceExport(export) => self.export(stored, export),
-            Spec::VirtualService(service) => self.virtual_service(stored, service),
             Spec::HealthCheck(_) => self.health_check(stored),
             Spec::DestinationRule(rule) => self.destination_rule(stored, rule),
             Spec::Gateway(gateway) => self.gateway(stored, gateway),
@@ -73,9 +77,12 @@ impl<'a> DescribedService<'a> {
                 .filter(|_| stored.fqdn(&stored.id().name) == self.host.name)
                 .map(|state| format!("Rollout from {}: {}.", state.stable, state.summary())),
             Spec::Objective(objective) => self.objective(stored, objective),
-            Spec::Ingress(_) | Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
-                self.virtual_service(stored, &gateway_api::to_virtual_service(self.compiled, stored)?)
-            }
+            Spec::VirtualService(_)
+            | Spec::Ingress(_)
+            | Spec::HttpRoute(_)
+            | Spec::GrpcRoute(_)
+            | Spec::TlsRoute(_)
+            | Spec::TcpRoute(_) => self.routes(routes),
             Spec::KubernetesGateway(KubernetesGateway { listeners, .. })
             | Spec::ListenerSet(ListenerSet { listeners, .. }) => {
                 gateway_api::listeners(self.compiled, stored, listeners, self.host)
@@ -123,16 +130,17 @@ impl<'a> DescribedService<'a> {
         is_for_host.then(|| format!("Exports the service to {peers}{merged}."))
     }
 
-    fn virtual_service(&self, stored: &StoredResource, service: &VirtualService) -> Option<String> {
-        let namespace = &stored.id().namespace;
-        let is_host =
-            service.hosts.iter().any(|host| self.compiled.snapshot.domain.fqdn(host, namespace) == self.host.name);
-        if !is_host && !routes::routes_to(service, stored, &self.host.name) {
+    fn routes(&self, routes: &Routes) -> Option<String> {
+        let hosts = routes::hosts(routes);
+        if !hosts.contains(&&*self.host.name) && !routes::routes_to(routes, &self.host.name) {
             return None;
         }
-        let mut settings: Vec<_> = service.http.iter().flat_map(route_settings).collect();
-        settings.dedup();
-        let hosts = if service.hosts == ["*"] { "all hosts".to_owned() } else { service.hosts.join(", ") };
+        let mut seen = BTreeSet::new();
+        let settings: Vec<_> =
+            routes.http.iter().flat_map(route_settings).filter(|one| seen.insert(one.clone())).collect();
+        let local = format!(".{}.svc.{}", self.host.namespace(), self.compiled.snapshot.domain);
+        let hosts: Vec<_> = hosts.into_iter().map(|host| host.strip_suffix(&local).unwrap_or(host)).collect();
+        let hosts = if hosts == ["*"] { "all hosts".to_owned() } else { hosts.join(", ") };
         let settings = if settings.is_empty() { String::new() } else { format!(", with {}", settings.join(", ")) };
         Some(format!("Routes requests for {hosts}{settings}."))
     }
@@ -175,7 +183,7 @@ impl<'a> DescribedService<'a> {
     /// A gateway matters if one of its virtual services routes to this service.
     fn gateway(&self, stored: &StoredResource, gateway: &Gateway) -> Option<String> {
         let routes_here = services_at(self.compiled, stored.id())
-            .any(|(service, spec)| routes::routes_to(spec, service, &self.host.name));
+            .any(|(service, _)| routes::routes_to(&Translator::new(self.compiled).routes_of(service), &self.host.name));
         let port = |server: &Server| {
             let hosts: Vec<_> = server.host_names().map(|host| if host == "*" { "all hosts" } else { host }).collect();
             format!("port {} for {}", server.port.as_ref().map_or(0, |port| port.number), hosts.join(", "))
@@ -305,17 +313,28 @@ pub(super) fn services_at<'a>(
     compiled.snapshot.all::<VirtualService>().filter(is_bound)
 }
 
-fn route_settings(route: &HttpRoute) -> Vec<String> {
-    let settings = [
-        route.timeout.filter(|timeout| !timeout.0.is_zero()).map(|timeout| format!("a timeout of {timeout}")),
-        route.retries.as_ref().filter(|retries| retries.attempts > 0).map(|_| "retries".to_owned()),
-        route.fault.as_ref().map(|_| "fault injection".to_owned()),
-        route.rewrite.as_ref().map(|_| "path or host rewrites".to_owned()),
-        route.headers.as_ref().map(|_| "header manipulation".to_owned()),
-        route.redirect.as_ref().map(|_| "redirects".to_owned()),
-        route.direct_response.as_ref().map(|_| "direct responses".to_owned()),
-    ];
-    settings.into_iter().flatten().collect()
+/// The notable policies of a route, and its action unless that forwards.
+fn route_settings(route: &HttpRoute) -> impl Iterator<Item = String> {
+    let of_policy = |policy: &Policy| {
+        let name = match &*policy.kind {
+            PolicyKind::Timeout(limit) if !limit.is_zero() => {
+                return Some(format!("a timeout of {}", GoDuration(*limit)));
+            }
+            PolicyKind::Retry(retry) if retry.retries_max > 0 => "retries",
+            PolicyKind::Fault(_) => "fault injection",
+            PolicyKind::PathRewrite(_) | PolicyKind::HostRewrite(_) => "path or host rewrites",
+            PolicyKind::RequestHeaders(_) | PolicyKind::ResponseHeaders(_) => "header manipulation",
+            _ => return None,
+        };
+        Some(name.to_owned())
+    };
+    let of_action = match route.action {
+        model::Action::Forward(_) => None,
+        model::Action::Redirect(_) => Some("redirects"),
+        model::Action::Respond { .. } => Some("direct responses"),
+        model::Action::Closed(_) => Some("closed routes"),
+    };
+    route.all_policies().filter_map(of_policy).chain(of_action.map(str::to_owned))
 }
 
 /// Describes the settings of a traffic policy.

@@ -2,10 +2,7 @@
 
 use resources::{
     StoredResource,
-    kinds::{
-        gateway_api::{ListenerSpec, Route},
-        virtual_service::VirtualService,
-    },
+    kinds::gateway_api::{ListenerSpec, Route},
 };
 
 use super::routes::routes_to;
@@ -15,17 +12,8 @@ use crate::{
         Host,
         gateway_api::{Resolver, backend_tls},
     },
+    translate::Translator,
 };
-
-/// A route or an Ingress as a virtual service. `None` for other resources, and for a route that no parent accepts.
-pub(super) fn to_virtual_service(compiled: &CompiledMesh, stored: &StoredResource) -> Option<VirtualService> {
-    let resolver = Resolver::of(compiled);
-    if stored.id().kind == resources::Kind::Ingress {
-        resolver.describe_ingress(stored)
-    } else {
-        resolver.to_virtual_service(Route::of(stored)?)
-    }
-}
 
 /// A listener matters if one of its routes forwards to `host`.
 pub(super) fn listeners(
@@ -36,8 +24,10 @@ pub(super) fn listeners(
 ) -> Option<String> {
     let resolver = Resolver::of(compiled);
     let routes_here = |route: Route<'_>| {
-        let found = compiled.snapshot.get(route.id).zip(resolver.to_virtual_service(route));
-        found.is_some_and(|(stored, converted)| routes_to(&converted, stored, &host.name))
+        compiled
+            .snapshot
+            .get(route.id)
+            .is_some_and(|stored| routes_to(&Translator::new(compiled).routes_of(stored), &host.name))
     };
     let used = listeners
         .iter()

@@ -1,164 +1,142 @@
 //! The routes to a service, as text.
 
-use std::collections::BTreeMap;
-
-use resources::{
-    Kind, StoredResource, StringMatch,
-    kinds::virtual_service::{
-        Destination, HttpMatchRequest, HttpRoute, L4Match, TcpDestination, TcpRoute, TlsMatch, TlsRoute, VirtualService,
-    },
-};
+use model::{Backend, HttpMatch, MatchScope, PathMatch, Routes, StringMatch, TcpMatch};
+use resources::{Id, Kind, StoredResource};
 use types::names::route_label;
 
-use super::{DestinationDescription, SplitDescription, gateway_api};
-use crate::{compile::CompiledMesh, mesh::destination_rules::MergedRules};
+use super::{DestinationDescription, SplitDescription};
+use crate::{
+    mesh::{Mesh, destination_rules::MergedRules},
+    translate::{Translator, is_from},
+};
 
 /// The routes to `host`, in the order of their resources and rules.
-pub(super) fn to(compiled: &CompiledMesh, host: &str) -> Vec<SplitDescription> {
-    let services = compiled.snapshot.all::<VirtualService>();
-    let splits = services.flat_map(|(stored, service)| Routes { compiled, stored }.of(service, host));
-    let converted = compiled
-        .snapshot
-        .iter()
-        .filter_map(|stored| Some((stored, gateway_api::to_virtual_service(compiled, stored)?)));
-    splits.chain(converted.flat_map(|(stored, service)| Routes { compiled, stored }.of(&service, host))).collect()
+pub(super) fn to(mesh: &Mesh, host: &str) -> Vec<SplitDescription> {
+    let translator = Translator::new(mesh);
+    let resources = mesh.snapshot.iter().filter(|stored| may_route_to(stored, host));
+    let all = resources.flat_map(|stored| {
+        let routes = served(&translator, stored);
+        if routes_to(&routes, host) { splits(mesh, stored.id(), &routes) } else { Vec::new() }
+    });
+    all.filter(|split| split.destinations.iter().any(|to| to.host == host)).collect()
 }
 
-/// Whether a virtual service routes requests to `host`.
-pub(super) fn routes_to(service: &VirtualService, stored: &StoredResource, host: &str) -> bool {
-    let http = service.http.iter().flat_map(|route| &route.route).filter_map(|to| to.destination.as_ref());
-    let tcp = service.tcp.iter().flat_map(|route| &route.route);
-    let tls = service.tls.iter().flat_map(|route| &route.route);
-    let other = tcp.chain(tls).filter_map(|to| to.destination.as_ref());
-    http.chain(other).any(|to| stored.fqdn(&to.host) == host)
+/// The backends of an Ingress are in its own namespace. So most of a cluster's Ingresses need no translation.
+pub(super) fn may_route_to(stored: &StoredResource, host: &str) -> bool {
+    stored.id().kind != Kind::Ingress || stored.domain.namespace_of(host).is_none_or(|own| own == stored.id().namespace)
 }
 
-/// The routes of one virtual service.
-struct Routes<'a> {
-    compiled: &'a CompiledMesh,
-    stored: &'a StoredResource,
+/// The routes of a resource. A route of the Gateway API has none unless a parent accepts it.
+pub(super) fn served<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Routes {
+    let routes = translator.routes_of(stored);
+    if hosts(&routes).is_empty() && stored.id().kind != Kind::VirtualService { Routes::default() } else { routes }
 }
 
-impl Routes<'_> {
-    fn of(&self, service: &VirtualService, host: &str) -> Vec<SplitDescription> {
-        if !routes_to(service, self.stored, host) {
-            return Vec::new();
-        }
-        let http = service.http.iter().enumerate().map(|(index, route)| (http_matches(route, index), self.http(route)));
-        let tcp = service.tcp.iter().enumerate().map(|(index, route)| (tcp_matches(route, index), &route.route));
-        let tls = service.tls.iter().map(|route| (tls_matches(route), &route.route));
-        let other = tcp.chain(tls).map(|(matches, route)| (matches, self.tcp(route)));
-        let all = http.chain(other).enumerate().filter(|(_, (_, to))| to.iter().any(|to| to.host == host));
-        let id = self.stored.id();
-        let labelled = if id.kind == Kind::VirtualService { service.http.len() } else { 0 };
-        let split = |(index, (matches, destinations))| SplitDescription {
-            label: if index < labelled { route_label(&id.to_string(), index) } else { String::new() },
-            kind: id.kind.name().to_owned(),
-            resource: (id.namespace.clone(), id.name.clone()),
-            matches,
-            destinations,
-        };
-        all.map(split).collect()
-    }
-
-    fn http(&self, route: &HttpRoute) -> Vec<DestinationDescription> {
-        self.destinations(route.route.iter().map(|to| (to.destination.as_ref(), to.weight)).collect())
-    }
-
-    fn tcp(&self, route: &[TcpDestination]) -> Vec<DestinationDescription> {
-        self.destinations(route.iter().map(|to| (to.destination.as_ref(), to.weight)).collect())
-    }
-
-    /// A single destination gets everything, whatever its weight.
-    fn destinations(&self, weighted: Vec<(Option<&Destination>, u32)>) -> Vec<DestinationDescription> {
-        let only = weighted.len() == 1;
-        let total: f64 = weighted.iter().map(|(_, weight)| f64::from(*weight)).sum();
-        let percent = |weight| if only { 100.0 } else { 100.0 * f64::from(weight) / total.max(1.0) };
-        let described = weighted.into_iter().filter_map(|(to, weight)| {
-            let to = to?;
-            let host = self.stored.fqdn(&to.host);
-            Some(DestinationDescription {
-                version: self.version(&host, &to.subset),
-                subset: to.subset.clone(),
-                percent: percent(weight),
-                host,
-            })
-        });
-        described.collect()
-    }
-
-    /// The label `version` by which a subset selects its workloads.
-    fn version(&self, host: &str, subset: &str) -> String {
-        let owner = self.compiled.registry.first(host).map(|host| host.namespace()).unwrap_or_default();
-        let rules = self.compiled.destination_rules.of(host, owner, &self.stored.id().namespace);
-        let subsets = MergedRules(&rules).subsets();
-        let found = subsets.iter().find(|known| known.name == subset);
-        found.and_then(|found| found.labels.get("version").cloned()).unwrap_or_default()
-    }
+/// The hosts of the routes, in the order in which they first appear.
+pub(super) fn hosts(routes: &Routes) -> Vec<&str> {
+    let all = routes.http.iter().map(|route| &route.hosts).chain(routes.tcp.iter().map(|route| &route.hosts));
+    let mut lists: Vec<_> = all.collect();
+    lists.dedup();
+    lists.into_iter().flat_map(|hosts| hosts.iter()).map(String::as_str).collect()
 }
 
-/// The requests of a route. Those of earlier routes never reach it.
-fn http_matches(route: &HttpRoute, index: usize) -> String {
-    any_of(route.r#match.iter().map(http_match), "requests", index)
+/// Whether any of the routes forwards to `host`.
+pub(super) fn routes_to(routes: &Routes, host: &str) -> bool {
+    routes.backends().filter_map(Backend::destination).any(|to| to.host == host)
 }
 
-fn tcp_matches(route: &TcpRoute, index: usize) -> String {
-    any_of(route.r#match.iter().map(tcp_match), "connections", index)
+/// Describes the routes that the resource `id` itself has. A delegate is described by itself.
+fn splits(mesh: &Mesh, id: &Id, routes: &Routes) -> Vec<SplitDescription> {
+    let split = |index: Option<usize>, matches, backends| SplitDescription {
+        label: index.map(|index| route_label(&id.to_string(), index)).unwrap_or_default(),
+        kind: id.kind.name().to_owned(),
+        resource: (id.namespace.clone(), id.name.clone()),
+        matches,
+        destinations: destinations(mesh, id, backends),
+    };
+    let http = routes.http.iter().enumerate().filter(|(_, route)| is_from(&route.source, id));
+    let http = http.map(|(position, route)| {
+        split(route.index, any_of(route.matches.iter().map(http_match), "requests", position), route.backends())
+    });
+    let tcp = routes.tcp.iter().enumerate().map(|(position, route)| {
+        split(None, any_of(route.matches.iter().map(tcp_match), "connections", position), &route.backends[..])
+    });
+    http.chain(tcp).collect()
 }
 
-fn tls_matches(route: &TlsRoute) -> String {
-    any_of(route.r#match.iter().map(tls_match), "TLS connections", 0)
+/// A closed backend keeps its share, and is not listed.
+fn destinations(mesh: &Mesh, id: &Id, backends: &[Backend]) -> Vec<DestinationDescription> {
+    let total: f64 = backends.iter().map(|backend| f64::from(backend.weight)).sum();
+    let describe = |backend: &Backend| {
+        let to = backend.destination()?;
+        let subset = to.subset().unwrap_or_default();
+        Some(DestinationDescription {
+            host: to.host.clone(),
+            subset: subset.to_owned(),
+            version: version(mesh, id, &to.host, subset),
+            percent: 100.0 * f64::from(backend.weight) / total.max(1.0),
+        })
+    };
+    backends.iter().filter_map(describe).collect()
 }
 
-fn any_of(matches: impl Iterator<Item = Vec<String>>, what: &str, index: usize) -> String {
+/// The label `version` by which a subset selects its workloads.
+fn version(mesh: &Mesh, id: &Id, host: &str, subset: &str) -> String {
+    let owner = mesh.registry.first(host).map(|host| host.namespace()).unwrap_or_default();
+    let rules = mesh.destination_rules.of(host, owner, &id.namespace);
+    let subsets = MergedRules(&rules).subsets();
+    let found = subsets.iter().find(|known| known.name == subset);
+    found.and_then(|found| found.labels.get("version").cloned()).unwrap_or_default()
+}
+
+/// What the route at `position` gets. The traffic of earlier routes never reaches it.
+fn any_of(matches: impl Iterator<Item = Vec<String>>, what: &str, position: usize) -> String {
     let matches: Vec<_> = matches.map(|conditions| conditions.join(" and ")).collect();
-    if !matches.is_empty() && matches.iter().all(|text| !text.is_empty()) {
+    if matches.iter().all(|text| !text.is_empty()) {
         return matches.join(", or ");
     }
-    if index == 0 { format!("all {what}") } else { format!("all other {what}") }
+    if position == 0 { format!("all {what}") } else { format!("all other {what}") }
 }
 
-fn http_match(matched: &HttpMatchRequest) -> Vec<String> {
-    let HttpMatchRequest { uri, scheme, method, authority, headers, without_headers, query_params, port, .. } = matched;
-    let mut conditions = Vec::new();
-    for (name, condition) in [("path", uri), ("method", method), ("host", authority), ("scheme", scheme)] {
-        conditions.extend(condition.as_ref().map(|condition| string_match(name, condition)));
+fn http_match(matched: &HttpMatch) -> Vec<String> {
+    let mut conditions = match &matched.path {
+        PathMatch::Any | PathMatch::Connect => Vec::new(),
+        PathMatch::Exact(path) => vec![format!("path is {path}")],
+        PathMatch::Prefix(prefix) | PathMatch::Segments(prefix) => vec![format!("path starts with {prefix}")],
+        PathMatch::Regex(regex) => vec![format!("path matches {regex}")],
+    };
+    for (name, value) in [("method", &matched.method), ("host", &matched.authority), ("scheme", &matched.scheme)] {
+        conditions.extend(value.as_ref().map(|value| condition(name, value, false)));
     }
-    conditions.extend(headers.iter().map(|(name, value)| string_match(&format!("header {name}"), value)));
-    let without = |(name, value)| format!("not ({})", string_match(&format!("header {name}"), value));
-    conditions.extend(without_headers.iter().map(without));
-    conditions.extend(query_params.iter().map(|(name, value)| string_match(&format!("parameter {name}"), value)));
-    conditions.extend((*port != 0).then(|| format!("port is {port}")));
-    conditions.extend(callers(&matched.source_labels, &matched.source_namespace));
-    conditions.extend(at_gateways(&matched.gateways));
+    for header in &matched.headers {
+        conditions.push(condition(&format!("header {}", header.name), &header.value, header.is_inverted));
+    }
+    for claim in &matched.claims {
+        conditions.push(condition(&format!("claim {}", claim.path.join(".")), &claim.value, claim.is_inverted));
+    }
+    conditions.extend(matched.query.iter().map(|(name, value)| condition(&format!("parameter {name}"), value, false)));
+    [conditions, scope(&matched.scope)].concat()
+}
+
+fn tcp_match(matched: &TcpMatch) -> Vec<String> {
+    let names = (!matched.server_names.is_empty()).then(|| format!("SNI is {}", matched.server_names.join(" or ")));
+    names.into_iter().chain(scope(&matched.scope)).collect()
+}
+
+fn scope(MatchScope { gateways, port, namespace, labels }: &MatchScope) -> Vec<String> {
+    let mut conditions = Vec::from_iter(port.map(|port| format!("port is {port}")));
+    conditions.extend(labels.iter().map(|(name, value)| format!("the client has {name}={value}")));
+    conditions.extend((!namespace.is_empty()).then(|| format!("the client is in {namespace}")));
+    conditions.extend((!gateways.is_empty()).then(|| format!("at {}", gateways.join(" or "))));
     conditions
 }
 
-fn tcp_match(matched: &L4Match) -> Vec<String> {
-    let port = (matched.port != 0).then(|| format!("port is {}", matched.port));
-    let callers = callers(&matched.source_labels, &matched.source_namespace);
-    port.into_iter().chain(callers).chain(at_gateways(&matched.gateways)).collect()
-}
-
-fn tls_match(matched: &TlsMatch) -> Vec<String> {
-    let names = (!matched.sni_hosts.is_empty()).then(|| format!("SNI is {}", matched.sni_hosts.join(" or ")));
-    names.into_iter().chain(at_gateways(&matched.gateways)).collect()
-}
-
-fn callers(labels: &BTreeMap<String, String>, namespace: &str) -> Vec<String> {
-    let labels = labels.iter().map(|(name, value)| format!("the client has {name}={value}"));
-    labels.chain((!namespace.is_empty()).then(|| format!("the client is in {namespace}"))).collect()
-}
-
-fn at_gateways(gateways: &[String]) -> Option<String> {
-    (!gateways.is_empty()).then(|| format!("at {}", gateways.join(" or ")))
-}
-
-fn string_match(name: &str, condition: &StringMatch) -> String {
-    match condition {
-        StringMatch { exact: Some(text), .. } => format!("{name} is {text}"),
-        StringMatch { prefix: Some(text), .. } => format!("{name} starts with {text}"),
-        StringMatch { regex: Some(text), .. } => format!("{name} matches {text}"),
-        StringMatch { exact: None, prefix: None, regex: None } => format!("{name} is present"),
-    }
+fn condition(name: &str, value: &StringMatch, is_inverted: bool) -> String {
+    let text = match value {
+        StringMatch::Exact(text) => format!("{name} is {text}"),
+        StringMatch::Prefix(text) => format!("{name} starts with {text}"),
+        StringMatch::Regex(text) | StringMatch::SmallRegex(text) => format!("{name} matches {text}"),
+        StringMatch::Present => format!("{name} is present"),
+    };
+    if is_inverted { format!("not ({text})") } else { text }
 }

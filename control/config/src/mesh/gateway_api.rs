@@ -1,13 +1,11 @@
-//! Resolves the references of Gateway API resources: where routes attach, which listeners are programmed, and the status of each.
+//! Resolves the references of Gateway API resources: where routes attach, and which listeners are programmed.
 
 mod attachment;
 mod backend_tls;
 mod ca_certificates;
 mod deployment;
 mod listeners;
-mod status;
 mod termination;
-mod to_virtual_service;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,12 +20,13 @@ use resources::{
 use super::{Mesh, ServiceRegistry, Snapshot, visibility};
 
 pub(crate) use attachment::NO_BACKEND;
-pub(crate) use backend_tls::{BackendTls, backend_tls, client_certificate};
+pub(crate) use backend_tls::{
+    BackendTls, backend_tls, client_certificate, gateway_certificate, policy_ca_certificates,
+};
 pub(crate) use deployment::listener_error;
 pub use deployment::{DeployedGateway, deployed_gateways, is_served};
 pub use listeners::CONTROLLER;
-pub(crate) use listeners::{BUILT_IN as BUILT_IN_CLASSES, Listener};
-pub(crate) use status::StatusBuilder;
+pub(crate) use listeners::{BUILT_IN as BUILT_IN_CLASSES, DeclaredListener, INVALID_PARAMETERS, Listener, PENDING};
 
 /// The reason of a reference that lacks its `ReferenceGrant`.
 const NOT_PERMITTED: &str = "RefNotPermitted";

@@ -1,13 +1,14 @@
 //! Resolves Ingresses: which class has them, which gateway serves that class, and how the Ingresses of one host are merged.
 //!
 //! Owns: the meaning of classes, hosts and paths, and the parsing of ingress-nginx's annotations.
-//! Out:  an `IngressHost` for each host. The compiler translates it to routes of a virtual service.
+//! Out:  an `IngressHost` for each host. The front end translates it to the model.
 //!
 //! - A gateway proxy serves one class. So an internal class never appears at the address of a public one.
 //! - A setting that may restrict access and is not enforced closes its routes.
 
 mod annotations;
 mod backend;
+mod cache;
 mod class;
 mod host;
 pub(crate) mod snippet;
@@ -21,7 +22,8 @@ use super::{Snapshot, gateway_api::permit};
 
 pub use annotations::is_setting;
 pub(crate) use annotations::{Annotations, AuthUrl, Finding};
-pub(crate) use backend::{apply_backend_settings, protocol_conflicts};
+pub(crate) use backend::apply_backend_settings;
+pub(crate) use cache::IngressCache;
 pub use class::{CLASS_ANNOTATIONS, Class};
 pub(crate) use class::{CONTROLLER_ANNOTATION, Dialect, NGINX_CONTROLLER, class_name};
 pub(crate) use host::{IngressHost, Location, PathKind};
@@ -37,6 +39,12 @@ pub(crate) struct ServedIngress<'a> {
 impl ServedIngress<'_> {
     pub(crate) fn is_canary(self) -> bool {
         self.annotations.flag("canary", false)
+    }
+
+    /// The protocol in which it calls its backends, for messages.
+    pub(crate) fn backend_protocol(self) -> String {
+        let declared = self.annotations.text("backend-protocol").unwrap_or("HTTP").to_ascii_uppercase();
+        if self.annotations.flag("ssl-passthrough", false) { "TLS passthrough".to_owned() } else { declared }
     }
 
     /// The Secret that an annotation names as `NAME` or `NAMESPACE/NAME`. One in another namespace needs a `ReferenceGrant`.

@@ -1,7 +1,6 @@
 //! Finds virtual services by their hosts.
 
 mod bound;
-mod delegates;
 
 use std::sync::Arc;
 
@@ -11,7 +10,6 @@ use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
 use bound::bind;
 
 pub(crate) use bound::{BoundVirtualService, bind_if_exported, bound_to, gateway_name};
-pub(crate) use delegates::{delegated_routes, merged_routes};
 
 /// The virtual services of a snapshot.
 #[derive(Clone, Debug, Default)]

@@ -26,11 +26,13 @@ use crate::{
         policies::{applies_to, selector_applies_to},
         recording,
     },
+    translate::Translator,
 };
 
 /// Computes the status of resources of one configuration. The cost depends on their number, not on the size of the mesh.
 pub struct Conditions<'a> {
     compiled: &'a CompiledMesh,
+    translator: Translator<'a>,
     /// The results of the checks that cover all resources of a kind, with what they have read.
     of_kinds: RefCell<HashMap<Kind, (References, ReadSet)>>,
 }
@@ -38,7 +40,7 @@ pub struct Conditions<'a> {
 impl<'a> Conditions<'a> {
     /// Computes nothing yet.
     pub fn new(compiled: &'a CompiledMesh) -> Self {
-        Self { compiled, of_kinds: RefCell::default() }
+        Self { compiled, translator: Translator::new(compiled), of_kinds: RefCell::default() }
     }
 
     /// The `status` of a record, without its owner.
@@ -71,7 +73,7 @@ impl<'a> Conditions<'a> {
             let status = stored.and_then(|stored| Resolver::of(self.compiled).status(stored, generation));
             return status.unwrap_or_else(|| json!({}));
         }
-        let check = |target| References::default().check(self.compiled, self.compiled.trust_domain(), [&target]);
+        let check = |target| References::default().check(&self.translator, self.compiled.trust_domain(), [&target]);
         let mut of_kinds = self.of_kinds.borrow_mut();
         let (of_kind, reads) =
             of_kinds.entry(id.kind).or_insert_with(|| recording(|| check(CheckTarget::Kind(id.kind))));
@@ -97,7 +99,7 @@ impl<'a> Conditions<'a> {
     /// All warnings about the references of one resource, for a kind whose status has no conditions.
     pub fn warnings_of(&self, id: &Id) -> Vec<FieldError> {
         let target = CheckTarget::Resource(id.clone());
-        let found = References::default().check(self.compiled, self.compiled.trust_domain(), [&target]);
+        let found = References::default().check(&self.translator, self.compiled.trust_domain(), [&target]);
         [found.unresolved, found.warnings].concat()
     }
 

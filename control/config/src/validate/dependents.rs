@@ -7,7 +7,10 @@ use std::collections::BTreeSet;
 use types::TrustDomain;
 
 use super::references::{CheckTarget, References};
-use crate::mesh::{Mesh, Read, ReadSetIndex, recording};
+use crate::{
+    mesh::{Mesh, Read, ReadSetIndex, recording},
+    translate::Translator,
+};
 
 /// A configuration, and which checks depend on each of its parts.
 #[derive(Debug)]
@@ -50,10 +53,11 @@ impl Dependents {
     }
 
     fn record(&mut self, targets: BTreeSet<CheckTarget>) {
+        let translator = Translator::new(&self.mesh);
         for target in targets {
             // A check may read other things than last time, so its old dependencies are dropped first.
             self.readers.remove(&target);
-            let (_, reads) = recording(|| References::default().check(&self.mesh, &self.trust_domain, [&target]));
+            let (_, reads) = recording(|| References::default().check(&translator, &self.trust_domain, [&target]));
             // A changed resource is always checked. So most resources need no entry.
             let is_own =
                 |read: &Read| matches!((read, &target), (Read::Resource(id), CheckTarget::Resource(own)) if id == own);

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use model::{Backend, RouteSelector};
 use resources::{
     Code, FieldError, Id, Resource, Spec,
     kinds::{
@@ -17,6 +18,7 @@ use resources::{
 use crate::{
     compile::remote::imports,
     mesh::{Host, Mesh, rollouts::version_of},
+    translate::{Translator, is_from},
 };
 
 /// Maximum number of label values that a warning suggests.
@@ -26,7 +28,7 @@ const SUGGESTED_MAX: usize = 5;
 pub(super) fn warnings(resource: &Resource, mesh: &Mesh) -> Vec<FieldError> {
     match &resource.spec {
         Spec::DestinationRule(rule) => defined(&resource.id, rule, mesh),
-        Spec::VirtualService(service) => routed(&resource.id, service, mesh),
+        Spec::VirtualService(_) => routed(&resource.id, mesh),
         Spec::Rollout(rollout) => of_rollout(&resource.id, rollout, mesh),
         _ => Vec::new(),
     }
@@ -52,10 +54,13 @@ fn of_rollout(id: &Id, rollout: &Rollout, mesh: &Mesh) -> Vec<FieldError> {
         let message = format!("{} is promoted, and this sends its traffic back to {}", last.canary, last.stable);
         found.push(FieldError::new(id, "spec.stable", message, format!("set it to {}", last.canary)));
     }
-    for (stored, service) in mesh.snapshot.all::<VirtualService>() {
-        let all = service.http.iter().flat_map(|route| &route.route).filter_map(|to| to.destination.as_ref());
-        let own: Vec<_> = all.filter(|to| stored.fqdn(&to.host) == host.name).collect();
-        if !own.is_empty() && own.iter().all(|to| !to.subset.is_empty()) {
+    let translator = Translator::new(mesh);
+    // Only a virtual service can name a subset.
+    for (stored, _) in mesh.snapshot.all::<VirtualService>() {
+        let mut routes = translator.routes_of(stored).http;
+        routes.retain(|route| is_from(&route.source, stored.id()) && RouteSelector::Backend(&host.name).selects(route));
+        let mut destinations = routes.iter().flat_map(|route| route.backends().iter().filter_map(Backend::destination));
+        if !routes.is_empty() && destinations.all(|to| to.host != host.name || to.subset().is_some()) {
             let message =
                 format!("{} routes only to subsets of {}, which a rollout does not split", stored.id(), host.name);
             found.push(FieldError::new(id, "metadata.name", message, "remove the subset from its default route"));
@@ -73,30 +78,21 @@ fn defined(id: &Id, rule: &DestinationRule, mesh: &Mesh) -> Vec<FieldError> {
     rule.subsets.iter().enumerate().filter_map(warning).collect()
 }
 
-fn routed(id: &Id, service: &VirtualService, mesh: &Mesh) -> Vec<FieldError> {
-    let mut destinations = Vec::new();
-    // Of several destinations, one without a weight gets no traffic.
-    for (index, route) in service.http.iter().enumerate() {
-        let used = route.route.iter().enumerate().filter(|(_, to)| to.weight > 0 || route.route.len() == 1);
-        destinations.extend(used.map(|(at, to)| ("http", index, at, &to.destination)));
-    }
-    let tcp = service.tcp.iter().enumerate().map(|(index, route)| ("tcp", index, &route.route));
-    let tls = service.tls.iter().enumerate().map(|(index, route)| ("tls", index, &route.route));
-    for (list, index, route) in tcp.chain(tls) {
-        let used = route.iter().enumerate().filter(|(_, to)| to.weight > 0 || route.len() == 1);
-        destinations.extend(used.map(|(at, to)| (list, index, at, &to.destination)));
-    }
+fn routed(id: &Id, mesh: &Mesh) -> Vec<FieldError> {
+    let routes = mesh.snapshot.get(id).map(|stored| Translator::new(mesh).routes_of(stored)).unwrap_or_default();
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
-    for (list, index, at, destination) in destinations {
-        let Some(to) = destination.as_ref().filter(|to| !to.subset.is_empty()) else { continue };
-        let Some(host) = mesh.resolve(&to.host, id).filter(|_| seen.insert((&to.host, &to.subset))) else { continue };
+    for to in routes.backends().filter(|backend| backend.weight > 0).filter_map(Backend::destination) {
+        let Some(name) = to.subset().filter(|name| is_from(&to.source, id) && seen.insert((&to.host, *name))) else {
+            continue;
+        };
+        let Some(host) = mesh.registry.resolve(&to.host, &id.namespace) else { continue };
         let rules = mesh.destination_rules.of(&host.name, host.namespace(), &id.namespace);
         let mut subsets =
             rules.iter().filter_map(|stored| stored.spec::<DestinationRule>()).flat_map(|rule| &rule.subsets);
-        let field = format!("spec.{list}[{index}].route[{at}].destination.subset");
+        let field = to.source.at("subset").field;
         found.extend(
-            subsets.find(|subset| subset.name == to.subset).and_then(|subset| if_empty(id, &field, subset, host, mesh)),
+            subsets.find(|subset| subset.name == name).and_then(|subset| if_empty(id, &field, subset, host, mesh)),
         );
     }
     found

@@ -22,7 +22,10 @@ use std::{fmt::Display, sync::Arc};
 use resources::{Code, FieldError, Id, Kind, Spec, StoredResource, kinds::gateway_api::GROUP};
 use types::TrustDomain;
 
-use crate::mesh::{Host, Mesh};
+use crate::{
+    mesh::{Host, Mesh, gateway_api::Resolver},
+    translate::{Translator, istio, source_of},
+};
 
 /// Maximum number of errors of one change for which the whole mesh is searched for a similar name.
 const SUGGESTIONS_MAX: usize = 100;
@@ -51,18 +54,27 @@ impl Mesh {
 }
 
 /// Checks the references of one resource to others. It runs again only when something that it read has changed.
-fn check_resource(stored: &Arc<StoredResource>, mesh: &Mesh, references: &mut References) {
+fn check_resource<'a>(stored: &'a Arc<StoredResource>, translator: &Translator<'a>, references: &mut References) {
+    let mesh = translator.mesh;
     acme::check(stored, &mesh.snapshot, references);
     match &stored.resource.spec {
         Spec::ServiceEntry(entry) => services::check_service_entry(entry, stored, mesh, references),
         Spec::EndpointSlice(_) | Spec::Endpoints(_) => services::check_endpoints(stored, &mesh.snapshot, references),
         Spec::InstanceName(_) => services::check_instance_name(stored, &mesh.snapshot, references),
-        Spec::VirtualService(service) => virtual_service::check(stored.id(), service, mesh, references),
+        Spec::VirtualService(service) => {
+            virtual_service::check(stored.id(), service, &translator.routes_of(stored), mesh, references)
+        }
         Spec::Sidecar(sidecar) => {
             if let Some(proxy) =
                 sidecar.outbound_traffic_policy.as_ref().and_then(|policy| policy.egress_proxy.as_ref())
             {
-                destination::check(stored.id(), "spec.outboundTrafficPolicy.egressProxy", proxy, mesh, references);
+                let source = source_of(stored.id()).at("spec.outboundTrafficPolicy.egressProxy");
+                destination::check(
+                    stored.id(),
+                    &istio::destination(Resolver::of(mesh), proxy, source, 0),
+                    mesh,
+                    references,
+                );
             }
         }
         Spec::Gateway(spec) => gateway::check_secrets(spec, stored, &mesh.snapshot, references),
@@ -81,7 +93,7 @@ fn check_resource(stored: &Arc<StoredResource>, mesh: &Mesh, references: &mut Re
         }
         Spec::RateLimit(limit) => {
             policies::check_targets(limit.targets(), stored.id(), &mesh.snapshot, references);
-            rate_limit::check(limit, stored.id(), &mesh.snapshot, references);
+            rate_limit::check(limit, stored.id(), translator, references);
         }
         Spec::ApiProduct(product) => api::check_product(product, stored.id(), &mesh.snapshot, references),
         Spec::ApiClient(client) => api::check_client(client, stored.id(), &mesh.snapshot, references),
@@ -90,9 +102,9 @@ fn check_resource(stored: &Arc<StoredResource>, mesh: &Mesh, references: &mut Re
             policies::check_targets(settings.scope(), stored.id(), &mesh.snapshot, references);
         }
         Spec::Objective(objective) => telemetry::check_objective(objective, stored, mesh, references),
-        Spec::Ingress(_) => ingress::check(stored, mesh, references),
+        Spec::Ingress(_) => ingress::check(stored, translator, references),
         Spec::IngressClass(_) => ingress::check_class(stored, mesh, references),
-        Spec::RouteSettings(settings) => route_settings::check(settings, stored.id(), mesh, references),
+        Spec::RouteSettings(settings) => route_settings::check(settings, stored, translator, references),
         Spec::SingleSignOn(settings) => {
             let client_secret = |id: &Id| mesh.snapshot.secret(&id.namespace, &id.name)?.client_secret();
             if let Some(secret) = settings.secret().filter(|id| client_secret(id).is_none()) {
@@ -142,19 +154,20 @@ impl References {
         Self { suggestions_left: SUGGESTIONS_MAX, ..Self::default() }
     }
 
-    /// Checks those of `targets` that `mesh` has.
+    /// Checks those of `targets` that the translator's mesh has.
     pub(super) fn check<'a>(
         mut self,
-        mesh: &Mesh,
+        translator: &Translator<'_>,
         trust_domain: &TrustDomain,
         targets: impl IntoIterator<Item = &'a CheckTarget>,
     ) -> Self {
+        let mesh = translator.mesh;
         for target in targets {
             match target {
                 CheckTarget::Kind(kind) => check_kind(*kind, mesh, trust_domain, &mut self),
                 CheckTarget::Resource(id) => {
                     if let Some(stored) = mesh.snapshot.get(id) {
-                        check_resource(stored, mesh, &mut self);
+                        check_resource(stored, translator, &mut self);
                     }
                 }
             }

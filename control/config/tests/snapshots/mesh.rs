@@ -118,7 +118,8 @@ fn compile(compiled: &CompiledMesh, node: &Node) -> Xds {
     let mut all = Xds::new();
     for resource_type in ResourceType::all() {
         for resource in config.resources(resource_type).iter() {
-            let hardened = proxy.is_envoy.then(|| hardened_for_envoy(resource, compiled.trust_domain()));
+            let hardened = (proxy.client == meshstore_config::Client::Envoy)
+                .then(|| hardened_for_envoy(resource, compiled.trust_domain()));
             let resource = hardened.as_ref().unwrap_or(resource);
             let label = format!("{} {}", resource_type.short_name(), resource.name);
             let key = [label.as_bytes(), &resource.body.value[..]].concat();

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
 use config::{
-    CompiledMesh, NodeType, Proxy, ResourceType, hardened_for_envoy, recording, with_network_ext_authz,
+    Client, CompiledMesh, NodeType, Proxy, ResourceType, hardened_for_envoy, recording, with_network_ext_authz,
     with_secrets_from,
 };
 use futures_util::{Stream, future::OptionFuture, stream};
@@ -177,14 +177,14 @@ impl<F: XdsVariant> Connection<F> {
         let response = session.next();
         self.warming_deadline =
             session.is_warming().then(|| self.warming_deadline.unwrap_or_else(|| Instant::now() + WARMING_TIMEOUT));
-        self.entry.update(session.ack_state(proxy.is_envoy), session.roots());
+        self.entry.update(session.ack_state(proxy.client == Client::Envoy), session.roots());
         let mut response = response?;
         if let Some(directory) = &proxy.secrets_dir {
             for resource in &mut response.resources {
                 *resource = Arc::new(with_secrets_from(directory, resource));
             }
         }
-        if proxy.is_envoy && response.resource_type == ResourceType::Listener {
+        if proxy.client == Client::Envoy && response.resource_type == ResourceType::Listener {
             for resource in &mut response.resources {
                 *resource = Arc::new(hardened_for_envoy(resource, self.open.spiffe_id().trust_domain()));
                 if let Some(cluster) = &proxy.agent_cluster {
@@ -244,7 +244,7 @@ impl<F: XdsVariant> Connection<F> {
         let compiled = self.compiled.borrow().clone();
         if let ResourceNames::Change { client_resources, .. } = clusters
             && let (Some((proxy, session)), Some(compiled)) = (&self.state, compiled)
-            && proxy.is_envoy
+            && proxy.client == Client::Envoy
             && self.retention.resume(client_resources, session.config(), &compiled)
         {
             self.recompile()?;
@@ -337,7 +337,7 @@ impl<F: XdsVariant> Connection<F> {
         self.entry.set_node(&proxy.id, &client_version(node));
         self.entry.set_verified(self.peer(), &proxy);
         let secrets = self.trust_bundle.borrow_and_update().secrets.clone();
-        self.proxyless = proxy.is_proxyless.then(|| ProxylessStream::new(&node.user_agent_name));
+        self.proxyless = (proxy.client == Client::Grpc).then(|| ProxylessStream::new(&node.user_agent_name));
         let config = match &mut self.proxyless {
             Some(grpc) => grpc.compile(&compiled, &proxy),
             None => compiled.for_proxy(&proxy, None).with_shared_secrets(secrets),
@@ -377,7 +377,7 @@ impl<F: XdsVariant> Connection<F> {
                 Some(grpc) => grpc.compile(&compiled, proxy),
                 None => compiled.for_proxy(proxy, Some(session.config())),
             };
-            let has_fixed_scope = proxy.is_envoy && proxy.on_demand.is_none();
+            let has_fixed_scope = proxy.client == Client::Envoy && proxy.on_demand.is_none();
             let unreferenced = if has_fixed_scope { session.config().unreferenced_in(&config) } else { Vec::new() };
             if !unreferenced.is_empty() {
                 self.retention.drain(unreferenced);

@@ -6,11 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use config::Snapshot;
+use config::{
+    Mesh,
+    quota::{self, jwks_urls},
+};
 use parking_lot::Mutex;
 use resources::{
-    Diagnostic, Kind,
-    kinds::editor_grant::{EditorGrant, EditorScope, Usage, jwks_urls},
+    Diagnostic, Kind, StoredResource,
+    kinds::editor_grant::{EditorGrant, EditorScope},
 };
 use tokio::{sync::Semaphore, task::spawn_blocking};
 use tonic::Status;
@@ -120,29 +123,28 @@ impl MeshApi {
         let mut namespaces: Vec<_> = grants.iter().map(|(namespace, _)| (*namespace).to_owned()).collect();
         namespaces.dedup();
         let changes = changes.to_vec();
-        let counted = spawn_blocking(move || exceeded_quotas(&compiled.snapshot, &namespaces, &changes)).await;
+        let counted = spawn_blocking(move || exceeded_quotas(&compiled, &namespaces, &changes)).await;
         counted.map_err(|error| Status::internal(error.to_string()))
     }
 }
 
 /// Other changes always pass, so that an editor beyond its quota can still write a policy.
 fn has_cost(change: &Change) -> bool {
-    change.resource().is_some_and(Usage::counts)
+    change.resource().is_some_and(quota::has_cost)
 }
 
 /// One error for each of the editor's namespaces that the changes would take beyond its quota. A rule in one may name a host of
 /// another.
-fn exceeded_quotas(snapshot: &Snapshot, namespaces: &[String], changes: &[Change]) -> Vec<Diagnostic> {
+fn exceeded_quotas(before: &Mesh, namespaces: &[String], changes: &[Change]) -> Vec<Diagnostic> {
     let Some(last) = changes.iter().rfind(|change| has_cost(change)) else { return Vec::new() };
-    let before: Vec<_> = snapshot.iter().map(|stored| &stored.resource).collect();
-    let replaced: BTreeSet<_> = changes.iter().filter_map(Change::id).collect();
-    let kept = before.iter().copied().filter(|resource| !replaced.contains(&resource.id));
-    let after: Vec<_> = kept.chain(changes.iter().filter_map(Change::resource)).collect();
-    let [before, after] = [before, after].map(|mesh| Usage::of_editor(namespaces, &mesh, &snapshot.domain));
-    let diagnostic = |(index, namespace): (usize, &String)| {
-        let excess = after[index].excess(&before[index])?;
-        let message = format!("the namespace {namespace} would have {excess}");
-        Some(last.diagnostic("spec", message, "use fewer, or ask an administrator"))
-    };
-    namespaces.iter().enumerate().filter_map(diagnostic).collect()
+    let mut after = before.snapshot.clone();
+    for change in changes {
+        match (change.resource(), change.id()) {
+            (Some(resource), _) => after.replace(StoredResource::new(resource.clone(), after.revision, after.revision)),
+            (None, Some(id)) => after.remove(&id),
+            (None, None) => {}
+        }
+    }
+    let diagnostic = |message| last.diagnostic("spec", message, "use fewer, or ask an administrator");
+    quota::excesses(before, after, namespaces).into_iter().map(diagnostic).collect()
 }

@@ -26,7 +26,7 @@ const REGEX_BYTES_MAX: usize = 1024;
 pub(super) const HEADER_BYTES_MAX: usize = 16_384;
 /// What one route, or the `ProxySettings` of an editor, may add to a message, in bytes. The proxy holds a copy for each
 /// request in flight, and by default Envoy accepts no larger headers.
-pub(super) const ADDED_BYTES_MAX: usize = 64 << 10;
+pub const ADDED_BYTES_MAX: usize = 64 << 10;
 /// The longest name of a query parameter, in bytes. Envoy has the same limit.
 const PARAMETER_BYTES_MAX: usize = 1024;
 /// The longest DNS name, in bytes.

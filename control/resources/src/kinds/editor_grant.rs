@@ -1,7 +1,5 @@
 //! `EditorGrant`: which namespaces an editor may change. `meshstore cluster credential create` writes it.
 
-mod copies;
-mod quota;
 mod scope;
 #[cfg(test)]
 mod tests;
@@ -11,7 +9,6 @@ use types::{HOSTS_NAMESPACE, SYSTEM_NAMESPACE};
 use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::{document::field::message, host::ROOT_NAMESPACE};
 
-pub use quota::{Usage, jwks_urls};
 pub use scope::EditorScope;
 
 /// Top-level domains of private networks, which the Public Suffix List lacks. Source: RFC 6761, RFC 6762 with its appendix G.

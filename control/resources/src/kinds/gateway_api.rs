@@ -32,7 +32,7 @@ pub use filter::{Cors, Filter, Header, HeaderModifier, Mirror, PathModifier, Red
 pub use gateway::{
     GATEWAY_LABEL, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSet, ListenerSpec, gateway_label,
 };
-pub use matches::{MatchType, Path, Precedence};
+pub use matches::{Match, MatchType, Path, ValueMatch};
 pub use reference::{ObjectRef, ReferenceGrant};
 pub use route::{AttachmentPoint, Backend, Route, Rule, SERVICES};
 pub use route_kinds::{GrpcRoute, HttpRoute, ParentRef};

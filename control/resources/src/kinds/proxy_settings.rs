@@ -145,7 +145,7 @@ impl ProxySettings {
     }
 
     /// The number of header operations in both directions.
-    pub(super) fn header_operations(&self) -> usize {
+    pub fn header_operations(&self) -> usize {
         let operations = self.headers.iter().flat_map(|headers| headers.request.iter().chain(&headers.response));
         operations.map(HeaderOperations::count).sum()
     }

@@ -49,7 +49,8 @@ message! {
         /// What is counted, and its cost. The first rule that matches applies. Default: everything, at a cost of 1.
         rules: Vec<LimitRule>,
         /// At a gateway, counts only the requests of the routes with these names. An `HTTPRoute` or `GRPCRoute` is
-        /// `[NAMESPACE.]NAME[.RULE]`; without a namespace, it is in that of the limit. Default: all routes.
+        /// `[NAMESPACE.]NAME[.RULE]`, and an Ingress is `[NAMESPACE.]NAME[.SERVICE]`. The namespace defaults to the limit's own.
+        /// Default: all routes.
         routes: Vec<String>,
         /// Only reports what it would deny, in `meshstore mesh tap` and access logs.
         dry_run: bool,

@@ -408,17 +408,6 @@ impl ConfigKind for VirtualService {
     }
 }
 
-impl HttpRoute {
-    /// The name in xDS, metrics and logs of the route for one of its matches.
-    pub fn route_name(&self, matched: Option<&HttpMatchRequest>) -> String {
-        let name = if self.name.is_empty() { "default" } else { &self.name };
-        match matched.map(|matched| matched.name.as_str()) {
-            Some(part) if !part.is_empty() => format!("{name}.{part}"),
-            _ => name.to_owned(),
-        }
-    }
-}
-
 impl VirtualService {
     /// Whether its routes apply only where another virtual service delegates to it.
     pub fn is_delegate(&self) -> bool {

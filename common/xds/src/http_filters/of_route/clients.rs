@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 use http::StatusCode;
 use ipnet::IpNet;
 use proto::route as wire;
-use types::rate::{Charge, Enforcement, FailureMode, Period, Rate};
+use types::rate::{Charge, Enforcement, FailureMode, Rate};
 
 use super::{Decision, FilterRequest, HttpFilter};
 use crate::{
@@ -122,14 +122,10 @@ pub struct ClientLimits {
 }
 
 pub(super) fn limits(wire: wire::ClientLimits) -> Result<Arc<dyn HttpFilter>, XdsError> {
-    let rate = |(requests, per): (u32, Period)| {
-        // As in nginx, the burst is what may follow the first request.
-        let burst = u64::from(requests) * u64::from(wire.burst_factor) + 1;
-        Some((format!("{}/{per:?}", wire.id).into(), Rate::new(requests.into(), per, burst)?))
-    };
-    let rates = [(wire.requests_per_second, Period::Second), (wire.requests_per_minute, Period::Minute)];
+    let rate =
+        |one: &proto::ratelimit::Rate| Ok((format!("{}/{}", wire.id, one.per).into(), crate::rate_limits::rate(one)?));
     Ok(Arc::new(Arc::new(ClientLimits {
-        rates: rates.into_iter().filter_map(rate).collect(),
+        rates: wire.rates.iter().map(rate).collect::<Result<_, XdsError>>()?,
         concurrent_requests_max: Some(wire.concurrent_requests_max).filter(|max| *max > 0),
         exempt: Ranges::compile(&wire.exempt_ranges)?,
         status: status_code("status", wire.status)?,

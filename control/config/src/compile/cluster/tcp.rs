@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 
+use model::Feature;
 use proto::{
     envoy::{
         config::listener::v3::{Listener, filter::ConfigType},
@@ -40,7 +41,7 @@ pub(super) fn metadata(policy: &Policy) -> HashMap<String, Any> {
 
 /// Gives each TCP proxy of an Envoy the settings of its destination. Of weighted ones the first wins, as in Istio.
 pub(in crate::compile) fn add_to_listeners(listeners: &mut [Listener], mesh: &Mesh, proxy: &Proxy) {
-    if !proxy.is_envoy {
+    if proxy.client.has(Feature::ClusterTcpSettings) {
         return;
     }
     let chains = listeners.iter_mut().flat_map(|one| one.filter_chains.iter_mut().chain(&mut one.default_filter_chain));

@@ -10,20 +10,16 @@ use std::{
     sync::Arc,
 };
 
+use model::HttpRoute;
 use prost::{Message, encoding};
 use proto::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
-use resources::{
-    Id, StoredResource,
-    kinds::gateway_api::{ListenerSpec, Precedence},
-};
+use resources::{Id, StoredResource, kinds::gateway_api::ListenerSpec};
 
 use super::{ExportScope, Gateways, Hosts};
 use crate::{
-    compile::{
-        Dependencies, EncodedResource, listener::VIRTUAL_HOSTS_FIELD, rollouts::split_route,
-        routes::options::close_for_envoy, wire,
-    },
+    compile::{Dependencies, EncodedResource, listener::VIRTUAL_HOSTS_FIELD, wire},
     mesh::{Attached, ByAge, Changes, OrderedMap, Read, ReadSet, record_read, recording},
+    translate::gateway_api::Precedence,
 };
 
 /// The number of the field `routes` of a `VirtualHost`.
@@ -50,17 +46,10 @@ pub(super) enum Section {
 }
 
 /// What one resource adds to a section. Each of the hosts gets all of the routes.
-#[derive(Default)]
-pub(super) struct CompiledRoutes {
-    pub(super) hosts: BTreeSet<String>,
-    pub(super) routes: Vec<(Rank, Route)>,
-}
-
-/// The encoded form of [`CompiledRoutes`].
 #[derive(Debug)]
 struct ResourceRoutes {
     resource: ByAge,
-    hosts: Box<[String]>,
+    hosts: model::Hosts,
     routes: Box<[(Rank, EncodedRoutes)]>,
     /// What the routes were compiled from, besides the resource itself.
     reads: ReadSet,
@@ -116,19 +105,21 @@ impl<'a> Encoder<'a> {
     }
 
     /// The routes of a section of `parent`. `compile` is called for an attached resource only if that resource, or anything that
-    /// `compile` has read for it, has changed. It returns `None` if the resource does not apply to the section.
+    /// `compile` has read for it, has changed. It returns `None` if the resource does not apply to the section. Otherwise all
+    /// its routes have the same hosts, without duplicates.
     pub(super) fn routes_of(
         &self,
         parent: &Id,
         section: Section,
-        compile: impl Fn(&StoredResource) -> Option<CompiledRoutes>,
+        compile: impl Fn(&StoredResource) -> Option<Vec<(Rank, HttpRoute)>>,
     ) -> SectionRoutes {
         let compiled = self.gateways.compiled;
-        let encode_route = |(rank, route)| (rank, self.encode(route));
+        let encode_route = |(rank, route)| (rank, self.encode([route]));
         let encode_resource = |resource: ByAge| {
             let ((hosts, routes), reads) = recording(|| {
-                let CompiledRoutes { hosts, routes } = compile(&resource.0).unwrap_or_default();
-                (hosts.into_iter().collect(), routes.into_iter().map(encode_route).collect())
+                let routes = compile(&resource.0).unwrap_or_default();
+                let hosts = routes.first().map(|(_, route)| route.hosts.clone()).unwrap_or_default();
+                (hosts, routes.into_iter().map(encode_route).collect())
             });
             ResourceRoutes { resource, hosts, routes, reads }
         };
@@ -143,24 +134,18 @@ impl<'a> Encoder<'a> {
 
     /// The routes of all Ingresses with one host. They depend on each other, so `compile` makes them together. It is called only if
     /// something that it has read has changed.
-    pub(super) fn routes_of_host(&self, key: IngressKey, compile: impl FnOnce() -> Vec<Route>) -> EncodedRoutes {
+    pub(super) fn routes_of_host(&self, key: IngressKey, compile: impl FnOnce() -> Vec<HttpRoute>) -> EncodedRoutes {
         let compiled = self.gateways.compiled;
         let earlier = self.earlier.and_then(|all| all.ingress_hosts.get(&key));
         let current = earlier.filter(|(_, dependencies)| dependencies.is_current(&compiled.changes)).cloned();
-        let encode_all = || compile().into_iter().map(|route| self.encode(route)).collect::<Vec<_>>().concat().into();
-        let (routes, dependencies) = current.unwrap_or_else(|| compiled.compile(encode_all));
+        let (routes, dependencies) = current.unwrap_or_else(|| compiled.compile(|| self.encode(compile())));
         dependencies.reads.record_read();
         self.used.borrow_mut().ingress_hosts.insert(key, (routes.clone(), dependencies));
         routes
     }
 
-    fn encode(&self, mut route: Route) -> EncodedRoutes {
-        let Gateways { compiled, proxy } = self.gateways;
-        if proxy.is_envoy {
-            close_for_envoy(&mut route);
-        }
-        split_route(&mut route, compiled, &proxy.namespace);
-        encoded(&route)
+    pub(super) fn encode(&self, routes: impl IntoIterator<Item = HttpRoute>) -> EncodedRoutes {
+        self.gateways.pipeline().encode(routes).iter().map(encoded).collect::<Vec<_>>().concat().into()
     }
 
     /// The RDS resource with the `settings` and these virtual hosts, each followed by its routes.
@@ -200,7 +185,7 @@ impl SectionRoutes {
                 for read in routes.reads.iter() {
                     self.reads.count(read.clone(), if is_added { 1 } else { -1 });
                 }
-                for host in &routes.hosts {
+                for host in &*routes.hosts {
                     let known = || self.hosts.get(host).map(|known| known.resources.clone()).unwrap_or_default();
                     let resources: &mut Vec<_> = changed_hosts.entry(host.clone()).or_insert_with(known);
                     let at = resources.partition_point(|other| other.resource < key);

@@ -6,14 +6,11 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use model::{Destination, Endpoints, Feature, Source};
 use proto::envoy::{
     config::{
         cluster::v3::Cluster,
         listener::v3::{Filter, filter::ConfigType},
-        route::v3::{
-            DirectResponseAction, RedirectAction, RouteMatch, redirect_action::RedirectResponseCode, route::Action,
-            route_match::PathSpecifier,
-        },
     },
     extensions::{
         filters::network::http_connection_manager::v3::{
@@ -25,23 +22,21 @@ use proto::envoy::{
 use resources::{
     Id, Protocol,
     kinds::{
+        destination_rule::ClientTlsSettings,
         gateway::{ServerTlsSettings, TlsMode},
-        gateway_api::AttachmentPoint,
     },
 };
 use xds::SecretSource;
 
 use super::{
     GatewayPort, Gateways, Hosts,
-    encoder::{Encoder, encoded},
+    encoder::Encoder,
     tls::{FilterChains, misdirected},
 };
 use crate::{
     compile::{
-        Authorization, EncodedResource,
-        ingress::{Translation, filters},
-        names,
-        routes::{RouteContext, destination_cluster, every_path, plain_route},
+        Authorization, EncodedResource, cluster, names,
+        routes::WeightedClusters,
         tls,
         wire::{boolean, edit},
     },
@@ -49,6 +44,7 @@ use crate::{
         gateway_api::Resolver,
         ingress::{AuthUrl, Class, Dialect, IngressHost, has_certificate},
     },
+    translate::ingress::{Translation, access, health_route, www_redirect},
 };
 
 /// One of the two ports of a class.
@@ -61,8 +57,8 @@ pub(super) struct IngressPort<'a> {
 /// What a gateway does with TLS for a server name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Handshake {
-    /// The cluster that gets the connection.
-    Passthrough(String),
+    /// The clusters that get the connection.
+    Passthrough(WeightedClusters),
     /// Without a certificate, the proxy signs one itself. `clients` has their CAs, and whether any other CA is accepted.
     Terminate { certificate: Option<Id>, clients: Option<(Id, bool)> },
 }
@@ -96,8 +92,20 @@ impl<'a> Gateways<'a> {
                 .into_iter()
                 .filter_map(move |host| AuthUrl::parse(ingress.annotations.text("auth-url")?, host))
         });
-        let clusters = urls.filter_map(|url| filters::own_cluster(Resolver::of(self.compiled), &url));
+        let services = urls.map(|url| access::auth_service(Resolver::of(self.compiled), &url, Source::default()));
+        let clusters = services.filter_map(|service| self.dns_cluster(&service));
         clusters.map(|cluster| (cluster.name.clone(), cluster)).collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+
+    /// `None` for a service of the registry. As in ingress-nginx, the server's certificate is not verified.
+    fn dns_cluster(self, service: &Destination) -> Option<Cluster> {
+        let Destination { host, port, endpoints: Endpoints::Dns { has_tls }, .. } = service else { return None };
+        let settings = ClientTlsSettings { insecure_skip_verify: true, ..ClientTlsSettings::default() };
+        Some(Cluster {
+            transport_socket: has_tls
+                .then(|| tls::origination(&settings, tls::Credential::default(), host, Protocol::Http)),
+            ..cluster::by_dns(names::cluster_of(service), host, *port, &self.compiled.snapshot.mesh_config)
+        })
     }
 }
 
@@ -130,14 +138,14 @@ impl<'a> IngressPort<'a> {
     pub(super) fn routes(self, port: GatewayPort<'_>, encoder: &Encoder<'_>) -> Hosts {
         let hosts = self.hosts();
         let routes_of = |host: &IngressHost<'_>| {
-            if self.has_tls && self.passthrough_cluster(port, host).is_some() {
-                return misdirected();
+            if self.has_tls && self.translation(port, host).passthrough().is_some() {
+                return misdirected(encoder);
             }
             encoder.routes_of_host((port.number, self.has_tls, host.name.to_owned()), || {
                 // Both are looked up again, so that the routes record what they depend on.
                 let Gateways { compiled, proxy } = port.gateways;
                 let class = Class::of_proxy(&compiled.snapshot, &proxy.namespace, &proxy.labels).unwrap_or(self.class);
-                self.translation(port, &IngressHost::new(class, host.name)).routes()
+                port.attach(self.translation(port, &IngressHost::new(class, host.name)).routes())
             })
         };
         let mut table: Hosts = hosts.iter().map(|host| (host.name.to_owned(), vec![routes_of(host)])).collect();
@@ -147,12 +155,7 @@ impl<'a> IngressPort<'a> {
                 table.entry(alias).or_insert(routes);
             }
             if let Some(twin) = www_twin(host) {
-                let response_code = RedirectResponseCode::PermanentRedirect.into();
-                let redirect =
-                    RedirectAction { host_redirect: host.name.to_owned(), response_code, ..Default::default() };
-                table.entry(twin).or_insert_with(|| {
-                    vec![encoded(&plain_route("www-redirect", every_path(), Action::Redirect(redirect)))]
-                });
+                table.entry(twin).or_insert_with(|| vec![encoder.encode([www_redirect(host.name)])]);
             }
         }
         // A proxy searches only one virtual host. In nginx, only a name that is too deep for a wildcard gets to the other rules.
@@ -161,12 +164,8 @@ impl<'a> IngressPort<'a> {
         for (_, routes) in table.iter_mut().filter(|(host, _)| falls_back(host)) {
             routes.extend_from_slice(&of_any_host);
         }
-        // ingress-nginx serves this path, and Azure's guide for it points the load balancer's probe there.
         if self.class.dialect == Dialect::Nginx {
-            let probe =
-                RouteMatch { path_specifier: Some(PathSpecifier::Path("/healthz".to_owned())), ..Default::default() };
-            let healthy = Action::DirectResponse(DirectResponseAction { status: 200, ..Default::default() });
-            table.entry("*".to_owned()).or_default().insert(0, encoded(&plain_route("healthz", probe, healthy)));
+            table.entry("*".to_owned()).or_default().insert(0, encoder.encode([health_route()]));
         }
         table
     }
@@ -174,18 +173,6 @@ impl<'a> IngressPort<'a> {
     /// The route table of the port for HTTPS.
     pub(super) fn https_table(self, port: GatewayPort<'_>, encoder: &Encoder<'_>) -> Arc<EncodedResource> {
         port.table(port.https_table("Ingress"), self.routes(port, encoder), |_| false, encoder)
-    }
-
-    /// `None` if the gateway terminates the host's TLS, also to respond that its route is closed.
-    fn passthrough_cluster(self, port: GatewayPort<'_>, host: &IngressHost<'_>) -> Option<String> {
-        let translation = self.translation(port, host);
-        let location = host.passthrough().filter(|location| translation.options(location).is_ok())?;
-        let id = location.ingress.stored.id();
-        let destination = translation.resolver.ingress_destination(id, location.backend).ok()?;
-        Some(destination_cluster(
-            Some(&destination),
-            RouteContext::translated(translation.resolver, id, AttachmentPoint::Gateway, port.number),
-        ))
     }
 
     /// The server names of each kind of handshake.
@@ -196,9 +183,9 @@ impl<'a> IngressPort<'a> {
         let default = default.or_else(|| hosts.iter().find(|host| host.name == "*")?.certificate());
         let own_handshake = |host: &IngressHost<'_>| {
             let clients =
-                filters::client_validation(host).ok().flatten().map(|(secret, filter)| (secret, filter.is_unverified));
-            match (self.passthrough_cluster(port, host), host.certificate(), clients) {
-                (Some(cluster), ..) => Some(Handshake::Passthrough(cluster)),
+                access::client_validation(host).ok().flatten().map(|one| (one.secret, one.certificate.is_unverified));
+            match (self.translation(port, host).passthrough(), host.certificate(), clients) {
+                (Some(route), ..) => Some(Handshake::Passthrough(port.gateways.pipeline().encode_tcp(route.backends))),
                 (None, None, None) => None,
                 (None, own, clients) => Some(Handshake::Terminate { certificate: own.or(default.clone()), clients }),
             }
@@ -239,10 +226,11 @@ impl<'a> IngressPort<'a> {
         for (handshake, server_names) in self.handshakes(port) {
             let server_names: Vec<_> = server_names.iter().map(String::as_str).collect();
             match handshake {
-                Handshake::Passthrough(cluster) => {
-                    chains.add(&server_names, None, &port.tcp_filters(vec![(cluster, 1)], authorization));
+                Handshake::Passthrough(clusters) => {
+                    chains.add(&server_names, None, &port.tcp_filters(clusters, authorization));
                 }
-                Handshake::Terminate { certificate: None, .. } if port.gateways.proxy.is_envoy => {}
+                Handshake::Terminate { certificate: None, .. }
+                    if !port.gateways.proxy.client.has(Feature::SelfSignedCertificate) => {}
                 Handshake::Terminate { certificate, clients } => {
                     let certificate =
                         certificate.map_or_else(|| SecretSource::SELF_SIGNED.to_owned(), |id| names::secret(&id));

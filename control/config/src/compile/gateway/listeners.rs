@@ -1,10 +1,18 @@
 //! What the listeners of the Gateway API add to a port of a gateway proxy.
 //!
 //! - They share a port with Istio's servers if both are for plain HTTP, or both for TLS. Otherwise the servers keep it.
+//! - A host belongs to the listener with the most specific hostname. The routes of other listeners never get its requests.
+//! - The routes of the most specific hostname come first. Among them the match decides, then the route's age, then the
+//!   rule's position.
 //! - Each HTTPS listener has its own route table, which responds with status 421 to requests for the other listeners.
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use model::{HttpMatch, Routes};
 use proto::envoy::{
     config::{core::v3::TransportSocket, listener::v3::Filter},
     extensions::transport_sockets::tls::v3::Secret,
@@ -13,19 +21,21 @@ use resources::{
     Id, Protocol, covers,
     kinds::{
         gateway::{ServerTlsSettings, TlsMode},
-        gateway_api::{ListenerProtocol, Route},
+        gateway_api::{AttachmentPoint, ListenerProtocol, Route, Scheme},
     },
     more_specific,
 };
+use types::names::BLACK_HOLE_CLUSTER;
 
 use super::{
     GatewayPort, Gateways, Hosts, PortServers,
-    encoder::{CompiledRoutes, Encoder, Rank, Section, merged_hosts},
+    encoder::{Encoder, Rank, Section, merged_hosts},
     tls::{FilterChains, misdirected},
 };
 use crate::{
-    compile::{Authorization, EncodedResource, gateway_api::owns_host, names, tls},
+    compile::{Authorization, EncodedResource, names, routes::WeightedClusters, tls},
     mesh::gateway_api::{Listener, Resolver, gateway_of},
+    translate::gateway_api::{Precedence, Translation},
 };
 
 impl<'a> Gateways<'a> {
@@ -55,6 +65,37 @@ pub(super) fn can_share_port(listener: &Listener<'_>, servers: &PortServers<'_>)
     })
 }
 
+/// Whether `host` belongs to `listener`, and not to a more specific one of the `listeners` of its port.
+fn owns_host(listener: &Listener<'_>, listeners: &[Listener<'_>], host: &str) -> bool {
+    let covering = listeners.iter().map(|other| other.spec.hostname()).filter(|hostname| covers(hostname, host));
+    covering.min_by(|left, right| more_specific(left, right)) == Some(listener.spec.hostname())
+}
+
+fn translate(resolver: Resolver<'_>, route: Route<'_>, listener: &Listener<'_>) -> Routes {
+    let hosts = BTreeSet::from_iter(route.intersect_hostnames(listener.spec)).into_iter().map(str::to_owned).collect();
+    let scheme = if listener.protocol.has_tls() { Scheme::Https } else { Scheme::Http };
+    let attachment_point = AttachmentPoint::Gateway;
+    Translation { resolver, route, attachment_point, hosts, scheme, port: listener.port }.routes()
+}
+
+/// Where the connections of a listener go, by SNI. The oldest route of a name wins.
+fn clusters_by_name(
+    port: GatewayPort<'_>,
+    listener: &Listener<'_>,
+    listeners: &[Listener<'_>],
+) -> BTreeMap<String, WeightedClusters> {
+    let resolver = port.gateways.resolver();
+    let attached = resolver.routes_of_listener(listener.owner, listener.spec).into_iter();
+    let mut names = BTreeMap::new();
+    for route in attached.flat_map(|route| translate(resolver, route, listener).tcp) {
+        for host in route.hosts.iter().filter(|host| owns_host(listener, listeners, host)) {
+            names.entry(host.clone()).or_insert_with(|| port.gateways.pipeline().encode_tcp(route.backends.clone()));
+        }
+    }
+    names.entry(listener.spec.hostname().to_owned()).or_insert_with(|| vec![(BLACK_HOLE_CLUSTER.to_owned(), 1)]);
+    names
+}
+
 /// The routes of each host of a listener. `listeners` has all listeners of its port.
 fn hosts_of(
     port: GatewayPort<'_>,
@@ -65,11 +106,9 @@ fn hosts_of(
     let resolver = port.gateways.resolver();
     let routes = encoder.routes_of(listener.owner, Section::Listener(listener.spec.clone().into()), |stored| {
         let route = Route::of(stored).filter(|route| resolver.is_attached(*route, listener.owner, listener.spec))?;
-        let compiled = resolver.gateway_routes(route, listener).into_iter();
-        Some(CompiledRoutes {
-            hosts: route.intersect_hostnames(listener.spec).into_iter().map(str::to_owned).collect(),
-            routes: compiled.map(|(precedence, route)| (Rank::GatewayApi(Reverse(precedence)), route)).collect(),
-        })
+        let routes = port.attach(translate(resolver, route, listener).http);
+        let rank = |matched: &HttpMatch| Rank::GatewayApi(Reverse(Precedence::of(matched)));
+        Some(routes.into_iter().flat_map(|route| route.ranked(rank)).collect())
     });
     let mut hosts = merged_hosts(&[routes]);
     hosts.retain(|host, _| owns_host(listener, listeners, host));
@@ -103,7 +142,7 @@ pub(super) fn tcp(
     authorization: &Authorization,
 ) -> Option<Vec<Filter>> {
     let listener = listeners.iter().find(|listener| listener.protocol == ListenerProtocol::Tcp)?;
-    let (_, clusters) = port.gateways.resolver().listener_clusters(listener, listeners).pop_first()?;
+    let (_, clusters) = clusters_by_name(port, listener, listeners).pop_first()?;
     Some(port.tcp_filters(clusters, authorization))
 }
 
@@ -121,8 +160,8 @@ pub(super) fn add_chains(
             chains.add(&[listener.spec.hostname()], socket, &filters);
             continue;
         }
-        for (name, clusters) in port.gateways.resolver().listener_clusters(listener, listeners) {
-            chains.add(&[name], socket.clone(), &port.tcp_filters(clusters, authorization));
+        for (name, clusters) in clusters_by_name(port, listener, listeners) {
+            chains.add(&[&name], socket.clone(), &port.tcp_filters(clusters, authorization));
         }
     }
 }
@@ -140,7 +179,7 @@ pub(super) fn route_tables(
             other.protocol == listener.protocol || covers(listener.spec.hostname(), other.spec.hostname())
         };
         for other in listeners.iter().filter(is_relevant) {
-            hosts.entry(other.spec.hostname().to_owned()).or_insert_with(|| vec![misdirected()]);
+            hosts.entry(other.spec.hostname().to_owned()).or_insert_with(|| vec![misdirected(encoder)]);
         }
         port.table(table_name(port, listener), hosts, |_| false, encoder)
     };

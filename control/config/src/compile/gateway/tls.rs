@@ -7,6 +7,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use model::{Action, HttpRoute, TcpRoute};
 use proto::envoy::{
     config::{
         core::v3::TransportSocket,
@@ -21,14 +22,10 @@ use resources::{
 
 use super::{
     GatewayPort, Gateways, Hosts, PortListeners, PortServers, allowed_host, auto_passthrough,
-    encoder::{EncodedRoutes, Encoder, encoded},
+    encoder::{EncodedRoutes, Encoder},
     listeners, server_of,
 };
-use crate::compile::{
-    Authorization, EncodedResource, listener,
-    routes::{WeightedClusters, direct_response, tls_clusters},
-    tls,
-};
+use crate::compile::{Authorization, EncodedResource, listener, routes::WeightedClusters, tls};
 
 /// 421 Misdirected Request: the connection's SNI selected another server.
 const MISDIRECTED_REQUEST: u32 = 421;
@@ -154,11 +151,12 @@ fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<Strin
             let owner = &service.stored.id().namespace;
             let servers = group.servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
             let served: Vec<_> = servers.filter_map(|host| allowed_host(host, &gateway.namespace, owner)).collect();
-            for (sni_hosts, clusters) in tls_clusters(&service.spec.tls, port.context(&name, &service)) {
-                let names = sni_hosts
-                    .iter()
-                    .flat_map(|sni_hosts| served.iter().filter_map(|host| intersection(sni_hosts, host)));
-                found.push((names.map(str::to_owned).collect(), clusters));
+            let pipeline = port.gateways.pipeline();
+            let routes = pipeline.tcp_routes(&service, service.hosts.clone().into(), &name, port.number);
+            for TcpRoute { matches, backends, .. } in routes.into_iter().filter(TcpRoute::is_tls) {
+                let names = matches.iter().flat_map(|matched| &matched.server_names);
+                let names = names.flat_map(|name| served.iter().filter_map(|host| intersection(name, host)));
+                found.push((names.map(str::to_owned).collect(), pipeline.encode_tcp(backends)));
             }
         }
     }
@@ -174,14 +172,19 @@ pub(super) fn route_tables(
     let groups = groups(servers).into_iter();
     let table = |group: ServerGroup<'_>| {
         let mut hosts = port.hosts(&group.servers, encoder);
-        reject_hosts_with_client_auth(&mut hosts, &group, servers);
+        reject_hosts_with_client_auth(&mut hosts, &group, servers, encoder);
         port.table(group.table(port), hosts, |_| false, encoder)
     };
     groups.filter(|group| group.terminates_tls() && group.protocol == GatewayProtocol::Https).map(table).collect()
 }
 
 /// Rejects requests to hosts for which another server requires a client certificate, since this connection has none.
-fn reject_hosts_with_client_auth(hosts: &mut Hosts, group: &ServerGroup<'_>, servers: &PortServers<'_>) {
+fn reject_hosts_with_client_auth(
+    hosts: &mut Hosts,
+    group: &ServerGroup<'_>,
+    servers: &PortServers<'_>,
+    encoder: &Encoder<'_>,
+) {
     let has_client_auth = |server: &Server| server.needs_client_certificate() && server.tls() != Some(group.settings);
     for host in servers.iter().filter(|(_, server)| has_client_auth(server)).flat_map(|(_, server)| server.host_names())
     {
@@ -189,13 +192,13 @@ fn reject_hosts_with_client_auth(hosts: &mut Hosts, group: &ServerGroup<'_>, ser
     }
     for (host, routes) in hosts.iter_mut() {
         if server_of(servers, host).is_some_and(has_client_auth) {
-            *routes = vec![misdirected()];
+            *routes = vec![misdirected(encoder)];
         }
     }
 }
 
-pub(super) fn misdirected() -> EncodedRoutes {
-    encoded(&direct_response("", MISDIRECTED_REQUEST))
+pub(super) fn misdirected(encoder: &Encoder<'_>) -> EncodedRoutes {
+    encoder.encode([HttpRoute::new("", Action::status(MISDIRECTED_REQUEST))])
 }
 
 /// The secrets that a server names. `None` if one of them is missing in the proxy's namespace.

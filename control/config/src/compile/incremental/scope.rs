@@ -1,5 +1,6 @@
 //! Checks that a `Sidecar` scopes all that a proxy gets, and that proxies share what is equal.
 
+use model::Client;
 use types::names::ClusterName;
 
 use super::*;
@@ -108,11 +109,11 @@ fn a_scoped_envoy_has_the_clusters_of_all_external_authorizers() {
         'extensionProviders: [{name: opa, envoyExtAuthzGrpc: {service: opa.x.svc.cluster.local, port: 80}}]'}}\n---\n";
     let text = [providers, &service("x", "opa"), &istio("Sidecar", "y/own", "egress: [{hosts: ['./*']}]")].concat();
     let compiled = CompiledMesh::new(mesh(&text), &trust_domain(), None);
-    for is_envoy in [false, true] {
-        let config = compiled.for_proxy(&Proxy { is_envoy, ..sidecar_in("y") }, None);
+    for client in [Client::BuiltIn, Client::Envoy] {
+        let config = compiled.for_proxy(&Proxy { client, ..sidecar_in("y") }, None);
         assert_eq!(
             config.resources(ResourceType::Cluster).get("outbound|80||opa.x.svc.cluster.local").is_some(),
-            is_envoy
+            client == Client::Envoy
         );
     }
 }

@@ -38,7 +38,9 @@ fn assert_matches_on_demand(compiled: &CompiledMesh, proxy: &Proxy, standby: &St
 }
 
 fn sidecars() -> Vec<Proxy> {
-    let all = proxies().into_iter().filter(|proxy| proxy.node_type == NodeType::Sidecar && !proxy.is_envoy);
+    let all = proxies()
+        .into_iter()
+        .filter(|proxy| proxy.node_type == NodeType::Sidecar && proxy.client == crate::Client::BuiltIn);
     all.map(|proxy| calling(&proxy, 0)).collect()
 }
 

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use model::Destination;
 use proto::envoy::config::route::v3::VirtualHost;
 use resources::{
     Id,
@@ -14,15 +15,12 @@ use resources::{
         sidecar::OutboundTrafficMode,
     },
 };
-use types::names::PASSTHROUGH_CLUSTER;
 
-use super::{Router, tunnel};
+use super::{Router, default_routes};
 use crate::{
     compile::{
         CompiledMesh,
         endpoint::{requires_mtls, supports_mtls},
-        rollouts::split_route,
-        routes::default_route,
     },
     mesh::cluster_addresses::AddressRole,
     proxy::Proxy,
@@ -64,20 +62,17 @@ pub(in crate::compile) fn frontend_routes(compiled: &CompiledMesh, proxy: &Proxy
                 Topology::SameNode => requires_mtls(&policies, port, workload, target),
                 _ => supports_mtls(workload),
             });
-            let mut routes = if is_imported && uses_mtls {
+            let routes = if is_imported && uses_mtls {
                 sidecar.port_routes(&host.name, host, port)
             } else if role == AddressRole::ExternalIp
                 && (is_imported || sidecar.scope.mode != OutboundTrafficMode::RegistryOnly)
             {
                 // Without a route, the CIDR range of any tenant's ServiceEntry could take the call.
-                let requests = default_route(PASSTHROUGH_CLUSTER.to_owned(), &compiled.snapshot.mesh_config);
-                vec![requests, tunnel(vec![(PASSTHROUGH_CLUSTER.to_owned(), 1)])]
+                default_routes(Destination::passthrough()).into()
             } else {
                 continue;
             };
-            for route in &mut routes {
-                split_route(route, compiled, &proxy.namespace);
-            }
+            let routes = sidecar.pipeline().encode(routes);
             let name = format!("{address}:{number}");
             virtual_hosts.push(VirtualHost { domains: vec![name.clone()], name, routes, ..Default::default() });
         }

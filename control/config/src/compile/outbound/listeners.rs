@@ -2,18 +2,15 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use model::{Backend, Destination, Source};
 use proto::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
 use resources::{Protocol, kinds::sidecar::EgressListener};
 use types::names::HTTP_PROXY_ROUTES;
 
-use super::Router;
+use super::{Router, connections::ConnectionMatch};
 use crate::{
-    compile::{
-        listener,
-        names::outbound_cluster,
-        routes::{ConnectionMatch, connection_routes},
-    },
-    mesh::{Mesh, gateway_api::Resolver, sidecars::sidecar_of},
+    compile::listener,
+    mesh::{Host, Mesh, namespace_trust::is_from_untrusted_namespace, sidecars::sidecar_of},
     proxy::Proxy,
 };
 
@@ -29,7 +26,6 @@ pub(in crate::compile) fn listeners(mesh: &Mesh, proxy: &Proxy) -> Vec<Listener>
     let egress = sidecar.into_iter().flat_map(|(_, sidecar)| &sidecar.egress);
     http.into_iter().chain(tcp).chain(egress.filter_map(|egress| router.egress_listener(egress))).collect()
 }
-use crate::mesh::{Host, namespace_trust::is_from_untrusted_namespace};
 
 impl Router<'_> {
     fn egress_listener(&self, egress: &EgressListener) -> Option<Listener> {
@@ -70,19 +66,17 @@ impl Router<'_> {
     fn tcp_listener(&self, address: SocketAddr, name: &str, port: u16) -> Listener {
         let host = self.mesh.registry.resolve(name, &self.proxy.namespace);
         let (name, addresses) = host.map_or((name, Vec::new()), |host| (&host.name, host.addresses()));
-        let routes = self
-            .service(name, port)
-            .map(|service| connection_routes(service.spec, name, &addresses, self.context(&service, port)));
+        let routes = self.service(name, port).map(|service| self.connection_routes(&service, name, &addresses, port));
         let route = routes.into_iter().flatten().find(|route| route.matcher == ConnectionMatch::Any);
         let attached = host.and_then(|host| {
             let port = host.ports.iter().find(|known| known.number == port)?;
-            Resolver::of(self.mesh).service_clusters(host, port, &self.proxy.namespace)
+            self.attached_backends(host, port)
         });
-        let clusters = attached.or(route.map(|route| route.clusters));
-        let clusters = clusters.unwrap_or_else(|| vec![(outbound_cluster(port, "", name), 1)]);
+        let backends = attached.or(route.map(|route| route.backends));
+        let backends =
+            backends.unwrap_or_else(|| vec![Backend::new(Destination::new(Source::default(), name, port), 1)]);
         let stats = listener::stat_prefix("outbound", address.ip(), address.port(), Protocol::Tcp);
-        let filter =
-            listener::tcp(&stats, crate::compile::rollouts::split_clusters(clusters, self.mesh, &self.proxy.namespace));
+        let filter = listener::tcp(&stats, self.pipeline().encode_tcp(backends));
         listener::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
     }
 }

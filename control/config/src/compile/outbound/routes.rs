@@ -1,27 +1,19 @@
-//! The routes of a sidecar other than `http` routes: CONNECT tunnels, blocked hosts, and matches on `:authority`.
+//! The routes that a sidecar has besides the HTTP routes of users: default routes, CONNECT tunnels, and blocked hosts.
 
-use proto::envoy::{
-    config::route::v3::{
-        Route, RouteAction, RouteMatch, WeightedCluster,
-        header_matcher::HeaderMatchSpecifier,
-        route,
-        route_action::{ClusterSpecifier, UpgradeConfig, upgrade_config::ConnectConfig},
-        route_match::{ConnectMatcher, PathSpecifier},
-        weighted_cluster::ClusterWeight,
-    },
-    r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
-};
-use types::names::BLOCK_ALL_ROUTE;
+use model::{Action, Backend, Destination, HeaderMatch, HttpMatch, HttpRoute, PathMatch, StringMatch};
+use types::names::{BLOCK_ALL_ROUTE, DEFAULT_ROUTE};
 
-use crate::compile::{
-    routes::{ConnectionMatch, ConnectionRoute, WeightedClusters, direct_response, plain_route},
-    wire,
-};
+use super::connections::{ConnectionMatch, ConnectionRoute};
 
-/// The tunnels of `tls` and `tcp` routes.
-pub(super) fn tunnels(routes: Vec<ConnectionRoute>) -> Vec<Route> {
-    let one = |ConnectionRoute { matcher, clusters }| {
-        let routes = vec![tunnel(clusters)];
+/// The routes that send all requests and all tunnels to one destination.
+pub(super) fn default_routes(destination: Destination) -> [HttpRoute; 2] {
+    [HttpRoute::new(DEFAULT_ROUTE, Action::forward(destination.clone())), tunnel(vec![Backend::new(destination, 1)])]
+}
+
+/// The tunnels of TLS and TCP routes.
+pub(super) fn tunnels(routes: Vec<ConnectionRoute>) -> Vec<HttpRoute> {
+    let one = |ConnectionRoute { matcher, backends }| {
+        let routes = vec![tunnel(backends)];
         match matcher {
             ConnectionMatch::Any => routes,
             ConnectionMatch::Name(name) => only_for(with_any_port(&host_regex(&name)), routes),
@@ -37,56 +29,33 @@ pub(super) fn host_regex(host: &str) -> String {
 }
 
 /// Matches an authority with a port, whose host matches the regular expression `host`.
-pub(super) fn with_any_port(host: &str) -> RegexMatcher {
-    wire::regex(&format!("{host}:[0-9]+"))
+pub(super) fn with_any_port(host: &str) -> StringMatch {
+    StringMatch::Regex(format!("{host}:[0-9]+"))
 }
 
-/// The routes, for requests whose authority matches `regex` only.
-pub(super) fn only_for(regex: RegexMatcher, mut routes: Vec<Route>) -> Vec<Route> {
-    let authority = StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex)), ignore_case: false };
-    let matcher = wire::match_header(":authority", HeaderMatchSpecifier::StringMatch(authority));
-    for matched in routes.iter_mut().filter_map(|route| route.r#match.as_mut()) {
-        matched.headers.push(matcher.clone());
+/// The routes, only for the requests with a matching authority.
+pub(super) fn only_for(authority: StringMatch, mut routes: Vec<HttpRoute>) -> Vec<HttpRoute> {
+    let condition = HeaderMatch::new(":authority", authority);
+    for matched in routes.iter_mut().flat_map(|route| &mut route.matches) {
+        matched.headers.push(condition.clone());
     }
     routes
 }
 
 /// The routes of hosts that may not be reached.
-pub(super) fn block() -> Vec<Route> {
-    let requests = direct_response(BLOCK_ALL_ROUTE, 502);
-    let connect = Route { r#match: Some(connect()), ..requests.clone() };
-    vec![requests, connect]
+pub(super) fn block() -> Vec<HttpRoute> {
+    let matches = [PathMatch::Any, PathMatch::Connect].map(HttpMatch::of_path);
+    let route = |matched| HttpRoute { matches: vec![matched], ..HttpRoute::new(BLOCK_ALL_ROUTE, Action::status(502)) };
+    matches.map(route).into()
 }
 
-/// The route of CONNECT requests. The proxy opens a connection to one of the clusters, and tunnels the client's bytes
-/// through it.
-pub(crate) fn tunnel(clusters: WeightedClusters) -> Route {
-    let specifier = match <[_; 1]>::try_from(clusters) {
-        Ok([(cluster, _)]) => ClusterSpecifier::Cluster(cluster),
-        Err(clusters) => {
-            let weighted = |(name, weight)| ClusterWeight { name, weight: wire::number(weight), ..Default::default() };
-            let clusters = clusters.into_iter().map(weighted).collect();
-            ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, ..Default::default() })
-        }
-    };
-    let connect_config = Some(ConnectConfig::default());
-    let upgrade = UpgradeConfig { upgrade_type: "CONNECT".to_owned(), connect_config, ..Default::default() };
-    let action = RouteAction {
-        cluster_specifier: Some(specifier),
-        timeout: Some(proto::google::protobuf::Duration::default()),
-        upgrade_configs: vec![upgrade],
-        ..Default::default()
-    };
-    plain_route("tunnel", connect(), route::Action::Route(action))
+/// The route of all CONNECT requests.
+pub(super) fn tunnel(backends: Vec<Backend>) -> HttpRoute {
+    let matches = vec![HttpMatch::of_path(PathMatch::Connect)];
+    HttpRoute { matches, ..HttpRoute::new("tunnel", Action::Forward(backends)) }
 }
 
 /// Whether a route is for CONNECT requests.
-pub(super) fn is_for_tunnels(route: &Route) -> bool {
-    route.r#match.as_ref().is_some_and(|matched| matched.path_specifier == connect().path_specifier)
-}
-
-/// Matches all CONNECT requests.
-fn connect() -> RouteMatch {
-    let path_specifier = Some(PathSpecifier::ConnectMatcher(ConnectMatcher::default()));
-    RouteMatch { path_specifier, ..Default::default() }
+pub(super) fn is_for_tunnels(route: &HttpRoute) -> bool {
+    route.matches.iter().all(|matched| matched.path == PathMatch::Connect)
 }

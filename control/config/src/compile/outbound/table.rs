@@ -10,8 +10,9 @@ use std::{
     sync::Arc,
 };
 
+use model::{HttpRoute, StringMatch};
 use prost::{Message, encoding};
-use proto::envoy::config::route::v3::{Route, RouteConfiguration, Vhds, VirtualHost};
+use proto::envoy::config::route::v3::{RouteConfiguration, Vhds, VirtualHost};
 use resources::Subnet;
 use types::{
     Revision,
@@ -26,7 +27,7 @@ use crate::{
     compile::{
         CompiledMesh, Dependencies, EncodedResource,
         listener::{self, VIRTUAL_HOSTS_FIELD},
-        rollouts::split_route,
+        pipeline::Pipeline,
         wire,
     },
     mesh::Changes,
@@ -36,10 +37,11 @@ use crate::{
 /// A part of a route table, before it is encoded.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct PartialRouteTable {
-    virtual_hosts: Vec<VirtualHost>,
+    /// The name, the domains and the routes of each.
+    virtual_hosts: Vec<(String, Vec<String>, Vec<HttpRoute>)>,
     /// Routes for what no domain can name: a CIDR range, and a wildcard with any port. Each with the length of its
     /// prefix or suffix.
-    pub(super) by_pattern: Vec<(usize, Vec<Route>)>,
+    pub(super) by_pattern: Vec<(usize, Vec<HttpRoute>)>,
     /// The domains of Services with any port.
     pub(super) other_ports: Vec<String>,
 }
@@ -55,12 +57,12 @@ impl PartialRouteTable {
         table
     }
 
-    pub(super) fn add(&mut self, name: String, domains: Vec<String>, routes: Vec<Route>) {
-        self.virtual_hosts.push(VirtualHost { name, domains, routes, ..Default::default() });
+    pub(super) fn add(&mut self, name: String, domains: Vec<String>, routes: Vec<HttpRoute>) {
+        self.virtual_hosts.push((name, domains, routes));
     }
 
     /// Adds a port of a host by its names. `is_default`: also by its names without a port.
-    pub(super) fn add_port(&mut self, names: &[String], port: u16, is_default: bool, routes: Vec<Route>) {
+    pub(super) fn add_port(&mut self, names: &[String], port: u16, is_default: bool, routes: Vec<HttpRoute>) {
         let Some(first) = names.first().filter(|_| !routes.is_empty()) else { return };
         let with_port = names.iter().map(|name| format!("{name}:{port}"));
         self.add(
@@ -70,14 +72,14 @@ impl PartialRouteTable {
         );
     }
 
-    pub(super) fn add_range(&mut self, range: Subnet, port: u16, routes: Vec<Route>) {
+    pub(super) fn add_range(&mut self, range: Subnet, port: u16, routes: Vec<HttpRoute>) {
         let optional = if port == HTTP_PORT { "?" } else { "" };
-        let authority = wire::regex(&format!("{}(:{port}){optional}", range.regex()));
+        let authority = StringMatch::Regex(format!("{}(:{port}){optional}", range.regex()));
         self.by_pattern.push((range.prefix_len().into(), only_for(authority, or_not_found(routes))));
     }
 
     /// Adds the last virtual host, for all other domains.
-    pub(super) fn add_unknown_hosts(&mut self, routes: Vec<Route>) {
+    pub(super) fn add_unknown_hosts(&mut self, routes: Vec<HttpRoute>) {
         self.by_pattern.sort_by_key(|(length, _)| Reverse(*length));
         let others = self.by_pattern.drain(..).flat_map(|(_, routes)| routes).chain(routes).collect();
         self.add("unknown_hosts".to_owned(), vec!["*".to_owned()], others);
@@ -85,9 +87,10 @@ impl PartialRouteTable {
 
     /// Takes the virtual hosts, and encodes them.
     fn encode(&mut self, compiled: &CompiledMesh, proxy: &Proxy) -> Vec<EncodedVirtualHost> {
-        let encode = |mut host: VirtualHost| {
-            host.routes.iter_mut().for_each(|route| split_route(route, compiled, &proxy.namespace));
-            host.include_request_attempt_count = compiled.snapshot.mesh_config.includes_attempt_count();
+        let include_request_attempt_count = compiled.snapshot.mesh_config.includes_attempt_count();
+        let encode = |(name, domains, routes)| {
+            let routes = Pipeline { mesh: compiled, proxy }.encode(routes);
+            let host = VirtualHost { name, domains, routes, include_request_attempt_count, ..Default::default() };
             EncodedVirtualHost::new(host, proxy, compiled.revision())
         };
         let mut encoded = Vec::with_capacity(self.virtual_hosts.len());

@@ -93,11 +93,11 @@ fn our_proxy_has_access_logs_only_if_a_resource_configures_them() {
         listeners(text, proxy).iter().map(|listener| reported(listener).1.join(",")).collect::<Vec<_>>()
     };
     assert_eq!(logs(BOOKINFO, &ratings()), [""; 4]);
-    assert_eq!(logs(BOOKINFO, &Proxy { is_envoy: true, ..ratings() }), ["meshstore"; 4]);
+    assert_eq!(logs(BOOKINFO, &Proxy { client: crate::Client::Envoy, ..ratings() }), ["meshstore"; 4]);
     let text = format!("{BOOKINFO}{TELEMETRY}");
     // The HTTP proxy, the port 3000 to a database, and the ports of the workload.
     assert_eq!(logs(&text, &ratings()), ["otel", "/dev/stdout,otel", "/dev/stdout,otel", "otel"]);
-    assert_eq!(logs(&text, &Proxy { is_envoy: true, ..gateway() }), ["otel,meshstore"]);
+    assert_eq!(logs(&text, &Proxy { client: crate::Client::Envoy, ..gateway() }), ["otel,meshstore"]);
 }
 
 #[test]

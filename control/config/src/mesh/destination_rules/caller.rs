@@ -13,5 +13,5 @@ pub(crate) struct Caller {
     /// A gateway's clients choose their version of HTTP without knowing the server.
     pub(crate) is_gateway: bool,
     /// Envoy cannot distinguish the instances behind an east-west gateway, and does not isolate the clients of a shared connection.
-    pub(crate) is_envoy: bool,
+    pub(crate) client: model::Client,
 }

@@ -3,11 +3,8 @@
 use resources::{
     Id, Kind,
     kinds::{
-        gateway_api::{
-            AttachmentPoint, Backend, ConditionError, Filter, FromNamespaces, ListenerSpec, ParentRef, Route,
-        },
+        gateway_api::{AttachmentPoint, Backend, ConditionError, FromNamespaces, ListenerSpec, ParentRef, Route},
         service_export::MCS_GROUP,
-        virtual_service::{Destination, PortSelector},
     },
 };
 
@@ -57,7 +54,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Checks that some listener or port of a parent accepts the route.
-    pub(super) fn attach(self, route: Route<'_>, parent: &ParentRef) -> Result<(), ConditionError> {
+    pub(crate) fn attach(self, route: Route<'_>, parent: &ParentRef) -> Result<(), ConditionError> {
         let kinds = [Kind::KubernetesGateway, Kind::ListenerSet, Kind::Service, Kind::ServiceEntry];
         let id = parent.target(&route.id.namespace).of_kinds(&kinds, NO_PARENT)?;
         match parent.attachment_point() {
@@ -113,7 +110,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// The hosts that a resource declares.
-    pub(super) fn hosts(self, id: &Id) -> Vec<Host> {
+    pub(crate) fn hosts(self, id: &Id) -> Vec<Host> {
         self.snapshot.get(id).map(declared_hosts).unwrap_or_default()
     }
 
@@ -123,7 +120,7 @@ impl<'a> Resolver<'a> {
         route: &Id,
         backend: &Backend<'_>,
         attachment_point: AttachmentPoint,
-    ) -> Result<Destination, ConditionError> {
+    ) -> Result<(&'a str, u16), ConditionError> {
         let Backend { target, port, .. } = *backend;
         let name = self.backend_name(backend)?;
         let host = self.registry.resolve(&name, &route.namespace);
@@ -133,12 +130,12 @@ impl<'a> Resolver<'a> {
             target.id().iter().chain(reached).try_for_each(|service| permit(self.snapshot, route, service))?;
         }
         let host = host.ok_or_else(|| ConditionError::new(NO_BACKEND, format!("there is no {target}")))?;
-        let ports = || host.ports.iter().map(|port| u32::from(port.number));
-        let number = port.filter(|port| ports().any(|known| known == *port)).ok_or_else(|| {
+        let ports = || host.ports.iter().map(|port| port.number);
+        let number = ports().find(|known| port == Some(u32::from(*known))).ok_or_else(|| {
             let known: Vec<_> = ports().map(|port| port.to_string()).collect();
             ConditionError::new(NO_BACKEND, format!("{target} has no such port, only {}", known.join(", ")))
         })?;
-        Ok(Destination { host: host.name.clone(), port: Some(PortSelector { number }), ..Destination::default() })
+        Ok((&host.name, number))
     }
 
     /// The host of a backend that lacks its `ReferenceGrant` or its `ServiceEntry`. Proxies close their open
@@ -169,56 +166,5 @@ impl<'a> Resolver<'a> {
         }
         target.of_kinds(&[Kind::Service], "InvalidKind")?;
         Ok(format!("{}.{}.svc.{}", target.name, target.namespace, self.snapshot.domain))
-    }
-
-    /// The unresolved references of a route, with their fields.
-    pub(super) fn unresolved(
-        self,
-        route: Route<'_>,
-        attachment_point: AttachmentPoint,
-    ) -> Vec<(String, ConditionError)> {
-        let mut errors = Vec::new();
-        for (index, rule) in route.rules().iter().enumerate() {
-            let field = format!("spec.rules[{index}]");
-            errors.extend(self.unresolved_filters(route.id, &field, rule.filters, attachment_point));
-            for (index, backend) in rule.backends.iter().enumerate() {
-                let field = format!("{field}.backendRefs[{index}]");
-                errors.extend(self.unresolved_filters(route.id, &field, backend.filters, attachment_point));
-                errors.extend(self.destination(route.id, backend, attachment_point).err().map(|error| (field, error)));
-            }
-        }
-        errors
-    }
-
-    fn unresolved_filters(
-        self,
-        route: &Id,
-        field: &str,
-        filters: &[Filter],
-        attachment_point: AttachmentPoint,
-    ) -> Vec<(String, ConditionError)> {
-        let error = |filter: &Filter| match &filter.extension_ref {
-            Some(extension) => {
-                let kind = extension.target(&route.namespace).kind;
-                Some(ConditionError::new(
-                    "InvalidKind",
-                    format!("there are no filters of kind {kind}, so these requests fail"),
-                ))
-            }
-            None if filter.external_auth.is_some() && attachment_point == AttachmentPoint::Sidecar => {
-                Some(ConditionError::new(
-                    "UnsupportedValue",
-                    "only a Gateway enforces ExternalAuth, so these requests fail: use an AuthorizationPolicy",
-                ))
-            }
-            None if let Some(auth) = &filter.external_auth => {
-                self.destination(route, &auth.backend(&route.namespace), attachment_point).err()
-            }
-            None => self
-                .destination(route, &filter.request_mirror.as_ref()?.backend(&route.namespace), attachment_point)
-                .err(),
-        };
-        let with_field = |(index, filter)| Some((format!("{field}.filters[{index}]"), error(filter)?));
-        filters.iter().enumerate().filter_map(with_field).collect()
     }
 }

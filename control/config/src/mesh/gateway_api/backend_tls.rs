@@ -55,7 +55,7 @@ pub(crate) fn client_certificate<'a>(
 
 impl Resolver<'_> {
     /// Checks that the policy `id` has precedence for a target.
-    pub(super) fn attach_policy(self, id: &Id, target: &PolicyTarget) -> Result<(), ConditionError> {
+    pub(crate) fn attach_policy(self, id: &Id, target: &PolicyTarget) -> Result<(), ConditionError> {
         let service = target.target(&id.namespace).of_kinds(&SERVICES, "Invalid")?;
         let section = target.section_name.as_deref();
         let ports = self.ports(&service, "TargetNotFound")?;
@@ -85,7 +85,7 @@ fn oldest<'a>(
 }
 
 /// `None` if it names none.
-pub(super) fn gateway_certificate<'a>(
+pub(crate) fn gateway_certificate<'a>(
     gateway: &KubernetesGateway,
     id: &Id,
     snapshot: &'a Snapshot,
@@ -94,6 +94,6 @@ pub(super) fn gateway_certificate<'a>(
     Some(certificate(snapshot, id, reference, "InvalidClientCertificateRef"))
 }
 
-pub(super) fn policy_ca_certificates(policy: &BackendTlsPolicy, id: &Id, snapshot: &Snapshot) -> CaCertificates {
+pub(crate) fn policy_ca_certificates(policy: &BackendTlsPolicy, id: &Id, snapshot: &Snapshot) -> CaCertificates {
     CaCertificates::of(snapshot, id, &policy.validation.ca_certificate_refs, "InvalidKind")
 }

@@ -16,23 +16,23 @@ const INVALID_CA: &str = "InvalidCACertificateRef";
 
 /// The resolved `caCertificateRefs`.
 #[derive(Default)]
-pub(super) struct CaCertificates {
+pub(crate) struct CaCertificates {
     /// The certificates of the valid references, PEM.
-    pub(super) pem: Vec<u8>,
+    pub(crate) pem: Vec<u8>,
     /// The error of the first invalid reference.
-    pub(super) error: Option<ConditionError>,
+    pub(crate) error: Option<ConditionError>,
 }
 
 impl CaCertificates {
     /// The error if all references are invalid.
-    pub(super) fn none_valid(&self) -> Option<ConditionError> {
+    pub(crate) fn none_valid(&self) -> Option<ConditionError> {
         let error = self.error.as_ref().filter(|_| self.pem.is_empty())?;
         Some(ConditionError::new("NoValidCACertificate", &error.message))
     }
 
     /// Collects the CA certificates that `referrer` refers to. `invalid_kind` is the reason for a reference of another
     /// kind.
-    pub(super) fn of(snapshot: &Snapshot, referrer: &Id, references: &[ObjectRef], invalid_kind: &'static str) -> Self {
+    pub(crate) fn of(snapshot: &Snapshot, referrer: &Id, references: &[ObjectRef], invalid_kind: &'static str) -> Self {
         let mut all = Self::default();
         for reference in references {
             match ca_certificate(snapshot, referrer, reference, invalid_kind) {

@@ -17,18 +17,18 @@ use super::{Resolver, allows_namespace, existing, termination::Termination};
 
 /// A Gateway of this mesh, or a `ListenerSet` that such a Gateway allows.
 #[derive(Clone, Copy)]
-pub(super) struct Parent<'a> {
-    pub(super) id: &'a Id,
-    pub(super) listeners: &'a [ListenerSpec],
-    pub(super) gateway_id: &'a Id,
-    pub(super) gateway: &'a KubernetesGateway,
+pub(crate) struct Parent<'a> {
+    pub(crate) id: &'a Id,
+    pub(crate) listeners: &'a [ListenerSpec],
+    pub(crate) gateway_id: &'a Id,
+    pub(crate) gateway: &'a KubernetesGateway,
 }
 
 /// A listener as a resource declares it.
-pub(super) struct DeclaredListener<'a> {
-    pub(super) parent: Parent<'a>,
-    pub(super) spec: &'a ListenerSpec,
-    pub(super) conflict: Option<ConditionError>,
+pub(crate) struct DeclaredListener<'a> {
+    pub(crate) parent: Parent<'a>,
+    pub(crate) spec: &'a ListenerSpec,
+    pub(crate) conflict: Option<ConditionError>,
 }
 
 /// A listener that proxies serve.
@@ -49,7 +49,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Checks that this mesh serves a Gateway or `ListenerSet`.
-    pub(super) fn parent(self, stored: &'a StoredResource) -> Result<Parent<'a>, ConditionError> {
+    pub(crate) fn parent(self, stored: &'a StoredResource) -> Result<Parent<'a>, ConditionError> {
         let id = stored.id();
         if let Some(set) = stored.spec::<ListenerSet>() {
             return self.listener_set(id, set);
@@ -68,7 +68,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// The `ConfigMap` of a Gateway's `infrastructure.parametersRef`. Only its deployment needs it, so running proxies serve without it.
-    pub(super) fn parameters(
+    pub(crate) fn parameters(
         self,
         id: &Id,
         gateway: &KubernetesGateway,
@@ -99,7 +99,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// All listeners of the Gateway that `parent` is or belongs to, in the order of their precedence.
-    pub(super) fn declared(self, parent: Parent<'a>) -> Vec<DeclaredListener<'a>> {
+    pub(crate) fn declared(self, parent: Parent<'a>) -> Vec<DeclaredListener<'a>> {
         let gateway = Parent { id: parent.gateway_id, listeners: &parent.gateway.listeners, ..parent };
         let attached = self.snapshot.listener_sets(gateway.id).into_iter();
         let sets = attached.filter_map(|stored| self.listener_set(stored.id(), stored.spec()?).ok());
@@ -126,7 +126,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Checks that a listener is valid, apart from its certificates.
-    pub(super) fn accepted(self, listener: &DeclaredListener<'a>) -> Result<ListenerProtocol, ConditionError> {
+    pub(crate) fn accepted(self, listener: &DeclaredListener<'a>) -> Result<ListenerProtocol, ConditionError> {
         let DeclaredListener { parent, spec, conflict } = listener;
         if let Some(error) = conflict.clone().or_else(|| self.client_ca_certificates(*parent, spec).none_valid()) {
             return Err(error);
@@ -136,7 +136,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// The listener as proxies serve it.
-    pub(super) fn programmed(self, listener: &DeclaredListener<'a>) -> Result<Listener<'a>, ConditionError> {
+    pub(crate) fn programmed(self, listener: &DeclaredListener<'a>) -> Result<Listener<'a>, ConditionError> {
         let DeclaredListener { parent, spec, .. } = *listener;
         let invalid = |error| listener.conflict.clone().unwrap_or(ConditionError { reason: "Invalid", ..error });
         Ok(Listener {
@@ -170,7 +170,7 @@ fn conflict(listener: &ListenerSpec, owner: &Id, other: &ListenerSpec) -> Option
 impl Resolver<'_> {
     /// Checks that this mesh serves the Gateways of the class `name`. `is_from_kubernetes`: those in Kubernetes, where Istio may
     /// run, too.
-    pub(super) fn check_class(self, name: &str, is_from_kubernetes: bool) -> Result<(), ConditionError> {
+    pub(crate) fn check_class(self, name: &str, is_from_kubernetes: bool) -> Result<(), ConditionError> {
         let id = Id::new(Kind::GatewayClass, "", name);
         let stored = self.snapshot.get(&id);
         let class = stored.and_then(|stored| stored.spec::<GatewayClass>());
@@ -201,6 +201,6 @@ const OWN_CLASS: &str = "meshstore";
 pub const CONTROLLER: &str = "meshstore.io/gateway-controller";
 
 /// The reason of a resource that waits for another controller.
-pub(super) const PENDING: &str = "Pending";
+pub(crate) const PENDING: &str = "Pending";
 /// The reason of a Gateway whose `parametersRef` cannot be resolved.
-pub(super) const INVALID_PARAMETERS: &str = "InvalidParameters";
+pub(crate) const INVALID_PARAMETERS: &str = "InvalidParameters";

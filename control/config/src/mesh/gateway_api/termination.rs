@@ -31,7 +31,7 @@ pub(crate) struct Termination<'a> {
 
 impl<'a> Resolver<'a> {
     /// How a listener of `parent` terminates TLS. `None` if it does not.
-    pub(super) fn termination(
+    pub(crate) fn termination(
         self,
         parent: Parent<'a>,
         listener: &ListenerSpec,
@@ -66,14 +66,14 @@ impl<'a> Resolver<'a> {
     }
 
     /// The CAs of the Gateway's frontend validation for a listener.
-    pub(super) fn client_ca_certificates(self, parent: Parent<'_>, listener: &ListenerSpec) -> CaCertificates {
+    pub(crate) fn client_ca_certificates(self, parent: Parent<'_>, listener: &ListenerSpec) -> CaCertificates {
         let references = parent.gateway.tls.validation(listener).map(|validation| &validation.ca_certificate_refs[..]);
         CaCertificates::of(self.snapshot, parent.gateway_id, references.unwrap_or_default(), "InvalidCACertificateKind")
     }
 }
 
 /// The secret with a certificate that `referrer` refers to. If it is invalid, the error has `reason`.
-pub(super) fn certificate<'a>(
+pub(crate) fn certificate<'a>(
     snapshot: &'a Snapshot,
     referrer: &Id,
     reference: &ObjectRef,

@@ -171,7 +171,7 @@ const NGINX_KEYS: &[(&str, Syntax)] = &[
 pub(crate) struct Finding {
     pub(crate) field: String,
     pub(crate) message: String,
-    suggestion: String,
+    pub(crate) suggestion: String,
     /// Whether the routes that it applies to respond with status 503.
     pub(crate) closes: bool,
 }
@@ -224,7 +224,7 @@ impl<'a> Annotations<'a> {
     }
 
     /// The value of an annotation, also if that is invalid or the class does not read it.
-    pub(super) fn as_written(self, name: &str) -> Option<&'a str> {
+    pub(crate) fn as_written(self, name: &str) -> Option<&'a str> {
         Some(self.own?.get(&format!("{PREFIX}{name}"))?.trim()).filter(|value| !value.is_empty())
     }
 

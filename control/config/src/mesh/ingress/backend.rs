@@ -6,16 +6,15 @@
 use std::time::Duration;
 
 use resources::{
-    GoDuration, Id, Protocol, StoredResource, StringMatch,
+    GoDuration, Id, Protocol,
     kinds::{
         destination_rule::{ClientTlsMode, ClientTlsSettings, LoadBalancerSettings, SimpleLb},
         gateway_api::{AttachmentPoint, Backend, ConditionError},
-        ingress::{CLASS_LABEL, IngressBackend, IngressService, PathType},
-        virtual_service::{Destination, HttpMatchRequest, HttpRoute, HttpRouteDestination, VirtualService},
+        ingress::{CLASS_LABEL, IngressBackend, IngressService},
     },
 };
 
-use super::{Class, Dialect, Finding, ServedIngress, annotations::hash_key};
+use super::{Class, Dialect, annotations::hash_key};
 use crate::mesh::{
     Host, Port, Snapshot,
     destination_rules::{Caller, Policy},
@@ -25,13 +24,13 @@ use crate::mesh::{
 /// The default of `proxy-connect-timeout`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Resolver<'_> {
+impl<'a> Resolver<'a> {
     /// The host and the port of a backend of `ingress`.
     pub(crate) fn ingress_destination(
         self,
         ingress: &Id,
         backend: &IngressBackend,
-    ) -> Result<Destination, ConditionError> {
+    ) -> Result<(&'a str, u16), ConditionError> {
         let IngressService { name, port } = backend
             .service
             .as_ref()
@@ -45,28 +44,6 @@ impl Resolver<'_> {
             &Backend::of_service(&ingress.namespace, name, port.number.or_else(by_name)),
             AttachmentPoint::Gateway,
         )
-    }
-
-    /// The paths and backends of an Ingress as it declares them, for descriptions of the mesh. `None` if it is not served.
-    pub(crate) fn describe_ingress(self, stored: &StoredResource) -> Option<VirtualService> {
-        let class = Class::of_ingress(self.snapshot, stored)?;
-        let ingress = class.serve(stored)?;
-        let route = |uri, backend| {
-            let destination = self.ingress_destination(stored.id(), backend).ok();
-            let route = vec![HttpRouteDestination { destination, ..Default::default() }];
-            HttpRoute { r#match: vec![HttpMatchRequest { uri, ..Default::default() }], route, ..HttpRoute::default() }
-        };
-        let of_paths = ingress.spec.paths().map(|(.., path)| {
-            let mut uri = StringMatch::default();
-            *if path.path_type == PathType::Exact { &mut uri.exact } else { &mut uri.prefix } =
-                Some(path.text().to_owned());
-            route(Some(uri), &path.backend)
-        });
-        Some(VirtualService {
-            hosts: class.hosts([ingress]).into_iter().map(str::to_owned).collect(),
-            http: of_paths.chain(ingress.spec.default_backend.iter().map(|backend| route(None, backend))).collect(),
-            ..VirtualService::default()
-        })
     }
 }
 
@@ -88,6 +65,9 @@ pub(crate) fn apply_backend_settings(
     let users =
         ingresses.filter(|one| one.spec.backends().any(|(_, backend)| backend.service.as_ref().is_some_and(is_port)));
     let all: Vec<_> = users.map(|ingress| ingress.annotations).collect();
+    if all.is_empty() {
+        return;
+    }
     let first = |name| all.iter().find_map(|annotations| annotations.text(name));
 
     let connect_timeout = all.iter().map(|one| one.seconds("proxy-connect-timeout").unwrap_or(CONNECT_TIMEOUT)).max();
@@ -110,28 +90,4 @@ pub(crate) fn apply_backend_settings(
             ClientTlsSettings { mode: ClientTlsMode::Simple, insecure_skip_verify: true, sni, ..Default::default() };
         policy.tls.get_or_insert(Box::new(unverified));
     }
-}
-
-/// The backends to which another Ingress speaks another protocol. A port has one cluster, so one of the two fails.
-pub(crate) fn protocol_conflicts(resolver: Resolver<'_>, class: Class<'_>, ingress: ServedIngress<'_>) -> Vec<Finding> {
-    let protocol = |ServedIngress { annotations, .. }: ServedIngress<'_>| {
-        let declared = annotations.text("backend-protocol").unwrap_or("HTTP").to_ascii_uppercase();
-        if annotations.flag("ssl-passthrough", false) { "TLS passthrough".to_owned() } else { declared }
-    };
-    let own = protocol(ingress);
-    let conflict = |(field, backend): (String, &IngressBackend)| {
-        let service =
-            Id::new(resources::Kind::Service, &ingress.stored.id().namespace, &backend.service.as_ref()?.name);
-        let resolve = |backend: &IngressBackend| resolver.ingress_destination(ingress.stored.id(), backend).ok();
-        let is_same = |other: &IngressBackend| {
-            other == backend || resolve(other).is_some_and(|found| Some(found) == resolve(backend))
-        };
-        let mut others = class.snapshot.attached(&service).into_iter().filter_map(|stored| class.serve(stored));
-        let other =
-            others.find(|other| protocol(*other) != own && other.spec.backends().any(|(_, one)| is_same(one)))?;
-        let message =
-            format!("{} uses this port with {}, but a port has only one protocol", other.stored.id(), protocol(other));
-        Some(Finding::warning(field, message, "give the Service a second port with the same targetPort"))
-    };
-    ingress.spec.backends().filter_map(conflict).collect()
 }

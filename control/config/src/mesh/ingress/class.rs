@@ -104,12 +104,17 @@ impl<'a> Class<'a> {
         namespace: &str,
         labels: &'a BTreeMap<String, String>,
     ) -> Option<Self> {
-        let of_istio = || labels.get("istio").filter(|value| *value == "ingressgateway").map(|_| "istio");
-        let class = Self::named(snapshot, labels.get(CLASS_LABEL).map(String::as_str).or_else(of_istio)?)?;
+        let class = Self::of_labels(snapshot, labels)?;
         class
             .namespace()
             .map_or_else(|| !has_untrusted_gateways(snapshot, namespace), |own| own == namespace)
             .then_some(class)
+    }
+
+    /// The class that the labels of a gateway proxy name.
+    pub(crate) fn of_labels(snapshot: &'a Snapshot, labels: &'a BTreeMap<String, String>) -> Option<Self> {
+        let of_istio = || labels.get("istio").filter(|value| *value == "ingressgateway").map(|_| "istio");
+        Self::named(snapshot, labels.get(CLASS_LABEL).map(String::as_str).or_else(of_istio)?)
     }
 
     /// The namespace of its proxies. Each class from Kubernetes has one.

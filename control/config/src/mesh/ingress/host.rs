@@ -2,7 +2,7 @@
 //!
 //! In ingress-nginx a host is one `server` block. So some annotations of one Ingress apply to all Ingresses of its host.
 
-use std::{cell::OnceCell, cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, sync::OnceLock};
 
 use resources::{
     Id, Kind, covers,
@@ -19,7 +19,7 @@ pub(crate) struct IngressHost<'a> {
     /// The oldest first, without the canaries.
     pub(crate) ingresses: Vec<ServedIngress<'a>>,
     canaries: Vec<ServedIngress<'a>>,
-    shared: OnceCell<SharedSettings>,
+    shared: OnceLock<SharedSettings>,
 }
 
 /// What applies to all locations of a host.
@@ -77,9 +77,13 @@ pub(super) fn parent(host: &str) -> Id {
 impl<'a> IngressHost<'a> {
     pub(crate) fn new(class: Class<'a>, name: &'a str) -> Self {
         let all = class.snapshot.attached(&parent(name)).into_iter().filter_map(|stored| class.serve(stored));
-        let all = all.filter(|ingress| names(ingress.spec, class.dialect).any(|own| own == name));
+        Self::of(class, name, all.filter(|ingress| names(ingress.spec, class.dialect).any(|own| own == name)))
+    }
+
+    /// The host with these Ingresses, the oldest first.
+    pub(super) fn of(class: Class<'a>, name: &'a str, all: impl Iterator<Item = ServedIngress<'a>>) -> Self {
         let (canaries, ingresses) = all.partition(|ingress| ingress.is_canary());
-        Self { class, name, ingresses, canaries, shared: OnceCell::new() }
+        Self { class, name, ingresses, canaries, shared: OnceLock::new() }
     }
 
     /// They are computed once, because a host may have a thousand Ingresses.
@@ -205,8 +209,13 @@ fn matched(path: &IngressPath, dialect: Dialect) -> (&str, PathKind) {
 
 impl<'a> Location<'a> {
     /// The longest path comes first. ingress-nginx orders regular expressions of equal length backwards by their text.
-    fn rank(&self) -> (Reverse<usize>, PathKind, Reverse<&'a str>) {
+    pub(super) fn rank(&self) -> (Reverse<usize>, PathKind, Reverse<&'a str>) {
         (Reverse(self.path.len()), self.kind, Reverse(self.path))
+    }
+
+    /// The name of its backend's Service. It is empty for another kind of backend.
+    pub(crate) fn service(&self) -> &'a str {
+        self.backend.service.as_ref().map_or("", |service| &service.name)
     }
 
     fn without_slash(&self) -> Option<Self> {

@@ -5,8 +5,8 @@
 use std::{collections::BTreeMap, sync::LazyLock};
 
 use http::HeaderValue;
+use model::HeaderChanges;
 use regex::Regex;
-use resources::kinds::virtual_service::HeaderOperations;
 use types::secrets::REDACTED;
 
 use super::{
@@ -61,8 +61,8 @@ pub(crate) fn format_of(text: &str) -> Option<String> {
 /// What one or more snippets do.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Snippet {
-    pub(crate) request: HeaderOperations,
-    pub(crate) response: HeaderOperations,
+    pub(crate) request: HeaderChanges,
+    pub(crate) response: HeaderChanges,
     /// The directives that have no effect, and whether each may restrict access.
     skipped: BTreeMap<String, bool>,
 }
@@ -180,7 +180,7 @@ fn is_settable(header: &str) -> bool {
 }
 
 /// Sets a header, or removes it if the value is empty or cannot be translated.
-fn set(headers: &mut HeaderOperations, name: &str, value: &str) -> Option<()> {
+fn set(headers: &mut HeaderChanges, name: &str, value: &str) -> Option<()> {
     if !is_settable(name) {
         return has_word(HOP_BY_HOP, name).then_some(());
     }

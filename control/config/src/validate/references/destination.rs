@@ -1,30 +1,28 @@
 //! Checks that the host, port and subset of a destination exist.
 
-use resources::{
-    Code, Id, closest, did_you_mean,
-    kinds::{destination_rule::DestinationRule, virtual_service::Destination},
-};
+use model::Destination;
+use resources::{Code, Id, closest, did_you_mean, kinds::destination_rule::DestinationRule};
 
 use super::References;
 use crate::mesh::{Host, Mesh};
 
-/// Checks the destination at `field` of resource `id`. Returns its host, if that exists.
+/// Checks a destination of the resource `id`. Returns its host, if that exists.
 pub(super) fn check<'a>(
     id: &Id,
-    field: &str,
     destination: &Destination,
     mesh: &'a Mesh,
     references: &mut References,
 ) -> Option<&'a Host> {
-    let Some(host) = mesh.resolve(&destination.host, id) else {
+    let field = &destination.source.field;
+    let Some(host) = mesh.registry.resolve(&destination.host, &id.namespace) else {
         missing_host(Code::NotFound, id, &format!("{field}.host"), &destination.host, mesh, references);
         return None;
     };
-    if let Some(port) = &destination.port {
-        check_port(id, &format!("{field}.port.number"), port.number, host, references);
+    if destination.port != 0 {
+        check_port(id, &format!("{field}.port.number"), destination.port.into(), host, references);
     }
-    if !destination.subset.is_empty() {
-        check_subset(id, field, &destination.subset, host, mesh, references);
+    if let Some(subset) = destination.subset() {
+        check_subset(id, field, subset, host, mesh, references);
     }
     Some(host)
 }

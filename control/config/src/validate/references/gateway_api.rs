@@ -3,9 +3,12 @@
 use resources::{Code, StoredResource, kinds::gateway_api::ConditionError};
 
 use super::References;
-use crate::mesh::{
-    Mesh,
-    gateway_api::{NO_BACKEND, Resolver, StatusBuilder},
+use crate::{
+    mesh::{
+        Mesh,
+        gateway_api::{NO_BACKEND, Resolver},
+    },
+    validate::gateway_api_status::StatusBuilder,
 };
 
 /// Records the errors of a resource. The Gateway API still accepts it, and reports them in its status.

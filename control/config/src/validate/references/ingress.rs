@@ -2,19 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use resources::{Code, FieldError, StoredResource};
+use model::{Cause, HttpRoute, Reason};
+use resources::{Code, FieldError, StoredResource, kinds::ingress::IngressBackend};
 
 use super::References;
 use crate::{
-    compile::ingress::Translation,
     mesh::{
         Mesh,
         gateway_api::Resolver,
         ingress::{
-            Annotations, CONTROLLER_ANNOTATION, Class, Finding, IngressHost, Location, NGINX_CONTROLLER, PathKind,
-            ServedIngress, class_name, has_certificate, protocol_conflicts,
+            Annotations, CONTROLLER_ANNOTATION, Class, Finding, Location, NGINX_CONTROLLER, PathKind, ServedIngress,
+            class_name, has_certificate,
         },
     },
+    translate::{Translator, ingress::Translation, is_from},
 };
 
 pub(super) fn check_class(stored: &StoredResource, mesh: &Mesh, references: &mut References) {
@@ -26,7 +27,8 @@ pub(super) fn check_class(stored: &StoredResource, mesh: &Mesh, references: &mut
     }
 }
 
-pub(super) fn check(stored: &StoredResource, mesh: &Mesh, references: &mut References) {
+pub(super) fn check<'a>(stored: &'a StoredResource, translator: &Translator<'a>, references: &mut References) {
+    let mesh = translator.mesh;
     let snapshot = &mesh.snapshot;
     let id = stored.id();
     let Some((class, ingress)) =
@@ -35,7 +37,14 @@ pub(super) fn check(stored: &StoredResource, mesh: &Mesh, references: &mut Refer
         // In Kubernetes, another controller serves it.
         return references.warnings.extend((!stored.resource.is_from_kubernetes()).then(|| unserved(stored, mesh)));
     };
-    references.add_findings(stored, findings(mesh, class, ingress, |host, location| host.options(location).err()));
+    let mut found = findings(translator, class, ingress);
+    let routes = translator.routes_of(stored).http;
+    let closures = routes.iter().filter(|route| is_from(&route.source, id)).flat_map(HttpRoute::closures);
+    for closed in closures.filter(|closed| closed.cause == Cause::Unenforceable) {
+        let Reason { source, message, suggestion, .. } = &closed.reason;
+        found.insert(Finding::closing(&source.field, message, suggestion));
+    }
+    references.add_findings(stored, found);
     for (field, backend) in ingress.spec.backends() {
         if let Err(error) = Resolver::of(mesh).ingress_destination(id, backend) {
             references.missing(id, field, error.message, "");
@@ -48,10 +57,18 @@ pub(super) fn check(stored: &StoredResource, mesh: &Mesh, references: &mut Refer
 }
 
 /// What would not work in an Ingress of ingress-nginx after the move. Its Services and Secrets are taken to exist.
-pub(crate) fn findings_after_move(stored: &StoredResource, mesh: &Mesh) -> Option<Vec<FieldError>> {
+pub(crate) fn findings_after_move<'a>(
+    stored: &'a StoredResource,
+    translator: &Translator<'a>,
+) -> Option<Vec<FieldError>> {
+    let mesh = translator.mesh;
     let class = Class::after_move(&mesh.snapshot, stored)?;
     let ingress = class.serve(stored)?;
-    let mut found = findings(mesh, class, ingress, |host, location| host.check(location).err());
+    let mut found = findings(translator, class, ingress);
+    for merged in translator.ingresses.hosts_of(class, ingress).iter().filter(|_| !ingress.is_canary()) {
+        let translation = Translation { resolver: Resolver::of(mesh), host: &merged.host, port: 0, has_tls: false };
+        found.extend(merged.locations_of(stored.id()).filter_map(|location| translation.check(location).err()));
+    }
     for name in ["auth-secret", "auth-tls-secret"] {
         let denied = ingress.secret(&mesh.snapshot, name).and_then(Result::err);
         found.extend(
@@ -62,31 +79,21 @@ pub(crate) fn findings_after_move(stored: &StoredResource, mesh: &Mesh) -> Optio
     Some(found.into_iter().map(|finding| finding.about(stored.id())).collect())
 }
 
-/// `why_closed` checks each location of the Ingress.
-fn findings<'a>(
-    mesh: &'a Mesh,
-    class: Class<'a>,
-    ingress: ServedIngress<'a>,
-    why_closed: impl Fn(Translation<'_>, &Location<'_>) -> Option<Finding>,
-) -> BTreeSet<Finding> {
+/// The annotations that are not honoured, and the conflicts with other Ingresses.
+fn findings<'a>(translator: &Translator<'a>, class: Class<'a>, ingress: ServedIngress<'a>) -> BTreeSet<Finding> {
     // The main Ingress decides all but how requests reach the canary.
     let applies = |finding: &Finding| !(ingress.is_canary() && finding.closes);
     let mut found: BTreeSet<_> = ingress.annotations.findings().into_iter().filter(applies).collect();
-    found.extend(protocol_conflicts(Resolver::of(mesh), class, ingress));
-    let is_own = |location: &&Location<'_>| location.ingress.stored.id() == ingress.stored.id();
-    for name in class.hosts([ingress]) {
-        let host = &IngressHost::new(class, name);
-        let translation = Translation { resolver: Resolver::of(mesh), host, port: 0, has_tls: false };
-        let (locations, unused) = host.locations();
-        found.extend(locations.iter().filter(is_own).filter_map(|location| why_closed(translation, location)));
+    found.extend(protocol_conflicts(translator, class, ingress));
+    for merged in translator.ingresses.hosts_of(class, ingress) {
         // The default backend of an Ingress with hosts still serves those.
-        let matters =
-            |one: &&Location<'_>| name != "*" || one.kind != PathKind::Default || ingress.spec.rules.is_empty();
-        for location in unused.iter().filter(is_own).filter(matters) {
-            let same = locations.iter().find(|other| (other.path, other.kind) == (location.path, location.kind));
+        let matters = |one: &Location<'_>| {
+            merged.host.name != "*" || one.kind != PathKind::Default || ingress.spec.rules.is_empty()
+        };
+        for (location, same) in merged.unused_of(ingress.stored.id()).filter(|(location, _)| matters(location)) {
             let message = match same.map(|main| main.canary.as_deref().filter(|_| ingress.is_canary()).unwrap_or(main))
             {
-                _ if ingress.is_canary() && ingress.has_authenticating_settings(&mesh.snapshot) => {
+                _ if ingress.is_canary() && ingress.has_authenticating_settings(class.snapshot) => {
                     "a canary gets no requests while it has authentication of its own".to_owned()
                 }
                 Some(older) => {
@@ -98,6 +105,23 @@ fn findings<'a>(
         }
     }
     found
+}
+
+/// The backends to which another Ingress speaks another protocol. A port has one cluster, so one of the two fails.
+fn protocol_conflicts<'a>(translator: &Translator<'a>, class: Class<'a>, ingress: ServedIngress<'a>) -> Vec<Finding> {
+    let (id, own) = (ingress.stored.id(), ingress.backend_protocol());
+    let resolve = |backend: &IngressBackend| Resolver::of(translator.mesh).ingress_destination(id, backend).ok();
+    let conflict = |(field, backend): (String, &IngressBackend)| {
+        let is_same = |other: &IngressBackend| {
+            other == backend || resolve(other).is_some_and(|found| Some(found) == resolve(backend))
+        };
+        let uses = translator.ingresses.uses_of(class, &id.namespace, &backend.service.as_ref()?.name);
+        let other = uses.iter().find(|other| other.protocol != own && is_same(other.backend))?;
+        let message =
+            format!("{} uses this port with {}, but a port has only one protocol", other.ingress, other.protocol);
+        Some(Finding::warning(field, message, "give the Service a second port with the same targetPort"))
+    };
+    ingress.spec.backends().filter_map(conflict).collect()
 }
 
 fn unserved(stored: &StoredResource, mesh: &Mesh) -> FieldError {

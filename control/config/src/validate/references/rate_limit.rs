@@ -2,20 +2,25 @@
 
 use std::collections::BTreeMap;
 
+use model::RouteSelector;
 use resources::{
     Id, Kind, did_you_mean,
     kinds::{
         gateway::Gateway,
-        gateway_api::{GATEWAY_LABELS, GrpcRoute, HttpRoute, Route},
+        gateway_api::{GATEWAY_LABELS, GrpcRoute, HttpRoute},
+        ingress::Ingress,
         rate_limit::RateLimit,
-        virtual_service::{self, VirtualService},
+        virtual_service::VirtualService,
     },
 };
 
 use super::References;
-use crate::mesh::{Snapshot, policies::service_selector, virtual_services::delegated_routes};
+use crate::{
+    mesh::{Snapshot, ingress::Class, policies::service_selector},
+    translate::Translator,
+};
 
-pub(super) fn check(limit: &RateLimit, id: &Id, snapshot: &Snapshot, references: &mut References) {
+pub(super) fn check(limit: &RateLimit, id: &Id, translator: &Translator<'_>, references: &mut References) {
     let by = |wanted: &str| limit.by.iter().position(|name| name == wanted).map(|index| format!("spec.by[{index}]"));
     let of_gateways = [
         ((!limit.routes.is_empty()).then(|| "spec.routes".to_owned()), "match paths in rules"),
@@ -25,14 +30,14 @@ pub(super) fn check(limit: &RateLimit, id: &Id, snapshot: &Snapshot, references:
     if of_gateways.iter().all(|(field, _)| field.is_none()) {
         return;
     }
-    if !may_select_gateway(limit, id, snapshot) {
+    if !may_select_gateway(limit, id, &translator.mesh.snapshot) {
         for (field, instead) in of_gateways.into_iter().filter_map(|(field, instead)| Some((field?, instead))) {
             let message =
                 "only a gateway knows routes and API clients, and no Gateway has the labels that this limit selects";
             references.warn(id, field, message, format!("select a gateway, or {instead}"));
         }
     } else if !limit.routes.is_empty() {
-        check_routes(limit, id, &route_names(snapshot), references);
+        check_routes(limit, id, translator, references);
     }
 }
 
@@ -41,6 +46,7 @@ fn may_select_gateway(limit: &RateLimit, id: &Id, snapshot: &Snapshot) -> bool {
         let mut selected = snapshot.all::<Gateway>().flat_map(|(_, gateway)| &gateway.selector);
         labels.is_empty()
             || GATEWAY_LABELS.iter().any(|key| labels.contains_key(*key))
+            || Class::of_labels(snapshot, labels).is_some()
             || selected.any(|(key, value)| labels.get(key) == Some(value))
     };
     let scope = limit.targets();
@@ -51,42 +57,36 @@ fn may_select_gateway(limit: &RateLimit, id: &Id, snapshot: &Snapshot) -> bool {
     targets.any(|target| target.kind != Kind::Service || service_selector(snapshot, &target).is_none_or(names_gateway))
 }
 
-fn check_routes(limit: &RateLimit, id: &Id, known: &[String], references: &mut References) {
-    for (index, name) in limit.routes.iter().enumerate() {
-        let qualified = format!("{}.{name}", id.namespace);
-        if !known.iter().any(|route| xds::is_route(name, route) || xds::is_route(&qualified, route)) {
-            let mut suggestion = did_you_mean(name, known.iter().map(String::as_str));
-            if suggestion.is_empty() {
-                suggestion.push_str("use http[].name of a VirtualService, or NAMESPACE.NAME of an HTTPRoute");
-            }
-            let message = format!("no route of a gateway has the name {name:?}, so it limits nothing");
-            references.warn(id, format_args!("spec.routes[{index}]"), message, suggestion);
+fn check_routes(limit: &RateLimit, id: &Id, translator: &Translator<'_>, references: &mut References) {
+    let qualified = |name: &String| [name.clone(), format!("{}.{name}", id.namespace)];
+    let mut unknown: Vec<_> = limit.routes.iter().map(qualified).enumerate().collect();
+    let mut known = Vec::new();
+    for route in gateway_routes(translator, &limit.routes) {
+        unknown.retain(|(_, names)| !names.iter().any(|name| RouteSelector::Name(name).selects(&route)));
+        if unknown.is_empty() {
+            return;
         }
+        known.push(route.name);
+    }
+    for (index, [name, _]) in unknown {
+        let mut suggestion = did_you_mean(&name, known.iter().map(String::as_str));
+        if suggestion.is_empty() {
+            suggestion.push_str("use http[].name of a VirtualService, or NAMESPACE.NAME of an HTTPRoute or an Ingress");
+        }
+        let message = format!("no route of a gateway has the name {name:?}, so it limits nothing");
+        references.warn(id, format_args!("spec.routes[{index}]"), message, suggestion);
     }
 }
 
-/// The names in xDS of the routes that gateways may have.
-fn route_names(snapshot: &Snapshot) -> Vec<String> {
-    let mut names = Vec::new();
-    for (stored, service) in snapshot.all::<VirtualService>().filter(|(_, service)| !service.gateways.is_empty()) {
-        for route in &service.http {
-            match &route.delegate {
-                Some(to) => {
-                    names.extend(delegated_routes(to, snapshot, stored.id(), route).iter().flat_map(envoy_route_names));
-                }
-                None => names.extend(envoy_route_names(route)),
-            }
-        }
-    }
-    let http = snapshot.all::<HttpRoute>().map(|(stored, _)| stored);
-    let grpc = snapshot.all::<GrpcRoute>().map(|(stored, _)| stored);
-    for route in http.chain(grpc).filter_map(|stored| Route::of(stored)) {
-        names.extend(route.rules().iter().enumerate().map(|(index, rule)| route.rule_name(index, rule)));
-    }
-    names
-}
-
-fn envoy_route_names(route: &virtual_service::HttpRoute) -> Vec<String> {
-    let matches = route.r#match.iter().map(Some).chain([None]);
-    matches.map(|matched| route.route_name(matched)).collect()
+/// The routes that gateways may have. A resource is translated only when it is reached, so the resources that one of the
+/// `names` mentions come first.
+fn gateway_routes(translator: &Translator<'_>, names: &[String]) -> impl Iterator<Item = model::HttpRoute> {
+    let snapshot = &translator.mesh.snapshot;
+    let bound = snapshot.all::<VirtualService>().filter(|(_, service)| !service.gateways.is_empty());
+    let mut resources: Vec<_> = bound.map(|(stored, _)| stored).collect();
+    resources.extend(snapshot.all::<HttpRoute>().map(|(stored, _)| stored));
+    resources.extend(snapshot.all::<GrpcRoute>().map(|(stored, _)| stored));
+    resources.extend(snapshot.all::<Ingress>().map(|(stored, _)| stored));
+    resources.sort_by_cached_key(|stored| !names.iter().any(|name| name.contains(&stored.id().name)));
+    resources.into_iter().flat_map(|stored| translator.routes_of(stored).http)
 }

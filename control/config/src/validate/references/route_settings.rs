@@ -1,7 +1,10 @@
 //! Checks what a `RouteSettings` refers to.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::{Placement, Reason};
 use resources::{
-    Id,
+    StoredResource,
     kinds::{
         gateway_api::{AttachmentPoint, Route},
         route_settings::RouteSettings,
@@ -11,18 +14,24 @@ use resources::{
 
 use super::References;
 use crate::{
-    compile::routes::options::filters_of,
+    attach::route_settings::{Settings, apply, selector},
     mesh::{
-        Mesh,
         gateway_api::Resolver,
         namespace_trust::{TRUSTED_LABEL, has_untrusted_gateways},
     },
+    translate::{Translator, is_from},
 };
 
-pub(super) fn check(settings: &RouteSettings, id: &Id, mesh: &Mesh, references: &mut References) {
-    if let Err(finding) = filters_of(Resolver::of(mesh), id, settings) {
-        references.missing(id, finding.field, format!("{}; its routes respond with status 503", finding.message), "");
-    }
+pub(super) fn check(
+    settings: &RouteSettings,
+    stored: &StoredResource,
+    translator: &Translator<'_>,
+    references: &mut References,
+) {
+    let (id, mesh) = (stored.id(), translator.mesh);
+    let gateway = Placement { gateway: "", port: 0, namespace: &id.namespace, labels: &BTreeMap::new() };
+    let mut reasons =
+        Vec::from_iter(Settings { stored, spec: settings }.protections(Resolver::of(mesh), gateway).err());
     if settings.oidc.is_some() && !settings.forward_id_token && has_untrusted_gateways(&mesh.snapshot, &id.namespace) {
         let message = "the policies of a gateway in another namespace do not see the claims of this login";
         let fix =
@@ -37,26 +46,31 @@ pub(super) fn check(settings: &RouteSettings, id: &Id, mesh: &Mesh, references: 
             references.missing(id, field, format!("there is no {route}"), "");
             continue;
         };
-        let (rules, is_for_sidecars): (Vec<_>, _) = match (stored.spec::<VirtualService>(), Route::of(stored)) {
-            (Some(service), _) => (
-                service.http.iter().map(|one| one.name.as_str()).collect(),
-                service.is_for_sidecars() && !service.is_delegate(),
-            ),
-            (_, Some(route)) => {
-                let has_service =
-                    route.parent_refs.iter().any(|parent| parent.attachment_point() == AttachmentPoint::Sidecar);
-                (route.rules().iter().map(|rule| rule.name).collect(), has_service)
-            }
-            (None, None) => (Vec::new(), false),
-        };
-        if let Some(section) = target.section_name.as_deref().filter(|section| !rules.contains(section)) {
+        let mut selected = translator.routes_of(stored).http;
+        selected.retain(|route| selector(target, &id.namespace).selects(route));
+        for route in &mut selected {
+            apply(route, Resolver::of(mesh), gateway);
+            reasons.extend(route.closures().map(|closed| closed.reason.clone()).filter(|one| is_from(&one.source, id)));
+        }
+        if let Some(section) = target.section_name.as_deref().filter(|_| selected.is_empty()) {
             references.missing(id, &field, format!("{route} has no rule with the name {section:?}"), "");
         }
-        if needs_gateway && is_for_sidecars {
+        if needs_gateway && is_for_sidecars(stored) {
             let message = format!(
                 "{route} also applies to sidecars, which enforce neither authentication nor a body limit by this"
             );
             references.warn(id, field, message, "protect the workload by an AuthorizationPolicy and a ProxySettings");
         }
     }
+    let distinct: BTreeSet<_> =
+        reasons.into_iter().map(|Reason { source, message, .. }| (source.field, message)).collect();
+    for (field, message) in distinct {
+        references.missing(id, field, format!("{message}; its routes respond with status 503"), "");
+    }
+}
+
+fn is_for_sidecars(stored: &StoredResource) -> bool {
+    let parents = Route::of(stored).map(|route| route.parent_refs).unwrap_or_default();
+    parents.iter().any(|parent| parent.attachment_point() == AttachmentPoint::Sidecar)
+        || stored.spec::<VirtualService>().is_some_and(|service| service.is_for_sidecars() && !service.is_delegate())
 }

@@ -1,21 +1,22 @@
 //! Checks the references of virtual services to gateways, hosts and subsets.
 
+use model::{Backend, Destination, Reason, Routes};
 use resources::{
-    Code, Id, MESH, Protocol, Resolution, StoredResource, did_you_mean,
+    Code, Id, Kind, MESH, Protocol, Resolution, StoredResource, did_you_mean,
     kinds::{
         gateway::{Gateway, gateway_id},
-        virtual_service::{Delegate, Destination, HttpRoute, VirtualService},
+        virtual_service::VirtualService,
     },
 };
 
 use super::{References, destination};
-use crate::mesh::{
-    Mesh, Port, Snapshot,
-    virtual_services::{gateway_name, merged_routes},
+use crate::{
+    mesh::{Mesh, Port, virtual_services::gateway_name},
+    translate::is_from,
 };
 
-pub(super) fn check(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
-    Checker { mesh, references, id, service }.check();
+pub(super) fn check(id: &Id, service: &VirtualService, routes: &Routes, mesh: &Mesh, references: &mut References) {
+    Checker { mesh, references, id, service }.check(routes);
     if service.is_for_sidecars() {
         check_sidecar_hosts(id, service, mesh, references);
     }
@@ -30,61 +31,42 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
-    fn check(&mut self) {
+    fn check(&mut self, routes: &Routes) {
         self.gateways();
-        self.tls();
-        let service = self.service;
-        for (index, route) in service.http.iter().enumerate() {
-            for (at, matched) in route.r#match.iter().enumerate() {
-                self.match_gateways(&format!("spec.http[{index}].match[{at}].gateways"), &matched.gateways);
-            }
-            let ports: Vec<_> = route.r#match.iter().map(|matched| matched.port).collect();
-            for (at, to) in route.route.iter().enumerate() {
-                self.destination(
-                    &format!("spec.http[{index}].route[{at}].destination"),
-                    to.destination.as_ref(),
-                    &ports,
-                );
-            }
-            self.destination(&format!("spec.http[{index}].mirror"), route.mirror.as_ref(), &ports);
-            for (at, to) in route.mirrors.iter().enumerate() {
-                self.destination(
-                    &format!("spec.http[{index}].mirrors[{at}].destination"),
-                    to.destination.as_ref(),
-                    &ports,
-                );
-            }
-            if let Some(delegate) = &route.delegate {
-                check_delegate(delegate, &self.mesh.snapshot, self.id, (index, route), self.references);
-            }
+        self.all_match_gateways();
+        let id = self.id;
+        for route in &routes.http {
+            let ports: Vec<_> = route.matches.iter().map(|matched| matched.scope.port).collect();
+            // A delegate's destinations are checked with the delegate.
+            route.destinations().filter(|to| is_from(&to.source, id)).for_each(|to| self.destination(to, &ports));
         }
-        for (index, route) in service.tcp.iter().enumerate() {
-            for (at, matched) in route.r#match.iter().enumerate() {
-                self.match_gateways(&format!("spec.tcp[{index}].match[{at}].gateways"), &matched.gateways);
-            }
-            let ports: Vec<_> = route.r#match.iter().map(|matched| matched.port).collect();
-            for (at, to) in route.route.iter().enumerate() {
-                self.destination(
-                    &format!("spec.tcp[{index}].route[{at}].destination"),
-                    to.destination.as_ref(),
-                    &ports,
-                );
+        for route in &routes.tcp {
+            let ports: Vec<_> = route.matches.iter().map(|matched| matched.scope.port).collect();
+            route.backends.iter().filter_map(Backend::destination).for_each(|to| self.destination(to, &ports));
+        }
+        // A delegation without effect is no error, because different teams apply the root and the delegate.
+        for Reason { source, message, suggestion, .. } in &routes.unresolved {
+            if is_from(source, id) {
+                self.references.unresolved(None, id, &source.field, message, suggestion);
+            } else if let Some(delegate) = &source.resource {
+                let delegate = Id::new(Kind::VirtualService, &delegate.namespace, &delegate.name);
+                self.references.warn(&delegate, &source.field, message, suggestion);
             }
         }
     }
 
-    fn tls(&mut self) {
-        for (index, route) in self.service.tls.iter().enumerate() {
-            for (at, matched) in route.r#match.iter().enumerate() {
-                self.match_gateways(&format!("spec.tls[{index}].match[{at}].gateways"), &matched.gateways);
-            }
-            let ports: Vec<_> = route.r#match.iter().map(|matched| matched.port).collect();
-            for (at, to) in route.route.iter().enumerate() {
-                self.destination(
-                    &format!("spec.tls[{index}].route[{at}].destination"),
-                    to.destination.as_ref(),
-                    &ports,
-                );
+    fn all_match_gateways(&mut self) {
+        let VirtualService { http, tls, tcp, .. } = self.service;
+        let lists: [(_, Vec<Vec<_>>); 3] = [
+            ("tls", tls.iter().map(|route| route.r#match.iter().map(|one| &one.gateways).collect()).collect()),
+            ("http", http.iter().map(|route| route.r#match.iter().map(|one| &one.gateways).collect()).collect()),
+            ("tcp", tcp.iter().map(|route| route.r#match.iter().map(|one| &one.gateways).collect()).collect()),
+        ];
+        for (list, routes) in lists {
+            for (index, matches) in routes.iter().enumerate() {
+                for (at, gateways) in matches.iter().enumerate() {
+                    self.match_gateways(&format!("spec.{list}[{index}].match[{at}].gateways"), gateways);
+                }
             }
         }
     }
@@ -123,10 +105,10 @@ impl Checker<'_> {
         }
     }
 
-    /// `matched`: the ports that the route's matches name, of which 0 is any.
-    fn destination(&mut self, field: &str, destination: Option<&Destination>, matched: &[u32]) {
-        let Some(destination) = destination else { return };
-        let Some(host) = destination::check(self.id, field, destination, self.mesh, self.references) else { return };
+    /// `matched`: the ports that the route's matches name, of which `None` is any.
+    fn destination(&mut self, destination: &Destination, matched: &[Option<u32>]) {
+        let field = &destination.source.field;
+        let Some(host) = destination::check(self.id, destination, self.mesh, self.references) else { return };
         if host.resolution == Resolution::Passthrough && field.contains(".mirror") {
             let message = format!("{} cannot receive mirrored requests: it has no endpoints of its own", host.name);
             self.references.warn(self.id, format_args!("{field}.host"), message, "use a host with the resolution DNS");
@@ -140,13 +122,12 @@ impl Checker<'_> {
             );
             self.references.warn(self.id, format_args!("{field}.host"), message, "use a host with the resolution DNS");
         }
-        if destination.port.is_some() || host.ports.len() < 2 {
+        if destination.port != 0 || host.ports.len() < 2 {
             return;
         }
         // At a sidecar, the request's own port decides. At a gateway it has nothing to do with the service's ports.
         let is_routed = |port: &&Port| {
-            let is_matched =
-                matched.is_empty() || matched.iter().any(|number| [0, port.number.into()].contains(number));
+            let is_matched = matched.iter().any(|number| number.is_none_or(|number| number == u32::from(port.number)));
             is_matched && (port.protocol.is_http() == is_http || port.protocol == Protocol::Unknown)
         };
         let is_lacking = |called: &Port| host.ports.iter().all(|port| port.number != called.number);
@@ -174,31 +155,6 @@ fn check_sidecar_hosts(id: &Id, service: &VirtualService, mesh: &Mesh, reference
             let message = format!("{} already routes {host:?}", older.id());
             let suggestion = "put both into one resource";
             references.shadowed(Some(Code::ConflictingHosts), id, format!("spec.hosts[{index}]"), &message, suggestion);
-        }
-    }
-}
-
-/// Warns of routes that have no effect. They are no errors, since different teams apply root and delegate.
-pub(super) fn check_delegate(
-    delegate: &Delegate,
-    snapshot: &Snapshot,
-    root: &Id,
-    (at, route): (usize, &HttpRoute),
-    references: &mut References,
-) {
-    let id = delegate.id(root);
-    match merged_routes(delegate, snapshot, root, route) {
-        Err(reason) => {
-            let message = format!("this route has no effect: {id} {reason}");
-            references.unresolved(None, root, format_args!("spec.http[{at}].delegate"), message, "");
-        }
-        Ok(routes) => {
-            for (index, _) in routes.iter().enumerate().filter(|(_, merged)| merged.is_none()) {
-                let message =
-                    format!("this route is skipped: it matches more than spec.http[{at}] of {root} delegates");
-                let suggestion = "use an exact match or a longer prefix within the root's match";
-                references.warn(&id, format_args!("spec.http[{index}].match"), message, suggestion);
-            }
         }
     }
 }

@@ -151,7 +151,8 @@ pub struct ExtAuthzService<'a> {
     pub port: u32,
     timeout: Option<GoDuration>,
     status_on_error: &'a str,
-    body: Option<&'a RequestBody>,
+    /// `None` if the service gets no body.
+    pub body: Option<&'a RequestBody>,
 }
 
 impl ExtensionProvider {

@@ -197,7 +197,7 @@ message! {
 }
 
 /// Checks the filters of the rule or backend in `field`. `matches` are those of the rule.
-pub(super) fn validate(check: &mut ResourceCheck, field: &str, filters: &[Filter], matches: &[Match]) {
+pub(super) fn validate(check: &mut ResourceCheck, field: &str, filters: &[Filter], matches: &[Match<'_>]) {
     let mut seen = BTreeSet::new();
     for (field, filter) in items(check, format_args!("{field}.filters"), filters, 0..=16) {
         let Some(kind) = filter.r#type else {
@@ -257,7 +257,7 @@ impl Filter {
         }
     }
 
-    fn validate_settings(&self, check: &mut ResourceCheck, field: &str, matches: &[Match]) {
+    fn validate_settings(&self, check: &mut ResourceCheck, field: &str, matches: &[Match<'_>]) {
         if let Some(auth) = &self.external_auth {
             auth.validate(check, &format!("{field}.externalAuth"));
         }
@@ -337,7 +337,7 @@ impl Scheme {
 }
 
 impl Redirect {
-    fn validate(&self, check: &mut ResourceCheck, field: &str, matches: &[Match]) {
+    fn validate(&self, check: &mut ResourceCheck, field: &str, matches: &[Match<'_>]) {
         check_url(check, field, self.hostname.as_deref(), self.path.as_ref(), matches);
         if let Some(port) = self.port {
             check.port(format_args!("{field}.port"), port);
@@ -358,7 +358,7 @@ fn check_url(
     field: &str,
     hostname: Option<&str>,
     path: Option<&PathModifier>,
-    matches: &[Match],
+    matches: &[Match<'_>],
 ) {
     if let Some(hostname) = hostname {
         check_precise_hostname(check, format_args!("{field}.hostname"), hostname);

@@ -1,14 +1,11 @@
-//! The matches of route rules, and their precedence. Source: the Gateway API's `HTTPRouteRule.matches`.
+//! The matches of route rules. Source: the Gateway API's `HTTPRouteRule.matches`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{check_required, items};
 use crate::{
-    document::{
-        StringMatch,
-        field::{enumeration, message},
-    },
-    kinds::{check::ResourceCheck, virtual_service::HttpMatchRequest},
+    document::field::{enumeration, message},
+    kinds::check::ResourceCheck,
 };
 
 const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
@@ -96,11 +93,15 @@ message! {
 }
 
 /// A match of an `HTTPRoute` or a `GRPCRoute`.
-pub struct Match {
+pub struct Match<'a> {
+    /// For a gRPC call, the condition on its service and method.
     pub path: Path,
-    /// The other conditions.
-    pub rest: HttpMatchRequest,
-    pub rank: Precedence,
+    /// The HTTP method, in upper case.
+    pub method: Option<&'a str>,
+    /// Of several conditions with the same name, the first counts.
+    pub headers: &'a [ValueMatch],
+    /// A `GRPCRoute` has none.
+    pub query_params: &'a [ValueMatch],
 }
 
 /// A match on the path of a request.
@@ -113,100 +114,29 @@ pub enum Path {
     Regex(String),
 }
 
-/// The greater rank has precedence. The fields are in the order of their importance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Precedence {
-    path: PathPrecedence,
-    has_method: bool,
-    headers: usize,
-    query_params: usize,
+impl Match<'_> {
+    /// The match of a rule that has none.
+    pub(super) const ANY: Self =
+        Self { path: Path::Prefix(String::new()), method: None, headers: &[], query_params: &[] };
 }
 
-/// The specification leaves the precedence of regular expressions open. They follow prefixes as in Istio, except the
-/// prefix `/`, which would shadow them all.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum PathPrecedence {
-    Any,
-    Regex { length: usize },
-    Prefix { length: usize },
-    Exact,
-}
-
-impl Match {
-    fn new(path: Path, rest: HttpMatchRequest) -> Self {
-        let rank = Precedence {
-            path: match &path {
-                Path::Exact(_) => PathPrecedence::Exact,
-                Path::Prefix(prefix) if prefix.is_empty() => PathPrecedence::Any,
-                Path::Prefix(prefix) => PathPrecedence::Prefix { length: prefix.len() },
-                Path::Regex(regex) => PathPrecedence::Regex { length: regex.len() },
-            },
-            has_method: rest.method.is_some(),
-            headers: rest.headers.len(),
-            query_params: rest.query_params.len(),
-        };
-        Self { path, rest, rank }
-    }
-
-    /// The equivalent matches of a virtual service, whose prefixes are not segment-aware:
-    /// `/a` becomes the path `/a` and the prefix `/a/`.
-    pub fn alternatives(&self) -> Vec<HttpMatchRequest> {
-        let below = |path: &str| StringMatch { prefix: Some(format!("{path}/")), ..StringMatch::default() };
-        let uris = match &self.path {
-            Path::Exact(path) => vec![MatchType::Exact.of(path)],
-            Path::Regex(regex) => vec![MatchType::Regex.of(regex)],
-            Path::Prefix(path) if path.is_empty() => vec![below(path)],
-            Path::Prefix(path) => vec![MatchType::Exact.of(path), below(path)],
-        };
-        uris.into_iter().map(|uri| HttpMatchRequest { uri: Some(uri), ..self.rest.clone() }).collect()
-    }
-}
-
-impl MatchType {
-    /// The match of this type on `text`.
-    pub fn of(self, text: &str) -> StringMatch {
-        match self {
-            Self::Exact => StringMatch { exact: Some(text.to_owned()), ..StringMatch::default() },
-            Self::Regex => StringMatch { regex: Some(text.to_owned()), ..StringMatch::default() },
-        }
-    }
-}
-
-impl From<&HttpRouteMatch> for Match {
-    fn from(matched: &HttpRouteMatch) -> Self {
+impl<'a> From<&'a HttpRouteMatch> for Match<'a> {
+    fn from(matched: &'a HttpRouteMatch) -> Self {
         let value = matched.path.value.as_deref().unwrap_or("/");
         let path = match matched.path.r#type.unwrap_or_default() {
             PathType::Prefix => Path::Prefix(value.trim_end_matches('/').to_owned()),
             PathType::Exact => Path::Exact(value.to_owned()),
             PathType::Regex => Path::Regex(value.to_owned()),
         };
-        let rest = HttpMatchRequest {
-            method: matched.method.as_deref().map(|method| MatchType::Exact.of(method)),
-            headers: by_name(&matched.headers, header_name),
-            query_params: by_name(&matched.query_params, str::to_owned),
-            ..HttpMatchRequest::default()
-        };
-        Self::new(path, rest)
+        Self { path, method: matched.method.as_deref(), headers: &matched.headers, query_params: &matched.query_params }
     }
 }
 
-impl From<&GrpcRouteMatch> for Match {
-    fn from(matched: &GrpcRouteMatch) -> Self {
-        let path = matched.method.as_ref().map_or(Path::Prefix(String::new()), MethodMatch::path);
-        Self::new(
-            path,
-            HttpMatchRequest { headers: by_name(&matched.headers, header_name), ..HttpMatchRequest::default() },
-        )
+impl<'a> From<&'a GrpcRouteMatch> for Match<'a> {
+    fn from(matched: &'a GrpcRouteMatch) -> Self {
+        let path = matched.method.as_ref().map_or(Self::ANY.path, MethodMatch::path);
+        Self { path, headers: &matched.headers, ..Self::ANY }
     }
-}
-
-fn by_name(matches: &[ValueMatch], name: fn(&str) -> String) -> BTreeMap<String, StringMatch> {
-    matches.iter().rev().map(|one| (name(&one.name), one.r#type.of(&one.value))).collect()
-}
-
-/// The normalized header name: lower case, and `:authority` for `host`.
-fn header_name(name: &str) -> String {
-    if name.eq_ignore_ascii_case("host") { ":authority".to_owned() } else { name.to_ascii_lowercase() }
 }
 
 impl MethodMatch {

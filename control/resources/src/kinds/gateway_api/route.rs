@@ -4,7 +4,7 @@ use super::{
     GrpcRoute, HttpRoute, ListenerSpec, SessionPersistence, TcpRoute, TlsRoute, check_hostname, check_required,
     filter::{self, Filter},
     items,
-    matches::{HttpRouteMatch, Match},
+    matches::Match,
     reference::Target,
     route_kinds::{GrpcRule, HttpBackendRef, HttpRule, L4Rule, ParentRef, Retry, Timeouts},
 };
@@ -45,7 +45,7 @@ pub struct Rule<'a> {
     /// May be empty.
     pub name: &'a str,
     /// At least one, in an HTTP or gRPC rule.
-    pub matches: Vec<Match>,
+    pub matches: Vec<Match<'a>>,
     /// They apply to all backends.
     pub filters: &'a [Filter],
     /// Where requests or connections go.
@@ -100,12 +100,6 @@ impl<'a> Route<'a> {
         }
     }
 
-    /// The name of the rule at `index` in xDS, metrics and logs.
-    pub fn rule_name(self, index: usize, rule: &Rule<'_>) -> String {
-        let own = if rule.name.is_empty() { index.to_string() } else { rule.name.to_owned() };
-        format!("{}.{}.{own}", self.id.namespace, self.id.name)
-    }
-
     pub(super) fn validate(self, check: &mut ResourceCheck) {
         if self.parent_refs.is_empty() {
             check.warn("spec.parentRefs", "a route without a parent has no effect", "name a Gateway or a Service");
@@ -157,13 +151,13 @@ impl L4Rule {
 impl<'a> Rule<'a> {
     fn for_requests(
         name: &'a str,
-        mut matches: Vec<Match>,
+        mut matches: Vec<Match<'a>>,
         filters: &'a [Filter],
         backends: &'a [HttpBackendRef],
         namespace: &'a str,
     ) -> Self {
         if matches.is_empty() {
-            matches.push(Match::from(&HttpRouteMatch::default()));
+            matches.push(Match::ANY);
         }
         let backend = |to: &'a HttpBackendRef| Backend {
             filters: &to.filters,

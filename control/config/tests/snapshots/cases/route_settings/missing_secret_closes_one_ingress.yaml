@@ -1,6 +1,4 @@
-# The pinned behaviour is wrong: only /admin should be closed.
-# The host's redirect to HTTPS is compiled as a route of its oldest Ingress. That Ingress lacks a Secret, so every path
-# of the host gets status 503 over plain HTTP.
+# The oldest Ingress of a host lacks a Secret. Only its /admin is closed, and the host's redirect to HTTPS still works.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:

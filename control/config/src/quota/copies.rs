@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
-    host::{MESH, intersection},
-    kinds::{Id, Resource, Spec, gateway::gateway_id, gateway_api::ParentRef},
+use resources::{
+    Id, MESH, Resource, Spec, intersection,
+    kinds::{gateway::gateway_id, gateway_api::ParentRef},
 };
 
 /// The gateways of a mesh, and the hostnames of their routes.

@@ -1,5 +1,5 @@
-# The pinned behaviour is wrong: no warning and no condition says that the route is closed.
 # A request has only one password, so a route with two different files is closed.
+# A condition says so.
 apiVersion: v1
 kind: Secret
 metadata: {name: admins}

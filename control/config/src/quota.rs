@@ -3,26 +3,33 @@
 //! A few bytes of YAML can generate millions of xDS clusters, or gigabytes of hash tables. Rules for one host are
 //! merged, and a wildcard covers many hosts, so only the sum over a namespace bounds the cost.
 
+mod copies;
+mod routes;
+
 use std::{
     cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
 };
 
-use serde_json::{Value, json};
-use types::{ClusterDomain, Revision, Substitution};
-
-use super::copies::{RouteCopies, per_virtual_host};
-use crate::{
-    host::covers,
+use model::HttpRoute;
+use resources::{
+    Kind, Resource, Spec, StoredResource, covers,
     kinds::{
-        Kind, Resource, Spec, StoredResource,
-        check::ADDED_BYTES_MAX,
+        ADDED_BYTES_MAX,
         destination_rule::{ConsistentHash, DestinationRule},
         gateway_api::Route,
         request_authentication::JwtRule,
-        virtual_service::case_insensitive,
     },
 };
+use serde_json::Value;
+use types::ClusterDomain;
+
+use crate::{
+    mesh::{Mesh, Snapshot},
+    translate::Translator,
+};
+use copies::{RouteCopies, per_virtual_host};
+use routes::RouteSize;
 
 /// Each Envoy gets all of them, and applies no policy while it updates them.
 const CLUSTERS_MAX: usize = 1_000;
@@ -35,8 +42,6 @@ const SETTINGS_BYTES_MAX: usize = ADDED_BYTES_MAX;
 const HEADER_OPERATIONS_MAX: usize = 128;
 /// The control plane fetches and stores the JWKS of each.
 const JWKS_URLS_MAX: usize = 8;
-/// The largest compiled regular expression, and the cache of its lazy DFA.
-const COMPLEX_REGEX_BYTES: usize = 3 << 20;
 /// An Envoy may try all of them on one request, while the other requests of its worker wait.
 const REGEX_MATCHES_MAX: usize = 256;
 /// An Envoy may also try all routes on one request, but each is much cheaper.
@@ -49,7 +54,7 @@ const API_KEY_BYTES: usize = 128;
 
 /// What the resources of one namespace cost a proxy that receives them all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+struct Usage {
     clusters: usize,
     hash_entries: usize,
     /// The size of routes with their compiled regular expressions, of cluster settings, and of inline endpoints.
@@ -77,50 +82,75 @@ struct MergedRules {
     hash_entries: usize,
 }
 
-impl Usage {
-    /// Whether the resource is of a kind that adds to the usage.
-    pub fn counts(resource: &Resource) -> bool {
-        use Kind::{
-            BackendTlsPolicy, ConfigMap, DestinationRule, GrpcRoute, HttpRoute, RequestAuthentication, Secret, Service,
-            ServiceEntry, VirtualService,
-        };
-        [
-            Service,
-            ServiceEntry,
-            DestinationRule,
-            VirtualService,
-            HttpRoute,
-            GrpcRoute,
-            BackendTlsPolicy,
-            Secret,
-            ConfigMap,
-            RequestAuthentication,
-            Kind::KubernetesGateway,
-            Kind::ListenerSet,
-            Kind::ProxySettings,
-            Kind::RateLimit,
-            Kind::ApiProduct,
-            Kind::ApiClient,
-            Kind::ApiKey,
-        ]
-        .contains(&resource.id.kind)
-    }
+/// Whether the resource is of a kind that can add to the usage.
+pub fn has_cost(resource: &Resource) -> bool {
+    [
+        Kind::Service,
+        Kind::ServiceEntry,
+        Kind::DestinationRule,
+        Kind::VirtualService,
+        Kind::HttpRoute,
+        Kind::GrpcRoute,
+        Kind::ReferenceGrant,
+        Kind::BackendTlsPolicy,
+        Kind::Secret,
+        Kind::ConfigMap,
+        Kind::RequestAuthentication,
+        Kind::KubernetesGateway,
+        Kind::ListenerSet,
+        Kind::ProxySettings,
+        Kind::RateLimit,
+        Kind::ApiProduct,
+        Kind::ApiClient,
+        Kind::ApiKey,
+    ]
+    .contains(&resource.id.kind)
+}
 
-    /// The usage of `namespace`. `mesh` has the resources of all namespaces, since a rule may name any host. Counting
+/// A message for each of one editor's `namespaces` that the change from `before` to `after` takes beyond its quota.
+pub fn excesses(before: &Mesh, after: Snapshot, namespaces: &[String]) -> Vec<String> {
+    let without_routes = |snapshot: &Snapshot| -> Vec<_> {
+        let resources = resources_of(snapshot);
+        namespaces.iter().map(|namespace| Usage::of(namespace, &resources, &snapshot.domain)).collect()
+    };
+    let earlier = with_routes(without_routes(&before.snapshot), namespaces, before);
+    let messages = |usages: &[Usage]| -> Vec<_> {
+        let all = namespaces.iter().zip(usages).zip(&earlier);
+        all.filter_map(|((name, now), earlier)| {
+            Some(format!("the namespace {name} would have {}", now.excess(earlier)?))
+        })
+        .collect()
+    };
+    // Routes are translated with the service registry. That index is built only once its size is known to be within the quota.
+    let usages = without_routes(&after);
+    let found = messages(&usages);
+    if found.is_empty() { messages(&with_routes(usages, namespaces, &Mesh::new(after, Some(before)))) } else { found }
+}
+
+/// Adds the routes of each namespace to its usage. An editor's routes in all its namespaces can match the same request, so each
+/// usage gets the sum of the matches.
+fn with_routes(mut usages: Vec<Usage>, namespaces: &[String], mesh: &Mesh) -> Vec<Usage> {
+    for (usage, namespace) in usages.iter_mut().zip(namespaces) {
+        usage.add_routes(namespace, mesh);
+    }
+    let routes = usages.iter().map(|usage| usage.routes).fold(0, usize::saturating_add);
+    let regex_matches = usages.iter().map(|usage| usage.regex_matches).fold(0, usize::saturating_add);
+    usages.into_iter().map(|usage| Usage { routes, regex_matches, ..usage }).collect()
+}
+
+fn resources_of(snapshot: &Snapshot) -> Vec<&Resource> {
+    snapshot.iter().map(|stored| &stored.resource).collect()
+}
+
+impl Usage {
+    /// The usage of `namespace` without its routes. `mesh` has the resources of all namespaces, since a rule may name any host. Counting
     /// stops soon after twice the quota, which bounds its own cost.
-    pub fn of(namespace: &str, mesh: &[&Resource], domain: &ClusterDomain) -> Self {
+    fn of(namespace: &str, mesh: &[&Resource], domain: &ClusterDomain) -> Self {
         let own = || mesh.iter().filter(|resource| resource.id.namespace == namespace);
         let clusters = own().flat_map(|resource| ports_by_host(resource, domain)).map(|(_, ports)| ports.max(1)).sum();
         let jwks_urls = own().copied().flat_map(jwks_urls).collect::<BTreeSet<_>>().len();
         let mut usage = Self { clusters, jwks_urls, ..Self::default() };
         let hosts = Hosts::new(mesh, domain);
-        let delegates: Delegates<'_> = mesh
-            .iter()
-            .filter(|resource| matches!(&resource.spec, Spec::VirtualService(service) if service.is_delegate()))
-            .map(|resource| ((resource.id.namespace.as_str(), resource.id.name.as_str()), *resource))
-            .collect();
-        usage.add_foreign_roots(namespace, mesh, &delegates);
-        let route_copies = RouteCopies::new(mesh);
         let certificates = CaCertificates::new(mesh);
         // The bytes that backend TLS policies add to each cluster, by the name of their target.
         let mut backend_tls = BTreeMap::<String, usize>::new();
@@ -167,19 +197,6 @@ impl Usage {
                     usage.bytes +=
                         (entry.endpoints.len() * ENDPOINT_BYTES + names) * entry.hosts.len() * entry.ports.len();
                 }
-                Spec::VirtualService(_) | Spec::HttpRoute(_) | Spec::GrpcRoute(_) => {
-                    let route = with_translated_matches(resource);
-                    let ports = routed_hosts(&route, namespace, domain).map(|host| hosts.ports(&host)).sum::<usize>();
-                    let copies = ports.max(route_copies.total(resource)).max(1);
-                    let size = route_size(entries(&route), namespace, &delegates);
-                    usage.add_matches(&size, resource);
-                    if (COMPLEX_REGEX_BYTES..=2 * BYTES_MAX).contains(&size.bytes) {
-                        visit_regexes(&route["spec"], &mut |regex, _| {
-                            usage.complex_regexes.extend(types::regex_bytes(regex).is_none().then(|| regex.to_owned()));
-                        });
-                    }
-                    usage.bytes = usage.bytes.saturating_add(size.bytes.saturating_mul(copies));
-                }
                 _ => {}
             }
         }
@@ -202,35 +219,35 @@ impl Usage {
         usage
     }
 
-    fn add_matches(&mut self, size: &RouteSize, route: &Resource) {
-        let copies = per_virtual_host(route);
-        self.routes = self.routes.saturating_add(size.routes.saturating_mul(copies));
-        self.regex_matches = self.regex_matches.saturating_add(size.regexes.saturating_mul(copies));
-    }
-
-    /// Adds the copies that the virtual services of other namespaces make of the delegates in `namespace`.
-    fn add_foreign_roots(&mut self, namespace: &str, mesh: &[&Resource], delegates: &Delegates<'_>) {
-        for root in mesh.iter().filter(|resource| resource.id.namespace != namespace) {
-            let Spec::VirtualService(service) = &root.spec else { continue };
-            if service.http.iter().any(|entry| entry.delegate.is_some()) {
-                let route = json_of(root);
-                let delegating = entries(&route).filter(|entry| entry["delegate"]["namespace"] == namespace);
-                self.add_matches(&route_size(delegating, &root.id.namespace, delegates), root);
+    /// Adds the routes of the resources in `namespace`, and the routes that other namespaces delegate to it.
+    fn add_routes(&mut self, namespace: &str, mesh: &Mesh) {
+        let resources = resources_of(&mesh.snapshot);
+        let (hosts, copies) = (Hosts::new(&resources, &mesh.snapshot.domain), RouteCopies::new(&resources));
+        let translator = Translator::new(mesh);
+        for stored in mesh.snapshot.iter().filter(|stored| has_routes_of(stored, namespace)) {
+            let Some(bytes_left) = (2 * BYTES_MAX).checked_sub(self.bytes) else { return };
+            let is_own = stored.id().namespace == namespace;
+            let counts =
+                |route: &HttpRoute| is_own || route.source.resource.iter().any(|one| one.namespace == namespace);
+            let size = RouteSize::of(stored, &translator, bytes_left, counts);
+            let in_one_host = per_virtual_host(&stored.resource);
+            self.routes = self.routes.saturating_add(size.routes.saturating_mul(in_one_host));
+            self.regex_matches = self.regex_matches.saturating_add(size.regex_matches.saturating_mul(in_one_host));
+            // A foreign root has the routes of other namespaces too, so its bytes count only if they have ended the measurement.
+            if is_own || size.bytes > bytes_left {
+                let ports = routed_hosts(stored).iter().map(|host| hosts.ports(host)).sum::<usize>();
+                let copies = ports.max(copies.total(&stored.resource)).max(1);
+                self.bytes = self.bytes.saturating_add(size.bytes.saturating_mul(copies));
+            }
+            if is_own && size.bytes <= bytes_left {
+                self.complex_regexes.extend(size.complex_regexes);
             }
         }
     }
 
-    /// The usage of each namespace of one editor. Its routes in all of them can match the same request, so each gets their sum.
-    pub fn of_editor(namespaces: &[String], mesh: &[&Resource], domain: &ClusterDomain) -> Vec<Self> {
-        let all: Vec<_> = namespaces.iter().map(|namespace| Self::of(namespace, mesh, domain)).collect();
-        let routes = all.iter().map(|usage| usage.routes).fold(0, usize::saturating_add);
-        let regex_matches = all.iter().map(|usage| usage.regex_matches).fold(0, usize::saturating_add);
-        all.into_iter().map(|usage| Self { routes, regex_matches, ..usage }).collect()
-    }
-
     /// What exceeds the quota, and more than it was `before`. So an editor can reduce what an administrator has written,
     /// unless that is too much to be counted.
-    pub fn excess(&self, before: &Self) -> Option<String> {
+    fn excess(&self, before: &Self) -> Option<String> {
         let count = |usage: &Self, regex: &String| usage.complex_regexes.iter().filter(|other| *other == regex).count();
         if let Some(regex) = self.complex_regexes.iter().find(|regex| count(self, regex) > count(before, regex)) {
             return Some(format!(
@@ -318,9 +335,6 @@ impl Hosts {
     }
 }
 
-/// By namespace and name.
-type Delegates<'a> = BTreeMap<(&'a str, &'a str), &'a Resource>;
-
 /// The names in a list of references.
 fn names(references: &Value) -> impl Iterator<Item = &str> {
     references.as_array().into_iter().flatten().filter_map(|reference| reference["name"].as_str())
@@ -330,123 +344,28 @@ fn json_of(resource: &Resource) -> Value {
     serde_json::from_str(&resource.to_json()).unwrap_or_default()
 }
 
-/// The JSON of a route. The matches of the Gateway API are replaced by those of a virtual service that they are translated to.
-fn with_translated_matches(resource: &Resource) -> Value {
-    let mut document = json_of(resource);
-    let stored = StoredResource::new(resource.clone(), Revision::FIRST, Revision::FIRST);
-    let rules = Route::of(&stored).map(Route::rules).unwrap_or_default();
-    let written = document.pointer_mut("/spec/rules").and_then(Value::as_array_mut);
-    for (entry, rule) in written.into_iter().flatten().zip(rules) {
-        let mut matches = Vec::new();
-        for matched in &rule.matches {
-            matches.extend(matched.alternatives());
+/// Whether the resource has HTTP routes in `namespace`, or delegates to that namespace.
+fn has_routes_of(stored: &StoredResource, namespace: &str) -> bool {
+    let is_own = stored.id().namespace == namespace;
+    match &stored.resource.spec {
+        Spec::VirtualService(service) => {
+            let mut delegates = service.http.iter().filter_map(|entry| entry.delegate.as_ref());
+            is_own || delegates.any(|delegate| delegate.id(stored.id()).namespace == namespace)
         }
-        entry["matches"] = json!(matches);
+        Spec::HttpRoute(_) | Spec::GrpcRoute(_) => is_own,
+        _ => false,
     }
-    document
-}
-
-/// The size of an entry of a route, with its compiled regular expressions.
-#[derive(Clone, Copy)]
-struct EntrySize {
-    /// At least 1. Each becomes an xDS route with its own copy of the action.
-    matches: usize,
-    match_bytes: usize,
-    /// In all its matches.
-    regexes: usize,
-    action_bytes: usize,
-}
-
-impl EntrySize {
-    fn of(entry: &Value) -> Self {
-        let mut size = Self { matches: 1, match_bytes: 0, regexes: 0, action_bytes: 0 };
-        for (name, value) in entry.as_object().into_iter().flatten() {
-            let is_match = name == "match" || name == "matches";
-            let bytes = if is_match { &mut size.match_bytes } else { &mut size.action_bytes };
-            *bytes += value.to_string().len();
-            add_regex_bytes(value, bytes);
-            if is_match {
-                size.matches = value.as_array().map_or(1, |matches| matches.len().max(1));
-                visit_regexes(value, &mut |_, _| size.regexes += 1);
-            }
-        }
-        // In the Gateway API, a backend that has filters or is missing gives each backend its own copy of the matches.
-        let backends = entry["backendRefs"].as_array().map_or(&[][..], Vec::as_slice);
-        let filters = backends.iter().chain([entry]).filter_map(|owner| owner["filters"].as_array()).flatten();
-        let mut redirects = filters.map(|filter| &filter["requestRedirect"]);
-        if redirects.any(|redirect| redirect.is_object() && redirect["hostname"].is_null()) {
-            // Another copy has a regular expression for requests that name a port.
-            let matches = size.matches;
-            size = size.times(2);
-            size.regexes += matches;
-        }
-        size.times(backends.len().max(1))
-    }
-
-    fn times(self, copies: usize) -> Self {
-        Self {
-            matches: self.matches.saturating_mul(copies),
-            match_bytes: self.match_bytes.saturating_mul(copies),
-            regexes: self.regexes.saturating_mul(copies),
-            ..self
-        }
-    }
-
-    /// An entry of a delegate, below each match of this one and with its settings.
-    fn with_delegated(self, inner: Self) -> Self {
-        Self {
-            matches: self.matches * inner.matches,
-            match_bytes: self.match_bytes * inner.matches + inner.match_bytes * self.matches,
-            regexes: self.regexes * inner.matches + inner.regexes * self.matches,
-            action_bytes: self.action_bytes + inner.action_bytes,
-        }
-    }
-
-    fn bytes(self) -> usize {
-        self.action_bytes.saturating_mul(self.matches).saturating_add(self.match_bytes)
-    }
-}
-
-fn entries(route: &Value) -> impl Iterator<Item = &Value> {
-    ["http", "tls", "tcp", "rules"].into_iter().filter_map(|list| route["spec"][list].as_array()).flatten()
-}
-
-/// The xDS routes of one copy of a route, with those of its delegates.
-#[derive(Default)]
-struct RouteSize {
-    routes: usize,
-    /// In their matches.
-    regexes: usize,
-    bytes: usize,
-}
-
-fn route_size<'a>(own: impl Iterator<Item = &'a Value>, namespace: &str, delegates: &Delegates<'_>) -> RouteSize {
-    let mut total = RouteSize::default();
-    for entry in own {
-        let size = EntrySize::of(entry);
-        let named = |field: &str| entry["delegate"][field].as_str().filter(|text| !text.is_empty());
-        let delegate = named("name").and_then(|name| delegates.get(&(named("namespace").unwrap_or(namespace), name)));
-        let delegate = delegate.map(|delegate| json_of(delegate)).unwrap_or_default();
-        let copies = entries(&delegate).map(|inner| size.with_delegated(EntrySize::of(inner)));
-        for more in copies.chain([size]) {
-            total.bytes = total.bytes.saturating_add(more.bytes());
-            total.routes += more.matches;
-            total.regexes += more.regexes;
-            if total.bytes > 2 * BYTES_MAX {
-                return total;
-            }
-        }
-    }
-    total
 }
 
 /// The hosts of a virtual service, or the parents and host names of a route of the Gateway API.
-fn routed_hosts<'a>(route: &'a Value, namespace: &'a str, domain: &'a ClusterDomain) -> impl Iterator<Item = String> {
-    let list = |field: &str| route["spec"][field].as_array().into_iter().flatten();
-    let hosts = list("hosts").chain(list("hostnames")).filter_map(Value::as_str).map(move |host| (host, namespace));
-    let parent =
-        move |parent: &'a Value| Some((parent["name"].as_str()?, parent["namespace"].as_str().unwrap_or(namespace)));
-    hosts.chain(list("parentRefs").filter_map(parent)).map(|(host, namespace)| domain.fqdn(host, namespace))
+fn routed_hosts(stored: &StoredResource) -> Vec<String> {
+    if let Spec::VirtualService(service) = &stored.resource.spec {
+        return service.hosts.iter().map(|host| stored.fqdn(host)).collect();
+    }
+    let Some(route) = Route::of(stored) else { return Vec::new() };
+    let parents = route.parent_refs.iter().map(|parent| parent.target(&route.id.namespace));
+    let parents = parents.map(|parent| stored.domain.fqdn(parent.name, parent.namespace));
+    route.hostnames.iter().map(|host| stored.fqdn(host)).chain(parents).collect()
 }
 
 /// The hosts that a resource declares, each with the number of its ports.
@@ -469,43 +388,11 @@ fn largest_table(rule: &DestinationRule) -> usize {
     tables.map(ConsistentHash::entries_max).max().unwrap_or_default() as usize
 }
 
-/// Adds the size of all regular expressions in a part of a route.
-fn add_regex_bytes(value: &Value, bytes: &mut usize) {
-    visit_regexes(value, &mut |regex, cache_bytes| {
-        if *bytes <= 2 * BYTES_MAX {
-            *bytes += types::regex_bytes(regex).unwrap_or(COMPLEX_REGEX_BYTES) + cache_bytes;
-        }
-    });
-}
-
-/// Calls `visit` with each regular expression that a route compiles to, and the memory that its searches need in addition.
-fn visit_regexes(value: &Value, visit: &mut impl FnMut(&str, usize)) {
-    let Value::Object(fields) = value else {
-        return value.as_array().into_iter().flatten().for_each(|item| visit_regexes(item, visit));
-    };
-    let ignores_case = fields.get("ignoreUriCase").is_some_and(|ignores| ignores == true);
-    for (name, value) in fields {
-        match (name.as_str(), value) {
-            ("uri", uri) if ignores_case => {
-                uri["regex"].as_str().into_iter().for_each(|regex| visit(&case_insensitive(regex), 0));
-            }
-            ("regex", Value::String(regex)) => visit(regex, 0),
-            ("match", Value::String(regex)) => visit(regex, Substitution::CACHE_BYTES),
-            // The rest is of the Gateway API.
-            ("replaceFullPath", _) => visit("^/.*", 0),
-            ("allowOrigins", Value::Array(origins)) if origins.iter().all(Value::is_string) => {
-                let wildcards = origins.iter().filter_map(Value::as_str).filter(|origin| origin.contains('*'));
-                wildcards.for_each(|origin| visit(&origin.replace('.', r"\.").replace('*', "[^/:]+"), 0));
-            }
-            _ => visit_regexes(value, visit),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Documents, SourceText};
+    use crate::testing::mesh;
+    use resources::{Documents, SourceText};
 
     /// The excess of the namespace `shop` with these resources, each given by its kind and its spec. A Secret is in another namespace.
     fn excess(resources: &[(&str, String)]) -> Option<String> {
@@ -527,8 +414,12 @@ mod tests {
         let text = resources.iter().enumerate().map(document).collect::<Vec<_>>().join("---\n");
         let documents = Documents::parse(&[SourceText { name: "a.yaml".into(), text }], "shop");
         assert_eq!(documents.parsed.len(), resources.len(), "{:?}", documents.errors);
-        let mesh: Vec<_> = documents.parsed.iter().map(|parsed| &parsed.resource).collect();
-        Usage::of("shop", &mesh, &ClusterDomain::default()).excess(&Usage::default())
+        let before = Mesh::new(mesh(""), None);
+        let mut after = before.snapshot.clone();
+        for parsed in documents.parsed {
+            after.replace(StoredResource::new(parsed.resource, after.revision, after.revision));
+        }
+        excesses(&before, after, &["shop".to_owned()]).pop()
     }
 
     fn list(count: usize, item: impl Fn(usize) -> String) -> String {
@@ -633,6 +524,15 @@ mod tests {
         };
         assert_eq!(excess(&[delegate.clone(), root(1)]), None);
         assert!(excess(&[delegate, root(100)]).is_some());
+    }
+
+    #[test]
+    fn a_delegation_that_would_have_millions_of_matches_is_not_built() {
+        let matches = |name: &str| list(3_000, |number| format!("{{{name}: {{exact: /{number}}}}}"));
+        let delegate = format!("{{http: [{{match: [{}], directResponse: {{status: 200}}}}]}}", matches("uri"));
+        let root = format!("{{hosts: [web], http: [{{match: [{}], delegate: {{name: r0}}}}]}}", matches("authority"));
+        let excess = excess(&[("VirtualService", delegate), ("VirtualService", root)]);
+        assert!(excess.is_some_and(|excess| excess.contains("bytes of routes")));
     }
 
     #[test]

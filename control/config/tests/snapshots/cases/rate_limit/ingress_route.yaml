@@ -1,5 +1,4 @@
-# The pinned behaviour is wrong: the warning says that the limit "limits nothing".
-# The gateway has a route with this name, and enforces the limit. Validation does not look at Ingresses.
+# A limit can name the route of an Ingress, and gets no warning.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata: {name: shop}

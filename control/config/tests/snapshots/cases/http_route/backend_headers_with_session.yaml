@@ -1,6 +1,4 @@
-# The pinned behaviour is wrong: a filter of a backend breaks session persistence.
-# Each backend gets its own route, which the proxy chooses at random. The proxy looks for the session's endpoint only
-# within that route. So half of the requests leave their session.
+# Backends that differ only in their headers are the weighted clusters of one route, within which a session finds its endpoint.
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 metadata: {name: shop}

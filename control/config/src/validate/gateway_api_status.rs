@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use model::Hosts;
 use resources::{
     Id, Spec, StoredResource, intersection,
     kinds::gateway_api::{
@@ -12,10 +13,12 @@ use resources::{
 };
 use serde_json::{Value, json};
 
-use super::{
-    Resolver,
-    backend_tls::{gateway_certificate, policy_ca_certificates},
-    listeners::{CONTROLLER, DeclaredListener, INVALID_PARAMETERS, PENDING},
+use crate::{
+    mesh::gateway_api::{
+        CONTROLLER, DeclaredListener, INVALID_PARAMETERS, PENDING, Resolver, gateway_certificate,
+        policy_ca_certificates,
+    },
+    translate::gateway_api::Translation,
 };
 
 const ACCEPTED: &str = "Accepted";
@@ -57,7 +60,10 @@ impl<'a> StatusBuilder<'a> {
         let parents = route.parent_refs.iter().enumerate().map(|(index, parent)| {
             let rejection = self.resolver.attach(route, parent).err();
             let accepted = self.check(ACCEPTED, &format!("spec.parentRefs[{index}]"), rejection);
-            let unresolved = self.resolver.unresolved(route, parent.attachment_point());
+            let routes = Translation::new(self.resolver, route, parent.attachment_point(), Hosts::default()).routes();
+            let unresolved =
+                routes.unresolved.into_iter().map(|one| (one.source.field, ConditionError::new(one.code, one.message)));
+            let unresolved: Vec<_> = unresolved.collect();
             let resolved = self.condition_from(RESOLVED_REFS, unresolved.first().map(|(_, error)| error));
             for (field, error) in unresolved {
                 self.record_error(&field, error);

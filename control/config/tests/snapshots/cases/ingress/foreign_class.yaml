@@ -1,5 +1,4 @@
-# The pinned behaviour is wrong: an Ingress of another class should change no xDS.
-# It gets no route, but the cluster of its backend changes to round robin, which is the default of lbPolicy.
+# An Ingress of another class changes no xDS, not even the cluster of its backend.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:

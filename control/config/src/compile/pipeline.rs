@@ -1,0 +1,99 @@
+//! The stages that a route passes on its way to one proxy.
+//!
+//! 1. A front end translates a resource to the model.
+//! 2. [`Pipeline::attach`] keeps the matches that apply at the proxy, and adds the policies of `RouteSettings`.
+//! 3. The caller orders the routes, and assigns them to virtual hosts.
+//! 4. [`Pipeline::encode`] closes what the proxy cannot enforce, applies rollouts, and calls the back end.
+
+use model::{Action, Backend, Hosts, HttpMatch, HttpRoute, Placement, Routes, TcpRoute};
+use proto::envoy::config::route::v3::Route;
+
+use super::routes::{self, RouteDefaults, WeightedClusters};
+use crate::{
+    attach::{rollouts, route_settings},
+    mesh::{Mesh, gateway_api::Resolver, virtual_services::BoundVirtualService},
+    proxy::Proxy,
+    translate::istio,
+};
+
+/// Compiles routes for one proxy. In its methods, `gateway` and `port` are the fields of a [`Placement`].
+#[derive(Clone, Copy)]
+pub(super) struct Pipeline<'a> {
+    pub(super) mesh: &'a Mesh,
+    pub(super) proxy: &'a Proxy,
+}
+
+impl<'a> Pipeline<'a> {
+    /// The attached HTTP routes of a virtual service, up to the first catch-all. Later routes would only give the proxy more clusters.
+    pub(super) fn http_routes(
+        self,
+        service: &BoundVirtualService<'a>,
+        hosts: Hosts,
+        gateway: &str,
+        port: u16,
+    ) -> Vec<HttpRoute> {
+        let mut translated = Routes::default();
+        self.istio(service, hosts, port).add_http(&mut translated);
+        let mut routes = self.attach(translated.http, gateway, port);
+        let mut all = routes.iter().enumerate();
+        let catch_all = all.find_map(|(at, route)| Some((at, route.matches.iter().position(HttpMatch::is_catch_all)?)));
+        if let Some((route, matched)) = catch_all {
+            routes.truncate(route + 1);
+            routes[route].matches.truncate(matched + 1);
+        }
+        routes
+    }
+
+    /// The TLS routes, and then the TCP routes, that a virtual service has for the proxy.
+    pub(super) fn tcp_routes(
+        self,
+        service: &BoundVirtualService<'a>,
+        hosts: Hosts,
+        gateway: &str,
+        port: u16,
+    ) -> Vec<TcpRoute> {
+        let mut translated = Routes::default();
+        self.istio(service, hosts, port).add_tcp(&mut translated);
+        translated.tcp.into_iter().filter_map(|route| route.placed(self.placement(gateway, port))).collect()
+    }
+
+    pub(super) fn attach(self, routes: Vec<HttpRoute>, gateway: &str, port: u16) -> Vec<HttpRoute> {
+        let at = self.placement(gateway, port);
+        let mut routes: Vec<_> = routes.into_iter().filter_map(|route| route.placed(at)).collect();
+        for route in &mut routes {
+            route_settings::apply(route, Resolver::of(self.mesh), at);
+        }
+        routes
+    }
+
+    pub(super) fn encode(self, routes: impl IntoIterator<Item = HttpRoute>) -> Vec<Route> {
+        let mesh_config = &self.mesh.snapshot.mesh_config;
+        let defaults = RouteDefaults {
+            retry: istio::default_retry(mesh_config),
+            appends_forwarded_host: mesh_config.proxy_headers().x_forwarded_host.is_some_and(|header| header.enabled),
+        };
+        let encode = |mut route: HttpRoute| {
+            route.close_unsupported(self.proxy.client);
+            if let Action::Forward(backends) = &mut route.action {
+                rollouts::apply(backends, self.mesh, &self.proxy.namespace);
+            }
+            routes::encode(&route, &defaults)
+        };
+        routes.into_iter().flat_map(encode).collect()
+    }
+
+    /// As [`Self::encode`], for the backends of a TCP listener.
+    pub(super) fn encode_tcp(self, mut backends: Vec<Backend>) -> WeightedClusters {
+        rollouts::apply(&mut backends, self.mesh, &self.proxy.namespace);
+        routes::tcp_clusters(&backends)
+    }
+
+    fn istio(self, service: &BoundVirtualService<'a>, hosts: Hosts, port: u16) -> istio::Translation<'a> {
+        let resolver = Resolver::of(self.mesh);
+        istio::Translation { resolver, id: service.stored.id(), service: service.spec, hosts, port }
+    }
+
+    fn placement(self, gateway: &'a str, port: u16) -> Placement<'a> {
+        Placement { gateway, port, namespace: &self.proxy.namespace, labels: &self.proxy.labels }
+    }
+}
