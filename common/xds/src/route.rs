@@ -85,6 +85,7 @@ struct VirtualHost {
 
 /// What happens to the requests of one route, with the settings that it inherits from its virtual host and table.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Route {
     /// It may be empty.
     pub name: Arc<str>,
@@ -110,6 +111,8 @@ pub struct Route {
     pub(crate) depends_on_path: bool,
     /// Whether any route of its virtual host requires a login. A browser sends the session's cookies to all of them.
     pub host_has_login: bool,
+    /// Whether it has a `runtime_fraction`, or follows a route that has one. See [`RouteTable::shares`].
+    pub is_share: bool,
 }
 
 #[derive(Debug)]
@@ -208,6 +211,30 @@ impl RouteTable {
 
     /// The route of a request whose virtual host is that of `destination`, whatever its own authority is.
     pub fn route_to(&self, destination: &str, request: &RequestView<'_>) -> Option<&Arc<Route>> {
+        // As in Envoy, a request has one random value for all routes. So cumulative fractions split the requests among them.
+        let mut random_value = None;
+        self.find(destination, request, |fraction, _| fraction.includes(&mut random_value))
+    }
+
+    /// All routes that [`Self::route_to`] may return for a request. There are several if each backend of a rule has a route for its
+    /// share of the requests. A session or an open stream already has its backend, and chooses among them by that.
+    pub fn shares(&self, destination: &str, request: &RequestView<'_>) -> Vec<&Arc<Route>> {
+        let mut shares = Vec::new();
+        let last = self.find(destination, request, |_, route| {
+            shares.push(route);
+            false
+        });
+        shares.extend(last);
+        shares
+    }
+
+    /// The first route that matches. A route with a `runtime_fraction` also needs the consent of `takes`.
+    fn find<'a>(
+        &'a self,
+        destination: &str,
+        request: &RequestView<'_>,
+        mut takes: impl FnMut(Fraction, &'a Arc<Route>) -> bool,
+    ) -> Option<&'a Arc<Route>> {
         let host = self.virtual_host(destination)?;
         // The routes of `*` select CIDR ranges, wildcards and unknown hosts by the authority.
         let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, &self.virtual_hosts[any]));
@@ -215,12 +242,10 @@ impl RouteTable {
         if let Some(redirect) = host.https_redirect.as_ref().filter(|_| request.scheme != "https") {
             return Some(redirect);
         }
-        // As in Envoy, a request has one random value for all routes. So cumulative fractions split the requests among them.
-        let mut random_value = None;
         let mut steps = 0;
         for (matcher, route) in &host.routes {
             if matcher.matches(request, request.ambiguous_path.filter(|_| route.denies()), &mut steps) {
-                if matcher.fraction.is_none_or(|fraction| fraction.includes(&mut random_value)) {
+                if matcher.fraction.is_none_or(|fraction| takes(fraction, route)) {
                     return Some(route);
                 }
             } else if request.ambiguous_path.is_some()
@@ -349,6 +374,8 @@ impl VirtualHost {
         let has_login = routes.iter().any(|(_, route)| route.filters.login().is_some());
         for (matcher, mut route) in routes {
             route.host_has_login = has_login;
+            route.is_share = matcher.fraction.is_some()
+                || host.routes.last().is_some_and(|(previous, _)| previous.fraction.is_some());
             route.depends_on_path |= matches_paths;
             host.routes.push((matcher, Arc::new(route)));
         }
@@ -452,6 +479,7 @@ impl Route {
             session: None,
             depends_on_path: false,
             host_has_login: false,
+            is_share: false,
         }
     }
 }
@@ -489,6 +517,7 @@ fn compile_route(
         source: source.map(Into::into),
         label: label.into(),
         host_has_login: false,
+        is_share: false,
         depends_on_path: matches!(&action, Action::Forward(forward) if forward.path.is_some()),
         action,
         request: request.then(&outer.request),

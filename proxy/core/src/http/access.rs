@@ -19,6 +19,7 @@ use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
 use message::RequestHead;
 use tokio::task::unconstrained;
+use types::names::ClusterName;
 use xds::{
     Authorizer, AuthzError, AuthzResponse, BufferedBody, CredentialExpiry, Decision, FilterRequest, LocalReply,
     RequestAge, RequestView, ResponseFlags, Route,
@@ -198,14 +199,30 @@ impl ForwardedRequest {
 
 impl AuthorizedRequest {
     /// Takes the route that the request would get now, if that route has other filters of its own. Returns whether it has.
+    ///
+    /// If the backends of its rule have a route each, the request follows its own backend. Another backend's filters apply only
+    /// once that backend is removed or has weight 0, and no other backend has its filters.
     fn follow_route(&mut self, connection: &HttpConnection, forwarded: &ForwardedRequest) -> bool {
         let head = if let RoutedBy::FilteredHead(head) = &forwarded.routed_by { head } else { &self.head };
         let request = RequestView::new(head, &connection.downstream.info);
         let snapshot = connection.shared.snapshot.load();
-        let now =
-            snapshot.route_table(&connection.config.routes, request.authority).and_then(|table| table.route(&request));
+        let table = snapshot.route_table(&connection.config.routes, request.authority);
+        let shares = table.map(|table| table.shares(request.authority, &request)).unwrap_or_default();
         let version = |route: &Arc<Route>| route.filters.own.as_ref().map(|own| own.version);
-        let changed = now.filter(|now| version(now) != self.route.as_ref().and_then(version));
+        let is_unchanged = |route: &Arc<Route>| version(route) == self.route.as_ref().and_then(version);
+        // A rollout replaces the cluster of a backend, but not its host.
+        let host = |cluster| ClusterName::parse(cluster).and_then(ClusterName::host);
+        let now = shares.into_iter().max_by_key(|route| {
+            let clusters = || route.action.cluster_entries().map(|entry| &*entry.cluster);
+            let has_host = clusters().any(|name| host(name) == host(&forwarded.cluster));
+            (
+                clusters().any(|name| *name == *forwarded.cluster),
+                has_host,
+                is_unchanged(route),
+                clusters().next().is_some(),
+            )
+        });
+        let changed = now.filter(|now| !is_unchanged(now));
         changed.inspect(|now| self.route = Some(Arc::clone(now))).is_some()
     }
 

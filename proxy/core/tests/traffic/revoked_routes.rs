@@ -3,11 +3,13 @@
 use proto::envoy::{
     config::{
         cluster::v3::Cluster,
-        core::v3::Metadata,
+        core::v3::{Metadata, RuntimeFractionalPercent},
         route::v3::{DirectResponseAction, Route, route},
     },
     extensions::filters::network::http_connection_manager::v3::HttpConnectionManager,
+    r#type::v3::FractionalPercent,
 };
+use proto::route::{RouteFilters, SessionPersistence, SourceRanges};
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 use types::names::{
     ALLOW_ANY_ROUTE, BLACK_HOLE_CLUSTER, BLOCK_ALL_ROUTE, DISCOVERY_METADATA, REVOKED_BACKEND_PREFIX,
@@ -19,7 +21,8 @@ use crate::{
     mesh::eventually,
     protected::{Call, H2Client, Socket, TEST_TIMEOUT, read_until_closed, receive, streaming_app},
     resources::{
-        assignment, bool_true, cluster, hosts_table, http_listener, manager, route_to, strings, table, tcp_listener,
+        any, assignment, bool_true, cluster, hosts_table, http_listener, manager, route_to, strings, table,
+        tcp_listener,
     },
     routing::Fixture,
 };
@@ -139,5 +142,55 @@ async fn a_tcp_listener_closes_only_the_connections_without_a_route_or_a_grant()
         assert_eq!(crate::protected::status(&mut socket, "/a").await, Some(200));
         route(&revoked);
         read_until_closed(&mut socket).await;
+    }
+}
+
+/// The routes of a rule whose two backends have a route each. The first gets `percent` of the requests.
+fn shares(percent: u32, mut first: Route, second: Route) -> Vec<Route> {
+    let default_value = Some(FractionalPercent { numerator: percent, ..FractionalPercent::default() });
+    first.r#match.as_mut().unwrap().runtime_fraction =
+        Some(RuntimeFractionalPercent { default_value, ..Default::default() });
+    vec![first, second]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_stream_passes_only_the_filters_of_its_own_backend() {
+    let fixture = start().await;
+    let state = &fixture.mesh.state;
+    let port = free_port();
+    let edge = HttpConnectionManager { use_remote_address: bool_true(), ..manager("routes") };
+    state.put("edge", &http_listener("edge", port, &edge));
+    let denying = |cluster| {
+        let source_ranges = vec![SourceRanges { ranges: vec!["0.0.0.0/0".to_owned()], denies: true }];
+        let filters = any(&RouteFilters { source_ranges, ..RouteFilters::default() });
+        Route { typed_per_filter_config: [(xds::OwnFilters::NAME.to_owned(), filters)].into(), ..route_to(cluster) }
+    };
+    let mut streams = Streams::open(port).await;
+    state.put("routes", &table("routes", shares(0, route_to(EXTERNAL), denying("b"))));
+    eventually("new requests go to the other backend", async || status(port).await == 403).await;
+    streams.assert_open().await;
+
+    state.put("routes", &table("routes", shares(0, denying(EXTERNAL), route_to("b"))));
+    read_until_closed(&mut streams.websocket).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_stays_with_a_backend_that_has_its_own_route() {
+    let with_session = |cluster| {
+        let session = SessionPersistence { name: "x-session".to_owned(), is_header: true, ..Default::default() };
+        let typed_filter_metadata = [(xds::SessionPersistence::NAME.to_owned(), any(&session))].into();
+        Route { metadata: Some(Metadata { typed_filter_metadata, ..Metadata::default() }), ..route_to(cluster) }
+    };
+    let routes = shares(50, with_session("a"), with_session("b"));
+    let fixture = Fixture::with(routes, App::echo("a").await, App::echo("b").await).await;
+    let first = get(local(fixture.port), "/", &[]).await.unwrap();
+    let session = first.headers["x-session"].to_str().unwrap();
+    for _ in 0..30 {
+        let response = get(local(fixture.port), "/", &[("x-session", session)]).await.unwrap();
+        assert_eq!(
+            (response.status, response.headers.get("x-session")),
+            (200, None),
+            "another endpoint begins a new session"
+        );
     }
 }

@@ -10,7 +10,7 @@ use http::{StatusCode, header::LOCATION};
 use message::{RequestHead, known::HOST};
 use telemetry::PeerLabelsId;
 use types::names::{BLOCK_ALL_ROUTE, ClusterName};
-use xds::{Action, DirectResponse, Malformed, Redirect, RequestView, Route, is_grpc};
+use xds::{Action, ClusterEntry, DirectResponse, Malformed, Redirect, RequestView, Route, is_grpc};
 
 use crate::{
     downstream::Destination,
@@ -58,10 +58,34 @@ pub(super) fn find_again(exchange: &mut Exchange) {
     }
 }
 
-fn matching_route(Exchange { connection, head, snapshot, .. }: &Exchange) -> Option<Arc<Route>> {
+/// The backends of a rule may have a route each. A request then stays with the route that it already has, or that its session has.
+fn matching_route(Exchange { connection, head, snapshot, routed, .. }: &Exchange) -> Option<Arc<Route>> {
     let request = RequestView::new(head, &connection.downstream.info);
     let authority = called_authority(connection, request.authority);
-    snapshot.route_table(&connection.config.routes, authority)?.route_to(authority, &request).cloned()
+    let table = snapshot.route_table(&connection.config.routes, authority)?;
+    let drawn = table.route_to(authority, &request)?;
+    if !drawn.is_share {
+        return Some(drawn.clone());
+    }
+    let shares = table.shares(authority, &request);
+    let current = shares.iter().find(|share| routed.as_ref().is_some_and(|routed| Arc::ptr_eq(share, &routed.route)));
+    let has_session =
+        |share: &Route| session_of(share, head).and_then(|key| cluster_of_session(share, key, snapshot)).is_some();
+    // Several backends may have the endpoint of the session. Their weights then still decide.
+    let of_session = || [&drawn].into_iter().chain(&shares).find(|share| has_session(share));
+    Some(Arc::clone(current.or_else(of_session).unwrap_or(&drawn)))
+}
+
+/// The key of the endpoint that the request's session names.
+fn session_of(route: &Route, head: &RequestHead) -> Option<u64> {
+    route.session.as_ref()?.endpoint_of(head, SystemTime::now())
+}
+
+/// The route's cluster that has the endpoint with this key, and its index.
+fn cluster_of_session<'a>(route: &'a Route, key: u64, snapshot: &Snapshot) -> Option<(usize, &'a ClusterEntry)> {
+    route.action.cluster_entries().enumerate().find(|(_, entry)| {
+        snapshot.clusters.get(&entry.cluster).is_some_and(|one| one.balancer.of_session(key, Instant::now()).is_some())
+    })
 }
 
 fn choose_cluster(Exchange { connection, head, snapshot, record, .. }: &mut Exchange, route: Arc<Route>) -> Routed {
@@ -82,16 +106,8 @@ fn choose_cluster(Exchange { connection, head, snapshot, record, .. }: &mut Exch
         forward.stable_cluster().and_then(|name| snapshot.clusters.get(name)?.config.http.hash_policy.as_ref());
     let client = || record.client.unwrap_or(connection.downstream.info.peer_address.ip());
     let (hash, cookie) = policy.and_then(|policy| policy.hash(head, client)).unzip();
-    let session = route.session.as_ref().and_then(|persistence| persistence.endpoint_of(head, SystemTime::now()));
-    let of_session = session.and_then(|key| {
-        let mut entries = route.action.cluster_entries().enumerate();
-        entries.find(|(_, entry)| {
-            snapshot
-                .clusters
-                .get(&entry.cluster)
-                .is_some_and(|one| one.balancer.of_session(key, Instant::now()).is_some())
-        })
-    });
+    let session = session_of(&route, head);
+    let of_session = session.and_then(|key| cluster_of_session(&route, key, snapshot));
     let (cluster_index, entry) = of_session.unwrap_or_else(|| forward.pick_cluster(hash));
     let called = connection.downstream.destination.as_ref();
     let name = called.map_or(&entry.cluster, |called| called.cluster(&entry.cluster));
