@@ -7,6 +7,8 @@ use std::{borrow::Cow, net::Ipv4Addr};
 pub const INBOUND_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 /// In an application's network namespace, the DNS server that replaces all the system's resolvers.
 pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 53);
+/// The entry in `client_features` of an xDS node by which the built-in proxy says that it can get virtual hosts by VHDS.
+pub const VHDS_FEATURE: &str = "meshstore.vhds";
 /// The route configuration of the outbound HTTP proxy.
 pub const HTTP_PROXY_ROUTES: &str = "http_proxy";
 /// The route for unknown hosts, under `ALLOW_ANY`.
@@ -228,6 +230,11 @@ pub fn workload_name(instance: &str) -> &str {
 /// Whether `name` refers to the xDS route `route`. As in Istio, that has the name of its match after a dot.
 pub fn is_route(name: &str, route: &str) -> bool {
     route.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+/// The route table of a VHDS resource, whose name is `TABLE/DOMAIN`. Only the table's name may have slashes.
+pub fn table_of_virtual_host(name: &str) -> &str {
+    name.rsplit_once('/').map_or("", |(table, _)| table)
 }
 
 /// How traffic is labelled with an entry of a `VirtualService`. `source`: for example `VirtualService default/reviews`.

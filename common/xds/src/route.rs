@@ -141,7 +141,14 @@ impl RouteTable {
         Self::of_parts(&settings, &hosts, earlier)
     }
 
-    fn of_parts(settings: &[u8], virtual_hosts: &[&[u8]], earlier: Option<&Self>) -> Result<Self, XdsError> {
+    /// Whether the virtual hosts of an RDS resource come by VHDS.
+    pub fn uses_vhds(any: &Any) -> bool {
+        check_type::<RouteConfiguration>(any).is_ok()
+            && VhdsField::decode(&*any.value).is_ok_and(|one| one.vhds.is_some())
+    }
+
+    /// Parses a table from an encoded `RouteConfiguration` without virtual hosts, and from its encoded virtual hosts.
+    pub fn of_parts(settings: &[u8], virtual_hosts: &[&[u8]], earlier: Option<&Self>) -> Result<Self, XdsError> {
         let mut wire = RouteConfiguration::decode(settings).map_err(undecodable)?;
         let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.by_content.hasher().clone());
         let settings = hasher.hash_one(settings);
@@ -169,6 +176,8 @@ impl RouteTable {
         }
         // A route may name a cluster that does not exist yet: requests then get an error.
         (wire.validate_clusters, wire.metadata) = (None, None);
+        // The caller has subscribed to VHDS, and has passed the virtual hosts.
+        wire.vhds = None;
         reject_unread_fields(&wire)?;
         Ok(table)
     }
@@ -325,6 +334,13 @@ struct HostNames {
     name: String,
     #[prost(string, repeated, tag = "2")]
     domains: Vec<String>,
+}
+
+/// One field of Envoy's `RouteConfiguration`. Decoding it skips the virtual hosts.
+#[derive(Message)]
+struct VhdsField {
+    #[prost(bytes = "vec", optional, tag = "9")]
+    vhds: Option<Vec<u8>>,
 }
 
 /// Splits an encoded `RouteConfiguration` into its other fields and its encoded virtual hosts.

@@ -117,8 +117,11 @@ fn acknowledgements(all: &ProxiesResponse, namespace: &str, revision: Revision) 
     let connected =
         all.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state.as_ref());
     let gateways = connected.filter(|state| state.id.starts_with("router~") && state.spiffe_id.contains(&path));
-    let routes = gateways.flat_map(|state| &state.types).filter(|one| one.type_url.ends_with(".RouteConfiguration"));
-    routes.map(|one| one.acknowledged >= revision.get()).collect()
+    let has_routes = |type_url: &str| type_url.ends_with(".RouteConfiguration") || type_url.ends_with(".VirtualHost");
+    let oldest = gateways.filter_map(|state| {
+        state.types.iter().filter(|one| has_routes(&one.type_url)).map(|one| one.acknowledged).min()
+    });
+    oldest.map(|acknowledged| acknowledged >= revision.get()).collect()
 }
 
 /// The key authorizations of the hosts that the CA has yet to validate.

@@ -103,6 +103,8 @@ const RECENT_MAX: usize = 100;
 pub struct ProxyConfig {
     /// The revision that it was compiled from.
     pub revision: Revision,
+    /// The program that it is for.
+    pub client: model::Client,
     resources: BTreeMap<ResourceType, Resources>,
     generation: u64,
     own: Arc<OwnResources>,
@@ -308,6 +310,7 @@ impl CompiledMesh {
         });
         ProxyConfig {
             revision: self.revision(),
+            client: proxy.client,
             resources: resources.collect(),
             generation: self.changes.generation(),
             own,

@@ -15,7 +15,7 @@ use proto::{
     google::protobuf::{Struct, Value, value::Kind},
 };
 
-use types::names::HTTP_PROXY_ROUTES;
+use types::names::{HTTP_PROXY_ROUTES, VHDS_FEATURE};
 
 /// Maximum number of inbound or outbound listeners that a proxy may declare.
 const LISTENERS_MAX: usize = 256;
@@ -60,7 +60,7 @@ pub struct Proxy {
     pub client: Client,
     /// Whether it has Envoy's `filter_chain` filter, which older Envoys lack.
     pub(crate) has_filter_chain: bool,
-    /// Whether it gets its outbound virtual hosts one by one, by VHDS. That needs delta xDS.
+    /// Whether it gets its virtual hosts one by one, by VHDS: an Envoy sidecar or a built-in gateway. That needs delta xDS.
     pub uses_vhds: bool,
     /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
     pub(crate) trusted_proxies: Option<u32>,
@@ -191,7 +191,10 @@ impl Proxy {
                 .extensions
                 .iter()
                 .any(|one| one.name == "envoy.filters.http.filter_chain" && !one.disabled),
-            uses_vhds: node_type == NodeType::Sidecar && envoy_version(node) >= Some(VHDS_SINCE),
+            uses_vhds: match node_type {
+                NodeType::Sidecar => envoy_version(node) >= Some(VHDS_SINCE),
+                NodeType::Gateway => node.client_features.iter().any(|feature| feature == VHDS_FEATURE),
+            },
             trusted_proxies: trusted_proxies(metadata),
             agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),

@@ -43,6 +43,8 @@ pub enum Feature {
     SelfSignedCertificate,
     /// The client needs no configuration to name spans or to report. Otherwise it sends access logs to the control plane.
     OwnTelemetry,
+    /// The valid virtual hosts of a rejected response apply. Otherwise each VHDS response waits for the last, and repeats it if needed.
+    PartialUpdates,
     /// One port takes both TLS and plaintext. Otherwise the port takes what callers with automatic mTLS send.
     TlsDetection,
     /// The client gets the redirected connections of a pod's ports. Otherwise it has only the ports that it subscribes to.
@@ -57,7 +59,7 @@ impl Client {
     pub fn has(self, feature: Feature) -> bool {
         use Client::{BuiltIn, Envoy, Grpc};
         let clients: &[Self] = match feature {
-            Feature::RouteFilters | Feature::SelfSignedCertificate => &[BuiltIn],
+            Feature::RouteFilters | Feature::PartialUpdates | Feature::SelfSignedCertificate => &[BuiltIn],
             Feature::PathRewrite | Feature::LimitDryRun | Feature::TlsDetection | Feature::Capture => &[BuiltIn, Envoy],
             Feature::AuthorizationCache
             | Feature::LimitFilters

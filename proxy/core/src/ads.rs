@@ -7,7 +7,8 @@
 //! - Resources of one response are accepted one by one: an invalid one is rejected (NACK) by name, and the valid ones
 //!   apply. The same holds for the virtual hosts of a route table.
 //! - While routes or listeners wait for the first DNS lookup of a cluster, the ACK of the last such response waits too.
-//!   The control plane cannot see that lookup, and would report the change as live.
+//!   The control plane cannot see that lookup, and would report the change as live. A further response with routes or listeners
+//!   releases the waiting ACK, so the earlier change can then count as live too soon.
 //! - A resource that arrives again unchanged changes nothing; connections stay open.
 //! - Without the control plane, the last accepted configuration stays active, also after a restart. A host that is not
 //!   loaded yet then comes from the [`standby`] configuration.

@@ -12,6 +12,7 @@ mod on_demand;
 mod resource_type;
 mod revocation;
 mod service_index;
+mod virtual_hosts;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -28,13 +29,17 @@ use xds::{
     unpack,
 };
 
-use self::on_demand::{LoadedHosts, SubscribedHosts};
+use self::{
+    on_demand::{LoadedHosts, SubscribedHosts},
+    virtual_hosts::VirtualHosts,
+};
 use crate::upstream::{Cluster, ClusterBuilder};
 
 pub(crate) use self::{
     on_demand::{AwaitedHosts, UsedHosts, host_of_authority, host_of_table, table_of},
     resource_type::{RESOURCE_TYPES, ResourceType},
     service_index::{HostPort, ServiceIndex},
+    virtual_hosts::WILDCARD,
 };
 
 /// What connections and requests use.
@@ -82,6 +87,7 @@ pub(crate) struct SnapshotBuilder {
     clusters: Accepted<ClusterConfig>,
     endpoints: BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
     routes: Accepted<RouteTable>,
+    virtual_hosts: VirtualHosts,
     listeners: Accepted<ListenerConfig>,
     secrets: HashMap<Arc<str>, SecretContent>,
     pub(crate) hosts: SubscribedHosts,
@@ -111,6 +117,7 @@ impl SnapshotBuilder {
             clusters: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             routes: BTreeMap::new(),
+            virtual_hosts: VirtualHosts::default(),
             listeners: BTreeMap::new(),
             secrets: HashMap::new(),
             hosts: SubscribedHosts::default(),
@@ -162,9 +169,15 @@ impl SnapshotBuilder {
     }
 
     fn accept_routes(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), ResourceError> {
+        if RouteTable::uses_vhds(any) {
+            same_name(name, &RouteTable::of_parts(&any.value, &[], None)?.name)?;
+            self.virtual_hosts.insert_table(name, any.value.clone());
+            return Ok(());
+        }
         let earlier = self.routes.get(name).map(|(table, _)| &**table);
         let mut table = RouteTable::decode(any, earlier)?;
         same_name(name, &table.name)?;
+        self.virtual_hosts.remove_table(name);
         let rejected = std::mem::take(&mut table.rejected);
         // By this, the hosts of an earlier run are subscribed to again.
         if let Some(host) = host_of_table(name) {
@@ -214,6 +227,7 @@ impl SnapshotBuilder {
 
     /// Builds the next active snapshot.
     pub(crate) fn build(&mut self, now: Instant) -> BuiltSnapshot {
+        self.assemble_tables(now);
         let mut rebuild_at: Option<Instant> = None;
         let mut may_wait = |since: Instant| {
             let deadline = since + self.warming;

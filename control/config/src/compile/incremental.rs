@@ -26,6 +26,7 @@ fn proxies() -> Vec<Proxy> {
     vec![
         Proxy { inbound: vec![inbound.clone()], labels: versioned, tcp_outbound: vec![outbound], ..sidecar("a") },
         sidecar("b"),
+        Proxy { uses_vhds: true, ..gateway() },
         Proxy { client: crate::Client::Envoy, uses_vhds: true, ..sidecar("b") },
         Proxy { namespace: "third".to_owned(), ..sidecar("b") },
         Proxy { pod: Some(Pod { ports: [("http".to_owned(), 8000)].into() }), ..sidecar("a") },

@@ -83,7 +83,13 @@ impl CompiledMesh {
         let selection = match (proxy.node_type, part) {
             (NodeType::Gateway, _) => {
                 let (tables, gateway) = Gateways { compiled: self, proxy }.route_tables(last.map(|last| &last.gateway));
-                return TableContent { routes: named(tables, last_routes), gateway, ..TableContent::default() };
+                let virtual_hosts = named(gateway.virtual_hosts(), last.map(|last| &last.virtual_hosts));
+                return TableContent {
+                    routes: named(tables, last_routes),
+                    virtual_hosts,
+                    gateway,
+                    ..TableContent::default()
+                };
             }
             (NodeType::Sidecar, RoutePart::Host(name)) => {
                 let (table, cluster) = on_demand::host_table(self, proxy, name);

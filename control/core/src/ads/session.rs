@@ -13,8 +13,8 @@
 //!   with delta xDS does not request them.
 //! - In delta, a response says which requested names do not exist. In state-of-the-world they are just missing.
 //! - A slow client does not get every revision, but the newest one as soon as it is ready.
-//! - Virtual hosts change atomically, since Envoy rejects two with the same domain. All are sent again after a NACK and a change,
-//!   and after their route table: Envoy does not subscribe again when it recreates that.
+//! - Virtual hosts change atomically, since Envoy rejects two with the same domain. Envoy gets all of them again after a NACK and a
+//!   change. They are also sent again after their route table: Envoy does not subscribe again when it recreates that.
 //! - The trust bundle is sent in its own response, so that its ACK shows that the client has it.
 //! - Listeners count as acknowledged only when the client has responded to everything that their revision has led to.
 //!   A client ACKs a listener at once, but binds its port only when it has the listener's routes and secrets.
@@ -28,10 +28,10 @@ use std::{
 };
 
 use crate::registry::{AckState, Protocol};
-use config::{EncodedResource, ProxyConfig, ResourceType, Resources, Stage};
+use config::{Client, EncodedResource, Feature, ProxyConfig, ResourceType, Resources, Stage};
 use types::{
     Revision,
-    names::{ClusterName, ROOTS_SECRET},
+    names::{ClusterName, ROOTS_SECRET, table_of_virtual_host},
 };
 
 /// Maximum number of unacknowledged responses of one type. After that, sending waits for an ACK or NACK.
@@ -132,6 +132,8 @@ struct Subscription {
     /// The nonces and revisions of the responses without an ACK or NACK.
     unacked: VecDeque<Unacked>,
     unacked_revisions_max: usize,
+    /// Whether the client keeps what it rejects, and each ACK or NACK is about all its resources of the type.
+    judges_all: bool,
     /// The resources of the last NACK, until it is resolved.
     nacked: Vec<Arc<EncodedResource>>,
     /// The names that the same response removed.
@@ -165,8 +167,9 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(protocol: Protocol, config: Arc<ProxyConfig>) -> Self {
-        let subscriptions =
-            ResourceType::all().map(|resource_type| (resource_type, Subscription::new(resource_type))).collect();
+        let subscriptions = ResourceType::all()
+            .map(|resource_type| (resource_type, Subscription::new(resource_type, config.client)))
+            .collect();
         Self { protocol, config, subscriptions, nonces: 0, roots_sent: None, roots_acknowledged: None, warming: None }
     }
 
@@ -322,7 +325,7 @@ impl Session {
             return None;
         }
         if is_atomic {
-            if subscription.ack_state.rejected.is_some() {
+            if subscription.ack_state.rejected.is_some() && !subscription.judges_all {
                 changed = resources.iter().cloned().collect();
                 let removed = subscription.nacked_removals.iter().filter(|name| resources.get(name).is_none());
                 missing.extend(removed.map(|name| name.as_str().into()));
@@ -338,7 +341,7 @@ impl Session {
         if resource_type == ResourceType::Cluster {
             self.resend_endpoints(&changed);
         } else if resource_type == ResourceType::Route && !changed.is_empty() {
-            self.subscription(ResourceType::VirtualHost).resend_all();
+            self.subscription(ResourceType::VirtualHost).resend_hosts_of(&changed);
         }
         let subscription = self.subscription(resource_type);
         // Such a response removes everything that it leaves out. So it contains old resources until they may be removed.
@@ -470,19 +473,23 @@ fn truncate(resources: &mut Vec<Arc<EncodedResource>>) {
 }
 
 impl Subscription {
-    fn new(resource_type: ResourceType) -> Self {
+    fn new(resource_type: ResourceType, client: Client) -> Self {
+        let judges_all = resource_type == ResourceType::VirtualHost && client.has(Feature::PartialUpdates);
         let unacked_revisions_max = match resource_type {
             // Envoy delays their ACKs while one warms, and listeners with new policies must not wait for that.
             ResourceType::Cluster => UNACKED_MAX,
             // What the next response has to contain depends on whether the last was accepted.
-            ResourceType::VirtualHost => 1,
+            ResourceType::VirtualHost if !judges_all => 1,
             _ => UNACKED_REVISIONS_MAX,
         };
-        Self { unacked_revisions_max, ..Self::default() }
+        Self { unacked_revisions_max, judges_all, ..Self::default() }
     }
 
-    fn resend_all(&mut self) {
-        self.client_resources.values_mut().for_each(|resource| *resource = None);
+    /// Sends the virtual hosts of these route tables again.
+    fn resend_hosts_of(&mut self, tables: &[Arc<EncodedResource>]) {
+        let tables: BTreeSet<_> = tables.iter().map(|table| &*table.name).collect();
+        let hosts = self.client_resources.iter_mut().filter(|(name, _)| tables.contains(table_of_virtual_host(name)));
+        hosts.for_each(|(_, resource)| *resource = None);
         self.compared = None;
     }
 
@@ -548,7 +555,10 @@ impl Subscription {
                 .is_some_and(|sent| sent.version == nacked.version)
         };
         let is_retried = |nacked: &Arc<EncodedResource>| resources.iter().any(|acked| acked.name == nacked.name);
-        if self.nacked.is_empty() || self.nacked.iter().any(|nacked| !is_unchanged(nacked) || is_retried(nacked)) {
+        if self.judges_all
+            || self.nacked.is_empty()
+            || self.nacked.iter().any(|nacked| !is_unchanged(nacked) || is_retried(nacked))
+        {
             self.ack_state.rejected = None;
             (self.nacked, self.nacked_removals) = (Vec::new(), Vec::new());
         }

@@ -261,7 +261,7 @@ impl<F: XdsVariant> Connection<F> {
         let current = session.config().resources(ResourceType::Route);
         let differs =
             |(name, version): &(String, String)| current.get(name).is_some_and(|table| !table.version.matches(version));
-        if proxy.uses_vhds && client_resources.iter().any(differs) {
+        if proxy.uses_vhds && proxy.client == Client::Envoy && client_resources.iter().any(differs) {
             proxy.uses_vhds = false;
             self.recompile()?;
         }

@@ -10,7 +10,11 @@ use futures_util::stream;
 use prost::Name;
 use proto::{
     envoy::{
-        config::{core::v3::Node, listener::v3::Listener, route::v3::RouteConfiguration},
+        config::{
+            core::v3::Node,
+            listener::v3::Listener,
+            route::v3::{RouteConfiguration, VirtualHost},
+        },
         service::discovery::v3::{
             DeltaDiscoveryRequest, DeltaDiscoveryResponse,
             aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
@@ -23,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{Client, NamedResource};
-use crate::snapshot::{RESOURCE_TYPES, ResourceType, host_of_table};
+use crate::snapshot::{RESOURCE_TYPES, ResourceType, WILDCARD, host_of_table};
 
 /// Requests that wait to be sent. If the control plane does not read this many, the stream is closed.
 const REQUESTS_QUEUE: usize = 64;
@@ -31,6 +35,10 @@ const REQUESTS_QUEUE: usize = 64;
 const INVALID_ARGUMENT: i32 = 3;
 /// Longest error message of a NACK, bytes.
 const REASON_BYTES_MAX: usize = 4_096;
+
+/// A gateway with more bytes in the names of its virtual hosts does not list them when it reconnects. The control plane accepts
+/// requests of 4 MiB.
+const LISTED_HOSTS_BYTES_MAX: usize = 1 << 20;
 
 /// Why a stream closed. The next attempt may succeed.
 #[derive(Debug, thiserror::Error)]
@@ -64,8 +72,14 @@ pub(super) async fn run(
         .max_decoding_message_size(client.shared.limits.xds_message_bytes_max);
     let node = node(&client.config, client.config.advertise_address(connection.address));
     let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
-    let mut session =
-        Session { requests, node: Some(node), subscribed: HashMap::new(), awaits_hosts: false, delayed_ack: None };
+    let mut session = Session {
+        requests,
+        node: Some(node),
+        subscribed: HashMap::new(),
+        awaits_hosts: false,
+        delayed_ack: None,
+        unlisted_hosts: HashMap::new(),
+    };
     session.open(client)?;
     let outgoing = stream::poll_fn(move |cx| queue.poll_recv(cx));
     let opened = unless_lost(connection, api.delta_aggregated_resources(outgoing));
@@ -113,6 +127,9 @@ struct Session {
     /// The ACK of the last routes or listeners, while a cluster waits for DNS. Only one ACK is delayed, because the control plane
     /// stops sending updates to a proxy that owes several.
     delayed_ack: Option<DeltaDiscoveryRequest>,
+    /// The virtual hosts from before this stream that the control plane was not told of. Its first VHDS response has all current
+    /// virtual hosts, so the others among these are removed then.
+    unlisted_hosts: HashMap<String, String>,
 }
 
 impl Session {
@@ -136,8 +153,7 @@ impl Session {
             self.subscribe(client, false)?;
         }
         // The control plane responds to the first request for clusters, listeners and routes even if nothing has changed.
-        let routes =
-            self.subscribed.iter().filter(|(url, names)| **url == RouteConfiguration::type_url() && !names.is_empty());
+        let routes = self.subscribed.iter().filter(|(url, names)| has_routes(url) && !names.is_empty());
         let wildcards = RESOURCE_TYPES.iter().filter(|known| known.names.is_none()).map(|known| known.type_url);
         client.builder.awaited_types = wildcards.chain(routes.map(|(url, _)| *url)).collect();
         Ok(())
@@ -160,10 +176,10 @@ impl Session {
     }
 
     /// Applies a response, and acknowledges or rejects it.
-    fn acknowledge(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionError> {
+    fn acknowledge(&mut self, client: &mut Client, mut response: DeltaDiscoveryResponse) -> Result<(), SessionError> {
         let type_url = response.type_url.clone();
         let nonce = response.nonce.clone();
-        let names_clusters = type_url == RouteConfiguration::type_url() || type_url == Listener::type_url();
+        let names_clusters = has_routes(&type_url) || type_url == Listener::type_url();
         if names_clusters {
             self.send_delayed_ack()?;
         }
@@ -171,12 +187,23 @@ impl Session {
             self.awaits_hosts = false;
             client.shared.awaited_hosts.got_response();
         }
+        if type_url == VirtualHost::type_url() {
+            let mut stale = std::mem::take(&mut self.unlisted_hosts);
+            for resource in &response.resources {
+                stale.remove(&resource.name);
+            }
+            response.removed_resources.extend(stale.into_keys());
+        }
         client.builder.awaited_types.remove(type_url.as_str());
-        let rejected = match ResourceType::find(&type_url) {
+        let mut rejected = match ResourceType::find(&type_url) {
             Some(resource_type) => accept(client, resource_type, response),
             None => vec![format!("the proxy did not subscribe to type {type_url:?}")],
         };
         client.apply();
+        if type_url == VirtualHost::type_url() {
+            let stats = &client.shared.telemetry.proxy_stats;
+            rejected.extend(client.builder.rejected_virtual_hosts().inspect(|_| stats.xds_rejected.add()));
+        }
         self.subscribe(client, true)?;
         let error_detail = (!rejected.is_empty()).then(|| {
             let mut message = rejected.join("; ");
@@ -227,7 +254,10 @@ impl Session {
             }
         }
         let mut versions = if first { client.resources.versions(resource_type) } else { HashMap::new() };
-        versions.retain(|name, _| subscribed.contains(name.as_str()));
+        versions.retain(|name, _| subscribed.contains(WILDCARD) || subscribed.contains(name.as_str()));
+        if subscribed.contains(WILDCARD) && versions.keys().map(String::len).sum::<usize>() > LISTED_HOSTS_BYTES_MAX {
+            self.unlisted_hosts = std::mem::take(&mut versions);
+        }
         self.send(DeltaDiscoveryRequest {
             type_url: resource_type.type_url.to_owned(),
             resource_names_subscribe: add,
@@ -236,6 +266,10 @@ impl Session {
             ..DeltaDiscoveryRequest::default()
         })
     }
+}
+
+fn has_routes(type_url: &str) -> bool {
+    type_url == RouteConfiguration::type_url() || type_url == VirtualHost::type_url()
 }
 
 /// Accepts the resources of a response one by one. Returns the rejected ones with the reason.

@@ -22,7 +22,7 @@ pub(crate) struct ResourceType {
 }
 
 /// All resource types.
-pub(crate) static RESOURCE_TYPES: [ResourceType; 5] = [
+pub(crate) static RESOURCE_TYPES: [ResourceType; 6] = [
     ResourceType {
         type_url: "type.googleapis.com/envoy.config.cluster.v3.Cluster",
         names: None,
@@ -45,7 +45,19 @@ pub(crate) static RESOURCE_TYPES: [ResourceType; 5] = [
         type_url: "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
         names: Some(SnapshotBuilder::route_names),
         accept: SnapshotBuilder::accept_routes,
-        remove: |builder, name| drop(builder.routes.remove(name)),
+        remove: |builder, name| {
+            builder.routes.remove(name);
+            builder.virtual_hosts.remove_table(name);
+        },
+    },
+    ResourceType {
+        type_url: "type.googleapis.com/envoy.config.route.v3.VirtualHost",
+        names: Some(|builder| builder.virtual_hosts.subscription()),
+        accept: |builder, name, any, _| {
+            builder.virtual_hosts.insert(name, any.value.clone());
+            Ok(())
+        },
+        remove: |builder, name| builder.virtual_hosts.remove(name),
     },
     ResourceType {
         type_url: "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret",

@@ -12,7 +12,7 @@ use prost::Name;
 use proto::envoy::config::{
     cluster::v3::{Cluster, cluster::LbPolicy},
     endpoint::v3::ClusterLoadAssignment,
-    route::v3::{Route, RouteConfiguration},
+    route::v3::{Route, RouteConfiguration, Vhds, VirtualHost},
 };
 use serde_json::Value;
 use tempfile::tempdir;
@@ -65,6 +65,48 @@ async fn the_last_configuration_outlives_the_control_plane_and_a_restart() {
     fixture.mesh.resume();
     eventually("the new change is active", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "a")
         .await;
+    proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn virtual_hosts_arrive_one_by_one_and_outlive_a_restart() {
+    let mut fixture = Fixture::start(vec![route_to("a")]).await;
+    let (state, port) = (fixture.mesh.state.clone(), fixture.port);
+    let put = |domain: &str, route| {
+        let name = format!("routes/{domain}");
+        let host = VirtualHost { name, domains: vec![domain.to_owned()], routes: vec![route], ..Default::default() };
+        state.put(&host.name, &host);
+    };
+    let app = async || get(local(port), "/", &[]).await.unwrap().app().to_owned();
+    let settings =
+        RouteConfiguration { vhds: Some(Vhds::default()), virtual_hosts: Vec::new(), ..table("routes", Vec::new()) };
+    state.put("routes", &settings);
+    eventually("the proxy subscribes", async || state.acks.lock().unwrap().contains(&VirtualHost::type_url())).await;
+    assert_eq!(app().await, "a", "a table without virtual hosts is incomplete");
+
+    put("*", route_to("b"));
+    put("bad.test", Route { r#match: None, ..route_to("a") });
+    eventually("the valid host is active", async || app().await == "b").await;
+    eventually("the NACK", async || state.nacks.lock().unwrap().iter().any(|why| why.contains("routes/bad.test")))
+        .await;
+
+    // These names are too long to be listed after the restart, so the proxy has to find the removal below by itself.
+    let long_names = ["x", "y"].map(|letter| format!("unused/{}", letter.repeat(600_000)));
+    for name in &long_names {
+        state.put(name, &VirtualHost::default());
+    }
+    let dump = async || get(fixture.proxy.admin, "/config_dump", &[]).await.unwrap().body;
+    eventually("the long names arrive", async || dump().await.contains("unused/y")).await;
+    fixture.mesh.kill();
+    fixture.proxy.stop().await;
+    let mut config = fixture.mesh.config("client", &fixture.dir);
+    config.token = None;
+    let proxy = Proxy::ready(config).await;
+    assert_eq!(app().await, "b");
+
+    state.delete::<VirtualHost>("routes/*");
+    fixture.mesh.resume();
+    eventually("the host is removed", async || get(local(port), "/", &[]).await.unwrap().status == 404).await;
     proxy.stop().await;
 }
 

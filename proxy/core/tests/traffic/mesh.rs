@@ -56,11 +56,12 @@ use crate::{
 
 const SERVER: &str = "spiffe://cluster.local/ns/meshstore-system/sa/server";
 /// Resource types in the order in which a control plane should send them.
-const ORDER: [&str; 5] = [
+const ORDER: [&str; 6] = [
     "type.googleapis.com/envoy.config.cluster.v3.Cluster",
     "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
     "type.googleapis.com/envoy.config.listener.v3.Listener",
     "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
+    "type.googleapis.com/envoy.config.route.v3.VirtualHost",
     "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret",
 ];
 
@@ -426,7 +427,7 @@ fn handle_request(
     let first = !subscriptions.contains_key(&request.type_url);
     let subscription = subscriptions.entry(request.type_url.clone()).or_default();
     if first {
-        subscription.wildcard = request.resource_names_subscribe.is_empty();
+        subscription.wildcard = request.resource_names_subscribe.iter().all(|name| name == "*");
     }
     for (name, version) in request.initial_resource_versions {
         subscription.sent.insert(name, version.parse().unwrap_or(0));
@@ -435,7 +436,7 @@ fn handle_request(
         subscription.names.remove(&name);
         subscription.sent.remove(&name);
     }
-    subscription.names.extend(request.resource_names_subscribe);
+    subscription.names.extend(request.resource_names_subscribe.into_iter().filter(|name| name != "*"));
 }
 
 fn next_response(

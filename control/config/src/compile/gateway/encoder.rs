@@ -1,7 +1,7 @@
 //! Keeps the encoded routes of a gateway, and assembles its route tables from those bytes.
 //!
 //! A gateway may have thousands of routes in one table. A change compiles only the resources that it affects, and merges only
-//! their hosts again. The bytes of all other hosts are copied.
+//! their hosts again. With VHDS, the other hosts keep their resources. Without it, their bytes are copied into the new table.
 
 use std::{
     cell::RefCell,
@@ -11,8 +11,9 @@ use std::{
 };
 
 use model::HttpRoute;
-use prost::{Message, encoding};
-use proto::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
+use prost::{Message, Name, encoding};
+use proto::envoy::config::route::v3::{Route, RouteConfiguration, Vhds, VirtualHost};
+use proto::google::protobuf::Any;
 use resources::{Id, StoredResource, kinds::gateway_api::ListenerSpec};
 
 use super::{ExportScope, Gateways, Hosts};
@@ -84,6 +85,15 @@ pub(in crate::compile) struct GatewayRoutes {
     /// By Gateway or `ListenerSet`.
     sections: HashMap<Id, Vec<(Section, SectionRoutes)>>,
     ingress_hosts: HashMap<IngressKey, (EncodedRoutes, Dependencies)>,
+    /// The VHDS resources by their names.
+    virtual_hosts: HashMap<Arc<str>, Arc<EncodedResource>>,
+}
+
+impl GatewayRoutes {
+    /// The VHDS resources of all tables. There are none if the proxy does not use VHDS.
+    pub(in crate::compile) fn virtual_hosts(&self) -> impl Iterator<Item = Arc<EncodedResource>> {
+        self.virtual_hosts.values().cloned()
+    }
 }
 
 /// Encodes one version of the route tables of a gateway.
@@ -154,6 +164,12 @@ impl<'a> Encoder<'a> {
         settings: &RouteConfiguration,
         hosts: impl Iterator<Item = (VirtualHost, Vec<EncodedRoutes>)>,
     ) -> Arc<EncodedResource> {
+        if self.gateways.proxy.uses_vhds {
+            hosts.for_each(|(host, routes)| self.add_virtual_host(&settings.name, host, &routes));
+            let mut settings = settings.clone();
+            settings.vhds.get_or_insert_with(Vhds::default).config_source = Some(wire::from_ads());
+            return EncodedResource::new(&settings.name, &settings, self.gateways.compiled.revision());
+        }
         let mut body = wire::any(settings);
         let mut parts = vec![Arc::from(body.value)];
         let mut head = Vec::new();
@@ -167,6 +183,18 @@ impl<'a> Encoder<'a> {
         }
         body.value = parts.concat();
         EncodedResource::of_body(&settings.name, body, self.gateways.compiled.revision())
+    }
+
+    /// Makes a virtual host with one domain a VHDS resource of `table`.
+    fn add_virtual_host(&self, table: &str, mut host: VirtualHost, routes: &[EncodedRoutes]) {
+        host.name = format!("{table}/{}", host.domains.concat());
+        let value = [host.encode_to_vec(), routes.concat()].concat();
+        let earlier = self.earlier.and_then(|all| all.virtual_hosts.get(&*host.name));
+        let resource = earlier.filter(|earlier| earlier.body.value == value).cloned().unwrap_or_else(|| {
+            let body = Any { type_url: VirtualHost::type_url(), value };
+            EncodedResource::of_body(&host.name, body, self.gateways.compiled.revision())
+        });
+        self.used.borrow_mut().virtual_hosts.insert(resource.name.clone(), resource);
     }
 }
 

@@ -522,7 +522,8 @@ fn the_trust_bundle_has_its_own_version() {
 fn rejected_virtual_hosts_and_removals_are_repeated_with_the_next_change() {
     let mut fixture = Fixture::new(Protocol::Delta);
     fixture.proxy.uses_vhds = true;
-    fixture.session.set_config(Arc::new(fixture.compiled.for_proxy(&fixture.proxy, None)));
+    fixture.proxy.client = Client::Envoy;
+    fixture.session = Session::new(Protocol::Delta, Arc::new(fixture.compiled.for_proxy(&fixture.proxy, None)));
     fixture.start();
     fixture.subscribe(ResourceType::VirtualHost, &[]);
     let all = fixture.ack_all().remove(0);

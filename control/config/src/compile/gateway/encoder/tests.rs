@@ -114,3 +114,17 @@ fn a_change_compiles_only_the_resources_that_it_affects() {
     assert_eq!(compiled_after(&service("b")), ["b"]);
     assert_eq!(compiled_after(&service("unused")), [""; 0]);
 }
+
+#[test]
+fn with_vhds_a_changed_route_changes_only_its_virtual_host() {
+    let route = |number: usize, path| http_route(&format!("r{number}"), &format!("h{number}.test"), path, "s");
+    let routes: String = (0..20).map(|number| route(number, "/")).collect();
+    let snapshot = mesh(&[edge("a.test"), service("s"), routes].concat());
+    let proxy = Proxy { uses_vhds: true, ..proxy() };
+    let compiled = CompiledMesh::new(snapshot.clone(), &trust_domain(), None);
+    let before = compiled.for_proxy(&proxy, None);
+    let next = CompiledMesh::new(with(&snapshot, &route(7, "/new")), &trust_domain(), Some(&compiled));
+    let after = next.for_proxy(&proxy, Some(&before));
+    let changed = ResourceType::all().flat_map(|one| after.resources(one).changed_since(before.resources(one)));
+    assert_eq!(changed.collect::<Vec<_>>(), ["http.80/h7.test".into()]);
+}
