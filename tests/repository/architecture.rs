@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::{ROOT, sources::Sources};
 
 /// Crates that are functions of their input, and what they must not depend on.
-const PURE: [&str; 6] = ["config", "explain", "proxyless", "resources", "tls", "xds"];
+const PURE: [&str; 7] = ["config", "explain", "model", "proxyless", "resources", "tls", "xds"];
 const IMPURE: [&str; 3] = ["tokio", "tonic", "client"];
 
 #[test]
@@ -58,6 +58,37 @@ fn top_level_modules_form_no_cycle() {
 }
 
 #[test]
+fn the_stages_of_the_compiler_have_one_direction() {
+    let sources = Sources::read(&Path::new(ROOT).join("control/config/src/lib.rs"));
+    let orders: [(&[&str], &[&str]); 5] = [
+        // The back end comes both before and after the front ends, so neither may use the other.
+        (&[], &["mesh", "translate", "attach", "encode", "compile", "validate"]),
+        (&[], &["encode", "translate", "attach"]),
+        // So do the three front ends.
+        (&["translate"], &["istio", "gateway_api", "ingress"]),
+        (&["translate"], &["ingress", "gateway_api", "istio"]),
+        (
+            &["encode"],
+            &[
+                "wire",
+                "names",
+                "resource",
+                "tls",
+                "proxy_protocol",
+                "endpoints",
+                "clusters",
+                "filters",
+                "routes",
+                "listeners",
+            ],
+        ),
+    ];
+    for (parent, order) in orders {
+        assert_eq!(sources.imports_against(parent, order), [""; 0], "each of {order:?} may use only those before it");
+    }
+}
+
+#[test]
 fn an_injected_cycle_is_found() {
     let files = [
         (
@@ -78,6 +109,7 @@ fn an_injected_cycle_is_found() {
     let sources = Sources::read(&dir.path().join("lib.rs"));
     let expected = ["a -> b (a uses b::self)", "b -> c (b::deep uses c::g)", "c -> a (c::inline uses Renamed)"];
     assert_eq!(sources.imports_in_cycles(), expected);
+    assert_eq!(sources.imports_against(&[], &["c", "b", "a"]), ["c::inline uses Renamed"]);
 }
 
 /// The directory of each row, with the names in its last cell. The rows of the binary and its command line are skipped.

@@ -52,6 +52,18 @@ impl Sources {
         cyclic.map(|((from, to), example)| format!("{from} -> {to} ({example})")).collect()
     }
 
+    /// The imports among the submodules of `parent` that go against `order`, in which each may use only those before it.
+    pub(crate) fn imports_against(&self, parent: &[&str], order: &[&str]) -> Vec<String> {
+        let position = |path: &[String]| {
+            let name = path.get(parent.len()).filter(|_| path[..parent.len()] == *parent)?;
+            let name = self.origins.get(name).filter(|_| parent.is_empty()).unwrap_or(name);
+            order.iter().position(|known| known == name)
+        };
+        let wrong =
+            self.uses.iter().filter(|(from, to)| position(from).zip(position(to)).is_some_and(|(from, to)| from < to));
+        wrong.map(|(module, path)| format!("{} uses {}", module.join("::"), path.join("::"))).collect()
+    }
+
     /// `dir`: where the files of its submodules are.
     fn read_file(&mut self, file: &Path, dir: &Path, module: &[String]) {
         let text = fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display())).unwrap();

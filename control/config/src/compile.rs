@@ -12,46 +12,20 @@
 //! - Nothing is compiled before a proxy needs it, so no writer waits for that.
 
 mod affected;
-mod api_products;
-pub(crate) mod authorization;
-mod canonical;
-mod cluster;
-pub(crate) mod east_west;
-pub(crate) mod endpoint;
-mod envoy_agent;
-mod envoy_hardening;
-mod ext_authz;
+mod api_cache;
 pub(crate) mod gateway;
-mod gateway_trust;
-pub(crate) mod http_filters;
-mod inbound;
 #[cfg(test)]
 mod incremental;
-pub(crate) mod jwt;
-mod listener;
-pub(crate) mod names;
 mod on_demand;
 mod outbound;
 mod pipeline;
-mod pod;
-mod protocol_detection;
-mod proxy_headers;
-mod proxy_protocol;
 mod proxy_scope;
-mod proxy_settings;
-mod rate_limits;
-pub(crate) mod remote;
-mod resource;
 mod resource_type;
-pub(crate) mod routes;
 mod selection;
 mod standby;
 mod tables;
-mod telemetry;
-mod tls;
 mod view;
 mod weak_map;
-pub(crate) mod wire;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,6 +40,14 @@ use resources::{Kind, kinds::sidecar::Sidecar};
 use types::{Revision, TrustDomain};
 
 use crate::{
+    encode::{
+        MeshContext, clusters,
+        filters::authorization::Authorization,
+        listeners::{east_west, gateway_trust, inbound, pod, proxy_settings, rate_limits, telemetry},
+        proxy_protocol,
+        resource::{EncodedResource, ResourceMap, Resources, named},
+        tls,
+    },
     mesh::{
         Changes, Mesh, Peer, ReadSet, Snapshot, complete_proxy,
         destination_rules::Caller,
@@ -85,15 +67,8 @@ use view::{ClusterView, HostCache};
 use weak_map::WeakMap;
 
 pub use affected::AffectedProxies;
-pub use api_products::ApiConfig;
-pub(crate) use authorization::Authorization;
-pub use endpoint::TLS_MODE_LABEL;
-pub use envoy_agent::with_network_ext_authz;
-pub use envoy_hardening::hardened_for_envoy;
-pub use resource::{EncodedResource, ResourceMap, Resources, named};
 pub use resource_type::{ResourceType, Stage};
 pub use standby::StandbyConfig;
-pub use tls::{roots_secret, with_secrets_from};
 
 /// The number of revisions that are retained. A proxy may be further behind.
 const RECENT_MAX: usize = 100;
@@ -186,11 +161,9 @@ impl Dependencies {
 #[derive(Debug, derive_more::Deref)]
 pub struct CompiledMesh {
     #[deref]
-    mesh: Mesh,
+    context: MeshContext,
     /// This revision and those before it, in order.
     recent: Vec<Revision>,
-    trust_domain: TrustDomain,
-    peer_authentications: Arc<PeerAuthentications>,
     caches: Arc<Caches>,
     /// The client labels that some rule matches on. Only these distinguish the route tables of sidecars.
     source_labels: BTreeSet<String>,
@@ -208,7 +181,7 @@ struct Caches {
     tables: WeakMap<(RoutePart, RouteKey), RouteTables>,
     /// By the group of sidecars.
     standby: WeakMap<Proxy, parking_lot::Mutex<standby::Layer>>,
-    api: api_products::ApiCache,
+    api: api_cache::ApiCache,
 }
 
 impl CompiledMesh {
@@ -246,9 +219,7 @@ impl CompiledMesh {
         Self {
             source_labels: of_rules.chain(selector_labels(&mesh.snapshot)).collect(),
             recent: recent(earlier, mesh.snapshot.revision),
-            mesh,
-            trust_domain: trust_domain.clone(),
-            peer_authentications,
+            context: MeshContext { mesh, trust_domain: trust_domain.clone(), peer_authentications },
             caches: earlier.map(|earlier| earlier.caches.clone()).unwrap_or_default(),
         }
     }
@@ -256,11 +227,6 @@ impl CompiledMesh {
     /// The revision of the store that it was compiled from.
     pub fn revision(&self) -> Revision {
         self.snapshot.revision
-    }
-
-    /// The trust domain of the mesh.
-    pub fn trust_domain(&self) -> &TrustDomain {
-        &self.trust_domain
     }
 
     /// The last revisions, in order, for measuring how far behind a proxy is.
@@ -365,7 +331,7 @@ impl CompiledMesh {
                 listeners.extend(inbound_listeners);
                 let mut clusters = inbound::clusters(&self.registry, proxy, sidecar);
                 let routes_requests = proxy.http_proxy_port.is_some() || sidecar.is_some_and(Sidecar::has_http_egress);
-                clusters.extend(routes_requests.then(|| cluster::passthrough(&self.snapshot.mesh_config)));
+                clusters.extend(routes_requests.then(|| clusters::passthrough(&self.snapshot.mesh_config)));
                 (clusters, listeners, Vec::new())
             }
             NodeType::Gateway => {
@@ -382,11 +348,12 @@ impl CompiledMesh {
                 ([gateways.clusters(), exported.unwrap_or_default()].concat(), listeners, gateways.secrets())
             }
         };
-        secrets.extend(cluster::transport::secrets(&self.mesh, proxy));
+        secrets.extend(clusters::transport::secrets(&self.mesh, proxy));
         secrets.extend(Peer::all(&self.snapshot).iter().filter(|peer| peer.is_trusted()).map(tls::peer_bundle_secret));
         secrets.extend(tls::external_cas_secret(&self.snapshot.mesh_config.external_cas(&self.trust_domain)));
-        cluster::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
-        let (api_secrets, filters) = rate_limits::add(&mut listeners, proxy, self, &authorization);
+        clusters::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
+        let api = (*node_type == NodeType::Gateway).then(|| self.api());
+        let (api_secrets, filters) = rate_limits::add(&mut listeners, proxy, self, &authorization, api.as_deref());
         telemetry::add(&mut listeners, proxy, self);
         pod::merge_inbound(&mut listeners, proxy);
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));

@@ -20,7 +20,8 @@ use resources::{Id, Kind, Protocol, Resource, Spec, StoredResource, covers};
 use types::{ClusterDomain, Revision};
 
 use crate::{
-    compile::{CompiledMesh, remote::imports},
+    compile::CompiledMesh,
+    encode::endpoints::remote::imports,
     mesh::{Host, Peer, Port, east_west_gateway::host_port, export_of, registered_name},
     translate::Translator,
 };

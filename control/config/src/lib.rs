@@ -8,13 +8,16 @@
 //! - Everything is a pure function of a snapshot: no runtime, no store, no clock.
 //! - The cost of each step is proportional to the change, not to the mesh.
 //!
-//! From the bottom up: `mesh` indexes the resources, `compile` turns them into xDS, `validate` checks a change, and
-//! `describe`, `analyze`, `lookup` and `prune` serve the queries of the dashboard and the command line.
+//! The modules are stages, and each uses only those before it. `mesh` indexes the resources. `translate` turns the routes of each
+//! API into the crate `model`, and `attach` changes that model. `encode` writes Envoy's messages, and `compile` assembles and caches
+//! them for each proxy. `validate` and `quota` check a change. `describe`, `analyze`, `lookup` and `prune` serve the queries of the
+//! dashboard and the command line.
 
 mod analyze;
 mod attach;
 mod compile;
 mod describe;
+mod encode;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod lookup;
@@ -30,23 +33,26 @@ mod validate;
 mod wire;
 
 pub use analyze::{Level, LiveMesh, Message, analyze, declared_resources, summarize};
-pub use compile::{
-    AffectedProxies, ApiConfig, CompiledMesh, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources,
-    Stage, StandbyConfig, TLS_MODE_LABEL, east_west::exports, hardened_for_envoy, named, roots_secret,
-    with_network_ext_authz, with_secrets_from,
-};
+pub use compile::{AffectedProxies, CompiledMesh, ProxyConfig, ResourceType, Stage, StandbyConfig};
 pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
     RolloutDescription, ServiceDescription, SplitDescription,
 };
+pub use encode::{
+    endpoints::TLS_MODE_LABEL,
+    filters::api_products::ApiConfig,
+    listeners::{east_west::exports, envoy_agent::with_network_ext_authz, envoy_hardening::hardened_for_envoy},
+    resource::{EncodedResource, ResourceMap, Resources, named},
+    tls::{roots_secret, with_secrets_from},
+};
 pub use lookup::{CalledInstance, ServiceHost};
-pub use mesh::acme::{AcmeRequest, acme_requests};
-pub use mesh::agents::affected_agents;
-pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};
 pub use mesh::{
     ClustersetService, InstanceNameChanges, Mesh, Peer, PeerSyncState, ReadSet, ResolvedEntry, Snapshot, StaleResults,
+    acme::{AcmeRequest, acme_requests},
+    agents::affected_agents,
     complete_entry,
     east_west_gateway::{self, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT},
+    gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served},
     grant_of, host_grant_name, ingress, namespace_trust,
     policies::jwks_urls,
     probe_of, recording, referenced_objects, registration_entries_for,
@@ -61,8 +67,8 @@ pub use wire::{diagnostic, resource_diff, resource_name, sources, warnings};
 
 /// Constructors of Envoy's messages, for code that derives resources from compiled ones.
 pub mod messages {
-    pub use crate::compile::{
-        http_filters::filter as http_filter,
+    pub use crate::encode::{
+        filters::filter as http_filter,
         wire::{any, from_ads, ip_socket, metadata, number, safe_regex_matcher, string_value, transport_socket},
     };
 }

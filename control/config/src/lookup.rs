@@ -12,7 +12,11 @@ use resources::{
 };
 
 use crate::{
-    compile::{Authorization, CompiledMesh, east_west::hostname, remote::imports},
+    compile::CompiledMesh,
+    encode::{
+        endpoints::remote::{hostname, imports},
+        filters::authorization::Authorization,
+    },
     mesh::{
         EndpointSource, Host, complete_proxy, east_west_gateway::cluster_name, registered_name, sidecars::sidecar_of,
     },

@@ -18,6 +18,7 @@ use resources::{
 };
 
 use crate::mesh::{Mesh, gateway_api::Resolver, ingress::IngressCache};
+
 pub(crate) use common::{basic_auth, with_return_url};
 
 /// Translates single resources of one configuration, independently of any proxy.

@@ -26,14 +26,14 @@ use resources::{Diagnostic, FieldError, Id, Origin, ParsedResource};
 use types::TrustDomain;
 
 use crate::{
-    mesh::ingress::Class,
-    mesh::{Mesh, Snapshot},
+    mesh::{Mesh, Snapshot, ingress::Class},
     translate::Translator,
 };
 use references::{CheckTarget, References};
 
 pub use conditions::Conditions;
 pub use dependents::Dependents;
+
 pub(crate) use references::ingress::findings_after_move;
 
 /// The result of validating a change.

@@ -9,8 +9,8 @@
 mod acme;
 mod auto_passthrough;
 mod encoder;
+mod gateway_api;
 mod ingress;
-mod listeners;
 mod tls;
 
 use std::{
@@ -40,30 +40,33 @@ use resources::{
 };
 use types::pod::MANAGED_LABEL;
 
-use super::{
-    Authorization, CompiledMesh, EncodedResource,
-    listener::{self, ListenerClass, Routes},
-    names,
-    pipeline::Pipeline,
-    routes::WeightedClusters,
-};
+use super::{CompiledMesh, pipeline::Pipeline};
 use crate::{
+    encode::{
+        filters::{ListenerClass, authorization::Authorization},
+        listeners::{self, Routes},
+        names,
+        resource::EncodedResource,
+        routes::{WeightedClusters, route_table},
+    },
     mesh::{
-        ResolvedTargetPort, Snapshot, gateway_api,
+        ResolvedTargetPort, Snapshot,
+        gateway_api::Listener as DeclaredListener,
         namespace_trust::{is_from_untrusted_namespace, is_tenant_of_other},
         virtual_services::{BoundVirtualService, bind_if_exported, bound_to},
     },
     proxy::Proxy,
 };
-pub(super) use encoder::GatewayRoutes;
 use encoder::{EncodedRoutes, Encoder, Rank, Section, SectionRoutes, merged_hosts};
 use ingress::IngressPort;
+
+pub(super) use encoder::GatewayRoutes;
 
 /// The servers of one port, those of the oldest gateway first.
 type PortServers<'a> = Vec<(&'a Id, &'a Server)>;
 
 /// The listeners that the Gateway API declares for one port.
-type PortListeners<'a> = Vec<gateway_api::Listener<'a>>;
+type PortListeners<'a> = Vec<DeclaredListener<'a>>;
 
 /// The routes of each host.
 type Hosts = BTreeMap<String, Vec<EncodedRoutes>>;
@@ -126,7 +129,7 @@ impl<'a> Gateways<'a> {
     pub(super) fn secrets(self) -> Vec<Secret> {
         let ports = self.ports();
         let settings = ports.iter().flat_map(|(_, servers, _)| servers).filter_map(|(_, server)| server.tls());
-        let of_listeners = ports.iter().flat_map(|(_, _, declared)| declared).flat_map(listeners::secrets);
+        let of_listeners = ports.iter().flat_map(|(_, _, declared)| declared).flat_map(gateway_api::secrets);
         let of_ingresses =
             ports.iter().filter_map(|(port, ..)| Some(port.ingress.filter(|one| one.has_tls)?.secrets(*port)));
         let all = settings
@@ -181,10 +184,10 @@ impl<'a> Gateways<'a> {
                 }
             }
         }
-        for (bind, listener) in listeners::of(self) {
+        for (bind, listener) in gateway_api::of(self) {
             let new = GatewayPort { gateways: self, bind, port: listener.port, number: listener.port, ingress: None };
             let (_, servers, declared) = ports.entry((bind, new.port)).or_insert((new, Vec::new(), Vec::new()));
-            if listeners::can_share_port(&listener, servers) {
+            if gateway_api::can_share_port(&listener, servers) {
                 declared.push(listener);
             }
         }
@@ -264,16 +267,16 @@ impl GatewayPort<'_> {
                 .iter_mut()
                 .filter(|chain| !self.gateways.proxy.client.has(Feature::ConnectionRechecks) && verifies_clients(chain))
             {
-                chain.filters.iter_mut().for_each(listener::set_max_connection_duration);
+                chain.filters.iter_mut().for_each(listeners::set_max_connection_duration);
             }
-            return (!chains.is_empty()).then(|| listener::by_sni(self.address(), self.port, chains));
+            return (!chains.is_empty()).then(|| listeners::by_sni(self.address(), self.port, chains));
         }
         let filters = if is_tcp(servers, declared) {
-            self.tcp(servers, authorization).or_else(|| listeners::tcp(self, declared, authorization))?
+            self.tcp(servers, authorization).or_else(|| gateway_api::tcp(self, declared, authorization))?
         } else {
             self.http(names::gateway_routes(self.bind, self.port), servers, authorization)
         };
-        Some(listener::listener(self.address(), self.port, TrafficDirection::Outbound, filters))
+        Some(listeners::listener(self.address(), self.port, TrafficDirection::Outbound, filters))
     }
 
     fn http(self, routes: String, servers: &PortServers<'_>, authorization: &Authorization) -> Vec<Filter> {
@@ -281,9 +284,9 @@ impl GatewayPort<'_> {
         let trusted_proxies = proxy.trusted_proxies.unwrap_or_else(|| compiled.snapshot.mesh_config.trusted_proxies());
         let grpc_web = servers.iter().any(|(_, server)| server.protocol() == GatewayProtocol::GrpcWeb);
         let class = ListenerClass::Gateway { trusted_proxies, grpc_web };
-        let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Http);
+        let stats = listeners::stat_prefix("gateway", self.address(), self.port, Protocol::Http);
         let mut manager =
-            listener::http(&stats, Routes::Rds(routes), class, authorization.http(&[self.port]), &compiled.snapshot);
+            listeners::http(&stats, Routes::Rds(routes), class, authorization.http(&[self.port]), &compiled.snapshot);
         if let Some(ingress) = self.ingress {
             ingress.configure(&mut manager);
         }
@@ -296,8 +299,8 @@ impl GatewayPort<'_> {
     }
 
     fn tcp_filters(self, clusters: WeightedClusters, authorization: &Authorization) -> Vec<Filter> {
-        let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Tcp);
-        authorization.tcp(&[self.port], Protocol::Tcp).into_iter().chain([listener::tcp(&stats, clusters)]).collect()
+        let stats = listeners::stat_prefix("gateway", self.address(), self.port, Protocol::Tcp);
+        authorization.tcp(&[self.port], Protocol::Tcp).into_iter().chain([listeners::tcp(&stats, clusters)]).collect()
     }
 
     fn route_tables(
@@ -309,7 +312,7 @@ impl GatewayPort<'_> {
         if self.has_tls(servers, declared) {
             return tls::route_tables(self, servers, encoder)
                 .into_iter()
-                .chain(listeners::route_tables(self, declared, encoder))
+                .chain(gateway_api::route_tables(self, declared, encoder))
                 .chain(self.ingress.map(|ingress| ingress.https_table(self, encoder)))
                 .collect();
         }
@@ -317,7 +320,7 @@ impl GatewayPort<'_> {
             return Vec::new();
         }
         let mut hosts = self.hosts(servers, encoder);
-        listeners::add_routes(self, declared, encoder, &mut hosts);
+        gateway_api::add_routes(self, declared, encoder, &mut hosts);
         for (host, routes) in self.ingress.iter().flat_map(|ingress| ingress.routes(self, encoder)) {
             hosts.entry(host).or_default().extend(routes);
         }
@@ -364,7 +367,7 @@ impl GatewayPort<'_> {
         let blackhole = hosts.is_empty().then(|| (virtual_host("blackhole", "*".to_owned(), false), Vec::new()));
         let virtual_hosts =
             hosts.into_iter().map(|(host, routes)| (virtual_host(&host, host.clone(), redirects(&host)), routes));
-        encoder.table(&listener::route_table(name, Vec::new()), virtual_hosts.chain(blackhole))
+        encoder.table(&route_table(name, Vec::new()), virtual_hosts.chain(blackhole))
     }
 
     /// The routes of all virtual services for these servers.

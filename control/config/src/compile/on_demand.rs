@@ -14,11 +14,10 @@ use types::{names::HTTP_PROXY_ROUTES, virtual_ip};
 use super::{
     CompiledMesh,
     outbound::{OutboundTable, frontend_routes, http_proxy_routes},
-    pod::DestinationPod,
     selection::HostSelection,
-    wire,
 };
 use crate::{
+    encode::{listeners::pod::DestinationPod, wire},
     mesh::{Mesh, sidecars::SidecarScope},
     proxy::{NodeType, Proxy},
     translate::istio::default_retry,
@@ -57,7 +56,7 @@ pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Optio
 /// The table `http_proxy/NAME`, and the cluster if `name` is the address of a pod. The table is empty if the mesh has no such
 /// host, or only a wildcard for it.
 pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> (RouteConfiguration, Option<Cluster>) {
-    let Mesh { snapshot, registry, virtual_services, host_names, workload_addresses, .. } = &**compiled;
+    let Mesh { snapshot, registry, virtual_services, host_names, workload_addresses, .. } = &compiled.mesh;
     let mut candidates = host_names.candidates(name, &proxy.namespace, &snapshot.domain);
     // No route has the address of a workload. With the clusters of its services, the sidecar finds the instance there.
     let at_address = loads_addresses(proxy).then(|| workload_addresses.at(name, &proxy.namespace, snapshot));

@@ -13,10 +13,6 @@ mod listeners;
 mod routes;
 mod table;
 
-pub(super) use frontends::frontend_routes;
-
-pub(super) use table::{HostRoutes, OutboundTable};
-
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use model::{Action, Backend, Destination, Endpoints, HttpRoute, Routes, Source, StringMatch};
@@ -29,6 +25,7 @@ use resources::{
     },
     more_specific,
 };
+use types::names::{ALLOW_ANY_ROUTE, TCP_ONLY_ROUTE};
 
 use super::{CompiledMesh, pipeline::Pipeline, selection::HostSelection};
 use crate::{
@@ -46,10 +43,12 @@ use crate::{
         source_of,
     },
 };
-pub(super) use listeners::listeners;
 use routes::{block, default_routes, host_regex, only_for, tunnel, tunnels, with_any_port};
 use table::PartialRouteTable;
-use types::names::{ALLOW_ANY_ROUTE, TCP_ONLY_ROUTE};
+
+pub(super) use frontends::frontend_routes;
+pub(super) use listeners::listeners;
+pub(super) use table::{HostRoutes, OutboundTable};
 
 /// The port of HTTP requests whose host has none.
 const HTTP_PORT: u16 = 80;

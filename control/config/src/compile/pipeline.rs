@@ -8,9 +8,9 @@
 use model::{Action, Backend, Hosts, HttpMatch, HttpRoute, Placement, Routes, TcpRoute};
 use proto::envoy::config::route::v3::Route;
 
-use super::routes::{self, RouteDefaults, WeightedClusters};
 use crate::{
     attach::{rollouts, route_settings},
+    encode::routes::{self, RouteDefaults, WeightedClusters},
     mesh::{Mesh, gateway_api::Resolver, virtual_services::BoundVirtualService},
     proxy::Proxy,
     translate::istio,

@@ -10,12 +10,13 @@ use model::Feature;
 use resources::kinds::config_map::namespace_and_host;
 
 use super::{
-    CompiledMesh, ProxyConfig, ResourceMap, named,
+    CompiledMesh, ProxyConfig,
     selection::HostSelection,
     tables::{RoutePart, RouteTables},
     view::ClusterView,
 };
 use crate::{
+    encode::resource::{ResourceMap, named},
     mesh::{Read, ReadSet, Snapshot, record_read},
     proxy::{NodeType, Proxy},
 };

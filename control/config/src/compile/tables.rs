@@ -6,13 +6,14 @@ use proto::envoy::config::route::v3::RouteConfiguration;
 use types::names::HTTP_PROXY_ROUTES;
 
 use super::{
-    CompiledMesh, Dependencies, EncodedResource, ResourceMap,
+    CompiledMesh, Dependencies,
     gateway::{GatewayRoutes, Gateways},
-    named, on_demand,
+    on_demand,
     outbound::{OutboundTable, http_proxy_routes},
     selection::HostSelection,
 };
 use crate::{
+    encode::resource::{EncodedResource, ResourceMap, named},
     mesh::sidecars::SidecarScope,
     proxy::{NodeType, Proxy},
 };

@@ -23,6 +23,7 @@ use proto::{
 
 use super::*;
 use crate::{
+    encode::wire,
     proxy::Inbound,
     testing::{BOOKINFO, gateway, labels, mesh, revision, secret, sidecar, trust_domain, with},
 };

@@ -18,21 +18,22 @@ use resources::{
     kinds::{gateway_api::GATEWAY_LABEL, ingress::CLASS_LABEL},
 };
 
-use super::{
-    CompiledMesh, Dependencies, EncodedResource, ResourceMap,
-    cluster::{self, Destination, RolloutVersion},
-    endpoint,
-    resource::replaced,
-    selection::HostSelection,
+use super::{CompiledMesh, Dependencies, selection::HostSelection};
+use crate::{
+    encode::{
+        clusters,
+        endpoints::{self, ClusterTarget, remote::imports, versions::RolloutVersion},
+        resource::{EncodedResource, ResourceMap, replaced},
+    },
+    mesh::{
+        Changes, Host, Mesh, OrderedMap, Read, ReadSet,
+        destination_rules::{Caller, MergedRules},
+        ingress::apply_backend_settings,
+        named_instances, recording,
+        rollouts::state_of_host,
+    },
+    proxy::Proxy,
 };
-use crate::mesh::{
-    Changes, Host, Mesh, OrderedMap, Read, ReadSet,
-    destination_rules::{Caller, MergedRules},
-    ingress::apply_backend_settings,
-    named_instances, recording,
-    rollouts::state_of_host,
-};
-use crate::proxy::Proxy;
 
 /// The clusters and endpoints of the selected hosts, for equal callers.
 #[derive(Debug)]
@@ -142,8 +143,7 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option
     let has_undeclared_port = || host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
     let needs_own_pools = caller.is_gateway && !caller.client.has(Feature::StreamIsolation);
     relevant.is_gateway = needs_own_pools || (caller.is_gateway && has_undeclared_port());
-    let has_instances =
-        || !super::remote::imports(snapshot, host).is_empty() || !named_instances(snapshot, host).is_empty();
+    let has_instances = || !imports(snapshot, host).is_empty() || !named_instances(snapshot, host).is_empty();
     if needs_own_pools || !caller.client.has(Feature::Instances) && has_instances() {
         relevant.client = caller.client;
     }
@@ -287,7 +287,7 @@ fn compile(
     caller: &Caller,
     inputs: &CompiledMesh,
 ) -> (Vec<Arc<EncodedResource>>, Vec<Arc<EncodedResource>>) {
-    let CompiledMesh { mesh: Mesh { snapshot, .. }, trust_domain, .. } = inputs;
+    let (snapshot, trust_domain) = (&inputs.snapshot, inputs.trust_domain());
     let [destination_rules, now, before] = rules;
     let peer_authentications = &[now.clone(), before.clone()];
     let merged = MergedRules(destination_rules);
@@ -302,7 +302,7 @@ fn compile(
             let mut policy = merged.policy(host, port, subset);
             let port = &mut port.clone();
             apply_backend_settings(snapshot, caller, host, port, &mut policy);
-            let destination = Destination {
+            let destination = ClusterTarget {
                 host,
                 port,
                 subset,
@@ -313,11 +313,11 @@ fn compile(
                 snapshot,
                 trust_domain,
             };
-            let cluster = cluster::outbound(&destination);
+            let cluster = clusters::outbound(&destination);
             clusters.push(EncodedResource::new(&cluster.name, &cluster, snapshot.revision));
             if cluster.eds_cluster_config.is_some() {
-                let mut assignment = endpoint::assignment(&destination);
-                endpoint::add_terminating(&mut assignment, &destination);
+                let mut assignment = endpoints::assignment(&destination);
+                endpoints::add_terminating(&mut assignment, &destination);
                 endpoints.push(EncodedResource::new(&cluster.name, &assignment, snapshot.revision));
             }
         }

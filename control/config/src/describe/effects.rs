@@ -27,12 +27,12 @@ use resources::{
 };
 
 use super::{gateway_api, routes};
-use crate::mesh::rollouts::state_of_host;
 use crate::{
     compile::CompiledMesh,
     mesh::{
         EndpointSource, Host,
         policies::{applies_to, selector_applies_to},
+        rollouts::state_of_host,
     },
     translate::Translator,
 };

@@ -2,7 +2,7 @@
 //!
 //! Such a service combines the exports of one name: the local one, and those of the peers. It is never stored. The indexes get it as
 //! a derived resource, which has the spec of a Service and the ID `ServiceImport NAMESPACE/NAME`. So it selects its local workloads as
-//! any Service does, and `compile/remote.rs` adds the workloads of the peers.
+//! any Service does, and `encode/endpoints/remote.rs` adds the workloads of the peers.
 //!
 //! - It has the ports of all exports. Where exports conflict, the local one wins, and then the peer with the first name. The KEP
 //!   prefers the oldest export, but a peer could claim any age.

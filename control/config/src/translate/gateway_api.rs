@@ -15,6 +15,7 @@ use resources::{
 use super::{source_of, unresolved};
 use crate::mesh::gateway_api::Resolver;
 use filters::Filters;
+
 pub(crate) use filters::{external_auth, session_persistence};
 pub(crate) use matches::Precedence;
 

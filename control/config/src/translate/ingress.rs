@@ -17,6 +17,7 @@ use crate::mesh::{
     gateway_api::Resolver,
     ingress::{Annotations, Class, Dialect, IngressCache, IngressHost, Location, PathKind, ServedIngress},
 };
+
 pub(crate) use nginx::{health_route, www_redirect};
 
 /// The routes of one host at one port.

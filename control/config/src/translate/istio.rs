@@ -18,6 +18,7 @@ use resources::{
 
 use super::source_of;
 use crate::mesh::gateway_api::Resolver;
+
 pub(crate) use policies::default_retry;
 pub(crate) use provider::authorizer;
 

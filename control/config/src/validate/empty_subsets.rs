@@ -16,7 +16,7 @@ use resources::{
 };
 
 use crate::{
-    compile::remote::imports,
+    encode::endpoints::remote::imports,
     mesh::{Host, Mesh, rollouts::version_of},
     translate::{Translator, is_from},
 };

@@ -6,7 +6,8 @@ use resources::{
 };
 
 use crate::{
-    compile::{CompiledMesh, east_west::lacks_mtls},
+    compile::CompiledMesh,
+    encode::listeners::east_west::lacks_mtls,
     mesh::{ClustersetService, east_west_gateway},
 };
 

@@ -14,7 +14,7 @@ use resources::{
 };
 
 use crate::{
-    compile::endpoint::requires_mtls,
+    encode::endpoints::requires_mtls,
     mesh::{Host, Mesh, Port, mutual_tls::PeerAuthentications},
 };
 

@@ -5,7 +5,7 @@
 //! - Policies of all scopes are combined. A request is denied if a `DENY` rule matches, or if there is an `ALLOW`
 //!   policy and none of its rules match. `AUDIT` rules only log. A request that a `CUSTOM` rule matches must also pass
 //!   its provider.
-//! - `compile/authorization.rs` turns the policies of a proxy into Envoy's filters.
+//! - `encode/filters/authorization.rs` turns the policies of a proxy into Envoy's filters.
 
 mod provider;
 mod validate;

@@ -1,7 +1,7 @@
 //! Istio's `RequestAuthentication`. Source: `security/v1beta1/request_authentication.proto` in istio/api.
 //!
 //! - The rules of all policies that apply to a workload are combined. A request without a JWT passes.
-//! - `compile/jwt.rs` turns them into Envoy's filter.
+//! - `encode/filters/jwt.rs` turns them into Envoy's filter.
 
 use jsonwebtoken::{DecodingKey, jwk::JwkSet};
 

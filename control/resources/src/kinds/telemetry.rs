@@ -3,7 +3,7 @@
 //! - A resource applies to the whole mesh in the root namespace, for its namespace, or for the workloads of its
 //!   selector. What a narrower one leaves out is that of the wider one: see `merged`.
 //! - Providers are [`TelemetryBackend`](super::telemetry_backend::TelemetryBackend)s and `extensionProviders`.
-//! - `compile/telemetry.rs` turns the resources of a proxy into Envoy's tracing and access logs.
+//! - `encode/listeners/telemetry.rs` turns the resources of a proxy into Envoy's tracing and access logs.
 
 mod merged;
 mod validate;

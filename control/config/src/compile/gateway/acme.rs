@@ -12,11 +12,12 @@ use proto::envoy::config::route::v3::{
 use resources::{covers, kinds::acme_certificate::AcmeCertificate, more_specific};
 
 use super::{Gateways, Hosts, encoder::encoded};
-use crate::compile::{
-    authorization, ext_authz,
-    jwt::JWT_AUTHN,
-    proxy_settings::BUFFER,
-    rate_limits::{API_CREDENTIALS, API_PRODUCTS, ENVOY_RATE_LIMIT, RATE_LIMITS, discovered_name},
+use crate::encode::{
+    filters::{authorization, ext_authz, jwt::JWT_AUTHN},
+    listeners::{
+        proxy_settings::BUFFER,
+        rate_limits::{API_CREDENTIALS, API_PRODUCTS, ENVOY_RATE_LIMIT, RATE_LIMITS, discovered_name},
+    },
     routes::{every_path, plain_route},
     wire::{any, exact_matcher, inline, match_header},
 };

@@ -8,10 +8,7 @@ use resources::{Resolution, covers, kinds::gateway::TlsMode};
 
 use super::{Gateways, PortServers, allowed_host};
 use crate::{
-    compile::{
-        CompiledMesh,
-        cluster::{self, Destination},
-    },
+    encode::{MeshContext, clusters, endpoints::ClusterTarget},
     mesh::{
         Host, Mesh,
         destination_rules::{Caller, MergedRules, Policy},
@@ -40,7 +37,7 @@ pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec
 }
 
 fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
-    let CompiledMesh { mesh: Mesh { snapshot, destination_rules, .. }, trust_domain, .. } = gateways.compiled;
+    let MeshContext { mesh: Mesh { snapshot, destination_rules, .. }, trust_domain, .. } = &**gateways.compiled;
     let rules = destination_rules.of(&host.name, host.namespace(), &gateways.proxy.namespace);
     let subsets: Vec<_> = MergedRules(&rules).subsets().into_iter().map(Some).chain([None]).collect();
     let caller = &Caller::default();
@@ -48,7 +45,7 @@ fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
     let cluster = |(port, subset)| {
         // The caller's own sidecar follows the traffic policy.
         let policy = Policy::default();
-        cluster::by_sni(&Destination {
+        clusters::by_sni(&ClusterTarget {
             host,
             port,
             subset,

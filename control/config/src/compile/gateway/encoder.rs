@@ -12,13 +12,16 @@ use std::{
 
 use model::HttpRoute;
 use prost::{Message, Name, encoding};
-use proto::envoy::config::route::v3::{Route, RouteConfiguration, Vhds, VirtualHost};
-use proto::google::protobuf::Any;
+use proto::{
+    envoy::config::route::v3::{Route, RouteConfiguration, Vhds, VirtualHost},
+    google::protobuf::Any,
+};
 use resources::{Id, StoredResource, kinds::gateway_api::ListenerSpec};
 
 use super::{ExportScope, Gateways, Hosts};
 use crate::{
-    compile::{Dependencies, EncodedResource, listener::VIRTUAL_HOSTS_FIELD, wire},
+    compile::Dependencies,
+    encode::{resource::EncodedResource, routes::VIRTUAL_HOSTS_FIELD, wire},
     mesh::{Attached, ByAge, Changes, OrderedMap, Read, ReadSet, record_read, recording},
     translate::gateway_api::Precedence,
 };

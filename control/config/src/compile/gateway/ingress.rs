@@ -34,8 +34,11 @@ use super::{
     tls::{FilterChains, misdirected},
 };
 use crate::{
-    compile::{
-        Authorization, EncodedResource, cluster, names,
+    encode::{
+        clusters,
+        filters::authorization::Authorization,
+        names,
+        resource::EncodedResource,
         routes::WeightedClusters,
         tls,
         wire::{boolean, edit},
@@ -104,7 +107,7 @@ impl<'a> Gateways<'a> {
         Some(Cluster {
             transport_socket: has_tls
                 .then(|| tls::origination(&settings, tls::Credential::default(), host, Protocol::Http)),
-            ..cluster::by_dns(names::cluster_of(service), host, *port, &self.compiled.snapshot.mesh_config)
+            ..clusters::by_dns(names::cluster_of(service), host, *port, &self.compiled.snapshot.mesh_config)
         })
     }
 }

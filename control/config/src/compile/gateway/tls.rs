@@ -23,9 +23,11 @@ use resources::{
 use super::{
     GatewayPort, Gateways, Hosts, PortListeners, PortServers, allowed_host, auto_passthrough,
     encoder::{EncodedRoutes, Encoder},
-    listeners, server_of,
+    gateway_api, server_of,
 };
-use crate::compile::{Authorization, EncodedResource, listener, routes::WeightedClusters, tls};
+use crate::encode::{
+    filters::authorization::Authorization, listeners, resource::EncodedResource, routes::WeightedClusters, tls,
+};
 
 /// 421 Misdirected Request: the connection's SNI selected another server.
 const MISDIRECTED_REQUEST: u32 = 421;
@@ -100,7 +102,7 @@ pub(super) fn chains(
         let names: Vec<_> = names.iter().map(String::as_str).collect();
         chains.add(&names, None, &port.tcp_filters(clusters, authorization));
     }
-    listeners::add_chains(port, declared, authorization, &mut chains);
+    gateway_api::add_chains(port, declared, authorization, &mut chains);
     if let Some(ingress) = port.ingress {
         ingress.add_chains(port, authorization, &mut chains);
     }
@@ -119,10 +121,10 @@ impl FilterChains {
         let free = names.iter().filter(|name| self.names.insert((**name).to_owned()));
         let (any, specific): (Vec<String>, Vec<_>) = free.map(|name| (*name).to_owned()).partition(|name| name == "*");
         if !any.is_empty() {
-            self.all.push(listener::chain(Vec::new(), socket.clone(), filters.to_vec()));
+            self.all.push(listeners::chain(Vec::new(), socket.clone(), filters.to_vec()));
         }
         if !specific.is_empty() {
-            self.all.push(listener::chain(specific, socket, filters.to_vec()));
+            self.all.push(listeners::chain(specific, socket, filters.to_vec()));
         }
     }
 }

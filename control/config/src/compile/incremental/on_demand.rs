@@ -9,7 +9,8 @@ use types::names::HTTP_PROXY_ROUTES;
 
 use super::*;
 use crate::{
-    compile::{Stage, wire},
+    compile::Stage,
+    encode::wire,
     mesh::Read,
     proxy::{NodeType, OnDemandState},
 };

@@ -18,10 +18,8 @@ use resources::{
 
 use super::{Router, default_routes};
 use crate::{
-    compile::{
-        CompiledMesh,
-        endpoint::{requires_mtls, supports_mtls},
-    },
+    compile::CompiledMesh,
+    encode::endpoints::{requires_mtls, supports_mtls},
     mesh::cluster_addresses::AddressRole,
     proxy::Proxy,
 };

@@ -9,7 +9,7 @@ use types::names::HTTP_PROXY_ROUTES;
 
 use super::{Router, connections::ConnectionMatch};
 use crate::{
-    compile::listener,
+    encode::{filters::ListenerClass, listeners},
     mesh::{Host, Mesh, namespace_trust::is_from_untrusted_namespace, sidecars::sidecar_of},
     proxy::Proxy,
 };
@@ -55,11 +55,11 @@ impl Router<'_> {
     }
 
     fn http_listener(&self, address: SocketAddr) -> Listener {
-        let stats = listener::stat_prefix("outbound", address.ip(), address.port(), Protocol::Http);
-        let routes = listener::Routes::Rds(HTTP_PROXY_ROUTES.to_owned());
-        let class = listener::ListenerClass::Outbound;
-        let filter = listener::http(&stats, routes, class, Vec::new(), &self.mesh.snapshot);
-        listener::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
+        let stats = listeners::stat_prefix("outbound", address.ip(), address.port(), Protocol::Http);
+        let routes = listeners::Routes::Rds(HTTP_PROXY_ROUTES.to_owned());
+        let class = ListenerClass::Outbound;
+        let filter = listeners::http(&stats, routes, class, Vec::new(), &self.mesh.snapshot);
+        listeners::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
     }
 
     /// A listener whose connections go to a port of the host `name`.
@@ -75,8 +75,8 @@ impl Router<'_> {
         let backends = attached.or(route.map(|route| route.backends));
         let backends =
             backends.unwrap_or_else(|| vec![Backend::new(Destination::new(Source::default(), name, port), 1)]);
-        let stats = listener::stat_prefix("outbound", address.ip(), address.port(), Protocol::Tcp);
-        let filter = listener::tcp(&stats, self.pipeline().encode_tcp(backends));
-        listener::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
+        let stats = listeners::stat_prefix("outbound", address.ip(), address.port(), Protocol::Tcp);
+        let filter = listeners::tcp(&stats, self.pipeline().encode_tcp(backends));
+        listeners::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
     }
 }

@@ -24,10 +24,10 @@ use super::{
     routes::{block, only_for},
 };
 use crate::{
-    compile::{
-        CompiledMesh, Dependencies, EncodedResource,
-        listener::{self, VIRTUAL_HOSTS_FIELD},
-        pipeline::Pipeline,
+    compile::{CompiledMesh, Dependencies, pipeline::Pipeline},
+    encode::{
+        resource::EncodedResource,
+        routes::{VIRTUAL_HOSTS_FIELD, route_table},
         wire,
     },
     mesh::Changes,
@@ -216,7 +216,7 @@ impl OutboundTable {
     /// The settings of a table with this name.
     pub(in crate::compile) fn settings(name: String) -> RouteConfiguration {
         // The port of a request selects the port of the service.
-        RouteConfiguration { ignore_port_in_host_matching: false, ..listener::route_table(name, Vec::new()) }
+        RouteConfiguration { ignore_port_in_host_matching: false, ..route_table(name, Vec::new()) }
     }
 
     /// The RDS resource: `settings` with the virtual hosts, or with a reference to VHDS.

@@ -14,10 +14,11 @@ use xds::{StandbyCompressor, without_port};
 
 use crate::{
     compile::{
-        CompiledMesh, EncodedResource,
+        CompiledMesh,
         on_demand::{host_table, loads_addresses},
-        view, wire,
+        view,
     },
+    encode::{resource::EncodedResource, wire},
     mesh::{Read, Snapshot, record_read, recording},
     proxy::{Pod, Proxy},
 };

@@ -11,7 +11,7 @@ use types::names::{DISCOVERY_METADATA, HOSTNAME_KEY, PEER_KEY};
 
 use crate::{
     CompiledMesh, Conditions, Peer, Proxy, ProxyConfig, ResourceType,
-    compile::{endpoint::SOCKET_MATCH, wire::string_value},
+    encode::{endpoints::SOCKET_MATCH, wire::string_value},
     testing::{mesh, read, sidecar, trust_domain, with},
 };
 

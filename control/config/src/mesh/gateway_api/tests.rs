@@ -177,7 +177,7 @@ fn only_a_backend_without_its_grant_or_service_entry_is_revoked() {
         let (_, route) = routes.next().expect("a route");
         let metadata = route.metadata.expect("its source").filter_metadata.remove(types::names::DISCOVERY_METADATA);
         let revoked = metadata.map(|mut metadata| metadata.fields.remove(types::names::REVOKED_BACKENDS_KEY));
-        assert_eq!(revoked.flatten(), expected.map(crate::compile::wire::string_value), "{spec}");
+        assert_eq!(revoked.flatten(), expected.map(crate::encode::wire::string_value), "{spec}");
     }
 }
 

@@ -13,7 +13,7 @@ use resources::{
 
 use super::References;
 use crate::{
-    compile::authorization::{Port, rule_conditions},
+    encode::filters::authorization::{Port, rule_conditions},
     mesh::{
         EndpointSource, Host, Mesh, ResolvedTargetPort, Snapshot,
         gateway_api::BUILT_IN_CLASSES,

@@ -1,0 +1,227 @@
+//! What the listeners of the Gateway API add to a port of a gateway proxy.
+//!
+//! - They share a port with Istio's servers if both are for plain HTTP, or both for TLS. Otherwise the servers keep it.
+//! - A host belongs to the listener with the most specific hostname. The routes of other listeners never get its requests.
+//! - The routes of the most specific hostname come first. Among them the match decides, then the route's age, then the
+//!   rule's position.
+//! - Each HTTPS listener has its own route table, which responds with status 421 to requests for the other listeners.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use model::{HttpMatch, Routes};
+use proto::envoy::{
+    config::{core::v3::TransportSocket, listener::v3::Filter},
+    extensions::transport_sockets::tls::v3::Secret,
+};
+use resources::{
+    Id, Protocol, covers,
+    kinds::{
+        gateway::{ServerTlsSettings, TlsMode},
+        gateway_api::{AttachmentPoint, ListenerProtocol, Route, Scheme},
+    },
+    more_specific,
+};
+use types::names::BLACK_HOLE_CLUSTER;
+
+use super::{
+    GatewayPort, Gateways, Hosts, PortServers,
+    encoder::{Encoder, Rank, Section, merged_hosts},
+    tls::{FilterChains, misdirected},
+};
+use crate::{
+    encode::{filters::authorization::Authorization, names, resource::EncodedResource, routes::WeightedClusters, tls},
+    mesh::gateway_api::{Listener, Resolver, gateway_of},
+    translate::gateway_api::{Precedence, Translation},
+};
+
+impl<'a> Gateways<'a> {
+    fn resolver(self) -> Resolver<'a> {
+        Resolver::of(self.compiled)
+    }
+}
+
+/// The listeners of the proxy's Gateway, once for each of its addresses.
+pub(super) fn of(gateways: Gateways<'_>) -> Vec<(&str, Listener<'_>)> {
+    let Gateways { compiled, proxy } = gateways;
+    let Some((stored, gateway)) = gateway_of(&compiled.snapshot, &proxy.namespace, &proxy.labels) else {
+        return Vec::new();
+    };
+    let at = |bind| gateways.resolver().listeners(stored).into_iter().map(move |listener| (bind, listener));
+    // In Kubernetes the addresses are those of the load balancer, which no pod has.
+    let binds = if stored.resource.is_from_kubernetes() { [""].into() } else { gateway.binds() };
+    binds.into_iter().flat_map(at).collect()
+}
+
+/// Whether a listener can share a port with these servers.
+pub(super) fn can_share_port(listener: &Listener<'_>, servers: &PortServers<'_>) -> bool {
+    servers.iter().all(|(_, server)| match listener.protocol {
+        ListenerProtocol::Http => server.tls().is_none() && !server.protocol().is_tcp(),
+        ListenerProtocol::Https | ListenerProtocol::Tls => server.tls().is_some(),
+        ListenerProtocol::Tcp => false,
+    })
+}
+
+/// Whether `host` belongs to `listener`, and not to a more specific one of the `listeners` of its port.
+fn owns_host(listener: &Listener<'_>, listeners: &[Listener<'_>], host: &str) -> bool {
+    let covering = listeners.iter().map(|other| other.spec.hostname()).filter(|hostname| covers(hostname, host));
+    covering.min_by(|left, right| more_specific(left, right)) == Some(listener.spec.hostname())
+}
+
+fn translate(resolver: Resolver<'_>, route: Route<'_>, listener: &Listener<'_>) -> Routes {
+    let hosts = BTreeSet::from_iter(route.intersect_hostnames(listener.spec)).into_iter().map(str::to_owned).collect();
+    let scheme = if listener.protocol.has_tls() { Scheme::Https } else { Scheme::Http };
+    let attachment_point = AttachmentPoint::Gateway;
+    Translation { resolver, route, attachment_point, hosts, scheme, port: listener.port }.routes()
+}
+
+/// Where the connections of a listener go, by SNI. The oldest route of a name wins.
+fn clusters_by_name(
+    port: GatewayPort<'_>,
+    listener: &Listener<'_>,
+    listeners: &[Listener<'_>],
+) -> BTreeMap<String, WeightedClusters> {
+    let resolver = port.gateways.resolver();
+    let attached = resolver.routes_of_listener(listener.owner, listener.spec).into_iter();
+    let mut names = BTreeMap::new();
+    for route in attached.flat_map(|route| translate(resolver, route, listener).tcp) {
+        for host in route.hosts.iter().filter(|host| owns_host(listener, listeners, host)) {
+            names.entry(host.clone()).or_insert_with(|| port.gateways.pipeline().encode_tcp(route.backends.clone()));
+        }
+    }
+    names.entry(listener.spec.hostname().to_owned()).or_insert_with(|| vec![(BLACK_HOLE_CLUSTER.to_owned(), 1)]);
+    names
+}
+
+/// The routes of each host of a listener. `listeners` has all listeners of its port.
+fn hosts_of(
+    port: GatewayPort<'_>,
+    listener: &Listener<'_>,
+    listeners: &[Listener<'_>],
+    encoder: &Encoder<'_>,
+) -> Hosts {
+    let resolver = port.gateways.resolver();
+    let routes = encoder.routes_of(listener.owner, Section::Listener(listener.spec.clone().into()), |stored| {
+        let route = Route::of(stored).filter(|route| resolver.is_attached(*route, listener.owner, listener.spec))?;
+        let routes = port.attach(translate(resolver, route, listener).http);
+        let rank = |matched: &HttpMatch| Rank::GatewayApi(Reverse(Precedence::of(matched)));
+        Some(routes.into_iter().flat_map(|route| route.ranked(rank)).collect())
+    });
+    let mut hosts = merged_hosts(&[routes]);
+    hosts.retain(|host, _| owns_host(listener, listeners, host));
+    add_wildcard_routes(&mut hosts);
+    hosts.entry(listener.spec.hostname().to_owned()).or_default();
+    hosts
+}
+
+/// A proxy searches only one virtual host. So each host also gets the routes of the wildcards that cover it, as a fallback.
+fn add_wildcard_routes(hosts: &mut Hosts) {
+    let wildcards = hosts.iter().filter(|(host, _)| host.starts_with('*'));
+    let mut wildcards: Vec<_> = wildcards.map(|(host, routes)| (host.clone(), routes.clone())).collect();
+    wildcards.sort_by(|(left, _), (right, _)| more_specific(left, right));
+    for (host, routes) in hosts {
+        let wider = wildcards.iter().filter(|(wildcard, _)| wildcard != host && covers(wildcard, host));
+        routes.extend(wider.flat_map(|(_, routes)| routes.iter().cloned()));
+    }
+}
+
+/// Adds the routes of listeners for plain HTTP.
+pub(super) fn add_routes(port: GatewayPort<'_>, listeners: &[Listener<'_>], encoder: &Encoder<'_>, hosts: &mut Hosts) {
+    for (host, routes) in listeners.iter().flat_map(|listener| hosts_of(port, listener, listeners, encoder)) {
+        hosts.entry(host).or_default().extend(routes);
+    }
+}
+
+/// The filters of the port, if its listener is for TCP.
+pub(super) fn tcp(
+    port: GatewayPort<'_>,
+    listeners: &[Listener<'_>],
+    authorization: &Authorization,
+) -> Option<Vec<Filter>> {
+    let listener = listeners.iter().find(|listener| listener.protocol == ListenerProtocol::Tcp)?;
+    let (_, clusters) = clusters_by_name(port, listener, listeners).pop_first()?;
+    Some(port.tcp_filters(clusters, authorization))
+}
+
+/// Adds the filter chains of listeners for HTTPS and TLS.
+pub(super) fn add_chains(
+    port: GatewayPort<'_>,
+    listeners: &[Listener<'_>],
+    authorization: &Authorization,
+    chains: &mut FilterChains,
+) {
+    for listener in listeners {
+        let socket = transport_socket(port.gateways, listener);
+        if listener.protocol == ListenerProtocol::Https {
+            let filters = port.http(table_name(port, listener), &Vec::new(), authorization);
+            chains.add(&[listener.spec.hostname()], socket, &filters);
+            continue;
+        }
+        for (name, clusters) in clusters_by_name(port, listener, listeners) {
+            chains.add(&[&name], socket.clone(), &port.tcp_filters(clusters, authorization));
+        }
+    }
+}
+
+/// The route tables of listeners for HTTPS.
+pub(super) fn route_tables(
+    port: GatewayPort<'_>,
+    listeners: &[Listener<'_>],
+    encoder: &Encoder<'_>,
+) -> Vec<Arc<EncodedResource>> {
+    let table = |listener: &Listener<'_>| {
+        let mut hosts = hosts_of(port, listener, listeners, encoder);
+        // A TLS listener matters only where its hostname overrides part of this one's.
+        let is_relevant = |other: &&Listener<'_>| {
+            other.protocol == listener.protocol || covers(listener.spec.hostname(), other.spec.hostname())
+        };
+        for other in listeners.iter().filter(is_relevant) {
+            hosts.entry(other.spec.hostname().to_owned()).or_insert_with(|| vec![misdirected(encoder)]);
+        }
+        port.table(table_name(port, listener), hosts, |_| false, encoder)
+    };
+    listeners.iter().filter(|listener| listener.protocol == ListenerProtocol::Https).map(table).collect()
+}
+
+fn table_name(port: GatewayPort<'_>, listener: &Listener<'_>) -> String {
+    port.https_table(&listener_name(listener))
+}
+
+/// `None` if TLS passes through.
+fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<TransportSocket> {
+    let termination = listener.termination.as_ref()?;
+    let mesh = &gateways.compiled.snapshot.mesh_config;
+    let protocol = if listener.protocol == ListenerProtocol::Https { Protocol::Http } else { Protocol::Tcp };
+    let settings = ServerTlsSettings {
+        mode: termination.mode,
+        credential_names: termination.secrets.iter().map(|(id, _)| names::secret(id)).collect(),
+        ca_cert_credential_name: listener_name(listener),
+        insecure_skip_verify: termination.allow_insecure_fallback,
+        ..ServerTlsSettings::default()
+    };
+    Some(match settings.mode {
+        TlsMode::IstioMutual => tls::istio_mutual(&settings, gateways.compiled.trust_domain(), protocol, mesh),
+        _ => tls::edge(&settings, protocol, mesh),
+    })
+}
+
+/// The certificates of a listener with their private keys, and the CA certificates that verify its clients.
+pub(super) fn secrets(listener: &Listener<'_>) -> Vec<Secret> {
+    let Some(termination) = &listener.termination else { return Vec::new() };
+    let certificates =
+        termination.secrets.iter().filter_map(|(id, secret)| tls::certificate_secret(&names::secret(id), secret));
+    let ca_certificates = termination
+        .ca_certificates
+        .clone()
+        .map(|pem| tls::ca_secret(&listener_name(listener), pem, termination.crls.clone()));
+    certificates.chain(ca_certificates).collect()
+}
+
+/// `Gateway/default/edge/https`
+fn listener_name(listener: &Listener<'_>) -> String {
+    let Id { kind, namespace, name } = listener.owner;
+    format!("{}/{namespace}/{name}/{}", kind.name(), listener.spec.name)
+}

@@ -1,0 +1,337 @@
+//! Compiles clusters (CDS). Each port of a host has one, and one more for each subset.
+
+mod balancing;
+mod health_check;
+mod http;
+mod limits;
+pub(crate) mod tcp;
+pub(crate) mod transport;
+
+use model::Feature;
+use proto::{
+    envoy::{
+        config::{
+            cluster::v3::{
+                Cluster,
+                cluster::{
+                    ClusterDiscoveryType, CustomClusterType, DiscoveryType, DnsLookupFamily, EdsClusterConfig,
+                    LbPolicy, RefreshRate,
+                },
+            },
+            core::v3::{BindConfig, Metadata, SocketAddress, socket_address::PortSpecifier},
+        },
+        extensions::{
+            clusters::dynamic_forward_proxy::v3::{
+                ClusterConfig as PassthroughConfig, cluster_config::ClusterImplementationSpecifier,
+            },
+            common::dynamic_forward_proxy::v3::DnsCacheConfig,
+        },
+    },
+    google::protobuf::Value,
+};
+use resources::{
+    Protocol, Resolution, UID_ANNOTATION,
+    kinds::{
+        config_map::MeshConfig,
+        destination_rule::{ConnectionPoolSettings, SimpleLb},
+        instance_name::InstanceName,
+        service::Service,
+    },
+};
+use types::names::{
+    CLUSTER_DNS_KEY, DISCOVERY_METADATA, INSTANCE_ADDRESSES_KEY, INSTANCE_NAMES_KEY, PASSTHROUGH_CLUSTER,
+};
+
+use super::{
+    endpoints::{
+        self, ClusterTarget, loopback_assignment,
+        remote::{partition_check, transports},
+        single_endpoint,
+    },
+    names,
+    proxy_protocol::send,
+    wire::{any, duration, fields, from_ads, list, metadata, string_value, structure},
+};
+use crate::mesh::{EndpointSource, Host, Port, ResolvedTargetPort, destination_rules::Policy, named_instances};
+use health_check::health_check;
+use http::Version;
+
+pub(super) use http::isolate_clients;
+
+/// The timeout for new connections. Source: Istio's `connectTimeout`.
+pub(crate) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+/// The same for a host with endpoints in other clusters. A broken link between clusters usually drops packets silently.
+const PEER_CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+/// The interval between DNS queries. Source: Istio's `dnsRefreshRate`.
+const DNS_REFRESH: std::time::Duration = std::time::Duration::from_mins(1);
+/// The base interval of the backoff after a failed DNS query. It grows up to the refresh rate. With Istio's default, which is the
+/// refresh rate from the first failure on, one lost packet makes a host unavailable for a minute.
+const DNS_FAILURE_REFRESH: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// The cluster of a destination.
+pub(crate) fn outbound(destination: &ClusterTarget<'_>) -> Cluster {
+    let ClusterTarget { host, policy, caller, snapshot, .. } = destination;
+    let version = Version::of(destination);
+    let protocol = version.protocol().unwrap_or(destination.port.protocol);
+    let check = policy.health_check.clone().or_else(|| partition_check(destination));
+    let mut cluster = Cluster {
+        outlier_detection: limits::outlier_detection(policy),
+        health_checks: check.iter().map(|check| health_check(check, &host.name, protocol)).collect(),
+        // Otherwise Envoy keeps a workload that has deregistered, as long as it passes the checks.
+        ignore_health_on_host_removal: check.is_some(),
+        metadata: Some(Metadata {
+            typed_filter_metadata: tcp::metadata(policy),
+            ..service_metadata(&[host], destination.subset_name())
+        }),
+        ..with_pool(destination.name(), version, policy, &snapshot.mesh_config)
+    };
+    if !caller.client.has(Feature::StreamIsolation)
+        && caller.is_gateway
+        && version.protocol().is_none_or(Protocol::is_http2)
+    {
+        isolate_clients(&mut cluster);
+    }
+    set_dns_records(&mut cluster, destination);
+    balancing::set(&mut cluster, destination);
+    set_discovery(&mut cluster, destination);
+    if host.resolution == Resolution::Passthrough {
+        http::set_auto_sni(&mut cluster, policy, &host.subject_alt_names);
+    }
+    transport::set(&mut cluster, destination, version);
+    if let Some(setting) = &policy.proxy_protocol {
+        send(&mut cluster, setting.version);
+    }
+    let of_peers = transports(destination, transport::alpn(destination, version));
+    if !of_peers.is_empty() && configured_connect_timeout(policy, &snapshot.mesh_config).is_none() {
+        cluster.connect_timeout = Some(duration(PEER_CONNECT_TIMEOUT));
+    }
+    cluster.transport_socket_matches.splice(..0, of_peers);
+    cluster
+}
+
+/// Adds what the DNS proxy needs for the records of a Service.
+fn set_dns_records(cluster: &mut Cluster, destination: &ClusterTarget<'_>) {
+    let has_all_endpoints = destination.subset.is_none() && destination.version.is_none();
+    let Some(service) = destination.host.stored.spec::<Service>().filter(|_| has_all_endpoints) else {
+        return;
+    };
+    let headless = service.is_headless().then(|| ("headless", string_value("true")));
+    // The cluster's DNS cannot follow an alias to a host that only the mesh has.
+    let is_from_kubernetes = destination.host.stored.resource.annotations.contains_key(UID_ANNOTATION);
+    let cluster_dns =
+        (is_from_kubernetes && service.external_name().is_none()).then(|| (CLUSTER_DNS_KEY, string_value("true")));
+    let records = [("port_name", string_value(&destination.port.name))].into_iter().chain(headless).chain(cluster_dns);
+    let records = fields(records.chain(instance_names(destination)));
+    cluster.metadata.get_or_insert_default().filter_metadata.insert(DISCOVERY_METADATA.to_owned(), records);
+}
+
+/// The names that resolve without an endpoint, and their addresses. Envoy has no DNS proxy, and would drain the cluster's connections for each new name.
+fn instance_names(
+    ClusterTarget { host, port, caller, snapshot, .. }: &ClusterTarget<'_>,
+) -> Vec<(&'static str, Value)> {
+    if !caller.client.has(Feature::Instances) {
+        return Vec::new();
+    }
+    let instances = named_instances(snapshot, host);
+    let names = instances.iter().map(|(name, _)| (*name).to_owned());
+    let addresses = instances.iter().filter_map(|(name, stored)| {
+        Some(format!("{name}={}", stored.spec::<InstanceName>()?.address_at(port.number)?))
+    });
+    let lists: [(_, Vec<_>); 2] =
+        [(INSTANCE_NAMES_KEY, names.collect()), (INSTANCE_ADDRESSES_KEY, addresses.collect())];
+    let filled = lists.into_iter().filter(|(_, items)| !items.is_empty());
+    filled.map(|(key, items)| (key, string_value(&items.join(",")))).collect()
+}
+
+/// The cluster through which an `AUTO_PASSTHROUGH` gateway forwards mTLS. It is named after the SNI that sidecars send.
+pub(crate) fn by_sni(destination: &ClusterTarget<'_>) -> Cluster {
+    let ClusterTarget { host, port, policy, snapshot, .. } = destination;
+    let name = names::server_name(port, destination.subset_name(), &host.name);
+    let mut assignment = endpoints::local_assignment(destination);
+    assignment.cluster_name.clone_from(&name);
+    for locality in &mut assignment.endpoints {
+        locality.lb_endpoints.retain(endpoints::accepts_mtls);
+    }
+    Cluster {
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
+        load_assignment: Some(assignment),
+        metadata: Some(service_metadata(&[host], destination.subset_name())),
+        ..with_pool(name, Version::of(destination), policy, &snapshot.mesh_config)
+    }
+}
+
+fn configured_connect_timeout(policy: &Policy, mesh: &MeshConfig) -> Option<std::time::Duration> {
+    policy.pool.tcp.as_ref().and_then(|tcp| tcp.connect_timeout).or(mesh.connect_timeout).map(|value| value.0)
+}
+
+/// A cluster with its connection pool settings: those of the policy, else those of the mesh.
+fn with_pool(name: String, version: Version, policy: &Policy, mesh: &MeshConfig) -> Cluster {
+    let tcp = policy.pool.tcp.clone().unwrap_or_default();
+    let connect_timeout = configured_connect_timeout(policy, mesh).unwrap_or(CONNECT_TIMEOUT);
+    Cluster {
+        name,
+        connect_timeout: Some(duration(connect_timeout)),
+        circuit_breakers: Some(limits::circuit_breakers(policy)),
+        typed_extension_protocol_options: http::options(version, policy),
+        upstream_connection_options: limits::keepalive(tcp.tcp_keepalive.as_ref(), mesh.tcp_keepalive.as_ref()),
+        ..Default::default()
+    }
+}
+
+/// A cluster for HTTP/1.1 to a name outside the service registry.
+pub(crate) fn by_dns(name: String, host: &str, port: u16, mesh: &MeshConfig) -> Cluster {
+    let endpoints = single_endpoint(host, port);
+    Cluster {
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::StrictDns.into())),
+        load_assignment: Some(proto::envoy::config::endpoint::v3::ClusterLoadAssignment {
+            cluster_name: name.clone(),
+            endpoints,
+            ..Default::default()
+        }),
+        dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
+        ..with_pool(name, Version::Fixed(Protocol::Http), &Policy::default(), mesh)
+    }
+}
+
+/// A cluster for TCP passthrough. It has no endpoints yet.
+pub(crate) fn tcp_passthrough(name: String) -> Cluster {
+    Cluster {
+        lb_policy: LbPolicy::LeastRequest.into(),
+        ..with_pool(name, Version::Fixed(Protocol::Tcp), &Policy::default(), &MeshConfig::default())
+    }
+}
+
+/// The cluster of a port of the proxy's own workload. `hosts` are the hosts that the port serves.
+pub(crate) fn inbound(
+    name: String,
+    app: std::net::SocketAddr,
+    protocol: Protocol,
+    hosts: &[&Host],
+    pool: &ConnectionPoolSettings,
+) -> Cluster {
+    let assignment = loopback_assignment(&name, app);
+    let policy = Policy { pool: pool.clone(), ..Policy::default() };
+    let source = SocketAddress {
+        address: types::names::INBOUND_SOURCE.to_string(),
+        port_specifier: Some(PortSpecifier::PortValue(0)),
+        ..SocketAddress::default()
+    };
+    Cluster {
+        // Loopback has no second IPv6 address.
+        upstream_bind_config: app
+            .is_ipv4()
+            .then(|| BindConfig { source_address: Some(source), ..BindConfig::default() }),
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
+        load_assignment: Some(assignment),
+        metadata: Some(service_metadata(hosts, "")),
+        ..with_pool(name, Version::of_pool(protocol, pool, false), &policy, &MeshConfig::default())
+    }
+}
+
+/// The dynamic forward proxy cluster. Envoy looks the host up in an HTTP filter, see
+/// `http_filters.rs`.
+pub(crate) fn passthrough(mesh: &MeshConfig) -> Cluster {
+    let name = string_value(PASSTHROUGH_CLUSTER);
+    let service = structure(fields([("host", name.clone()), ("name", name)]));
+    Cluster {
+        lb_policy: LbPolicy::ClusterProvided.into(),
+        cluster_discovery_type: Some(dynamic_forward_proxy()),
+        metadata: Some(metadata([("istio", fields([("services", list(vec![service]))]))])),
+        ..with_pool(PASSTHROUGH_CLUSTER.to_owned(), Version::Downstream, &Policy::default(), mesh)
+    }
+}
+
+/// The cluster type of a dynamic forward proxy.
+fn dynamic_forward_proxy() -> ClusterDiscoveryType {
+    let config = PassthroughConfig {
+        // Envoy requires it for a cluster without TLS.
+        allow_insecure_cluster_options: true,
+        cluster_implementation_specifier: Some(ClusterImplementationSpecifier::DnsCacheConfig(dns_cache())),
+        ..Default::default()
+    };
+    ClusterDiscoveryType::ClusterType(CustomClusterType {
+        name: "envoy.clusters.dynamic_forward_proxy".to_owned(),
+        typed_config: Some(any(&config)),
+    })
+}
+
+/// The DNS settings of the passthrough cluster. In Envoy, the cluster and the HTTP filter share one cache by its name.
+pub(crate) fn dns_cache() -> DnsCacheConfig {
+    DnsCacheConfig {
+        name: PASSTHROUGH_CLUSTER.to_owned(),
+        dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
+        dns_refresh_rate: Some(duration(DNS_REFRESH)),
+        ..Default::default()
+    }
+}
+
+/// Sets the cluster's service discovery type.
+fn set_discovery(cluster: &mut Cluster, destination: &ClusterTarget<'_>) {
+    let ClusterTarget { host, port, policy, snapshot, .. } = destination;
+    if host.resolution == Resolution::Passthrough {
+        cluster.cluster_discovery_type = Some(dynamic_forward_proxy());
+        (cluster.lb_policy, cluster.lb_config, cluster.common_lb_config) =
+            (LbPolicy::ClusterProvided.into(), None, None);
+        return;
+    }
+    // A connection that passes through goes where it would go without the mesh: to the address of the name.
+    let passes_through = policy.load_balancer.simple == SimpleLb::Passthrough
+        && !host.is_service()
+        && !host.is_imported()
+        && !host.name.starts_with('*');
+    if host.resolution == Resolution::Static && !passes_through {
+        cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(DiscoveryType::Eds.into()));
+        let service_name = cluster.name.clone();
+        cluster.eds_cluster_config = Some(EdsClusterConfig { eds_config: Some(from_ads()), service_name });
+        return;
+    }
+    let mut assignment = endpoints::assignment(destination);
+    if passes_through || (host.endpoints().is_empty() && !selects_workloads(host)) {
+        assignment.endpoints = single_endpoint(host.external_name().unwrap_or(&host.name), target(port));
+    }
+    // Envoy rejects a logical DNS cluster without an endpoint, but accepts a strict one.
+    let logical = host.resolution == Resolution::DnsRoundRobin && !assignment.endpoints.is_empty();
+    let kind = if logical { DiscoveryType::LogicalDns } else { DiscoveryType::StrictDns };
+    cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(kind.into()));
+    cluster.load_assignment = Some(assignment);
+    cluster.dns_lookup_family = DnsLookupFamily::V4Preferred.into();
+    let refresh = snapshot.mesh_config.dns_refresh_rate.map_or(DNS_REFRESH, |value| value.0);
+    #[expect(deprecated, reason = "its replacement is a cluster extension, which proxies older than Envoy 1.33 lack")]
+    {
+        cluster.dns_refresh_rate = Some(duration(refresh));
+        cluster.dns_failure_refresh_rate = Some(RefreshRate {
+            base_interval: Some(duration(DNS_FAILURE_REFRESH.min(refresh))),
+            max_interval: Some(duration(refresh)),
+        });
+        cluster.respect_dns_ttl = true;
+    }
+}
+
+fn selects_workloads(host: &Host) -> bool {
+    matches!(&host.source, EndpointSource::Selector(selector) if !selector.is_empty()) && host.external_name().is_none()
+}
+
+fn target(port: &Port) -> u16 {
+    match port.target {
+        ResolvedTargetPort::Number(number) => number,
+        ResolvedTargetPort::Name(_) => port.number,
+    }
+}
+
+/// The services of a cluster, in the form that Istio's telemetry reads.
+pub(crate) fn service_metadata(hosts: &[&Host], subset: &str) -> Metadata {
+    let service = |host: &&Host| -> Value {
+        // A Service is one service in graphs and SLOs, by whichever of its two hosts it is called.
+        let name = if host.is_clusterset() { host.stored.fqdn(host.service_name()) } else { host.name.clone() };
+        let entries = [("host", name.as_str()), ("name", host.service_name()), ("namespace", host.namespace())];
+        structure(fields(entries.map(|(key, value)| (key, string_value(value)))))
+    };
+    let mut entries = vec![("services", list(hosts.iter().map(service).collect()))];
+    if !subset.is_empty() {
+        entries.push(("subset", string_value(subset)));
+    }
+    metadata([("istio", fields(entries))])
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,83 @@
+//! A `HealthCheck` in Envoy's form.
+
+use bytes::Bytes;
+use proto::envoy::{
+    config::core::v3::{
+        HeaderValue, HeaderValueOption, HealthCheck as WireCheck,
+        header_value_option::HeaderAppendAction,
+        health_check::{GrpcHealthCheck, HealthChecker, HttpHealthCheck, Payload, TcpHealthCheck, payload},
+    },
+    r#type::v3::{CodecClientType, Int64Range},
+};
+use resources::{
+    Protocol,
+    kinds::health_check::{HealthCheck, HttpCheck, INTERVAL, TIMEOUT, TcpCheck},
+};
+
+use crate::encode::wire::{boolean, duration, number};
+
+/// Envoy's form, for a cluster of `host` whose endpoints speak `protocol`.
+pub(crate) fn health_check(check: &HealthCheck, host: &str, protocol: Protocol) -> WireCheck {
+    let host = host.trim_start_matches("*.");
+    let checker = match (&check.http, &check.grpc) {
+        (Some(http), _) => HealthChecker::HttpHealthCheck(http_check(http, host, protocol)),
+        (None, Some(grpc)) => HealthChecker::GrpcHealthCheck(GrpcHealthCheck {
+            service_name: grpc.service.clone(),
+            authority: host.to_owned(),
+            ..Default::default()
+        }),
+        (None, None) => HealthChecker::TcpHealthCheck(check.tcp.as_ref().map(tcp_check).unwrap_or_default()),
+    };
+    let interval = Some(duration(check.interval.map_or(INTERVAL, |value| value.0)));
+    let failures = if check.unhealthy_threshold == 0 { UNHEALTHY_THRESHOLD } else { check.unhealthy_threshold };
+    WireCheck {
+        timeout: Some(duration(check.timeout.map_or(TIMEOUT, |value| value.0))),
+        interval,
+        // Otherwise Envoy's first request to a host may rely on a check that is a minute old.
+        no_traffic_interval: interval,
+        interval_jitter_percent: JITTER_PERCENT,
+        unhealthy_threshold: number(failures),
+        healthy_threshold: number(check.healthy_threshold.max(1)),
+        // A reused connection does not show that the endpoint accepts new ones.
+        reuse_connection: boolean(false),
+        health_checker: Some(checker),
+        ..Default::default()
+    }
+}
+
+pub(super) fn http_check(check: &HttpCheck, host: &str, protocol: Protocol) -> HttpHealthCheck {
+    let header = |(name, value): (&String, &String)| HeaderValueOption {
+        // A single `%` would begin a command operator.
+        header: Some(HeaderValue { key: name.clone(), value: value.replace('%', "%%"), ..Default::default() }),
+        append_action: HeaderAppendAction::OverwriteIfExistsOrAdd.into(),
+        ..Default::default()
+    };
+    let only = |status: &u32| Int64Range { start: i64::from(*status), end: i64::from(*status) + 1 };
+    let default_statuses = check.expected_statuses.is_empty().then_some(Int64Range { start: 200, end: 300 });
+    HttpHealthCheck {
+        host: if check.host.is_empty() { host } else { &check.host }.to_owned(),
+        path: check.path.clone(),
+        request_headers_to_add: check.headers.iter().map(header).collect(),
+        expected_statuses: check.expected_statuses.iter().map(only).chain(default_statuses).collect(),
+        // Otherwise one wrong status is enough for Envoy, whatever the threshold.
+        retriable_statuses: vec![Int64Range { start: 100, end: 600 }],
+        codec_client_type: if protocol.is_http2() { CodecClientType::Http2 } else { CodecClientType::Http1 }.into(),
+        ..Default::default()
+    }
+}
+
+pub(super) fn tcp_check(check: &TcpCheck) -> TcpHealthCheck {
+    // Envoy would not send a payload in binary form.
+    let hex = |text: &str| payload::Payload::Text(format!("{:x}", Bytes::copy_from_slice(text.as_bytes())));
+    let bytes = |text: &str| (!text.is_empty()).then(|| Payload { payload: Some(hex(text)) });
+    TcpHealthCheck {
+        send: bytes(&check.send),
+        receive: bytes(&check.expect).into_iter().collect(),
+        ..Default::default()
+    }
+}
+
+/// The jitter of each interval, so that the callers of an endpoint do not synchronize.
+const JITTER_PERCENT: u32 = 10;
+
+const UNHEALTHY_THRESHOLD: u32 = 3;

@@ -1,0 +1,39 @@
+//! The PROXY protocol, which carries the client's address at the start of a connection: from load balancers to gateways, and from
+//! proxies to servers.
+
+use proto::envoy::{
+    config::{
+        cluster::v3::Cluster,
+        core::v3::{ProxyProtocolConfig, proxy_protocol_config::Version},
+        listener::v3::Listener,
+    },
+    extensions::{
+        filters::listener::proxy_protocol::v3::ProxyProtocol,
+        transport_sockets::proxy_protocol::v3::ProxyProtocolUpstreamTransport,
+    },
+};
+use resources::kinds::destination_rule::ProxyProtocolVersion;
+
+use super::{
+    tls,
+    wire::{any, listener_filter, transport_socket},
+};
+
+/// Makes a listener parse the header before anything else.
+pub(crate) fn expect(listener: &mut Listener) {
+    let filter = listener_filter("envoy.filters.listener.proxy_protocol", any(&ProxyProtocol::default()));
+    listener.listener_filters.insert(0, filter);
+}
+
+/// Makes a cluster send the header. Endpoints with auto mTLS get none, since their sidecars expect none.
+pub(crate) fn send(cluster: &mut Cluster, version: ProxyProtocolVersion) {
+    let version = if version == ProxyProtocolVersion::V1 { Version::V1 } else { Version::V2 };
+    let outer = ProxyProtocolUpstreamTransport {
+        config: Some(ProxyProtocolConfig { version: version.into(), ..Default::default() }),
+        transport_socket: Some(cluster.transport_socket.take().unwrap_or_else(tls::plain)),
+        ..Default::default()
+    };
+    cluster.transport_socket = Some(transport_socket("envoy.transport_sockets.upstream_proxy_protocol", &outer));
+    // Without the match for all other endpoints, they get the cluster's own socket.
+    cluster.transport_socket_matches.retain(|one| one.r#match.as_ref().is_some_and(|labels| !labels.fields.is_empty()));
+}

@@ -1,0 +1,230 @@
+//! Encodes the routes of the [`model`] as Envoy's routes. Nothing changes a route after that.
+//!
+//! - Each match becomes a route of its own. A prefix of segments becomes two: the path itself, and the prefix with a slash.
+//! - Backends become weighted clusters, which can differ only in their headers and their host.
+//! - Backends that differ in more become *shares*: consecutive routes with the same match and a `runtime_fraction`. So a backend can
+//!   have any policy, and the share of a closed backend fails alone.
+
+mod actions;
+mod matches;
+mod own_filters;
+mod policies;
+mod retries;
+
+use model::{
+    Action, Backend, Cause, Closed, Fraction, HttpRoute, PathMatch, Policy, Redirect, ResourceName, Retry, Target,
+};
+use proto::envoy::config::{
+    core::v3::Metadata,
+    route::v3::{
+        Route, RouteAction, RouteConfiguration, RouteMatch, VirtualHost, route::Action as WireAction,
+        route_match::PathSpecifier,
+    },
+};
+use resources::kinds::virtual_service::DIRECT_BODY_BYTES_MAX;
+use types::names::{DEFAULT_ROUTE, DISCOVERY_METADATA, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY};
+
+use super::wire::{boolean, fields, metadata, number, string_value};
+use policies::{EncodedPolicies, fits_weighted_cluster};
+
+pub(crate) use actions::{WeightedClusters, tcp_clusters};
+pub(crate) use matches::every_path;
+
+/// The headers of metadata exchange, which identify the calling workload between proxies. They are removed so that
+/// clients cannot spoof them and applications do not see them.
+const PEER_METADATA: [&str; 2] = ["x-envoy-peer-metadata", "x-envoy-peer-metadata-id"];
+
+/// The settings of the mesh that all routes have.
+pub(crate) struct RouteDefaults {
+    /// The policy of a route without one.
+    pub(crate) retry: Retry,
+    /// Whether a rewrite of the host keeps the original in `X-Forwarded-Host`.
+    pub(crate) appends_forwarded_host: bool,
+}
+
+/// The requests of a route that one of Envoy's routes can serve.
+struct Share<'a> {
+    /// Envoy draws one random number for each request, so the fraction includes the earlier shares. `None` for the last share.
+    fraction: Option<Fraction>,
+    /// The policies of its backends that a weighted cluster does not carry.
+    policies: Vec<&'a Policy>,
+    outcome: Outcome<'a>,
+}
+
+enum Outcome<'a> {
+    /// Each backend has a destination and a weight.
+    Forward(Vec<&'a Backend>),
+    Redirect(&'a Redirect),
+    Respond(u32, Option<&'a [u8]>),
+    /// Status 503 with this body, before any policy.
+    Unavailable(&'static str),
+}
+
+/// Envoy's routes for one route of the model.
+pub(crate) fn encode(route: &HttpRoute, defaults: &RouteDefaults) -> Vec<Route> {
+    let mut encoded = Vec::new();
+    let shares = shares(&route.action);
+    for matched in &route.matches {
+        for wire in matches::encode(matched) {
+            if let (PathMatch::Connect, Action::Forward(backends)) = (&matched.path, &route.action) {
+                encoded.push(plain_route(&route.name, wire, actions::tunnel(tcp_clusters(backends))));
+                continue;
+            }
+            encoded.extend(shares.iter().map(|share| Route {
+                name: route.name_of(matched),
+                stat_prefix: matched.stat_prefix.clone(),
+                ..share.encode(route, wire.clone(), defaults)
+            }));
+        }
+    }
+    encoded
+}
+
+fn shares(action: &Action) -> Vec<Share<'_>> {
+    let outcome = match action {
+        Action::Forward(backends) if backends.iter().any(|backend| backend.weight > 0) => return split(backends),
+        Action::Forward(_) => Outcome::Respond(503, None),
+        Action::Redirect(redirect) => Outcome::Redirect(redirect),
+        Action::Respond { status, body } => Outcome::Respond(*status, body.as_deref()),
+        Action::Closed(closed) => Outcome::of_closed(closed),
+    };
+    vec![Share { fraction: None, policies: Vec::new(), outcome }]
+}
+
+/// Groups the consecutive backends that can be the weighted clusters of one route.
+fn split(backends: &[Backend]) -> Vec<Share<'_>> {
+    fn of_route(backend: &Backend) -> impl Iterator<Item = &Policy> {
+        backend.policies.iter().filter(|policy| backend.destination().is_none() || !fits_weighted_cluster(policy))
+    }
+    let weight = |group: &[&Backend]| group.iter().map(|backend| u64::from(backend.weight)).sum::<u64>();
+    let backends: Vec<_> = backends.iter().filter(|backend| backend.weight > 0).collect();
+    let groups = backends.chunk_by(|left, right| {
+        left.destination().and(right.destination()).is_some() && of_route(left).eq(of_route(right))
+    });
+    let (mut sum, total) = (0, weight(&backends));
+    let shares = groups.map(|group| {
+        sum += weight(group);
+        Share {
+            fraction: u32::try_from(sum * 1_000_000 / total).ok().filter(|_| sum < total).map(Fraction),
+            policies: of_route(group[0]).collect(),
+            outcome: match &group[0].target {
+                Target::Destination(_) => Outcome::Forward(group.to_vec()),
+                Target::Redirect(redirect) => Outcome::Redirect(redirect),
+                Target::Closed(closed) => Outcome::of_closed(closed),
+            },
+        }
+    });
+    shares.collect()
+}
+
+impl Outcome<'_> {
+    /// The body does not have the reason, because any client may read it.
+    fn of_closed(closed: &Closed) -> Self {
+        match closed.cause {
+            Cause::InvalidReference(status) => Self::Respond(status, None),
+            Cause::Unenforceable => Self::Unavailable(
+                "this route is closed, because the gateway cannot enforce one of its settings: see 'meshstore mesh analyze'",
+            ),
+            Cause::Unsupported => Self::Unavailable("this route has settings that only the built-in proxy enforces"),
+        }
+    }
+}
+
+impl Share<'_> {
+    fn encode(&self, route: &HttpRoute, matched: RouteMatch, defaults: &RouteDefaults) -> Route {
+        let is_unavailable = matches!(self.outcome, Outcome::Unavailable(_));
+        let all = self.policies.iter().copied().chain(&route.policies);
+        let policies = EncodedPolicies::new(all.filter(|policy| !is_unavailable || policies::outlasts_closing(policy)));
+        let ends_with_slash = matches!(matched.path_specifier, Some(PathSpecifier::Prefix(_)));
+        let action = match &self.outcome {
+            Outcome::Forward(backends) => actions::forward(backends, &policies, ends_with_slash, defaults),
+            Outcome::Redirect(redirect) => actions::redirect(redirect, ends_with_slash),
+            Outcome::Respond(status, body) => actions::respond(*status, *body),
+            Outcome::Unavailable(body) => actions::respond(503, Some(body.as_bytes())),
+        };
+        Route {
+            r#match: Some(RouteMatch { runtime_fraction: self.fraction.map(policies::runtime_fraction), ..matched }),
+            action: Some(action),
+            metadata: source_metadata(route).map(|own| Metadata { typed_filter_metadata: policies.metadata, ..own }),
+            typed_per_filter_config: policies.filter_config,
+            request_headers_to_add: policies.request.add,
+            request_headers_to_remove: policies.request.remove,
+            response_headers_to_add: policies.response.add,
+            response_headers_to_remove: policies.response.remove,
+            ..Route::default()
+        }
+    }
+}
+
+/// Names the resource of a route in Istio's format, which a proxy puts into its errors and metrics. Also lists the revoked hosts.
+fn source_metadata(route: &HttpRoute) -> Option<Metadata> {
+    let ResourceName { api_version, kind, namespace, name } = route.source.resource.as_deref()?;
+    let path = match *kind {
+        "VirtualService" => format!("/apis/networking.istio.io/v1alpha3/namespaces/{namespace}/virtual-service/{name}"),
+        _ => format!("/apis/{api_version}/namespaces/{namespace}/{kind}/{name}"),
+    };
+    // A host that another backend of the route may still use is not revoked.
+    let is_open = |host: &str| route.backends().iter().filter_map(Backend::destination).any(|to| to.host == host);
+    let revoked = route.closures().flat_map(|closed| &closed.revoked_hosts).map(String::as_str);
+    let revoked: Vec<_> = revoked.filter(|host| !is_open(host)).collect();
+    let mut own = Vec::from_iter(route.index.map(|index| (ROUTE_INDEX_KEY, string_value(&index.to_string()))));
+    own.extend((!revoked.is_empty()).then(|| (REVOKED_BACKENDS_KEY, string_value(&revoked.join(",")))));
+    let own = (!own.is_empty()).then(|| (DISCOVERY_METADATA, fields(own)));
+    Some(metadata([("istio", fields([("config", string_value(&path))]))].into_iter().chain(own)))
+}
+
+/// The route from a sidecar to its own workload.
+///
+/// The workload may close an idle connection or send a GOAWAY at any time. Istio's retry policy lacks `refused-stream`, so the
+/// streams that race with a GOAWAY get a 503, where a client would have retried them.
+pub(crate) fn to_workload(cluster: String) -> Route {
+    let conditions = ["refused-stream", "reset-before-request"].map(str::to_owned).into();
+    to_cluster(cluster, &Retry { conditions, avoids_tried_endpoints: false, ..Retry::default() })
+}
+
+/// The routes for the requests and the tunnels to the address of a pod, whose cluster belongs to no host.
+pub(crate) fn to_pod(cluster: String, retry: &Retry) -> Vec<Route> {
+    let tunnel = plain_route("tunnel", matches::connect(), actions::tunnel(vec![(cluster.clone(), 1)]));
+    vec![to_cluster(cluster, retry), tunnel]
+}
+
+fn to_cluster(cluster: String, retry: &Retry) -> Route {
+    let action = RouteAction {
+        cluster_specifier: Some(actions::cluster_specifier(vec![(cluster, 1)])),
+        retry_policy: retries::encode(retry),
+        ..actions::with_timeout(std::time::Duration::ZERO)
+    };
+    plain_route(DEFAULT_ROUTE, every_path(), WireAction::Route(action))
+}
+
+/// A route without metadata, header mutations and filter settings.
+pub(crate) fn plain_route(name: &str, matched: RouteMatch, action: WireAction) -> Route {
+    Route { name: name.to_owned(), r#match: Some(matched), action: Some(action), ..Route::default() }
+}
+
+/// The number of the field `virtual_hosts` of a `RouteConfiguration`.
+pub(crate) const VIRTUAL_HOSTS_FIELD: u32 = 2;
+
+/// A route table. Hosts match without the port of the request, as in Istio.
+pub(crate) fn route_table(name: String, virtual_hosts: Vec<VirtualHost>) -> RouteConfiguration {
+    RouteConfiguration {
+        name,
+        virtual_hosts,
+        ignore_port_in_host_matching: true,
+        request_headers_to_remove: PEER_METADATA.map(str::to_owned).into(),
+        max_direct_response_body_size_bytes: number(DIRECT_BODY_BYTES_MAX),
+        validate_clusters: boolean(false),
+        ..Default::default()
+    }
+}
+
+/// A route table with one route for all hosts.
+pub(crate) fn single_route(name: String, virtual_host: String, route: Route) -> RouteConfiguration {
+    let virtual_hosts = vec![VirtualHost {
+        name: virtual_host,
+        domains: vec!["*".to_owned()],
+        routes: vec![route],
+        ..Default::default()
+    }];
+    route_table(name, virtual_hosts)
+}

@@ -1,0 +1,86 @@
+//! Encodes the matches of routes.
+
+use model::{ClaimMatch, HeaderMatch, HttpMatch, PathMatch, StringMatch};
+use proto::envoy::{
+    config::route::v3::{
+        HeaderMatcher, QueryParameterMatcher, RouteMatch,
+        header_matcher::HeaderMatchSpecifier,
+        query_parameter_matcher::QueryParameterMatchSpecifier,
+        route_match::{ConnectMatcher, PathSpecifier},
+    },
+    r#type::matcher::v3::{MetadataMatcher, StringMatcher, string_matcher::MatchPattern},
+};
+
+use crate::encode::{
+    filters::jwt::claim_matcher,
+    wire::{boolean, match_header, regex, safe_regex_matcher, short_regex},
+};
+
+/// Envoy's matches, of which one must hold.
+pub(super) fn encode(matched: &HttpMatch) -> impl Iterator<Item = RouteMatch> {
+    let paths = match &matched.path {
+        PathMatch::Any => vec![PathSpecifier::Prefix("/".to_owned())],
+        PathMatch::Exact(path) => vec![PathSpecifier::Path(path.clone())],
+        PathMatch::Prefix(prefix) => vec![PathSpecifier::Prefix(prefix.clone())],
+        // gRPC lacks `path_separated_prefix`, and a rewrite needs another replacement for each of the two.
+        PathMatch::Segments(path) => vec![PathSpecifier::Path(path.clone()), PathSpecifier::Prefix(format!("{path}/"))],
+        PathMatch::Regex(text) => vec![PathSpecifier::SafeRegex(regex(text))],
+        PathMatch::Connect => vec![PathSpecifier::ConnectMatcher(ConnectMatcher::default())],
+    };
+    let pseudo = [(":scheme", &matched.scheme), (":method", &matched.method), (":authority", &matched.authority)];
+    let pseudo = pseudo.into_iter().filter_map(|(name, value)| Some(header(&HeaderMatch::new(name, value.clone()?))));
+    paths.into_iter().map(move |path| RouteMatch {
+        path_specifier: Some(path),
+        case_sensitive: boolean(false).filter(|_| matched.ignores_path_case),
+        headers: pseudo.clone().chain(matched.headers.iter().map(header)).collect(),
+        dynamic_metadata: matched.claims.iter().map(claim).collect(),
+        query_parameters: matched.query.iter().map(|(name, value)| parameter(name, value)).collect(),
+        ..RouteMatch::default()
+    })
+}
+
+/// Matches all requests except CONNECT.
+pub(crate) fn every_path() -> RouteMatch {
+    RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..RouteMatch::default() }
+}
+
+/// Matches all CONNECT requests.
+pub(super) fn connect() -> RouteMatch {
+    RouteMatch {
+        path_specifier: Some(PathSpecifier::ConnectMatcher(ConnectMatcher::default())),
+        ..RouteMatch::default()
+    }
+}
+
+fn header(HeaderMatch { name, value, is_inverted }: &HeaderMatch) -> HeaderMatcher {
+    let specifier = string(value).map_or(HeaderMatchSpecifier::PresentMatch(true), HeaderMatchSpecifier::StringMatch);
+    HeaderMatcher {
+        invert_match: *is_inverted,
+        treat_missing_header_as_empty: *is_inverted && *value != StringMatch::Present,
+        ..match_header(name, specifier)
+    }
+}
+
+fn parameter(name: &str, value: &StringMatch) -> QueryParameterMatcher {
+    use QueryParameterMatchSpecifier as Specifier;
+    let specifier = string(value).map_or(Specifier::PresentMatch(true), Specifier::StringMatch);
+    QueryParameterMatcher { name: name.to_owned(), query_parameter_match_specifier: Some(specifier) }
+}
+
+fn claim(ClaimMatch { path, value, is_inverted }: &ClaimMatch) -> MetadataMatcher {
+    let path: Vec<_> = path.iter().map(String::as_str).collect();
+    let value = string(value).unwrap_or_else(|| safe_regex_matcher(".*"));
+    MetadataMatcher { invert: *is_inverted, ..claim_matcher(&path, &value) }
+}
+
+/// `None` for a presence match.
+pub(super) fn string(matched: &StringMatch) -> Option<StringMatcher> {
+    let pattern = match matched {
+        StringMatch::Present => return None,
+        StringMatch::Exact(text) => MatchPattern::Exact(text.clone()),
+        StringMatch::Prefix(text) => MatchPattern::Prefix(text.clone()),
+        StringMatch::Regex(text) => MatchPattern::SafeRegex(regex(text)),
+        StringMatch::SmallRegex(text) => MatchPattern::SafeRegex(short_regex(text)),
+    };
+    Some(StringMatcher { ignore_case: false, match_pattern: Some(pattern) })
+}

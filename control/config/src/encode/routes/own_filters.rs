@@ -1,0 +1,68 @@
+//! Encodes the policies that Envoy's routes cannot express, as the messages of `meshstore/route.proto`.
+
+use model::{
+    AuthProtocol, ClientCertificate, ClientLimits, ExternalAuth, ForwardedHeaders, Login, SessionPersistence,
+    Subrequest,
+};
+use proto::route as wire;
+
+use crate::encode::{
+    filters::ext_authz,
+    wire::{any, rate},
+};
+
+pub(super) fn session(session: &SessionPersistence) -> wire::SessionPersistence {
+    let SessionPersistence { name, is_header, cookie_attributes, lifetime_seconds } = session.clone();
+    wire::SessionPersistence { name, is_header, cookie_attributes, lifetime_seconds }
+}
+
+pub(super) fn forwarded(headers: &ForwardedHeaders) -> wire::ForwardedHeaders {
+    wire::ForwardedHeaders {
+        port: headers.port.into(),
+        trusts_proxy: headers.trusts_proxy,
+        keeps_hops: headers.keeps_hops,
+        allows_underscores: headers.allows_underscores,
+        real_ip_header: headers.real_ip_header.clone(),
+        trusted_ranges: headers.trusted_ranges.clone(),
+    }
+}
+
+pub(super) fn certificate(check: &ClientCertificate) -> wire::ClientCertificate {
+    let ClientCertificate { is_required, is_unverified, intermediates_max, subject, error_page, forwards_certificate } =
+        check.clone();
+    wire::ClientCertificate { is_required, is_unverified, intermediates_max, subject, error_page, forwards_certificate }
+}
+
+pub(super) fn limits(limits: &ClientLimits) -> wire::ClientLimits {
+    let ClientLimits { id, rates, concurrent_requests_max, exempt_ranges, status } = limits.clone();
+    let rates = rates.into_iter().map(rate).collect();
+    wire::ClientLimits { id, rates, concurrent_requests_max, exempt_ranges, status }
+}
+
+pub(super) fn login(login: &Login) -> wire::Login {
+    let Login { issuer, client_id, client_secret, scopes, authorization_parameters, ca_bundle, .. } = login.clone();
+    wire::Login {
+        client: Some(wire::OidcClient {
+            issuer,
+            client_id,
+            client_secret,
+            scopes,
+            authorization_parameters,
+            ca_bundle,
+        }),
+        cookie_secret: login.cookie_secret.clone().into(),
+        forwards_id_token: login.forwards_id_token,
+        is_untrusted: login.is_untrusted,
+    }
+}
+
+pub(super) fn external_auth(auth: &ExternalAuth) -> wire::ExternalAuth {
+    let http = if let AuthProtocol::Http(http) = &auth.protocol { Some(http) } else { None };
+    let subrequest = |Subrequest { method, authority, target }| wire::Subrequest { method, authority, target };
+    wire::ExternalAuth {
+        ext_authz: any(&ext_authz::http_filter(auth)).value.into(),
+        sign_in_url: auth.sign_in_url.clone(),
+        copies_all_headers: http.is_some_and(|http| http.headers_to_backend.is_none()),
+        subrequest: http.and_then(|http| http.subrequest.clone()).map(subrequest),
+    }
+}

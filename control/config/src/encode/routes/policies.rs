@@ -1,0 +1,185 @@
+//! Sorts the policies of a route into the places that xDS has for them. Each kind of policy has one arm in [`EncodedPolicies::add`].
+
+use std::{collections::HashMap, time::Duration};
+
+use model::{Abort, Cors, Destination, Fault, Fraction, HeaderChanges, PathRewrite, Policy, PolicyKind, Retry};
+use proto::{
+    envoy::{
+        config::core::v3::{
+            HeaderValue, HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction,
+        },
+        extensions::filters::{
+            common::fault::v3::{FaultDelay, fault_delay::FaultDelaySecifier},
+            http::{
+                cors::v3::CorsPolicy,
+                fault::v3::{FaultAbort, HttpFault, fault_abort::ErrorType},
+            },
+        },
+        r#type::v3::{FractionalPercent, fractional_percent::DenominatorType},
+    },
+    google::protobuf::Any,
+    route::{self as wire, RouteFilters},
+};
+use xds::{OwnFilters, SessionPersistence};
+
+use super::{matches, own_filters};
+use crate::encode::{
+    filters::{CORS, FAULT},
+    wire::{any, boolean, duration},
+};
+
+/// A list of policies. The borrowed fields are for the action, which encodes them only if it forwards.
+#[derive(Default)]
+pub(super) struct EncodedPolicies<'a> {
+    pub(super) request: HeaderMutations,
+    pub(super) response: HeaderMutations,
+    /// The route's `typed_per_filter_config`.
+    pub(super) filter_config: HashMap<String, Any>,
+    /// The route's `typed_filter_metadata`, which Envoy ignores.
+    pub(super) metadata: HashMap<String, Any>,
+    pub(super) timeout: Duration,
+    pub(super) idle_timeout: Option<Duration>,
+    pub(super) host: Option<&'a String>,
+    pub(super) path: Option<&'a PathRewrite>,
+    pub(super) retry: Option<&'a Retry>,
+    pub(super) mirrors: Vec<(&'a Destination, Fraction)>,
+}
+
+#[derive(Default)]
+pub(super) struct HeaderMutations {
+    pub(super) add: Vec<HeaderValueOption>,
+    pub(super) remove: Vec<String>,
+}
+
+/// Whether one of Envoy's weighted clusters can have the policy for itself.
+pub(super) fn fits_weighted_cluster(policy: &Policy) -> bool {
+    matches!(*policy.kind, PolicyKind::RequestHeaders(_) | PolicyKind::ResponseHeaders(_) | PolicyKind::HostRewrite(_))
+}
+
+/// Whether a route keeps the policy while another of its policies cannot be enforced.
+pub(super) fn outlasts_closing(policy: &Policy) -> bool {
+    matches!(*policy.kind, PolicyKind::DefaultResponseHeader(..))
+}
+
+impl<'a> EncodedPolicies<'a> {
+    pub(super) fn new(policies: impl Iterator<Item = &'a Policy>) -> Self {
+        let (mut encoded, mut own) = (Self::default(), RouteFilters::default());
+        for policy in policies {
+            encoded.add(&policy.kind, &mut own);
+        }
+        if own != RouteFilters::default() {
+            encoded.configure(OwnFilters::NAME, any(&own));
+        }
+        encoded
+    }
+
+    /// `own` collects the filters that only the built-in proxy has.
+    fn add(&mut self, policy: &'a PolicyKind, own: &mut RouteFilters) {
+        match policy {
+            PolicyKind::RequestHeaders(changes) => {
+                self.request.extend(changes);
+                self.host = self.host.or(changes.set.iter().find(|(name, _)| is_host(name)).map(|(_, host)| host));
+            }
+            PolicyKind::ResponseHeaders(changes) => self.response.extend(changes),
+            PolicyKind::DefaultResponseHeader(name, value) => self.response.add_default(name, value),
+            PolicyKind::HostRewrite(host) => self.host = Some(host),
+            PolicyKind::PathRewrite(path) => self.path = Some(path),
+            PolicyKind::Timeout(timeout) => self.timeout = *timeout,
+            PolicyKind::IdleTimeout(timeout) => self.idle_timeout = Some(*timeout),
+            PolicyKind::Retry(retry) => self.retry = Some(retry),
+            PolicyKind::Mirror(_, Fraction(0)) => {}
+            PolicyKind::Mirror(destination, fraction) => self.mirrors.push((destination, *fraction)),
+            PolicyKind::Fault(settings) => self.configure(FAULT, fault(settings)),
+            PolicyKind::Cors(settings) if settings.sends_wildcard => own.cors = cors(settings).value.into(),
+            PolicyKind::Cors(settings) => self.configure(CORS, cors(settings)),
+            PolicyKind::SessionPersistence(session) => {
+                self.metadata.insert(SessionPersistence::NAME.to_owned(), any(&own_filters::session(session)));
+            }
+            PolicyKind::KeepPathSpelling => own.keeps_path_spelling = true,
+            PolicyKind::LocationRewrite { from, to } => {
+                own.location_rewrite = Some(wire::LocationRewrite { from: from.clone(), to: to.clone() });
+            }
+            PolicyKind::ForwardedHeaders(headers) => own.forwarded_headers = Some(own_filters::forwarded(headers)),
+            PolicyKind::ClientCertificate(check) => own.client_certificate = Some(own_filters::certificate(check)),
+            PolicyKind::SourceRanges(list) => {
+                own.source_ranges.push(wire::SourceRanges { ranges: list.ranges.clone(), denies: list.denies });
+            }
+            PolicyKind::BodyLimit(limit) => own.body_bytes_max = limit.bytes().unwrap_or_default(),
+            PolicyKind::ClientLimits(limits) => own.client_limits = Some(own_filters::limits(limits)),
+            PolicyKind::BasicAuth(auth) => {
+                own.basic_auth = Some(wire::BasicAuth { realm: auth.realm.clone(), htpasswd: auth.htpasswd.clone() });
+            }
+            PolicyKind::Login(login) => own.login = Some(own_filters::login(login)),
+            PolicyKind::ExternalAuth(auth) => own.external_auth.push(own_filters::external_auth(auth)),
+        }
+    }
+
+    fn configure(&mut self, filter: &str, config: Any) {
+        self.filter_config.insert(filter.to_owned(), config);
+    }
+}
+
+impl HeaderMutations {
+    fn extend(&mut self, HeaderChanges { set, add, remove }: &HeaderChanges) {
+        for (name, value) in set.iter().filter(|(name, _)| !is_host(name)) {
+            self.push(name, value, HeaderAppendAction::OverwriteIfExistsOrAdd);
+        }
+        for (name, value) in add {
+            self.push(name, value, HeaderAppendAction::AppendIfExistsOrAdd);
+        }
+        self.remove.extend_from_slice(remove);
+    }
+
+    fn add_default(&mut self, name: &str, value: &str) {
+        if !self.remove.iter().any(|removed| removed == name) {
+            self.push(name, value, HeaderAppendAction::AddIfAbsent);
+        }
+    }
+
+    fn push(&mut self, name: &str, value: &str, action: HeaderAppendAction) {
+        let header = Some(HeaderValue { key: name.to_owned(), value: value.to_owned(), ..HeaderValue::default() });
+        self.add.push(HeaderValueOption { header, append_action: action.into(), ..HeaderValueOption::default() });
+    }
+}
+
+/// Envoy rejects a mutation of the host. It has a rewrite instead.
+fn is_host(name: &str) -> bool {
+    name.eq_ignore_ascii_case("host") || name.eq_ignore_ascii_case(":authority")
+}
+
+fn cors(cors: &Cors) -> Any {
+    any(&CorsPolicy {
+        allow_origin_string_match: cors.origins.iter().filter_map(matches::string).collect(),
+        allow_methods: cors.methods.join(","),
+        allow_headers: cors.headers.join(","),
+        expose_headers: cors.exposed_headers.join(","),
+        max_age: cors.max_age.map(|age| age.as_secs().to_string()).unwrap_or_default(),
+        allow_credentials: cors.allows_credentials.and_then(boolean),
+        forward_not_matching_preflights: boolean(cors.forwards_unmatched_preflights),
+        ..CorsPolicy::default()
+    })
+}
+
+fn fault(fault: &Fault) -> Any {
+    let delay = fault.delay.map(|(delay, fraction)| FaultDelay {
+        percentage: Some(percentage(fraction)),
+        fault_delay_secifier: Some(FaultDelaySecifier::FixedDelay(duration(delay))),
+    });
+    let abort = fault.abort.map(|(abort, fraction)| FaultAbort {
+        percentage: Some(percentage(fraction)),
+        error_type: Some(match abort {
+            Abort::Http(status) => ErrorType::HttpStatus(status),
+            Abort::Grpc(status) => ErrorType::GrpcStatus(status),
+        }),
+        ..FaultAbort::default()
+    });
+    any(&HttpFault { delay, abort, ..HttpFault::default() })
+}
+
+fn percentage(Fraction(numerator): Fraction) -> FractionalPercent {
+    FractionalPercent { numerator, denominator: DenominatorType::Million.into() }
+}
+
+pub(super) fn runtime_fraction(fraction: Fraction) -> RuntimeFractionalPercent {
+    RuntimeFractionalPercent { default_value: Some(percentage(fraction)), ..RuntimeFractionalPercent::default() }
+}

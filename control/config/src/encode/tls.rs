@@ -1,0 +1,331 @@
+//! Mutual TLS between workloads, for both sides of a connection.
+//!
+//! - A client checks the SPIFFE ID of the server, not its host name. A server accepts every workload of the trust domain.
+//! - Certificates are the proxy's own secrets `default` and `ROOTCA`. They are never in the store.
+
+mod server;
+
+use proto::envoy::{
+    config::{
+        cluster::v3::Cluster,
+        core::v3::{
+            ApiVersion, ConfigSource, DataSource, PathConfigSource, TransportSocket, TypedExtensionConfig,
+            WatchedDirectory, config_source::ConfigSourceSpecifier, data_source, transport_socket,
+        },
+        listener::v3::Listener,
+    },
+    extensions::transport_sockets::{
+        raw_buffer::v3::RawBuffer,
+        tls::v3::{
+            CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret,
+            SpiffeCertValidatorConfig, SubjectAltNameMatcher, TlsCertificate, TlsParameters, UpstreamTlsContext,
+            common_tls_context::{CombinedCertificateValidationContext, ValidationContextType},
+            secret, spiffe_cert_validator_config,
+            subject_alt_name_matcher::SanType,
+            tls_parameters::TlsProtocol,
+        },
+    },
+    r#type::matcher::v3::StringMatcher,
+};
+use resources::{
+    Protocol,
+    kinds::{
+        destination_rule::{ClientTlsMode, ClientTlsSettings},
+        secret::{Certificate, Secret as StoredSecret},
+    },
+};
+use types::names::ROOTS_SECRET;
+
+use super::{
+    resource::EncodedResource,
+    wire::{any, edit, exact_matcher, from_ads, inline, number, prefix_matcher, transport_socket},
+};
+use crate::mesh::Peer;
+
+pub(crate) use server::{downstream, edge, istio_mutual};
+
+/// The secret with the proxy's certificate and key.
+pub(crate) const CERTIFICATE: &str = "default";
+/// The system trust store on most Linux distributions. Our proxy maps this path to its host's store, wherever that is.
+const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// The servers that a client accepts.
+#[derive(Clone, Debug)]
+pub(crate) enum SanPolicy {
+    /// Servers with one of these SPIFFE IDs.
+    OneOf(Vec<String>),
+    /// Servers whose SPIFFE ID has one of these prefixes.
+    Prefixes(Vec<String>),
+}
+
+/// The upstream TLS context.
+pub(crate) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protocol) -> TransportSocket {
+    // The names of a subset and its host can add up to more, and Envoy would reject the cluster.
+    let mut sni = server_name;
+    sni.truncate(sni.floor_char_boundary(types::names::SNI_BYTES_MAX));
+    let names = match accept {
+        SanPolicy::OneOf(uris) => uris.iter().map(|uri| san(exact_matcher(uri))).collect(),
+        SanPolicy::Prefixes(prefixes) => prefixes.iter().map(|prefix| san(prefix_matcher(prefix))).collect(),
+    };
+    let common_tls_context = Some(common(names, client_alpn(protocol)));
+    transport_socket(
+        "envoy.transport_sockets.tls",
+        // Envoy does not verify the certificate of a resumed session again.
+        &UpstreamTlsContext { common_tls_context, sni, max_session_keys: number(0), ..Default::default() },
+    )
+}
+
+/// The credentials that a client takes from a `Secret` instead of from files.
+#[derive(Default)]
+pub(crate) struct Credential {
+    /// PEM.
+    pub(crate) ca_certificates: Option<Vec<u8>>,
+    pub(crate) crls: Option<Vec<u8>>,
+    /// The name of the secret with the client certificate.
+    pub(crate) certificate: Option<String>,
+}
+
+/// TLS origination to `host`, which is outside the mesh.
+pub(crate) fn origination(
+    settings: &ClientTlsSettings,
+    credential: Credential,
+    host: &str,
+    protocol: Protocol,
+) -> TransportSocket {
+    // A wildcard certificate is valid for this name.
+    let concrete = |name: &str| name.replacen('*', "any", 1);
+    let host = concrete(host);
+    let mut names = settings.subject_alt_names.clone();
+    // Istio accepts any name if there is an `sni`.
+    if names.is_empty() {
+        names.push(host.clone());
+        names.extend(Some(settings.sni.clone()).filter(|sni| !sni.is_empty() && *sni != host));
+    }
+    let typed = |name: String| {
+        if name.contains("://") {
+            san(exact_matcher(name))
+        } else {
+            SubjectAltNameMatcher {
+                san_type: SanType::Dns.into(),
+                ..san(exact_matcher(concrete(&name.to_ascii_lowercase())))
+            }
+        }
+    };
+    let roots = Some(&settings.ca_certificates).filter(|file| !file.is_empty()).map_or(SYSTEM_ROOTS, String::as_str);
+    let crl = if settings.ca_crl.is_empty() { credential.crls.and_then(inline) } else { file_source(&settings.ca_crl) };
+    let from_secret = |name: &String| by_ads(certificate_name(name));
+    let validation = CertificateValidationContext {
+        trusted_ca: credential.ca_certificates.map_or_else(|| file_source(roots), inline),
+        only_verify_leaf_cert_crl: crl.is_some(),
+        crl,
+        match_typed_subject_alt_names: names.into_iter().map(typed).collect(),
+        ..Default::default()
+    };
+    let certificate = TlsCertificate {
+        certificate_chain: file_source(&settings.client_certificate),
+        private_key: file_source(&settings.private_key),
+        ..Default::default()
+    };
+    let has_files = settings.mode == ClientTlsMode::Mutual && !settings.private_key.is_empty();
+    let common = CommonTlsContext {
+        tls_params: Some(versions()),
+        tls_certificates: has_files.then_some(certificate).into_iter().collect(),
+        tls_certificate_sds_secret_configs: credential.certificate.iter().map(from_secret).collect(),
+        alpn_protocols: client_alpn(protocol),
+        validation_context_type: (!settings.insecure_skip_verify)
+            .then_some(ValidationContextType::ValidationContext(validation)),
+        ..Default::default()
+    };
+    let sni = if settings.sni.is_empty() { host } else { settings.sni.clone() };
+    let context = UpstreamTlsContext { common_tls_context: Some(common), sni, ..Default::default() };
+    transport_socket("envoy.transport_sockets.tls", &context)
+}
+
+fn client_alpn(protocol: Protocol) -> Vec<String> {
+    let alpn: &[&str] = match protocol {
+        Protocol::Http2 | Protocol::Grpc | Protocol::GrpcWeb => &["h2"],
+        Protocol::Http | Protocol::Unknown => &["http/1.1"],
+        Protocol::Tcp => &[],
+    };
+    alpn.iter().map(|&protocol| protocol.to_owned()).collect()
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
+fn file_source(path: &str) -> Option<DataSource> {
+    Some(DataSource { specifier: Some(data_source::Specifier::Filename(path.to_owned())), ..Default::default() })
+}
+
+/// The SDS name of a `Secret`'s certificate. Source: Istio.
+fn certificate_name(secret: &str) -> String {
+    format!("kubernetes://{secret}")
+}
+
+fn ca_secret_name(secret: &str) -> String {
+    format!("kubernetes://{secret}-cacert")
+}
+
+/// The certificate and private key of a `Secret`, both PEM. `None` if it lacks them.
+pub(crate) fn certificate_secret(name: &str, secret: &StoredSecret) -> Option<Secret> {
+    let Certificate { chain, key, .. } = secret.certificate()?;
+    let certificate =
+        TlsCertificate { certificate_chain: inline(chain), private_key: inline(key), ..Default::default() };
+    Some(Secret { name: certificate_name(name), r#type: Some(secret::Type::TlsCertificate(certificate)) })
+}
+
+/// The roots of the mesh and the CRLs of its CAs, PEM.
+pub fn roots_secret(roots: &str, crls: &str) -> Secret {
+    let has_crls = !crls.is_empty();
+    let context = CertificateValidationContext {
+        trusted_ca: inline(roots.into()),
+        crl: has_crls.then(|| inline(crls.into())).flatten(),
+        // Otherwise Envoy also needs a CRL of each root, whose key is on one member only or offline.
+        only_verify_leaf_cert_crl: has_crls,
+        ..Default::default()
+    };
+    Secret { name: ROOTS_SECRET.to_owned(), r#type: Some(secret::Type::ValidationContext(context)) }
+}
+
+/// The trust bundle and CRLs of a federated cluster. The secret is named after its trust domain, as in SPIRE.
+pub(crate) fn peer_bundle_secret(peer: &Peer) -> Secret {
+    let (roots, crls) = peer.trust_bundle();
+    Secret { name: peer_bundle_name(peer), ..roots_secret(roots, crls) }
+}
+
+/// The CAs outside the mesh, as a configuration of Envoy's SPIFFE certificate validator. `None` without any.
+pub(crate) fn external_cas_secret(bundles: &[::tls::TrustBundle]) -> Option<Secret> {
+    let trust_domains = bundles.iter().map(|bundle| spiffe_cert_validator_config::TrustDomain {
+        name: bundle.trust_domain().to_string(),
+        trust_bundle: inline(bundle.to_pem().into()),
+        ..Default::default()
+    });
+    let config = SpiffeCertValidatorConfig { trust_domains: trust_domains.collect(), ..Default::default() };
+    let validator =
+        TypedExtensionConfig { name: "envoy.tls.cert_validator.spiffe".to_owned(), typed_config: Some(any(&config)) };
+    let context = CertificateValidationContext { custom_validator_config: Some(validator), ..Default::default() };
+    let name = xds::EXTERNAL_CAS_SECRET.to_owned();
+    (!bundles.is_empty()).then_some(Secret { name, r#type: Some(secret::Type::ValidationContext(context)) })
+}
+
+fn peer_bundle_name(peer: &Peer) -> String {
+    format!("spiffe://{}", peer.trust_domain())
+}
+
+/// The same settings of a client or a server, with the trust bundle of `peer` instead of our own.
+pub(crate) fn with_bundle_of(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
+    edit_common(&mut socket, |common| {
+        if let Some(ValidationContextType::CombinedValidationContext(combined)) = &mut common.validation_context_type {
+            combined.validation_context_sds_secret_config = Some(by_ads(peer_bundle_name(peer)));
+        }
+    });
+    socket
+}
+
+/// A downstream mesh TLS context, for the clients of `peer` instead of our own.
+pub(crate) fn downstream_for(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
+    let names = vec![san(prefix_matcher(format!("spiffe://{}/", peer.trust_domain())))];
+    edit_common(&mut socket, |own| *own = common(names.clone(), own.alpn_protocols.clone()));
+    with_bundle_of(peer, socket)
+}
+
+/// The CA certificates that verify clients, and their CRLs, PEM.
+pub(crate) fn ca_secret(secret: &str, ca_certificates: Vec<u8>, crls: Option<Vec<u8>>) -> Secret {
+    let context = CertificateValidationContext {
+        trusted_ca: inline(ca_certificates),
+        crl: crls.and_then(inline),
+        ..Default::default()
+    };
+    Secret { name: ca_secret_name(secret), r#type: Some(secret::Type::ValidationContext(context)) }
+}
+
+/// No TLS.
+pub(crate) fn plain() -> TransportSocket {
+    transport_socket("envoy.transport_sockets.raw_buffer", &RawBuffer {})
+}
+
+fn common(names: Vec<SubjectAltNameMatcher>, alpn_protocols: Vec<String>) -> CommonTlsContext {
+    let validation = CertificateValidationContext { match_typed_subject_alt_names: names, ..Default::default() };
+    let combined = CombinedCertificateValidationContext {
+        default_validation_context: Some(validation),
+        validation_context_sds_secret_config: Some(static_secret(ROOTS_SECRET)),
+        ..Default::default()
+    };
+    CommonTlsContext {
+        tls_params: Some(versions()),
+        tls_certificate_sds_secret_configs: vec![static_secret(CERTIFICATE)],
+        alpn_protocols,
+        validation_context_type: Some(ValidationContextType::CombinedValidationContext(combined)),
+        ..Default::default()
+    }
+}
+
+/// As a client, Envoy uses at most TLS 1.2 by default.
+fn versions() -> TlsParameters {
+    TlsParameters {
+        tls_minimum_protocol_version: TlsProtocol::TlSv12.into(),
+        tls_maximum_protocol_version: TlsProtocol::TlSv13.into(),
+        ..Default::default()
+    }
+}
+
+/// The same resource for an Envoy that reads its secrets from files in `directory`. It watches the directory for rotations.
+pub fn with_secrets_from(directory: &str, resource: &EncodedResource) -> EncodedResource {
+    let mut body = resource.body.clone();
+    edit(&mut body, |cluster: &mut Cluster| {
+        let by_match = cluster.transport_socket_matches.iter_mut().map(|one| &mut one.transport_socket);
+        by_match.chain([&mut cluster.transport_socket]).flatten().for_each(|socket| set_source(socket, directory));
+    });
+    edit(&mut body, |listener: &mut Listener| {
+        let chains = listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain);
+        chains.filter_map(|chain| chain.transport_socket.as_mut()).for_each(|socket| set_source(socket, directory));
+    });
+    EncodedResource { name: resource.name.clone(), version: resource.version, body }
+}
+
+fn set_source(socket: &mut TransportSocket, directory: &str) {
+    edit_common(socket, |common| {
+        let roots = match &mut common.validation_context_type {
+            Some(ValidationContextType::CombinedValidationContext(combined)) => {
+                combined.validation_context_sds_secret_config.as_mut()
+            }
+            _ => None,
+        };
+        let all = common.tls_certificate_sds_secret_configs.iter_mut().chain(roots);
+        // Those with a source come from the control plane.
+        for secret in all.filter(|secret| secret.sds_config.is_none()) {
+            secret.sds_config = Some(file(directory, &secret.name));
+        }
+    });
+}
+
+fn edit_common(socket: &mut TransportSocket, set: impl Fn(&mut CommonTlsContext)) {
+    let Some(transport_socket::ConfigType::TypedConfig(context)) = &mut socket.config_type else { return };
+    edit(context, |context: &mut UpstreamTlsContext| context.common_tls_context.iter_mut().for_each(&set));
+    edit(context, |context: &mut DownstreamTlsContext| context.common_tls_context.iter_mut().for_each(&set));
+}
+
+/// The file `DIRECTORY/NAME.json`.
+fn file(directory: &str, name: &str) -> ConfigSource {
+    let source = PathConfigSource {
+        path: format!("{directory}/{name}.json"),
+        watched_directory: Some(WatchedDirectory { path: directory.to_owned(), ..Default::default() }),
+        ..Default::default()
+    };
+    ConfigSource {
+        resource_api_version: ApiVersion::V3.into(),
+        config_source_specifier: Some(ConfigSourceSpecifier::PathConfigSource(source)),
+        ..Default::default()
+    }
+}
+
+/// Without a source, a secret is part of the proxy's bootstrap configuration.
+fn static_secret(name: &str) -> SdsSecretConfig {
+    SdsSecretConfig { name: name.to_owned(), sds_config: None }
+}
+
+fn by_ads(name: String) -> SdsSecretConfig {
+    SdsSecretConfig { name, sds_config: Some(from_ads()) }
+}
+
+fn san(matcher: StringMatcher) -> SubjectAltNameMatcher {
+    SubjectAltNameMatcher { san_type: SanType::Uri.into(), matcher: Some(matcher), ..Default::default() }
+}

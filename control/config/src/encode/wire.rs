@@ -1,0 +1,150 @@
+//! Short constructors for messages of Envoy and protobuf.
+
+mod canonical;
+
+use std::{collections::HashMap, net::IpAddr, time::Duration};
+
+use prost::Name;
+use proto::{
+    envoy::{
+        config::{
+            core::v3::{
+                Address, AggregatedConfigSource, ApiVersion, ConfigSource, DataSource, Metadata, SocketAddress,
+                TransportSocket, address, config_source, data_source, socket_address, transport_socket,
+            },
+            listener::v3::{ListenerFilter, listener_filter},
+            route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
+        },
+        r#type::matcher::v3::{RegexMatcher, StringMatcher, regex_matcher, string_matcher},
+    },
+    google::protobuf::{self as pb, Any, BoolValue, ListValue, Struct, UInt32Value, Value, value},
+};
+use types::rate::Rate;
+
+use canonical::canonical;
+
+/// Packs a message into an `Any`. Equal messages give equal bytes.
+pub fn any<M: Name>(message: &M) -> Any {
+    Any { type_url: M::type_url(), value: canonical(&M::full_name(), &message.encode_to_vec()) }
+}
+
+/// Changes the packed message, if it is of this type.
+pub(crate) fn edit<M: Name + Default>(packed: &mut Any, change: impl FnOnce(&mut M)) {
+    if packed.type_url == M::type_url()
+        && let Ok(mut message) = M::decode(&packed.value[..])
+    {
+        change(&mut message);
+        *packed = any(&message);
+    }
+}
+
+#[expect(clippy::cast_possible_wrap, reason = "durations are validated to be at most a day")]
+pub(crate) fn duration(value: Duration) -> pb::Duration {
+    pb::Duration { seconds: value.as_secs() as i64, nanos: value.subsec_nanos() as i32 }
+}
+
+/// A protobuf wrapper value.
+pub fn number(value: u32) -> Option<UInt32Value> {
+    Some(UInt32Value { value })
+}
+
+/// A protobuf wrapper value.
+#[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
+pub(crate) fn boolean(value: bool) -> Option<BoolValue> {
+    Some(BoolValue { value })
+}
+
+/// The config source for the same ADS stream.
+pub fn from_ads() -> ConfigSource {
+    ConfigSource {
+        resource_api_version: ApiVersion::V3.into(),
+        config_source_specifier: Some(config_source::ConfigSourceSpecifier::Ads(AggregatedConfigSource {})),
+        ..Default::default()
+    }
+}
+
+pub(crate) fn socket(host: impl Into<String>, port: u16) -> Address {
+    let port_specifier = Some(socket_address::PortSpecifier::PortValue(port.into()));
+    let socket = SocketAddress { address: host.into(), port_specifier, ..Default::default() };
+    Address { address: Some(address::Address::SocketAddress(socket)) }
+}
+
+/// A socket address.
+pub fn ip_socket(ip: IpAddr, port: u16) -> Address {
+    socket(ip.to_string(), port)
+}
+
+/// A transport socket with its configuration.
+pub fn transport_socket<M: Name>(name: &str, config: &M) -> TransportSocket {
+    let config_type = Some(transport_socket::ConfigType::TypedConfig(any(config)));
+    TransportSocket { name: name.to_owned(), config_type }
+}
+
+/// Filter metadata, by namespace.
+pub fn metadata(entries: impl IntoIterator<Item = (&'static str, Struct)>) -> Metadata {
+    let filter_metadata = entries.into_iter().map(|(name, fields)| (name.to_owned(), fields)).collect();
+    Metadata { filter_metadata, typed_filter_metadata: HashMap::new() }
+}
+
+pub(crate) fn fields(entries: impl IntoIterator<Item = (&'static str, Value)>) -> Struct {
+    Struct { fields: entries.into_iter().map(|(name, value)| (name.to_owned(), value)).collect() }
+}
+
+/// A string value.
+pub fn string_value(text: &str) -> Value {
+    Value { kind: Some(value::Kind::StringValue(text.to_owned())) }
+}
+
+pub(crate) fn list(values: Vec<Value>) -> Value {
+    Value { kind: Some(value::Kind::ListValue(ListValue { values })) }
+}
+
+pub(crate) fn structure(fields: Struct) -> Value {
+    Value { kind: Some(value::Kind::StructValue(fields)) }
+}
+
+/// Matches exactly this string.
+pub(crate) fn exact_matcher(text: impl Into<String>) -> StringMatcher {
+    StringMatcher { ignore_case: false, match_pattern: Some(string_matcher::MatchPattern::Exact(text.into())) }
+}
+
+pub(crate) fn prefix_matcher(text: impl Into<String>) -> StringMatcher {
+    StringMatcher { ignore_case: false, match_pattern: Some(string_matcher::MatchPattern::Prefix(text.into())) }
+}
+
+/// Matches the whole string with an RE2 expression.
+#[expect(deprecated, reason = "without it, an Envoy that Istio did not start rejects most expressions as too large")]
+pub(crate) fn regex(regex: &str) -> RegexMatcher {
+    let any_size = regex_matcher::GoogleRe2 { max_program_size: number(u32::MAX) };
+    RegexMatcher { engine_type: Some(regex_matcher::EngineType::GoogleRe2(any_size)), ..short_regex(regex) }
+}
+
+/// A short RE2 expression, which is within every Envoy's program size limit.
+pub(crate) fn short_regex(regex: &str) -> RegexMatcher {
+    RegexMatcher { regex: regex.to_owned(), ..Default::default() }
+}
+
+/// Matches a whole string with an RE2 expression.
+pub fn safe_regex_matcher(expression: &str) -> StringMatcher {
+    let pattern = string_matcher::MatchPattern::SafeRegex(regex(expression));
+    StringMatcher { ignore_case: false, match_pattern: Some(pattern) }
+}
+
+pub(crate) fn match_header(name: &str, specifier: HeaderMatchSpecifier) -> HeaderMatcher {
+    HeaderMatcher { name: name.to_owned(), header_match_specifier: Some(specifier), ..Default::default() }
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "every field that takes it is optional")]
+pub(crate) fn inline(content: Vec<u8>) -> Option<DataSource> {
+    Some(DataSource { specifier: Some(data_source::Specifier::InlineBytes(content)), ..Default::default() })
+}
+
+/// The token bucket of a `RateLimit`, of an `ApiProduct` or its client, or of an Ingress.
+pub(crate) fn rate(rate: Rate) -> proto::ratelimit::Rate {
+    proto::ratelimit::Rate { requests: rate.requests(), per: rate.period_name(), burst: rate.burst() }
+}
+
+pub(crate) fn listener_filter(name: &str, config: Any) -> ListenerFilter {
+    let config_type = Some(listener_filter::ConfigType::TypedConfig(config));
+    ListenerFilter { name: name.to_owned(), config_type, ..Default::default() }
+}
