@@ -29,7 +29,7 @@ use crate::{
     apply::{self, Openraft},
     fatal::Fatal,
     log::LogClosed,
-    member::startup::{MemberComponents, openraft_config, prepare, stop_on_fatal, stopped},
+    member::startup::{MemberComponents, openraft_config, prepare, start_openraft, stop_on_fatal, stopped},
     member_state::{MemberState, watch_leadership},
     membership::MemberSet,
     membership_change::{Change, MembershipChanges},
@@ -119,8 +119,8 @@ impl<M: StateMachine> Raft<M> {
         let (components, store) = prepare(config, log, machine, dialer, fatal.clone()).await?;
         let network = Network::new(Arc::clone(&components.peers), components.apply_handle.clone(), store.purged());
         let member = components.config.member;
-        let openraft = Openraft::new(member.0, openraft_config, network, store, components.apply_handle.clone()).await;
-        let openraft = openraft.map_err(|error| fatal.get().unwrap_or_else(|| stopped(&error)))?;
+        let openraft = start_openraft(member, openraft_config, network, store, components.apply_handle.clone()).await;
+        let openraft = openraft.map_err(|error| fatal.get().unwrap_or(error))?;
         let initial_voters = components.config.initial_voters()?;
         let raft = Self::run(components, openraft);
         if let Err(error) = raft.bootstrap_or_join(initial_voters).await {

@@ -3,17 +3,18 @@
 use std::{sync::Arc, time::Duration};
 
 use engine::Engine;
+use futures_util::future::BoxFuture;
 use openraft::{SnapshotPolicy, StepDownPolicy};
 use tokio_util::sync::CancellationToken;
 use types::DurationHistogram;
 
 use crate::{
-    Config, Dialer, RaftError, StateMachine,
+    Config, Dialer, MemberId, RaftError, StateMachine,
     apply::{self, ApplyHandle, Openraft},
     codec::AppliedState,
     fatal::Fatal,
     log::{self, DiskStall, LastVote, LogClosed, LogStore, RecoveredLog},
-    peer::{KnownPeers, Peers},
+    peer::{KnownPeers, Network, Peers},
     pending_proposals::PendingProposals,
     release::{Releases, check_not_too_old},
     threads::Threads,
@@ -109,6 +110,22 @@ pub(super) async fn stop_on_fatal(openraft: Openraft, fatal: Fatal, stop: Cancel
         drop(openraft.shutdown().await);
         stop.cancel();
     }
+}
+
+/// Starts openraft's tasks.
+///
+/// The future is boxed, so that openraft's generic code is compiled once in this crate, and not in each crate that starts a member.
+#[inline(never)]
+pub(super) fn start_openraft(
+    member: MemberId,
+    config: Arc<openraft::Config>,
+    network: Network,
+    store: LogStore,
+    apply: ApplyHandle,
+) -> BoxFuture<'static, Result<Openraft, RaftError>> {
+    Box::pin(
+        async move { Openraft::new(member.0, config, network, store, apply).await.map_err(|error| stopped(&error)) },
+    )
 }
 
 pub(super) fn openraft_config(config: &Config) -> Result<Arc<openraft::Config>, RaftError> {
