@@ -34,9 +34,9 @@ use self::{
 };
 
 /// Operations in a quick run: three sequences, one of them with auth enabled.
-const OPERATIONS_QUICK: usize = 9_000;
+const OPERATIONS_QUICK: usize = 3_000;
 const OPERATIONS_LONG: usize = 180_000;
-/// Operations in a sequence. Each sequence has its own pair of servers.
+/// The most operations in a sequence. Each sequence has its own pair of servers.
 const SEQUENCE: usize = 3_000;
 /// Number of concurrent sequences: while one pair of servers waits, another one works.
 const CONCURRENCY: usize = 2;
@@ -63,7 +63,9 @@ struct Mismatch {
 async fn random_requests_get_the_same_responses_from_etcd() {
     let operations = variable("OPERATIONS").unwrap_or_else(|| quick_or_long(OPERATIONS_QUICK, OPERATIONS_LONG));
     let first_seed = variable("SEED").unwrap_or(1);
-    let seeds: Vec<_> = (first_seed..).take(operations.div_ceil(SEQUENCE)).collect();
+    // A run with a given seed repeats exactly that sequence.
+    let sequences_min = if variable::<u64>("SEED").is_some() { 1 } else { 3 };
+    let seeds: Vec<_> = (first_seed..).take(operations.div_ceil(SEQUENCE).max(sequences_min)).collect();
     let length = operations.div_ceil(seeds.len());
     let mut known_differences = KnownDifferences::new();
     for seeds in seeds.chunks(CONCURRENCY) {

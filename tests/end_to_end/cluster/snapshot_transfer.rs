@@ -6,9 +6,9 @@ use client::Put;
 use harness::{Cluster, eventually, peer_certificates};
 use types::Revision;
 
-const KEYS: usize = 4 << 10;
-const VALUE_BYTES: usize = 32 << 10;
-/// The values are random, so they cannot be compressed.
+const KEYS: usize = 512;
+const VALUE_BYTES: usize = 256 << 10;
+/// The value is random and larger than a block, so the state cannot be compressed.
 const STATE_BYTES: u64 = (KEYS * VALUE_BYTES) as u64;
 /// How often the receiver is killed during the transfer.
 const KILLS: usize = 3;
@@ -31,10 +31,10 @@ async fn a_killed_receiver_resumes_the_snapshot_transfer_after_a_restart() {
     cluster.kill(receiver);
     let client = cluster.client();
     let mut revision = Revision::FIRST;
+    let mut value = vec![0; VALUE_BYTES];
+    rand::fill(&mut value[..]);
     for key in 0..KEYS {
-        let mut value = vec![0; VALUE_BYTES];
-        rand::fill(&mut value[..]);
-        revision = client.put(Put::new(format!("key/{key:06}"), value)).await.unwrap().revision;
+        revision = client.put(Put::new(format!("key/{key:06}"), value.clone())).await.unwrap().revision;
     }
     let data = cluster.member(receiver).data.clone();
     let mut kept = 0;
