@@ -11,7 +11,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use model::HttpRoute;
 use resources::{
     Kind, Resource, Spec, StoredResource, covers,
     kinds::{
@@ -19,15 +18,13 @@ use resources::{
         destination_rule::{ConsistentHash, DestinationRule},
         gateway_api::Route,
         request_authentication::JwtRule,
+        virtual_service::VirtualService,
     },
 };
 use serde_json::Value;
 use types::ClusterDomain;
 
-use crate::{
-    mesh::{Mesh, Snapshot},
-    translate::Translator,
-};
+use crate::mesh::{Mesh, Snapshot, gateway_api::Resolver};
 use copies::{RouteCopies, per_virtual_host};
 use routes::RouteSize;
 
@@ -223,17 +220,14 @@ impl Usage {
     fn add_routes(&mut self, namespace: &str, mesh: &Mesh) {
         let resources = resources_of(&mesh.snapshot);
         let (hosts, copies) = (Hosts::new(&resources, &mesh.snapshot.domain), RouteCopies::new(&resources));
-        let translator = Translator::new(mesh);
-        for stored in mesh.snapshot.iter().filter(|stored| has_routes_of(stored, namespace)) {
+        for stored in mesh.snapshot.iter() {
             let Some(bytes_left) = (2 * BYTES_MAX).checked_sub(self.bytes) else { return };
             let is_own = stored.id().namespace == namespace;
-            let counts =
-                |route: &HttpRoute| is_own || route.source.resource.iter().any(|one| one.namespace == namespace);
-            let size = RouteSize::of(stored, &translator, bytes_left, counts);
+            let Some(size) = size_in(namespace, stored, Resolver::of(mesh), bytes_left) else { continue };
             let in_one_host = per_virtual_host(&stored.resource);
             self.routes = self.routes.saturating_add(size.routes.saturating_mul(in_one_host));
             self.regex_matches = self.regex_matches.saturating_add(size.regex_matches.saturating_mul(in_one_host));
-            // A foreign root has the routes of other namespaces too, so its bytes count only if they have ended the measurement.
+            // The bytes of a delegation count for the root. They count here only if they have ended the measurement.
             if is_own || size.bytes > bytes_left {
                 let ports = routed_hosts(stored).iter().map(|host| hosts.ports(host)).sum::<usize>();
                 let copies = ports.max(copies.total(&stored.resource)).max(1);
@@ -344,17 +338,20 @@ fn json_of(resource: &Resource) -> Value {
     serde_json::from_str(&resource.to_json()).unwrap_or_default()
 }
 
-/// Whether the resource has HTTP routes in `namespace`, or delegates to that namespace.
-fn has_routes_of(stored: &StoredResource, namespace: &str) -> bool {
-    let is_own = stored.id().namespace == namespace;
-    match &stored.resource.spec {
-        Spec::VirtualService(service) => {
-            let mut delegates = service.http.iter().filter_map(|entry| entry.delegate.as_ref());
-            is_own || delegates.any(|delegate| delegate.id(stored.id()).namespace == namespace)
-        }
-        Spec::HttpRoute(_) | Spec::GrpcRoute(_) => is_own,
-        _ => false,
+/// The size of a resource's routes if it is in `namespace`, or else of the routes that it delegates to that namespace.
+fn size_in(namespace: &str, stored: &StoredResource, resolver: Resolver<'_>, bytes_max: usize) -> Option<RouteSize> {
+    let id = stored.id();
+    let Some(service) = stored.spec::<VirtualService>() else {
+        let route = Route::of(stored).filter(|route| id.namespace == namespace && route.is_l7())?;
+        return Some(RouteSize::of_route(resolver, route, bytes_max));
+    };
+    if id.namespace == namespace {
+        return Some(RouteSize::of_virtual_service(resolver, id, service, bytes_max));
     }
+    let delegating =
+        service.http.iter().filter(|entry| entry.delegate.iter().any(|to| to.id(id).namespace == namespace));
+    let root = VirtualService { http: delegating.cloned().collect(), ..VirtualService::default() };
+    (!root.http.is_empty()).then(|| RouteSize::of_virtual_service(resolver, id, &root, bytes_max))
 }
 
 /// The hosts of a virtual service, or the parents and host names of a route of the Gateway API.
@@ -552,6 +549,7 @@ mod tests {
             route("", &regexes, &backends(3)),
             route("hostnames: [a.b.test, '*.b.test', '*.test'],", &regexes, ""),
             route("", &regexes, "filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}],"),
+            route("", &regexes, "filters: [{type: RequestRedirect, requestRedirect: {port: 443}}],"),
             route("", &headers, ""),
             ("GRPCRoute", format!("{{rules: [{{matches: [{methods}]}}]}}")),
             (kind, service.replace("hosts:", "gateways: [edge/a, edge/b, edge/c], hosts:")),
@@ -559,6 +557,7 @@ mod tests {
             let excess = excess(std::slice::from_ref(&resource));
             assert!(excess.is_some_and(|excess| excess.contains("regular expressions in matches")), "{}", resource.1);
         }
+        assert!(excess(&[route("", "", &backends(100))]).is_some_and(|excess| excess.contains("bytes of routes")));
         let paths = list(300, |number| format!("{{path: {{value: /a{number}}}}}"));
         assert!(excess(&[route("", &paths, &backends(20))]).is_some_and(|excess| excess.contains("xDS routes")));
     }

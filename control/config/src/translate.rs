@@ -1,6 +1,6 @@
 //! The front ends: they translate the routes of Istio, of the Gateway API and of Ingress to the [`model`].
 //!
-//! - A front end knows its own API. It knows no other API, and nothing of xDS.
+//! - A front end knows its own API. It knows no other API, and none of Envoy's messages.
 //! - A front end resolves references. What cannot be resolved becomes a [`Reason`], and closes what depends on it.
 //! - The compiler translates a resource for each port that serves it. Everything else asks a [`Translator`].
 
@@ -37,19 +37,7 @@ impl<'a> Translator<'a> {
 
     /// The routes of a resource, in the order of their precedence. They include the routes of its delegates. Most kinds have none.
     pub(crate) fn routes_of(&self, stored: &'a StoredResource) -> Routes {
-        self.add_routes(stored, Routes::default())
-    }
-
-    /// As [`Self::routes_of`], into `routes`, which has a limit. A route of the Gateway API is translated for a Gateway, whatever its
-    /// parents are, because a sidecar gets fewer of its policies.
-    pub(crate) fn largest_routes_of(&self, stored: &'a StoredResource, mut routes: Routes) -> Routes {
-        let Some(route) = Route::of(stored) else { return self.add_routes(stored, routes) };
-        gateway_api::Translation::new(Resolver::of(self.mesh), route, AttachmentPoint::Gateway, Hosts::default())
-            .add(&mut routes);
-        routes
-    }
-
-    fn add_routes(&self, stored: &'a StoredResource, mut routes: Routes) -> Routes {
+        let mut routes = Routes::default();
         let resolver = Resolver::of(self.mesh);
         if let Spec::VirtualService(service) = &stored.resource.spec {
             let hosts = service.hosts.iter().map(|host| stored.fqdn(host)).collect();

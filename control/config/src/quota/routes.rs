@@ -1,10 +1,24 @@
 //! Measures the model of a resource's routes. The front end stops at the limit, and so does the compilation of regular expressions.
 
-use model::{HttpRoute, PathRewrite, PolicyKind, Routes, StringMatch};
-use resources::{Kind, StoredResource};
+use std::collections::HashMap;
+
+use model::{Hosts, HttpRoute, PathRewrite, PolicyKind, Routes, StringMatch, bytes_of};
+use resources::{
+    Id,
+    kinds::{
+        gateway_api::{AttachmentPoint, Route, Scheme},
+        virtual_service::VirtualService,
+    },
+};
 use types::Substitution;
 
-use crate::translate::Translator;
+use crate::{
+    mesh::gateway_api::Resolver,
+    translate::{gateway_api, istio},
+};
+
+/// The compiled size of each regular expression. `None` if it has no small DFA.
+type RegexSizes = HashMap<String, Option<usize>>;
 
 /// The largest compiled regular expression, and the cache of its lazy DFA.
 const COMPLEX_REGEX_BYTES: usize = 3 << 20;
@@ -23,35 +37,62 @@ pub(super) struct RouteSize {
 }
 
 impl RouteSize {
-    /// Measures the routes for which `counts` is true, until they exceed `bytes_max`.
-    pub(super) fn of<'a>(
-        stored: &'a StoredResource,
-        translator: &Translator<'a>,
+    /// Measures a virtual service with its delegates, until it exceeds `bytes_max`.
+    pub(super) fn of_virtual_service(
+        resolver: Resolver<'_>,
+        id: &Id,
+        service: &VirtualService,
         bytes_max: usize,
-        counts: impl Fn(&HttpRoute) -> bool,
     ) -> Self {
-        let routes = translator.largest_routes_of(stored, Routes::with_limit(bytes_max));
-        // In the Gateway API, a backend that is deleted later gets its own copy of the route. The quota never rejects a deletion.
-        let shares = |route: &HttpRoute| {
-            if stored.id().kind == Kind::VirtualService { 1 } else { route.backends().len().max(1) }
-        };
-        let mut size = Self {
-            routes: routes.tcp.iter().map(|route| route.matches.len()).sum(),
-            bytes: routes.bytes().saturating_mul(routes.http.iter().map(shares).max().unwrap_or(1)),
-            ..Self::default()
-        };
-        for route in routes.http.iter().filter(|route| counts(route)) {
-            size.add(route, shares(route), bytes_max);
+        let mut routes = Routes::with_limit(bytes_max);
+        let translation = istio::Translation { resolver, id, service, hosts: Hosts::default(), port: 0 };
+        translation.add_http(&mut routes);
+        translation.add_tcp(&mut routes);
+        Self::of(&routes, |_| 1, bytes_max, &mut RegexSizes::new())
+    }
+
+    /// Measures a route of the Gateway API, until it exceeds `bytes_max`. Its references and redirects differ between the kinds of
+    /// parents, so each number is the largest for any kind.
+    pub(super) fn of_route(resolver: Resolver<'_>, route: Route<'_>, bytes_max: usize) -> Self {
+        use AttachmentPoint::{Gateway, Sidecar};
+        let (mut largest, mut known) = (Self::default(), RegexSizes::new());
+        for (attachment_point, scheme, port) in
+            [(Gateway, Scheme::Http, 80), (Gateway, Scheme::Https, 443), (Sidecar, Scheme::Http, 80)]
+        {
+            let mut routes = Routes::with_limit(bytes_max);
+            gateway_api::Translation { resolver, route, attachment_point, hosts: Hosts::default(), scheme, port }
+                .add(&mut routes);
+            // A backend whose Service is deleted later gets its own copy of the route, and the quota never rejects a deletion.
+            let size = Self::of(&routes, |route| route.backends().len().max(1), bytes_max, &mut known);
+            largest = Self {
+                routes: size.routes.max(largest.routes),
+                regex_matches: size.regex_matches.max(largest.regex_matches),
+                bytes: size.bytes.max(largest.bytes),
+                ..size
+            };
+        }
+        largest
+    }
+
+    /// `shares` gives the number of xDS routes that one match of a route may need for its backends.
+    fn of(routes: &Routes, shares: fn(&HttpRoute) -> usize, bytes_max: usize, known: &mut RegexSizes) -> Self {
+        let of_connections = routes.tcp.iter().map(|route| route.matches.len()).sum();
+        let mut size = Self { routes: of_connections, bytes: routes.bytes(), ..Self::default() };
+        for route in &routes.http {
+            size.add(route, shares(route), bytes_max, known);
         }
         size
     }
 
-    fn add(&mut self, route: &HttpRoute, shares: usize, bytes_max: usize) {
+    fn add(&mut self, route: &HttpRoute, shares: usize, bytes_max: usize, known: &mut RegexSizes) {
         let mut regexes = Vec::new();
         let mut routes = 0;
         for matched in &route.matches {
             let copies = shares * matched.path.alternatives();
             routes += copies;
+            // The front end has counted the first share.
+            let further = copies - matched.path.alternatives();
+            self.bytes = self.bytes.saturating_add(further * bytes_of(&(matched, &route.policies)));
             self.regex_matches += copies * matched.regexes().count();
             regexes.extend(matched.regexes().map(|regex| (regex, copies)));
         }
@@ -73,7 +114,7 @@ impl RouteSize {
             if self.bytes > bytes_max {
                 return;
             }
-            let bytes = types::regex_bytes(regex);
+            let bytes = *known.entry(regex.to_owned()).or_insert_with(|| types::regex_bytes(regex));
             self.complex_regexes.extend(bytes.is_none().then(|| regex.to_owned()));
             self.bytes += copies * bytes.unwrap_or(COMPLEX_REGEX_BYTES);
         }

@@ -19,6 +19,10 @@ use filters::Filters;
 pub(crate) use filters::{external_auth, session_persistence};
 pub(crate) use matches::Precedence;
 
+/// The quota measures a route before validation has limited a rule's backends and filters to 16. Each of them may copy the rule's
+/// headers. So a rule with a much longer list counts as too large, and is not built.
+const MEASURED_LIST_MAX: usize = 32;
+
 /// One route at one listener of a Gateway, or at one port of a Service.
 pub(crate) struct Translation<'a> {
     pub(crate) resolver: Resolver<'a>,
@@ -48,9 +52,18 @@ impl<'a> Translation<'a> {
         routes
     }
 
-    pub(super) fn add(&self, routes: &mut Routes) {
+    /// Adds the routes of all rules, until `routes` is full.
+    pub(crate) fn add(&self, routes: &mut Routes) {
         let resource = source_of(self.route.id);
         for (index, rule) in self.route.rules().iter().enumerate() {
+            let lists = rule
+                .backends
+                .iter()
+                .map(|backend| backend.filters.len())
+                .chain([rule.filters.len(), rule.backends.len()]);
+            if !routes.reserve(|| if lists.max() > Some(MEASURED_LIST_MAX) { usize::MAX } else { 0 }) {
+                return;
+            }
             let source = resource.at(format_args!("spec.rules[{index}]"));
             if self.route.is_l7() {
                 let route = self.http_route(rule, index, source, &mut routes.unresolved);
