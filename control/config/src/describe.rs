@@ -202,7 +202,7 @@ impl MeshDescription {
         let Some(host) = compiled.registry.first(host) else { return Vec::new() };
         let subject = DescribedService::new(&compiled, host);
         let translator = Translator::new(&compiled);
-        let candidates = compiled.snapshot.iter().filter(|stored| routes::may_route_to(stored, &host.name));
+        let candidates = compiled.snapshot.iter().filter(|stored| routes::may_route_to(&compiled, stored, &host.name));
         let effects = candidates
             .filter_map(|stored| Some((stored, subject.effect_of(stored, &routes::served(&translator, stored))?)));
         effects.map(|(stored, effect)| resource(stored, effect)).collect()

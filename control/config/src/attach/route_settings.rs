@@ -103,7 +103,9 @@ impl Settings<'_> {
             route.attach(Policy::new(source.at("idleTimeout"), PolicyKind::IdleTimeout(timeout.0)));
         }
         if let Some((spec, resource)) = self.spec.session_persistence.as_ref().zip(rule.source.resource.as_ref()) {
-            route.attach(session_persistence(spec, &source, resource, &route.name));
+            // All routes of a delegating rule share one session.
+            let name = if route.index.is_some() { &rule.name } else { &route.name };
+            route.attach(session_persistence(spec, &source, resource, name));
         }
     }
 
@@ -138,5 +140,44 @@ impl Settings<'_> {
 
     fn source(self) -> Source {
         source_of(self.stored.id()).at("spec")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use proto::{envoy::config::route::v3::RouteConfiguration, route::RouteFilters};
+    use resources::UID_ANNOTATION;
+
+    use crate::{
+        CompiledMesh, ResourceType,
+        testing::{gateway, mesh, trust_domain},
+    };
+
+    #[test]
+    fn a_shared_gateway_distrusts_the_login_of_another_namespace_of_kubernetes() {
+        for (namespace, is_untrusted) in [("default", false), ("tenant", true)] {
+            let metadata = format!("{{name: a, namespace: {namespace}, annotations: {{{UID_ANNOTATION}: a}}}}");
+            let secret = "a".repeat(32);
+            let snapshot = mesh(&format!("
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {{name: edge}}
+spec: {{gatewayClassName: istio, listeners: [{{name: a, port: 80, protocol: HTTP, allowedRoutes: {{namespaces: {{from: All}}}}}}]}}
+---
+{{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {metadata}, spec: {{parentRefs: [{{name: edge, namespace: default}}]}}}}
+---
+{{apiVersion: v1, kind: Secret, metadata: {metadata}, stringData: {{cookie-secret: {secret}}}}}
+---
+apiVersion: meshstore.io/v1
+kind: RouteSettings
+metadata: {metadata}
+spec: {{targetRefs: [{{kind: HTTPRoute, name: a}}], oidc: {{issuer: 'https://a.test', clientId: a, secretName: a}}}}"));
+            let config = CompiledMesh::new(snapshot, &trust_domain(), None).for_proxy(&gateway(), None);
+            let table: RouteConfiguration =
+                xds::unpack(&config.resources(ResourceType::Route).get("http.80").unwrap().body).unwrap();
+            let filters = &table.virtual_hosts[0].routes[0].typed_per_filter_config[xds::OwnFilters::NAME];
+            assert_eq!(RouteFilters::decode(&*filters.value).unwrap().login.unwrap().is_untrusted, is_untrusted);
+        }
     }
 }

@@ -1,19 +1,19 @@
 //! The routes to a service, as text.
 
-use model::{Backend, HttpMatch, MatchScope, PathMatch, Routes, StringMatch, TcpMatch};
-use resources::{Id, Kind, StoredResource};
+use model::{Backend, HttpMatch, HttpRoute, MatchScope, PathMatch, Routes, StringMatch, TcpMatch};
+use resources::{Id, Kind, StoredResource, kinds::ingress::Ingress};
 use types::names::route_label;
 
 use super::{DestinationDescription, SplitDescription};
 use crate::{
-    mesh::{Mesh, destination_rules::MergedRules},
+    mesh::{Mesh, destination_rules::MergedRules, gateway_api::Resolver},
     translate::{Translator, is_from},
 };
 
 /// The routes to `host`, in the order of their resources and rules.
 pub(super) fn to(mesh: &Mesh, host: &str) -> Vec<SplitDescription> {
     let translator = Translator::new(mesh);
-    let resources = mesh.snapshot.iter().filter(|stored| may_route_to(stored, host));
+    let resources = mesh.snapshot.iter().filter(|stored| may_route_to(mesh, stored, host));
     let all = resources.flat_map(|stored| {
         let routes = served(&translator, stored);
         if routes_to(&routes, host) { splits(mesh, stored.id(), &routes) } else { Vec::new() }
@@ -21,9 +21,11 @@ pub(super) fn to(mesh: &Mesh, host: &str) -> Vec<SplitDescription> {
     all.filter(|split| split.destinations.iter().any(|to| to.host == host)).collect()
 }
 
-/// The backends of an Ingress are in its own namespace. So most of a cluster's Ingresses need no translation.
-pub(super) fn may_route_to(stored: &StoredResource, host: &str) -> bool {
-    stored.id().kind != Kind::Ingress || stored.domain.namespace_of(host).is_none_or(|own| own == stored.id().namespace)
+/// Whether the resource needs to be translated. The annotations of all Ingresses of a cluster would take long.
+pub(super) fn may_route_to(mesh: &Mesh, stored: &StoredResource, host: &str) -> bool {
+    let is_host =
+        |backend| Resolver::of(mesh).ingress_destination(stored.id(), backend).is_ok_and(|(to, _)| to == host);
+    stored.spec::<Ingress>().is_none_or(|ingress| ingress.backends().any(|(_, backend)| is_host(backend)))
 }
 
 /// The routes of a resource. A route of the Gateway API has none unless a parent accepts it.
@@ -40,12 +42,13 @@ pub(super) fn hosts(routes: &Routes) -> Vec<&str> {
     lists.into_iter().flat_map(|hosts| hosts.iter()).map(String::as_str).collect()
 }
 
-/// Whether any of the routes forwards to `host`.
+/// Whether any of the routes forwards to `host`, or would if it were not closed.
 pub(super) fn routes_to(routes: &Routes, host: &str) -> bool {
-    routes.backends().filter_map(Backend::destination).any(|to| to.host == host)
+    let mut revoked = routes.http.iter().flat_map(HttpRoute::closures).flat_map(|closed| &closed.revoked_hosts);
+    routes.backends().filter_map(Backend::destination).any(|to| to.host == host) || revoked.any(|own| own == host)
 }
 
-/// Describes the routes that the resource `id` itself has. A delegate is described by itself.
+/// Describes the routes with a backend that the resource `id` names. So a delegate and a canary are described by themselves.
 fn splits(mesh: &Mesh, id: &Id, routes: &Routes) -> Vec<SplitDescription> {
     let split = |index: Option<usize>, matches, backends| SplitDescription {
         label: index.map(|index| route_label(&id.to_string(), index)).unwrap_or_default(),
@@ -54,7 +57,9 @@ fn splits(mesh: &Mesh, id: &Id, routes: &Routes) -> Vec<SplitDescription> {
         matches,
         destinations: destinations(mesh, id, backends),
     };
-    let http = routes.http.iter().enumerate().filter(|(_, route)| is_from(&route.source, id));
+    let http = routes.http.iter().enumerate().filter(|(_, route)| {
+        route.backends().iter().filter_map(Backend::destination).any(|to| is_from(&to.source, id))
+    });
     let http = http.map(|(position, route)| {
         split(route.index, any_of(route.matches.iter().map(http_match), "requests", position), route.backends())
     });

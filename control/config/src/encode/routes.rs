@@ -164,7 +164,8 @@ fn source_metadata(route: &HttpRoute) -> Option<Metadata> {
         _ => format!("/apis/{api_version}/namespaces/{namespace}/{kind}/{name}"),
     };
     // A host that another backend of the route may still use is not revoked.
-    let is_open = |host: &str| route.backends().iter().filter_map(Backend::destination).any(|to| to.host == host);
+    let used = || route.backends().iter().filter(|backend| backend.weight > 0);
+    let is_open = |host: &str| used().filter_map(Backend::destination).any(|to| to.host == host);
     let revoked = route.closures().flat_map(|closed| &closed.revoked_hosts).map(String::as_str);
     let revoked: Vec<_> = revoked.filter(|host| !is_open(host)).collect();
     let mut own = Vec::from_iter(route.index.map(|index| (ROUTE_INDEX_KEY, string_value(&index.to_string()))));

@@ -81,8 +81,10 @@ impl Translation<'_> {
     fn location_routes(self, location: &Location<'_>) -> Vec<HttpRoute> {
         let mut route = self.route(location);
         let mut routes = if self.host.class.dialect == Dialect::Nginx {
-            // nginx redirects before it checks access.
-            if let Some(redirect) = self.own_redirect(location, &route) {
+            // nginx redirects before it checks access. But an invalid expression has a wider match, which only a closed route may have.
+            if let Some(redirect) =
+                self.own_redirect(location, &route).filter(|_| access::check_regex(location).is_ok())
+            {
                 return vec![redirect];
             }
             route.policies = self.traffic_policies(location);

@@ -439,7 +439,7 @@ impl VirtualService {
 }
 
 /// Whether a header is the request's authority, which Envoy rewrites in another way than headers.
-pub fn is_authority(name: &str) -> bool {
+pub(crate) fn is_authority(name: &str) -> bool {
     name.eq_ignore_ascii_case("host") || name.eq_ignore_ascii_case(":authority")
 }
 

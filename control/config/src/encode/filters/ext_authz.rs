@@ -254,7 +254,7 @@ fn buffer(body: AuthBody) -> BufferSettings {
 }
 
 /// Matches the names of headers: `NAME`, `PREFIX*` or `*SUFFIX`. `None` without any.
-pub(crate) fn headers(names: &[String]) -> Option<ListStringMatcher> {
+fn headers(names: &[String]) -> Option<ListStringMatcher> {
     let matcher = |name: &String| {
         let pattern = match (name.strip_prefix('*'), name.strip_suffix('*')) {
             (Some(suffix), _) => MatchPattern::Suffix(suffix.to_owned()),

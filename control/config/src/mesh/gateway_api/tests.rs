@@ -167,17 +167,11 @@ fn only_a_backend_without_its_grant_or_service_entry_is_revoked() {
         let spec =
             format!("parentRefs: [{{name: edge, namespace: default}}], rules: [{{backendRefs: [{{{backend}}}]}}]");
         let snapshot = with(&base, &resource("HTTPRoute", name, &spec));
-        let resolver = Resolver { snapshot: &snapshot, registry: &ServiceRegistry::new(&snapshot) };
-        let edge = snapshot.iter().find(|stored| stored.id().name == "edge").expect("applied");
-        let listeners = resolver.listeners(edge);
-        let mut routes = listeners.iter().flat_map(|listener| {
-            let attached = resolver.routes_of_listener(edge.id(), listener.spec).into_iter();
-            attached.flat_map(|route| resolver.gateway_routes(route, listener))
-        });
-        let (_, route) = routes.next().expect("a route");
-        let metadata = route.metadata.expect("its source").filter_metadata.remove(types::names::DISCOVERY_METADATA);
-        let revoked = metadata.map(|mut metadata| metadata.fields.remove(types::names::REVOKED_BACKENDS_KEY));
-        assert_eq!(revoked.flatten(), expected.map(crate::encode::wire::string_value), "{spec}");
+        let mesh = Mesh::new(snapshot, None);
+        let route = mesh.snapshot.iter().find(|stored| stored.id().name == "r").expect("applied");
+        let routes = crate::translate::Translator::new(&mesh).routes_of(route);
+        let mut revoked = routes.http[0].closures().flat_map(|closed| &closed.revoked_hosts);
+        assert_eq!(revoked.next().map(String::as_str), expected, "{spec}");
     }
 }
 

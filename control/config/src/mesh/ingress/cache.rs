@@ -108,3 +108,30 @@ impl<'a> MergedHost<'a> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        mesh::{Read, ingress::host},
+        testing::mesh,
+    };
+
+    #[test]
+    fn a_host_is_merged_once_and_each_of_its_ingresses_depends_on_it() {
+        let ingress = |name| {
+            let path =
+                format!("{{path: /{name}, pathType: Exact, backend: {{service: {{name: a, port: {{number: 80}}}}}}}}");
+            let spec = format!("{{ingressClassName: meshstore, rules: [{{host: a.test, http: {{paths: [{path}]}}}}]}}");
+            format!(
+                "---\n{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: {name}}}, spec: {spec}}}\n"
+            )
+        };
+        let snapshot = mesh(&["a", "b"].map(ingress).concat());
+        let class = Class::named(&snapshot, "meshstore").unwrap();
+        let cache = IngressCache::default();
+        let merged: Vec<_> = class.ingresses().map(|one| recording(|| cache.hosts_of(class, one).remove(0))).collect();
+        assert!(Arc::ptr_eq(&merged[0].0, &merged[1].0));
+        assert!(merged[1].1.contains(&Read::Attached(host::parent("a.test"))));
+    }
+}

@@ -9,7 +9,7 @@ use resources::{
     kinds::ingress::{Ingress, IngressBackend, IngressPath, PathType},
 };
 
-use super::{Class, Dialect, Finding, ServedIngress, has_certificate};
+use super::{Class, Dialect, Finding, ServedIngress, has_certificate, snippet::Snippet};
 
 /// All Ingresses of one class with one host.
 pub(crate) struct IngressHost<'a> {
@@ -29,7 +29,7 @@ pub(crate) struct SharedSettings {
     /// Whether any Ingress has an entry in `tls`.
     pub(crate) has_tls_entry: bool,
     /// The snippets of the class and of all Ingresses, without duplicates.
-    pub(crate) server_snippets: Vec<String>,
+    pub(crate) server_snippets: Snippet,
     /// The index of the oldest Ingress that asks for client certificates.
     pub(crate) verifies_clients: Option<usize>,
 }
@@ -101,12 +101,12 @@ impl<'a> IngressHost<'a> {
                 Finding::closing("spec.rules", message, "correct that Ingress")
             });
             let all = [self.class.settings()].into_iter().chain(self.ingresses.iter().map(|one| one.annotations));
-            let mut server_snippets: Vec<_> = all.filter_map(|one| one.parse("server-snippet")).collect();
+            let mut server_snippets: Vec<_> = all.filter_map(|one| one.text("server-snippet")).collect();
             server_snippets.dedup();
             SharedSettings {
                 closed_by: of_class.or(of_ingress),
                 has_tls_entry: self.name != "*" && self.ingresses.iter().any(|one| !one.spec.tls.is_empty()),
-                server_snippets,
+                server_snippets: Snippet::parse(server_snippets),
                 verifies_clients: self.ingresses.iter().position(|ServedIngress { annotations, .. }| {
                     let is_off = || {
                         annotations.text("auth-tls-verify-client").is_some_and(|mode| mode.eq_ignore_ascii_case("off"))

@@ -59,7 +59,7 @@ pub(crate) fn format_of(text: &str) -> Option<String> {
 }
 
 /// What one or more snippets do.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Snippet {
     pub(crate) request: HeaderChanges,
     pub(crate) response: HeaderChanges,
@@ -73,7 +73,8 @@ impl Snippet {
         texts.into_iter().fold(Self::default(), Self::read)
     }
 
-    fn read(mut self, text: &str) -> Self {
+    /// Adds a further snippet.
+    pub(crate) fn read(mut self, text: &str) -> Self {
         static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
             Regex::new(r#"#.*|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[;{}]|(?:\$\{\w+\}|[^\s;{}])+"#)
                 .expect("the expression is valid")

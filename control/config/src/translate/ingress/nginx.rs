@@ -115,10 +115,10 @@ impl Translation<'_> {
     /// The policies that change a location's requests and responses, and that decide how the requests are forwarded.
     pub(super) fn traffic_policies(self, location: &Location<'_>) -> Vec<Policy> {
         let ServedIngress { stored, annotations, .. } = location.ingress;
-        let of_server = self.host.shared().server_snippets.iter().map(String::as_str);
+        let of_server = self.host.shared().server_snippets.clone();
         let of_location =
             ["location-snippet", "configuration-snippet"].into_iter().filter_map(|name| annotations.text(name));
-        let Snippet { mut request, response, .. } = Snippet::parse(of_server.chain(of_location));
+        let Snippet { mut request, response, .. } = of_location.fold(of_server, Snippet::read);
         if let Some(prefix) = annotations.format("x-forwarded-prefix") {
             request.set.insert("x-forwarded-prefix".to_owned(), prefix);
         }

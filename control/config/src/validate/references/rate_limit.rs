@@ -1,10 +1,10 @@
 //! Warns of rate limits that depend on a route or an API client which their proxies do not have.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use model::RouteSelector;
 use resources::{
-    Id, Kind, did_you_mean,
+    Id, Kind, StoredResource, did_you_mean,
     kinds::{
         gateway::Gateway,
         gateway_api::{GATEWAY_LABELS, GrpcRoute, HttpRoute},
@@ -13,6 +13,7 @@ use resources::{
         virtual_service::VirtualService,
     },
 };
+use types::names::is_route;
 
 use super::References;
 use crate::{
@@ -61,12 +62,21 @@ fn check_routes(limit: &RateLimit, id: &Id, translator: &Translator<'_>, referen
     let qualified = |name: &String| [name.clone(), format!("{}.{name}", id.namespace)];
     let mut unknown: Vec<_> = limit.routes.iter().map(qualified).enumerate().collect();
     let mut known = Vec::new();
-    for route in gateway_routes(translator, &limit.routes) {
-        unknown.retain(|(_, names)| !names.iter().any(|name| RouteSelector::Name(name).selects(&route)));
+    for stored in gateway_resources(&translator.mesh.snapshot) {
+        // Except in a virtual service, a route's name begins with the name of its resource. So most resources need no translation.
+        let own = format!("{}.{}", stored.id().namespace, stored.id().name);
+        let mut names = unknown.iter().flat_map(|(_, names)| names);
+        if stored.id().kind != Kind::VirtualService && !names.any(|name| is_route(name, &own) || is_route(&own, name)) {
+            known.push(own);
+            continue;
+        }
+        for route in translator.routes_of(stored).http {
+            unknown.retain(|(_, names)| !names.iter().any(|name| RouteSelector::Name(name).selects(&route)));
+            known.push(route.name);
+        }
         if unknown.is_empty() {
             return;
         }
-        known.push(route.name);
     }
     for (index, [name, _]) in unknown {
         let mut suggestion = did_you_mean(&name, known.iter().map(String::as_str));
@@ -78,15 +88,11 @@ fn check_routes(limit: &RateLimit, id: &Id, translator: &Translator<'_>, referen
     }
 }
 
-/// The routes that gateways may have. A resource is translated only when it is reached, so the resources that one of the
-/// `names` mentions come first.
-fn gateway_routes(translator: &Translator<'_>, names: &[String]) -> impl Iterator<Item = model::HttpRoute> {
-    let snapshot = &translator.mesh.snapshot;
+/// The resources whose routes a gateway may have.
+fn gateway_resources(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<StoredResource>> {
+    let http = snapshot.all::<HttpRoute>().map(|(stored, _)| stored);
+    let grpc = snapshot.all::<GrpcRoute>().map(|(stored, _)| stored);
+    let ingresses = snapshot.all::<Ingress>().map(|(stored, _)| stored);
     let bound = snapshot.all::<VirtualService>().filter(|(_, service)| !service.gateways.is_empty());
-    let mut resources: Vec<_> = bound.map(|(stored, _)| stored).collect();
-    resources.extend(snapshot.all::<HttpRoute>().map(|(stored, _)| stored));
-    resources.extend(snapshot.all::<GrpcRoute>().map(|(stored, _)| stored));
-    resources.extend(snapshot.all::<Ingress>().map(|(stored, _)| stored));
-    resources.sort_by_cached_key(|stored| !names.iter().any(|name| name.contains(&stored.id().name)));
-    resources.into_iter().flat_map(|stored| translator.routes_of(stored).http)
+    http.chain(grpc).chain(ingresses).chain(bound.map(|(stored, _)| stored))
 }

@@ -48,7 +48,8 @@ pub(super) fn check(
         };
         let mut selected = translator.routes_of(stored).http;
         selected.retain(|route| selector(target, &id.namespace).selects(route));
-        for route in &mut selected {
+        // Only a password file or a login can contradict the other settings of a route.
+        for route in selected.iter_mut().filter(|_| settings.secret_names().next().is_some()) {
             apply(route, Resolver::of(mesh), gateway);
             reasons.extend(route.closures().map(|closed| closed.reason.clone()).filter(|one| is_from(&one.source, id)));
         }

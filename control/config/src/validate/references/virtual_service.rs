@@ -1,5 +1,7 @@
 //! Checks the references of virtual services to gateways, hosts and subsets.
 
+use std::collections::HashSet;
+
 use model::{Backend, Destination, Reason, Routes};
 use resources::{
     Code, Id, Kind, MESH, Protocol, Resolution, StoredResource, did_you_mean,
@@ -35,10 +37,14 @@ impl Checker<'_> {
         self.gateways();
         self.all_match_gateways();
         let id = self.id;
+        let mut seen = HashSet::new();
         for route in &routes.http {
             let ports: Vec<_> = route.matches.iter().map(|matched| matched.scope.port).collect();
-            // A delegate's destinations are checked with the delegate.
-            route.destinations().filter(|to| is_from(&to.source, id)).for_each(|to| self.destination(to, &ports));
+            // A delegate's destinations are checked with the delegate. Each of its routes may inherit the root's mirror.
+            route
+                .destinations()
+                .filter(|to| is_from(&to.source, id) && seen.insert(&to.source))
+                .for_each(|to| self.destination(to, &ports));
         }
         for route in &routes.tcp {
             let ports: Vec<_> = route.matches.iter().map(|matched| matched.scope.port).collect();
