@@ -12,7 +12,8 @@ mod policies;
 mod retries;
 
 use model::{
-    Action, Backend, Cause, Closed, Fraction, HttpRoute, PathMatch, Policy, Redirect, ResourceName, Retry, Target,
+    Action, Backend, Cause, Closed, Destination, Fraction, HttpRoute, PathMatch, Policy, Redirect, ResourceName, Retry,
+    Target,
 };
 use proto::envoy::config::{
     core::v3::Metadata,
@@ -53,7 +54,8 @@ struct Share<'a> {
 
 enum Outcome<'a> {
     /// Each backend has a destination and a weight.
-    Forward(Vec<&'a Backend>),
+    Weighted(Vec<&'a Backend>),
+    Forward(&'a Destination),
     Redirect(&'a Redirect),
     Respond(u32, Option<&'a [u8]>),
     /// Status 503 with this body, before any policy.
@@ -63,7 +65,7 @@ enum Outcome<'a> {
 /// Envoy's routes for one route of the model.
 pub(crate) fn encode(route: &HttpRoute, defaults: &RouteDefaults) -> Vec<Route> {
     let mut encoded = Vec::new();
-    let shares = shares(&route.action);
+    let shares = shares(route);
     for matched in &route.matches {
         for wire in matches::encode(matched) {
             if let (PathMatch::Connect, Action::Forward(backends)) = (&matched.path, &route.action) {
@@ -80,9 +82,11 @@ pub(crate) fn encode(route: &HttpRoute, defaults: &RouteDefaults) -> Vec<Route> 
     encoded
 }
 
-fn shares(action: &Action) -> Vec<Share<'_>> {
-    let outcome = match action {
-        Action::Forward(backends) if backends.iter().any(|backend| backend.weight > 0) => return split(backends),
+fn shares(route: &HttpRoute) -> Vec<Share<'_>> {
+    let outcome = match &route.action {
+        Action::Forward(backends) if backends.iter().any(|backend| backend.weight > 0) => {
+            return split(backends, &route.policies);
+        }
         Action::Forward(_) => Outcome::Respond(503, None),
         Action::Redirect(redirect) => Outcome::Redirect(redirect),
         Action::Respond { status, body } => Outcome::Respond(*status, body.as_deref()),
@@ -92,7 +96,7 @@ fn shares(action: &Action) -> Vec<Share<'_>> {
 }
 
 /// Groups the consecutive backends that can be the weighted clusters of one route.
-fn split(backends: &[Backend]) -> Vec<Share<'_>> {
+fn split<'a>(backends: &'a [Backend], route_policies: &[Policy]) -> Vec<Share<'a>> {
     fn of_route(backend: &Backend) -> impl Iterator<Item = &Policy> {
         backend.policies.iter().filter(|policy| backend.destination().is_none() || !fits_weighted_cluster(policy))
     }
@@ -104,11 +108,15 @@ fn split(backends: &[Backend]) -> Vec<Share<'_>> {
     let (mut sum, total) = (0, weight(&backends));
     let shares = groups.map(|group| {
         sum += weight(group);
+        // A single backend needs a weighted cluster only to keep its header changes apart from those of the route.
+        let changes_headers = |policies: &[Policy]| policies.iter().any(fits_weighted_cluster);
+        let is_weighted = group.len() > 1 || changes_headers(&group[0].policies) && changes_headers(route_policies);
         Share {
             fraction: u32::try_from(sum * 1_000_000 / total).ok().filter(|_| sum < total).map(Fraction),
-            policies: of_route(group[0]).collect(),
+            policies: if is_weighted { of_route(group[0]).collect() } else { group[0].policies.iter().collect() },
             outcome: match &group[0].target {
-                Target::Destination(_) => Outcome::Forward(group.to_vec()),
+                Target::Destination(_) if is_weighted => Outcome::Weighted(group.to_vec()),
+                Target::Destination(destination) => Outcome::Forward(destination),
                 Target::Redirect(redirect) => Outcome::Redirect(redirect),
                 Target::Closed(closed) => Outcome::of_closed(closed),
             },
@@ -136,8 +144,10 @@ impl Share<'_> {
         let all = self.policies.iter().copied().chain(&route.policies);
         let policies = EncodedPolicies::new(all.filter(|policy| !is_unavailable || policies::outlasts_closing(policy)));
         let ends_with_slash = matches!(matched.path_specifier, Some(PathSpecifier::Prefix(_)));
+        let forward = |clusters| actions::forward(clusters, &policies, ends_with_slash, defaults);
         let action = match &self.outcome {
-            Outcome::Forward(backends) => actions::forward(backends, &policies, ends_with_slash, defaults),
+            Outcome::Weighted(backends) => forward(actions::weighted_clusters(backends, policies.host.is_some())),
+            Outcome::Forward(destination) => forward(actions::single_cluster(destination)),
             Outcome::Redirect(redirect) => actions::redirect(redirect, ends_with_slash),
             Outcome::Respond(status, body) => actions::respond(*status, *body),
             Outcome::Unavailable(body) => actions::respond(503, Some(body.as_bytes())),

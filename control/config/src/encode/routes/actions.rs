@@ -37,7 +37,7 @@ const INVALID_BACKEND: &str = "InvalidBackend";
 pub(crate) type WeightedClusters = Vec<(String, u32)>;
 
 pub(super) fn forward(
-    backends: &[&Backend],
+    clusters: ClusterSpecifier,
     policies: &EncodedPolicies<'_>,
     ends_with_slash: bool,
     defaults: &RouteDefaults,
@@ -48,13 +48,6 @@ pub(super) fn forward(
         Some(PathRewrite::Segments(path)) => (new_prefix(path, ends_with_slash), None),
         Some(PathRewrite::Full(path)) => (String::new(), Some(substitute(PathRewrite::WHOLE_PATH, path))),
         Some(PathRewrite::Regex { pattern, substitution }) => (String::new(), Some(substitute(pattern, substitution))),
-    };
-    let mut clusters: Vec<_> = backends.iter().filter_map(|one| weighted(one, policies.host.is_some())).collect();
-    let clusters = match (backends, &mut clusters[..]) {
-        ([backend], [only]) if !backend.policies.iter().any(fits_weighted_cluster) => {
-            ClusterSpecifier::Cluster(std::mem::take(&mut only.name))
-        }
-        _ => ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, ..WeightedCluster::default() }),
     };
     Action::Route(RouteAction {
         cluster_specifier: Some(clusters),
@@ -67,6 +60,15 @@ pub(super) fn forward(
         request_mirror_policies: policies.mirrors.iter().map(|(to, fraction)| mirror(to, *fraction)).collect(),
         ..with_timeout(policies.timeout)
     })
+}
+
+pub(super) fn single_cluster(destination: &Destination) -> ClusterSpecifier {
+    ClusterSpecifier::Cluster(cluster_of(destination))
+}
+
+pub(super) fn weighted_clusters(backends: &[&Backend], route_has_host: bool) -> ClusterSpecifier {
+    let clusters = backends.iter().filter_map(|backend| weighted(backend, route_has_host)).collect();
+    ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, ..WeightedCluster::default() })
 }
 
 /// In Envoy, the host of a weighted cluster wins over the host of its route. In the model, the route wins.
