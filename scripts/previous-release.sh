@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # Until 0.4.0 is released, this is a commit since which no format or protocol has changed incompatibly.
-readonly commit=78ca97057eee9fe81528360025f0ea374003165d
+readonly commit=968640d132dd78acd21f269fb7697b3ee401db38
 readonly directory=${MESHSTORE_CACHE:-$HOME/.cache/meshstore}/releases/$commit
 
 if [ ! -x "$directory/meshstore" ]; then
