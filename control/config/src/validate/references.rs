@@ -62,7 +62,7 @@ fn check_resource<'a>(stored: &'a Arc<StoredResource>, translator: &Translator<'
         Spec::EndpointSlice(_) | Spec::Endpoints(_) => services::check_endpoints(stored, &mesh.snapshot, references),
         Spec::InstanceName(_) => services::check_instance_name(stored, &mesh.snapshot, references),
         Spec::VirtualService(service) => {
-            virtual_service::check(stored.id(), service, &translator.routes_of(stored), mesh, references)
+            virtual_service::check(stored.id(), service, &translator.routes_of(stored), mesh, references);
         }
         Spec::Sidecar(sidecar) => {
             if let Some(proxy) =

@@ -93,7 +93,7 @@ pub struct BasicAuth {
     pub htpasswd: String,
 }
 
-/// A login by OpenID Connect.
+/// A login at an OIDC provider.
 #[derive(Clone, derive_more::Debug, PartialEq, Eq, Hash)]
 pub struct Login {
     /// The URL of the provider. The proxy calls it directly, and not through a cluster.

@@ -90,7 +90,7 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Why virtual hosts are rejected, after the last build. Each VHDS response is NACKed until all of them are valid.
+    /// Why virtual hosts are rejected, after the last build. Each VHDS response is rejected until all of them are valid.
     pub(crate) fn rejected_virtual_hosts(&self) -> impl Iterator<Item = String> {
         self.virtual_hosts.rejected.values().flatten().cloned()
     }

@@ -58,7 +58,7 @@ pub(crate) fn apply(listeners: &mut [Listener], context: &MeshContext, proxy: &P
     if hops > 0 {
         // Without `use_remote_address`, Envoy always trusts its peer, and counts only the proxies before that.
         edit_managers(listeners, |manager| {
-            manager.xff_num_trusted_hops = hops - u32::from(!proxy.client.has(Feature::HeaderTrust))
+            manager.xff_num_trusted_hops = hops - u32::from(!proxy.client.has(Feature::HeaderTrust));
         });
     }
     if !proxy.client.has(Feature::HeaderTrust) {

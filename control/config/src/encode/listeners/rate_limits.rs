@@ -124,8 +124,8 @@ pub(crate) fn add(
         };
         if proxy.has_filter_chain {
             for (name, filters) in [(API_CREDENTIALS.to_owned(), &mut first), (discovered_name(&ports), &mut last)] {
-                let content = std::mem::replace(filters, vec![envoy::discovered_filter(&name)]);
-                discovered.insert(name, content);
+                let replaced = std::mem::replace(filters, vec![envoy::discovered_filter(&name)]);
+                discovered.insert(name, replaced);
             }
         }
         let of_connections = of_unit(Unit::Connections);
