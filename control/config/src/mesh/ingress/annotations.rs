@@ -1,7 +1,8 @@
 //! ingress-nginx's annotations, and the keys of its `ConfigMap`: which ones exist, their syntax, and what happens to the others.
 //!
 //! - A value with the wrong syntax counts as unset, as in ingress-nginx. So no value can make a proxy reject a host's routes.
-//! - Whatever is not honoured is a [`Finding`]. It closes its routes if it [may restrict access](may_restrict_access).
+//! - Whatever is not honoured is a [`Finding`]. It closes its routes, unless [`GUARDS_NOTHING`] lists the setting.
+//! - A name that ingress-nginx does not know has never guarded anything, so it closes nothing.
 
 use std::{collections::BTreeMap, net::IpAddr, num::NonZeroU16, str::FromStr, time::Duration};
 
@@ -134,6 +135,27 @@ const ANNOTATIONS: &[(&str, Syntax)] = &[
         "enable-modsecurity enable-owasp-core-rules modsecurity-snippet",
         Unsupported("put a WAF in front, and then remove it"),
     ),
+    ("stream-snippet", Unsupported("use a TCPRoute")),
+    ("limit-rate limit-rate-after", Unsupported("limit the requests by limit-rps")),
+];
+
+/// The settings without which no further client reaches a backend, and no client reaches a further path. The [`Harmless`] settings
+/// guard nothing either. Any other setting of ingress-nginx closes its routes unless it is honoured.
+const GUARDS_NOTHING: &[&str] = &[
+    "proxy-read-timeout proxy-send-timeout proxy-connect-timeout proxy-next-upstream proxy-next-upstream-tries",
+    "proxy-body-size backend-protocol proxy-ssl-name load-balance upstream-hash-by",
+    "affinity session-cookie-name session-cookie-path session-cookie-domain session-cookie-samesite",
+    "session-cookie-secure session-cookie-max-age session-cookie-expires",
+    "canary-weight canary-weight-total canary-by-header canary-by-cookie",
+    "ssl-redirect force-ssl-redirect preserve-trailing-slash ssl-ciphers ssl-prefer-server-ciphers ssl-protocols",
+    "hsts hsts-max-age hsts-include-subdomains hsts-preload",
+    "use-regex server-alias from-to-www-redirect app-root x-forwarded-prefix proxy-redirect-from proxy-redirect-to",
+    "permanent-redirect-code temporal-redirect-code http-redirect-code limit-req-status-code",
+    "enable-cors cors-max-age cors-expose-headers limit-whitelist limit-allowlist limit-rate limit-rate-after",
+    "satisfy auth-cache-key auth-cache-duration global-auth-cache-key global-auth-cache-duration",
+    "custom-headers add-headers hide-headers custom-http-errors default-backend proxy-cookie-domain proxy-cookie-path",
+    "mirror-target mirror-host mirror-request-body enable-access-log enable-opentelemetry proxy-ssl-secret",
+    "http-port https-port default-ssl-certificate enable-underscores-in-headers compute-full-forwarded-for",
 ];
 
 /// The annotations whose default is the key of the same name in a class's `ConfigMap`.
@@ -292,7 +314,8 @@ impl<'a> Annotations<'a> {
                     };
                     let finding =
                         Finding::warning(field, "the Ingress's class does not read this annotation", suggestion);
-                    vec![Finding { closes: may_restrict_access(key) && !is_off(value), ..finding }]
+                    let closes = name.is_some_and(|name| may_guard(name, find(ANNOTATIONS, name)));
+                    vec![Finding { closes: closes && !is_off(value), ..finding }]
                 }
             }
         };
@@ -303,8 +326,14 @@ impl<'a> Annotations<'a> {
 /// What is wrong with the `ConfigMap` of a class.
 pub(super) fn check_class(settings: Annotations<'_>) -> Vec<Finding> {
     let all = settings.defaults.into_iter().flatten();
-    all.flat_map(|(key, value)| check(&format!("spec.parameters.{key}"), key, value, settings.key_syntax(key)))
-        .collect()
+    let syntax = |key| {
+        let of_nginx =
+            || Annotations { is_nginx: true, ..settings }.key_syntax(key).filter(|one| !matches!(one, Harmless));
+        settings
+            .key_syntax(key)
+            .or_else(|| of_nginx().and(Some(Unsupported("use a class that behaves as ingress-nginx"))))
+    };
+    all.flat_map(|(key, value)| check(&format!("spec.parameters.{key}"), key, value, syntax(key))).collect()
 }
 
 fn check(field: &str, name: &str, value: &str, syntax: Option<Syntax>) -> Vec<Finding> {
@@ -331,22 +360,18 @@ fn check(field: &str, name: &str, value: &str, syntax: Option<Syntax>) -> Vec<Fi
             )
         }
     };
-    vec![Finding { closes: may_restrict_access(name), ..Finding::warning(field, message, suggestion) }]
+    vec![Finding { closes: may_guard(name, syntax), ..Finding::warning(field, message, suggestion) }]
 }
 
-/// Whether an annotation of an Ingress is a setting of ingress-nginx, or one by which another controller may restrict access.
+/// Whether an annotation of an Ingress is a setting of ingress-nginx or of another Ingress controller.
 pub fn is_setting(key: &str) -> bool {
-    let is_of_controller =
-        |(domain, _): (&str, _)| ["ingress", "haproxy", "nginx", "konghq"].iter().any(|word| domain.contains(word));
-    key.starts_with(PREFIX) || key.split_once('/').is_some_and(is_of_controller) && may_restrict_access(key)
+    let domain = key.split_once('/').map_or("", |(domain, _)| domain);
+    ["ingress", "haproxy", "nginx", "konghq"].iter().any(|word| domain.contains(word))
 }
 
-/// Whether a client could reach more without this setting. That is also true of a rewrite, which may confine it to a directory.
-fn may_restrict_access(name: &str) -> bool {
-    const PARTS: &str = "auth whitelist allowlist allow-list deny block- cidr snippet modsecurity owasp waf middlewares plugins \
-        rewrite-target proxy-ssl-verify jwt proxy-set-headers forwarded-for-header";
-    PARTS.split(' ').any(|part| name.contains(part))
-        && !["auth-cache", "no-auth", "limit-"].iter().any(|part| name.contains(part))
+/// Whether a setting has to close its routes if it is not honoured. `syntax` is `None` for an unknown name.
+fn may_guard(name: &str, syntax: Option<Syntax>) -> bool {
+    !matches!(syntax, None | Some(Harmless)) && !GUARDS_NOTHING.iter().any(|names| has_word(names, name))
 }
 
 fn is_off(value: &str) -> bool {
@@ -464,14 +489,17 @@ mod tests {
     }
 
     #[test]
-    fn what_may_restrict_access_closes_its_routes_unless_it_is_honoured() {
+    fn a_setting_that_is_not_honoured_closes_its_routes_unless_it_guards_nothing() {
         for (key, value, with_nginx, without) in [
             ("proxy-body-size", "8M", None, Some(false)),
             ("proxy-body-size", "99999999999999g", Some(false), Some(false)),
             ("websocket-services", "web", Some(false), Some(false)),
             ("auth-type", "basic", None, Some(true)),
             ("auth-type", "digest", Some(true), Some(true)),
-            ("auth-uri", "http://login", Some(true), Some(true)),
+            ("auth-uri", "http://login", Some(false), Some(false)),
+            ("permanent-redirect", "https://www.example$uri", Some(true), Some(true)),
+            ("cors-allow-origin", "https://a.test https://b.test", Some(true), Some(true)),
+            ("limit-rps", "ten", Some(true), Some(true)),
             ("auth-url", "https://$host/oauth2/auth", None, Some(true)),
             ("auth-url", "http://127.0.0.1:15000/", Some(true), Some(true)),
             ("auth-url", "http://$http_x_server/", Some(true), Some(true)),
@@ -480,7 +508,7 @@ mod tests {
             ("whitelist-source-range", "0.0.0.0/0,::/0", None, None),
             ("enable-modsecurity", "true", Some(true), Some(true)),
             ("enable-modsecurity", "false", None, Some(false)),
-            ("traefik.ingress.kubernetes.io/router.middlewares", "login", None, Some(true)),
+            ("traefik.ingress.kubernetes.io/router.middlewares", "login", None, Some(false)),
             ("example.com/author", "ann", None, None),
         ] {
             assert_eq!(

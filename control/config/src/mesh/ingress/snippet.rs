@@ -14,11 +14,14 @@ use super::{
     annotations::{has_word, is_token},
 };
 
-/// How the names of directives begin that neither deny a request nor send it elsewhere. A block does nothing by itself.
-const HARMLESS: &str = "if location set expires charset gzip brotli sub_filter subs_filter access_log error_log etag chunked_ \
-    client_ large_client_ keepalive_ send_timeout server_tokens auth_request_set underscores_in_headers proxy_buffer proxy_cache \
-    proxy_no_cache proxy_cookie_ proxy_connect_ proxy_read_ proxy_send_ proxy_redirect proxy_request_ proxy_pass_header \
-    proxy_ssl_name proxy_ssl_server_name grpc_read_ grpc_send_ add_header more_set_headers more_clear_headers proxy_hide_header";
+/// The directives that neither deny a request nor send it elsewhere. A block does nothing by itself. A final `*` stands for the
+/// further directives of the same feature.
+const HARMLESS: &str = "if location set expires charset* gzip* brotli* sub_filter* subs_filter* access_log error_log etag \
+    chunked_transfer_encoding client_body_* client_header_* client_max_body_size large_client_header_buffers keepalive_* \
+    send_timeout server_tokens auth_request_set underscores_in_headers proxy_buffer* proxy_cache* proxy_no_cache proxy_cookie_* \
+    proxy_connect_timeout proxy_read_timeout proxy_send_timeout proxy_redirect proxy_request_buffering proxy_pass_header \
+    proxy_ssl_name proxy_ssl_server_name grpc_read_timeout grpc_send_timeout add_header more_set_headers more_clear_headers \
+    proxy_hide_header";
 /// The proxy owns these headers. Many snippets set them for a WebSocket, which works without that.
 const HOP_BY_HOP: &str = "connection upgrade keep-alive te transfer-encoding content-length";
 
@@ -104,10 +107,17 @@ impl Snippet {
         }
         let is_harmless = match (name, arguments) {
             // `translate` has removed the header, so that no client can forge it.
-            ("proxy_set_header" | "grpc_set_header", [_, _]) | ("rewrite", [.., "redirect" | "permanent"]) => {
-                !is_in_block
+            ("proxy_set_header" | "grpc_set_header", [_, _]) => !is_in_block,
+            // This redirect only adds a final slash. The chart of the Kubernetes dashboard has it.
+            ("rewrite", [pattern, "$1/", "redirect" | "permanent"]) => {
+                let inner = pattern.strip_prefix("^(").and_then(|rest| rest.strip_suffix(")$"));
+                !is_in_block && inner.is_some_and(|inner| !inner.contains(['(', '.']))
             }
-            _ => name == REDACTED || !name.contains("lua") && HARMLESS.split(' ').any(|start| name.starts_with(start)),
+            _ => {
+                let is_listed =
+                    |known: &str| known.strip_suffix('*').map_or(name == known, |start| name.starts_with(start));
+                name == REDACTED || HARMLESS.split(' ').any(is_listed)
+            }
         };
         *self.skipped.entry(name.chars().take(64).collect()).or_default() |= !is_harmless;
     }
@@ -215,6 +225,9 @@ mod tests {
             ("rewrite ^(/app)$ $1/ redirect;", false),
             ("if ($uri ~ js) { add_header A b; }", false),
             ("proxy_set_header X-User $user;", false),
+            ("rewrite ^/admin /login redirect;", true),
+            ("rewrite ^(/app)(/admin)$ $1/ redirect;", true),
+            ("set_real_ip_from 10.0.0.0/8;", true),
             ("location /admin { deny all; }", true),
             ("if ($cookie_a = '') { rewrite ^ /login redirect; }", true),
             ("if ($host = a) { proxy_set_header X-Admin ''; }", true),

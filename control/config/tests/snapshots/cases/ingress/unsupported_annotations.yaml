@@ -13,6 +13,8 @@ metadata:
     nginx.ingress.kubernetes.io/proxy-cookie-path: / /app
     nginx.ingress.kubernetes.io/proxy-ssl-secret: default/shop-tls
     nginx.ingress.kubernetes.io/mirror-target: https://mirror.test$request_uri
+    nginx.ingress.kubernetes.io/limit-rate: "100"
+    nginx.ingress.kubernetes.io/limit-rate-after: "100"
     nginx.ingress.kubernetes.io/mirror-host: mirror.test
     nginx.ingress.kubernetes.io/mirror-request-body: 'on'
     nginx.ingress.kubernetes.io/enable-access-log: 'true'

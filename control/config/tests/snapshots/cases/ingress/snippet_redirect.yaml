@@ -1,5 +1,4 @@
-# The pinned behaviour is wrong: the route should be closed.
-# In nginx, this redirect keeps all clients away from /admin. Here it only gets a warning, and /admin is served.
+# A redirect in a snippet may hide a path, so it closes the route.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
