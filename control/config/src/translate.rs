@@ -71,6 +71,19 @@ fn first_parent(resolver: Resolver<'_>, route: Route<'_>) -> (AttachmentPoint, H
     (parent.attachment_point(), hosts)
 }
 
+/// Whether a resource has a rule that one translation of it may lack. The rule of an Ingress may be for another host, and the rule
+/// of a delegate may be for another root.
+pub(crate) fn has_rule(stored: &StoredResource, name: &str) -> bool {
+    match &stored.resource.spec {
+        Spec::VirtualService(service) => service.is_delegate() && service.http.iter().any(|entry| entry.name == name),
+        Spec::Ingress(ingress) => {
+            let mut services = ingress.backends().filter_map(|(_, backend)| backend.service.as_ref());
+            services.any(|service| name == service.name || name == ingress::route_name(stored.id(), &service.name))
+        }
+        _ => false,
+    }
+}
+
 /// The name of a resource in the model.
 pub(crate) fn name_of(Id { kind, namespace, name }: &Id) -> ResourceName {
     ResourceName {

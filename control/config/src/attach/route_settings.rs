@@ -1,8 +1,15 @@
 //! Adds the policies of each `RouteSettings` to the routes that it targets.
 
-use std::cmp::Reverse;
+use std::{
+    cmp::Reverse,
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
-use model::{BodyLimit, Cause, HttpRoute, Login, Placement, Policy, PolicyKind, Reason, RouteSelector, Rule, Source};
+use model::{
+    BodyLimit, Cause, HttpRoute, Login, Placement, Policy, PolicyKind, Reason, ResourceName, RouteSelector, Rule,
+    Source,
+};
 use resources::{
     Id, Kind, MESH, StoredResource,
     kinds::{
@@ -21,7 +28,7 @@ use crate::{
     translate::{
         basic_auth,
         gateway_api::{external_auth, session_persistence},
-        name_of, source_of, with_return_url,
+        has_rule, name_of, source_of, with_return_url,
     },
 };
 
@@ -32,8 +39,47 @@ pub(crate) struct Settings<'a> {
     pub(crate) spec: &'a RouteSettings,
 }
 
-/// Applies all settings that target a rule of the route. Settings that cannot be enforced close the route.
-pub(crate) fn apply(route: &mut HttpRoute, resolver: Resolver<'_>, at: Placement<'_>) {
+/// Applies all settings that target a rule of each route. Settings that cannot be enforced close the route.
+///
+/// `routes` has all routes of a resource, or of a host of Ingresses. They are changed one by one, so a caller can stop early.
+pub(crate) fn apply<'a>(
+    routes: Vec<HttpRoute>,
+    resolver: Resolver<'a>,
+    at: Placement<'a>,
+) -> impl Iterator<Item = HttpRoute> + use<'a> {
+    let lost = if at.gateway == MESH { HashMap::new() } else { lost_protections(&routes, resolver.snapshot) };
+    routes.into_iter().map(move |mut route| {
+        attach(&mut route, resolver, at);
+        if let Some(reason) = route.rules.iter().find_map(|rule| lost.get(rule.source.resource.as_ref()?)) {
+            route.close(Cause::Unenforceable, reason.clone());
+        }
+        route
+    })
+}
+
+/// The resources that lack a rule which a protection names. Any of their other rules may be that rule under a new name, or may get
+/// its requests now. So all their routes are closed.
+fn lost_protections(routes: &[HttpRoute], snapshot: &Snapshot) -> HashMap<Arc<ResourceName>, Reason> {
+    let lost = |resource: &ResourceName| {
+        snapshot.all_in::<RouteSettings>(&resource.namespace).find_map(|stored| {
+            let spec = stored.spec::<RouteSettings>().filter(|spec| spec.protects())?;
+            spec.target_refs.iter().enumerate().find_map(|(index, target)| {
+                let section = target.section_name.as_deref().filter(|_| target.name == resource.name)?;
+                let id = Some(target.id(&resource.namespace)).filter(|id| id.kind.name() == resource.kind)?;
+                let selector = selector(target, &resource.namespace);
+                let exists =
+                    has_rule(snapshot.get(&id)?, section) || routes.iter().any(|route| selector.selects(route));
+                let source = source_of(stored.id()).at(format_args!("spec.targetRefs[{index}]"));
+                (!exists).then(|| Reason::new(source, format!("{id} has no rule with the name {section:?}")))
+            })
+        })
+    };
+    let rules = routes.iter().flat_map(|route| &route.rules);
+    let resources: HashSet<_> = rules.filter_map(|rule| rule.source.resource.as_ref()).collect();
+    resources.into_iter().filter_map(|resource| Some((resource.clone(), lost(resource)?))).collect()
+}
+
+fn attach(route: &mut HttpRoute, resolver: Resolver<'_>, at: Placement<'_>) {
     for rule in route.rules.clone() {
         for settings in targeting(resolver.snapshot, route, &rule) {
             match settings.protections(resolver, at) {

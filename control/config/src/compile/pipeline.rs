@@ -59,11 +59,7 @@ impl<'a> Pipeline<'a> {
 
     pub(super) fn attach(self, routes: Vec<HttpRoute>, gateway: &str, port: u16) -> Vec<HttpRoute> {
         let at = self.placement(gateway, port);
-        let mut routes: Vec<_> = routes.into_iter().filter_map(|route| route.placed(at)).collect();
-        for route in &mut routes {
-            route_settings::apply(route, Resolver::of(self.mesh), at);
-        }
-        routes
+        route_settings::apply(routes, Resolver::of(self.mesh), at).filter_map(|route| route.placed(at)).collect()
     }
 
     pub(super) fn encode(self, routes: impl IntoIterator<Item = HttpRoute>) -> Vec<Route> {

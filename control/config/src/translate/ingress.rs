@@ -10,7 +10,7 @@ use model::{
     Action, Backend, Cause, Closed, Destination, HttpMatch, HttpRoute, PathMatch, Policy, PolicyKind, Reason, Routes,
     Rule, Source, StringMatch, TcpMatch, TcpRoute,
 };
-use resources::StoredResource;
+use resources::{Id, StoredResource};
 
 use super::{source_of, unresolved};
 use crate::mesh::{
@@ -106,7 +106,7 @@ impl Translation<'_> {
         let closed =
             |reason| Action::Closed(Closed { cause: Cause::InvalidReference(503), reason, revoked_hosts: Vec::new() });
         HttpRoute {
-            name: format!("{}.{}.{}", id.namespace, id.name, location.service()),
+            name: route_name(id, location.service()),
             rules: vec![Rule { source: source.clone(), name: location.service().to_owned() }],
             ..self.host_route(source, path(location), self.destination(location).map_or_else(closed, Action::forward))
         }
@@ -158,6 +158,11 @@ impl Translation<'_> {
         };
         kinds.into_iter().filter_map(|(settings, kind)| kind.map(|kind| Policy::new(source(settings), kind))).collect()
     }
+}
+
+/// The name of the routes from an Ingress to a Service.
+pub(super) fn route_name(ingress: &Id, service: &str) -> String {
+    format!("{}.{}.{service}", ingress.namespace, ingress.name)
 }
 
 fn path(location: &Location<'_>) -> PathMatch {

@@ -93,6 +93,11 @@ impl RouteTarget {
 }
 
 impl RouteSettings {
+    /// Whether it keeps any request from the backend. Only a gateway enforces these settings.
+    pub fn protects(&self) -> bool {
+        self.authenticates() || self.max_request_body_bytes.is_some_and(|bytes| bytes > 0)
+    }
+
     /// Whether it keeps some clients out.
     pub fn authenticates(&self) -> bool {
         self.basic_auth.is_some() || self.oidc.is_some() || self.external_auth.is_some()

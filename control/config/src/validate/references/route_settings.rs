@@ -38,7 +38,6 @@ pub(super) fn check(
             format!("label this namespace {TRUSTED_LABEL}=true, or set forwardIdToken for the sidecar's policies");
         references.warn(id, "spec.oidc", message, &fix);
     }
-    let needs_gateway = settings.authenticates() || settings.max_request_body_bytes.is_some();
     for (index, target) in settings.target_refs.iter().enumerate() {
         let field = format!("spec.targetRefs[{index}]");
         let route = target.id(&id.namespace);
@@ -46,17 +45,20 @@ pub(super) fn check(
             references.missing(id, field, format!("there is no {route}"), "");
             continue;
         };
-        let mut selected = translator.routes_of(stored).http;
-        selected.retain(|route| selector(target, &id.namespace).selects(route));
-        // Only a password file or a login can contradict the other settings of a route.
-        for route in selected.iter_mut().filter(|_| settings.secret_names().next().is_some()) {
-            apply(route, Resolver::of(mesh), gateway);
-            reasons.extend(route.closures().map(|closed| closed.reason.clone()).filter(|one| is_from(&one.source, id)));
+        let routes = translator.routes_of(stored).http;
+        let selects_none = !routes.iter().any(|route| selector(target, &id.namespace).selects(route));
+        if settings.protects() {
+            for route in apply(routes, Resolver::of(mesh), gateway) {
+                reasons.extend(
+                    route.closures().map(|closed| closed.reason.clone()).filter(|one| is_from(&one.source, id)),
+                );
+            }
         }
-        if let Some(section) = target.section_name.as_deref().filter(|_| selected.is_empty()) {
+        let is_reported = reasons.iter().any(|reason| reason.source.field == field);
+        if let Some(section) = target.section_name.as_deref().filter(|_| selects_none && !is_reported) {
             references.missing(id, &field, format!("{route} has no rule with the name {section:?}"), "");
         }
-        if needs_gateway && is_for_sidecars(stored) {
+        if settings.protects() && is_for_sidecars(stored) {
             let message = format!(
                 "{route} also applies to sidecars, which enforce neither authentication nor a body limit by this"
             );
