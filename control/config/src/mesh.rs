@@ -22,6 +22,7 @@ mod instance_names;
 pub(crate) mod mutual_tls;
 pub mod namespace_trust;
 mod ordered_map;
+pub(crate) mod ownership;
 mod peer;
 pub(crate) mod policies;
 mod providers;

@@ -13,11 +13,11 @@ use std::{cmp::Reverse, sync::Arc};
 
 use model::{Hosts, Reason, ResourceName, Routes, Source};
 use resources::{
-    Id, Spec, StoredResource,
+    Id, Kind, Spec, StoredResource,
     kinds::gateway_api::{AttachmentPoint, ConditionError, Route},
 };
 
-use crate::mesh::{Mesh, gateway_api::Resolver, ingress::IngressCache};
+use crate::mesh::{Mesh, Snapshot, gateway_api::Resolver, ingress::IngressCache};
 
 pub(crate) use common::{basic_auth, with_return_url};
 
@@ -97,6 +97,13 @@ pub(crate) fn name_of(Id { kind, namespace, name }: &Id) -> ResourceName {
 /// The source of a whole resource.
 pub(crate) fn source_of(id: &Id) -> Source {
     Source { resource: Some(Arc::new(name_of(id))), field: String::new() }
+}
+
+/// The resource of a source. The translation that has made the source depends on that resource already, so this records no read.
+pub(crate) fn resource_of<'a>(snapshot: &'a Snapshot, source: &Source) -> Option<&'a Arc<StoredResource>> {
+    let ResourceName { api_version, kind, namespace, name } = source.resource.as_deref()?;
+    let group = api_version.split_once('/').map_or("", |(group, _)| group);
+    snapshot.peek(&Id::new(Kind::of_name(group, kind)?, namespace, name))
 }
 
 /// Whether `source` is a field of the resource `id`.

@@ -8,6 +8,7 @@
 //! - Canonical JSON of equal resources is equal, byte for byte.
 //! - Nothing here does IO, and untrusted input never causes a panic.
 
+mod claims;
 mod diff;
 mod document;
 mod host;

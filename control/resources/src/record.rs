@@ -144,6 +144,9 @@ pub struct Status {
     /// The revision that first created the resource, if a rollback has restored it. Of two resources that conflict, the older wins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created: Option<i64>,
+    /// See [`Record::added_hosts`].
+    #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub added_hosts: std::collections::BTreeMap<String, String>,
 }
 
 /// The metadata of a key in the store.
@@ -224,6 +227,7 @@ impl Record {
         Some(StoredResource {
             is_by_editor: self.is_by_editor(),
             is_by_workload: self.owner() == Owner::Registration,
+            added_hosts: self.status.added_hosts,
             ..StoredResource::new(self.content.ok()?, self.version.created, self.version.modified)
         })
     }

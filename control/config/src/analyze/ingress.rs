@@ -2,11 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use resources::{Code, Diagnostic, Kind, ParsedResource};
+use resources::{Code, Diagnostic, FieldError, Kind, ParsedResource, StoredResource};
 
 use super::field_error;
 use crate::{
-    mesh::{Mesh, ingress::Class},
+    mesh::{
+        Mesh,
+        ingress::{Class, Dialect, IngressHost},
+        namespace_trust::{is_by_tenant, is_trusted_name},
+    },
     translate::Translator,
     validate::findings_after_move,
 };
@@ -31,8 +35,30 @@ pub(super) fn add_verdicts(
             warnings.extend(findings.into_iter().map(|finding| origin.locate(finding)));
             verdict = "this Ingress will work unchanged once the mesh serves its class";
         }
+        warnings.extend(unshared_hosts(stored, &translator).into_iter().map(|warning| origin.locate(warning)));
         if !incomplete.contains(&name) && errors.iter().chain(&*warnings).all(|found| found.resource != name) {
             warnings.push(origin.locate(field_error(Code::IngressUnchanged, &resource.id, "", verdict, "")));
         }
     }
+}
+
+/// The hosts that need sharing before an Ingress moves from ingress-nginx, where any namespace may add paths to any host.
+fn unshared_hosts<'a>(stored: &'a StoredResource, translator: &Translator<'a>) -> Vec<FieldError> {
+    let (id, snapshot) = (stored.id(), &translator.mesh.snapshot);
+    let class = match Class::of_ingress(snapshot, stored) {
+        // Validation has reported the hosts of a tenant's Ingress that the mesh serves already.
+        Some(class) => (class.dialect == Dialect::Nginx && !is_by_tenant(snapshot, stored)).then_some(class),
+        None => Class::after_move(snapshot, stored),
+    };
+    let class = class.filter(|_| !is_trusted_name(snapshot, &id.namespace));
+    let hosts = class.and_then(|class| Some(translator.ingresses.hosts_of(class, class.serve(stored)?)));
+    let warning = |IngressHost { name, owner, .. }: &IngressHost<'_>| {
+        let other = owner.namespace.filter(|_| !owner.admits_namespace(&id.namespace))?;
+        let message = format!(
+            "the namespaces {other} and {} both use the host {name:?}; on Kubernetes, only its owner is served unless it is shared",
+            id.namespace
+        );
+        Some(field_error(Code::IngressDiffers, id, "spec.rules", &message, &owner.how_to_share(&id.namespace)))
+    };
+    hosts.into_iter().flatten().filter_map(|merged| warning(&merged.host)).collect()
 }

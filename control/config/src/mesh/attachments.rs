@@ -8,7 +8,8 @@ use resources::{
 };
 
 use super::{
-    ChangedResource, Changes, OrderedMap, Read, Snapshot, gateway_api, hosts::declared_hosts, instance_names, rollouts,
+    ChangedResource, Changes, OrderedMap, Read, Snapshot, gateway_api, hosts::declared_hosts, instance_names,
+    ownership::host_key, rollouts,
 };
 
 /// Resources by their parent. The parent need not exist.
@@ -103,8 +104,12 @@ fn parents(stored: &StoredResource) -> Vec<Id> {
     if let Some(parent) = rollouts::parent(stored.id()).or_else(|| instance_names::parent(stored.id())) {
         return vec![parent];
     }
+    let claims = || stored.resource.claimed_hosts().into_iter().map(|host| host_key(stored.id().kind, &host));
     if let Some(spec) = stored.spec() {
-        return super::ingress::parents(stored.id(), spec);
+        return claims().chain(super::ingress::parents(stored.id(), spec)).collect();
+    }
+    if stored.id().kind == Kind::Gateway {
+        return claims().collect();
     }
     let Some(service) = stored.spec::<VirtualService>() else { return gateway_api::parents(stored) };
     service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace)).collect()

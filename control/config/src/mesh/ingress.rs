@@ -11,6 +11,7 @@ mod backend;
 mod cache;
 mod class;
 mod host;
+mod owner;
 pub(crate) mod snippet;
 
 use resources::{
@@ -18,7 +19,7 @@ use resources::{
     kinds::{gateway_api::ConditionError, ingress::Ingress, route_settings::RouteSettings},
 };
 
-use super::{Snapshot, gateway_api::permit};
+use super::{Snapshot, gateway_api::permit, ownership::host_key};
 
 pub use annotations::is_setting;
 pub(crate) use annotations::{Annotations, AuthUrl, Finding};
@@ -27,6 +28,7 @@ pub(crate) use cache::IngressCache;
 pub use class::{CLASS_ANNOTATIONS, Class};
 pub(crate) use class::{CONTROLLER_ANNOTATION, Dialect, NGINX_CONTROLLER, class_name};
 pub(crate) use host::{IngressHost, Location, PathKind};
+pub(crate) use owner::HostOwner;
 
 /// An Ingress with the annotations that its class reads.
 #[derive(Clone, Copy)]
@@ -36,9 +38,19 @@ pub(crate) struct ServedIngress<'a> {
     pub(crate) annotations: Annotations<'a>,
 }
 
-impl ServedIngress<'_> {
+impl<'a> ServedIngress<'a> {
+    pub(crate) fn namespace(self) -> &'a str {
+        &self.stored.id().namespace
+    }
+
     pub(crate) fn is_canary(self) -> bool {
         self.annotations.flag("canary", false)
+    }
+
+    fn verifies_clients(self) -> bool {
+        let is_off =
+            || self.annotations.text("auth-tls-verify-client").is_some_and(|mode| mode.eq_ignore_ascii_case("off"));
+        self.annotations.text("auth-tls-secret").is_some() && !is_off()
     }
 
     /// The protocol in which it calls its backends, for messages.
@@ -78,11 +90,11 @@ pub(crate) fn has_certificate(snapshot: &Snapshot, secret: &Id) -> bool {
     snapshot.secret(&secret.namespace, &secret.name).is_some_and(|secret| secret.certificate().is_some())
 }
 
-/// What an Ingress attaches to: its hosts, and the Services of its backends.
+/// What an Ingress attaches to besides the hosts that it claims: the Services of its backends, and `*` for a default backend.
 pub(super) fn parents(id: &Id, ingress: &Ingress) -> Vec<Id> {
     let services = ingress.backends().filter_map(|(_, backend)| backend.service.as_ref());
     let services = services.map(|service| Id::new(Kind::Service, &id.namespace, &service.name));
-    host::names(ingress, Dialect::Standard).map(host::parent).chain(services).collect()
+    services.chain(ingress.default_backend.is_some().then(|| host_key(Kind::Ingress, "*"))).collect()
 }
 
 /// The Secrets and the `ConfigMap` that an Ingress or a class of this mesh names.

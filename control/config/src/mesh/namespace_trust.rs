@@ -1,8 +1,6 @@
-//! Keeps the users of a Kubernetes namespace from hijacking the traffic of another.
+//! Says which resources a *tenant* has written. A tenant is an editor, or a user of a Kubernetes namespace that is not trusted.
 //!
-//! Kubernetes RBAC authorizes them, so their resources bypass the admission checks of the editor role. A resource is *untrusted* if it is synced from a
-//! namespace that is not trusted. It cannot route another namespace's Service for other callers, claim the address of its pods, or configure
-//! its Gateways.
+//! The service registry depends on the trust of namespaces. So a change of trust invalidates everything, and these functions record no read for it.
 
 use resources::{
     Id, Kind, ROOT_NAMESPACE, Resource, StoredResource, covers, kinds::editor_grant::EditorGrant, visible,
@@ -23,13 +21,33 @@ pub fn has_untrusted_gateways(snapshot: &Snapshot, namespace: &str) -> bool {
     find(snapshot, namespace).is_some_and(|namespace| namespace.is_from_kubernetes() && !is_trusted(namespace))
 }
 
-/// Whether the resource must not affect what belongs to the namespace `owner`.
+/// Whether the whole mesh trusts the namespace with this name.
+pub(crate) fn is_trusted_name(snapshot: &Snapshot, namespace: &str) -> bool {
+    let stored = || snapshot.peek(&Id::new(Kind::Namespace, "", namespace));
+    namespace == ROOT_NAMESPACE || stored().is_some_and(|stored| is_trusted(&stored.resource))
+}
+
+/// Whether a tenant has written this version of a resource.
+pub(crate) fn is_by_tenant(snapshot: &Snapshot, stored: &StoredResource) -> bool {
+    stored.is_by_editor || stored.resource.is_from_kubernetes() && !is_trusted_name(snapshot, &stored.id().namespace)
+}
+
+/// Whether the author of a resource has no authority over what belongs to `namespace`.
+pub(crate) fn is_confined_in(snapshot: &Snapshot, stored: &StoredResource, namespace: &str) -> bool {
+    stored.id().namespace != namespace && is_by_tenant(snapshot, stored)
+}
+
+/// As [`is_confined_in`], but only for Kubernetes. It serves the rules that the admission of an editor's changes has, too.
 pub(crate) fn is_from_untrusted_namespace(snapshot: &Snapshot, stored: &StoredResource, owner: &str) -> bool {
-    let own = &stored.id().namespace;
-    own != owner
-        && own != ROOT_NAMESPACE
-        && stored.resource.is_from_kubernetes()
-        && !find(snapshot, own).is_some_and(is_trusted)
+    stored.resource.is_from_kubernetes() && is_confined_in(snapshot, stored, owner)
+}
+
+/// Whether two snapshots trust different namespaces.
+pub(super) fn trust_changed(snapshot: &Snapshot, before: &Snapshot) -> bool {
+    let trusted = |snapshot| {
+        Snapshot::stored_ids(snapshot, Kind::Namespace).filter(move |id| is_trusted_name(snapshot, &id.name))
+    };
+    !snapshot.shares(before, [Kind::Namespace]) && !trusted(snapshot).eq(trusted(before))
 }
 
 /// Whether a tenant of another namespace than `owner` may have written the resource: it is untrusted, or its namespace has editors.

@@ -212,6 +212,11 @@ impl Snapshot {
     /// The resource with this name.
     pub fn get(&self, id: &Id) -> Option<&Arc<StoredResource>> {
         record_read(|| Read::Resource(id.clone()));
+        self.peek(id)
+    }
+
+    /// As [`Self::get`], but records no read. The caller must depend on the resource in another way.
+    pub(crate) fn peek(&self, id: &Id) -> Option<&Arc<StoredResource>> {
         self.kinds.get(&id.kind)?.get(id)
     }
 

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{Id, Kind, ROOT_NAMESPACE, Spec, StoredResource, kinds::service::EXPORT_TO};
 
-use super::{ChangedResource, Snapshot};
+use super::{ChangedResource, Snapshot, namespace_trust::trust_changed};
 
 impl Snapshot {
     /// The `exportTo` that the `MeshConfig` gives to a resource with the list `own`. `None` if its own applies.
@@ -35,6 +35,7 @@ impl Snapshot {
     pub(super) fn visibility_changed(&self, before: &Self) -> bool {
         !Arc::ptr_eq(&self.mesh_config, &before.mesh_config) && self.mesh_config != before.mesh_config
             || self.domain != before.domain
+            || trust_changed(self, before)
             || !self.mesh_config.discovery_selectors.is_empty() && !self.shares(before, [Kind::Namespace])
     }
 

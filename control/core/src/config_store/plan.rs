@@ -1,6 +1,9 @@
 //! Validates the changes of a commit, and plans their writes. It does no I/O.
 
-use std::{collections::HashMap, time::Instant};
+use std::{
+    collections::HashMap,
+    time::{Instant, SystemTime},
+};
 
 use client::KeyValue;
 use config::{Dependents, Mesh, Snapshot, ValidationResult, resource_name, validate_affected};
@@ -152,7 +155,11 @@ impl Planner {
                 .diagnostic(change.put.as_ref())
                 .map_or(Ok(()), |diagnostic| Err(Box::new(diagnostic)))?;
             let created = change.created.map(Revision::get).or_else(|| current?.status.created);
-            let status = Status { author: Some(self.attribution.author.clone()), created, ..Status::default() };
+            let now = types::rfc3339(SystemTime::now());
+            let added_hosts =
+                current.zip(change.resource()).map(|(record, next)| record.added_hosts(next, &now)).unwrap_or_default();
+            let status =
+                Status { author: Some(self.attribution.author.clone()), created, added_hosts, ..Status::default() };
             plan.writes.push(self.write(
                 change,
                 change.put.as_ref().map(|parsed| &parsed.resource),
@@ -183,6 +190,7 @@ impl Planner {
             rejected: errors.iter().take(STATUS_ERRORS_MAX).map(text).collect(),
             never_valid: valid.is_none(),
             created: current.and_then(|record| record.status.created),
+            added_hosts: current.map(|record| record.status.added_hosts.clone()).unwrap_or_default(),
         };
         // A resource with an invalid name has no key.
         let has_key =
@@ -230,11 +238,9 @@ impl Planner {
             match &change.put {
                 Some(ParsedResource { resource, .. }) => {
                     let created = current.as_ref().map_or(after.revision, |record| record.version.created);
-                    after.replace(StoredResource::new(
-                        resource.clone(),
-                        change.created.unwrap_or(created),
-                        after.revision,
-                    ));
+                    let stored =
+                        StoredResource::new(resource.clone(), change.created.unwrap_or(created), after.revision);
+                    after.replace(StoredResource { is_by_editor: self.attribution.author.is_editor(), ..stored });
                 }
                 None => after.delete(&change.key),
             }

@@ -13,6 +13,23 @@ use crate::document::field::{enumeration, message};
 pub const CLASS_LABEL: &str = "meshstore.io/ingress-class";
 /// The annotation of an `IngressClass` with the only namespace whose gateway proxies serve it.
 pub const NAMESPACE_ANNOTATION: &str = "meshstore.io/gateway-namespace";
+/// The annotations of ingress-nginx have this prefix.
+pub const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
+/// Names the class of an Ingress that has no `ingressClassName`.
+pub const OLD_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+
+/// The class that an Ingress names in either way.
+pub fn named_class(resource: &crate::Resource) -> Option<&String> {
+    let crate::Spec::Ingress(spec) = &resource.spec else { return None };
+    Some(&spec.ingress_class_name)
+        .filter(|name| !name.is_empty())
+        .or_else(|| resource.annotations.get(OLD_CLASS_ANNOTATION))
+}
+
+/// The name with or without `www.` that the annotation `from-to-www-redirect` redirects to `host`. A wildcard has none.
+pub fn www_twin(host: &str) -> Option<String> {
+    (!host.starts_with('*')).then(|| host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned))
+}
 /// Each path becomes several routes, each with a copy of the Ingress's settings.
 const PATHS_MAX: usize = 1_024;
 

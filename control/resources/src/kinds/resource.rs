@@ -346,6 +346,8 @@ pub struct StoredResource {
     pub is_by_editor: bool,
     /// Whether the registration of a workload has written this version.
     pub is_by_workload: bool,
+    /// The hosts that updates have added, each with the time in RFC 3339.
+    pub added_hosts: BTreeMap<String, String>,
 }
 
 impl StoredResource {
@@ -358,6 +360,7 @@ impl StoredResource {
             domain: ClusterDomain::default(),
             is_by_editor: false,
             is_by_workload: false,
+            added_hosts: BTreeMap::new(),
         }
     }
 

@@ -23,7 +23,7 @@ use crate::{
     compile::Dependencies,
     encode::{resource::EncodedResource, routes::VIRTUAL_HOSTS_FIELD, wire},
     mesh::{Attached, ByAge, Changes, OrderedMap, Read, ReadSet, record_read, recording},
-    translate::gateway_api::Precedence,
+    translate::{gateway_api::Precedence, resource_of},
 };
 
 /// The number of the field `routes` of a `VirtualHost`.
@@ -82,12 +82,15 @@ pub(super) struct SectionRoutes {
 /// The number of a port, whether it has TLS, and a host of Ingresses.
 type IngressKey = (u16, bool, String);
 
+/// The routes of a host in their order, each with its Ingress. Another name of the host gets only the routes of some Ingresses.
+pub(super) type IngressRoutes = Arc<[(Arc<StoredResource>, EncodedRoutes)]>;
+
 /// The routes from which the tables of a gateway were assembled.
 #[derive(Debug, Default)]
 pub(in crate::compile) struct GatewayRoutes {
     /// By Gateway or `ListenerSet`.
     sections: HashMap<Id, Vec<(Section, SectionRoutes)>>,
-    ingress_hosts: HashMap<IngressKey, (EncodedRoutes, Dependencies)>,
+    ingress_hosts: HashMap<IngressKey, (IngressRoutes, Dependencies)>,
     /// The VHDS resources by their names.
     virtual_hosts: HashMap<Arc<str>, Arc<EncodedResource>>,
 }
@@ -147,11 +150,14 @@ impl<'a> Encoder<'a> {
 
     /// The routes of all Ingresses with one host. They depend on each other, so `compile` makes them together. It is called only if
     /// something that it has read has changed.
-    pub(super) fn routes_of_host(&self, key: IngressKey, compile: impl FnOnce() -> Vec<HttpRoute>) -> EncodedRoutes {
+    pub(super) fn routes_of_host(&self, key: IngressKey, compile: impl FnOnce() -> Vec<HttpRoute>) -> IngressRoutes {
         let compiled = self.gateways.compiled;
         let earlier = self.earlier.and_then(|all| all.ingress_hosts.get(&key));
         let current = earlier.filter(|(_, dependencies)| dependencies.is_current(&compiled.changes)).cloned();
-        let (routes, dependencies) = current.unwrap_or_else(|| compiled.compile(|| self.encode(compile())));
+        let encode =
+            |route: HttpRoute| Some((resource_of(&compiled.snapshot, &route.source)?.clone(), self.encode([route])));
+        let (routes, dependencies) =
+            current.unwrap_or_else(|| compiled.compile(|| compile().into_iter().filter_map(encode).collect()));
         dependencies.reads.record_read();
         self.used.borrow_mut().ingress_hosts.insert(key, (routes.clone(), dependencies));
         routes

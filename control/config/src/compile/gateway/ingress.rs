@@ -20,17 +20,18 @@ use proto::envoy::{
     },
 };
 use resources::{
-    Id, Protocol,
+    Id, Protocol, StoredResource,
     kinds::{
         destination_rule::ClientTlsSettings,
         gateway::{ServerTlsSettings, TlsMode},
+        ingress::www_twin,
     },
 };
 use xds::SecretSource;
 
 use super::{
     GatewayPort, Gateways, Hosts,
-    encoder::Encoder,
+    encoder::{EncodedRoutes, Encoder, IngressRoutes},
     tls::{FilterChains, misdirected},
 };
 use crate::{
@@ -45,9 +46,14 @@ use crate::{
     },
     mesh::{
         gateway_api::Resolver,
-        ingress::{AuthUrl, Class, Dialect, IngressHost, has_certificate},
+        ingress::{AuthUrl, Class, Dialect, HostOwner, IngressHost, has_certificate},
+        namespace_trust::{is_by_tenant, is_confined_in},
+        ownership::claiming_names,
     },
-    translate::ingress::{Translation, access, health_route, www_redirect},
+    translate::{
+        ingress::{Translation, access, health_route, www_redirect},
+        resource_of,
+    },
 };
 
 /// One of the two ports of a class.
@@ -64,6 +70,15 @@ enum Handshake {
     Passthrough(WeightedClusters),
     /// Without a certificate, the proxy signs one itself. `clients` has their CAs, and whether any other CA is accepted.
     Terminate { certificate: Option<Id>, clients: Option<(Id, bool)> },
+}
+
+/// What the Ingresses say about one server name.
+#[derive(Clone, Default)]
+struct NamedHandshake<'a> {
+    /// The namespace that decides about the name.
+    namespace: &'a str,
+    /// The handshake with its author. `None` if the name inherits the handshake of a wildcard.
+    own: Option<(&'a StoredResource, Handshake)>,
 }
 
 impl<'a> Gateways<'a> {
@@ -115,7 +130,11 @@ impl<'a> Gateways<'a> {
 impl<'a> IngressPort<'a> {
     fn hosts(self) -> Vec<IngressHost<'a>> {
         let names = self.class.hosts(self.class.ingresses().filter(|ingress| !ingress.is_canary()));
-        names.into_iter().map(|name| IngressHost::new(self.class, name)).collect()
+        names
+            .into_iter()
+            .map(|name| IngressHost::new(self.class, name))
+            .filter(|host| !host.ingresses.is_empty())
+            .collect()
     }
 
     fn translation(self, port: GatewayPort<'a>, host: &'a IngressHost<'a>) -> Translation<'a> {
@@ -140,9 +159,11 @@ impl<'a> IngressPort<'a> {
     /// The routes of each host.
     pub(super) fn routes(self, port: GatewayPort<'_>, encoder: &Encoder<'_>) -> Hosts {
         let hosts = self.hosts();
+        let snapshot = self.class.snapshot;
         let routes_of = |host: &IngressHost<'_>| {
-            if self.has_tls && self.translation(port, host).passthrough().is_some() {
-                return misdirected(encoder);
+            let passthrough = self.has_tls.then(|| self.translation(port, host).passthrough()).flatten();
+            if let Some(ingress) = passthrough.and_then(|route| resource_of(snapshot, &route.source)) {
+                return IngressRoutes::from([(ingress.clone(), misdirected(encoder))]);
             }
             encoder.routes_of_host((port.number, self.has_tls, host.name.to_owned()), || {
                 // Both are looked up again, so that the routes record what they depend on.
@@ -151,26 +172,35 @@ impl<'a> IngressPort<'a> {
                 port.attach(self.translation(port, &IngressHost::new(class, host.name)).routes())
             })
         };
-        let mut table: Hosts = hosts.iter().map(|host| (host.name.to_owned(), vec![routes_of(host)])).collect();
+        let by_host: BTreeMap<_, _> = hosts.iter().map(|host| (host.name, routes_of(host))).collect();
+        let mut table: Hosts =
+            by_host.iter().map(|(host, routes)| ((*host).to_owned(), select(routes, |_| true))).collect();
         for host in &hosts {
-            for alias in aliases(host) {
-                let routes = table[host.name].clone();
-                table.entry(alias).or_insert(routes);
+            for (author, alias) in aliases(host) {
+                let may_rename = |ingress: &StoredResource| !is_confined_in(snapshot, author, &ingress.id().namespace);
+                table.entry(alias).or_insert_with(|| select(&by_host[host.name], may_rename));
             }
-            if let Some(twin) = www_twin(host) {
+            if let Some((_, twin)) = twin(host) {
                 table.entry(twin).or_insert_with(|| vec![encoder.encode([www_redirect(host.name)])]);
             }
         }
-        // A proxy searches only one virtual host. In nginx, only a name that is too deep for a wildcard gets to the other rules.
-        let of_any_host = table.get("*").cloned().unwrap_or_default();
-        let falls_back = |host: &str| host.starts_with("*.") || host != "*" && self.class.dialect != Dialect::Nginx;
-        for (_, routes) in table.iter_mut().filter(|(host, _)| falls_back(host)) {
-            routes.extend_from_slice(&of_any_host);
+        if let Some(of_any_host) = by_host.get("*") {
+            self.add_fallback(&mut table, of_any_host);
         }
         if self.class.dialect == Dialect::Nginx {
             table.entry("*".to_owned()).or_default().insert(0, encoder.encode([health_route()]));
         }
         table
+    }
+
+    /// Adds the rules without a host to the hosts that their Ingresses may use, because a proxy searches only one virtual host.
+    /// In nginx, only a name that is too deep for a wildcard gets to those rules.
+    fn add_fallback(self, table: &mut Hosts, of_any_host: &IngressRoutes) {
+        let falls_back = |host: &str| host.starts_with("*.") || host != "*" && self.class.dialect != Dialect::Nginx;
+        for (host, routes) in table.iter_mut().filter(|(host, _)| falls_back(host)) {
+            let owner = HostOwner::of(self.class, host);
+            routes.extend(select(of_any_host, |ingress| owner.admits(ingress)));
+        }
     }
 
     /// The route table of the port for HTTPS.
@@ -181,46 +211,77 @@ impl<'a> IngressPort<'a> {
     /// The server names of each kind of handshake.
     fn handshakes(self, port: GatewayPort<'_>) -> BTreeMap<Handshake, Vec<String>> {
         let snapshot = self.class.snapshot;
-        let hosts = self.hosts();
         let default = self.class.default_certificate().filter(|secret| has_certificate(snapshot, secret));
-        let default = default.or_else(|| hosts.iter().find(|host| host.name == "*")?.certificate());
-        let own_handshake = |host: &IngressHost<'_>| {
-            let clients =
-                access::client_validation(host).ok().flatten().map(|one| (one.secret, one.certificate.is_unverified));
-            match (self.translation(port, host).passthrough(), host.certificate(), clients) {
+        let named = self.named_handshakes(port, default.as_ref());
+        let mut by_handshake = BTreeMap::<_, Vec<_>>::new();
+        for (name, NamedHandshake { namespace, own }) in &named {
+            let wider = claiming_names(name).chain(["*".to_owned()]).filter(|wider| wider != name);
+            let inherited: Vec<_> = wider.filter_map(|wider| named.get(&wider)?.own.as_ref()).collect();
+            // A name without a filter chain gets the chain of a wildcard. That must not be the chain of another namespace's tenant.
+            let usable = inherited.iter().position(|(author, _)| !is_confined_in(snapshot, author, namespace));
+            let mut handshake = match (own, usable) {
+                (Some((_, own)), _) => own.clone(),
+                (None, Some(0)) => continue,
+                (None, None) if inherited.is_empty() && name != "*" => continue,
+                (None, Some(index)) => inherited[index].1.clone(),
+                (None, None) => Handshake::Terminate { certificate: None, clients: None },
+            };
+            if let Handshake::Terminate { certificate: certificate @ None, .. } = &mut handshake {
+                *certificate = match usable.map(|index| &inherited[index].1) {
+                    Some(Handshake::Terminate { certificate: Some(wider), .. }) => Some(wider.clone()),
+                    _ => default.clone(),
+                };
+            }
+            by_handshake.entry(handshake).or_default().push(name.clone());
+        }
+        by_handshake
+    }
+
+    /// What the Ingresses say about each server name, and about `*`. `default` is the default certificate of the class.
+    fn named_handshakes(self, port: GatewayPort<'_>, default: Option<&Id>) -> BTreeMap<String, NamedHandshake<'a>> {
+        let hosts = self.hosts();
+        let of_host = |host: &IngressHost<'a>| {
+            let clients = access::client_validation(host, host.decider).ok().flatten().filter(|_| host.name != "*");
+            let clients = clients.map(|one| (one.secret, one.certificate.is_unverified));
+            let certificate = host.certificate().filter(|_| host.name != "*" || default.is_none());
+            let handshake = match (self.translation(port, host).passthrough(), certificate, clients) {
                 (Some(route), ..) => Some(Handshake::Passthrough(port.gateways.pipeline().encode_tcp(route.backends))),
                 (None, None, None) => None,
-                (None, own, clients) => Some(Handshake::Terminate { certificate: own.or(default.clone()), clients }),
-            }
+                (None, certificate, clients) => Some(Handshake::Terminate { certificate, clients }),
+            };
+            // Several Ingresses may have added to the handshake, so it has the least authority of them.
+            let author =
+                host.deciding().map(|one| one.stored).max_by_key(|stored| is_by_tenant(self.class.snapshot, stored));
+            NamedHandshake { namespace: host.decider, own: author.zip(handshake) }
         };
         // Names are claimed in the same order as in the route table, so that no host gets the CAs of another host's clients.
-        let mut by_name: BTreeMap<_, _> =
-            hosts.iter().map(|host| (host.name.to_owned(), own_handshake(host))).collect();
+        let mut named: BTreeMap<_, _> = hosts.iter().map(|host| (host.name.to_owned(), of_host(host))).collect();
         for host in &hosts {
-            for other in aliases(host).into_iter().chain(www_twin(host)) {
+            for (_, other) in aliases(host).into_iter().chain(twin(host)) {
                 // A wildcard would pass through the connections of all hosts that have the default certificate.
-                let same = by_name[host.name]
-                    .clone()
-                    .filter(|one| !(other.starts_with('*') && matches!(one, Handshake::Passthrough(_))));
-                by_name.entry(other).or_insert(same);
+                let mut same = named[host.name].clone();
+                same.own.take_if(|(_, own)| other.starts_with('*') && matches!(own, Handshake::Passthrough(_)));
+                named.entry(other).or_insert(same);
             }
         }
         for ingress in self.class.ingresses() {
-            for (index, secret) in ingress.certificates().filter(|(_, secret)| has_certificate(snapshot, secret)) {
-                for name in &ingress.spec.tls[index].hosts {
-                    by_name
-                        .entry(name.clone())
-                        .or_default()
-                        .get_or_insert(Handshake::Terminate { certificate: Some(secret.clone()), clients: None });
+            for (index, secret) in
+                ingress.certificates().filter(|(_, secret)| has_certificate(self.class.snapshot, secret))
+            {
+                for name in ingress.spec.tls[index].hosts.iter().filter(|name| *name != "*") {
+                    let is_free = named.get(name).is_none_or(|known| known.own.is_none());
+                    if is_free && HostOwner::of(self.class, name).yields_to(ingress.stored) {
+                        let own = Some((
+                            ingress.stored,
+                            Handshake::Terminate { certificate: Some(secret.clone()), clients: None },
+                        ));
+                        named.insert(name.clone(), NamedHandshake { namespace: ingress.namespace(), own });
+                    }
                 }
             }
         }
-        by_name.insert("*".to_owned(), Some(Handshake::Terminate { certificate: default, clients: None }));
-        let mut names = BTreeMap::<_, Vec<_>>::new();
-        for (name, handshake) in by_name.into_iter().filter_map(|(name, handshake)| Some((name, handshake?))) {
-            names.entry(handshake).or_default().push(name);
-        }
-        names
+        named.entry("*".to_owned()).or_default();
+        named
     }
 
     /// Adds the filter chains of the port for HTTPS.
@@ -278,14 +339,24 @@ fn ca_name(secret: &Id) -> String {
     format!("Ingress/{}", names::secret(secret))
 }
 
-/// The further names of a host. They get the routes of all its Ingresses, including those that protect a path.
-fn aliases(host: &IngressHost<'_>) -> Vec<String> {
-    host.first_with("server-alias").map(|ingress| ingress.annotations.list("server-alias", "")).unwrap_or_default()
+/// The routes of some Ingresses.
+fn select(routes: &IngressRoutes, is_selected: impl Fn(&StoredResource) -> bool) -> Vec<EncodedRoutes> {
+    routes.iter().filter(|(ingress, _)| is_selected(ingress)).map(|(_, routes)| routes.clone()).collect()
 }
 
-/// The name with or without `www.` that redirects to a host.
-fn www_twin(host: &IngressHost<'_>) -> Option<String> {
-    let redirects = !host.name.starts_with('*')
-        && host.ingresses.iter().any(|one| one.annotations.flag("from-to-www-redirect", false));
-    redirects.then(|| host.name.strip_prefix("www.").map_or_else(|| format!("www.{}", host.name), str::to_owned))
+/// The further names of a host, each with its author. They get the routes of all Ingresses over which that author has authority,
+/// including the routes that protect a path.
+fn aliases<'a>(host: &IngressHost<'a>) -> Vec<(&'a StoredResource, String)> {
+    let Some(author) = host.first_with("server-alias") else { return Vec::new() };
+    let names = author.annotations.list("server-alias", "").into_iter();
+    names
+        .filter(|name| HostOwner::of(host.class, name).yields_to(author.stored))
+        .map(|name| (author.stored, name))
+        .collect()
+}
+
+/// The name with or without `www.` that redirects to a host, with its author.
+fn twin<'a>(host: &IngressHost<'a>) -> Option<(&'a StoredResource, String)> {
+    let author = host.deciding().find(|one| one.annotations.flag("from-to-www-redirect", false))?.stored;
+    www_twin(host.name).filter(|name| HostOwner::of(host.class, name).yields_to(author)).map(|name| (author, name))
 }

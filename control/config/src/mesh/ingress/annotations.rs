@@ -9,7 +9,10 @@ use std::{collections::BTreeMap, net::IpAddr, num::NonZeroU16, str::FromStr, tim
 use http::{HeaderName, HeaderValue, Uri};
 use resources::{
     Code, FieldError, Id, did_you_mean, is_dns_label,
-    kinds::destination_rule::{ConsistentHash, HashCookie},
+    kinds::{
+        destination_rule::{ConsistentHash, HashCookie},
+        ingress::NGINX_PREFIX as PREFIX,
+    },
 };
 
 use self::Syntax::{Choice, Harmless, Unsupported, Value};
@@ -18,7 +21,6 @@ use super::{
     snippet::{Snippet, format_of},
 };
 
-const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// Each route of an Ingress has a copy of most values.
 const VALUE_BYTES_MAX: usize = 32 << 10;
 

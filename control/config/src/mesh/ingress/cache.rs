@@ -80,7 +80,7 @@ fn remember<K: Ord, V>(memo: &Memo<K, V>, key: K, compute: impl FnOnce() -> V) -
 impl<'a> MergedHost<'a> {
     fn new(host: IngressHost<'a>) -> Self {
         // The shared settings are computed now, so that their reads count for every caller.
-        host.shared();
+        host.shared(host.decider);
         let (locations, without_effect) = host.locations();
         let mut used = BTreeMap::<_, Vec<_>>::new();
         for (index, main) in locations.iter().enumerate() {
@@ -113,7 +113,7 @@ impl<'a> MergedHost<'a> {
 mod tests {
     use super::*;
     use crate::{
-        mesh::{Read, ingress::host},
+        mesh::{Read, ownership::host_key},
         testing::mesh,
     };
 
@@ -132,6 +132,6 @@ mod tests {
         let cache = IngressCache::default();
         let merged: Vec<_> = class.ingresses().map(|one| recording(|| cache.hosts_of(class, one).remove(0))).collect();
         assert!(Arc::ptr_eq(&merged[0].0, &merged[1].0));
-        assert!(merged[1].1.contains(&Read::Attached(host::parent("a.test"))));
+        assert!(merged[1].1.contains(&Read::Attached(host_key(Kind::Ingress, "a.test"))));
     }
 }

@@ -9,11 +9,11 @@ use resources::{
     Id, Kind, StoredResource,
     kinds::{
         config_map::ConfigMap,
-        ingress::{CLASS_LABEL, Ingress, IngressClass, NAMESPACE_ANNOTATION},
+        ingress::{CLASS_LABEL, Ingress, IngressClass, NAMESPACE_ANNOTATION, OLD_CLASS_ANNOTATION, named_class},
     },
 };
 
-use super::{Annotations, Finding, ServedIngress, annotations, host, secret_id};
+use super::{Annotations, Finding, ServedIngress, annotations, host, owner, secret_id};
 use crate::mesh::{Snapshot, namespace_trust::has_untrusted_gateways};
 
 const CONTROLLER: &str = "meshstore.io/ingress-controller";
@@ -22,7 +22,6 @@ pub(crate) const NGINX_CONTROLLER: &str = "meshstore.io/ingress-nginx";
 pub(crate) const CONTROLLER_ANNOTATION: &str = "meshstore.io/controller";
 /// With the value `true`, this mesh writes the addresses of the Ingresses in another controller's class.
 const STATUS_ANNOTATION: &str = "meshstore.io/publish-status";
-const OLD_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 /// The annotations of Kubernetes that choose the class of an Ingress.
 pub const CLASS_ANNOTATIONS: [&str; 2] = [OLD_CLASS_ANNOTATION, DEFAULT_ANNOTATION];
@@ -52,8 +51,7 @@ pub(crate) fn class_name<'a>(snapshot: &'a Snapshot, stored: &'a StoredResource)
         let mut classes = snapshot.oldest_first::<IngressClass>().into_iter();
         classes.rfind(|(class, _)| is_true(class, DEFAULT_ANNOTATION)).map(|(class, _)| &class.id().name)
     };
-    let named = stored.spec::<Ingress>().map(|spec| &spec.ingress_class_name).filter(|name| !name.is_empty());
-    named.or_else(|| stored.resource.annotations.get(OLD_CLASS_ANNOTATION)).or_else(default).map_or("", String::as_str)
+    named_class(&stored.resource).or_else(default).map_or("", String::as_str)
 }
 
 fn is_true(stored: &StoredResource, annotation: &str) -> bool {
@@ -145,7 +143,9 @@ impl<'a> Class<'a> {
     pub(crate) fn findings(self) -> Vec<Finding> {
         match self.parameters().filter(|id| self.snapshot.get(id).is_none()) {
             Some(missing) => vec![Finding::closing("spec.parameters", format!("there is no {missing}"), "apply it")],
-            None => annotations::check_class(self.settings()),
+            None => {
+                annotations::check_class(self.settings()).into_iter().chain(owner::invalid_assignments(self)).collect()
+            }
         }
     }
 

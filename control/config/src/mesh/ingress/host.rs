@@ -1,17 +1,26 @@
 //! Merges the Ingresses of one host into its locations, in the order in which they are matched.
 //!
-//! In ingress-nginx a host is one `server` block. So some annotations of one Ingress apply to all Ingresses of its host.
+//! In ingress-nginx a host is one `server` block. So some annotations of one Ingress apply to all Ingresses of its host. The
+//! annotations of a tenant apply only to the Ingresses of its own namespace.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::OnceLock};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::OnceLock,
+};
 
 use resources::{
     Id, Kind, covers,
     kinds::ingress::{Ingress, IngressBackend, IngressPath, PathType},
 };
 
-use super::{Class, Dialect, Finding, ServedIngress, has_certificate, snippet::Snippet};
+use super::{Class, Dialect, Finding, HostOwner, ServedIngress, has_certificate, snippet::Snippet};
+use crate::mesh::{
+    namespace_trust::{is_by_tenant, is_confined_in},
+    ownership::host_key,
+};
 
-/// All Ingresses of one class with one host.
+/// All Ingresses of one class that may use one host.
 pub(crate) struct IngressHost<'a> {
     pub(crate) class: Class<'a>,
     /// A DNS name, a wildcard, or `*`.
@@ -19,11 +28,18 @@ pub(crate) struct IngressHost<'a> {
     /// The oldest first, without the canaries.
     pub(crate) ingresses: Vec<ServedIngress<'a>>,
     canaries: Vec<ServedIngress<'a>>,
-    shared: OnceLock<SharedSettings>,
+    pub(crate) owner: HostOwner<'a>,
+    /// The owner's namespace if it has an Ingress for exactly this host, and otherwise the namespace of the oldest Ingress.
+    pub(crate) decider: &'a str,
+    /// By the namespaces that have Ingresses of tenants. The empty key is for all other namespaces.
+    shared: OnceLock<BTreeMap<String, SharedSettings>>,
 }
 
-/// What applies to all locations of a host.
+/// What applies to all locations that one namespace has on a host. It comes from the Ingresses of that namespace, and from all
+/// Ingresses that no tenant has written.
 pub(crate) struct SharedSettings {
+    /// Whether all paths are regular expressions.
+    is_regex: bool,
     /// A setting of the class or of an Ingress that closes them all.
     pub(crate) closed_by: Option<Finding>,
     /// Whether any Ingress has an entry in `tls`.
@@ -69,65 +85,84 @@ pub(super) fn names(ingress: &Ingress, dialect: Dialect) -> impl Iterator<Item =
     ingress.rules.iter().map(resources::kinds::ingress::IngressRule::domain).chain(serves_all.then_some("*"))
 }
 
-/// The key under which the snapshot indexes the Ingresses of a host. No Ingress has it, since it lacks a namespace.
-pub(super) fn parent(host: &str) -> Id {
-    Id { kind: Kind::Ingress, namespace: String::new(), name: host.to_owned() }
-}
-
 impl<'a> IngressHost<'a> {
     pub(crate) fn new(class: Class<'a>, name: &'a str) -> Self {
-        let all = class.snapshot.attached(&parent(name)).into_iter().filter_map(|stored| class.serve(stored));
+        let all = class
+            .snapshot
+            .attached(&host_key(Kind::Ingress, name))
+            .into_iter()
+            .filter_map(|stored| class.serve(stored));
         Self::of(class, name, all.filter(|ingress| names(ingress.spec, class.dialect).any(|own| own == name)))
     }
 
     /// The host with these Ingresses, the oldest first.
     pub(super) fn of(class: Class<'a>, name: &'a str, all: impl Iterator<Item = ServedIngress<'a>>) -> Self {
-        let (canaries, ingresses) = all.partition(|ingress| ingress.is_canary());
-        Self { class, name, ingresses, canaries, shared: OnceLock::new() }
+        let owner = HostOwner::of(class, name);
+        let (canaries, ingresses): (_, Vec<_>) =
+            all.filter(|ingress| owner.admits(ingress.stored)).partition(|ingress| ingress.is_canary());
+        let of_owner = ingresses.iter().find(|one| Some(one.namespace()) == owner.namespace);
+        let decider = of_owner.or(ingresses.first()).map_or("", |one| one.namespace());
+        Self { class, name, ingresses, canaries, owner, decider, shared: OnceLock::new() }
     }
 
-    /// They are computed once, because a host may have a thousand Ingresses.
-    pub(crate) fn shared(&self) -> &SharedSettings {
-        self.shared.get_or_init(|| {
-            let of_class = self.class.findings().into_iter().find(|finding| finding.closes).map(|finding| {
-                Finding::closing(
-                    "spec.ingressClassName",
-                    format!("{} of its IngressClass: {}", finding.field, finding.message),
-                    "",
-                )
-            });
-            let of_ingress = self.ingresses.iter().find(|one| one.annotations.closes_host()).map(|one| {
-                let message = format!("{} has an annotation for the whole host that is not enforced", one.stored.id());
-                Finding::closing("spec.rules", message, "correct that Ingress")
-            });
-            let all = [self.class.settings()].into_iter().chain(self.ingresses.iter().map(|one| one.annotations));
-            let mut server_snippets: Vec<_> = all.filter_map(|one| one.text("server-snippet")).collect();
-            server_snippets.dedup();
-            SharedSettings {
-                closed_by: of_class.or(of_ingress),
-                has_tls_entry: self.name != "*" && self.ingresses.iter().any(|one| !one.spec.tls.is_empty()),
-                server_snippets: Snippet::parse(server_snippets),
-                verifies_clients: self.ingresses.iter().position(|ServedIngress { annotations, .. }| {
-                    let is_off = || {
-                        annotations.text("auth-tls-verify-client").is_some_and(|mode| mode.eq_ignore_ascii_case("off"))
-                    };
-                    annotations.text("auth-tls-secret").is_some() && !is_off()
-                }),
+    /// The settings of a namespace's locations. They are computed once, because a host may have a thousand Ingresses.
+    pub(crate) fn shared(&self, namespace: &str) -> &SharedSettings {
+        let all = self.shared.get_or_init(|| {
+            let mut by_tenant = BTreeMap::from([("", Vec::new())]);
+            for (index, ingress) in self.ingresses.iter().enumerate() {
+                let tenant = if is_by_tenant(self.class.snapshot, ingress.stored) { ingress.namespace() } else { "" };
+                by_tenant.entry(tenant).or_default().push(index);
             }
-        })
+            by_tenant
+                .iter()
+                .map(|(tenant, own)| {
+                    ((*tenant).to_owned(), self.settings_of(&own.iter().chain(&by_tenant[""]).copied().collect()))
+                })
+                .collect()
+        });
+        all.get(namespace).unwrap_or(&all[""])
     }
 
-    /// The oldest Ingress with an annotation that applies to the whole host.
+    fn settings_of(&self, indexes: &BTreeSet<usize>) -> SharedSettings {
+        let ingresses: Vec<_> = indexes.iter().map(|index| self.ingresses[*index]).collect();
+        let of_class = self.class.findings().into_iter().find(|finding| finding.closes).map(|finding| {
+            Finding::closing(
+                "spec.ingressClassName",
+                format!("{} of its IngressClass: {}", finding.field, finding.message),
+                "",
+            )
+        });
+        let of_ingress = ingresses.iter().find(|one| one.annotations.closes_host()).map(|one| {
+            let message = format!("{} has an annotation for the whole host that is not enforced", one.stored.id());
+            Finding::closing("spec.rules", message, "correct that Ingress")
+        });
+        let all = [self.class.settings()].into_iter().chain(ingresses.iter().map(|one| one.annotations));
+        let mut server_snippets: Vec<_> = all.filter_map(|one| one.text("server-snippet")).collect();
+        server_snippets.dedup();
+        SharedSettings {
+            is_regex: self.class.dialect == Dialect::Nginx && ingresses.iter().any(|one| self.has_regex_paths(*one)),
+            closed_by: of_class.or(of_ingress),
+            has_tls_entry: self.name != "*" && ingresses.iter().any(|one| !one.spec.tls.is_empty()),
+            server_snippets: Snippet::parse(server_snippets),
+            verifies_clients: indexes.iter().copied().find(|index| self.ingresses[*index].verifies_clients()),
+        }
+    }
+
+    /// The Ingresses that decide what a host has only once, such as its TLS handshake and its aliases. The oldest comes first.
+    pub(crate) fn deciding(&self) -> impl Iterator<Item = ServedIngress<'a>> {
+        self.ingresses.iter().copied().filter(|one| !is_confined_in(self.class.snapshot, one.stored, self.decider))
+    }
+
+    /// The oldest deciding Ingress with an annotation.
     pub(crate) fn first_with(&self, annotation: &str) -> Option<ServedIngress<'a>> {
-        self.ingresses.iter().copied().find(|ingress| ingress.annotations.text(annotation).is_some())
+        self.deciding().find(|ingress| ingress.annotations.text(annotation).is_some())
     }
 
     /// The Secret with the host's certificate. ingress-nginx also tries a certificate whose entry does not list the host.
     pub(crate) fn certificate(&self) -> Option<Id> {
-        let entries = self
-            .ingresses
-            .iter()
-            .flat_map(|ingress| ingress.certificates().map(|(index, secret)| (&ingress.spec.tls[index].hosts, secret)));
+        let entries = self.deciding().flat_map(|ingress| {
+            ingress.certificates().map(move |(index, secret)| (&ingress.spec.tls[index].hosts, secret))
+        });
         let ranked =
             entries.filter(|(_, secret)| has_certificate(self.class.snapshot, secret)).filter_map(|(hosts, secret)| {
                 let is_listed = hosts.iter().any(|host| host == self.name);
@@ -140,34 +175,35 @@ impl<'a> IngressHost<'a> {
 
     /// The location whose backend terminates TLS itself: the shortest one of an Ingress with `ssl-passthrough`.
     pub(crate) fn passthrough(&self) -> Option<Location<'a>> {
-        let ingress = self.ingresses.iter().find(|one| one.annotations.flag("ssl-passthrough", false))?;
-        let shortest = self.declared(*ingress, false).min_by_key(|location| location.path.len());
+        let ingress = self.deciding().find(|one| one.annotations.flag("ssl-passthrough", false))?;
+        let shortest = self.declared(ingress, false).min_by_key(|location| location.path.len());
         shortest.filter(|_| !self.name.starts_with('*'))
     }
 
     /// The locations in the order of their precedence, and those without effect: a duplicate of an older Ingress's location, or a
     /// canary without a location to belong to.
     pub(crate) fn locations(&self) -> (Vec<Location<'a>>, Vec<Location<'a>>) {
-        let is_regex =
-            self.class.dialect == Dialect::Nginx && self.ingresses.iter().any(|ingress| self.has_regex_paths(*ingress));
+        let is_regex = |ingress: ServedIngress<'_>| self.shared(ingress.namespace()).is_regex;
         let mut locations = BTreeMap::<_, Location<'a>>::new();
         let mut unused = Vec::new();
         for location in
-            self.ingresses.iter().chain(&self.canaries).flat_map(|ingress| self.declared(*ingress, is_regex))
+            self.ingresses.iter().chain(&self.canaries).flat_map(|ingress| self.declared(*ingress, is_regex(*ingress)))
         {
             match (locations.get_mut(&location.rank()), location.ingress.is_canary()) {
                 (None, false) => _ = locations.insert(location.rank(), location),
                 // A canary's requests pass the filters of the main Ingress, so they would evade its own.
-                (Some(Location { canary: canary @ None, .. }), true)
-                    if !location.ingress.has_authenticating_settings(self.class.snapshot) =>
+                (Some(Location { canary: canary @ None, ingress: main, .. }), true)
+                    if !location.ingress.has_authenticating_settings(self.class.snapshot)
+                        && !is_confined_in(self.class.snapshot, location.ingress.stored, main.namespace()) =>
                 {
                     *canary = Some(Box::new(location));
                 }
                 _ => unused.push(location),
             }
         }
-        if self.class.dialect == Dialect::Nginx && !is_regex {
-            let redirects: Vec<_> = locations.values().filter_map(Location::without_slash).collect();
+        if self.class.dialect == Dialect::Nginx {
+            let redirects: Vec<_> =
+                locations.values().filter(|one| !is_regex(one.ingress)).filter_map(Location::without_slash).collect();
             locations.extend(redirects.into_iter().map(|redirect| (redirect.rank(), redirect)));
         }
         (locations.into_values().collect(), unused)

@@ -58,8 +58,9 @@ pub(super) fn check_regex(location: &Location<'_>) -> Result<(), Finding> {
 impl Translation<'_> {
     /// What closes a location, apart from its own annotations and from resources that are missing.
     pub(crate) fn check(self, location: &Location<'_>) -> Result<(), Finding> {
-        let IngressHost { class, ingresses, name, .. } = self.host;
-        self.host.shared().closed_by.clone().map_or(Ok(()), Err)?;
+        let IngressHost { class, name, decider, .. } = self.host;
+        let shared = self.host.shared(location.ingress.namespace());
+        shared.closed_by.clone().map_or(Ok(()), Err)?;
         let annotations = location.ingress.annotations;
         let closing = |name, message| Err(Finding::closing(Annotations::field(name), message, ""));
         if annotations.text("auth-type").is_some() && annotations.text("auth-secret").is_none() {
@@ -68,7 +69,10 @@ impl Translation<'_> {
         if annotations.text("auth-url").is_some_and(|url| AuthUrl::parse(url, name).is_none()) {
             return closing("auth-url", "with a wildcard, $host would let the client choose the server");
         }
-        if *name == "*" && self.host.shared().verifies_clients.is_some() {
+        if shared.verifies_clients.is_some() && shared.verifies_clients != self.host.shared(decider).verifies_clients {
+            return closing("auth-tls-secret", "a host has one TLS handshake, and only its owner chooses the CAs");
+        }
+        if *name == "*" && shared.verifies_clients.is_some() {
             return closing("auth-tls-secret", "client certificates need a rule with a host");
         }
         let has_guard = || {
@@ -82,14 +86,8 @@ impl Translation<'_> {
                 "authentication and source ranges do not apply to TLS that passes through",
             );
         }
-        let is_of_owner = ingresses
-            .first()
-            .is_some_and(|oldest| oldest.stored.id().namespace == location.ingress.stored.id().namespace);
-        if annotations.flag("ssl-passthrough", false) && !is_of_owner {
-            return closing(
-                "ssl-passthrough",
-                "this would take the whole host from an older Ingress of another namespace",
-            );
+        if annotations.flag("ssl-passthrough", false) && location.ingress.namespace() != *decider {
+            return closing("ssl-passthrough", "a host has one TLS handshake, and only its owner can pass it through");
         }
         check_regex(location)
     }
@@ -118,7 +116,7 @@ impl Translation<'_> {
         );
         policies.extend(self.source_ranges(ingress));
         if !location.path.starts_with(ACME_CHALLENGES) {
-            let clients = client_validation(self.host).map_err(reason)?;
+            let clients = client_validation(self.host, ingress.namespace()).map_err(reason)?;
             policies.extend(clients.map(|one| Policy::new(one.source, PolicyKind::ClientCertificate(one.certificate))));
             policies.extend(self.basic_auth(ingress)?);
             policies.extend(self.external_auth(ingress));
@@ -208,10 +206,12 @@ pub(crate) struct ClientValidation {
     pub(crate) certificate: ClientCertificate,
 }
 
-/// `None` if the host asks for no certificate.
-pub(crate) fn client_validation(host: &IngressHost<'_>) -> Result<Option<ClientValidation>, Finding> {
+/// `None` if the routes of `namespace` ask for no certificate.
+pub(crate) fn client_validation(host: &IngressHost<'_>, namespace: &str) -> Result<Option<ClientValidation>, Finding> {
     let snapshot = host.class.snapshot;
-    let Some(ingress) = host.shared().verifies_clients.map(|index| host.ingresses[index]) else { return Ok(None) };
+    let Some(ingress) = host.shared(namespace).verifies_clients.map(|index| host.ingresses[index]) else {
+        return Ok(None);
+    };
     let Some(secret) = ingress.secret(snapshot, "auth-tls-secret") else { return Ok(None) };
     let mode = ingress.annotations.text("auth-tls-verify-client").unwrap_or("on").to_ascii_lowercase();
     let closing = |message| Finding::closing(Annotations::field("auth-tls-secret"), message, "");

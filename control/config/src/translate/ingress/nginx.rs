@@ -11,7 +11,10 @@ use xds::RetryPolicy;
 
 use super::{Translation, access::ACME_CHALLENGES};
 use crate::{
-    mesh::ingress::{Annotations, Dialect, Location, PathKind, ServedIngress, snippet::Snippet},
+    mesh::{
+        ingress::{Annotations, Dialect, Location, PathKind, ServedIngress, snippet::Snippet},
+        namespace_trust::is_by_tenant,
+    },
     translate::{common::origin_match, source_of},
 };
 
@@ -32,13 +35,19 @@ impl Translation<'_> {
             self.host_route(source_of(oldest.stored.id()).at("spec.rules"), PathMatch::Any, Action::status(404));
         let mut routes = Vec::new();
         // Usually all Ingresses of a host agree, and one route redirects for them.
-        let agree = self.host.ingresses.iter().all(|one| self.https_redirect(*one) == self.https_redirect(oldest));
+        let agree = self.host.ingresses.iter().all(|one| {
+            // An alias or a fallback may have the routes of one namespace alone, which then need a redirect of their own.
+            let have_tenant = || [one, &oldest].iter().any(|one| is_by_tenant(self.resolver.snapshot, one.stored));
+            self.https_redirect(*one) == self.https_redirect(oldest)
+                && (one.namespace() == oldest.namespace() || !have_tenant())
+        });
         if agree {
             routes.extend(self.redirect_to_https(oldest, not_found.clone()));
         }
         if let Some(ingress) = self.host.first_with("app-root") {
             let root = PathMatch::Exact("/".to_owned());
             let route = self.host_route(self.source(ingress, "app-root"), root, Action::status(302));
+            routes.extend(self.redirect_to_https(ingress, route.clone()).filter(|_| !agree));
             let path = ingress.annotations.format("app-root").unwrap_or_default();
             routes.push(with_location(route, format!("%REQ(:scheme)%://%REQ(:authority)%{path}")));
         }
@@ -67,9 +76,9 @@ impl Translation<'_> {
     }
 
     /// `None` if the Ingress serves plain HTTP. Otherwise whether its redirect keeps a trailing slash.
-    fn https_redirect(self, ServedIngress { annotations, .. }: ServedIngress<'_>) -> Option<bool> {
+    fn https_redirect(self, ingress @ ServedIngress { annotations, .. }: ServedIngress<'_>) -> Option<bool> {
         let redirects = annotations.flag("force-ssl-redirect", false)
-            || annotations.flag("ssl-redirect", true) && self.host.shared().has_tls_entry;
+            || annotations.flag("ssl-redirect", true) && self.host.shared(ingress.namespace()).has_tls_entry;
         (redirects && !self.has_tls).then(|| annotations.flag("preserve-trailing-slash", false))
     }
 
@@ -115,7 +124,7 @@ impl Translation<'_> {
     /// The policies that change a location's requests and responses, and that decide how the requests are forwarded.
     pub(super) fn traffic_policies(self, location: &Location<'_>) -> Vec<Policy> {
         let ServedIngress { stored, annotations, .. } = location.ingress;
-        let of_server = self.host.shared().server_snippets.clone();
+        let of_server = self.host.shared(location.ingress.namespace()).server_snippets.clone();
         let of_location =
             ["location-snippet", "configuration-snippet"].into_iter().filter_map(|name| annotations.text(name));
         let Snippet { mut request, response, .. } = of_location.fold(of_server, Snippet::read);

@@ -14,6 +14,7 @@ use crate::{
             Annotations, CONTROLLER_ANNOTATION, Class, Finding, Location, NGINX_CONTROLLER, PathKind, ServedIngress,
             class_name, has_certificate,
         },
+        namespace_trust::is_confined_in,
     },
     translate::{Translator, ingress::Translation, is_from},
 };
@@ -86,6 +87,15 @@ fn findings<'a>(translator: &Translator<'a>, class: Class<'a>, ingress: ServedIn
     let mut found: BTreeSet<_> = ingress.annotations.findings().into_iter().filter(applies).collect();
     found.extend(protocol_conflicts(translator, class, ingress));
     for merged in translator.ingresses.hosts_of(class, ingress) {
+        let is_guest = merged.host.owner.admits(ingress.stored)
+            && !ingress.is_canary()
+            && is_confined_in(class.snapshot, ingress.stored, merged.host.decider);
+        let of_whole_host = ["app-root", "server-alias", "from-to-www-redirect"].into_iter();
+        for name in of_whole_host.filter(|name| is_guest && ingress.annotations.text(name).is_some()) {
+            let message =
+                format!("this has no effect on the host {:?}, which another namespace decides about", merged.host.name);
+            found.insert(Finding::warning(Annotations::field(name), message, ""));
+        }
         // The default backend of an Ingress with hosts still serves those.
         let matters = |one: &Location<'_>| {
             merged.host.name != "*" || one.kind != PathKind::Default || ingress.spec.rules.is_empty()
@@ -95,6 +105,12 @@ fn findings<'a>(translator: &Translator<'a>, class: Class<'a>, ingress: ServedIn
             {
                 _ if ingress.is_canary() && ingress.has_authenticating_settings(class.snapshot) => {
                     "a canary gets no requests while it has authentication of its own".to_owned()
+                }
+                Some(main)
+                    if ingress.is_canary()
+                        && is_confined_in(class.snapshot, ingress.stored, main.ingress.namespace()) =>
+                {
+                    "a canary has no effect on the Ingress of another namespace".to_owned()
                 }
                 Some(older) => {
                     format!("{} has the same host and path, and the older one wins", older.ingress.stored.id())
