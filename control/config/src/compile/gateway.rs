@@ -34,7 +34,8 @@ use resources::{
     Id, Protocol, StoredResource, covers, intersection,
     kinds::{
         gateway::{Gateway, GatewayProtocol, Server, allowed_host},
-        gateway_api::ListenerProtocol,
+        gateway_api::{GATEWAY_LABEL, ListenerProtocol},
+        ingress::CLASS_LABEL,
     },
     more_specific, selects,
 };
@@ -52,7 +53,8 @@ use crate::{
     mesh::{
         ResolvedTargetPort, Snapshot,
         gateway_api::Listener as DeclaredListener,
-        namespace_trust::{is_from_untrusted_namespace, is_tenant_of_other},
+        namespace_trust::{is_confined_in, is_from_untrusted_namespace, is_tenant_of_other},
+        ownership::GatewayOwner,
         virtual_services::{BoundVirtualService, bind_if_exported, bound_to},
     },
     proxy::Proxy,
@@ -90,8 +92,8 @@ pub(super) struct Gateways<'a> {
 
 /// Whether a gateway proxy gets the servers of one of Istio's Gateways.
 pub(crate) fn serves(snapshot: &Snapshot, proxy: &Proxy, stored: &StoredResource, gateway: &Gateway) -> bool {
-    // Its Gateway decides which namespaces a managed gateway proxy serves. Others are shared, as in Istio.
-    let is_managed = proxy.labels.contains_key(MANAGED_LABEL);
+    // A Gateway of the Gateway API, or an `IngressClass`, decides which namespaces its proxies serve. Others are shared, as in Istio.
+    let is_managed = [MANAGED_LABEL, GATEWAY_LABEL, CLASS_LABEL].iter().any(|label| proxy.labels.contains_key(*label));
     // The chart's east-west gateway carries the traffic of all namespaces, and serves nothing else.
     let is_east_west = proxy.pod.is_some() && crate::mesh::east_west_gateway::listen_address(proxy).is_some();
     selects(&gateway.selector, &proxy.labels)
@@ -163,13 +165,40 @@ impl<'a> Gateways<'a> {
         }
     }
 
+    /// The owner of a host, if that is another namespace than the namespace of a tenant's Gateway.
+    fn other_owner(self, gateway: &Id, host: &str) -> Option<GatewayOwner<'a>> {
+        let snapshot = &self.compiled.snapshot;
+        if !self.is_confined(gateway) {
+            return None;
+        }
+        let owner = GatewayOwner::of(snapshot, host, |stored, spec| serves(snapshot, self.proxy, stored, spec));
+        owner.filter(|owner| owner.id.namespace != gateway.namespace)
+    }
+
+    /// Whether a tenant of another namespace than the proxy's has written one of Istio's Gateways.
+    fn is_confined(self, gateway: &Id) -> bool {
+        let snapshot = &self.compiled.snapshot;
+        snapshot.get(gateway).is_some_and(|stored| is_confined_in(snapshot, stored, &self.proxy.namespace))
+    }
+
+    /// Whether `namespace` may route a host through a Gateway. A tenant's Gateway gives no rights that the host's owner withholds.
+    fn may_route(self, gateway: &Id, host: &str, namespace: &str) -> bool {
+        self.other_owner(gateway, host).is_none_or(|owner| owner.admits(host, namespace))
+    }
+
+    /// Whether a server takes nothing from other namespaces. A listener with its own address would get all connections of its port.
+    fn may_serve(self, gateway: &Id, server: &Server) -> bool {
+        (server.bind.is_empty() || !self.is_confined(gateway))
+            && server.host_names().all(|host| self.may_route(gateway, host, &gateway.namespace))
+    }
+
     /// The servers and listeners by address and port.
     fn ports(self) -> Vec<(GatewayPort<'a>, PortServers<'a>, PortListeners<'a>)> {
         let mut ports = BTreeMap::new();
         let snapshot = &self.compiled.snapshot;
         let gateways = snapshot.oldest_first::<Gateway>().into_iter();
         for (stored, gateway) in gateways.filter(|(stored, gateway)| serves(snapshot, self.proxy, stored, gateway)) {
-            for server in &gateway.servers {
+            for server in gateway.servers.iter().filter(|server| self.may_serve(stored.id(), server)) {
                 let Some((number, port)) = self.port_numbers(server) else { continue };
                 let new = GatewayPort { gateways: self, bind: &server.bind, port, number, ingress: None };
                 let (_, servers, _) = ports.entry((new.bind, port)).or_insert((new, PortServers::new(), Vec::new()));
@@ -325,13 +354,23 @@ impl GatewayPort<'_> {
             hosts.entry(host).or_default().extend(routes);
         }
         let redirecting: Vec<_> = servers.iter().copied().filter(|(_, server)| server.redirects_to_https()).collect();
-        let mut redirected: BTreeSet<_> = self.hosts(&redirecting, encoder).into_keys().collect();
-        for host in redirecting.iter().flat_map(|(_, server)| server.host_names()) {
-            hosts.entry(host.to_owned()).or_default();
-            redirected.insert(host.to_owned());
+        let may_redirect = |gateway: &Id, host: &str| self.gateways.other_owner(gateway, host).is_none();
+        let mut redirected = BTreeSet::new();
+        for of_gateway in redirecting.chunk_by(|(left, _), (right, _)| left == right) {
+            let named = of_gateway.iter().flat_map(|(_, server)| server.host_names()).map(str::to_owned);
+            let all = self.hosts(&of_gateway.to_vec(), encoder).into_keys().chain(named);
+            redirected.extend(all.filter(|host| may_redirect(of_gateway[0].0, host)));
         }
-        let redirects =
-            |host: &str| redirected.contains(host) || server_of(servers, host).is_some_and(Server::redirects_to_https);
+        for host in &redirected {
+            hosts.entry(host.clone()).or_default();
+        }
+        let redirects = |host: &str| {
+            let has_host = |server: &Server| server.host_names().any(|name| covers(name, host));
+            let deciding =
+                || servers.iter().copied().filter(|(id, server)| has_host(server) && may_redirect(id, host)).collect();
+            redirected.contains(host)
+                || !redirecting.is_empty() && server_of(&deciding(), host).is_some_and(Server::redirects_to_https)
+        };
         let has_host = |host: &str| {
             server_of(servers, host).is_some() || declared.iter().any(|one| covers(one.spec.hostname(), host))
         };
@@ -385,7 +424,8 @@ impl GatewayPort<'_> {
         let hosts = own_servers.flat_map(|(_, server)| server.hosts.clone()).collect();
         encoder.routes_of(gateway, Section::Servers { port: self.number, hosts }, |stored| {
             let service = bind_if_exported(&compiled.snapshot, stored, &name, &proxy.namespace)?;
-            let hosts = Some(common_hosts(servers, gateway, &service)).filter(|hosts| !hosts.is_empty())?;
+            let hosts =
+                Some(common_hosts(self.gateways, servers, gateway, &service)).filter(|hosts| !hosts.is_empty())?;
             let scope = self.gateways.export_scope(&service);
             let rank = |matched: &HttpMatch| Rank::VirtualService { is_catch_all: matched.is_catch_all(), scope };
             let hosts = hosts.into_iter().map(str::to_owned).collect();
@@ -397,8 +437,8 @@ impl GatewayPort<'_> {
     fn tcp_clusters(self, gateway: &Id, server: &Server) -> Option<WeightedClusters> {
         let name = format!("{}/{}", gateway.namespace, gateway.name);
         self.gateways.virtual_services(&name).iter().find_map(|service| {
-            let hosts =
-                Some(common_hosts(&vec![(gateway, server)], gateway, service)).filter(|hosts| !hosts.is_empty())?;
+            let hosts = Some(common_hosts(self.gateways, &vec![(gateway, server)], gateway, service))
+                .filter(|hosts| !hosts.is_empty())?;
             let pipeline = self.gateways.pipeline();
             let routes =
                 pipeline.tcp_routes(service, hosts.into_iter().map(str::to_owned).collect(), &name, self.number);
@@ -409,13 +449,15 @@ impl GatewayPort<'_> {
 
 /// The hosts of a virtual service that the servers of `gateway` serve and let it use.
 fn common_hosts<'a>(
+    gateways: Gateways<'_>,
     servers: &PortServers<'a>,
     gateway: &Id,
     service: &'a BoundVirtualService<'_>,
 ) -> BTreeSet<&'a str> {
     let served = servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
     let served = served.filter_map(|host| allowed_host(host, &gateway.namespace, &service.stored.id().namespace));
-    served.flat_map(|served| service.hosts.iter().filter_map(move |host| intersection(host, served))).collect()
+    let common = served.flat_map(|served| service.hosts.iter().filter_map(move |host| intersection(host, served)));
+    common.filter(|host| gateways.may_route(gateway, host, &service.stored.id().namespace)).collect()
 }
 
 fn verifies_clients(chain: &FilterChain) -> bool {

@@ -19,15 +19,15 @@ use crate::{
 pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec<Cluster> {
     let servers =
         servers.iter().filter(|(_, server)| server.tls().is_some_and(|tls| tls.mode == TlsMode::AutoPassthrough));
-    let exposed: Vec<_> =
-        servers.flat_map(|(id, server)| server.hosts.iter().map(|host| (host, &id.namespace))).collect();
+    let exposed: Vec<_> = servers.flat_map(|(id, server)| server.hosts.iter().map(move |host| (host, *id))).collect();
     if exposed.is_empty() {
         // Other gateways must not depend on all hosts.
         return Vec::new();
     }
     let is_exposed = |host: &Host| {
-        let mut patterns =
-            exposed.iter().filter_map(|(pattern, namespace)| allowed_host(pattern, namespace, host.namespace()));
+        // A tenant exposes only its own services.
+        let allowed = exposed.iter().filter(|(_, id)| id.namespace == host.namespace() || !gateways.is_confined(id));
+        let mut patterns = allowed.filter_map(|(pattern, id)| allowed_host(pattern, &id.namespace, host.namespace()));
         host.resolution == Resolution::Static
             && !host.name.starts_with('*')
             && patterns.any(|pattern| covers(pattern, &host.name))
