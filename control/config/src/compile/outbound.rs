@@ -166,8 +166,18 @@ impl<'a> Router<'a> {
             .flat_map(|name| registry.named(name))
             .filter(|host| host.is_service() || host.is_imported());
         let of_address = cluster_addresses.owners(name).into_iter().map(|(_, owner)| owner.namespace.as_str());
-        let mut owners =
-            services.map(|host| host.namespace()).chain(of_address).chain(snapshot.domain.namespace_of(name));
+        // The name may be the address of a `ServiceEntry`, which belongs to the oldest entry with that address.
+        let with_address = candidates
+            .iter()
+            .filter_map(|name| registry.find(name, caller))
+            .filter(|host| host.addresses().iter().any(|address| address.host().as_deref() == Some(name)));
+        let oldest = || with_address.min_by_key(|&host| host.stored.age()).map(|host| host.namespace());
+        let of_entry = registry.owner(name, caller).or_else(oldest);
+        let mut owners = services
+            .map(|host| host.namespace())
+            .chain(of_address)
+            .chain(snapshot.domain.namespace_of(name))
+            .chain(of_entry);
         !owners.any(|owner| is_from_untrusted_namespace(snapshot, stored, owner))
     }
 

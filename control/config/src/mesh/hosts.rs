@@ -54,6 +54,7 @@ fn service_host(stored: &Arc<StoredResource>, service: &Service) -> Host {
         workloads: Vec::new(),
         listed: Vec::new(),
         merged: Vec::new(),
+        is_by_tenant: false,
         stored: stored.clone(),
     }
 }
@@ -73,6 +74,7 @@ fn entry_host(name: &str, stored: &Arc<StoredResource>, entry: &ServiceEntry) ->
         workloads: Vec::new(),
         listed: Vec::new(),
         merged: Vec::new(),
+        is_by_tenant: false,
         stored: stored.clone(),
     }
 }
@@ -164,6 +166,7 @@ pub(super) fn import_hosts(import: &ServiceImport, stored: &Arc<StoredResource>)
         workloads: Vec::new(),
         listed: Vec::new(),
         merged: Vec::new(),
+        is_by_tenant: false,
     };
     ServiceImport::host_name(stored.id()).map(host).into_iter().collect()
 }

@@ -10,6 +10,7 @@ use std::{
 use resources::{
     Id, Kind, Protocol, Resolution, StoredResource, Subnet,
     kinds::{
+        gateway_api::ReferenceGrant,
         service::{Service, Topology},
         service_entry::ServiceEntry,
         service_import::ServiceImport,
@@ -23,6 +24,8 @@ use super::{
     cluster_addresses::ClusterAddresses,
     endpoints::{self, with_all_labels},
     hosts::{declared_hosts, merge_entries, service_host_name},
+    namespace_trust::is_by_tenant,
+    ownership::claiming_names,
     record_read,
 };
 
@@ -88,9 +91,27 @@ pub(crate) struct Host {
     pub(crate) listed: Vec<Arc<StoredResource>>,
     /// If it is merged from several service entries, the host as each declares it. Its own comes first.
     pub(crate) merged: Vec<Arc<Host>>,
+    /// Whether a tenant has declared it. Only the hosts of a service registry know that.
+    pub(crate) is_by_tenant: bool,
 }
 
 impl Host {
+    /// Whether a tenant of another namespace has declared it.
+    pub(crate) fn is_confined_in(&self, namespace: &str) -> bool {
+        self.is_by_tenant && self.namespace() != namespace
+    }
+
+    /// Whether a `ServiceEntry` declares it.
+    pub(crate) fn is_entry(&self) -> bool {
+        self.stored.id().kind == Kind::ServiceEntry
+    }
+
+    /// Orders the declarations of a name. A Service or an import comes first, and then the oldest claim.
+    fn precedence(&self) -> impl Ord {
+        let (time, name, namespace) = self.stored.claim(&self.name);
+        (self.is_entry(), time, self.stored.created, name, namespace)
+    }
+
     pub(crate) fn namespace(&self) -> &str {
         &self.stored.id().namespace
     }
@@ -216,6 +237,8 @@ pub(crate) struct ServiceRegistry {
     hosts: OrderedMap<String, Vec<Arc<Host>>>,
     /// The names of the hosts that select workloads.
     selecting: OrderedMap<SelectorKey, ()>,
+    /// The `ReferenceGrant`s. They decide where the alias of a tenant may lead.
+    grants: OrderedMap<Id, Arc<StoredResource>>,
 }
 
 /// A host that selects workloads, by the first label of its selector.
@@ -271,7 +294,11 @@ impl ServiceRegistry {
             removed.for_each(|host| self.remove(&host));
             for host in change.after.iter().flat_map(declared_hosts) {
                 added.extend(SelectorKey::of(&host));
-                self.add(host);
+                self.add(Host { is_by_tenant: is_by_tenant(snapshot, &host.stored), ..host });
+            }
+            if change.key.kind == Kind::ReferenceGrant {
+                self.grants.remove(&change.key);
+                self.grants.extend(change.after.clone().map(|grant| (change.key.clone(), grant)));
             }
         }
         self.select_workloads(snapshot, &added);
@@ -314,12 +341,7 @@ impl ServiceRegistry {
         let mut declared = self.hosts.get(&host.name).cloned().unwrap_or_default();
         let name = host.name.clone();
         declared.push(Arc::new(host));
-        declared.sort_by(|left, right| {
-            let left = &left.stored;
-            let right = &right.stored;
-            let is_entry = |stored: &StoredResource| stored.id().kind == Kind::ServiceEntry;
-            (is_entry(left), left.age()).cmp(&(is_entry(right), right.age()))
-        });
+        declared.sort_by(|left, right| left.precedence().cmp(&right.precedence()));
         self.hosts.insert(name, merge_entries(declared));
     }
 
@@ -437,7 +459,7 @@ impl ServiceRegistry {
     /// the first one that is visible to it.
     pub(crate) fn find(&self, name: &str, client_namespace: &str) -> Option<&Arc<Host>> {
         record_read(|| Read::Host(name.to_owned()));
-        Self::first_visible(self.hosts.get(name)?, client_namespace)
+        self.first_visible(self.hosts.get(name)?, client_namespace)
     }
 
     /// Like [`Self::find`], but follows aliases.
@@ -445,22 +467,55 @@ impl ServiceRegistry {
         /// Aliases may form a cycle.
         const STEPS_MAX: usize = 8;
         std::iter::successors(self.find(name, client_namespace), |host| {
-            self.find(host.external_name()?, client_namespace)
+            let name = host.external_name()?;
+            let completed = || name.strip_suffix(".svc").map(|short| format!("{short}.svc.{}", host.stored.domain));
+            let target = self.find(name, client_namespace).or_else(|| self.find(&completed()?, client_namespace));
+            target.filter(|target| self.may_follow(host, target, client_namespace))
         })
         .take(STEPS_MAX)
         .last()
     }
 
-    fn first_visible<'a>(declared: &'a [Arc<Host>], client_namespace: &str) -> Option<&'a Arc<Host>> {
-        let own =
-            declared.iter().find(|host| host.namespace() == client_namespace && host.is_visible(client_namespace));
-        own.or_else(|| declared.iter().find(|host| host.is_visible(client_namespace)))
+    /// Whether the callers of an alias are sent to its target. Otherwise their proxies resolve the external name by DNS.
+    fn may_follow(&self, alias: &Host, target: &Host, client_namespace: &str) -> bool {
+        let is_granted = || {
+            record_read(|| Read::KindIn(Kind::ReferenceGrant, target.namespace().to_owned()));
+            let from_first = self.grants.from(&Id::new(Kind::ReferenceGrant, target.namespace(), ""));
+            let grants = from_first.take_while(|(id, _)| id.namespace == target.namespace());
+            grants
+                .filter_map(|(_, stored)| stored.spec::<ReferenceGrant>())
+                .any(|grant| grant.allows(alias.stored.id(), target.stored.id()))
+        };
+        // A tenant's entry for the external name must not take the traffic of another namespace's Service.
+        let is_hijacked = target.is_entry() && target.is_confined_in(client_namespace);
+        alias.namespace() == target.namespace()
+            || !is_hijacked && (!alias.is_confined_in(client_namespace) || is_granted())
+    }
+
+    fn first_visible<'a>(&self, declared: &'a [Arc<Host>], client_namespace: &str) -> Option<&'a Arc<Host>> {
+        let visible = || declared.iter().filter(|host| host.is_visible(client_namespace));
+        let may_declare = |host: &Host| {
+            !(host.is_entry() && host.is_by_tenant)
+                || self.owner(&host.name, client_namespace).is_none_or(|owner| owner == host.namespace())
+        };
+        visible().find(|host| host.namespace() == client_namespace).or_else(|| visible().find(|host| may_declare(host)))
+    }
+
+    /// The namespace that owns a name for the callers in `client_namespace`. A Service belongs to its namespace. An external host
+    /// belongs to the callers' own `ServiceEntry`, or else to the oldest that they see.
+    pub(crate) fn owner(&self, name: &str, client_namespace: &str) -> Option<&str> {
+        record_read(|| Read::Host(name.to_owned()));
+        let claims = claiming_names(name).filter_map(|name| self.hosts.get(&name)).flatten();
+        let visible = claims.filter(|host| host.is_visible(client_namespace));
+        let first =
+            visible.min_by_key(|&host| (host.is_entry(), host.namespace() != client_namespace, Host::precedence(host)));
+        first.map(|host| host.namespace())
     }
 
     /// All hosts that are visible to the namespace `client_namespace`, ordered by name.
     pub(crate) fn visible_to<'a>(&'a self, client_namespace: &'a str) -> impl Iterator<Item = &'a Arc<Host>> {
         record_read(|| Read::Hosts);
-        self.hosts.values().filter_map(move |declared| Self::first_visible(declared, client_namespace))
+        self.hosts.values().filter_map(move |declared| self.first_visible(declared, client_namespace))
     }
 
     /// The host with this FQDN. Of several, the one used by namespaces that declare none themselves.
