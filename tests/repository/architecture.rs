@@ -62,7 +62,7 @@ fn the_stages_of_the_compiler_have_one_direction() {
     let sources = Sources::read(&Path::new(ROOT).join("control/config/src/lib.rs"));
     let orders: [(&[&str], &[&str]); 5] = [
         // The back end comes both before and after the front ends, so neither may use the other.
-        (&[], &["mesh", "translate", "attach", "encode", "compile", "validate"]),
+        (&[], &["mesh", "translate", "attach", "confine", "encode", "compile", "validate"]),
         (&[], &["encode", "translate", "attach"]),
         // So do the three front ends.
         (&["translate"], &["istio", "gateway_api", "ingress"]),

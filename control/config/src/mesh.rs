@@ -30,6 +30,7 @@ pub(crate) mod proxy_settings;
 mod reads;
 mod referenced_objects;
 pub(crate) mod rollouts;
+pub(crate) mod route_quota;
 mod service_registry;
 pub(crate) mod sidecars;
 mod snapshot;

@@ -1,10 +1,7 @@
-//! The quota of a namespace that editors change: what its resources may cost the control plane and the proxies.
+//! The admission of an editor's change: it must pass the confinement of routes, and stay within the quota of all other kinds.
 //!
 //! A few bytes of YAML can generate millions of xDS clusters, or gigabytes of hash tables. Rules for one host are
 //! merged, and a wildcard covers many hosts, so only the sum over a namespace bounds the cost.
-
-mod copies;
-mod routes;
 
 use std::{
     cell::OnceCell,
@@ -12,21 +9,22 @@ use std::{
 };
 
 use resources::{
-    Kind, Resource, Spec, StoredResource, covers,
+    FieldError, Id, Kind, Resource, Spec, covers,
     kinds::{
         ADDED_BYTES_MAX,
         destination_rule::{ConsistentHash, DestinationRule},
-        gateway_api::Route,
         request_authentication::JwtRule,
-        virtual_service::VirtualService,
+        route_settings::RouteSettings,
     },
 };
 use serde_json::Value;
 use types::ClusterDomain;
 
-use crate::mesh::{Mesh, Snapshot, gateway_api::Resolver};
-use copies::{RouteCopies, per_virtual_host};
-use routes::RouteSize;
+use crate::{
+    confine::violations,
+    mesh::{ByAge, Mesh, Snapshot},
+    translate::{Translator, field_error},
+};
 
 /// Each Envoy gets all of them, and applies no policy while it updates them.
 const CLUSTERS_MAX: usize = 1_000;
@@ -39,10 +37,6 @@ const SETTINGS_BYTES_MAX: usize = ADDED_BYTES_MAX;
 const HEADER_OPERATIONS_MAX: usize = 128;
 /// The control plane fetches and stores the JWKS of each.
 const JWKS_URLS_MAX: usize = 8;
-/// An Envoy may try all of them on one request, while the other requests of its worker wait.
-const REGEX_MATCHES_MAX: usize = 256;
-/// An Envoy may also try all routes on one request, but each is much cheaper.
-const ROUTES_MAX: usize = 10_000;
 /// About what an endpoint takes in xDS.
 const ENDPOINT_BYTES: usize = 256;
 /// About what the buckets of one rate limit take on a control plane member, and an API key on a gateway.
@@ -54,19 +48,12 @@ const API_KEY_BYTES: usize = 128;
 struct Usage {
     clusters: usize,
     hash_entries: usize,
-    /// The size of routes with their compiled regular expressions, of cluster settings, and of inline endpoints.
-    /// Each service port has its own copy.
+    /// The size of cluster settings and of inline endpoints. Each service port has its own copy.
     bytes: usize,
-    /// The xDS routes that a proxy may try on one request.
-    routes: usize,
-    /// The regular expressions in their matches.
-    regex_matches: usize,
     jwks_urls: usize,
     /// The size of the JSON of all `ProxySettings`.
     settings_bytes: usize,
     header_operations: usize,
-    /// The regexes without a small DFA. Each byte that they match takes long, and proxies do not account for that.
-    complex_regexes: Vec<String>,
 }
 
 /// What the destination rules for one host add up to.
@@ -79,7 +66,7 @@ struct MergedRules {
     hash_entries: usize,
 }
 
-/// Whether the resource is of a kind that can add to the usage.
+/// Whether the resource is of a kind that [`refusals`] has to check.
 pub fn has_cost(resource: &Resource) -> bool {
     [
         Kind::Service,
@@ -88,6 +75,10 @@ pub fn has_cost(resource: &Resource) -> bool {
         Kind::VirtualService,
         Kind::HttpRoute,
         Kind::GrpcRoute,
+        Kind::TlsRoute,
+        Kind::TcpRoute,
+        Kind::Ingress,
+        Kind::RouteSettings,
         Kind::ReferenceGrant,
         Kind::BackendTlsPolicy,
         Kind::Secret,
@@ -104,35 +95,59 @@ pub fn has_cost(resource: &Resource) -> bool {
     .contains(&resource.id.kind)
 }
 
-/// A message for each of one editor's `namespaces` that the change from `before` to `after` takes beyond its quota.
-pub fn excesses(before: &Mesh, after: Snapshot, namespaces: &[String]) -> Vec<String> {
-    let without_routes = |snapshot: &Snapshot| -> Vec<_> {
-        let resources = resources_of(snapshot);
-        namespaces.iter().map(|namespace| Usage::of(namespace, &resources, &snapshot.domain)).collect()
-    };
-    let earlier = with_routes(without_routes(&before.snapshot), namespaces, before);
-    let messages = |usages: &[Usage]| -> Vec<_> {
-        let all = namespaces.iter().zip(usages).zip(&earlier);
-        all.filter_map(|((name, now), earlier)| {
-            Some(format!("the namespace {name} would have {}", now.excess(earlier)?))
-        })
-        .collect()
-    };
+/// Why an editor of `namespaces` may not write the resources `written`, which turn `before` into `after`.
+pub fn refusals(before: &Mesh, after: Snapshot, namespaces: &[String], written: &[Id]) -> Vec<FieldError> {
+    let Some(last) = written.last() else { return Vec::new() };
+    let [earlier, now] = [&before.snapshot, &after].map(resources_of);
+    let excesses = namespaces.iter().filter_map(|name| {
+        let excess = Usage::of(name, &now, &after.domain).excess(&Usage::of(name, &earlier, &after.domain))?;
+        Some(FieldError::new(
+            last,
+            "spec",
+            format!("the namespace {name} would have {excess}"),
+            "use fewer, or ask an administrator",
+        ))
+    });
+    let excesses: Vec<_> = excesses.collect();
     // Routes are translated with the service registry. That index is built only once its size is known to be within the quota.
-    let usages = without_routes(&after);
-    let found = messages(&usages);
-    if found.is_empty() { messages(&with_routes(usages, namespaces, &Mesh::new(after, Some(before)))) } else { found }
+    if excesses.is_empty() {
+        refused_routes(before, &Mesh::new(after, Some(before)), namespaces, written)
+    } else {
+        excesses
+    }
 }
 
-/// Adds the routes of each namespace to its usage. An editor's routes in all its namespaces can match the same request, so each
-/// usage gets the sum of the matches.
-fn with_routes(mut usages: Vec<Usage>, namespaces: &[String], mesh: &Mesh) -> Vec<Usage> {
-    for (usage, namespace) in usages.iter_mut().zip(namespaces) {
-        usage.add_routes(namespace, mesh);
+/// What the confinement would do to the written routes, to the targets of written settings, and to the routes that lose their share of the quota.
+fn refused_routes(before: &Mesh, after: &Mesh, namespaces: &[String], written: &[Id]) -> Vec<FieldError> {
+    let mut affected: BTreeSet<_> = written.iter().cloned().collect();
+    for id in written {
+        let settings = after.snapshot.get(id).and_then(|stored| stored.spec::<RouteSettings>());
+        affected.extend(settings.into_iter().flat_map(|one| &one.target_refs).map(|target| target.id(&id.namespace)));
     }
-    let routes = usages.iter().map(|usage| usage.routes).fold(0, usize::saturating_add);
-    let regex_matches = usages.iter().map(|usage| usage.regex_matches).fold(0, usize::saturating_add);
-    usages.into_iter().map(|usage| Usage { routes, regex_matches, ..usage }).collect()
+    // The routes of a delegate are measured with its roots.
+    let delegates = written.iter().filter(|id| id.kind == Kind::VirtualService);
+    let roots = delegates.flat_map(|id| after.snapshot.attached(id)).map(|root| root.id().clone());
+    affected.extend(roots.filter(|root| namespaces.contains(&root.namespace)));
+    let accounts = namespaces.iter().filter_map(|name| after.route_quota.namespaces.get(name));
+    let beyond = accounts.flat_map(|account| account.excesses.keys());
+    affected.extend(beyond.filter(|id| before.route_quota.excess(id).is_none()).cloned());
+    let translator = Translator::new(after);
+    let stored = affected.iter().filter_map(|id| after.snapshot.get(id));
+    let errors = stored
+        .flat_map(|stored| violations(&translator, stored).into_iter().map(|reason| field_error(stored.id(), reason)));
+    errors.chain(affected.iter().filter_map(|id| complex_regex(after, id))).collect()
+}
+
+/// A regular expression without a small DFA takes long for each byte, and proxies do not account for that.
+fn complex_regex(mesh: &Mesh, id: &Id) -> Option<FieldError> {
+    let account = mesh.route_quota.namespaces.get(&id.namespace)?;
+    let measurement = account.resources.get(&ByAge(mesh.snapshot.get(id)?.clone()))?.as_ref()?;
+    let (regex, _) = measurement.regexes.iter().filter(|(_, bytes)| bytes.is_none()).min()?;
+    let message = format!(
+        "the regular expression {regex:?} is too costly for an editor's route: its DFA has too many states, or it ignores case \
+         and has a large class such as [\\W_]"
+    );
+    Some(FieldError::new(id, "spec", message, "simplify it, or ask an administrator"))
 }
 
 fn resources_of(snapshot: &Snapshot) -> Vec<&Resource> {
@@ -216,39 +231,9 @@ impl Usage {
         usage
     }
 
-    /// Adds the routes of the resources in `namespace`, and the routes that other namespaces delegate to it.
-    fn add_routes(&mut self, namespace: &str, mesh: &Mesh) {
-        let resources = resources_of(&mesh.snapshot);
-        let (hosts, copies) = (Hosts::new(&resources, &mesh.snapshot.domain), RouteCopies::new(&resources));
-        for stored in mesh.snapshot.iter() {
-            let Some(bytes_left) = (2 * BYTES_MAX).checked_sub(self.bytes) else { return };
-            let is_own = stored.id().namespace == namespace;
-            let Some(size) = size_in(namespace, stored, Resolver::of(mesh), bytes_left) else { continue };
-            let in_one_host = per_virtual_host(&stored.resource);
-            self.routes = self.routes.saturating_add(size.routes.saturating_mul(in_one_host));
-            self.regex_matches = self.regex_matches.saturating_add(size.regex_matches.saturating_mul(in_one_host));
-            // The bytes of a delegation count for the root. They count here only if they have ended the measurement.
-            if is_own || size.bytes > bytes_left {
-                let ports = routed_hosts(stored).iter().map(|host| hosts.ports(host)).sum::<usize>();
-                let copies = ports.max(copies.total(&stored.resource)).max(1);
-                self.bytes = self.bytes.saturating_add(size.bytes.saturating_mul(copies));
-            }
-            if is_own && size.bytes <= bytes_left {
-                self.complex_regexes.extend(size.complex_regexes);
-            }
-        }
-    }
-
     /// What exceeds the quota, and more than it was `before`. So an editor can reduce what an administrator has written,
     /// unless that is too much to be counted.
     fn excess(&self, before: &Self) -> Option<String> {
-        let count = |usage: &Self, regex: &String| usage.complex_regexes.iter().filter(|other| *other == regex).count();
-        if let Some(regex) = self.complex_regexes.iter().find(|regex| count(self, regex) > count(before, regex)) {
-            return Some(format!(
-                "the regular expression {regex:?}, which is too costly for an editor's route: its DFA has too many states, \
-                 or it ignores case and has a large class such as [\\W_]"
-            ));
-        }
         if self.jwks_urls > JWKS_URLS_MAX.max(before.jwks_urls) {
             return Some(format!("{} JWKS URLs; the quota for editors is {JWKS_URLS_MAX}", self.jwks_urls));
         }
@@ -256,20 +241,13 @@ impl Usage {
             (self.clusters, before.clusters, CLUSTERS_MAX, "xDS clusters, one for each port and subset of a host"),
             (self.settings_bytes, before.settings_bytes, SETTINGS_BYTES_MAX, "bytes of ProxySettings"),
             (self.header_operations, before.header_operations, HEADER_OPERATIONS_MAX, "header operations"),
-            (
-                self.regex_matches,
-                before.regex_matches,
-                REGEX_MATCHES_MAX,
-                "regular expressions in matches, counted for each backend, Gateway and wildcard hostname, and over all namespaces of the editor",
-            ),
             (self.hash_entries, before.hash_entries, HASH_ENTRIES_MAX, "entries of consistent hashing tables"),
             (
                 self.bytes,
                 before.bytes,
                 BYTES_MAX,
-                "bytes of routes, regular expressions, traffic policies and endpoints over all ports, and of rate limits and APIs",
+                "bytes of traffic policies and endpoints over all ports, and of rate limits and APIs",
             ),
-            (self.routes, before.routes, ROUTES_MAX, "xDS routes, one for each match, backend and Gateway"),
         ];
         let (used, _, max, unit) =
             all.into_iter().find(|(used, before, max, _)| used > max && (used > before || *used > 2 * max))?;
@@ -338,33 +316,6 @@ fn json_of(resource: &Resource) -> Value {
     serde_json::from_str(&resource.to_json()).unwrap_or_default()
 }
 
-/// The size of a resource's routes if it is in `namespace`, or else of the routes that it delegates to that namespace.
-fn size_in(namespace: &str, stored: &StoredResource, resolver: Resolver<'_>, bytes_max: usize) -> Option<RouteSize> {
-    let id = stored.id();
-    let Some(service) = stored.spec::<VirtualService>() else {
-        let route = Route::of(stored).filter(|route| id.namespace == namespace && route.is_l7())?;
-        return Some(RouteSize::of_route(resolver, route, bytes_max));
-    };
-    if id.namespace == namespace {
-        return Some(RouteSize::of_virtual_service(resolver, id, service, bytes_max));
-    }
-    let delegating =
-        service.http.iter().filter(|entry| entry.delegate.iter().any(|to| to.id(id).namespace == namespace));
-    let root = VirtualService { http: delegating.cloned().collect(), ..VirtualService::default() };
-    (!root.http.is_empty()).then(|| RouteSize::of_virtual_service(resolver, id, &root, bytes_max))
-}
-
-/// The hosts of a virtual service, or the parents and host names of a route of the Gateway API.
-fn routed_hosts(stored: &StoredResource) -> Vec<String> {
-    if let Spec::VirtualService(service) = &stored.resource.spec {
-        return service.hosts.iter().map(|host| stored.fqdn(host)).collect();
-    }
-    let Some(route) = Route::of(stored) else { return Vec::new() };
-    let parents = route.parent_refs.iter().map(|parent| parent.target(&route.id.namespace));
-    let parents = parents.map(|parent| stored.domain.fqdn(parent.name, parent.namespace));
-    route.hostnames.iter().map(|host| stored.fqdn(host)).chain(parents).collect()
-}
-
 /// The hosts that a resource declares, each with the number of its ports.
 fn ports_by_host(resource: &Resource, domain: &ClusterDomain) -> Vec<(String, usize)> {
     let id = &resource.id;
@@ -389,7 +340,7 @@ fn largest_table(rule: &DestinationRule) -> usize {
 mod tests {
     use super::*;
     use crate::testing::mesh;
-    use resources::{Documents, SourceText};
+    use resources::{Documents, SourceText, StoredResource};
 
     /// The excess of the namespace `shop` with these resources, each given by its kind and its spec. A Secret is in another namespace.
     fn excess(resources: &[(&str, String)]) -> Option<String> {
@@ -413,10 +364,14 @@ mod tests {
         assert_eq!(documents.parsed.len(), resources.len(), "{:?}", documents.errors);
         let before = Mesh::new(mesh(""), None);
         let mut after = before.snapshot.clone();
+        let written: Vec<_> = documents.parsed.iter().map(|parsed| parsed.resource.id.clone()).collect();
         for parsed in documents.parsed {
-            after.replace(StoredResource::new(parsed.resource, after.revision, after.revision));
+            after.replace(StoredResource {
+                is_by_editor: true,
+                ..StoredResource::new(parsed.resource, after.revision, after.revision)
+            });
         }
-        excesses(&before, after, &["shop".to_owned()]).pop()
+        refusals(&before, after, &["shop".to_owned()], &written).pop().map(|error| error.message)
     }
 
     fn list(count: usize, item: impl Fn(usize) -> String) -> String {
@@ -549,7 +504,6 @@ mod tests {
             route("", &regexes, &backends(3)),
             route("hostnames: [a.b.test, '*.b.test', '*.test'],", &regexes, ""),
             route("", &regexes, "filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}],"),
-            route("", &regexes, "filters: [{type: RequestRedirect, requestRedirect: {port: 443}}],"),
             route("", &headers, ""),
             ("GRPCRoute", format!("{{rules: [{{matches: [{methods}]}}]}}")),
             (kind, service.replace("hosts:", "gateways: [edge/a, edge/b, edge/c], hosts:")),

@@ -13,11 +13,15 @@ use std::{cmp::Reverse, sync::Arc};
 
 use model::{Hosts, Reason, ResourceName, Routes, Source};
 use resources::{
-    Id, Kind, Spec, StoredResource,
+    FieldError, Id, Kind, Spec, StoredResource,
     kinds::gateway_api::{AttachmentPoint, ConditionError, Route},
 };
 
-use crate::mesh::{Mesh, Snapshot, gateway_api::Resolver, ingress::IngressCache};
+use crate::mesh::{
+    Mesh, Snapshot,
+    gateway_api::Resolver,
+    ingress::{Class, IngressCache, MergedHost},
+};
 
 pub(crate) use common::{basic_auth, with_return_url};
 
@@ -38,20 +42,31 @@ impl<'a> Translator<'a> {
     /// The routes of a resource, in the order of their precedence. They include the routes of its delegates. Most kinds have none.
     pub(crate) fn routes_of(&self, stored: &'a StoredResource) -> Routes {
         let mut routes = Routes::default();
+        self.add_routes(stored, &mut routes);
+        routes
+    }
+
+    /// The hosts of an Ingress. There are none if this mesh does not serve the resource as an Ingress.
+    pub(crate) fn ingress_hosts(&self, stored: &'a StoredResource) -> Vec<Arc<MergedHost<'a>>> {
+        let class = Class::of_ingress(&self.mesh.snapshot, stored);
+        class.and_then(|class| Some(self.ingresses.hosts_of(class, class.serve(stored)?))).unwrap_or_default()
+    }
+
+    /// As [`Self::routes_of`], until `routes` is full.
+    pub(crate) fn add_routes(&self, stored: &'a StoredResource, routes: &mut Routes) {
         let resolver = Resolver::of(self.mesh);
         if let Spec::VirtualService(service) = &stored.resource.spec {
             let hosts = service.hosts.iter().map(|host| stored.fqdn(host)).collect();
             let translation = istio::Translation { resolver, id: stored.id(), service, hosts, port: 0 };
-            translation.add_http(&mut routes);
-            translation.add_tcp(&mut routes);
+            translation.add_http(routes);
+            translation.add_tcp(routes);
         } else if let Spec::Ingress(_) = &stored.resource.spec {
-            ingress::add_routes(resolver, &self.ingresses, stored, &mut routes);
+            ingress::add_routes(resolver, &self.ingress_hosts(stored), stored.id(), routes);
         } else if let Some(route) = Route::of(stored) {
             let (attachment_point, hosts) = first_parent(resolver, route);
-            gateway_api::Translation::new(resolver, route, attachment_point, hosts).add(&mut routes);
+            gateway_api::Translation::new(resolver, route, attachment_point, hosts).add(routes);
             routes.http.sort_by_key(|route| Reverse(route.matches.iter().map(gateway_api::Precedence::of).max()));
         }
-        routes
     }
 }
 
@@ -110,6 +125,14 @@ pub(crate) fn resource_of<'a>(snapshot: &'a Snapshot, source: &Source) -> Option
 pub(crate) fn is_from(source: &Source, id: &Id) -> bool {
     let resource = source.resource.as_ref();
     resource.is_some_and(|own| own.kind == id.kind.name() && own.namespace == id.namespace && own.name == id.name)
+}
+
+/// A reason as an error of the resource `id`. A reason from another resource, such as a `RouteSettings`, names that resource.
+pub(crate) fn field_error(id: &Id, Reason { source, message, suggestion, .. }: Reason) -> FieldError {
+    match source.resource.as_ref().filter(|_| !is_from(&source, id)) {
+        Some(other) => FieldError::new(id, "spec", format!("{} of {other}: {message}", source.field), suggestion),
+        None => FieldError::new(id, source.field, message, suggestion),
+    }
 }
 
 /// Why the reference at `source` cannot be resolved.

@@ -93,6 +93,7 @@ fn run_checks(
         let errors = now.into_iter().filter(is_caused).map(|error| located(error, &origins));
         errors.filter(|diagnostic| seen.insert(diagnostic.clone())).collect::<Vec<_>>()
     };
+    let refused = caused(now.refusals(), &earlier.refusals());
     // Warnings about other resources would repeat on every apply. Their authors saw them when they applied those.
     let own_warnings = now.warnings.into_iter().filter(|warning| origins.contains_key(&warning.id));
     let unprotected_hosts = unprotected_hosts::warnings(&before.snapshot, &after.snapshot);
@@ -101,7 +102,8 @@ fn run_checks(
         // Only conflicts reject a change. A missing or shadowed resource is normal while a tool applies files one by
         // one.
         errors: caused(now.conflicts, &earlier.conflicts),
-        unresolved: [caused(now.unresolved, &earlier.unresolved), caused(now.shadowed, &earlier.shadowed)].concat(),
+        unresolved: [caused(now.unresolved, &earlier.unresolved), caused(now.shadowed, &earlier.shadowed), refused]
+            .concat(),
         warnings: own_warnings
             .chain(unprotected_hosts)
             .chain(mtls_conflicts)

@@ -1,8 +1,8 @@
-//! One type for everything that a route makes a proxy call through a cluster.
+//! One type for everything that a route makes a proxy call.
 
 use crate::Source;
 
-/// Something that a proxy calls: a backend, a mirror or an authorization service.
+/// Something that a proxy calls: a backend, a mirror, an authorization service or an OIDC provider.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Destination {
     /// The field that names the destination.
@@ -25,13 +25,28 @@ pub enum Endpoints {
     Subset(String),
     /// The workloads of one version of a `Rollout`.
     Version(String),
-    /// The addresses that DNS has for a host outside the service registry.
+    /// The addresses that DNS has for the host. The proxy does not present its identity.
     Dns {
         /// Whether the proxy originates TLS.
         has_tls: bool,
+        /// `None` if the proxy may connect to any address. Confinement sets the limits.
+        limits: Option<AddressLimits>,
     },
     /// The address that the client has called. The destination has no host and no port.
     Passthrough,
+}
+
+/// The addresses to which a proxy connects for a name that a tenant has chosen. The proxy checks each resolved address.
+///
+/// Loopback, unspecified, link-local, multicast and metadata addresses are always refused, and so are the proxy's own addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct AddressLimits {
+    /// Whether the addresses of private networks are refused.
+    pub is_public_only: bool,
+    /// More addresses and CIDR ranges that are refused: the nodes, pods and Services of the cluster.
+    pub refused: Vec<String>,
+    /// The exceptions from the two other fields: the addresses of the Service that the tenant may call.
+    pub allowed: Vec<String>,
 }
 
 impl Destination {

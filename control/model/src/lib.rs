@@ -21,7 +21,7 @@ mod source;
 mod support;
 
 pub use action::{Action, Backend, Cause, Closed, Redirect, Target};
-pub use destination::{Destination, Endpoints};
+pub use destination::{AddressLimits, Destination, Endpoints};
 pub use matches::{ClaimMatch, HeaderMatch, HttpMatch, MatchScope, PathMatch, Placement, StringMatch, TcpMatch};
 pub use policy::{Policy, PolicyKind, access::*, external_auth::*, traffic::*};
 pub use route::{Hosts, HttpRoute, Rule, TcpRoute};

@@ -72,7 +72,7 @@ pub enum PolicyKind {
     /// Requires a password.
     BasicAuth(BasicAuth),
     /// Requires a login at an OIDC provider.
-    Login(Login),
+    Login(Box<Login>),
     /// Asks a service whether to allow each request.
     ExternalAuth(Box<ExternalAuth>),
 }
@@ -115,20 +115,77 @@ impl PolicyKind {
         }
     }
 
-    /// The cluster that the proxy calls for this policy.
+    /// What the proxy calls for this policy.
     pub fn destination(&self) -> Option<&Destination> {
         match self {
             Self::Mirror(destination, _) => Some(destination),
             Self::ExternalAuth(auth) => Some(&auth.service),
+            Self::Login(login) => Some(&login.provider),
+            // There is no wildcard, because confinement has to know each new kind that calls something.
+            Self::RequestHeaders(_)
+            | Self::ResponseHeaders(_)
+            | Self::DefaultResponseHeader(..)
+            | Self::HostRewrite(_)
+            | Self::PathRewrite(_)
+            | Self::KeepPathSpelling
+            | Self::LocationRewrite { .. }
+            | Self::Timeout(_)
+            | Self::IdleTimeout(_)
+            | Self::Retry(_)
+            | Self::Fault(_)
+            | Self::Cors(_)
+            | Self::SessionPersistence(_)
+            | Self::ForwardedHeaders(_)
+            | Self::ClientCertificate(_)
+            | Self::SourceRanges(_)
+            | Self::BodyLimit(_)
+            | Self::ClientLimits(_)
+            | Self::BasicAuth(_) => None,
+        }
+    }
+
+    /// As [`Self::destination`].
+    pub fn destination_mut(&mut self) -> Option<&mut Destination> {
+        match self {
+            Self::Mirror(destination, _) => Some(destination),
+            Self::ExternalAuth(auth) => Some(&mut auth.service),
+            Self::Login(login) => Some(&mut login.provider),
             _ => None,
         }
+    }
+
+    /// The authority that the policy gives to the backend's request.
+    pub fn rewritten_host(&self) -> Option<&String> {
+        match self {
+            Self::HostRewrite(host) => Some(host),
+            Self::RequestHeaders(changes) => {
+                changes.set.iter().find_map(|(name, host)| HeaderChanges::is_host(name).then_some(host))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the policy keeps some clients from the backend.
+    pub fn restricts_access(&self) -> bool {
+        matches!(
+            self,
+            Self::ClientCertificate(_)
+                | Self::SourceRanges(_)
+                | Self::ClientLimits(_)
+                | Self::BasicAuth(_)
+                | Self::Login(_)
+                | Self::ExternalAuth(_)
+                | Self::Fault(Fault { abort: Some(_), .. })
+        )
     }
 
     /// A request has only one password and one set of claims. So it cannot pass two different password files or logins.
     pub(crate) fn contradicts(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::BasicAuth(own), Self::BasicAuth(other)) => own.htpasswd != other.htpasswd,
-            (Self::Login(own), Self::Login(other)) => own != other,
+            (Self::Login(own), Self::Login(other)) => {
+                **own != Login { provider: own.provider.clone(), ..Login::clone(other) }
+            }
             _ => false,
         }
     }

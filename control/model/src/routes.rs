@@ -26,11 +26,6 @@ impl Routes {
         Self { bytes_max: Some(bytes_max), ..Self::default() }
     }
 
-    /// The size of all routes that were added, including the routes beyond the limit.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// Whether the limit is exceeded, so that a front end can stop.
     pub fn is_full(&self) -> bool {
         self.bytes_max.is_some_and(|max| self.bytes > max)
@@ -56,10 +51,9 @@ impl Routes {
         }
     }
 
-    /// Adds a route, unless it exceeds the limit. In a proxy, each server name and subnet has its own copy of the backends.
+    /// Adds a route, unless it exceeds the limit.
     pub fn add_tcp(&mut self, route: TcpRoute) {
-        let copies = route.matches.iter().map(|one| (one.server_names.len() + one.subnets.len()).max(1));
-        if self.reserve(|| bytes_of(&route.matches) + copies.sum::<usize>() * bytes_of(&route.backends)) {
+        if self.reserve(|| route.bytes()) {
             self.tcp.push(route);
         }
     }
@@ -67,6 +61,14 @@ impl Routes {
     /// The backends of all routes.
     pub fn backends(&self) -> impl Iterator<Item = &Backend> {
         self.http.iter().flat_map(HttpRoute::backends).chain(self.tcp.iter().flat_map(|route| &route.backends))
+    }
+}
+
+impl TcpRoute {
+    /// Its size in a proxy, where each server name and subnet has its own copy of the backends.
+    pub fn bytes(&self) -> usize {
+        let copies = self.matches.iter().map(|one| (one.server_names.len() + one.subnets.len()).max(1));
+        bytes_of(&self.matches) + copies.sum::<usize>() * bytes_of(&self.backends)
     }
 }
 
@@ -102,7 +104,7 @@ mod tests {
         let route = HttpRoute { matches: vec![HttpMatch::default(); 3], ..HttpRoute::new("", action) };
         let mut routes = Routes::with_limit(50_000);
         routes.add_http(route.clone());
-        assert!((30_000..31_000).contains(&routes.bytes()) && !routes.is_full());
+        assert!((30_000..31_000).contains(&routes.bytes) && !routes.is_full());
         routes.add_http(route);
         assert!(routes.is_full() && routes.http.len() == 1);
     }

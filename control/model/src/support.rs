@@ -21,6 +21,8 @@ pub enum Feature {
     RouteFilters,
     /// Rewrites of the path. Otherwise the route is closed, because a call would reach another method than the route means.
     PathRewrite,
+    /// A check of each resolved address. Otherwise the client calls no name that a tenant of another namespace has chosen.
+    AddressLimits,
     /// A cache for the responses of an authorization service. Otherwise each request is checked.
     AuthorizationCache,
     /// Our own filters for rate limits and API products. Otherwise Envoy's filters call the control plane.
@@ -59,7 +61,10 @@ impl Client {
     pub fn has(self, feature: Feature) -> bool {
         use Client::{BuiltIn, Envoy, Grpc};
         let clients: &[Self] = match feature {
-            Feature::RouteFilters | Feature::PartialUpdates | Feature::SelfSignedCertificate => &[BuiltIn],
+            Feature::RouteFilters
+            | Feature::AddressLimits
+            | Feature::PartialUpdates
+            | Feature::SelfSignedCertificate => &[BuiltIn],
             Feature::PathRewrite | Feature::LimitDryRun | Feature::TlsDetection | Feature::Capture => &[BuiltIn, Envoy],
             Feature::AuthorizationCache
             | Feature::LimitFilters

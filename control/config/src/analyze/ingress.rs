@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use resources::{Code, Diagnostic, FieldError, Kind, ParsedResource, StoredResource};
+use resources::{Code, Diagnostic, FieldError, Id, Kind, ParsedResource, StoredResource};
 
 use super::field_error;
 use crate::{
     mesh::{
         Mesh,
-        ingress::{Class, Dialect, IngressHost},
+        gateway_api::permit,
+        ingress::{Annotations, AuthUrl, Class, Dialect, IngressHost},
         namespace_trust::{is_by_tenant, is_trusted_name},
     },
     translate::Translator,
@@ -35,23 +36,23 @@ pub(super) fn add_verdicts(
             warnings.extend(findings.into_iter().map(|finding| origin.locate(finding)));
             verdict = "this Ingress will work unchanged once the mesh serves its class";
         }
-        warnings.extend(unshared_hosts(stored, &translator).into_iter().map(|warning| origin.locate(warning)));
+        warnings.extend(needed_grants(stored, &translator).into_iter().map(|warning| origin.locate(warning)));
         if !incomplete.contains(&name) && errors.iter().chain(&*warnings).all(|found| found.resource != name) {
             warnings.push(origin.locate(field_error(Code::IngressUnchanged, &resource.id, "", verdict, "")));
         }
     }
 }
 
-/// The hosts that need sharing before an Ingress moves from ingress-nginx, where any namespace may add paths to any host.
-fn unshared_hosts<'a>(stored: &'a StoredResource, translator: &Translator<'a>) -> Vec<FieldError> {
+/// What other namespaces have to allow before an Ingress moves. In ingress-nginx, any namespace may use any host, and call any Service.
+fn needed_grants<'a>(stored: &'a StoredResource, translator: &Translator<'a>) -> Vec<FieldError> {
     let (id, snapshot) = (stored.id(), &translator.mesh.snapshot);
     let class = match Class::of_ingress(snapshot, stored) {
-        // Validation has reported the hosts of a tenant's Ingress that the mesh serves already.
+        // Validation has reported this for a tenant's Ingress that the mesh serves already.
         Some(class) => (class.dialect == Dialect::Nginx && !is_by_tenant(snapshot, stored)).then_some(class),
         None => Class::after_move(snapshot, stored),
     };
     let class = class.filter(|_| !is_trusted_name(snapshot, &id.namespace));
-    let hosts = class.and_then(|class| Some(translator.ingresses.hosts_of(class, class.serve(stored)?)));
+    let Some((class, ingress)) = class.and_then(|class| Some((class, class.serve(stored)?))) else { return Vec::new() };
     let warning = |IngressHost { name, owner, .. }: &IngressHost<'_>| {
         let other = owner.namespace.filter(|_| !owner.admits_namespace(&id.namespace))?;
         let message = format!(
@@ -60,5 +61,20 @@ fn unshared_hosts<'a>(stored: &'a StoredResource, translator: &Translator<'a>) -
         );
         Some(field_error(Code::IngressDiffers, id, "spec.rules", &message, &owner.how_to_share(&id.namespace)))
     };
-    hosts.into_iter().flatten().filter_map(|merged| warning(&merged.host)).collect()
+    let url = ingress.annotations.as_written("auth-url").and_then(|url| AuthUrl::parse(url, "host"));
+    let service = url.and_then(|url| match url.host.split('.').collect::<Vec<_>>()[..] {
+        [name, namespace, "svc", ..] => Some(Id::new(Kind::Service, namespace, name)),
+        _ => None,
+    });
+    let ungranted = service.and_then(|service| permit(snapshot, id, &service).err()).map(|error| {
+        let message = format!("on Kubernetes, requests will get status 503, because {}", error.message);
+        field_error(Code::IngressDiffers, id, &Annotations::field("auth-url"), &message, "add that ReferenceGrant")
+    });
+    translator
+        .ingresses
+        .hosts_of(class, ingress)
+        .iter()
+        .filter_map(|merged| warning(&merged.host))
+        .chain(ungranted)
+        .collect()
 }

@@ -7,8 +7,8 @@ use std::{
 };
 
 use model::{
-    BodyLimit, Cause, HttpRoute, Login, Placement, Policy, PolicyKind, Reason, ResourceName, RouteSelector, Rule,
-    Source,
+    BodyLimit, Cause, Destination, Endpoints, HttpRoute, Login, Placement, Policy, PolicyKind, Reason, ResourceName,
+    RouteSelector, Rule, Source,
 };
 use resources::{
     Id, Kind, MESH, StoredResource,
@@ -20,11 +20,7 @@ use resources::{
 };
 
 use crate::{
-    mesh::{
-        Snapshot,
-        gateway_api::Resolver,
-        namespace_trust::{has_untrusted_gateways, is_from_untrusted_namespace},
-    },
+    mesh::{Snapshot, gateway_api::Resolver, namespace_trust::has_untrusted_gateways},
     translate::{
         basic_auth,
         gateway_api::{external_auth, session_persistence},
@@ -131,7 +127,7 @@ impl Settings<'_> {
             add("basicAuth", PolicyKind::BasicAuth(auth));
         }
         if let Some(client) = &spec.oidc {
-            add("oidc", PolicyKind::Login(self.login(resolver.snapshot, client, at)?));
+            add("oidc", PolicyKind::Login(self.login(resolver.snapshot, client)?.into()));
         }
         if let Some(auth) = &spec.external_auth {
             let mut auth = external_auth(resolver, id, auth, source.at("externalAuth.backendRef"))?;
@@ -162,7 +158,7 @@ impl Settings<'_> {
             || !has_untrusted_gateways(snapshot, namespace)
     }
 
-    fn login(self, snapshot: &Snapshot, client: &OidcClient, at: Placement<'_>) -> Result<Login, Reason> {
+    fn login(self, snapshot: &Snapshot, client: &OidcClient) -> Result<Login, Reason> {
         let id = Id::new(Kind::Secret, &self.stored.id().namespace, &client.secret_name);
         let secret = snapshot.secret(&id.namespace, &id.name);
         let cookie_secret = secret.and_then(Secret::cookie_secret).ok_or_else(|| {
@@ -171,7 +167,15 @@ impl Settings<'_> {
             Reason::new(self.source().at("oidc.secretName"), message)
         })?;
         let client = client.registration(secret);
+        let url: http::Uri = client.issuer.parse().unwrap_or_default();
+        let has_tls = url.scheme_str() != Some("http");
         Ok(Login {
+            provider: Destination {
+                source: self.source().at("oidc.issuer"),
+                host: url.host().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase(),
+                port: url.port_u16().unwrap_or(if has_tls { 443 } else { 80 }),
+                endpoints: Endpoints::Dns { has_tls, limits: None },
+            },
             issuer: client.issuer,
             client_id: client.client_id,
             client_secret: client.client_secret,
@@ -180,7 +184,7 @@ impl Settings<'_> {
             ca_bundle: client.ca_bundle,
             cookie_secret,
             forwards_id_token: self.spec.forward_id_token,
-            is_untrusted: is_from_untrusted_namespace(snapshot, self.stored, at.namespace),
+            is_untrusted: false,
         })
     }
 

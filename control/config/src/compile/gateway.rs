@@ -442,7 +442,10 @@ impl GatewayPort<'_> {
             let pipeline = self.gateways.pipeline();
             let routes =
                 pipeline.tcp_routes(service, hosts.into_iter().map(str::to_owned).collect(), &name, self.number);
-            Some(pipeline.encode_tcp(routes.into_iter().find(|route| !route.is_tls())?.backends))
+            routes
+                .into_iter()
+                .find(|route| !route.is_tls())
+                .map(|route| pipeline.encode_tcp(&route.hosts, route.backends))
         })
     }
 }

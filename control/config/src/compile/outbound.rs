@@ -307,7 +307,7 @@ impl<'a> Router<'a> {
             Vec::new()
         };
         if let Some(backends) = self.attached_backends(host, port) {
-            routes.push(tunnel(backends));
+            routes.push(HttpRoute { hosts: [name.to_owned()].into(), ..tunnel(backends) });
             return routes;
         }
         // Every port accepts CONNECT. As in Istio, `tls` and `tcp` routes do not apply to an HTTP port.
@@ -327,7 +327,7 @@ impl<'a> Router<'a> {
         addresses: &[Subnet],
         port: u16,
     ) -> Vec<HttpRoute> {
-        tunnels(self.connection_routes(service, name, addresses, port))
+        tunnels(name, self.connection_routes(service, name, addresses, port))
     }
 
     /// Adds a host that only a virtual service names. It has the ports of the `wildcards` that cover it. On other ports,

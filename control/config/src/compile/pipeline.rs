@@ -3,13 +3,14 @@
 //! 1. A front end translates a resource to the model.
 //! 2. [`Pipeline::attach`] keeps the matches that apply at the proxy, and adds the policies of `RouteSettings`.
 //! 3. The caller orders the routes, and assigns them to virtual hosts.
-//! 4. [`Pipeline::encode`] closes what the proxy cannot enforce, applies rollouts, and calls the back end.
+//! 4. [`Pipeline::encode`] closes what the proxy cannot enforce, applies rollouts, confines the routes, and calls the back end.
 
 use model::{Action, Backend, Hosts, HttpMatch, HttpRoute, Placement, Routes, TcpRoute};
 use proto::envoy::config::route::v3::Route;
 
 use crate::{
     attach::{rollouts, route_settings},
+    confine::Confinement,
     encode::routes::{self, RouteDefaults, WeightedClusters},
     mesh::{Mesh, gateway_api::Resolver, virtual_services::BoundVirtualService},
     proxy::Proxy,
@@ -73,15 +74,15 @@ impl<'a> Pipeline<'a> {
             if let Action::Forward(backends) = &mut route.action {
                 rollouts::apply(backends, self.mesh, &self.proxy.namespace);
             }
-            routes::encode(&route, &defaults)
+            routes::encode(&Confinement::of(self.mesh, self.proxy).http(route), &defaults)
         };
         routes.into_iter().flat_map(encode).collect()
     }
 
-    /// As [`Self::encode`], for the backends of a TCP listener.
-    pub(super) fn encode_tcp(self, mut backends: Vec<Backend>) -> WeightedClusters {
+    /// As [`Self::encode`], for the backends of a TCP listener that gets the connections for `hosts`.
+    pub(super) fn encode_tcp(self, hosts: &[String], mut backends: Vec<Backend>) -> WeightedClusters {
         rollouts::apply(&mut backends, self.mesh, &self.proxy.namespace);
-        routes::tcp_clusters(&backends)
+        routes::encode_tcp(&Confinement::of(self.mesh, self.proxy).tcp(hosts, backends))
     }
 
     fn istio(self, service: &BoundVirtualService<'a>, hosts: Hosts, port: u16) -> istio::Translation<'a> {

@@ -19,15 +19,16 @@ pub(crate) fn outbound_cluster(port: u16, subset: &str, host: &str) -> String {
 }
 
 /// The cluster of a destination. The reference is recorded, as by [`outbound_cluster`].
-pub(crate) fn cluster_of(Destination { host, port, endpoints, .. }: &Destination) -> String {
+pub(crate) fn cluster_of(Destination { source, host, port, endpoints }: &Destination) -> String {
     match endpoints {
         Endpoints::All => outbound_cluster(*port, "", host),
         Endpoints::Subset(name) => outbound_cluster(*port, name, host),
         Endpoints::Version(version) => outbound_cluster(*port, &format!("{VERSION_SUBSET_PREFIX}{version}"), host),
-        Endpoints::Dns { has_tls } => {
-            // No subset of a `DestinationRule` can have these names.
-            let subset = if *has_tls { "auth-url.https" } else { "auth-url.http" };
-            ClusterName::Outbound { port: *port, subset, host }.to_string()
+        Endpoints::Dns { has_tls, limits } => {
+            // No subset of a `DestinationRule` can have these names. The limits differ between tenants, so each has its own cluster.
+            let mut subset = vec!["auth-url", if *has_tls { "https" } else { "http" }];
+            subset.extend(limits.as_ref().and(source.resource.as_ref()).map(|resource| resource.namespace.as_str()));
+            ClusterName::Outbound { port: *port, subset: &subset.join("."), host }.to_string()
         }
         Endpoints::Passthrough => PASSTHROUGH_CLUSTER.to_owned(),
     }

@@ -26,9 +26,10 @@ use resources::kinds::virtual_service::DIRECT_BODY_BYTES_MAX;
 use types::names::{DEFAULT_ROUTE, DISCOVERY_METADATA, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY};
 
 use super::wire::{boolean, fields, metadata, number, string_value};
+use crate::confine::Confined;
 use policies::{EncodedPolicies, fits_weighted_cluster};
 
-pub(crate) use actions::{WeightedClusters, tcp_clusters};
+pub(crate) use actions::WeightedClusters;
 pub(crate) use matches::every_path;
 
 /// The headers of metadata exchange, which identify the calling workload between proxies. They are removed so that
@@ -63,13 +64,13 @@ enum Outcome<'a> {
 }
 
 /// Envoy's routes for one route of the model.
-pub(crate) fn encode(route: &HttpRoute, defaults: &RouteDefaults) -> Vec<Route> {
+pub(crate) fn encode(route: &Confined<HttpRoute>, defaults: &RouteDefaults) -> Vec<Route> {
     let mut encoded = Vec::new();
     let shares = shares(route);
     for matched in &route.matches {
         for wire in matches::encode(matched) {
             if let (PathMatch::Connect, Action::Forward(backends)) = (&matched.path, &route.action) {
-                encoded.push(plain_route(&route.name, wire, actions::tunnel(tcp_clusters(backends))));
+                encoded.push(plain_route(&route.name, wire, actions::tunnel(actions::tcp_clusters(backends))));
                 continue;
             }
             encoded.extend(shares.iter().map(|share| Route {
@@ -80,6 +81,11 @@ pub(crate) fn encode(route: &HttpRoute, defaults: &RouteDefaults) -> Vec<Route> 
         }
     }
     encoded
+}
+
+/// The clusters of a TCP listener.
+pub(crate) fn encode_tcp(backends: &Confined<Vec<Backend>>) -> WeightedClusters {
+    actions::tcp_clusters(backends)
 }
 
 fn shares(route: &HttpRoute) -> Vec<Share<'_>> {

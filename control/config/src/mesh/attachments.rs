@@ -4,7 +4,7 @@ use std::{cmp::Ordering, sync::Arc};
 
 use resources::{
     Id, Kind, MESH, StoredResource,
-    kinds::{gateway::gateway_id, virtual_service::VirtualService},
+    kinds::{gateway::gateway_id, route_settings::RouteSettings, virtual_service::VirtualService},
 };
 
 use super::{
@@ -104,6 +104,9 @@ fn parents(stored: &StoredResource) -> Vec<Id> {
     if let Some(parent) = rollouts::parent(stored.id()).or_else(|| instance_names::parent(stored.id())) {
         return vec![parent];
     }
+    if let Some(settings) = stored.spec::<RouteSettings>() {
+        return settings.target_refs.iter().map(|target| target.id(&stored.id().namespace)).collect();
+    }
     let claims = || stored.resource.claimed_hosts().into_iter().map(|host| host_key(stored.id().kind, &host));
     if let Some(spec) = stored.spec() {
         return claims().chain(super::ingress::parents(stored.id(), spec)).collect();
@@ -112,7 +115,11 @@ fn parents(stored: &StoredResource) -> Vec<Id> {
         return claims().collect();
     }
     let Some(service) = stored.spec::<VirtualService>() else { return gateway_api::parents(stored) };
-    service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace)).collect()
+    let gateways =
+        service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace));
+    // A root attaches to its delegates, so that a delegate finds its roots.
+    let delegates = service.http.iter().filter_map(|entry| Some(entry.delegate.as_ref()?.id(stored.id())));
+    gateways.chain(delegates).collect()
 }
 
 /// Records which parents, and which of their hosts, have other attachments now.

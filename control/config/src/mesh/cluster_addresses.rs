@@ -79,6 +79,12 @@ impl ClusterAddresses {
         self.blocks.from(&block(first)).next().is_some_and(|(next, _)| *next <= block(last))
     }
 
+    /// The CIDR ranges in which the cluster has its addresses.
+    pub(crate) fn ranges(&self) -> Vec<String> {
+        record_read(|| Read::AddressBlocks);
+        self.blocks.keys().map(|[first, second, third]| format!("{first}.{second}.{third}.0/24")).collect()
+    }
+
     /// The addresses at which kube-proxy serves Services, besides their cluster IPs.
     pub(crate) fn frontends(&self) -> impl Iterator<Item = String> {
         record_read(|| Read::Frontends);

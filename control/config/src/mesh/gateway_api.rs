@@ -17,7 +17,7 @@ use resources::{
     },
 };
 
-use super::{Mesh, ServiceRegistry, Snapshot, visibility};
+use super::{Host, Mesh, ServiceRegistry, Snapshot, visibility};
 
 pub(crate) use attachment::NO_BACKEND;
 pub(crate) use backend_tls::{
@@ -29,18 +29,26 @@ pub use listeners::CONTROLLER;
 pub(crate) use listeners::{BUILT_IN as BUILT_IN_CLASSES, DeclaredListener, INVALID_PARAMETERS, Listener, PENDING};
 
 /// The reason of a reference that lacks its `ReferenceGrant`.
-const NOT_PERMITTED: &str = "RefNotPermitted";
+pub(crate) const NOT_PERMITTED: &str = "RefNotPermitted";
 
 /// Resolves the references between resources.
 #[derive(Clone, Copy)]
 pub(crate) struct Resolver<'a> {
+    pub(crate) mesh: &'a Mesh,
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) registry: &'a ServiceRegistry,
 }
 
 impl<'a> Resolver<'a> {
     pub(crate) fn of(mesh: &'a Mesh) -> Self {
-        Self { snapshot: &mesh.snapshot, registry: &mesh.registry }
+        Self { mesh, snapshot: &mesh.snapshot, registry: &mesh.registry }
+    }
+
+    /// The Service that a pod's resolver finds for the host of a URL, such as `login.auth.svc`.
+    pub(crate) fn service_in_url(self, host: &str) -> Option<&'a Host> {
+        let domain = &self.snapshot.domain;
+        let names = [host.to_owned(), format!("{host}.{domain}"), format!("{host}.svc.{domain}")];
+        names.iter().find_map(|name| self.registry.find(name, domain.namespace_of(name)?)).map(|host| &**host)
     }
 }
 
@@ -72,9 +80,10 @@ pub(crate) fn gateway_of<'a>(
 }
 
 /// Checks that `referrer` may refer to `target`.
-pub(super) fn permit(snapshot: &Snapshot, referrer: &Id, target: &Id) -> Result<(), ConditionError> {
-    let grants = || snapshot.all::<ReferenceGrant>().filter(|(stored, _)| stored.id().namespace == target.namespace);
-    if referrer.namespace == target.namespace || grants().any(|(_, grant)| grant.allows(referrer, target)) {
+pub(crate) fn permit(snapshot: &Snapshot, referrer: &Id, target: &Id) -> Result<(), ConditionError> {
+    let grants =
+        || snapshot.all_in::<ReferenceGrant>(&target.namespace).filter_map(|stored| stored.spec::<ReferenceGrant>());
+    if referrer.namespace == target.namespace || grants().any(|grant| grant.allows(referrer, target)) {
         return Ok(());
     }
     let message = format!("no ReferenceGrant in namespace {} lets {referrer} refer to {target}", target.namespace);

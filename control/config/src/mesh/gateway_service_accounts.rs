@@ -39,7 +39,8 @@ impl GatewayServiceAccounts {
     }
 
     /// The namespace of each service account, in order.
-    pub(super) fn namespaces(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn namespaces(&self) -> impl Iterator<Item = &str> {
+        record_read(|| Read::GatewayServiceAccounts);
         self.0.keys().map(|(namespace, _)| namespace.as_str())
     }
 

@@ -13,6 +13,7 @@ use super::{
     gateway_service_accounts::GatewayServiceAccounts,
     host_names::HostNames,
     instance_names,
+    route_quota::RouteQuota,
     virtual_services::VirtualServices,
     workload_addresses::WorkloadAddresses,
 };
@@ -30,13 +31,14 @@ pub struct Mesh {
     pub(crate) workload_addresses: Arc<WorkloadAddresses>,
     pub(crate) cluster_addresses: Arc<ClusterAddresses>,
     pub(crate) gateway_service_accounts: Arc<GatewayServiceAccounts>,
+    pub(crate) route_quota: Arc<RouteQuota>,
     /// The generation in which each part last changed.
     pub(crate) changes: Arc<Changes>,
 }
 
 impl Mesh {
-    /// Indexes a snapshot. The cost depends on what differs from `earlier`.
-    pub fn new(snapshot: Snapshot, earlier: Option<&Self>) -> Self {
+    /// The first half of [`Self::new`]: all indexes but the quota of routes, which needs the front ends.
+    pub(crate) fn without_quota(snapshot: Snapshot, earlier: Option<&Self>) -> Self {
         let empty = Self {
             snapshot: Snapshot::empty(snapshot.revision),
             registry: Arc::default(),
@@ -46,6 +48,7 @@ impl Mesh {
             workload_addresses: Arc::default(),
             cluster_addresses: Arc::default(),
             gateway_service_accounts: Arc::default(),
+            route_quota: Arc::default(),
             changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
         };
         // The indexes hold resources with their effective `exportTo`. If visibility has changed, unchanged resources
@@ -55,7 +58,7 @@ impl Mesh {
         let mut changed = snapshot.differences(&before.snapshot);
         changed.extend(clusterset::derived_changes(&changed, &before.snapshot, &snapshot));
         snapshot.apply_visibility(&mut changed);
-        let mut mesh = Self { snapshot, ..before.clone() };
+        let mut mesh = Self { snapshot, route_quota: Arc::default(), ..before.clone() };
         let history = Arc::make_mut(&mut mesh.changes);
         *history = history.next();
         // The `MeshConfig` and the JWKS are read as plain fields, which is not tracked. They change rarely, so a change

@@ -24,7 +24,7 @@ use super::{Snapshot, gateway_api::permit, ownership::host_key};
 pub use annotations::is_setting;
 pub(crate) use annotations::{Annotations, AuthUrl, Finding};
 pub(crate) use backend::apply_backend_settings;
-pub(crate) use cache::IngressCache;
+pub(crate) use cache::{IngressCache, MergedHost};
 pub use class::{CLASS_ANNOTATIONS, Class};
 pub(crate) use class::{CONTROLLER_ANNOTATION, Dialect, NGINX_CONTROLLER, class_name};
 pub(crate) use host::{IngressHost, Location, PathKind};

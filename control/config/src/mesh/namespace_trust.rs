@@ -32,6 +32,13 @@ pub(crate) fn is_by_tenant(snapshot: &Snapshot, stored: &StoredResource) -> bool
     stored.is_by_editor || stored.resource.is_from_kubernetes() && !is_trusted_name(snapshot, &stored.id().namespace)
 }
 
+/// Whether a tenant has written a resource, or a `RouteSettings` for it.
+pub(crate) fn has_tenant_settings(snapshot: &Snapshot, stored: &StoredResource) -> bool {
+    let id = stored.id();
+    let settings = || snapshot.attached(id).into_iter().filter(|one| one.id().kind == Kind::RouteSettings);
+    is_by_tenant(snapshot, stored) || settings().any(|one| is_by_tenant(snapshot, one))
+}
+
 /// Whether the author of a resource has no authority over what belongs to `namespace`.
 pub(crate) fn is_confined_in(snapshot: &Snapshot, stored: &StoredResource, namespace: &str) -> bool {
     stored.id().namespace != namespace && is_by_tenant(snapshot, stored)

@@ -42,6 +42,8 @@ pub(crate) enum Read {
     Attached(Id),
     /// The listener sets alone. So a route changes nothing that depends only on its Gateway's listeners.
     ListenerSets(Id),
+    /// Which resources of a namespace exceed its quota of routes.
+    RouteQuota(String),
     /// The service accounts that have gateways.
     GatewayServiceAccounts,
     /// All hosts.

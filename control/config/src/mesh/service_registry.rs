@@ -101,6 +101,14 @@ impl Host {
         self.is_by_tenant && self.namespace() != namespace
     }
 
+    /// Whether a proxy of `namespace` must check the addresses of the host, because a tenant of another namespace has chosen them.
+    /// A sidecar needs no check to resolve the very name that its workload has called.
+    pub(crate) fn has_address_limits(&self, namespace: &str, is_gateway: bool) -> bool {
+        let has_endpoints = |entry: &ServiceEntry| !entry.endpoints.is_empty() || entry.workload_selector.is_some();
+        let entries = || self.declarations().filter_map(|host| host.stored.spec());
+        self.is_confined_in(namespace) && (is_gateway || self.external_name().is_some() || entries().any(has_endpoints))
+    }
+
     /// Whether a `ServiceEntry` declares it.
     pub(crate) fn is_entry(&self) -> bool {
         self.stored.id().kind == Kind::ServiceEntry

@@ -6,16 +6,18 @@
 pub(crate) mod access;
 mod nginx;
 
+use std::sync::Arc;
+
 use model::{
     Action, Backend, Cause, Closed, Destination, HttpMatch, HttpRoute, PathMatch, Policy, PolicyKind, Reason, Routes,
     Rule, Source, StringMatch, TcpMatch, TcpRoute,
 };
-use resources::{Id, StoredResource};
+use resources::Id;
 
 use super::{source_of, unresolved};
 use crate::mesh::{
     gateway_api::Resolver,
-    ingress::{Annotations, Class, Dialect, IngressCache, IngressHost, Location, PathKind, ServedIngress},
+    ingress::{Annotations, Dialect, IngressHost, Location, MergedHost, PathKind, ServedIngress},
 };
 
 pub(crate) use nginx::{health_route, www_redirect};
@@ -31,17 +33,14 @@ pub(crate) struct Translation<'a> {
 }
 
 /// Adds the routes of the paths that one Ingress has, or for which it is the canary.
-pub(super) fn add_routes<'a>(
-    resolver: Resolver<'a>,
-    cache: &IngressCache<'a>,
-    stored: &'a StoredResource,
-    routes: &mut Routes,
-) {
-    let Some(class) = Class::of_ingress(resolver.snapshot, stored) else { return };
-    for merged in class.serve(stored).into_iter().flat_map(|ingress| cache.hosts_of(class, ingress)) {
+pub(super) fn add_routes(resolver: Resolver<'_>, hosts: &[Arc<MergedHost<'_>>], ingress: &Id, routes: &mut Routes) {
+    for merged in hosts {
         let translation = Translation { resolver, host: &merged.host, port: 0, has_tls: false };
-        for route in merged.locations_of(stored.id()).flat_map(|location| translation.location_routes(location)) {
-            routes.add_http(route);
+        for location in merged.locations_of(ingress).filter(|location| translation.is_within_quota(location)) {
+            if routes.is_full() {
+                return;
+            }
+            translation.location_routes(location).into_iter().for_each(|route| routes.add_http(route));
         }
     }
 }
@@ -49,7 +48,8 @@ pub(super) fn add_routes<'a>(
 impl Translation<'_> {
     /// All routes of the host, in order.
     pub(crate) fn routes(self) -> Vec<HttpRoute> {
-        let (locations, _) = self.host.locations();
+        let (mut locations, _) = self.host.locations();
+        locations.retain(|location| self.is_within_quota(location));
         let mut routes = if self.host.class.dialect == Dialect::Nginx {
             self.nginx_routes(&locations)
         } else {
@@ -76,6 +76,10 @@ impl Translation<'_> {
             matches: vec![TcpMatch { server_names, ..TcpMatch::default() }],
             backends: vec![Backend::new(self.destination(&location).ok()?, 1)],
         })
+    }
+
+    fn is_within_quota(self, location: &Location<'_>) -> bool {
+        !self.resolver.mesh.route_quota.drops(location.ingress.stored.id())
     }
 
     fn location_routes(self, location: &Location<'_>) -> Vec<HttpRoute> {

@@ -46,7 +46,7 @@ impl Translation<'_> {
     pub(crate) fn add_http(&self, routes: &mut Routes) {
         for entry in Entry::all(self.id, self.service) {
             match &entry.spec.delegate {
-                _ if routes.is_full() => break,
+                _ if routes.is_full() || self.resolver.mesh.route_quota.drops(self.id) => break,
                 Some(delegate) => self.add_delegated(&entry, &delegate.id(self.id), routes),
                 None => routes.add_http(self.route(None, &entry, entry.matches())),
             }
@@ -55,6 +55,9 @@ impl Translation<'_> {
 
     /// Adds the routes of `spec.tls`, and then the routes of `spec.tcp`.
     pub(crate) fn add_tcp(&self, routes: &mut Routes) {
+        if self.resolver.mesh.route_quota.drops(self.id) {
+            return;
+        }
         let resource = source_of(self.id);
         let namespace = &self.id.namespace;
         for (index, spec) in self.service.tls.iter().enumerate() {
@@ -156,7 +159,7 @@ impl<'a> Entry<'a> {
 
 /// Resolves a destination in the namespace of `source`. Without a port, it has the host's only port, or else `called_port`.
 pub(crate) fn destination(
-    Resolver { snapshot, registry }: Resolver<'_>,
+    Resolver { snapshot, registry, .. }: Resolver<'_>,
     spec: &api::Destination,
     source: Source,
     called_port: u16,

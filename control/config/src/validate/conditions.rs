@@ -20,13 +20,14 @@ use serde_json::{Value, json};
 use super::references::{CheckTarget, References};
 use crate::{
     compile::CompiledMesh,
+    confine::closures,
     mesh::{
         ReadSet,
         gateway_api::Resolver,
         policies::{applies_to, selector_applies_to},
         recording,
     },
-    translate::Translator,
+    translate::{Translator, field_error},
 };
 
 /// Computes the status of resources of one configuration. The cost depends on their number, not on the size of the mesh.
@@ -83,9 +84,11 @@ impl<'a> Conditions<'a> {
             let errors = lists.iter().copied().flatten().filter(|error| error.id == *id);
             errors.map(|error| format!("{}: {}", error.field, error.message)).collect()
         };
-        let conflicts = messages(&[&own.conflicts, &of_kind.conflicts, &own.shadowed, &of_kind.shadowed]);
+        let reason = own.refused.first().map_or("Conflicted", |(code, _)| code);
+        let conflicts =
+            messages(&[&own.refusals(), &own.conflicts, &of_kind.conflicts, &own.shadowed, &of_kind.shadowed]);
         let mut conditions = vec![
-            condition(generation, "Accepted", "Conflicted", &conflicts),
+            condition(generation, "Accepted", reason, &conflicts),
             condition(generation, "ResolvedRefs", "RefNotFound", &messages(&[&own.unresolved, &of_kind.unresolved])),
         ];
         conditions.extend(self.promoted(id, generation));
@@ -100,7 +103,13 @@ impl<'a> Conditions<'a> {
     pub fn warnings_of(&self, id: &Id) -> Vec<FieldError> {
         let target = CheckTarget::Resource(id.clone());
         let found = References::default().check(&self.translator, self.compiled.trust_domain(), [&target]);
-        [found.unresolved, found.warnings].concat()
+        [found.refusals(), found.unresolved, found.warnings].concat()
+    }
+
+    /// Why routes of a resource are closed or not served, with one error for each cause. Most kinds have no routes.
+    pub fn closures_of(&self, id: &Id) -> Vec<FieldError> {
+        let reasons = self.compiled.snapshot.get(id).into_iter().flat_map(|stored| closures(&self.translator, stored));
+        reasons.map(|reason| field_error(id, reason)).collect()
     }
 
     /// The condition `Enforced` of a security policy: whether a workload that it applies to has a proxy. Only Kubernetes reports the

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use model::Hosts;
+use model::{Hosts, Reason};
 use resources::{
-    Id, Spec, StoredResource, intersection,
+    FieldError, Id, Spec, StoredResource, intersection,
     kinds::gateway_api::{
         BackendTlsPolicy, ConditionError, GROUP, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSpec,
         Route,
@@ -14,11 +14,12 @@ use resources::{
 use serde_json::{Value, json};
 
 use crate::{
+    confine::violations,
     mesh::gateway_api::{
-        CONTROLLER, DeclaredListener, INVALID_PARAMETERS, PENDING, Resolver, gateway_certificate,
+        CONTROLLER, DeclaredListener, INVALID_PARAMETERS, NOT_PERMITTED, PENDING, Resolver, gateway_certificate,
         policy_ca_certificates,
     },
-    translate::gateway_api::Translation,
+    translate::{Translator, field_error, gateway_api::Translation},
 };
 
 const ACCEPTED: &str = "Accepted";
@@ -57,12 +58,19 @@ impl<'a> StatusBuilder<'a> {
     }
 
     fn route(&mut self, route: Route<'_>) -> Value {
+        let error = |reason: Reason| {
+            let code = reason.code;
+            let FieldError { field, message, .. } = field_error(route.id, reason);
+            (field, ConditionError::new(code, message))
+        };
+        let violations = violations(&Translator::new(self.resolver.mesh), self.stored).into_iter();
+        let (refused, excess): (Vec<_>, Vec<_>) = violations.partition(|reason| reason.code == NOT_PERMITTED);
         let parents = route.parent_refs.iter().enumerate().map(|(index, parent)| {
-            let rejection = self.resolver.attach(route, parent).err();
+            let rejection =
+                self.resolver.attach(route, parent).err().or_else(|| Some(error(excess.first()?.clone()).1));
             let accepted = self.check(ACCEPTED, &format!("spec.parentRefs[{index}]"), rejection);
             let routes = Translation::new(self.resolver, route, parent.attachment_point(), Hosts::default()).routes();
-            let unresolved =
-                routes.unresolved.into_iter().map(|one| (one.source.field, ConditionError::new(one.code, one.message)));
+            let unresolved = routes.unresolved.into_iter().chain(refused.clone()).map(error);
             let unresolved: Vec<_> = unresolved.collect();
             let resolved = self.condition_from(RESOLVED_REFS, unresolved.first().map(|(_, error)| error));
             for (field, error) in unresolved {

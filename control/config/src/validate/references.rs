@@ -23,8 +23,9 @@ use resources::{Code, FieldError, Id, Kind, Spec, StoredResource, kinds::gateway
 use types::TrustDomain;
 
 use crate::{
+    confine::violations,
     mesh::{Host, Mesh, gateway_api::Resolver},
-    translate::{Translator, istio, source_of},
+    translate::{Translator, field_error, istio, source_of},
 };
 
 /// Maximum number of errors of one change for which the whole mesh is searched for a similar name.
@@ -57,6 +58,12 @@ impl Mesh {
 fn check_resource<'a>(stored: &'a Arc<StoredResource>, translator: &Translator<'a>, references: &mut References) {
     let mesh = translator.mesh;
     acme::check(stored, &mesh.snapshot, references);
+    // The kinds of the Gateway API have these in their own status.
+    if stored.id().kind.group() != GROUP {
+        references.refused.extend(
+            violations(translator, stored).into_iter().map(|reason| (reason.code, field_error(stored.id(), reason))),
+        );
+    }
     match &stored.resource.spec {
         Spec::ServiceEntry(entry) => services::check_service_entry(entry, stored, mesh, references),
         Spec::EndpointSlice(_) | Spec::Endpoints(_) => services::check_endpoints(stored, &mesh.snapshot, references),
@@ -144,6 +151,8 @@ pub(crate) struct References {
     pub(super) shadowed: Vec<FieldError>,
     /// References to something that is missing. It may be applied later, since tools apply and delete in any order.
     pub(super) unresolved: Vec<FieldError>,
+    /// What the confinement of tenants refuses, each with the `reason` of its condition.
+    pub(super) refused: Vec<(&'static str, FieldError)>,
     pub(super) warnings: Vec<FieldError>,
     suggestions_left: usize,
 }
@@ -173,6 +182,10 @@ impl References {
             }
         }
         self
+    }
+
+    pub(super) fn refusals(&self) -> Vec<FieldError> {
+        self.refused.iter().map(|(_, error)| error.clone()).collect()
     }
 
     /// A suggestion that needs a search of the whole mesh. Empty if the result is not shown to a user, or after too

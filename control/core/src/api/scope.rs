@@ -1,7 +1,7 @@
 //! Restricts editors to their namespaces, and keeps them from filling the store or the memory of proxies.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -12,7 +12,7 @@ use config::{
 };
 use parking_lot::Mutex;
 use resources::{
-    Diagnostic, Kind, StoredResource,
+    Diagnostic, FieldError, Kind, StoredResource,
     kinds::editor_grant::{EditorGrant, EditorScope},
 };
 use tokio::{sync::Semaphore, task::spawn_blocking};
@@ -123,7 +123,7 @@ impl MeshApi {
         let mut namespaces: Vec<_> = grants.iter().map(|(namespace, _)| (*namespace).to_owned()).collect();
         namespaces.dedup();
         let changes = changes.to_vec();
-        let counted = spawn_blocking(move || exceeded_quotas(&compiled, &namespaces, &changes)).await;
+        let counted = spawn_blocking(move || refusals(&compiled, &namespaces, &changes)).await;
         counted.map_err(|error| Status::internal(error.to_string()))
     }
 }
@@ -133,18 +133,29 @@ fn has_cost(change: &Change) -> bool {
     change.resource().is_some_and(quota::has_cost)
 }
 
-/// One error for each of the editor's namespaces that the changes would take beyond its quota. A rule in one may name a host of
-/// another.
-fn exceeded_quotas(before: &Mesh, namespaces: &[String], changes: &[Change]) -> Vec<Diagnostic> {
+/// What the changes of an editor with these namespaces may not do, given the rest of the mesh.
+fn refusals(before: &Mesh, namespaces: &[String], changes: &[Change]) -> Vec<Diagnostic> {
     let Some(last) = changes.iter().rfind(|change| has_cost(change)) else { return Vec::new() };
     let mut after = before.snapshot.clone();
+    let revision = after.revision.next();
     for change in changes {
         match (change.resource(), change.id()) {
-            (Some(resource), _) => after.replace(StoredResource::new(resource.clone(), after.revision, after.revision)),
+            (Some(resource), _) => {
+                let created = after.get(&resource.id).map_or(revision, |stored| stored.created);
+                after.replace(StoredResource {
+                    is_by_editor: true,
+                    ..StoredResource::new(resource.clone(), created, revision)
+                });
+            }
             (None, Some(id)) => after.remove(&id),
             (None, None) => {}
         }
     }
-    let diagnostic = |message| last.diagnostic("spec", message, "use fewer, or ask an administrator");
-    quota::excesses(before, after, namespaces).into_iter().map(diagnostic).collect()
+    let written: Vec<_> = changes.iter().filter(|change| has_cost(change)).filter_map(Change::id).collect();
+    let by_id: BTreeMap<_, _> = changes.iter().filter_map(|change| Some((change.id()?, change))).collect();
+    let diagnostic = |FieldError { id, field, message, suggestion, .. }| match by_id.get(&id) {
+        Some(change) => change.diagnostic(&field, message, suggestion),
+        None => last.diagnostic("spec", format!("{id}: {message}"), suggestion),
+    };
+    quota::refusals(before, after, namespaces, &written).into_iter().map(diagnostic).collect()
 }

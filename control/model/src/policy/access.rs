@@ -4,6 +4,8 @@ use std::{collections::BTreeMap, num::NonZeroU64};
 
 use types::rate::Rate;
 
+use crate::Destination;
+
 /// How the proxy sets `X-Real-IP` and the `X-Forwarded-` headers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ForwardedHeaders {
@@ -98,6 +100,8 @@ pub struct BasicAuth {
 pub struct Login {
     /// The URL of the provider. The proxy calls it directly, and not through a cluster.
     pub issuer: String,
+    /// The server of that URL. Its limits apply to all URLs of the provider's discovery document, too.
+    pub provider: Destination,
     /// The ID of the client at the provider.
     pub client_id: String,
     /// It is empty for a public client.

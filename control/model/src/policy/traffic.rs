@@ -15,6 +15,13 @@ pub struct HeaderChanges {
     pub remove: Vec<String>,
 }
 
+impl HeaderChanges {
+    /// Whether a header with this name is the request's authority.
+    pub fn is_host(name: &str) -> bool {
+        name.eq_ignore_ascii_case("host") || name.eq_ignore_ascii_case(":authority")
+    }
+}
+
 /// A new path, for a backend or for a redirect.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PathRewrite {

@@ -16,13 +16,14 @@ use proto::{
     envoy::config::route::v3::{Route, RouteConfiguration, Vhds, VirtualHost},
     google::protobuf::Any,
 };
-use resources::{Id, StoredResource, kinds::gateway_api::ListenerSpec};
+use resources::{Id, StoredResource, covers, kinds::gateway_api::ListenerSpec, more_specific};
 
 use super::{ExportScope, Gateways, Hosts};
 use crate::{
     compile::Dependencies,
+    confine::quota::may_fall_back,
     encode::{resource::EncodedResource, routes::VIRTUAL_HOSTS_FIELD, wire},
-    mesh::{Attached, ByAge, Changes, OrderedMap, Read, ReadSet, record_read, recording},
+    mesh::{Attached, ByAge, Changes, OrderedMap, Read, ReadSet, Snapshot, record_read, recording},
     translate::{gateway_api::Precedence, resource_of},
 };
 
@@ -208,6 +209,31 @@ impl<'a> Encoder<'a> {
 }
 
 impl SectionRoutes {
+    /// A proxy searches only one virtual host. So each of `hosts` also gets the routes of the wildcards among them that cover it.
+    pub(super) fn add_fallbacks(&self, hosts: &mut Hosts, snapshot: &Snapshot) {
+        // `*` sorts before all letters.
+        let wildcards = self.hosts.iter().take_while(|(host, _)| host.starts_with('*'));
+        let mut wildcards: Vec<_> = wildcards.filter(|(host, _)| hosts.contains_key(*host)).collect();
+        wildcards.sort_by(|(left, _), (right, _)| more_specific(left, right));
+        let is_below = |host: &String, wildcard: &String| host != wildcard && covers(wildcard, host);
+        let copies = wildcards.iter().flat_map(|(wildcard, routes)| {
+            let count = hosts.keys().filter(|host| is_below(host, wildcard)).count();
+            let bytes = |one: &ResourceRoutes| one.routes.iter().map(|(_, encoded)| encoded.len()).sum::<usize>();
+            routes.resources.iter().map(move |one| (&*one.resource.0, count * bytes(one)))
+        });
+        let is_within_quota = may_fall_back(snapshot, &copies.collect::<Vec<_>>());
+        for (wildcard, routes) in wildcards {
+            let resources: Vec<_> =
+                routes.resources.iter().filter(|one| is_within_quota(&one.resource.0)).cloned().collect();
+            let fallback =
+                if resources.len() == routes.resources.len() { routes.merged.clone() } else { merged(&resources) };
+            hosts
+                .iter_mut()
+                .filter(|(host, _)| is_below(host, wildcard))
+                .for_each(|(_, own)| own.push(fallback.clone()));
+        }
+    }
+
     /// Advances to the generation of `changes`, in which the resources of `attached` attach to the parent.
     fn update(&mut self, attached: Attached, changes: &Changes, encode: impl Fn(ByAge) -> ResourceRoutes) {
         if !changes.are_tracked_since(self.generation) {

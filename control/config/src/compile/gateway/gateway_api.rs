@@ -89,7 +89,9 @@ fn clusters_by_name(
     let mut names = BTreeMap::new();
     for route in attached.flat_map(|route| translate(resolver, route, listener).tcp) {
         for host in route.hosts.iter().filter(|host| owns_host(listener, listeners, host)) {
-            names.entry(host.clone()).or_insert_with(|| port.gateways.pipeline().encode_tcp(route.backends.clone()));
+            names
+                .entry(host.clone())
+                .or_insert_with(|| port.gateways.pipeline().encode_tcp(&route.hosts, route.backends.clone()));
         }
     }
     names.entry(listener.spec.hostname().to_owned()).or_insert_with(|| vec![(BLACK_HOLE_CLUSTER.to_owned(), 1)]);
@@ -110,22 +112,11 @@ fn hosts_of(
         let rank = |matched: &HttpMatch| Rank::GatewayApi(Reverse(Precedence::of(matched)));
         Some(routes.into_iter().flat_map(|route| route.ranked(rank)).collect())
     });
-    let mut hosts = merged_hosts(&[routes]);
+    let mut hosts = merged_hosts(std::slice::from_ref(&routes));
     hosts.retain(|host, _| owns_host(listener, listeners, host));
-    add_wildcard_routes(&mut hosts);
+    routes.add_fallbacks(&mut hosts, resolver.snapshot);
     hosts.entry(listener.spec.hostname().to_owned()).or_default();
     hosts
-}
-
-/// A proxy searches only one virtual host. So each host also gets the routes of the wildcards that cover it, as a fallback.
-fn add_wildcard_routes(hosts: &mut Hosts) {
-    let wildcards = hosts.iter().filter(|(host, _)| host.starts_with('*'));
-    let mut wildcards: Vec<_> = wildcards.map(|(host, routes)| (host.clone(), routes.clone())).collect();
-    wildcards.sort_by(|(left, _), (right, _)| more_specific(left, right));
-    for (host, routes) in hosts {
-        let wider = wildcards.iter().filter(|(wildcard, _)| wildcard != host && covers(wildcard, host));
-        routes.extend(wider.flat_map(|(_, routes)| routes.iter().cloned()));
-    }
 }
 
 /// Adds the routes of listeners for plain HTTP.

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use model::{Destination, Endpoints, Feature, Source};
+use model::{Destination, Endpoints, Feature};
 use proto::envoy::{
     config::{
         cluster::v3::Cluster,
@@ -35,6 +35,7 @@ use super::{
     tls::{FilterChains, misdirected},
 };
 use crate::{
+    confine::{Confined, Confinement, quota::may_fall_back},
     encode::{
         clusters,
         filters::authorization::Authorization,
@@ -46,7 +47,7 @@ use crate::{
     },
     mesh::{
         gateway_api::Resolver,
-        ingress::{AuthUrl, Class, Dialect, HostOwner, IngressHost, has_certificate},
+        ingress::{Class, Dialect, HostOwner, IngressHost, has_certificate},
         namespace_trust::{is_by_tenant, is_confined_in},
         ownership::claiming_names,
     },
@@ -104,20 +105,26 @@ impl<'a> Gateways<'a> {
     /// The clusters of the authorization services that are outside the service registry.
     pub(super) fn ingress_clusters(self) -> Vec<Cluster> {
         let Some(class) = self.ingress_class() else { return Vec::new() };
-        let urls = class.ingresses().flat_map(|ingress| {
-            class
-                .hosts([ingress])
-                .into_iter()
-                .filter_map(move |host| AuthUrl::parse(ingress.annotations.text("auth-url")?, host))
-        });
-        let services = urls.map(|url| access::auth_service(Resolver::of(self.compiled), &url, Source::default()));
-        let clusters = services.filter_map(|service| self.dns_cluster(&service));
-        clusters.map(|cluster| (cluster.name.clone(), cluster)).collect::<BTreeMap<_, _>>().into_values().collect()
+        let mut clusters = Vec::new();
+        for name in class.hosts(class.ingresses().filter(|ingress| ingress.annotations.text("auth-url").is_some())) {
+            let host = &IngressHost::new(class, name);
+            let translation = Translation { resolver: Resolver::of(self.compiled), host, port: 0, has_tls: false };
+            let services = host.ingresses.iter().filter_map(|ingress| translation.auth_service(*ingress));
+            let confined =
+                services.filter_map(|(_, service)| Confinement::of(self.compiled, self.proxy).destination(service));
+            clusters.extend(confined.filter_map(|service| self.dns_cluster(&service)));
+        }
+        clusters
+            .into_iter()
+            .map(|cluster| (cluster.name.clone(), cluster))
+            .collect::<BTreeMap<_, _>>()
+            .into_values()
+            .collect()
     }
 
     /// `None` for a service of the registry. As in ingress-nginx, the server's certificate is not verified.
-    fn dns_cluster(self, service: &Destination) -> Option<Cluster> {
-        let Destination { host, port, endpoints: Endpoints::Dns { has_tls }, .. } = service else { return None };
+    fn dns_cluster(self, service: &Confined<Destination>) -> Option<Cluster> {
+        let Destination { host, port, endpoints: Endpoints::Dns { has_tls, .. }, .. } = &**service else { return None };
         let settings = ClientTlsSettings { insecure_skip_verify: true, ..ClientTlsSettings::default() };
         Some(Cluster {
             transport_socket: has_tls
@@ -197,9 +204,12 @@ impl<'a> IngressPort<'a> {
     /// In nginx, only a name that is too deep for a wildcard gets to those rules.
     fn add_fallback(self, table: &mut Hosts, of_any_host: &IngressRoutes) {
         let falls_back = |host: &str| host.starts_with("*.") || host != "*" && self.class.dialect != Dialect::Nginx;
+        let count = table.keys().filter(|host| falls_back(host)).count();
+        let copies: Vec<_> = of_any_host.iter().map(|(ingress, routes)| (&**ingress, count * routes.len())).collect();
+        let is_within_quota = may_fall_back(self.class.snapshot, &copies);
         for (host, routes) in table.iter_mut().filter(|(host, _)| falls_back(host)) {
             let owner = HostOwner::of(self.class, host);
-            routes.extend(select(of_any_host, |ingress| owner.admits(ingress)));
+            routes.extend(select(of_any_host, |ingress| owner.admits(ingress) && is_within_quota(ingress)));
         }
     }
 
@@ -245,7 +255,9 @@ impl<'a> IngressPort<'a> {
             let clients = clients.map(|one| (one.secret, one.certificate.is_unverified));
             let certificate = host.certificate().filter(|_| host.name != "*" || default.is_none());
             let handshake = match (self.translation(port, host).passthrough(), certificate, clients) {
-                (Some(route), ..) => Some(Handshake::Passthrough(port.gateways.pipeline().encode_tcp(route.backends))),
+                (Some(route), ..) => {
+                    Some(Handshake::Passthrough(port.gateways.pipeline().encode_tcp(&route.hosts, route.backends)))
+                }
                 (None, None, None) => None,
                 (None, certificate, clients) => Some(Handshake::Terminate { certificate, clients }),
             };

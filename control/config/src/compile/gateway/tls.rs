@@ -159,7 +159,7 @@ fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<Strin
                 let names = matches.iter().flat_map(|matched| &matched.server_names);
                 let names = names.flat_map(|name| served.iter().filter_map(|host| intersection(name, host)));
                 let names = names.filter(|name| port.gateways.may_route(gateway, name, owner));
-                found.push((names.map(str::to_owned).collect(), pipeline.encode_tcp(backends)));
+                found.push((names.map(str::to_owned).collect(), pipeline.encode_tcp(&service.hosts, backends)));
             }
         }
     }

@@ -76,7 +76,7 @@ impl Router<'_> {
         let backends =
             backends.unwrap_or_else(|| vec![Backend::new(Destination::new(Source::default(), name, port), 1)]);
         let stats = listeners::stat_prefix("outbound", address.ip(), address.port(), Protocol::Tcp);
-        let filter = listeners::tcp(&stats, self.pipeline().encode_tcp(backends));
+        let filter = listeners::tcp(&stats, self.pipeline().encode_tcp(&[name.to_owned()], backends));
         listeners::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
     }
 }

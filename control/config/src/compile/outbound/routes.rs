@@ -10,10 +10,10 @@ pub(super) fn default_routes(destination: Destination) -> [HttpRoute; 2] {
     [HttpRoute::new(DEFAULT_ROUTE, Action::forward(destination.clone())), tunnel(vec![Backend::new(destination, 1)])]
 }
 
-/// The tunnels of TLS and TCP routes.
-pub(super) fn tunnels(routes: Vec<ConnectionRoute>) -> Vec<HttpRoute> {
+/// The tunnels of a host's TLS and TCP routes.
+pub(super) fn tunnels(host: &str, routes: Vec<ConnectionRoute>) -> Vec<HttpRoute> {
     let one = |ConnectionRoute { matcher, backends }| {
-        let routes = vec![tunnel(backends)];
+        let routes = vec![HttpRoute { hosts: [host.to_owned()].into(), ..tunnel(backends) }];
         match matcher {
             ConnectionMatch::Any => routes,
             ConnectionMatch::Name(name) => only_for(with_any_port(&host_regex(&name)), routes),

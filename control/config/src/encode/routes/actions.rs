@@ -178,7 +178,7 @@ pub(super) fn cluster_specifier(clusters: WeightedClusters) -> ClusterSpecifier 
 }
 
 /// The clusters of the backends of connections. A closed backend gets a cluster that does not exist, whose name has its revoked host.
-pub(crate) fn tcp_clusters(backends: &[Backend]) -> WeightedClusters {
+pub(super) fn tcp_clusters(backends: &[Backend]) -> WeightedClusters {
     let cluster = |backend: &Backend| {
         let revoked = || Some(format!("{REVOKED_BACKEND_PREFIX}{}", backend.closed()?.revoked_hosts.first()?));
         backend.destination().map(cluster_of).or_else(revoked).unwrap_or_else(|| INVALID_BACKEND.to_owned())

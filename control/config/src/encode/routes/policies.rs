@@ -78,7 +78,7 @@ impl<'a> EncodedPolicies<'a> {
         match policy {
             PolicyKind::RequestHeaders(changes) => {
                 self.request.extend(changes);
-                self.host = self.host.or(changes.set.iter().find(|(name, _)| is_host(name)).map(|(_, host)| host));
+                self.host = self.host.or(policy.rewritten_host());
             }
             PolicyKind::ResponseHeaders(changes) => self.response.extend(changes),
             PolicyKind::DefaultResponseHeader(name, value) => self.response.add_default(name, value),
@@ -121,7 +121,8 @@ impl<'a> EncodedPolicies<'a> {
 
 impl HeaderMutations {
     fn extend(&mut self, HeaderChanges { set, add, remove }: &HeaderChanges) {
-        for (name, value) in set.iter().filter(|(name, _)| !is_host(name)) {
+        // Envoy rejects a mutation of the host. It has a rewrite instead.
+        for (name, value) in set.iter().filter(|(name, _)| !HeaderChanges::is_host(name)) {
             self.push(name, value, HeaderAppendAction::OverwriteIfExistsOrAdd);
         }
         for (name, value) in add {
@@ -140,11 +141,6 @@ impl HeaderMutations {
         let header = Some(HeaderValue { key: name.to_owned(), value: value.to_owned(), ..HeaderValue::default() });
         self.add.push(HeaderValueOption { header, append_action: action.into(), ..HeaderValueOption::default() });
     }
-}
-
-/// Envoy rejects a mutation of the host. It has a rewrite instead.
-fn is_host(name: &str) -> bool {
-    name.eq_ignore_ascii_case("host") || name.eq_ignore_ascii_case(":authority")
 }
 
 fn cors(cors: &Cors) -> Any {

@@ -123,8 +123,12 @@ impl<'a> Resolver<'a> {
     ) -> Result<(&'a str, u16), ConditionError> {
         let Backend { target, port, .. } = *backend;
         let name = self.backend_name(backend)?;
-        let host = self.registry.resolve(&name, &route.namespace);
+        let mut host = self.registry.resolve(&name, &route.namespace);
         if attachment_point == AttachmentPoint::Gateway {
+            // Without a grant for another namespace's entry, the `ExternalName` of a tenant is resolved by DNS.
+            if host.is_some_and(|host| host.is_entry() && permit(self.snapshot, route, host.stored.id()).is_err()) {
+                host = self.registry.find(&name, &route.namespace).filter(|alias| alias.is_by_tenant).or(host);
+            }
             // A Service also needs a `ReferenceGrant` if a hostname or an `ExternalName` resolves to it.
             let reached = host.filter(|host| host.is_service() || host.is_clusterset()).map(|host| host.stored.id());
             target.id().iter().chain(reached).try_for_each(|service| permit(self.snapshot, route, service))?;

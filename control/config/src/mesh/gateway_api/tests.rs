@@ -51,7 +51,8 @@ fn resource(kind: &str, name: &str, spec: &str) -> String {
 fn status(before: &Snapshot, text: &str) -> Value {
     let snapshot = with(before, text);
     let id = read(text).pop().expect("a resource").resource.id;
-    let resolver = Resolver { snapshot: &snapshot, registry: &ServiceRegistry::new(&snapshot) };
+    let mesh = Mesh::new(snapshot.clone(), None);
+    let resolver = Resolver::of(&mesh);
     resolver.status(snapshot.get(&id).expect("applied"), 1).expect("a status")
 }
 

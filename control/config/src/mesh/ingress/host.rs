@@ -38,6 +38,8 @@ pub(crate) struct IngressHost<'a> {
 /// What applies to all locations that one namespace has on a host. It comes from the Ingresses of that namespace, and from all
 /// Ingresses that no tenant has written.
 pub(crate) struct SharedSettings {
+    /// The most aliases under which the locations may be served.
+    pub(crate) aliases: usize,
     /// Whether all paths are regular expressions.
     is_regex: bool,
     /// A setting of the class or of an Ingress that closes them all.
@@ -141,6 +143,11 @@ impl<'a> IngressHost<'a> {
         server_snippets.dedup();
         SharedSettings {
             is_regex: self.class.dialect == Dialect::Nginx && ingresses.iter().any(|one| self.has_regex_paths(*one)),
+            aliases: ingresses
+                .iter()
+                .map(|one| one.annotations.list("server-alias", "").len())
+                .max()
+                .unwrap_or_default(),
             closed_by: of_class.or(of_ingress),
             has_tls_entry: self.name != "*" && ingresses.iter().any(|one| !one.spec.tls.is_empty()),
             server_snippets: Snippet::parse(server_snippets),

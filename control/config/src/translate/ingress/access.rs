@@ -2,18 +2,15 @@
 
 use model::{
     AuthProtocol, BodyLimit, ClientCertificate, ClientLimits, Destination, Endpoints, ExternalAuth, ForwardedHeaders,
-    HttpAuth, Policy, PolicyKind, Reason, Source, SourceRanges, Subrequest, bytes_of,
+    HttpAuth, Policy, PolicyKind, Reason, Source, SourceRanges, Subrequest,
 };
 use resources::Id;
 use types::rate::{Period, Rate};
 
 use super::{Translation, nginx};
 use crate::{
-    mesh::{
-        gateway_api::Resolver,
-        ingress::{
-            Annotations, AuthUrl, Dialect, Finding, IngressHost, Location, PathKind, ServedIngress, snippet::Snippet,
-        },
+    mesh::ingress::{
+        Annotations, AuthUrl, Dialect, Finding, IngressHost, Location, PathKind, ServedIngress, snippet::Snippet,
     },
     translate::{basic_auth, source_of, unresolved, with_return_url},
 };
@@ -23,22 +20,6 @@ pub(super) const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 const BODY_BYTES_MAX: u64 = 1 << 20;
 const CLIENT_LIMITS: [&str; 3] = ["limit-rps", "limit-rpm", "limit-connections"];
 const BURST_FACTOR: u64 = 5;
-/// What the settings of one Ingress may add to a route table, which all Ingresses of its class share.
-const INGRESS_BYTES_MAX: usize = 2 << 20;
-
-/// Each path has a copy of the settings, and so has each alias of its host.
-fn check_size(ServedIngress { spec, annotations, .. }: ServedIngress<'_>, policies: &[Policy]) -> Result<(), Finding> {
-    let texts = ["configuration-snippet", "server-snippet", "proxy-redirect-from", "proxy-redirect-to"]
-        .into_iter()
-        .filter_map(|name| annotations.text(name));
-    let bytes = policies.iter().map(|policy| bytes_of(&policy.kind)).chain(texts.map(str::len)).sum::<usize>();
-    let copies = spec.paths().count() * (1 + annotations.list("server-alias", "").len());
-    if bytes * copies <= INGRESS_BYTES_MAX {
-        return Ok(());
-    }
-    let message = format!("{copies} paths with {bytes} bytes of settings each exceed {INGRESS_BYTES_MAX} bytes");
-    Err(Finding::closing("spec.rules", message, "use fewer paths, aliases or users"))
-}
 
 /// Checks that a proxy can match and rewrite the path of a location. PCRE has more features than RE2.
 pub(super) fn check_regex(location: &Location<'_>) -> Result<(), Finding> {
@@ -121,7 +102,6 @@ impl Translation<'_> {
             policies.extend(self.basic_auth(ingress)?);
             policies.extend(self.external_auth(ingress));
         }
-        check_size(ingress, &policies).map_err(reason)?;
         Ok(policies)
     }
 
@@ -148,10 +128,11 @@ impl Translation<'_> {
     }
 
     fn external_auth(self, ingress: ServedIngress<'_>) -> Option<Policy> {
-        let annotations = ingress.annotations;
-        let url = AuthUrl::parse(annotations.text("auth-url")?, self.host.name)?;
+        let (url, service) = self.auth_service(ingress)?;
         let source = self.source(ingress, "auth-url");
-        let service = auth_service(self.resolver, &url, source.clone());
+        // As in ingress-nginx, an Ingress cannot change the request to the `global-auth-url` of its class.
+        let is_global = ingress.annotations.as_written("auth-url").is_none();
+        let annotations = if is_global { self.host.class.settings() } else { ingress.annotations };
         let redirect = annotations.format("auth-request-redirect");
         let added = [
             ("x-original-url", "%REQ(:scheme)%://%REQ(:authority)%%REQ(:path)%"),
@@ -181,19 +162,30 @@ impl Translation<'_> {
         };
         Some(Policy::new(source, PolicyKind::ExternalAuth(auth.into())))
     }
-}
 
-/// The server of an `auth-url`. If a plain HTTP URL names a Service, the check has mutual TLS with that service's sidecar.
-pub(crate) fn auth_service(resolver: Resolver<'_>, url: &AuthUrl, source: Source) -> Destination {
-    let domain = &resolver.snapshot.domain;
-    let names = [url.host.clone(), format!("{}.{domain}", url.host), format!("{}.svc.{domain}", url.host)];
-    let host = names.iter().find_map(|name| resolver.registry.resolve(name, domain.namespace_of(name)?));
-    match host.filter(|host| !url.has_tls && host.ports.iter().any(|port| port.number == url.port)) {
-        Some(host) => Destination::new(source, &host.name, url.port),
-        None => Destination {
-            endpoints: Endpoints::Dns { has_tls: url.has_tls },
-            ..Destination::new(source, &url.host, url.port)
-        },
+    /// The `auth-url` of an Ingress, and its server. If a plain HTTP URL names a Service, the check has mutual TLS with that
+    /// service's sidecar.
+    pub(crate) fn auth_service(self, ingress: ServedIngress<'_>) -> Option<(AuthUrl, Destination)> {
+        let text = ingress.annotations.text("auth-url")?;
+        let url = AuthUrl::parse(text, self.host.name)?;
+        // With `$host`, the Ingress chooses the server, also in the URL of its class.
+        let is_fixed = AuthUrl::parse(text, "").is_some_and(|other| other.host == url.host);
+        let source = if is_fixed {
+            self.source(ingress, "auth-url")
+        } else {
+            source_of(ingress.stored.id()).at(Annotations::field("auth-url"))
+        };
+        let service = self.resolver.service_in_url(&url.host);
+        let host = service.and_then(|service| self.resolver.registry.resolve(&service.name, ingress.namespace()));
+        let destination =
+            match host.filter(|host| !url.has_tls && host.ports.iter().any(|port| port.number == url.port)) {
+                Some(host) => Destination::new(source, &host.name, url.port),
+                None => Destination {
+                    endpoints: Endpoints::Dns { has_tls: url.has_tls, limits: None },
+                    ..Destination::new(source, &url.host, url.port)
+                },
+            };
+        Some((url, destination))
     }
 }
 

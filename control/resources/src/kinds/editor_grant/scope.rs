@@ -1,8 +1,7 @@
 //! What an editor may write, so that it cannot hijack traffic, Secrets, identities or telemetry of another namespace.
 //!
 //! - A resource is *namespace-local* if it is exported only to the editor's namespaces. It may then name any host.
-//! - Any other resource may claim only the editor's hosts, and send traffic only to them. The proxies that apply it call its
-//!   destinations with their own identities, so a foreign destination would be called with those.
+//! - Any other resource may claim only the editor's hosts. The compiler confines the destinations of routes, as for any tenant.
 //! - A workload may register any routable address. Only TLS keeps the proxies of other namespaces from sending requests to whatever is there.
 //! - A new kind does not compile until [`administrators_only`] classifies it.
 
@@ -18,7 +17,8 @@ use crate::{
         acme_issuer::acme_hosts,
         check::ResourceCheck,
         destination_rule::{ClientTlsMode, ClientTlsSettings, DestinationRule},
-        gateway_api::{AttachmentPoint, Backend, BackendValidation, Route},
+        gateway_api::{AttachmentPoint, BackendValidation, Route},
+        ingress::{Ingress, NGINX_PREFIX},
         peer_authentication::MutualTlsMode,
         proxy_settings::ProxySettings,
         service_entry::ServiceEntry,
@@ -101,7 +101,7 @@ impl EditorScope {
                 check.error("spec.clusterIP", "an editor cannot claim an IP address for the whole mesh", "remove it");
             }
             Spec::ServiceEntry(entry) => self.service_entry(entry, &mut check),
-            Spec::VirtualService(service) if !self.is_namespace_local(&service.export_to) || service.is_delegate() => {
+            Spec::VirtualService(service) if !self.is_namespace_local(&service.export_to) => {
                 self.virtual_service(service, &mut check);
             }
             Spec::DestinationRule(rule) if names_file(rule) => {
@@ -127,6 +127,7 @@ impl EditorScope {
                 }
             }
             Spec::BackendTlsPolicy(policy) => self.backend_names(&policy.validation, &mut check),
+            Spec::Ingress(ingress) => self.ingress(resource, ingress, &mut check),
             Spec::KubernetesGateway(_) => self.acme(resource, &mut check),
             Spec::ListenerSet(set) if !self.has_namespace(set.parent_ref.target(&resource.id.namespace).namespace) => {
                 check.error(
@@ -217,25 +218,32 @@ impl EditorScope {
         if !service.tcp.is_empty() && service.gateways.iter().any(|gateway| gateway != MESH) {
             check.error("spec.tcp", "a tcp route would take a whole port of a shared gateway", MAKE_NAMESPACE_LOCAL);
         }
-        for (index, route) in service.http.iter().enumerate() {
-            let field = format!("spec.http[{index}]");
-            let routed = route.route.iter().map(|to| &to.destination);
-            let mirrored = route.mirrors.iter().map(|to| &to.destination).chain([&route.mirror]);
-            for destination in routed.chain(mirrored).flatten() {
-                self.host(&field, &destination.host, MAKE_NAMESPACE_LOCAL, check);
-            }
-            if route.delegate.as_ref().is_some_and(|delegate| !self.has_namespace(&delegate.id(check.id()).namespace)) {
+    }
+
+    fn ingress(&self, resource: &Resource, ingress: &Ingress, check: &mut ResourceCheck) {
+        let of_certificates = ingress.tls.iter().flat_map(|tls| tls.hosts.clone());
+        let of_default_backend = ingress.default_backend.as_ref().map(|_| "*".to_owned());
+        for host in resource
+            .claimed_hosts()
+            .into_iter()
+            .chain(of_certificates)
+            .chain(of_default_backend)
+            .collect::<BTreeSet<_>>()
+        {
+            if host == "*" {
                 check.error(
-                    format_args!("{field}.delegate"),
-                    "an editor cannot delegate to another namespace",
-                    ASK_ADMINISTRATOR,
+                    "spec",
+                    "a default backend, or a rule without a host, would get the requests for all hosts",
+                    "name hostnames of the EditorGrant",
                 );
+            } else {
+                self.host("spec.rules", &fully_qualified(&host), ASK_ADMINISTRATOR, check);
             }
         }
-        let tcp = service.tcp.iter().flat_map(|route| &route.route).map(|to| ("spec.tcp", to));
-        let tls = service.tls.iter().flat_map(|route| &route.route).map(|to| ("spec.tls", to));
-        for (field, destination) in tcp.chain(tls).filter_map(|(field, to)| Some((field, to.destination.as_ref()?))) {
-            self.host(field, &destination.host, MAKE_NAMESPACE_LOCAL, check);
+        let annotation = format!("{NGINX_PREFIX}backend-protocol");
+        if resource.annotations.get(&annotation).is_some_and(|protocol| protocol.trim().ends_with(['s', 'S'])) {
+            let message = "an editor cannot make a shared gateway accept any certificate";
+            check.error(format_args!("metadata.annotations.{annotation}"), message, "use a BackendTLSPolicy");
         }
     }
 
@@ -267,37 +275,15 @@ impl EditorScope {
     }
 
     fn route(&self, route: Route<'_>, check: &mut ResourceCheck) {
-        let namespace = &route.id.namespace;
-        let mut is_namespace_local = true;
-        for parent in route.parent_refs {
-            let target = parent.target(namespace);
-            let is_own = self.has_namespace(target.namespace);
-            if parent.attachment_point() == AttachmentPoint::Sidecar {
-                // A route for another namespace's Service applies only to the callers in the route's namespace.
-                is_namespace_local &= !is_own;
-                continue;
-            }
-            is_namespace_local &= is_own && target.kind == Kind::KubernetesGateway.name();
-            if !is_own && route.hostnames.is_empty() {
-                let message = format!("without hostnames, the route would take all traffic of a listener of {target}");
-                check.error("spec.hostnames", message, "name hostnames of the EditorGrant");
-            }
-            for (index, host) in route.hostnames.iter().enumerate().filter(|_| !is_own) {
-                self.host(&format!("spec.hostnames[{index}]"), &fully_qualified(host), ASK_ADMINISTRATOR, check);
-            }
+        let gateways = route.parent_refs.iter().filter(|parent| parent.attachment_point() == AttachmentPoint::Gateway);
+        let mut targets = gateways.map(|parent| parent.target(&route.id.namespace));
+        let Some(shared) = targets.find(|target| !self.has_namespace(target.namespace)) else { return };
+        if route.hostnames.is_empty() {
+            let message = format!("without hostnames, the route would take all traffic of a listener of {shared}");
+            check.error("spec.hostnames", message, "name hostnames of the EditorGrant");
         }
-        for (index, rule) in route.rules().iter().enumerate().filter(|_| !is_namespace_local) {
-            let filters = rule.backends.iter().flat_map(|backend| backend.filters).chain(rule.filters);
-            let authorizers =
-                filters.clone().filter_map(|filter| Some(filter.external_auth.as_ref()?.backend(namespace)));
-            let mirrors = filters.filter_map(|filter| Some(filter.request_mirror.as_ref()?.backend(namespace)));
-            for Backend { target, .. } in rule.backends.iter().copied().chain(mirrors).chain(authorizers) {
-                if target.kind != Kind::Service.name() || !self.has_namespace(target.namespace) {
-                    let message =
-                        format!("this route applies to other namespaces, and {target} is not a Service of this editor");
-                    check.error(format_args!("spec.rules[{index}]"), message, ASK_ADMINISTRATOR);
-                }
-            }
+        for (index, host) in route.hostnames.iter().enumerate() {
+            self.host(&format!("spec.hostnames[{index}]"), &fully_qualified(host), ASK_ADMINISTRATOR, check);
         }
     }
 }
@@ -368,6 +354,8 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         | Kind::GrpcRoute
         | Kind::TlsRoute
         | Kind::TcpRoute
+        | Kind::Ingress
+        | Kind::RouteSettings
         | Kind::ReferenceGrant
         | Kind::BackendTlsPolicy
         | Kind::Secret
@@ -395,8 +383,6 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         }
         Kind::AcmeIssuer | Kind::AcmeCertificate => Some("it makes the control plane connect to a CA"),
         Kind::HealthCheck => Some("it makes the proxies of all namespaces open connections and send its bytes"),
-        Kind::Ingress => Some("it can claim any host of a shared gateway, and make that gateway call any URL"),
-        Kind::RouteSettings => Some("no quota bounds what it adds to the routes of a shared gateway"),
         Kind::IngressClass | Kind::GatewayClass | Kind::Namespace | Kind::NodeAddresses | Kind::TelemetryBackend => {
             Some("it applies to the whole mesh")
         }

@@ -1,0 +1,133 @@
+//! Limits each route to the authority of its author: a setting reaches only what its namespace may reach.
+//!
+//! Owns: [`Confined`], the only form in which the back end accepts a route; the quota of each namespace's routes.
+//! In:   the routes of the [`model`] for one proxy, with all attached policies.
+//! Out:  the same routes, in which all that a tenant may not do is closed; the [`violations`] of a resource, for its author.
+//!
+//! - The pass reads only the model and its sources. So a new API or policy is confined without any code of its own.
+//! - Editors and the users of untrusted Kubernetes namespaces are treated alike. Administrators are not confined.
+//! - The proxies of a tenant's own namespace call whatever that tenant names.
+//!
+//! The [ownership of hosts](crate::mesh::ownership) applies earlier, where routes are bound to hosts. A route on another
+//! namespace's host must be absent, because even a closed route would take the owner's requests.
+
+mod destinations;
+pub(crate) mod quota;
+mod violations;
+
+use std::sync::Arc;
+
+use model::{Action, Backend, Cause, Client, HttpRoute, Policy, PolicyKind, Reason, Source, Target};
+use resources::{Kind, StoredResource};
+
+use crate::{
+    mesh::{Mesh, namespace_trust::is_confined_in},
+    proxy::{NodeType, Proxy},
+    translate::resource_of,
+};
+use destinations::Call;
+
+pub(crate) use violations::{closures, violations};
+
+/// A part of the model that has passed the confinement for one proxy. Only this module can make one.
+#[derive(derive_more::Deref)]
+pub(crate) struct Confined<T>(T);
+
+/// The confinement for the proxies of one namespace.
+#[derive(Clone, Copy)]
+pub(crate) struct Confinement<'a> {
+    mesh: &'a Mesh,
+    namespace: &'a str,
+    node_type: NodeType,
+    client: Client,
+}
+
+impl<'a> Confinement<'a> {
+    pub(crate) fn of(mesh: &'a Mesh, proxy: &'a Proxy) -> Self {
+        Self { mesh, namespace: &proxy.namespace, node_type: proxy.node_type, client: proxy.client }
+    }
+
+    pub(crate) fn http(self, mut route: HttpRoute) -> Confined<HttpRoute> {
+        self.confine_route(&mut route, &mut Vec::new());
+        Confined(route)
+    }
+
+    /// Confines the backends of the connections for `hosts`.
+    pub(crate) fn tcp(self, hosts: &[String], mut backends: Vec<Backend>) -> Confined<Vec<Backend>> {
+        self.confine_backends(&mut backends, Call { hosts, ..Call::default() }, &mut Vec::new());
+        Confined(backends)
+    }
+
+    /// `refused` gets the reason for each destination that the route may not call.
+    fn confine_route(self, route: &mut HttpRoute, refused: &mut Vec<Reason>) {
+        if let Some(reason) = route.rules.iter().find_map(|rule| quota::excess_of(self.mesh, &rule.source)) {
+            return route.close(Cause::Unenforceable, reason);
+        }
+        let call = Call {
+            root: if let [root, _] = &route.rules[..] { Some(&root.source) } else { None },
+            hosts: &route.hosts,
+            rewrites_host: route.all_policies().any(|policy| policy.kind.rewritten_host().is_some()),
+        };
+        if let Action::Forward(backends) = &mut route.action {
+            self.confine_backends(backends, call, refused);
+        }
+        if let Err(reason) = self.confine_policies(&mut route.policies, call, refused) {
+            route.close(Cause::Unenforceable, reason);
+        }
+    }
+
+    fn confine_backends(self, backends: &mut [Backend], call: Call<'_>, refused: &mut Vec<Reason>) {
+        for backend in backends {
+            let mut result = self.confine_policies(&mut backend.policies, call, refused);
+            if let Target::Destination(destination) = &mut backend.target {
+                result = result
+                    .and(self.confine_destination(destination, call).inspect_err(|reason| refused.push(reason.clone())))
+                    .and(quota::excess_of(self.mesh, &destination.source).map_or(Ok(()), Err));
+            }
+            if let Err(reason) = result {
+                backend.close(Cause::Unenforceable, reason);
+            }
+        }
+    }
+
+    /// Removes the policies that call a forbidden destination. Fails unless those are only mirrors, without which a request is served.
+    fn confine_policies(
+        self,
+        policies: &mut Vec<Policy>,
+        call: Call<'_>,
+        refused: &mut Vec<Reason>,
+    ) -> Result<(), Reason> {
+        let mut result = Ok(());
+        policies.retain_mut(|policy| {
+            let Err(reason) = self.confine_policy(policy, call) else { return true };
+            refused.push(reason.clone());
+            if !matches!(*policy.kind, PolicyKind::Mirror(..)) {
+                result = Err(reason);
+            }
+            false
+        });
+        result
+    }
+
+    fn confine_policy(self, policy: &mut Policy, call: Call<'_>) -> Result<(), Reason> {
+        if policy.kind.destination().is_none() {
+            return Ok(());
+        }
+        let kind = Arc::make_mut(&mut policy.kind);
+        if let PolicyKind::Login(login) = kind {
+            login.is_untrusted = self.tenant(&policy.source).is_some();
+        }
+        self.confine_destination(kind.destination_mut().expect("both methods know the same kinds"), call)
+    }
+
+    /// The resource of a source, if a tenant of another namespace than the proxy's has written it.
+    fn tenant(self, source: &Source) -> Option<&'a StoredResource> {
+        let stored = resource_of(&self.mesh.snapshot, source)?;
+        // An administrator has made this `ConfigMap` the settings of an `IngressClass`.
+        let is_of_class = stored.id().kind == Kind::ConfigMap;
+        (!is_of_class && is_confined_in(&self.mesh.snapshot, stored, self.namespace)).then_some(stored)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,232 @@
+//! The quota on the routes that tenants write in one namespace. The resources get their share in the order of their age.
+//!
+//! - A resource beyond the quota is closed. So its requests do not fall through to a route without its protections.
+//! - Closed routes have a second quota of the same size. A resource beyond that is dropped. If it has a protection, the namespace's other
+//!   routes for the same hosts are closed in its place.
+//! - A resource is measured again only if something has changed that its translation has read.
+
+mod measure;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use model::{Reason, Source};
+use resources::{Id, Kind, StoredResource, covers, kinds::gateway_api::Route};
+
+use crate::{
+    mesh::{
+        ByAge, ChangeSet, Mesh, Read, Snapshot,
+        namespace_trust::{has_tenant_settings, is_by_tenant},
+        route_quota::{Excess, Measurement, NamespaceRoutes, RouteCost, RouteQuota},
+    },
+    translate::{Translator, resource_of, source_of},
+};
+
+/// An Envoy may try all matches of a host on one request, while the other requests of its worker wait. Each rewrite has a cache of
+/// up to [`types::Substitution::CACHE_BYTES`].
+const QUOTA: RouteCost = RouteCost { bytes: 32 << 20, rewrites: 1_024, matches: 10_000, regex_matches: 256 };
+/// Beyond this sum, the further resources of a namespace are not even measured. That bounds the work of the control plane.
+const MEASURED_BYTES_MAX: usize = 8 * QUOTA.bytes;
+
+impl Mesh {
+    /// Indexes a snapshot. The cost depends on what differs from `earlier`.
+    pub fn new(snapshot: Snapshot, earlier: Option<&Self>) -> Self {
+        let mut mesh = Self::without_quota(snapshot, earlier);
+        let mut quota = earlier.map(|earlier| earlier.route_quota.clone()).unwrap_or_default();
+        let stale = match earlier.and_then(|earlier| mesh.changes.since(&earlier.changes)) {
+            Some(changed) => quota.affected_by(&changed),
+            None => [&mesh]
+                .into_iter()
+                .chain(earlier)
+                .flat_map(|mesh| mesh.snapshot.iter())
+                .map(|one| one.id().clone())
+                .collect(),
+        };
+        let mut by_namespace = BTreeMap::<_, Vec<_>>::new();
+        for id in &stale {
+            let versions = [earlier, Some(&mesh)].map(|mesh| {
+                let snapshot = &mesh?.snapshot;
+                snapshot
+                    .peek(id)
+                    .filter(|stored| has_routes(stored) && has_tenant_settings(snapshot, stored))
+                    .cloned()
+                    .map(ByAge)
+            });
+            if versions != [None, None] {
+                by_namespace.entry(&id.namespace).or_default().push(versions);
+            }
+        }
+        let translator = Translator::new(&mesh);
+        by_namespace.retain(|namespace, stale| Arc::make_mut(&mut quota).update(namespace, stale, &translator));
+        drop(translator);
+        for namespace in by_namespace.into_keys() {
+            Arc::make_mut(&mut mesh.changes).change(Read::RouteQuota(namespace.clone()));
+        }
+        Self { route_quota: quota, ..mesh }
+    }
+}
+
+pub(crate) fn has_routes(stored: &StoredResource) -> bool {
+    matches!(stored.id().kind, Kind::VirtualService | Kind::Ingress) || Route::of(stored).is_some()
+}
+
+/// Why the quota closes the routes of the resource that has `source`.
+pub(super) fn excess_of(mesh: &Mesh, source: &Source) -> Option<Reason> {
+    let id = resource_of(&mesh.snapshot, source)?.id();
+    let message = mesh.route_quota.excess(id)?.message.clone();
+    let suggestion = "use fewer routes in this namespace, or ask an administrator".to_owned();
+    Some(Reason { source: source_of(id).at("spec"), code: "QuotaExceeded", message, suggestion })
+}
+
+/// Says whose routes a route table may copy from a wildcard into the narrower hosts. `copies` has the bytes that each resource needs.
+///
+/// Other namespaces decide how many such hosts exist. So these copies have their own quota, and beyond it a namespace loses only them.
+pub(crate) fn may_fall_back(
+    snapshot: &Snapshot,
+    copies: &[(&StoredResource, usize)],
+) -> impl Fn(&StoredResource) -> bool + use<> {
+    let mut sums = HashMap::<_, usize>::new();
+    for (stored, bytes) in copies.iter().filter(|(stored, _)| is_by_tenant(snapshot, stored)) {
+        *sums.entry(stored.id().namespace.clone()).or_default() += bytes;
+    }
+    move |stored| sums.get(&stored.id().namespace).is_none_or(|bytes| *bytes <= QUOTA.bytes)
+}
+
+impl RouteQuota {
+    /// The changed resources, and the resources whose measurements have read something that has changed.
+    fn affected_by(&self, changed: &ChangeSet) -> BTreeSet<Id> {
+        let mut affected = BTreeSet::new();
+        for read in &changed.parts {
+            let readers = self.readers.from(&(read.clone(), None)).take_while(|((known, _), ())| known == read);
+            affected.extend(readers.filter_map(|((_, id), ())| id.clone()));
+            if let Read::Resource(id) | Read::Attached(id) = read {
+                affected.insert(id.clone());
+            }
+        }
+        for pattern in &changed.patterns {
+            let readers =
+                self.readers.keys().filter(|(read, _)| matches!(read, Read::Host(host) if covers(pattern, host)));
+            affected.extend(readers.filter_map(|(_, id)| id.clone()));
+        }
+        affected
+    }
+
+    /// Replaces each stale resource of a namespace by its new version. Returns whether the excesses have changed.
+    fn update(&mut self, namespace: &str, stale: &[[Option<ByAge>; 2]], translator: &Translator<'_>) -> bool {
+        let NamespaceRoutes { mut resources, excesses } = self.namespaces.get(namespace).cloned().unwrap_or_default();
+        // Compiling is the slow part of a measurement, and most regular expressions stay the same.
+        let mut regexes = HashMap::new();
+        for [old, new] in stale {
+            if let Some(old) = old {
+                if let Some(Some(measurement)) = resources.get(old) {
+                    regexes.extend(measurement.regexes.clone());
+                    measurement
+                        .reads
+                        .iter()
+                        .for_each(|read| self.readers.remove(&(read.clone(), Some(old.0.id().clone()))));
+                }
+                resources.remove(old);
+            }
+            resources.extend(new.clone().map(|new| (new, None)));
+        }
+        let mut measured_bytes = 0;
+        let earlier = resources.clone();
+        let measurements = earlier.iter().map(|(key @ ByAge(stored), known)| {
+            if measured_bytes > MEASURED_BYTES_MAX {
+                return (stored.id(), Arc::new(measure::unbounded(stored)));
+            }
+            let measurement = known.clone().unwrap_or_else(|| {
+                let new = Arc::new(measure::measure(translator, stored.id(), &mut regexes));
+                self.readers.extend(new.reads.iter().map(|read| ((read.clone(), Some(stored.id().clone())), ())));
+                resources.insert(key.clone(), Some(new.clone()));
+                new
+            });
+            measured_bytes += measurement.served.bytes.min(QUOTA.bytes);
+            (stored.id(), measurement)
+        });
+        let now = Arc::new(allocate(&measurements.collect::<Vec<_>>()));
+        let has_changed = now != excesses;
+        if resources.len() == 0 {
+            self.namespaces.remove(namespace);
+        } else {
+            self.namespaces.insert(namespace.to_owned(), NamespaceRoutes { resources, excesses: now });
+        }
+        has_changed
+    }
+}
+
+/// Gives the resources of a namespace their shares, in this order. Returns the resources that get none.
+fn allocate(resources: &[(&Id, Arc<Measurement>)]) -> BTreeMap<Id, Excess> {
+    let (mut served, mut closed) = (Account::default(), Account::default());
+    let mut excesses = BTreeMap::new();
+    let mut unprotected = BTreeMap::new();
+    for (id, measurement) in resources {
+        let Err(limit) = served.charge(measurement.served, &measurement.hosts) else { continue };
+        let is_dropped = closed.charge(measurement.closed, &measurement.hosts).is_err();
+        if is_dropped && measurement.protects {
+            unprotected.extend(measurement.hosts.iter().map(|host| (host.as_str(), *id)));
+        }
+        let message = format!("these routes are not served, because their namespace would exceed its quota of {limit}");
+        excesses.insert((*id).clone(), Excess { message, is_dropped });
+    }
+    for (id, measurement) in resources.iter().filter(|_| !unprotected.is_empty()) {
+        let overlapping =
+            |host: &String| if host == "*" { unprotected.values().next() } else { unprotected.get(&**host) };
+        if let Some(dropped) = measurement.hosts.iter().find_map(overlapping).or(unprotected.get("*")) {
+            let message =
+                format!("these routes are closed, because {dropped} exceeds the quota, and may protect their requests");
+            excesses.entry((*id).clone()).or_insert(Excess { message, is_dropped: false });
+        }
+    }
+    excesses
+}
+
+/// What the resources of one namespace have used of a quota.
+#[derive(Default)]
+struct Account<'a> {
+    bytes: usize,
+    rewrites: usize,
+    /// The matches of each host, and the regular expressions in them.
+    hosts: HashMap<&'a str, (usize, usize)>,
+}
+
+impl<'a> Account<'a> {
+    /// Adds the cost, unless it exceeds a limit. The error describes that limit.
+    fn charge(&mut self, cost: RouteCost, hosts: &'a [String]) -> Result<(), String> {
+        let check = |used: usize, more: usize, max: usize, unit: &str| {
+            if used.saturating_add(more) <= max { Ok(()) } else { Err(format!("{max} {unit}")) }
+        };
+        for host in hosts {
+            let (matches, regex_matches) = self.hosts.get(&**host).copied().unwrap_or_default();
+            check(
+                regex_matches,
+                cost.regex_matches,
+                QUOTA.regex_matches,
+                "regular expressions in matches for one host",
+            )?;
+            check(matches, cost.matches, QUOTA.matches, "xDS routes for one host")?;
+        }
+        check(
+            self.bytes,
+            cost.bytes,
+            QUOTA.bytes,
+            "bytes of routes and compiled regular expressions, over all hosts and ports",
+        )?;
+        check(
+            self.rewrites,
+            cost.rewrites,
+            QUOTA.rewrites,
+            "rewrites by regular expressions, over all hosts and ports",
+        )?;
+        self.bytes += cost.bytes;
+        self.rewrites += cost.rewrites;
+        for host in hosts {
+            let (matches, regex_matches) = self.hosts.entry(host).or_default();
+            *matches += cost.matches;
+            *regex_matches += cost.regex_matches;
+        }
+        Ok(())
+    }
+}

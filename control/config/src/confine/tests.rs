@@ -1,0 +1,88 @@
+//! What authors are told, and how the quota is shared. `control/explain/tests/tenants/` tests what requests get.
+
+use resources::{Id, Kind, UID_ANNOTATION};
+
+use crate::{
+    Mesh,
+    testing::{mesh, warnings, with},
+};
+
+/// A resource that a user of the untrusted namespace `shop` has written.
+fn of_tenant(kind: &str, name: &str, spec: &str) -> String {
+    let api = match kind {
+        "Service" => "v1",
+        "RouteSettings" => "meshstore.io/v1",
+        _ => "networking.istio.io/v1",
+    };
+    let metadata = format!("{{name: {name}, namespace: shop, annotations: {{{UID_ANNOTATION}: u}}}}");
+    format!("---\n{{apiVersion: {api}, kind: {kind}, metadata: {metadata}, spec: {{{spec}}}}}\n")
+}
+
+#[test]
+fn each_field_that_names_a_foreign_service_needs_a_grant_unless_only_own_callers_get_it() {
+    let bank = "
+{apiVersion: v1, kind: Service, metadata: {name: pay, namespace: bank}, spec: {ports: [{port: 80}]}}
+---
+{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: part, namespace: bank}, spec: {http: [{route: [{destination: {host: pay}}]}]}}
+";
+    let grant = "
+apiVersion: gateway.networking.k8s.io/v1
+kind: ReferenceGrant
+metadata: {name: shop, namespace: bank}
+spec: {from: [{group: networking.istio.io, kind: VirtualService, namespace: shop}], to: [{group: '', kind: Service}]}";
+    let before = with(&mesh(bank), &of_tenant("Service", "web", "ports: [{port: 80}]"));
+    let pay = "{destination: {host: pay.bank.svc.cluster.local}}";
+    for (routes, field) in [
+        (format!("http: [{{route: [{pay}]}}]"), "spec.http[0].route[0].destination"),
+        (
+            format!("http: [{{route: [{{destination: {{host: web}}}}], mirrors: [{pay}]}}]"),
+            "spec.http[0].mirrors[0].destination",
+        ),
+        (format!("tcp: [{{route: [{pay}]}}]"), "spec.tcp[0].route[0].destination"),
+        ("http: [{delegate: {name: part, namespace: bank}}]".to_owned(), "spec.http[0]"),
+    ] {
+        let refused = |before, scope: &str| -> Vec<_> {
+            let all = warnings(before, &of_tenant("VirtualService", "a", &format!("{scope}, {routes}"))).into_iter();
+            all.filter(|warning| warning.message.contains("ReferenceGrant")).map(|warning| warning.field).collect()
+        };
+        let granted = with(&before, grant);
+        assert_eq!(refused(&before, "hosts: [web]"), [field]);
+        assert_eq!(refused(&granted, "hosts: [web]"), [""; 0]);
+        assert_eq!(refused(&before, "hosts: [web], exportTo: [.]"), [""; 0]);
+        assert_eq!(refused(&before, "hosts: [pay.bank.svc.cluster.local]"), [""; 0]);
+    }
+}
+
+#[test]
+fn the_newest_routes_lose_their_share_and_no_protection_is_dropped_beside_a_served_route() {
+    let route = |name, host: &str, regexes| {
+        let matches = vec!["{uri: {regex: a}}"; regexes].join(", ");
+        of_tenant(
+            "VirtualService",
+            name,
+            &format!("hosts: [{host}], http: [{{match: [{matches}], route: [{{destination: {{host: web}}}}]}}]"),
+        )
+    };
+    let password =
+        of_tenant("RouteSettings", "c", "targetRefs: [{kind: VirtualService, name: c}], basicAuth: {secretName: a}");
+    let trusted = "{apiVersion: v1, kind: Namespace, metadata: {name: shop, labels: {meshstore.io/trusted: 'true'}}}";
+    let verdicts = |mesh: &Mesh| {
+        let excesses =
+            ["a", "b", "c", "d"].map(|name| mesh.route_quota.excess(&Id::new(Kind::VirtualService, "shop", name)));
+        excesses
+            .map(|excess| excess.map_or("served", |excess| if excess.is_dropped { "dropped" } else { "closed" }))
+            .join(" ")
+    };
+    let all = [("a", "one"), ("b", "one"), ("c", "one"), ("d", "two")].map(|(name, host)| route(name, host, 200));
+    let mut now = Mesh::new(mesh(""), None);
+    for (change, expected) in [
+        (all.concat(), "served closed dropped served"),
+        (password, "closed closed dropped served"),
+        (route("a", "one", 1), "served served closed served"),
+        (trusted.to_owned(), "served served served served"),
+    ] {
+        now = Mesh::new(with(&now.snapshot, &change), Some(&now));
+        assert_eq!(verdicts(&now), expected);
+        assert_eq!(verdicts(&Mesh::new(now.snapshot.clone(), None)), expected);
+    }
+}

@@ -1,0 +1,231 @@
+//! Tells an author what the confinement does to a resource. It runs the same pass as the compiler, for each kind of proxy that gets the resource.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use model::{Action, Backend, Cause, Client, Placement, Reason, Routes};
+use resources::{
+    MESH, Spec, StoredResource,
+    kinds::{
+        gateway::{Gateway, gateway_id},
+        gateway_api::{AttachmentPoint, ListenerSet, Route},
+        virtual_service::VirtualService,
+    },
+    visible,
+};
+
+use super::{Call, Confinement, quota};
+use crate::{
+    attach::route_settings,
+    mesh::{
+        Mesh,
+        gateway_api::{NOT_PERMITTED, Resolver},
+        ingress::{Class, HostOwner},
+        namespace_trust::{has_tenant_settings, is_by_tenant},
+        ownership::GatewayOwner,
+    },
+    proxy::NodeType,
+    translate::{Translator, source_of},
+};
+
+/// The reason of a host that belongs to another namespace.
+const HOST_NOT_PERMITTED: &str = "HostNotPermitted";
+/// Stands for the namespaces that a resource does not name.
+const OTHER_NAMESPACE: &str = "";
+
+/// What a tenant's resource may not do: its excess of the quota, the hosts of other namespaces, and the forbidden destinations.
+pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
+    let mesh = translator.mesh;
+    let mut found = if is_by_tenant(&mesh.snapshot, stored) { foreign_hosts(translator, stored) } else { Vec::new() };
+    if !quota::has_routes(stored) || !has_tenant_settings(&mesh.snapshot, stored) {
+        return found;
+    }
+    found.extend(quota::excess_of(mesh, &source_of(stored.id())));
+    for (namespace, node_type) in
+        proxies(mesh, stored).into_iter().filter(|(namespace, _)| *namespace != stored.id().namespace)
+    {
+        let routes = confined_routes(translator, stored, (namespace, node_type), &mut found);
+        // The Gateway API demands some grants of all authors, so its front end has refused those destinations already.
+        found.extend(routes.unresolved.into_iter().filter(|reason| reason.code == NOT_PERMITTED));
+    }
+    distinct(found)
+}
+
+/// Why routes of a resource serve nothing at the built-in proxy, whoever has written the resource.
+pub(crate) fn closures<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
+    let mut found = violations(translator, stored);
+    for proxy in proxies(translator.mesh, stored) {
+        let routes = confined_routes(translator, stored, proxy, &mut Vec::new());
+        let of_routes = routes
+            .http
+            .iter()
+            .filter_map(|route| if let Action::Closed(closed) = &route.action { Some(closed) } else { None });
+        let of_backends = routes.backends().filter(|backend| backend.weight > 0).filter_map(Backend::closed);
+        // A rule without a backend has no code. Its author wants it to fail.
+        let faults = of_routes
+            .chain(of_backends)
+            .filter(|closed| closed.cause == Cause::Unenforceable || !closed.reason.code.is_empty());
+        found.extend(faults.map(|closed| closed.reason.clone()));
+    }
+    distinct(found)
+}
+
+fn distinct(mut reasons: Vec<Reason>) -> Vec<Reason> {
+    let mut seen = HashSet::new();
+    reasons.retain(|reason| seen.insert(reason.clone()));
+    reasons
+}
+
+fn confined_routes<'a>(
+    translator: &Translator<'a>,
+    stored: &'a StoredResource,
+    (namespace, node_type): (&str, NodeType),
+    refused: &mut Vec<Reason>,
+) -> Routes {
+    let confinement = Confinement { mesh: translator.mesh, namespace, node_type, client: Client::BuiltIn };
+    let is_sidecar = node_type == NodeType::Sidecar;
+    let gateway = if is_sidecar { MESH } else { &format!("{namespace}/*") };
+    let at = Placement { gateway, port: 0, namespace, labels: &BTreeMap::new() };
+    let applies = |gateways: &[String]| gateways.is_empty() || gateways.iter().any(|name| (name == MESH) == is_sidecar);
+    let mut routes = translator.routes_of(stored);
+    routes.http = route_settings::apply(routes.http, Resolver::of(translator.mesh), at).collect();
+    routes.http.retain(|route| route.matches.iter().any(|matched| applies(&matched.scope.gateways)));
+    routes.tcp.retain(|route| route.matches.iter().any(|matched| applies(&matched.scope.gateways)));
+    for route in &mut routes.http {
+        confinement.confine_route(route, refused);
+    }
+    for route in &mut routes.tcp {
+        confinement.confine_backends(&mut route.backends, Call { hosts: &route.hosts, ..Call::default() }, refused);
+    }
+    routes
+}
+
+/// The namespaces and kinds of the proxies that get the routes of a resource.
+fn proxies<'a>(mesh: &'a Mesh, stored: &'a StoredResource) -> BTreeSet<(&'a str, NodeType)> {
+    let (snapshot, own) = (&mesh.snapshot, stored.id().namespace.as_str());
+    match &stored.resource.spec {
+        Spec::VirtualService(service) if service.is_delegate() => {
+            let roots = snapshot.attached(stored.id()).into_iter();
+            roots.filter_map(|root| Some(proxies_of_service(mesh, root, root.spec()?))).flatten().collect()
+        }
+        Spec::VirtualService(service) => proxies_of_service(mesh, stored, service),
+        Spec::Ingress(_) => {
+            let class = Class::of_ingress(snapshot, stored);
+            class.map(|class| (class.namespace().unwrap_or(OTHER_NAMESPACE), NodeType::Gateway)).into_iter().collect()
+        }
+        _ => {
+            let Some(route) = Route::of(stored) else { return BTreeSet::new() };
+            let parents = route.parent_refs.iter().filter(|parent| Resolver::of(mesh).attach(route, parent).is_ok());
+            let proxies = parents.map(|parent| {
+                let target = parent.target(own);
+                let set = target.id().and_then(|id| snapshot.get(&id)?.spec::<ListenerSet>());
+                match parent.attachment_point() {
+                    AttachmentPoint::Gateway => {
+                        (set.map_or(target, |set| set.parent_ref.target(target.namespace)).namespace, NodeType::Gateway)
+                    }
+                    // A route for the Service of another namespace applies only to the callers in the route's namespace.
+                    AttachmentPoint::Sidecar => {
+                        (if target.namespace == own { OTHER_NAMESPACE } else { own }, NodeType::Sidecar)
+                    }
+                }
+            });
+            proxies.collect()
+        }
+    }
+}
+
+fn proxies_of_service<'a>(
+    mesh: &'a Mesh,
+    stored: &'a StoredResource,
+    service: &'a VirtualService,
+) -> BTreeSet<(&'a str, NodeType)> {
+    let own = stored.id().namespace.as_str();
+    let of_mesh_config = mesh.snapshot.export_to_of_mesh_config(stored, &service.export_to);
+    let is_exported = |namespace: &&str| visible(of_mesh_config.as_ref().unwrap_or(&service.export_to), own, namespace);
+    let named = service.export_to.iter().map(String::as_str).filter(|name| !["*", ".", "~", own].contains(name));
+    let Some(widest) = [OTHER_NAMESPACE].into_iter().chain(named).chain([own]).find(is_exported) else {
+        return BTreeSet::new();
+    };
+    let routes_others = || {
+        let is_own = |host: String| {
+            mesh.registry.owner(&host, widest).or(stored.domain.namespace_of(&host)).is_none_or(|owner| owner == own)
+        };
+        stored.is_by_editor || service.hosts.iter().map(|host| stored.fqdn(host)).any(is_own)
+    };
+    let sidecars = service.is_for_sidecars().then(|| (if routes_others() { widest } else { own }, NodeType::Sidecar));
+    let gateways = service.gateways.iter().filter(|name| *name != MESH).map(|name| {
+        (
+            if gateway_id(name, own).namespace == own && has_gateway_proxy(mesh, own) { own } else { widest },
+            NodeType::Gateway,
+        )
+    });
+    gateways.chain(sidecars).collect()
+}
+
+/// Istio's Gateway does not name the namespace of its proxies. They are taken to be in its own namespace if that has any gateway.
+fn has_gateway_proxy(mesh: &Mesh, namespace: &str) -> bool {
+    mesh.gateway_service_accounts.namespaces().any(|known| known == namespace)
+}
+
+/// The hosts that a tenant's resource does not get at shared gateways, and the servers that it does not get for their `bind`.
+fn foreign_hosts<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
+    let (mesh, own) = (translator.mesh, &stored.id().namespace);
+    let reason = |field: &str, message, suggestion| Reason {
+        code: HOST_NOT_PERMITTED,
+        suggestion,
+        ..Reason::new(source_of(stored.id()).at(field), message)
+    };
+    let foreign = |field: &str, host: &str, suggestion| {
+        reason(
+            field,
+            format!("the host {host:?} belongs to another namespace, so this has no effect on it"),
+            suggestion,
+        )
+    };
+    let at_gateway = |field: &str, gateway: &StoredResource, host: &str| {
+        let namespace = &gateway.id().namespace;
+        let spec = gateway.spec::<Gateway>().filter(|_| is_by_tenant(&mesh.snapshot, gateway))?;
+        let owner = GatewayOwner::of(&mesh.snapshot, host, |_, other| other.shares_proxies_with(spec))?;
+        (owner.id.namespace != *namespace && !owner.admits(host, own) && !has_gateway_proxy(mesh, namespace))
+            .then(|| foreign(field, host, format!("ask its owner to add {own}/{host} to the hosts of its Gateway")))
+    };
+    let mut found = Vec::new();
+    match &stored.resource.spec {
+        Spec::Ingress(_) => {
+            let served =
+                Class::of_ingress(&mesh.snapshot, stored).and_then(|class| Some((class, class.serve(stored)?)));
+            let Some((class, ingress)) = served else { return found };
+            let mut aliases = stored.resource.claimed_hosts();
+            for merged in translator.ingresses.hosts_of(class, ingress) {
+                let host = &merged.host;
+                aliases.remove(host.name);
+                found.extend(
+                    (!host.owner.admits(stored))
+                        .then(|| foreign("spec.rules", host.name, host.owner.how_to_share(own))),
+                );
+            }
+            aliases.retain(|alias| !HostOwner::of(class, alias).yields_to(stored));
+            found.extend(
+                aliases.iter().map(|alias| foreign("metadata.annotations", alias, "remove that alias".to_owned())),
+            );
+        }
+        Spec::Gateway(gateway) => {
+            for (index, server) in gateway.servers.iter().enumerate() {
+                let field = format!("spec.servers[{index}]");
+                found.extend(server.host_names().filter_map(|host| at_gateway(&field, stored, host)));
+                if !server.bind.is_empty() && !has_gateway_proxy(mesh, own) {
+                    let message = "the gateways of other namespaces skip a server with its own address".to_owned();
+                    found.push(reason(&field, message, "remove bind".to_owned()));
+                }
+            }
+        }
+        Spec::VirtualService(service) => {
+            for gateway in service.gateways.iter().filter_map(|name| mesh.snapshot.get(&gateway_id(name, own))) {
+                found.extend(
+                    service.hosts.iter().filter_map(|host| at_gateway("spec.hosts", gateway, &stored.fqdn(host))),
+                );
+            }
+        }
+        _ => {}
+    }
+    found
+}
