@@ -31,6 +31,11 @@ pub const ROUTE_INDEX_KEY: &str = "entry";
 pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// The field of a route's [`DISCOVERY_METADATA`] with the hosts of backends that its rule may no longer use, separated by commas.
 pub const REVOKED_BACKENDS_KEY: &str = "revoked_backends";
+/// The field of a route's [`DISCOVERY_METADATA`] with the headers that prove an identity to its backend, separated by commas.
+pub const IDENTITY_HEADERS_KEY: &str = "identity_headers";
+/// The headers that name the user of a login. Source: oauth2-proxy, whose headers many applications read.
+pub const LOGIN_HEADERS: [&str; 4] =
+    ["x-forwarded-user", "x-forwarded-email", "x-forwarded-preferred-username", "x-forwarded-groups"];
 /// The SDS secret with the roots of the mesh and the revocation lists.
 pub const ROOTS_SECRET: &str = "ROOTCA";
 /// The metadata of xDS clusters and endpoints that only our proxy reads: what its DNS records and instance addresses need.

@@ -102,6 +102,9 @@ pub fn evaluate_request(
             }
             Decision::ClientLimits(_) if is_replayed => result.is_indeterminate = true,
             Decision::ClientLimits(limits) => result.charges.extend(limits.charges(request.client())),
+            Decision::RemoveIdentityHeaders(reserved) => {
+                config.sanitizer.remove_identity_headers(&reserved, &mut head.headers);
+            }
             Decision::ClearRouteCache => result.route = find(head),
             Decision::LocalReply(_)
             | Decision::ExtAuthz(_)

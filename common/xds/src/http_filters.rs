@@ -155,6 +155,8 @@ pub enum Decision {
     Password(PasswordCheck),
     /// The request continues if its client is within these limits.
     ClientLimits(Arc<ClientLimits>),
+    /// The request continues after [`Sanitizer::remove_identity_headers`].
+    RemoveIdentityHeaders(Arc<Sanitizer>),
     /// The route cache is cleared, since the filter has changed the request. Then the next filter sees it.
     ClearRouteCache,
 }

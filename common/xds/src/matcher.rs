@@ -104,6 +104,16 @@ impl StringMatcher {
         Self { pattern: Pattern::Exact(text.into()), ignore_case: false }
     }
 
+    /// Matches the names of headers by `NAME`, `PREFIX*` or `*SUFFIX`.
+    pub(crate) fn of_header_names(text: &str) -> Self {
+        let pattern = match (text.strip_prefix('*'), text.strip_suffix('*')) {
+            (Some(suffix), _) => Pattern::Suffix(suffix.into()),
+            (None, Some(prefix)) => Pattern::Prefix(prefix.into()),
+            (None, None) => Pattern::Exact(text.into()),
+        };
+        Self { pattern, ignore_case: true }
+    }
+
     pub(crate) fn compile(matcher: WireStringMatcher) -> Result<Self, XdsError> {
         let ignore_case = matcher.ignore_case;
         let pattern = match matcher.match_pattern.ok_or(XdsError::Missing("match_pattern"))? {

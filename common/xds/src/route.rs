@@ -27,19 +27,21 @@ use proto::envoy::config::{
     },
 };
 use proto::google::protobuf::Any;
-use types::names::{ALLOW_ANY_ROUTE, DISCOVERY_METADATA, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY, route_label};
+use types::names::{
+    ALLOW_ANY_ROUTE, DISCOVERY_METADATA, IDENTITY_HEADERS_KEY, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY, route_label,
+};
 
 use super::{
     action::{self, Action, DirectResponse},
     claims::ClaimMatch,
     hosts::{HostIndex, without_port},
-    http_filters::RouteFilters,
-    matcher::{Fraction, HeaderMatch, MATCH_STEPS_MAX, PathMatch, QueryMatch, RequestView},
+    http_filters::{OwnFilters, RouteFilters},
+    matcher::{Fraction, HeaderMatch, MATCH_STEPS_MAX, PathMatch, QueryMatch, RequestView, StringMatcher},
     mesh_domains::MeshDomains,
     mutation::{Mutations, take_mutations},
     wire::{ErrorContext, XdsError, check_type, flag, metadata_strings, number, reject_unread_fields, undecodable},
 };
-use crate::{AmbiguousPath, RecordedAttributes, SessionPersistence, rbac::all_of, wire::take_all};
+use crate::{AmbiguousPath, RecordedAttributes, Sanitizer, SessionPersistence, rbac::all_of, wire::take_all};
 
 /// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
 const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
@@ -381,6 +383,7 @@ impl VirtualHost {
         let routes = Vec::with_capacity(wire.routes.len());
         let mut host = Self { name: mem::take(&mut wire.name).into(), https_redirect, routes };
         let retry = wire.retry_policy.take();
+        let identity_headers = identity_headers(&wire.routes);
         let routes = mem::take(&mut wire.routes).into_iter().enumerate().map(|(at, route)| {
             let location = location(at, &route);
             compile_route(route, &inherited, retry.as_ref()).within(|| location)
@@ -389,6 +392,9 @@ impl VirtualHost {
         let matches_paths = routes.iter().any(|(matcher, _)| matcher.reads_path());
         let has_login = routes.iter().any(|(_, route)| route.filters.login().is_some());
         for (matcher, mut route) in routes {
+            if let Some(reserved) = identity_headers.get(route.namespace()) {
+                route.filters.own = Some(Arc::new(OwnFilters::reserving(route.filters.own.as_deref(), reserved)));
+            }
             route.host_has_login = has_login;
             route.is_share = matcher.fraction.is_some()
                 || host.routes.last().is_some_and(|(previous, _)| previous.fraction.is_some());
@@ -416,6 +422,33 @@ impl VirtualHost {
         let route = Route::direct_response(StatusCode::SERVICE_UNAVAILABLE, body);
         Self { name: name.into(), https_redirect: None, routes: vec![(everything, route)] }
     }
+}
+
+/// Unites the identity headers of the routes of each namespace. Most namespaces have none, and get no entry.
+fn identity_headers(routes: &[WireRoute]) -> HashMap<String, Arc<Sanitizer>> {
+    let mut by_namespace = HashMap::<String, BTreeSet<String>>::new();
+    for metadata in routes.iter().map(|route| route.metadata.as_ref()) {
+        if let Some(names) = metadata_strings(metadata, DISCOVERY_METADATA).remove(IDENTITY_HEADERS_KEY) {
+            by_namespace
+                .entry(Route::namespace_in(metadata))
+                .or_default()
+                .extend(names.split(',').map(str::to_ascii_lowercase));
+        }
+    }
+    let sanitizers = by_namespace.into_iter().map(|(namespace, names)| {
+        let mut sanitizer = Sanitizer::default();
+        sanitizer.reserve_all_trailers();
+        for name in names {
+            sanitizer.reserve_for_provider(&StringMatcher::of_header_names(&name));
+        }
+        (namespace, Arc::new(sanitizer))
+    });
+    sanitizers.collect()
+}
+
+/// The namespace in a [`source_resource`].
+fn namespace_of(source: Option<&str>) -> &str {
+    source.and_then(|source| source.split([' ', '/']).nth(1)).unwrap_or_default()
 }
 
 /// Names a route in error messages: its number, its name, and the resource that it was generated from.
@@ -451,6 +484,16 @@ struct InheritedSettings {
 }
 
 impl Route {
+    /// The namespace of the resource that it was generated from. Empty without a resource.
+    pub fn namespace(&self) -> &str {
+        namespace_of(self.source.as_deref())
+    }
+
+    /// The [`Self::namespace`] of the route with this metadata.
+    pub fn namespace_in(metadata: Option<&Metadata>) -> String {
+        namespace_of(source_resource(metadata).as_deref()).to_owned()
+    }
+
     /// The clusters of its action and of its filters.
     fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
         self.action.clusters().chain(self.filters.own.iter().flat_map(|own| own.clusters()))

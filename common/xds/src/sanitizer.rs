@@ -142,6 +142,15 @@ impl Sanitizer {
         });
     }
 
+    /// Removes the identity headers of a namespace, after the filters of this sanitizer's listener. Those that the listener reserves
+    /// stay, because only its filters can have set them.
+    pub fn remove_identity_headers(&self, of_namespace: &Self, headers: &mut Headers) {
+        headers.retain(|header| {
+            of_namespace.treatment(header, false) != Treatment::Withhold
+                || matches!(self.treatment(header, false), Treatment::Remove | Treatment::Withhold)
+        });
+    }
+
     /// Sanitizes the trailers of a request. No filter sees them, and some servers merge them into the headers.
     pub fn sanitize_trailers(&self, trailers: &mut HeaderMap) {
         let mut kept = Headers::from(&*trailers);
@@ -269,6 +278,15 @@ mod tests {
         assert_eq!(names(&head.headers), "accept x-other");
         let WithheldHeaders(withheld) = head.extensions.get().expect("some are withheld");
         assert_eq!(names(&withheld.iter().cloned().collect()), "x-auth-user x_auth.mail");
+    }
+
+    #[test]
+    fn a_namespace_loses_its_identity_headers_unless_the_listener_has_set_them() {
+        let mut listener = Sanitizer::default();
+        listener.reserve("auth-claim");
+        let mut headers = request("auth-user Auth_User auth-claim authorization x-other").headers;
+        listener.remove_identity_headers(&with_provider("auth"), &mut headers);
+        assert_eq!(names(&headers), "auth-claim authorization x-other");
     }
 
     #[test]

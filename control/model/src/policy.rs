@@ -22,7 +22,7 @@ pub struct Policy {
 
 /// Each kind has one meaning, however an API spells it.
 ///
-/// Header changes, mirrors, source ranges and external authorization add up. For the other kinds, the last policy in a list wins.
+/// Header changes, mirrors, source ranges, identity headers and external authorization add up. For the other kinds, the last policy in a list wins.
 /// The order of a list is not the order in which a proxy runs the policies.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PolicyKind {
@@ -75,6 +75,9 @@ pub enum PolicyKind {
     Login(Box<Login>),
     /// Asks a service whether to allow each request.
     ExternalAuth(Box<ExternalAuth>),
+    /// The headers that prove an identity to the backend, as names, `PREFIX*` or `*SUFFIX`. No client can send them on any route of
+    /// the same namespace and host. This is apart from the protection that sets them, because it also holds while that is broken.
+    IdentityHeaders(Vec<String>),
 }
 
 impl Policy {
@@ -111,6 +114,7 @@ impl PolicyKind {
             | Self::Mirror(..)
             | Self::Cors(_)
             | Self::SessionPersistence(_)
+            | Self::IdentityHeaders(_)
             | Self::BodyLimit(BodyLimit::Unlimited) => None,
         }
     }
@@ -140,6 +144,7 @@ impl PolicyKind {
             | Self::SourceRanges(_)
             | Self::BodyLimit(_)
             | Self::ClientLimits(_)
+            | Self::IdentityHeaders(_)
             | Self::BasicAuth(_) => None,
         }
     }

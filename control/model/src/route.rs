@@ -3,7 +3,8 @@
 use std::{mem, sync::Arc};
 
 use crate::{
-    Action, Backend, Cause, Client, Closed, Destination, HttpMatch, Placement, Policy, Reason, Source, TcpMatch,
+    Action, Backend, Cause, Client, Closed, Destination, HttpMatch, Placement, Policy, PolicyKind, Reason, Source,
+    TcpMatch,
 };
 
 /// DNS names, wildcards, addresses or `*`. All routes of a resource share the list.
@@ -99,6 +100,13 @@ impl HttpRoute {
         self.close(Cause::Unenforceable, Reason::new(policy.source, message));
     }
 
+    /// Reserves the headers that a protection at `source` sets, if there are any.
+    pub fn reserve_headers(&mut self, source: Source, names: Vec<String>) {
+        if !names.is_empty() {
+            self.policies.push(Policy::new(source, PolicyKind::IdentityHeaders(names)));
+        }
+    }
+
     /// Fails all requests, and revokes the hosts of the backends. A route with an unenforceable policy keeps its first reason.
     pub fn close(&mut self, cause: Cause, reason: Reason) {
         let revoked_hosts = match &self.action {
@@ -163,7 +171,7 @@ impl TcpRoute {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{BasicAuth, PolicyKind};
+    use crate::BasicAuth;
 
     fn password(htpasswd: &str) -> Policy {
         let auth = BasicAuth { realm: String::new(), htpasswd: htpasswd.to_owned() };

@@ -23,7 +23,7 @@ pub use clients::{ClientLimits, parse_range};
 pub use login::{LoggedIn, Login};
 
 /// A route's own filters.
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct OwnFilters {
     pub(super) filters: Vec<Arc<dyn HttpFilter>>,
     /// Removes the headers that these filters set, and all trailers.
@@ -73,9 +73,29 @@ impl OwnFilters {
         Ok(Self { filters, sanitizer, login, version, restricts_access, keeps_path_spelling: wire.keeps_path_spelling })
     }
 
+    /// The filters of a route whose namespace has these identity headers on its host.
+    pub(crate) fn reserving(own: Option<&Self>, reserved: &Arc<Sanitizer>) -> Self {
+        let mut own = own.cloned().unwrap_or_else(|| Self { sanitizer: reserved.clone(), ..Self::default() });
+        // The route's sanitizer comes first, since it withholds some of these headers for the route's authorization service.
+        let sanitizer =
+            own.filters.iter().position(|filter| std::ptr::addr_eq(Arc::as_ptr(filter), Arc::as_ptr(&own.sanitizer)));
+        own.filters.insert(sanitizer.map_or(0, |at| at + 1), Arc::new(IdentityHeaders(reserved.clone())));
+        own
+    }
+
     /// The clusters that they call.
     pub(crate) fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
         self.filters.iter().filter_map(|filter| filter.cluster())
+    }
+}
+
+/// The headers by which any route of a namespace proves an identity on one host. Its other routes may lead to the same application.
+#[derive(Debug)]
+struct IdentityHeaders(Arc<Sanitizer>);
+
+impl HttpFilter for IdentityHeaders {
+    fn request(&self, _request: &mut FilterRequest<'_>) -> Decision {
+        Decision::RemoveIdentityHeaders(self.0.clone())
     }
 }
 

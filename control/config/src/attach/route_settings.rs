@@ -18,6 +18,7 @@ use resources::{
         secret::{COOKIE_SECRET_BYTES_MIN, Secret},
     },
 };
+use types::names::LOGIN_HEADERS;
 
 use crate::{
     mesh::{Snapshot, gateway_api::Resolver, namespace_trust::has_untrusted_gateways},
@@ -77,6 +78,9 @@ fn lost_protections(routes: &[HttpRoute], snapshot: &Snapshot) -> HashMap<Arc<Re
 
 fn attach(route: &mut HttpRoute, resolver: Resolver<'_>, at: Placement<'_>) {
     for rule in route.rules.clone() {
+        if let Some(resource) = rule.source.resource.as_deref().filter(|_| at.gateway != MESH) {
+            route.reserve_headers(rule.source.clone(), identity_headers(resolver.snapshot, resource));
+        }
         for settings in targeting(resolver.snapshot, route, &rule) {
             match settings.protections(resolver, at) {
                 Ok(protections) => protections.into_iter().for_each(|policy| route.attach(policy)),
@@ -85,6 +89,20 @@ fn attach(route: &mut HttpRoute, resolver: Resolver<'_>, at: Placement<'_>) {
             settings.attach_traffic_policies(route, &rule);
         }
     }
+}
+
+/// The headers that the settings of a resource set. Their `sectionName` is ignored, so that a renamed rule still reserves them.
+fn identity_headers(snapshot: &Snapshot, resource: &ResourceName) -> Vec<String> {
+    let is_target = |target: &RouteTarget| {
+        target.name == resource.name && target.id(&resource.namespace).kind.name() == resource.kind
+    };
+    let all = snapshot.all_in::<RouteSettings>(&resource.namespace).filter_map(|stored| stored.spec::<RouteSettings>());
+    let mut names = Vec::new();
+    for spec in all.filter(|spec| spec.target_refs.iter().any(is_target)) {
+        names.extend(spec.oidc.iter().flat_map(|_| LOGIN_HEADERS).map(str::to_owned));
+        names.extend(spec.external_auth.iter().flat_map(|auth| &auth.http.allowed_response_headers).cloned());
+    }
+    names
 }
 
 /// The routes that a target of a `RouteSettings` in `namespace` means.
@@ -228,6 +246,40 @@ spec: {{targetRefs: [{{kind: HTTPRoute, name: a}}], oidc: {{issuer: 'https://a.t
                 xds::unpack(&config.resources(ResourceType::Route).get("http.80").unwrap().body).unwrap();
             let filters = &table.virtual_hosts[0].routes[0].typed_per_filter_config[xds::OwnFilters::NAME];
             assert_eq!(RouteFilters::decode(&*filters.value).unwrap().login.unwrap().is_untrusted, is_untrusted);
+        }
+    }
+
+    #[test]
+    fn a_broken_login_reserves_its_headers_on_the_routes_of_its_namespace_only() {
+        let route = |namespace: &str, name: &str| {
+            format!(
+                "
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {{name: {name}, namespace: {namespace}}}
+spec: {{parentRefs: [{{name: edge, namespace: default}}], rules: [{{matches: [{{path: {{value: /{name}}}}}]}}]}}"
+            )
+        };
+        let routes = [route("bank", "admin"), route("bank", "public"), route("shop", "cart")].concat();
+        let snapshot = mesh(&format!("
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: {{name: edge}}
+spec: {{gatewayClassName: istio, listeners: [{{name: a, port: 80, protocol: HTTP, allowedRoutes: {{namespaces: {{from: All}}}}}}]}}
+---
+apiVersion: meshstore.io/v1
+kind: RouteSettings
+metadata: {{name: a, namespace: bank}}
+spec:
+  targetRefs: [{{kind: HTTPRoute, name: admin, sectionName: renamed}}]
+  oidc: {{issuer: 'https://a.test', clientId: a, secretName: missing}}{routes}"));
+        let config = CompiledMesh::new(snapshot, &trust_domain(), None).for_proxy(&gateway(), None);
+        let table =
+            xds::RouteTable::decode(&config.resources(ResourceType::Route).get("http.80").unwrap().body, None).unwrap();
+        for (name, is_reserved) in [("bank.public.0", true), ("shop.cart.0", false)] {
+            let route = table.routes_of("a.test").find(|route| &*route.name == name).unwrap();
+            assert_eq!(format!("{:?}", route.filters).contains("x-forwarded-user"), is_reserved, "{name}");
         }
     }
 }

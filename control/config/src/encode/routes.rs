@@ -12,8 +12,8 @@ mod policies;
 mod retries;
 
 use model::{
-    Action, Backend, Cause, Closed, Destination, Fraction, HttpRoute, PathMatch, Policy, Redirect, ResourceName, Retry,
-    Target,
+    Action, Backend, Cause, Closed, Destination, Fraction, HttpRoute, PathMatch, Policy, PolicyKind, Redirect,
+    ResourceName, Retry, Target,
 };
 use proto::envoy::config::{
     core::v3::Metadata,
@@ -23,7 +23,7 @@ use proto::envoy::config::{
     },
 };
 use resources::kinds::virtual_service::DIRECT_BODY_BYTES_MAX;
-use types::names::{DEFAULT_ROUTE, DISCOVERY_METADATA, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY};
+use types::names::{DEFAULT_ROUTE, DISCOVERY_METADATA, IDENTITY_HEADERS_KEY, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY};
 
 use super::wire::{boolean, fields, metadata, number, string_value};
 use crate::confine::Confined;
@@ -172,7 +172,8 @@ impl Share<'_> {
     }
 }
 
-/// Names the resource of a route in Istio's format, which a proxy puts into its errors and metrics. Also lists the revoked hosts.
+/// Names the resource of a route in Istio's format, which a proxy puts into its errors and metrics. Also lists the revoked hosts
+/// and the identity headers.
 fn source_metadata(route: &HttpRoute) -> Option<Metadata> {
     let ResourceName { api_version, kind, namespace, name } = route.source.resource.as_deref()?;
     let path = match *kind {
@@ -186,6 +187,12 @@ fn source_metadata(route: &HttpRoute) -> Option<Metadata> {
     let revoked: Vec<_> = revoked.filter(|host| !is_open(host)).collect();
     let mut own = Vec::from_iter(route.index.map(|index| (ROUTE_INDEX_KEY, string_value(&index.to_string()))));
     own.extend((!revoked.is_empty()).then(|| (REVOKED_BACKENDS_KEY, string_value(&revoked.join(",")))));
+    let reserved = route.policies.iter().filter_map(|policy| match &*policy.kind {
+        PolicyKind::IdentityHeaders(names) => Some(names.join(",")),
+        _ => None,
+    });
+    let reserved: Vec<_> = reserved.collect();
+    own.extend((!reserved.is_empty()).then(|| (IDENTITY_HEADERS_KEY, string_value(&reserved.join(",")))));
     let own = (!own.is_empty()).then(|| (DISCOVERY_METADATA, fields(own)));
     Some(metadata([("istio", fields([("config", string_value(&path))]))].into_iter().chain(own)))
 }

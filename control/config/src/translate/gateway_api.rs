@@ -103,6 +103,12 @@ impl<'a> Translation<'a> {
             name,
             policies,
         };
+        let filters = rule.filters.iter().chain(rule.backends.iter().flat_map(|backend| backend.filters));
+        let authorizers = filters.filter_map(|filter| filter.external_auth.as_ref());
+        if self.attachment_point == AttachmentPoint::Gateway {
+            let names = authorizers.flat_map(|auth| &auth.http.allowed_response_headers).cloned().collect();
+            route.reserve_headers(route.source.clone(), names);
+        }
         if let Some((cause, reason)) = of_route.failure {
             route.close(cause, reason);
         }

@@ -96,6 +96,9 @@ impl Translation<'_> {
         } else {
             vec![route]
         };
+        for route in &mut routes {
+            route.reserve_headers(route.source.clone(), self.identity_headers(location.ingress));
+        }
         match self.access_policies(location) {
             Ok(policies) => routes.iter_mut().for_each(|route| route.policies.extend_from_slice(&policies)),
             Err(reason) => routes.iter_mut().for_each(|route| route.close(Cause::Unenforceable, reason.clone())),

@@ -13,17 +13,18 @@ use message::{Headers, RequestHead};
 use proto::route::{self as wire, OidcClient};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use types::names::LOGIN_HEADERS;
 
 use crate::{
     CredentialExpiry, Decision, FilterRequest, LocalReply, Sanitizer, http_filters::HttpFilter, matcher::Claims,
 };
 
-/// The headers that name the user, each with its claim. Source: oauth2-proxy, whose headers many applications read.
+/// The headers that name the user, each with its claim.
 const USER_HEADERS: [(HeaderName, &str); 4] = [
-    (HeaderName::from_static("x-forwarded-user"), "sub"),
-    (HeaderName::from_static("x-forwarded-email"), "email"),
-    (HeaderName::from_static("x-forwarded-preferred-username"), "preferred_username"),
-    (HeaderName::from_static("x-forwarded-groups"), "groups"),
+    (HeaderName::from_static(LOGIN_HEADERS[0]), "sub"),
+    (HeaderName::from_static(LOGIN_HEADERS[1]), "email"),
+    (HeaderName::from_static(LOGIN_HEADERS[2]), "preferred_username"),
+    (HeaderName::from_static(LOGIN_HEADERS[3]), "groups"),
 ];
 
 /// The login of a route.

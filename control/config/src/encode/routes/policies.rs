@@ -87,7 +87,8 @@ impl<'a> EncodedPolicies<'a> {
             PolicyKind::Timeout(timeout) => self.timeout = *timeout,
             PolicyKind::IdleTimeout(timeout) => self.idle_timeout = Some(*timeout),
             PolicyKind::Retry(retry) => self.retry = Some(retry),
-            PolicyKind::Mirror(_, Fraction(0)) => {}
+            // Identity headers are in the route's metadata, which a closed route has, too.
+            PolicyKind::Mirror(_, Fraction(0)) | PolicyKind::IdentityHeaders(_) => {}
             PolicyKind::Mirror(destination, fraction) => self.mirrors.push((destination, *fraction)),
             PolicyKind::Fault(settings) => self.configure(FAULT, fault(settings)),
             PolicyKind::Cors(settings) if settings.sends_wildcard => own.cors = cors(settings).value.into(),

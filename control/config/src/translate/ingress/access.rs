@@ -105,6 +105,19 @@ impl Translation<'_> {
         Ok(policies)
     }
 
+    /// The headers that the protections of an Ingress set, whether or not those can be enforced.
+    pub(super) fn identity_headers(self, ingress: ServedIngress<'_>) -> Vec<String> {
+        let own = ingress.annotations;
+        let of_auth = if own.as_written("auth-url").is_some() {
+            Some(own)
+        } else {
+            own.text("auth-url").map(|_| self.host.class.settings())
+        };
+        let mut names = of_auth.map(|annotations| annotations.list("auth-response-headers", "")).unwrap_or_default();
+        names.extend(own.text("auth-tls-secret").map(|_| "ssl-client-*".to_owned()));
+        names
+    }
+
     fn source_ranges(self, ingress: ServedIngress<'_>) -> Vec<Policy> {
         let ranges = |name, denies| {
             ingress.annotations.text(name)?;

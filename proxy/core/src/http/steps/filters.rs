@@ -51,6 +51,9 @@ fn next_decision(exchange: &mut Exchange, position: &mut usize) -> Option<Decisi
         }
         match filter.request(&mut request) {
             Decision::Continue => {}
+            Decision::RemoveIdentityHeaders(reserved) => {
+                connection.config.sanitizer.remove_identity_headers(&reserved, &mut request.head.headers);
+            }
             decision => return Some(decision),
         }
     }
@@ -87,7 +90,8 @@ async fn enforce(exchange: &mut Exchange, first: Decision, mut position: usize) 
                 .await?;
         }
         match decision {
-            Decision::Continue => {}
+            // `next_decision` has removed the headers.
+            Decision::Continue | Decision::RemoveIdentityHeaders(_) => {}
             Decision::LocalReply(local_reply) => return Err(Failure::Filter(Box::new(local_reply))),
             Decision::Delay(time, next) => {
                 exchange.record.flag(ResponseFlags::DELAY_INJECTED);
