@@ -6,7 +6,7 @@ use std::mem;
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderName, Request, StatusCode,
-    header::{CONTENT_LENGTH, HOST, LOCATION, WWW_AUTHENTICATE},
+    header::{AUTHORIZATION, CONTENT_LENGTH, COOKIE, HOST, LOCATION, WWW_AUTHENTICATE},
 };
 use message::{Headers, known::KnownHeaders};
 use proto::envoy::{
@@ -51,6 +51,9 @@ pub(super) struct HttpService {
     to_client_on_success: Vec<StringMatcher>,
     /// Whether all headers of the check response replace those of the request, except for [`OF_CHECK_RESPONSE`].
     pub(super) copies_all_headers: bool,
+    /// Whether a request loses its `Authorization` or `Cookie` if `to_upstream` names it and the check response lacks it.
+    /// A listener's service comes before JWT authentication, which still needs them.
+    pub(super) replaces_credentials: bool,
     /// Only if checks go to a fixed URL, as in nginx. It has the compiled target.
     pub(super) subrequest: Option<Box<(proto::route::Subrequest, Format)>>,
 }
@@ -84,6 +87,7 @@ impl HttpService {
             to_client: list(response.allowed_client_headers.take())?,
             to_client_on_success: list(response.allowed_client_headers_on_success.take())?,
             copies_all_headers: false,
+            replaces_credentials: false,
             subrequest: None,
         };
         reject_unread_fields(&response)?;
@@ -151,6 +155,12 @@ impl HttpService {
             .map(str::trim)
             .filter(|name| !name.is_empty())
             .try_for_each(|name| mutations.remove(name))?;
+        for name in [AUTHORIZATION, COOKIE] {
+            let is_named = |names: &StringMatcher| names.text().eq_ignore_ascii_case(name.as_str());
+            if self.replaces_credentials && !headers.contains_key(&name) && self.to_upstream.iter().any(is_named) {
+                mutations.remove(name.as_str())?;
+            }
+        }
         for (name, value) in &headers {
             let overwrite = HeaderAppendAction::OverwriteIfExistsOrAdd;
             let add = HeaderAppendAction::AppendIfExistsOrAdd;
@@ -177,4 +187,33 @@ fn any_matches(matchers: &[StringMatcher], name: &HeaderName) -> bool {
 /// The headers with these names.
 fn only(headers: &HeaderMap, is_allowed: impl Fn(&HeaderName) -> bool) -> HeaderMap {
     headers.iter().filter(|(name, _)| is_allowed(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use message::RequestHead;
+    use proto::envoy::config::core::v3::HttpUri;
+
+    use super::*;
+
+    #[test]
+    fn a_route_forwards_no_credential_that_its_service_should_have_set() {
+        for (named, is_of_route, is_kept) in
+            [("Authorization", true, false), ("auth*", true, true), ("authorization", false, true)]
+        {
+            let server =
+                HttpUri { http_upstream_type: Some(HttpUpstreamType::Cluster("a".to_owned())), ..HttpUri::default() };
+            let (mut service, _) =
+                HttpService::compile(WireService { server_uri: Some(server), ..WireService::default() }).unwrap();
+            service.to_upstream = vec![StringMatcher::of_header_names(named)];
+            service.replaces_credentials = is_of_route;
+            let Ok(CheckResult::Allowed(mutations)) = service.check_result(AuthzResponse::default()) else {
+                panic!("denied")
+            };
+            let mut head = RequestHead::default();
+            head.headers.insert(AUTHORIZATION, "Bearer forged");
+            mutations.apply(&mut head).unwrap();
+            assert_eq!(head.headers.contains(AUTHORIZATION), is_kept, "{named}");
+        }
+    }
 }

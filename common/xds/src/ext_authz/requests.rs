@@ -121,6 +121,7 @@ impl Authorizer {
         authorizer.sign_in_url =
             (!wire.sign_in_url.is_empty()).then(|| Format::compile(&wire.sign_in_url)).transpose()?;
         if let Service::Http(service) = &mut authorizer.service {
+            service.replaces_credentials = true;
             service.copies_all_headers = wire.copies_all_headers;
             if let Some(subrequest) = &wire.subrequest {
                 service.subrequest = Some(Box::new((subrequest.clone(), Format::compile(&subrequest.target)?)));
