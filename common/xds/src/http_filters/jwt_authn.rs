@@ -17,6 +17,7 @@ use jsonwebtoken::{
     jwk::JwkSet,
 };
 use message::{Headers, RequestHead};
+use percent_encoding::percent_decode_str;
 use proto::{
     envoy::extensions::filters::http::jwt_authn::v3::{
         JwtAuthentication, JwtProvider, JwtRequirement, jwt_provider::JwksSourceSpecifier,
@@ -30,7 +31,7 @@ use super::{Decision, FilterRequest, HttpFilter, LocalReply, cors::is_preflight}
 use crate::{
     claims::{CLAIMS, find},
     matcher::Claims,
-    query::with_parameters,
+    query::edited,
     sanitizer::Sanitizer,
     wire::{ErrorContext, XdsError, inline, reject_unread_fields, unpack},
 };
@@ -170,6 +171,11 @@ impl JwtAuthn {
         if accepted.is_empty() && !self.allows_missing {
             return Err(JwtError::Missing);
         }
+        if !accepted.is_empty() {
+            for location in self.locations.keys() {
+                location.remove_unverified(&mut head.headers, |word| accepted.iter().any(|(.., token)| token == word));
+            }
+        }
         let clears_route_cache = accepted.iter().any(|(_, (provider, _), _)| provider.clears_route_cache);
         for (location, (provider, claims), token) in accepted.into_iter().rev() {
             if !provider.forward {
@@ -203,6 +209,13 @@ impl JwtAuthn {
 
 impl HttpFilter for JwtAuthn {
     fn reserve_headers(&self, sanitizer: &mut Sanitizer) {
+        for location in self.locations.keys() {
+            if let JwtLocation::Header { name, .. } = location
+                && let Ok(name) = name.parse::<HeaderName>()
+            {
+                sanitizer.reserve_aliases(&name);
+            }
+        }
         for provider in &self.providers {
             let names = provider.payload_header.iter().chain(provider.claim_headers.iter().map(|(name, _)| name));
             names.for_each(|name| sanitizer.reserve(name.as_str()));
@@ -211,6 +224,12 @@ impl HttpFilter for JwtAuthn {
 
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         if self.bypasses_preflight && is_preflight(request.head) {
+            // Any client can make its request look like a preflight.
+            for location in self.locations.keys() {
+                if !location.tokens(request.head).is_empty() {
+                    location.remove(request.head);
+                }
+            }
             return Decision::Continue;
         }
         let failure = match self.verify(request.head) {
@@ -278,6 +297,20 @@ impl JwtLocation {
         }
     }
 
+    /// Removes the header lines that have something like a JWT without its prefix. The application would take it for the verified one.
+    fn remove_unverified(&self, headers: &mut Headers, is_verified: impl Fn(&str) -> bool) {
+        let Self::Header { name, prefix } = self else { return };
+        let is_unverified = |word: &str| word.matches('.').count() >= 2 && !is_verified(word);
+        headers.retain(|header| {
+            if !header.name.eq_ignore_ascii_case(name.as_bytes()) {
+                return true;
+            }
+            let value = String::from_utf8_lossy(header.value);
+            let rest = after_prefix(&value, prefix).and_then(|token| value.strip_suffix(token));
+            !rest.unwrap_or(&value).split_whitespace().any(is_unverified)
+        });
+    }
+
     /// Removes the JWT, so that the application does not receive it. As in Envoy, cookies stay.
     fn remove(&self, head: &mut RequestHead) {
         match self {
@@ -285,7 +318,7 @@ impl JwtLocation {
                 head.headers.retain(|header| !header.name.eq_ignore_ascii_case(name.as_bytes()));
             }
             Self::Parameter(name) => {
-                if let Some(uri) = with_parameters(&head.uri, &[name], &[]) {
+                if let Some(uri) = edited(&head.uri, |sent| is_spelling_of(sent, name), &[]) {
                     head.uri = uri;
                 }
             }
@@ -295,9 +328,14 @@ impl JwtLocation {
 }
 
 /// The JWT in a header. The prefix may be anywhere in the value, and separators may follow it. Source: Envoy's `ExtractorImpl`.
+///
+/// Unlike in Envoy, the prefix matches in any case and with a tab for a space, because applications accept these spellings.
 fn after_prefix<'a>(value: &'a str, prefix: &str) -> Option<&'a str> {
     let is_separator = |letter: char| !prefix.is_empty() && !letter.is_ascii_alphanumeric() && !"-_.".contains(letter);
-    Some(value.split_once(prefix)?.1.trim_start_matches(is_separator).trim())
+    let fold = |byte: &u8| if *byte == b'\t' { b' ' } else { byte.to_ascii_lowercase() };
+    let is_prefix = |part: &[u8]| part.iter().map(fold).eq(prefix.as_bytes().iter().map(fold));
+    let start = if prefix.is_empty() { 0 } else { value.as_bytes().windows(prefix.len()).position(is_prefix)? };
+    Some(value.get(start + prefix.len()..)?.trim_start_matches(is_separator).trim())
 }
 
 /// A cookie's value without the quotes that RFC 6265 allows around it.
@@ -307,7 +345,12 @@ fn unquoted(value: &str) -> &str {
 
 /// The value of `NAME=VALUE`.
 fn value_of<'a>(pair: &'a str, name: &str) -> Option<&'a str> {
-    pair.strip_prefix(name)?.strip_prefix('=')
+    pair.split_once('=').filter(|(sent, _)| is_spelling_of(sent, name)).map(|(_, value)| value)
+}
+
+/// Applications decode and trim the names of parameters and cookies, and some ignore their case.
+fn is_spelling_of(sent: &str, name: &str) -> bool {
+    sent == name || percent_decode_str(sent).decode_utf8_lossy().trim().eq_ignore_ascii_case(name)
 }
 
 impl Provider {

@@ -198,3 +198,24 @@ fn a_provider_without_an_issuer_accepts_what_its_keys_have_signed() {
         assert_eq!(pass(&*filter, request).is_ok(), passes, "{key} {claims}");
     }
 }
+
+#[test]
+fn no_forged_token_passes_beside_a_valid_one() {
+    let from_headers = vec![JwtHeader { name: "x-token".to_owned(), value_prefix: String::new() }];
+    let other = JwtProvider { from_headers, from_cookies: vec!["id".to_owned()], ..provider("other") };
+    let filter = filter(vec![provider("id"), other]);
+    let target = format!("/?access_token={}", token("secret", &json!({"iss": "id"})));
+    for (name, value, is_forwarded) in [
+        ("authorization", "bearer a.b.c", Err(401)),
+        ("authorization", "Bearer\ta.b.c", Err(401)),
+        ("authorization", "Token a.b.c", Ok(false)),
+        ("authorization", "Basic YTpi", Ok(true)),
+        ("x_token", "a.b.c", Ok(false)),
+        ("cookie", "id =a.b.c", Err(401)),
+    ] {
+        let passed = pass(&*filter, http::Request::get(&target).header(name, value));
+        let has_header = passed.map(|head| head.headers.iter().any(|header| header.name == name.as_bytes()));
+        assert_eq!(has_header.map_err(|(status, _)| status), is_forwarded, "{name}: {value}");
+    }
+    assert!(pass(&*filter, http::Request::get(format!("{target}&access%5Ftoken=a.b.c"))).is_err());
+}
