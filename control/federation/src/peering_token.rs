@@ -168,7 +168,10 @@ async fn check_available(config: &Config, name: &str, trust_domain: &str) -> Res
         Some(peer) if peer.name() == name => return Ok(()),
         Some(peer) => format!("the trust domain {trust_domain} is that of the peer {} already", peer.name()),
         None if is_own => format!("both sides have the trust domain {trust_domain}: was the token generated here?"),
-        None if view.is_alias(trust_domain) => format!("{trust_domain} is in trustDomainAliases: add it after joining"),
+        // Validation would reject the peer, but only after the other cluster has used up the token.
+        None if view.is_alias(trust_domain) => {
+            format!("{trust_domain} is in trustDomainAliases: remove it there first")
+        }
         None if view.peers().iter().any(|peer| peer.name() == name) => {
             format!("another cluster is called {name} already: remove it, or choose another name")
         }

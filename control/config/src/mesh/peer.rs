@@ -47,12 +47,16 @@ impl Peer {
         snapshot.all::<ClusterPeer>().filter_map(|(stored, _)| Self::named(snapshot, &stored.id().name)).collect()
     }
 
-    /// The peer with this name. `None` also if an older peer has its trust domain, since Kubernetes accepts such a conflict.
+    /// The peer with this name. `None` also if its trust domain is an alias of ours or that of an older peer,
+    /// since Kubernetes accepts such a conflict.
     pub fn named(snapshot: &Snapshot, name: &str) -> Option<Self> {
         let declared = snapshot.get(&peer_id(Kind::ClusterPeer, name))?.clone();
         let trust_domain = TrustDomain::parse(&declared.spec::<ClusterPeer>()?.trust_domain).ok()?;
         let mut others = snapshot.all::<ClusterPeer>();
-        if others.any(|(other, spec)| spec.trust_domain == trust_domain.as_str() && other.age() < declared.age()) {
+        let is_alias = snapshot.mesh_config.trust_domain_aliases.iter().any(|alias| alias == trust_domain.as_str());
+        if is_alias
+            || others.any(|(other, spec)| spec.trust_domain == trust_domain.as_str() && other.age() < declared.age())
+        {
             return None;
         }
         Some(Self { declared, state: snapshot.get(&peer_id(Kind::PeerState, name)).cloned(), trust_domain })

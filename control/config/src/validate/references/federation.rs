@@ -14,6 +14,10 @@ use crate::mesh::{Mesh, Peer};
 /// Checks that each cluster has a trust domain of its own.
 pub(super) fn check_peers(mesh: &Mesh, trust_domain: &TrustDomain, references: &mut References) {
     let mut owners = BTreeMap::from([(trust_domain.as_str(), "this cluster".to_owned())]);
+    // Policies would treat the workloads of such a peer as local ones.
+    for alias in &mesh.snapshot.mesh_config.trust_domain_aliases {
+        owners.entry(alias.as_str()).or_insert_with(|| "trustDomainAliases of the MeshConfig".to_owned());
+    }
     for (stored, peer) in mesh.snapshot.oldest_first::<ClusterPeer>() {
         if let Some(owner) = owners.insert(&peer.trust_domain, stored.id().to_string()) {
             let message = format!("{owner} has the trust domain {} already", peer.trust_domain);
@@ -37,5 +41,21 @@ pub(super) fn check_export(
     for peer in spec.to.iter().filter(|peer| Peer::named(&mesh.snapshot, peer).is_none()) {
         let message = format!("there is no peer {peer}");
         references.unresolved(None, stored.id(), "spec.to", message, "'meshstore federation list' shows the peers");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{errors, mesh, with};
+
+    #[test]
+    fn a_peer_cannot_have_an_alias_of_our_trust_domain() {
+        let peer = "{apiVersion: meshstore.io/v1, kind: ClusterPeer, metadata: {name: east, namespace: meshstore-system}, spec: {trustDomain: east}}";
+        let alias = "{apiVersion: v1, kind: ConfigMap, metadata: {name: istio, namespace: istio-system}, data: {mesh: 'trustDomainAliases: [east]'}}";
+        for [first, second] in [[peer, alias], [alias, peer]] {
+            assert!(errors(&mesh(first), second).iter().any(|error| error.message.contains("trustDomainAliases")));
+            assert!(Peer::all(&with(&mesh(first), second)).is_empty());
+        }
     }
 }
