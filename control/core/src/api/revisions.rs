@@ -247,7 +247,7 @@ impl RollbackPlan {
             return self.skipped.push(diagnostic("not rolled back: it exports the audit log".to_owned(), ""));
         }
         if !restores_secrets && revives_secret(now, then.as_ref()) {
-            let message = "not rolled back: that would bring back a secret which has been replaced";
+            let message = "not rolled back: that would bring back a secret which has been replaced or deleted";
             return self
                 .skipped
                 .push(diagnostic(message.to_owned(), "if you want that, roll it back by its kind and name"));
@@ -279,8 +279,11 @@ fn restarts_rollout(now: Option<&Record>, then: Option<&Record>) -> bool {
     versions(now) != versions(then)
 }
 
-/// The deletion of a whole resource can be undone, because it is more often a mistake than a revocation.
+/// A Secret may have been deleted because it has leaked. The deletion of another kind is more often a mistake, and can be undone.
 fn revives_secret(now: Option<&Record>, then: Option<&Record>) -> bool {
+    if now.is_none() {
+        return then.and_then(|record| record.key.id()).is_some_and(|id| id.kind == Kind::Secret);
+    }
     let [now, then] = [now, then].map(|record| Some(record?.content.as_ref().ok()?.secrets()));
     now.zip(then).is_some_and(|(now, then)| then.iter().any(|secret| !now.contains(secret)))
 }
