@@ -62,8 +62,10 @@ impl Walk<'_> {
         };
         let host = compiled.find_host(host_name, &xds.proxy.namespace);
         let (Some((cluster, endpoints)), Some(host)) = (found, host) else {
+            // A route is named `KIND NAMESPACE/NAME`.
+            let author = route.split([' ', '/']).nth(1).unwrap_or_default();
             let (problem, fix) = match host.map(ServiceHost::ports) {
-                None => (format!("the host {host_name} does not exist"), self.similar(host_name)),
+                None => (format!("the host {host_name} does not exist"), self.similar(host_name, author)),
                 Some(ports) if ports.iter().all(|(own, _)| *own != port) => {
                     (format!("{host_name} has no port {port}"), "correct the port of the route".to_owned())
                 }

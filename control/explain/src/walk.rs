@@ -221,7 +221,7 @@ impl<'a> Walk<'a> {
             None if is_short || !table.routes.allows_any() && !name.contains('.') || name.contains(".svc") => (
                 format!("there is no Service {name} that {} can see", xds.proxy.namespace),
                 String::new(),
-                self.similar(name),
+                self.similar(name, &xds.proxy.namespace),
             ),
             None => (
                 format!("{name} is not in the service registry, and the outbound traffic policy is REGISTRY_ONLY"),
@@ -233,15 +233,19 @@ impl<'a> Walk<'a> {
         false
     }
 
-    /// The fix for a host that does not exist.
-    pub(crate) fn similar(&self, host: &str) -> String {
+    /// The fix for a host that does not exist. It offers only names of the `namespace` that has named the host, since the reader may
+    /// see no other.
+    pub(crate) fn similar(&self, host: &str, namespace: &str) -> String {
         let name = host.split('.').next().unwrap_or(host);
-        let services = || self.proxies.compiled.snapshot.all::<Service>().map(|(stored, _)| stored.id());
-        if let Some(other) = services().find(|id| id.name == name) {
-            return format!("use {name}.{}, and check the exportTo of {other}", other.namespace);
+        let services = self.proxies.compiled.snapshot.all_in::<Service>(namespace);
+        let similar =
+            did_you_mean(name, services.map(|stored| stored.id().name.as_str()).filter(|other| *other != name));
+        if similar.is_empty() {
+            "create the Service, or a ServiceEntry; for another namespace, use NAME.NAMESPACE and check its exportTo"
+                .to_owned()
+        } else {
+            similar
         }
-        let similar = did_you_mean(name, services().map(|id| id.name.as_str()));
-        if similar.is_empty() { "create the Service, or a ServiceEntry".to_owned() } else { similar }
     }
 
     /// If the route of a replayed request is indeterminate, records that. True if the request was sent

@@ -54,6 +54,18 @@ impl Mesh {
     }
 }
 
+/// Whether a hint about the resource `id` may offer a name from `namespace`. The readers of a resource may see no other namespace,
+/// and a condition or an event does not know its reader. So the rule depends only on the resource.
+fn may_suggest(id: &Id, namespace: &str) -> bool {
+    id.namespace == namespace
+}
+
+/// The hosts that a hint about the resource `id` may offer.
+fn suggested_hosts<'a>(mesh: &'a Mesh, id: &'a Id) -> impl Iterator<Item = &'a str> {
+    let hosts = mesh.registry.visible_to(&id.namespace);
+    hosts.filter(move |host| may_suggest(id, host.namespace())).map(|host| host.name.as_str())
+}
+
 /// Checks the references of one resource to others. It runs again only when something that it read has changed.
 fn check_resource<'a>(stored: &'a Arc<StoredResource>, translator: &Translator<'a>, references: &mut References) {
     let mesh = translator.mesh;

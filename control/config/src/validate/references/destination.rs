@@ -3,7 +3,7 @@
 use model::Destination;
 use resources::{Code, Id, closest, did_you_mean, kinds::destination_rule::DestinationRule};
 
-use super::References;
+use super::{References, suggested_hosts};
 use crate::mesh::{Host, Mesh};
 
 /// Checks a destination of the resource `id`. Returns its host, if that exists.
@@ -30,22 +30,22 @@ pub(super) fn check<'a>(
 /// Records that the host which `field` names as `written` does not exist.
 pub(super) fn missing_host(code: Code, id: &Id, field: &str, written: &str, mesh: &Mesh, references: &mut References) {
     let name = mesh.snapshot.domain.fqdn(written, &id.namespace);
-    let suggestion = references.suggest(|| suggest_host(mesh, written, &name));
+    let suggestion = references.suggest(|| suggest_host(mesh, id, written, &name));
     let message = format!("there is no Service or ServiceEntry with host {name:?}");
     references.unresolved(Some(code), id, field, message, suggestion);
 }
 
-fn suggest_host(mesh: &Mesh, written: &str, name: &str) -> String {
+fn suggest_host(mesh: &Mesh, id: &Id, written: &str, name: &str) -> String {
     // `reviews.other` most often means the Service `reviews` of namespace `other`.
     let suffix = format!(".svc.{}", mesh.snapshot.domain);
     let full = format!("{written}{suffix}");
-    if mesh.registry.first(&full).is_some() {
+    if mesh.registry.find(&full, &id.namespace).is_some() {
         return format!("did you mean {full:?}?");
     }
     // All Services share most of their FQDNs, so any two would look similar.
     let first_label = |name: &'_ str| name.split('.').next().unwrap_or_default().to_owned();
     let wanted = first_label(name);
-    did_you_mean(name, mesh.registry.names().filter(|known| closest(&wanted, [&*first_label(known)]).is_some()))
+    did_you_mean(name, suggested_hosts(mesh, id).filter(|known| closest(&wanted, [&*first_label(known)]).is_some()))
 }
 
 /// Checks that `host` has the port that `field` names.
@@ -83,5 +83,25 @@ fn suggest_subset(subset: &str, known: &[&str]) -> String {
         Some(similar) => format!("did you mean {similar:?}?"),
         None if known.is_empty() => "it has no subsets".to_owned(),
         None => format!("its subsets are {}", known.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use resources::Kind;
+
+    use super::*;
+    use crate::testing::mesh;
+
+    #[test]
+    fn a_hint_names_no_service_of_another_namespace() {
+        let service =
+            "{apiVersion: v1, kind: Service, metadata: {name: merger, namespace: legal}, spec: {ports: [{port: 80}]}}";
+        let mesh = Mesh::new(mesh(service), None);
+        let host = "merge.legal.svc.cluster.local";
+        for (namespace, is_named) in [("legal", true), ("shop", false)] {
+            let hint = suggest_host(&mesh, &Id::new(Kind::VirtualService, namespace, "a"), host, host);
+            assert_eq!(hint.contains("merger"), is_named, "{namespace}");
+        }
     }
 }

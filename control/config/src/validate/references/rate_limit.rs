@@ -65,14 +65,15 @@ fn check_routes(limit: &RateLimit, id: &Id, translator: &Translator<'_>, referen
     for stored in gateway_resources(&translator.mesh.snapshot) {
         // Except in a virtual service, a route's name begins with the name of its resource. So most resources need no translation.
         let own = format!("{}.{}", stored.id().namespace, stored.id().name);
+        let is_visible = super::may_suggest(id, &stored.id().namespace);
         let mut names = unknown.iter().flat_map(|(_, names)| names);
         if stored.id().kind != Kind::VirtualService && !names.any(|name| is_route(name, &own) || is_route(&own, name)) {
-            known.push(own);
+            known.extend(is_visible.then_some(own));
             continue;
         }
         for route in translator.routes_of(stored).http {
             unknown.retain(|(_, names)| !names.iter().any(|name| RouteSelector::Name(name).selects(&route)));
-            known.push(route.name);
+            known.extend(is_visible.then_some(route.name));
         }
         if unknown.is_empty() {
             return;

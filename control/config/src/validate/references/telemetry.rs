@@ -121,7 +121,7 @@ pub(super) fn check_objective(
     let host = mesh.snapshot.domain.fqdn(&spec.service, &id.namespace);
     if mesh.registry.find(&host, &id.namespace).is_none() {
         let message = format!("there is no Service or ServiceEntry with host {host:?}");
-        let suggestion = references.suggest(|| did_you_mean(&host, mesh.registry.names()));
+        let suggestion = references.suggest(|| did_you_mean(&host, super::suggested_hosts(mesh, id)));
         references.missing(id, "spec.service", message, suggestion);
     }
 }

@@ -84,7 +84,8 @@ impl Checker<'_> {
                 continue;
             }
             let name = |id: &Id| format!("{}/{}", id.namespace, id.name);
-            let known: Vec<_> = self.mesh.snapshot.all::<Gateway>().map(|(stored, _)| name(stored.id())).collect();
+            let all = self.mesh.snapshot.all::<Gateway>().map(|(stored, _)| stored.id());
+            let known: Vec<_> = all.filter(|other| super::may_suggest(self.id, &other.namespace)).map(name).collect();
             let wanted = name(&gateway);
             let suggestion = did_you_mean(&wanted, known.iter().map(String::as_str));
             self.references.missing(
