@@ -4,6 +4,7 @@
 //! - While a product is enforced, an authority with unusual characters is denied. An application could read it as a product's host.
 //! - As in OpenAPI, a concrete path wins: a parameter does not match where another product of the namespace has a literal.
 //! - An editor's product authorizes no client for a host that another namespace protects, unless an administrator has granted that host.
+//! - A *confined* product applies only if its namespace is among the `namespaces` of a request: those of its route and its gateway.
 //! - The API key is stripped from the request before anything is logged. Only its digest stays, in the extensions.
 //! - An unknown key costs one hash and some lookups, and no call to the control plane.
 //!
@@ -77,6 +78,7 @@ struct ProductIndex {
     secret_names: Vec<Arc<str>>,
     /// Whether any product is not in a dry run.
     is_enforced: bool,
+    has_confined: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -96,6 +98,7 @@ struct Product {
     shards: Vec<Arc<str>>,
     /// Whether it may authorize clients for a host that another namespace protects.
     is_granted: bool,
+    is_confined: bool,
 }
 
 #[derive(Debug)]
@@ -155,7 +158,13 @@ impl ApiProducts {
             }
         }
         let is_enforced = wire.products.iter().any(|product| !product.dry_run);
-        Ok(Self(Arc::new(ProductIndex { by_host, secret_names: secret_names.into_iter().collect(), is_enforced })))
+        let has_confined = wire.products.iter().any(|product| product.is_confined);
+        Ok(Self(Arc::new(ProductIndex {
+            by_host,
+            secret_names: secret_names.into_iter().collect(),
+            is_enforced,
+            has_confined,
+        })))
     }
 
     /// The secrets with the clients.
@@ -163,17 +172,28 @@ impl ApiProducts {
         &self.0.secret_names
     }
 
+    /// Whether the route of a request can decide which products apply.
+    pub(crate) fn has_confined(&self) -> bool {
+        self.0.has_confined
+    }
+
     /// The products that name the host of a request, also by a wildcard.
-    fn of_host(&self, head: &RequestHead) -> Vec<&Product> {
-        self.by_specificity(head).into_iter().flatten().map(Arc::as_ref).collect()
+    fn of_host(&self, head: &RequestHead, namespaces: &[&str]) -> Vec<&Product> {
+        self.by_specificity(head)
+            .into_iter()
+            .flatten()
+            .filter(|one| one.applies_in(namespaces))
+            .map(Arc::as_ref)
+            .collect()
     }
 
     /// How many of the products [`Self::of_host`] decide. A name whose enforced products have no operations shadows less specific wildcards.
-    fn deciding_count(&self, head: &RequestHead) -> usize {
+    fn deciding_count(&self, head: &RequestHead, namespaces: &[&str]) -> usize {
         let mut count = 0;
         for products in self.by_specificity(head) {
-            count += products.len();
-            let mut enforced = products.iter().filter(|one| one.is_granted && !one.enforcement.is_dry_run).peekable();
+            let products = products.iter().filter(|one| one.applies_in(namespaces));
+            count += products.clone().count();
+            let mut enforced = products.filter(|one| one.is_granted && !one.enforcement.is_dry_run).peekable();
             if enforced.peek().is_some() {
                 return if enforced.all(|product| product.operations.is_empty()) { count } else { usize::MAX };
             }
@@ -190,9 +210,9 @@ impl ApiProducts {
     }
 
     /// Replaces the API key of a request by its [`Credential`]. In a dry run, the key stays for the application.
-    pub fn take_key(&self, head: &mut RequestHead) {
-        let products = self.of_host(head);
-        let mut keys = PresentedKeys(Vec::new());
+    pub fn take_key(&self, head: &mut RequestHead, namespaces: &[&str]) {
+        let products = self.of_host(head, namespaces);
+        let mut keys = head.extensions.remove().unwrap_or(PresentedKeys(Vec::new()));
         for product in &products {
             if product.key_among(&keys).is_none() {
                 keys.0.extend(product.key_of(head));
@@ -213,17 +233,26 @@ impl ApiProducts {
     ///
     /// # Errors
     /// The response to a denied request.
-    pub fn authorize(&self, head: &mut RequestHead, secrets: &Secrets) -> Result<Vec<Charge>, Box<LocalReply>> {
+    pub fn authorize(
+        &self,
+        head: &mut RequestHead,
+        secrets: &Secrets,
+        namespaces: &[&str],
+    ) -> Result<Vec<Charge>, Box<LocalReply>> {
         let is_usual = |byte: &u8| byte.is_ascii_alphanumeric() || b"_.:[]-".contains(byte);
         if self.0.is_enforced && !authority(head).iter().all(is_usual) {
             return Err(Box::new(Denial::InvalidHost.reply()));
         }
-        let mut products = self.of_host(head);
+        let mut products = self.of_host(head, namespaces);
         if products.is_empty() {
             return Ok(Vec::new());
         }
+        // Normalization or a filter may have changed the route since the keys were taken.
+        if products.iter().any(|product| product.is_confined) {
+            self.take_key(head, namespaces);
+        }
         if products.iter().any(|product| product.operations.is_empty()) {
-            products.truncate(self.deciding_count(head));
+            products.truncate(self.deciding_count(head, namespaces));
         }
         match decide(&products, head, secrets) {
             Ok(charges) => Ok(charges),
@@ -276,7 +305,7 @@ impl PresentedKeys {
     }
 }
 
-fn authority(head: &RequestHead) -> &[u8] {
+pub(crate) fn authority(head: &RequestHead) -> &[u8] {
     let header = || head.headers.get(HOST);
     head.uri.authority().map(|authority| authority.as_str().as_bytes()).or_else(header).unwrap_or_default()
 }
@@ -424,7 +453,12 @@ impl Product {
             },
             shards: (0..API_SHARDS).map(|shard| api_shard(namespace, shard).into()).collect(),
             is_granted: true,
+            is_confined: wire.is_confined,
         })
+    }
+
+    fn applies_in(&self, namespaces: &[&str]) -> bool {
+        !self.is_confined || namespaces.contains(&&*self.namespace)
     }
 
     /// The header of the key, unless the request has a JWT there for the JWT filter.
@@ -562,4 +596,28 @@ impl Operation {
 /// Each `NAME=VALUE` of all `cookie` headers.
 fn cookies(head: &RequestHead) -> impl Iterator<Item = &[u8]> {
     head.headers.get_all(COOKIE).flat_map(|value| value.split(|byte| *byte == b';')).map(<[u8]>::trim_ascii)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_confined_product_leaves_the_routes_of_other_namespaces_alone() {
+        let product = wire::Product {
+            namespace: "tenant".to_owned(),
+            hosts: vec!["*".to_owned()],
+            cookie: "session".to_owned(),
+            is_confined: true,
+            ..wire::Product::default()
+        };
+        let products = ApiProducts::compile(&ApiProductsFilter { products: vec![product] }).unwrap();
+        for (namespace, is_untouched) in [("bank", true), ("tenant", false)] {
+            let mut head = RequestHead::default();
+            head.headers.insert(COOKIE, "session=1");
+            products.take_key(&mut head, &[namespace]);
+            assert_eq!(head.headers.contains(COOKIE), is_untouched);
+            assert_eq!(products.authorize(&mut head, &Secrets::new(), &[namespace]).is_ok(), is_untouched);
+        }
+    }
 }

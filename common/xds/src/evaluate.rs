@@ -51,16 +51,17 @@ pub fn evaluate_request(
     recorded: RecordedAttributes,
 ) -> FilterChainResult {
     let is_replayed = recorded != RecordedAttributes::All;
+    let find = |head: &RequestHead| table.route_to(authority, &RequestView::new(head, connection)).cloned();
     for filter in config.filters.of_route(None) {
-        filter.take_credentials(head);
+        filter.take_credentials(head, &|_, head| Some(find(head)?.namespace().to_owned()));
     }
     // The caller counts as a gateway, so that the headers of API products stay at a sidecar.
     config.sanitizer.sanitize(head, true);
-    let find = |head: &RequestHead| table.route_to(authority, &RequestView::new(head, connection)).cloned();
     let mut result = FilterChainResult { route: find(head), ..FilterChainResult::default() };
     head.extensions.insert(MatchedRules::default());
     for position in 0.. {
         let route = result.route.clone();
+        let namespace = route.as_deref().map(Route::namespace);
         let overrides = route.as_ref().map(|route| &route.filters);
         let Some(filter) = config.filters.of_route(overrides).nth(position) else { break };
         for operation in filter.header_mutation().into_iter().flat_map(|mutation| &mutation.request) {
@@ -80,7 +81,7 @@ pub fn evaluate_request(
                 result.ext_authz.push(rule.unwrap_or_else(|| authorizer.cluster.name.clone()).to_string());
                 head.headers.extend(head.extensions.remove::<WithheldHeaders>().unwrap_or_default().0);
             }
-            Decision::ApiProducts(products) => match products.authorize(head, secrets) {
+            Decision::ApiProducts(products) => match products.authorize(head, secrets, namespace.as_slice()) {
                 Ok(charges) => result.charges.extend(charges),
                 Err(_) if is_replayed && head.extensions.get::<PresentedKeys>().is_none() => {
                     result.lacks_api_credential = true;

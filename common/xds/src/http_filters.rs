@@ -63,6 +63,9 @@ pub(crate) use rbac::MatchedRules;
 /// Parses the configuration of one filter.
 type Compile = fn(&Any) -> Result<Arc<dyn HttpFilter>, XdsError>;
 
+/// Finds the namespace of a request's route, in the virtual host of an authority.
+pub(crate) type FindNamespace<'a> = dyn Fn(&str, &RequestHead) -> Option<String> + 'a;
+
 /// The supported filters, by the type of their configuration in a listener or a route.
 const FILTERS: &[(&str, Compile)] = &[
     ("type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer", buffer::compile),
@@ -86,7 +89,7 @@ pub trait HttpFilter: Debug + Send + Sync {
     fn reserve_headers(&self, _sanitizer: &mut Sanitizer) {}
 
     /// Removes credentials from a gateway's request, so that they are not logged. This comes first, before normalization.
-    fn take_credentials(&self, _head: &mut RequestHead) {}
+    fn take_credentials(&self, _head: &mut RequestHead, _find_namespace: &FindNamespace<'_>) {}
 
     /// Processes a request. It may change the request's head for all that follows.
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision;

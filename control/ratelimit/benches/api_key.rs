@@ -108,8 +108,8 @@ async fn measure(products: &ApiProducts, secrets: &Secrets, limiter: &Limiter, a
             let mut heads = clients.by_ref().take(BATCH).map(request).collect::<Result<Vec<_>>>()?;
             let began = Instant::now();
             for head in &mut heads {
-                products.take_key(head);
-                let charges = products.authorize(head, secrets).map_err(|_| "a valid key is denied")?;
+                products.take_key(head, &[]);
+                let charges = products.authorize(head, secrets, &[]).map_err(|_| "a valid key is denied")?;
                 if black_box(limiter.charge(&charges).await).denial.is_some() {
                     return Err("a request within its limit is denied".into());
                 }

@@ -169,14 +169,17 @@ impl MemberState {
         let api = self.api(&compiled)?;
         let original = head(attributes).ok_or_else(|| Status::invalid_argument("the request is malformed"))?;
         let mut head = original.clone();
-        api.products.take_key(&mut head);
+        let of_route = xds::Route::namespace_in(attributes.route_metadata_context.as_ref());
+        let of_gateway = caller.id.service_account().map(|(namespace, _)| namespace.as_str().to_owned());
+        let namespaces = [of_route.as_str(), of_gateway.as_deref().unwrap_or_default()];
+        api.products.take_key(&mut head, &namespaces);
         if let Some(Kind::StringValue(keys)) = dynamic_metadata(attributes, [EXT_AUTHZ_METADATA, API_KEYS_METADATA]) {
             ApiProducts::import_keys(&mut head, keys);
         }
         if step == API_STEP_TAKE_KEY {
             return Ok(ok_response(&original, &head, Vec::new(), None));
         }
-        let charges = api.products.authorize(&mut head, &api.secrets);
+        let charges = api.products.authorize(&mut head, &api.secrets, &namespaces);
         let call = head.extensions.remove::<ApiCall>();
         if call.as_ref().is_some_and(|call| !is_trusted(&caller.id, &call.namespace, &compiled)) {
             return Err(Status::permission_denied(

@@ -201,6 +201,9 @@ pub struct Product {
     pub ungranted_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "14")]
     pub fail_closed: bool,
+    /// It applies only to the routes and the gateways of its own namespace.
+    #[prost(bool, tag = "15")]
+    pub is_confined: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Operation {

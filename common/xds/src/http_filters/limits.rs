@@ -6,9 +6,10 @@ use message::RequestHead;
 use proto::google::protobuf::Any;
 use types::names::API_HEADERS;
 
-use super::{Decision, FilterRequest, HttpFilter};
+use super::{Decision, FilterRequest, FindNamespace, HttpFilter};
 use crate::{
     ApiProducts, RateLimits, RecordedAttributes, Sanitizer,
+    api_products::authority,
     wire::{XdsError, unpack},
 };
 
@@ -38,8 +39,10 @@ impl HttpFilter for ApiProducts {
         }
     }
 
-    fn take_credentials(&self, head: &mut RequestHead) {
-        self.take_key(head);
+    fn take_credentials(&self, head: &mut RequestHead, find_namespace: &FindNamespace<'_>) {
+        let host = self.has_confined().then(|| String::from_utf8_lossy(authority(head)).to_ascii_lowercase());
+        let namespace = host.and_then(|host| find_namespace(&host, head));
+        self.take_key(head, namespace.as_deref().as_slice());
     }
 
     fn request(&self, _request: &mut FilterRequest<'_>) -> Decision {

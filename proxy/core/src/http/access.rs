@@ -264,8 +264,9 @@ impl AuthorizedRequest {
                 decision = connection.shared.password_checks.verify(check, request.client()).await;
             }
             if let Decision::ApiProducts(products) = &decision {
+                let namespace = self.route.as_deref().map(Route::namespace);
                 products
-                    .authorize(request.head, &connection.shared.snapshot.load().secrets)
+                    .authorize(request.head, &connection.shared.snapshot.load().secrets, namespace.as_slice())
                     .map_err(Failure::Filter)?;
             }
             if let Decision::LocalReply(local_reply) = decision {

@@ -8,7 +8,7 @@ use proto::{
     ratelimit::{ApiClientShard, ApiProductsFilter, Client, Credential, Operation, Product},
 };
 use resources::{
-    ROOT_NAMESPACE, StoredResource, covers,
+    StoredResource, covers,
     kinds::{
         api::{ApiClient, ApiKey, ApiOperation, ApiProduct},
         editor_grant::EditorGrant,
@@ -22,7 +22,7 @@ use crate::{
         resource::EncodedResource,
         wire::{inline, rate},
     },
-    mesh::{Snapshot, namespace_trust::is_from_untrusted_namespace},
+    mesh::{Snapshot, namespace_trust::is_by_tenant},
 };
 
 /// What a gateway, or the control plane on behalf of an Envoy gateway, needs to authorize API requests.
@@ -32,6 +32,17 @@ pub struct ApiConfig {
     pub filter: ApiProductsFilter,
     /// The SDS secrets with their clients.
     pub secrets: Vec<Arc<EncodedResource>>,
+}
+
+impl ApiConfig {
+    /// The filter for a gateway in `namespace`, where the products of that namespace apply to all routes.
+    pub(crate) fn filter_in(&self, namespace: &str) -> ApiProductsFilter {
+        let mut filter = self.filter.clone();
+        for product in &mut filter.products {
+            product.is_confined &= product.namespace != namespace;
+        }
+        filter
+    }
 }
 
 /// Compiles the products of all namespaces.
@@ -51,8 +62,8 @@ pub(crate) fn compile(snapshot: &Snapshot) -> ApiConfig {
 fn product(snapshot: &Snapshot, stored: &StoredResource, spec: &ApiProduct) -> Product {
     let grants = snapshot.all_in::<EditorGrant>(&stored.id().namespace);
     let grants: Vec<_> = grants.filter_map(|grant| grant.spec::<EditorGrant>()).collect();
-    let is_administrators =
-        grants.is_empty() && !stored.is_by_editor && !is_from_untrusted_namespace(snapshot, stored, ROOT_NAMESPACE);
+    let is_confined = is_by_tenant(snapshot, stored);
+    let is_administrators = grants.is_empty() && !is_confined;
     let is_granted =
         |host: &str| is_administrators || grants.iter().flat_map(|grant| &grant.hostnames).any(|own| covers(own, host));
     let credentials = spec.all_credentials();
@@ -78,6 +89,7 @@ fn product(snapshot: &Snapshot, stored: &StoredResource, spec: &ApiProduct) -> P
         dry_run: spec.dry_run,
         fail_open: spec.fail_open,
         fail_closed: spec.fail_closed,
+        is_confined,
     }
 }
 

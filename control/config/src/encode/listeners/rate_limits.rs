@@ -100,7 +100,8 @@ pub(crate) fn add(
     if limits.is_empty() && api.is_none() && !needs_services {
         return (Vec::new(), Vec::new());
     }
-    let products = api.as_ref().map(|api| &api.filter);
+    let products = api.map(|api| api.filter_in(&proxy.namespace));
+    let products = products.as_ref();
     let selector = products.filter(|_| needs_services).map(envoy::select_api_requests);
     let mut discovered = BTreeMap::new();
     for listener in listeners {

@@ -11,7 +11,7 @@ use resources::{
 };
 
 use super::References;
-use crate::mesh::Snapshot;
+use crate::mesh::{Snapshot, namespace_trust::is_by_tenant};
 
 pub(super) fn check_client(client: &ApiClient, id: &Id, snapshot: &Snapshot, references: &mut References) {
     for (index, name) in client.products.iter().enumerate() {
@@ -53,8 +53,12 @@ pub(super) fn check_jwts(snapshot: &Snapshot, references: &mut References) {
     }
 }
 
-/// Our proxy removes an API key before it verifies JWTs. An Envoy verifies them first.
 pub(super) fn check_product(product: &ApiProduct, id: &Id, snapshot: &Snapshot, references: &mut References) {
+    if snapshot.get(id).is_some_and(|stored| is_by_tenant(snapshot, stored)) {
+        let message = "at a gateway of another namespace, this product protects only the routes of its own namespace";
+        references.warn(id, "spec.hosts", message, "to protect other routes, ask an administrator");
+    }
+    // Our proxy removes an API key before it verifies JWTs. An Envoy verifies them first.
     if !product.all_credentials().header.eq_ignore_ascii_case("authorization") {
         return;
     }

@@ -23,7 +23,15 @@ use crate::{
 
 /// Removes API keys from the request, before anything can log them.
 pub(in crate::http) fn take_credentials(exchange: &mut Exchange) -> Flow<'_> {
-    exchange.connection.config.filters.of_route(None).for_each(|filter| filter.take_credentials(&mut exchange.head));
+    let Exchange { connection, head, snapshot, .. } = exchange;
+    for filter in connection.config.filters.of_route(None) {
+        filter.take_credentials(head, &|authority, head| {
+            let table = snapshot.route_table(&connection.config.routes, authority)?;
+            table
+                .route_to(authority, &xds::RequestView::new(head, &connection.downstream.info))
+                .map(|route| route.namespace().to_owned())
+        });
+    }
     Flow::Continue
 }
 
@@ -101,7 +109,9 @@ async fn enforce(exchange: &mut Exchange, first: Decision, mut position: usize) 
             // Even without a route, unlike in Envoy: a later filter may find one, such as a route for JWT claims.
             Decision::ExtAuthz(check) => pending = Some(Box::pin(ask_authorizer(exchange, &check)).await?),
             Decision::ApiProducts(products) => {
-                match products.authorize(&mut exchange.head, &exchange.connection.shared.snapshot.load().secrets) {
+                let namespace = exchange.routed.as_ref().map(|routed| routed.route.namespace());
+                let snapshot = exchange.connection.shared.snapshot.load();
+                match products.authorize(&mut exchange.head, &snapshot.secrets, namespace.as_slice()) {
                     Ok(of_product) => charges.extend(of_product),
                     Err(reply) => {
                         // The limits before this filter still count the request, and may deny it first.

@@ -213,6 +213,8 @@ fn check(step: &str) -> [HttpFilter; 2] {
                 .map(str::to_owned)
                 .into(),
             status_on_error: Some(unavailable()),
+            // The namespace of the route decides whether a tenant's product applies.
+            route_metadata_context_namespaces: vec!["istio".to_owned()],
             // Otherwise Envoy joins several `cookie` headers by commas.
             encode_raw_headers: true,
             ..ExtAuthz::default()
