@@ -8,6 +8,7 @@
 //! - Descriptions show no secrets.
 
 mod effects;
+mod faults;
 mod gateway_api;
 mod gateways;
 mod rollouts;
@@ -27,6 +28,7 @@ use crate::{
 };
 use effects::{DescribedService, services_at};
 
+pub use faults::ResourceFault;
 pub use rollouts::RolloutDescription;
 
 /// Describes the services of the mesh. Clones share the configuration.
@@ -36,6 +38,7 @@ pub struct MeshDescription {
     newest: Arc<dyn Fn() -> Option<Arc<CompiledMesh>> + Send + Sync>,
     /// The cached services of the last revision that was queried.
     services: Arc<Mutex<Option<(Revision, Services)>>>,
+    faults: Arc<Mutex<faults::FaultCache>>,
 }
 
 /// All services, shared.
@@ -144,7 +147,7 @@ impl Default for MeshDescription {
 impl MeshDescription {
     /// `newest` returns the newest configuration; `None` until one was read.
     pub fn new(newest: impl Fn() -> Option<Arc<CompiledMesh>> + Send + Sync + 'static) -> Self {
-        Self { newest: Arc::new(newest), services: Arc::default() }
+        Self { newest: Arc::new(newest), services: Arc::default(), faults: Arc::default() }
     }
 
     /// The cluster domain.

@@ -38,7 +38,7 @@ pub use analyze::{Level, LiveMesh, Message, analyze, declared_resources, summari
 pub use compile::{AffectedProxies, CompiledMesh, ProxyConfig, ResourceType, Stage, StandbyConfig};
 pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
-    RolloutDescription, ServiceDescription, SplitDescription,
+    ResourceFault, RolloutDescription, ServiceDescription, SplitDescription,
 };
 pub use encode::{
     endpoints::TLS_MODE_LABEL,

@@ -17,7 +17,7 @@ use resources::{
 };
 use serde_json::{Value, json};
 
-use super::references::{CheckTarget, References};
+use super::references::{CheckTarget, References, policies::check_targets};
 use crate::{
     compile::CompiledMesh,
     confine::closures,
@@ -110,6 +110,24 @@ impl<'a> Conditions<'a> {
     pub fn closures_of(&self, id: &Id) -> Vec<FieldError> {
         let reasons = self.compiled.snapshot.get(id).into_iter().flat_map(|stored| closures(&self.translator, stored));
         reasons.map(|reason| field_error(id, reason)).collect()
+    }
+
+    /// Whether a resource is a protection that names targets, of which none exists.
+    pub(crate) fn lacks_all_targets(&self, id: &Id) -> bool {
+        let snapshot = &self.compiled.snapshot;
+        let scope = match snapshot.get(id).map(|stored| &stored.resource.spec) {
+            Some(Spec::RouteSettings(spec)) => {
+                return spec.protects()
+                    && spec.target_refs.iter().all(|target| snapshot.get(&target.id(&id.namespace)).is_none());
+            }
+            Some(Spec::AuthorizationPolicy(spec)) => spec.scope(),
+            Some(Spec::RequestAuthentication(spec)) => spec.scope(),
+            Some(Spec::RateLimit(spec)) => spec.targets(),
+            _ => return false,
+        };
+        let mut found = References::default();
+        check_targets(scope, id, snapshot, &mut found);
+        scope.has_targets() && found.unresolved.len() == scope.targets().count()
     }
 
     /// The condition `Enforced` of a security policy: whether a workload that it applies to has a proxy. Only Kubernetes reports the

@@ -9,7 +9,7 @@ mod gateway;
 mod gateway_api;
 pub(crate) mod ingress;
 mod mesh_config;
-mod policies;
+pub(super) mod policies;
 mod rate_limit;
 mod rollout;
 mod route_settings;

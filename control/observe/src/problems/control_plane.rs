@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use config::ResourceFault;
 use proto::mesh::{BackendState, ObservedMember};
 use resources::kinds::rollout::Phase;
 
@@ -44,6 +45,7 @@ pub(super) fn check(observed: &Observations, previous: &Problems, found: &mut Pr
         check_member(member, observed, found);
     }
     check_configuration(observed, found);
+    check_resources(observed, found);
     check_rollbacks(observed, found);
     check_peers(observed, previous, found);
     for backend in &observed.view.proxies.backends {
@@ -120,6 +122,25 @@ fn check_configuration(observed: &Observations, found: &mut Problems) {
         let subject = [("namespace", namespace.as_str()), ("service", name), ("version", canary)];
         let problem = found.add(kinds::ROLLOUT_ROLLED_BACK, &subject, &summary).describe(&rollout.state.reason);
         problem.onset = Some(rollout.state.since);
+    }
+}
+
+fn check_resources(observed: &Observations, found: &mut Problems) {
+    let Some(faults) = observed.faults.as_ref().filter(|_| observed.configuration.is_some()) else {
+        return found.mark_unknown(&[kinds::ROUTE_CLOSED, kinds::PROTECTION_WITHOUT_TARGET]);
+    };
+    for (id, fault) in faults {
+        let resource = format!("{}/{}", id.kind.name(), id.name);
+        let subject = [("namespace", id.namespace.as_str()), ("resource", &resource)];
+        match fault {
+            ResourceFault::ClosedRoutes(causes) => {
+                found.add(kinds::ROUTE_CLOSED, &subject, &format!("{id} has closed routes.")).describe(causes);
+            }
+            ResourceFault::NoTarget => {
+                let summary = format!("{id} protects nothing, because none of its targets exists.");
+                found.add(kinds::PROTECTION_WITHOUT_TARGET, &subject, &summary);
+            }
+        }
     }
 }
 

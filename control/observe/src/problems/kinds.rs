@@ -25,7 +25,7 @@ pub(crate) struct Kind {
 }
 
 /// The labels that may name the subject of a problem.
-pub(crate) const SUBJECT_LABELS: [&str; 13] = [
+pub(crate) const SUBJECT_LABELS: [&str; 14] = [
     "namespace",
     "service",
     "peer",
@@ -39,6 +39,7 @@ pub(crate) const SUBJECT_LABELS: [&str; 13] = [
     "version",
     "revision",
     "rule",
+    "resource",
 ];
 
 macro_rules! kinds {
@@ -136,6 +137,12 @@ kinds! {
     CONFIG_REJECTED: "MeshConfigRejected", Warning, Some(15), 30,
         "Proxies reject (NACK) their configuration.",
         "Correct the resource, or undo the change with 'meshstore mesh rollback'.";
+    ROUTE_CLOSED: "MeshRouteClosed", Warning, Some(120), 30,
+        "A route is closed, because a reference is missing or a setting cannot be enforced.",
+        "Correct the field that the problem names. 'meshstore mesh analyze' shows more.";
+    PROTECTION_WITHOUT_TARGET: "MeshProtectionWithoutTarget", Warning, Some(120), 30,
+        "None of the targets of a policy or of a protecting RouteSettings exists.",
+        "If the target was renamed, it is unprotected now: correct targetRefs. Otherwise delete the resource.";
     SECRET_EXPIRING: "MeshSecretCertificateExpiring", Warning, Some(0), 0,
         "A certificate of the chain in a Secret is expiring.",
         "Apply the Secret with a new certificate, or check its ACME issuer.";

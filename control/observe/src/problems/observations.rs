@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use config::{RolloutDescription, Snapshot};
+use config::{ResourceFault, RolloutDescription, Snapshot};
 use proto::mesh::{HistoryEntry, HistoryRequest, ObjectiveState, ObservedMember};
 use resources::Id;
 use tonic::Status;
@@ -30,6 +30,7 @@ pub(crate) struct Observations {
     pub(crate) configuration: Option<Snapshot>,
     /// The Gateways that have a listener which accepts no connections, each with the reason.
     pub(crate) broken_gateways: Vec<(Id, String)>,
+    pub(crate) faults: Option<Vec<(Id, ResourceFault)>>,
     pub(crate) rollouts: Vec<RolloutDescription>,
     pub(crate) objectives: Option<Vec<ObjectiveState>>,
     pub(crate) peers: Option<Vec<PeerDescription>>,
@@ -52,6 +53,8 @@ impl ObserveState {
             self.if_store_responds(Box::pin(self.clients.mesh_api.history_for(&viewer, recent))),
         );
         let view = view?;
+        let description = self.description.clone();
+        let faults = tokio::task::spawn_blocking(move || description.faults()).await.ok();
         let members = self.raft_members(&view.proxies.members).await?;
         let gateways = view.proxies.proxies.iter().map(ProxyNode::of_proxy).filter(|node| node.kind == "gateway");
         let broken_gateways = self.description.broken_gateways(&gateways.map(|node| node.namespace).collect());
@@ -61,6 +64,7 @@ impl ObserveState {
             view,
             members,
             broken_gateways,
+            faults,
             configuration: self.clients.config_store.snapshot(),
             rollouts: self.description.rollouts(),
             // While another member takes over the SLOs, there are no states.

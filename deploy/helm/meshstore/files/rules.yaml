@@ -38,7 +38,7 @@ groups:
 - name: meshstore
   rules:
   - record: problem:meshstore_problem:max
-    expr: max by (problem, cluster, namespace, service, peer, gateway, host, member, alarm, secret, backend, objective, version, revision, rule) (meshstore_problem)
+    expr: max by (problem, cluster, namespace, service, peer, gateway, host, member, alarm, secret, backend, objective, version, revision, rule, resource) (meshstore_problem)
   - alert: MeshGatewayWithoutProxy
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshGatewayWithoutProxy"}) == 1
     for: 30s
@@ -189,6 +189,18 @@ groups:
     keep_firing_for: 30s
     labels: {severity: warning}
     annotations: {summary: "Proxies reject (NACK) their configuration.", description: "Correct the resource, or undo the change with 'meshstore mesh rollback'."}
+  - alert: MeshRouteClosed
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshRouteClosed"}) == 1
+    for: 120s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "A route is closed, because a reference is missing or a setting cannot be enforced.", description: "Correct the field that the problem names. 'meshstore mesh analyze' shows more."}
+  - alert: MeshProtectionWithoutTarget
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshProtectionWithoutTarget"}) == 1
+    for: 120s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "None of the targets of a policy or of a protecting RouteSettings exists.", description: "If the target was renamed, it is unprotected now: correct targetRefs. Otherwise delete the resource."}
   - alert: MeshSecretCertificateExpiring
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshSecretCertificateExpiring"}) == 1
     for: 0s

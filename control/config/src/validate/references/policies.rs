@@ -148,7 +148,7 @@ fn denies_all(rule: &Rule, policy: &Id, port: u16) -> bool {
 }
 
 /// Warns of targets that select no workload, and rejects those that never will.
-pub(super) fn check_targets(scope: Scope<'_>, policy: &Id, snapshot: &Snapshot, references: &mut References) {
+pub(crate) fn check_targets(scope: Scope<'_>, policy: &Id, snapshot: &Snapshot, references: &mut References) {
     for (field, target) in scope.fields().filter_map(|(field, target)| Some((field, target.id(policy)?))) {
         let gateway = snapshot.get(&target).and_then(|stored| stored.spec::<KubernetesGateway>());
         let class = gateway.map(|gateway| &gateway.gateway_class_name);
