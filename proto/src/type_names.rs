@@ -3,7 +3,7 @@
 use crate::{
     authz::CachingExtAuthz,
     ratelimit::{ApiProductsFilter, RateLimitFilter},
-    route::{RouteFilters, SessionPersistence},
+    route::{AddressLimits, RouteFilters, SessionPersistence},
 };
 
 macro_rules! named {
@@ -21,4 +21,4 @@ macro_rules! named {
 
 named!("meshstore.authz.v1": CachingExtAuthz);
 named!("meshstore.ratelimit.v1": ApiProductsFilter, RateLimitFilter);
-named!("meshstore.route.v1": RouteFilters, SessionPersistence);
+named!("meshstore.route.v1": AddressLimits, RouteFilters, SessionPersistence);

@@ -3,20 +3,14 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    sync::Arc,
 };
 
-/// Cloud metadata services, which serve instance credentials. The others are link-local.
-const METADATA_SERVICES: [IpAddr; 5] = [
-    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
-    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
-    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),
-];
+use types::{AddressLimits, effective_address, special_address_kind};
 
 /// The addresses that an outgoing connection may go to. It keeps an attacker-controlled name from reaching local services
 /// or a cloud's metadata service (server-side request forgery).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum AddressFilter {
     /// All.
     Any,
@@ -28,23 +22,35 @@ pub enum AddressFilter {
     RoutableRemote,
     /// As `RoutableRemote`, except the addresses of private networks.
     Public,
+    /// As `RoutableRemote`, except the addresses that these limits refuse.
+    Limited(Arc<AddressLimits>),
 }
 
 impl AddressFilter {
     /// Whether a connection may go to `address`.
-    pub fn allows(self, address: SocketAddr) -> bool {
-        let ip = address.ip().to_canonical();
+    pub fn allows(&self, address: SocketAddr) -> bool {
+        let ip = effective_address(address.ip());
         let is_routable = special_address_kind(ip).is_none();
         match self {
             Self::Any => true,
-            Self::RoutableOrLoopback => is_routable || ip.is_loopback(),
+            Self::RoutableOrLoopback => is_routable || address.ip().to_canonical().is_loopback(),
             Self::Routable => is_routable,
             Self::Public => !is_private(ip) && Self::RoutableRemote.allows(address),
+            Self::Limited(limits) => {
+                let is_refused =
+                    (limits.is_public_only && is_private(ip)) || limits.refused.iter().any(|range| range.contains(&ip));
+                let is_exempt = limits.allowed.iter().any(|range| range.contains(&ip));
+                (is_exempt || !is_refused) && Self::RoutableRemote.allows(address)
+            }
             // The route to one of this host's own addresses has it as its source address.
             Self::RoutableRemote => {
                 is_routable && !source_address(SocketAddr::new(ip, address.port())).is_ok_and(|own| own == ip)
             }
         }
+    }
+
+    pub(crate) fn is_public_only(&self) -> bool {
+        *self == Self::Public || matches!(self, Self::Limited(limits) if limits.is_public_only)
     }
 }
 
@@ -55,31 +61,8 @@ fn is_private(ip: IpAddr) -> bool {
         IpAddr::V4(ip) => {
             ip.is_private() || matches!(ip.octets(), [0 | 240.., ..] | [100, 64..128, ..] | [198, 18..20, ..])
         }
-        IpAddr::V6(ip) => match ip.segments() {
-            // NAT64 leads to the IPv4 address in the last 32 bits.
-            [0x64, 0xff9b, 0, 0, 0, 0, high, low] => {
-                let embedded = IpAddr::V4((u32::from(high) << 16 | u32::from(low)).into());
-                is_private(embedded) || special_address_kind(embedded).is_some()
-            }
-            [first, ..] => !(0x2000..0x4000).contains(&first),
-        },
+        IpAddr::V6(ip) => !(0x2000..0x4000).contains(&ip.segments()[0]),
     }
-}
-
-/// The kind of an address that is not a routable unicast address.
-pub fn special_address_kind(ip: IpAddr) -> Option<&'static str> {
-    let is_link_local = match ip {
-        IpAddr::V4(ip) => ip.is_link_local(),
-        IpAddr::V6(ip) => ip.is_unicast_link_local(),
-    };
-    let kinds = [
-        (ip.is_loopback(), "a loopback address"),
-        (ip.is_unspecified(), "the unspecified address"),
-        (ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST), "a multicast or broadcast address"),
-        (is_link_local, "a link-local address"),
-        (METADATA_SERVICES.contains(&ip), "a cloud metadata service"),
-    ];
-    kinds.into_iter().find_map(|(is_kind, name)| is_kind.then_some(name))
 }
 
 /// This host's source address on the route to `other`. Sends nothing.
@@ -119,6 +102,22 @@ mod tests {
             assert!(!is_public(ip), "{ip}");
         }
         assert!(["8.8.8.8", "100.128.0.1", "2606:4700::1111", "64:ff9b::808:808"].into_iter().all(is_public));
+    }
+
+    #[test]
+    fn limits_refuse_an_address_in_every_form() {
+        let refused = ["10.96.0.0/16", "fd00:96::/64"].map(str::to_owned);
+        let allowed = ["10.96.0.7", "127.0.0.1"].map(str::to_owned);
+        for is_public_only in [false, true] {
+            let limits = AddressLimits::parse(is_public_only, &refused, &allowed).expect("ranges");
+            let filter = AddressFilter::Limited(Arc::new(limits));
+            let passes = |ip: &str| filter.allows(SocketAddr::new(ip.parse().expect("an address"), 80));
+            for ip in "10.96.0.1 ::ffff:10.96.0.1 64:ff9b::a60:1 fd00:96::1 127.0.0.1 64:ff9b::a9fe:a9fe".split(' ') {
+                assert!(!passes(ip), "{ip}");
+            }
+            assert!(passes("10.96.0.7") && passes("8.8.8.8"));
+            assert_eq!(passes("10.97.0.1"), !is_public_only);
+        }
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub enum ConnectorError {
     #[error("{0} has no host to connect to")]
     Address(Uri),
     /// The connector's [`AddressFilter`] allows no address of the host.
-    #[error("{0} is a local address or a cloud metadata service")]
+    #[error("{0} is a local address, a cloud metadata service or in a refused range")]
     Forbidden(IpAddr),
     /// TCP failed.
     #[error("cannot connect to {endpoint}: {source}")]
@@ -195,7 +195,7 @@ impl Connector {
                 forbidden.map_or(Ok(()), |address| Err(ConnectorError::Forbidden(address.ip())))
             }
             // A name that only the proxy can resolve may be private.
-            Err(source) if self.filter == AddressFilter::Public => {
+            Err(source) if self.filter.is_public_only() => {
                 Err(ConnectorError::Connect { endpoint: endpoint.to_owned(), source })
             }
             Err(_) => Ok(()),

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::{Request, Response, header};
 use net::{AddressFilter, Connector, HttpClient, read_body};
 use oauth2::url::Url;
-use proto::route::OidcClient;
+use proto::route::{AddressLimits, OidcClient};
 use quick_cache::sync::Cache;
 use serde::{Deserialize, de::DeserializeOwned};
 use tls::web::{self, ServerVerification};
@@ -35,8 +35,8 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// A result, and until when it is used.
 type Discovered = (Result<Arc<Provider>, LoginError>, Instant);
 
-/// The providers that were discovered, by issuer and CA bundle.
-pub struct Providers(Cache<(String, String), Discovered>);
+/// The providers that were discovered, by issuer, CA bundle and address limits.
+pub struct Providers(Cache<(String, String, Option<AddressLimits>), Discovered>);
 
 impl Default for Providers {
     fn default() -> Self {
@@ -47,7 +47,7 @@ impl Default for Providers {
 impl Providers {
     /// Concurrent calls share one discovery.
     pub(crate) async fn get(&self, registration: &OidcClient) -> Result<Arc<Provider>, LoginError> {
-        let key = (registration.issuer.clone(), registration.ca_bundle.clone());
+        let key = (registration.issuer.clone(), registration.ca_bundle.clone(), registration.address_limits.clone());
         self.0.remove_if(&key, |(_, until)| *until <= Instant::now());
         let discover = Box::pin(async {
             let result = Provider::discover(registration).await.map(Arc::new);
@@ -97,7 +97,7 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
-    pub(crate) fn new(OidcClient { issuer, ca_bundle, .. }: &OidcClient) -> Result<Self, LoginError> {
+    pub(crate) fn new(OidcClient { issuer, ca_bundle, address_limits, .. }: &OidcClient) -> Result<Self, LoginError> {
         let issuer = Url::parse(issuer).map_err(unavailable)?;
         let (connector, allowed) = if issuer.scheme() == "http" {
             (Connector::plain(), format!("{}/", issuer.origin().ascii_serialization()))
@@ -109,7 +109,14 @@ impl Transport {
             let tls = web::client_config(&verification, None, &[b"http/1.1"]).map_err(unavailable)?;
             (Connector::tls(tls), "https://".to_owned())
         };
-        let client = HttpClient::external(connector.filtered(AddressFilter::RoutableOrLoopback));
+        let filter = match address_limits {
+            Some(AddressLimits { is_public_only, refused, allowed }) => {
+                let limits = types::AddressLimits::parse(*is_public_only, refused, allowed).map_err(unavailable)?;
+                AddressFilter::Limited(Arc::new(limits))
+            }
+            None => AddressFilter::RoutableOrLoopback,
+        };
+        let client = HttpClient::external(connector.filtered(filter));
         Ok(Self { client, allowed, calls: Semaphore::new(CALLS_MAX), code_exchanges: Semaphore::new(CALLS_MAX / 2) })
     }
 

@@ -4,6 +4,7 @@
 //! - Every value is valid: only `parse` and `new` create one, so that no other code checks it again.
 //! - Nothing here does IO, reads a clock or uses random numbers.
 
+mod address_limits;
 mod bug;
 mod date;
 mod duration;
@@ -29,6 +30,7 @@ pub mod secrets;
 pub mod sidecar_protocol;
 pub mod virtual_ip;
 
+pub use address_limits::{AddressLimits, effective_address, special_address_kind};
 pub use bug::Bug;
 pub use date::rfc3339;
 pub use duration::{DurationError, format_duration, parse_duration, rounded_duration};

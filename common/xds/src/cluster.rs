@@ -40,7 +40,7 @@ use types::names::{
 
 use self::{
     limits::{outlier, thresholds},
-    options::{HttpOptions, TcpOptions},
+    options::{HttpOptions, TcpOptions, address_limits},
 };
 use super::{
     ProxyProtocol,
@@ -75,6 +75,8 @@ pub struct ClusterConfig {
     pub name: Arc<str>,
     /// Its service discovery type.
     pub discovery: Discovery,
+    /// The limits for the addresses of its endpoints, if a tenant has chosen them.
+    pub address_limits: Option<Arc<types::AddressLimits>>,
     /// Its load balancing policy.
     pub balancing: LoadBalancerConfig,
     /// Includes the TLS handshake.
@@ -201,6 +203,9 @@ pub struct Locality {
 }
 
 impl ClusterConfig {
+    /// The key of the address limits in a cluster's `typed_filter_metadata`.
+    pub const ADDRESS_LIMITS: &str = "meshstore.address_limits";
+
     /// Parses a CDS resource.
     pub fn compile(mut wire: Cluster) -> Result<Self, XdsError> {
         let name: Arc<str> = mem::take(&mut wire.name).into();
@@ -223,6 +228,7 @@ impl ClusterConfig {
             keepalive: keepalive(wire.upstream_connection_options.take())?,
             http: HttpOptions::compile(&mut wire, &discovery)?,
             discovery,
+            address_limits: address_limits(wire.metadata.as_ref())?,
             tcp: TcpOptions::compile(wire.metadata.as_ref())?,
             health_check: HealthCheckConfig::compile(&mut wire).within(|| "health_checks".to_owned())?.map(Arc::new),
             transport_matches: transport_matches(&mut wire)?,

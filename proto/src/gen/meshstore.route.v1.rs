@@ -143,6 +143,9 @@ pub struct OidcClient {
     /// The CAs of the provider's TLS certificates, PEM. Empty for the system's trust store.
     #[prost(string, tag = "6")]
     pub ca_bundle: ::prost::alloc::string::String,
+    /// They apply to all URLs of the provider.
+    #[prost(message, optional, tag = "7")]
+    pub address_limits: ::core::option::Option<AddressLimits>,
 }
 /// External authorization.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -192,4 +195,18 @@ pub struct SessionPersistence {
     /// 0 for no limit.
     #[prost(uint64, tag = "4")]
     pub lifetime_seconds: u64,
+}
+/// The addresses that a proxy calls for a name that a tenant has chosen. A cluster has it in its typed_filter_metadata.
+/// Loopback, unspecified, link-local, multicast and metadata addresses are always refused, and so are the proxy's own.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddressLimits {
+    /// The addresses of private networks are refused.
+    #[prost(bool, tag = "1")]
+    pub is_public_only: bool,
+    /// IP addresses and CIDR ranges.
+    #[prost(string, repeated, tag = "2")]
+    pub refused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The exceptions from the two other fields.
+    #[prost(string, repeated, tag = "3")]
+    pub allowed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

@@ -1,6 +1,6 @@
 //! Parses a cluster's HTTP protocol options and TCP proxy options.
 
-use std::{mem, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use http::{StatusCode, uri::Authority};
 use proto::{
@@ -22,8 +22,9 @@ use proto::{
     },
     google::protobuf::Duration as WireDuration,
 };
+use types::AddressLimits;
 
-use super::{Discovery, hash_policy::HashPolicy};
+use super::{ClusterConfig, Discovery, hash_policy::HashPolicy};
 use crate::{
     matcher::StringMatcher,
     wire::{XdsError, number, optional_duration, reject_unread_fields, unpack},
@@ -177,6 +178,14 @@ impl Http2Options {
                 .zip(optional_duration("timeout", keepalive.timeout)?),
         })
     }
+}
+
+pub(super) fn address_limits(metadata: Option<&Metadata>) -> Result<Option<Arc<AddressLimits>>, XdsError> {
+    let packed = metadata.and_then(|metadata| metadata.typed_filter_metadata.get(ClusterConfig::ADDRESS_LIMITS));
+    let Some(packed) = packed else { return Ok(None) };
+    let wire: proto::route::AddressLimits = unpack(packed)?;
+    let limits = AddressLimits::parse(wire.is_public_only, &wire.refused, &wire.allowed);
+    Ok(Some(Arc::new(limits.map_err(|error| XdsError::invalid(ClusterConfig::ADDRESS_LIMITS, error))?)))
 }
 
 impl TcpOptions {

@@ -90,7 +90,7 @@ impl Fetcher {
         }
         let host = request.uri().host().unwrap_or_default().to_ascii_lowercase();
         let may_be_private = private_hosts.is_none_or(|patterns| patterns.iter().any(|pattern| covers(pattern, &host)));
-        let filter = if may_be_private { self.filter } else { AddressFilter::Public };
+        let filter = if may_be_private { self.filter.clone() } else { AddressFilter::Public };
         let connector = Connector::for_url(request.uri(), &[b"http/1.1"])?.filtered(filter);
         let fetched = HttpClient::external(connector).fetch(request, self.bytes_max).await;
         fetched.map_err(|error| match (error.is_forbidden_address(), may_be_private) {

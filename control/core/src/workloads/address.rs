@@ -9,8 +9,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use net::special_address_kind;
 use tonic::Status;
+use types::special_address_kind;
 
 /// Checks the `address` that the proxy at `peer` registers.
 pub(super) fn check_address(address: &str, peer: Option<SocketAddr>) -> Result<(), Status> {

@@ -54,6 +54,7 @@ impl OidcClient {
                 .collect(),
             authorization_parameters: self.authorization_parameters.clone(),
             ca_bundle: self.ca_bundle.clone(),
+            address_limits: None,
         }
     }
 

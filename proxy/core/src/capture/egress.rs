@@ -174,7 +174,7 @@ impl Egress {
             (None, None) => cluster.choose_for(client.ip(), &[]).await?,
         };
         let is_plain = endpoint.connector.settings.transport == Transport::Plain && cluster.config.tcp.tunnel.is_none();
-        is_plain.then_some(endpoint.address)
+        (is_plain && endpoint.connector.settings.address_filter.allows(endpoint.address)).then_some(endpoint.address)
     }
 
     /// The response to a DNS query that the application has sent to `server` by UDP. `None` if there is none in time.

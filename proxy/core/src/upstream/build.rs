@@ -10,6 +10,7 @@ use std::{
 
 use agent::{Limits, WorkloadNetwork};
 use codecs::http2::{WindowBudget, Windows};
+use net::AddressFilter;
 use telemetry::{PeerLabelsId, Telemetry};
 use tls::Credentials;
 use tokio::time::timeout;
@@ -254,6 +255,7 @@ impl ClusterBuilder {
             context.sni = Some(name.clone());
         }
         ConnectionSettings {
+            address_filter: config.address_limits.clone().map_or(AddressFilter::Any, AddressFilter::Limited),
             is_proxy: endpoint.is_proxy() && !endpoint.is_proxyless() && matches!(transport, Transport::Tls(_)),
             protocol: config.http.protocol,
             connect_timeout: config.connect_timeout,
@@ -350,6 +352,10 @@ impl<'a> EndpointBuilder<'a> {
     fn endpoint(&mut self, wire: &EndpointConfig) -> Arc<Endpoint> {
         let Self { clusters, config, .. } = *self;
         let settings = clusters.connection_settings(config, wire);
+        if !settings.address_filter.allows(wire.address) {
+            // The dial enforces the filter. A log line there would repeat for each request.
+            tracing::warn!(cluster = %config.name, address = %wire.address, "a tenant's host resolves to a refused address");
+        }
         let is_same = |endpoint: &&Arc<Endpoint>| {
             endpoint.connector.settings == settings
                 && endpoint.workload == wire.workload

@@ -232,6 +232,12 @@ impl Connector {
         is_pooled: bool,
         client: Option<ClientAddresses>,
     ) -> io::Result<TcpStream> {
+        if !self.settings.address_filter.allows(address) {
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "a tenant's host resolves to a refused address",
+            ));
+        }
         let mut tcp = if is_pooled && self.upstream_budget.is_some() {
             overload::connect_resetting(address).await?
         } else {

@@ -12,6 +12,7 @@ use std::{
 
 use agent::{OriginalAddresses, WorkloadNetwork};
 use codecs::http2::{WindowBudget, Windows};
+use net::AddressFilter;
 use telemetry::{PeerLabelsId, Telemetry};
 use tls::{Credentials, SessionCache};
 use tokio_rustls::{
@@ -45,6 +46,7 @@ pub(crate) struct Connector {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ConnectionSettings {
     pub(crate) transport: Transport,
+    pub(crate) address_filter: AddressFilter,
     /// Whether the endpoint is a sidecar of the mesh, and not an application with mutual TLS of its own.
     pub(crate) is_proxy: bool,
     pub(crate) protocol: Protocol,
