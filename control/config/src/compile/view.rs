@@ -26,7 +26,7 @@ use crate::{
         resource::{EncodedResource, ResourceMap, replaced},
     },
     mesh::{
-        Changes, Host, Mesh, OrderedMap, Read, ReadSet,
+        Changes, Host, Mesh, OrderedMap, Read, ReadSet, TenantAddresses,
         destination_rules::{Caller, MergedRules},
         ingress::apply_backend_settings,
         named_instances, recording,
@@ -144,7 +144,8 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option
     let needs_own_pools = caller.is_gateway && !caller.client.has(Feature::StreamIsolation);
     relevant.is_gateway = needs_own_pools || (caller.is_gateway && has_undeclared_port());
     let has_instances = || !imports(snapshot, host).is_empty() || !named_instances(snapshot, host).is_empty();
-    if needs_own_pools || !caller.client.has(Feature::Instances) && has_instances() {
+    relevant.has_address_limits = host.has_address_limits(&caller.namespace, caller.is_gateway);
+    if needs_own_pools || relevant.has_address_limits || !caller.client.has(Feature::Instances) && has_instances() {
         relevant.client = caller.client;
     }
     // A Gateway may present a certificate of its own to a backend with TLS.
@@ -292,6 +293,7 @@ fn compile(
     let peer_authentications = &[now.clone(), before.clone()];
     let merged = MergedRules(destination_rules);
     let rollout = state_of_host(snapshot, host);
+    let tenant_addresses = caller.has_address_limits.then(|| TenantAddresses::new(&inputs.mesh, host));
     let mut parts = vec![(None, None)];
     parts.extend(merged.subsets().into_iter().map(|subset| (Some(subset), None)));
     parts.extend(rollout.iter().flat_map(RolloutVersion::both).map(|version| (None, Some(version))));
@@ -309,6 +311,7 @@ fn compile(
                 version,
                 policy,
                 caller,
+                tenant_addresses: tenant_addresses.as_ref(),
                 peer_authentications,
                 snapshot,
                 trust_domain,

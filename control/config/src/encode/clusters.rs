@@ -7,7 +7,7 @@ mod limits;
 pub(crate) mod tcp;
 pub(crate) mod transport;
 
-use model::Feature;
+use model::{AddressLimits, Feature};
 use proto::{
     envoy::{
         config::{
@@ -19,6 +19,7 @@ use proto::{
                 },
             },
             core::v3::{BindConfig, Metadata, SocketAddress, socket_address::PortSpecifier},
+            endpoint::v3::ClusterLoadAssignment,
         },
         extensions::{
             clusters::dynamic_forward_proxy::v3::{
@@ -94,6 +95,7 @@ pub(crate) fn outbound(destination: &ClusterTarget<'_>) -> Cluster {
     set_dns_records(&mut cluster, destination);
     balancing::set(&mut cluster, destination);
     set_discovery(&mut cluster, destination);
+    confine(&mut cluster, destination);
     if host.resolution == Resolution::Passthrough {
         http::set_auto_sni(&mut cluster, policy, &host.subject_alt_names);
     }
@@ -107,6 +109,30 @@ pub(crate) fn outbound(destination: &ClusterTarget<'_>) -> Cluster {
     }
     cluster.transport_socket_matches.splice(..0, of_peers);
     cluster
+}
+
+/// Limits the addresses that DNS may return for a tenant's host. A client that cannot check them gets no endpoints.
+fn confine(cluster: &mut Cluster, destination: &ClusterTarget<'_>) {
+    let Some(addresses) = destination.tenant_addresses.filter(|_| cluster.eds_cluster_config.is_none()) else { return };
+    if destination.caller.client.has(Feature::AddressLimits) {
+        set_address_limits(cluster, &addresses.limits());
+        return;
+    }
+    cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(DiscoveryType::StrictDns.into()));
+    cluster.load_assignment = Some(ClusterLoadAssignment { cluster_name: cluster.name.clone(), ..Default::default() });
+    cluster.lb_policy = LbPolicy::RoundRobin.into();
+    cluster.lb_config = None;
+}
+
+/// Makes the built-in proxy check each address of the cluster before it connects.
+pub(crate) fn set_address_limits(cluster: &mut Cluster, limits: &AddressLimits) {
+    let typed = &mut cluster.metadata.get_or_insert_default().typed_filter_metadata;
+    typed.insert(xds::ClusterConfig::ADDRESS_LIMITS.to_owned(), any(&address_limits(limits)));
+}
+
+pub(super) fn address_limits(limits: &AddressLimits) -> proto::route::AddressLimits {
+    let AddressLimits { is_public_only, refused, allowed } = limits.clone();
+    proto::route::AddressLimits { is_public_only, refused, allowed }
 }
 
 /// Adds what the DNS proxy needs for the records of a Service.
@@ -183,11 +209,7 @@ pub(crate) fn by_dns(name: String, host: &str, port: u16, mesh: &MeshConfig) -> 
     let endpoints = single_endpoint(host, port);
     Cluster {
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::StrictDns.into())),
-        load_assignment: Some(proto::envoy::config::endpoint::v3::ClusterLoadAssignment {
-            cluster_name: name.clone(),
-            endpoints,
-            ..Default::default()
-        }),
+        load_assignment: Some(ClusterLoadAssignment { cluster_name: name.clone(), endpoints, ..Default::default() }),
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
         ..with_pool(name, Version::Fixed(Protocol::Http), &Policy::default(), mesh)
     }

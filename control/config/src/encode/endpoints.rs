@@ -36,7 +36,7 @@ use super::{
     wire::{fields, metadata, number, socket, string_value},
 };
 use crate::mesh::{
-    Host, Port, ResolvedTargetPort, Snapshot,
+    Host, Port, ResolvedTargetPort, Snapshot, TenantAddresses,
     destination_rules::{Caller, Policy},
     east_west_gateway::cluster_name,
     mutual_tls::{Policies, mode},
@@ -91,7 +91,7 @@ pub(crate) fn add_terminating(assignment: &mut ClusterLoadAssignment, destinatio
         return;
     };
     let mut terminating = Vec::new();
-    for (id, workload) in host.terminating().filter(|(_, workload)| workload.has_ip()) {
+    for (id, workload) in host.terminating().filter(|(_, workload)| workload.has_ip() && destination.allows(workload)) {
         let Some(number) = port.at(workload) else { continue };
         let mut draining = workload_endpoint(policies, port, Some(id), workload, number);
         draining.health_status = HealthStatus::Draining.into();
@@ -168,6 +168,7 @@ fn by_address<'a>(destination: &ClusterTarget<'a>) -> BTreeMap<String, (&'a Work
         subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
             && of_version.as_ref().is_none_or(|selects| selects(workload))
             && (host.resolution != Resolution::Static || workload.has_ip())
+            && destination.allows(workload)
     });
     workloads.sort_by_key(|(_, workload, _)| !host.is_ready(workload));
     let own_cluster =
@@ -330,6 +331,8 @@ pub(crate) struct ClusterTarget<'a> {
     pub(crate) version: Option<RolloutVersion<'a>>,
     pub(crate) policy: Policy,
     pub(crate) caller: &'a Caller,
+    /// `None` if the caller may connect to any address.
+    pub(crate) tenant_addresses: Option<&'a TenantAddresses<'a>>,
     /// They determine which endpoints accept mutual TLS.
     pub(crate) peer_authentications: &'a Policies,
     pub(crate) snapshot: &'a Snapshot,
@@ -341,6 +344,10 @@ impl ClusterTarget<'_> {
     pub(crate) fn name(&self) -> String {
         let version = self.version.map(RolloutVersion::subset);
         outbound_cluster(self.port.number, version.as_deref().unwrap_or(self.subset_name()), &self.host.name)
+    }
+
+    fn allows(&self, endpoint: &WorkloadEntry) -> bool {
+        self.tenant_addresses.is_none_or(|addresses| addresses.allows(endpoint))
     }
 
     /// Whether its instances in all clusters have DNS names.

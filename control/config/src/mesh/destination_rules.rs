@@ -92,6 +92,7 @@ impl DestinationRules {
             namespace: proxy.namespace.clone(),
             labels: matched_on.chain(Locality::of_labels(&proxy.labels).labels()).collect(),
             is_gateway: proxy.node_type == NodeType::Gateway,
+            has_address_limits: false,
             client: proxy.client,
             gets_keys: proxy.node_type == NodeType::Gateway && self.with_certificates.keys().next().is_some(),
         }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use resources::{
-    Id, Kind, Resource, Spec, StoredResource,
+    Id, Kind, Resource, Spec, StoredResource, UID_ANNOTATION,
     kinds::{
         endpoints::{EndpointPort, EndpointSlice, Endpoints, SERVICE_LABEL},
         service::{Service, TargetPort},
@@ -25,7 +25,7 @@ use super::{
 };
 
 /// The Service whose listed addresses depend on a resource.
-fn service_of(stored: &StoredResource) -> Option<Id> {
+pub(crate) fn service_of(stored: &StoredResource) -> Option<Id> {
     let name = match stored.id().kind {
         Kind::Service | Kind::Endpoints => &stored.id().name,
         Kind::ServiceImport if stored.spec::<Service>().is_some() => &stored.id().name,
@@ -79,12 +79,21 @@ pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id, addresses: &Cluster
             let name = pod.map_or_else(|| format!("{}-{}", id.name, workloads.len()), |pod| pod.id().name.clone());
             let mut entry = entry(service, address, ports, pod.and_then(|pod| pod.spec()));
             entry.labels.extend((!node.is_empty()).then(|| (NODE_LABEL.to_owned(), node.to_owned())));
-            let resource =
+            let mut resource =
                 Resource::new(Id::new(Kind::WorkloadEntry, &id.namespace, &name), Spec::WorkloadEntry(entry));
-            workloads.push(Arc::new(StoredResource::new(resource, list.created, list.modified)));
+            // The workload has the author of its list, so that confinement knows whether a tenant has chosen the address.
+            let uid = list.resource.annotations.get(UID_ANNOTATION);
+            resource.annotations.extend(uid.map(|uid| (UID_ANNOTATION.to_owned(), uid.clone())));
+            let stored = StoredResource::new(resource, list.created, list.modified);
+            workloads.push(Arc::new(StoredResource { is_by_editor: list.is_by_editor, ..stored }));
         }
     }
     workloads
+}
+
+/// The ready addresses of an `EndpointSlice` or of `Endpoints`.
+pub(crate) fn listed_addresses(list: &StoredResource) -> impl Iterator<Item = &str> {
+    ready(list).map(|(address, ..)| address.as_str())
 }
 
 /// The ready addresses of a resource, with their ports and their nodes.

@@ -65,9 +65,11 @@ pub(crate) enum Read {
     /// Which workloads with a sidecar, and which `InstanceName`s, have an address.
     WorkloadsAt(String),
     /// Which pods, nodes and Services of Kubernetes have an address.
-    AddressOwners(std::net::Ipv4Addr),
+    AddressOwners(std::net::IpAddr),
     /// Which /24 ranges have such addresses.
     AddressBlocks,
+    /// The ranges that cover the nodes, the pods and the cluster IPs.
+    AddressRanges,
     /// The addresses of nodes and load balancers, the external IPs, and which Services have node ports.
     Frontends,
     /// Which address ranges have pods with a sidecar.

@@ -212,7 +212,7 @@ impl Host {
     }
 
     /// The host as each of its resources declares it.
-    fn declarations(&self) -> impl Iterator<Item = &Self> {
+    pub(super) fn declarations(&self) -> impl Iterator<Item = &Self> {
         self.merged.iter().map(|host| &**host).chain(self.merged.is_empty().then_some(self))
     }
 
@@ -302,7 +302,10 @@ impl ServiceRegistry {
             removed.for_each(|host| self.remove(&host));
             for host in change.after.iter().flat_map(declared_hosts) {
                 added.extend(SelectorKey::of(&host));
-                self.add(Host { is_by_tenant: is_by_tenant(snapshot, &host.stored), ..host });
+                // A clusterset host has the endpoints of its local Service, and so it has that author.
+                let local = host.is_clusterset().then(|| Id { kind: Kind::Service, ..change.key.clone() });
+                let declared = local.and_then(|id| snapshot.get(&id)).unwrap_or(&host.stored);
+                self.add(Host { is_by_tenant: is_by_tenant(snapshot, declared), ..host });
             }
             if change.key.kind == Kind::ReferenceGrant {
                 self.grants.remove(&change.key);

@@ -70,6 +70,7 @@ fn suggested_hosts<'a>(mesh: &'a Mesh, id: &'a Id) -> impl Iterator<Item = &'a s
 fn check_resource<'a>(stored: &'a Arc<StoredResource>, translator: &Translator<'a>, references: &mut References) {
     let mesh = translator.mesh;
     acme::check(stored, &mesh.snapshot, references);
+    services::check_addresses(stored, mesh, references);
     // The kinds of the Gateway API have these in their own status.
     if stored.id().kind.group() != GROUP {
         references.refused.extend(

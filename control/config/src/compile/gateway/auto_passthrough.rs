@@ -10,7 +10,7 @@ use super::{Gateways, PortServers, allowed_host};
 use crate::{
     encode::{MeshContext, clusters, endpoints::ClusterTarget},
     mesh::{
-        Host, Mesh,
+        Host, Mesh, TenantAddresses,
         destination_rules::{Caller, MergedRules, Policy},
     },
 };
@@ -42,6 +42,8 @@ fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
     let subsets: Vec<_> = MergedRules(&rules).subsets().into_iter().map(Some).chain([None]).collect();
     let caller = &Caller::default();
     let peer_authentications = &gateways.compiled.peer_authentications.of(host.namespace());
+    let has_limits = host.has_address_limits(&gateways.proxy.namespace, true);
+    let tenant_addresses = has_limits.then(|| TenantAddresses::new(&gateways.compiled.mesh, host));
     let cluster = |(port, subset)| {
         // The caller's own sidecar follows the traffic policy.
         let policy = Policy::default();
@@ -52,6 +54,7 @@ fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
             version: None,
             policy,
             caller,
+            tenant_addresses: tenant_addresses.as_ref(),
             peer_authentications,
             snapshot,
             trust_domain,

@@ -124,13 +124,19 @@ impl<'a> Gateways<'a> {
 
     /// `None` for a service of the registry. As in ingress-nginx, the server's certificate is not verified.
     fn dns_cluster(self, service: &Confined<Destination>) -> Option<Cluster> {
-        let Destination { host, port, endpoints: Endpoints::Dns { has_tls, .. }, .. } = &**service else { return None };
+        let Destination { host, port, endpoints: Endpoints::Dns { has_tls, limits }, .. } = &**service else {
+            return None;
+        };
         let settings = ClientTlsSettings { insecure_skip_verify: true, ..ClientTlsSettings::default() };
-        Some(Cluster {
+        let mut cluster = Cluster {
             transport_socket: has_tls
                 .then(|| tls::origination(&settings, tls::Credential::default(), host, Protocol::Http)),
             ..clusters::by_dns(names::cluster_of(service), host, *port, &self.compiled.snapshot.mesh_config)
-        })
+        };
+        if let Some(limits) = limits {
+            clusters::set_address_limits(&mut cluster, limits);
+        }
+        Some(cluster)
     }
 }
 

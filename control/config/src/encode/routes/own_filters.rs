@@ -1,12 +1,13 @@
 //! Encodes the policies that Envoy's routes cannot express, as the messages of `meshstore/route.proto`.
 
 use model::{
-    AuthProtocol, ClientCertificate, ClientLimits, ExternalAuth, ForwardedHeaders, Login, SessionPersistence,
-    Subrequest,
+    AuthProtocol, ClientCertificate, ClientLimits, Endpoints, ExternalAuth, ForwardedHeaders, Login,
+    SessionPersistence, Subrequest,
 };
 use proto::route as wire;
 
 use crate::encode::{
+    clusters::address_limits,
     filters::ext_authz,
     wire::{any, rate},
 };
@@ -41,6 +42,7 @@ pub(super) fn limits(limits: &ClientLimits) -> wire::ClientLimits {
 
 pub(super) fn login(login: &Login) -> wire::Login {
     let Login { issuer, client_id, client_secret, scopes, authorization_parameters, ca_bundle, .. } = login.clone();
+    let limits = if let Endpoints::Dns { limits, .. } = &login.provider.endpoints { limits.as_ref() } else { None };
     wire::Login {
         client: Some(wire::OidcClient {
             issuer,
@@ -49,6 +51,7 @@ pub(super) fn login(login: &Login) -> wire::Login {
             scopes,
             authorization_parameters,
             ca_bundle,
+            address_limits: limits.map(address_limits),
         }),
         cookie_secret: login.cookie_secret.clone().into(),
         forwards_id_token: login.forwards_id_token,

@@ -12,6 +12,8 @@ pub(crate) struct Caller {
     pub(crate) gets_keys: bool,
     /// A gateway's clients choose their version of HTTP without knowing the server.
     pub(crate) is_gateway: bool,
+    /// Whether it must check the addresses of a host. It is set only when the caller is reduced for that host.
+    pub(crate) has_address_limits: bool,
     /// Envoy cannot distinguish the instances behind an east-west gateway, and does not isolate the clients of a shared connection.
     pub(crate) client: model::Client,
 }

@@ -3,17 +3,46 @@
 use std::sync::Arc;
 
 use resources::{
-    StoredResource,
+    Spec, StoredResource,
     kinds::{instance_name::InstanceName, service_entry::ServiceEntry},
 };
 
 use super::References;
-use crate::mesh::{Mesh, Snapshot, listing_service};
+use crate::mesh::{Mesh, Snapshot, listed_addresses, listing_service, namespace_trust::is_by_tenant, service_of};
 
 pub(super) fn check_endpoints(stored: &StoredResource, snapshot: &Snapshot, references: &mut References) {
     if listing_service(snapshot, stored).is_none() {
         let message = "these addresses have no effect: they belong to no Service without a selector";
         references.unresolved(None, stored.id(), "metadata", message, "");
+    }
+}
+
+/// Warns a tenant about the literal addresses that the proxies of other namespaces refuse.
+pub(super) fn check_addresses(stored: &StoredResource, mesh: &Mesh, references: &mut References) {
+    if stored.is_by_workload || !is_by_tenant(&mesh.snapshot, stored) {
+        return;
+    }
+    let (field, addresses): (_, Vec<&str>) = match &stored.resource.spec {
+        Spec::Service(service) => ("spec.externalName", service.external_name().into_iter().collect()),
+        Spec::ServiceEntry(entry) => {
+            ("spec.endpoints", entry.endpoints.iter().map(|one| one.address.as_str()).collect())
+        }
+        Spec::WorkloadEntry(entry) if !entry.is_pod() => ("spec.address", vec![entry.address.as_str()]),
+        Spec::EndpointSlice(_) => ("endpoints", listed_addresses(stored).collect()),
+        Spec::Endpoints(_) => ("subsets", listed_addresses(stored).collect()),
+        _ => return,
+    };
+    let service = service_of(stored);
+    for address in addresses {
+        if let Some(kind) = mesh.address_refusal(service.as_ref().unwrap_or(stored.id()), address) {
+            let message = format!("{address} is {kind}, so the gateways of other namespaces do not call it");
+            references.warn(
+                stored.id(),
+                field,
+                message,
+                "a Service of another namespace and its pods need a ReferenceGrant",
+            );
+        }
     }
 }
 
