@@ -65,6 +65,9 @@ destinations() {
   defer kubectl -n "$NAMESPACE-unlabelled" delete serviceentry/grab
   kubectl -n "$NAMESPACE-unlabelled" wait --timeout "${TIMEOUT}s" --for condition=Programmed serviceentry/grab
   for host in web "web.$NAMESPACE" "web.$NAMESPACE.svc.cluster.local"; do check Hostname=web call client "http://$host/"; done
+  # The entry's endpoint is a pod of this namespace, so it needs a grant.
+  apply <<<"{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, metadata: {name: grab}, spec: {
+    from: [{group: networking.istio.io, kind: ServiceEntry, namespace: $NAMESPACE-unlabelled}], to: [{group: '', kind: Service, name: plain}]}}"
   expect Hostname=plain call client http://a.ec2.internal./
   check status=000 call client "http://web.$NAMESPACE.svc.cluster.local.ec2.internal./"
 
