@@ -20,7 +20,7 @@ use resources::{
 };
 use types::Revision;
 
-use super::{ChangedResource, Snapshot};
+use super::{ChangedResource, Snapshot, namespace_trust::is_by_tenant};
 
 /// The exports of one name in all clusters.
 #[derive(Debug)]
@@ -104,10 +104,13 @@ pub(super) fn derived_changes(
 ) -> Vec<ChangedResource> {
     let affected: BTreeSet<_> = changed.iter().filter_map(|change| derived_id(&change.key)).collect();
     let change = |key: Id| {
+        let local = Id { kind: Kind::Service, ..key.clone() };
+        let by_tenant = |snapshot: &Snapshot| snapshot.get(&local).is_some_and(|stored| is_by_tenant(snapshot, stored));
+        let author_differs = by_tenant(before) != by_tenant(after);
         let [before, after] =
             [before, after].map(|snapshot| Some(ClustersetService::find(snapshot, &key)?.derived_resource(snapshot)));
         let differs = before.as_ref().map(|stored| &stored.resource) != after.as_ref().map(|stored| &stored.resource);
-        differs.then_some(ChangedResource { key, before, after })
+        (differs || (author_differs && after.is_some())).then_some(ChangedResource { key, before, after })
     };
     affected.into_iter().filter_map(change).collect()
 }
