@@ -40,7 +40,7 @@ pub(super) fn loads_addresses(proxy: &Proxy) -> bool {
 
 /// The metadata of the table `http_proxy`. A pod uses on-demand xDS for the addresses of other pods, nodes and load balancers even if it has all hosts.
 pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Option<Metadata> {
-    let hosts = (!has_all_hosts).then(|| mesh.host_names.domains()).into_iter().flatten();
+    let hosts = (!has_all_hosts).then(|| mesh.host_names.domains(&proxy.namespace)).into_iter().flatten();
     let pods = proxy.pod.iter().flat_map(|_| mesh.workload_addresses.pod_ranges());
     let mut domains: Vec<_> = hosts.chain(pods).cloned().collect();
     domains.extend(proxy.pod.iter().flat_map(|_| mesh.cluster_addresses.frontends()));

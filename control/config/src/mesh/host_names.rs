@@ -17,8 +17,8 @@ use super::{ChangedResource, Changes, Host, OrderedMap, Read, hosts::declared_ho
 /// The hosts of Services, service entries and virtual services, each with the number of times that resources name it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HostNames {
-    /// See [`Self::domains`].
-    domains: OrderedMap<String, usize>,
+    /// See [`Self::domains`]. Each follows a namespace that it is exported to, or `*`.
+    domains: OrderedMap<(String, String), usize>,
     wildcards: OrderedMap<String, usize>,
     /// Keyed by the namespace of the resources, then by host.
     by_namespace: OrderedMap<(String, String), usize>,
@@ -44,7 +44,7 @@ impl HostNames {
                 self.count_virtual_ip(&virtual_ip::instance_key(instance, &host), &host, delta, history);
             }
             let namespace = &stored.id().namespace;
-            for host in hosts_of(stored) {
+            for (host, export_to) in hosts_of(stored) {
                 if self.by_namespace.count((namespace.clone(), host.clone()), delta) {
                     history.change(Read::HostNames(Some(namespace.clone())));
                     history.change(Read::HostNames(None));
@@ -56,10 +56,17 @@ impl HostNames {
                     continue;
                 }
                 for domain in domains_of(host, &stored.domain) {
-                    if self.domains.count(domain, delta) {
-                        history.change(Read::Domains);
-                    }
+                    self.count_domain(&domain, namespace, &export_to, delta, history);
                 }
+            }
+        }
+    }
+
+    fn count_domain(&mut self, domain: &str, owner: &str, export_to: &[String], delta: isize, history: &mut Changes) {
+        let named = export_to.iter().map(|to| if to == "." { owner } else { to });
+        for namespace in named.chain(export_to.is_empty().then_some("*")) {
+            if self.domains.count((namespace.to_owned(), domain.to_owned()), delta) {
+                history.change(Read::Domains);
             }
         }
     }
@@ -76,9 +83,7 @@ impl HostNames {
             if let Some(address) = subnet.host() {
                 history.change_hosts(&address);
                 self.addresses.count((address.clone(), host.name.clone()), delta);
-                if self.domains.count(domain_of_address(address, host), delta) {
-                    history.change(Read::Domains);
-                }
+                self.count_domain(&domain_of_address(address, host), host.namespace(), &host.export_to, delta, history);
             } else if self.wildcards.count(host.name.clone(), delta) {
                 history.change(Read::Wildcards);
             }
@@ -86,10 +91,15 @@ impl HostNames {
     }
 
     /// Every name with a dot that may mean a host other than a wildcard. `*.shop` matches one more label, and `10.96.*`
-    /// a CIDR range. So the list does not grow with the number of Services.
-    pub(crate) fn domains(&self) -> impl Iterator<Item = &String> {
+    /// a CIDR range. So the list does not grow with the number of Services. It has only what is exported to `namespace`.
+    pub(crate) fn domains(&self, namespace: &str) -> BTreeSet<&String> {
         record_read(|| Read::Domains);
-        self.domains.keys()
+        let exported = ["*", namespace].into_iter().flat_map(|to| {
+            self.domains
+                .from(&(to.to_owned(), String::new()))
+                .map_while(move |((known, domain), _)| (known == to).then_some(domain))
+        });
+        exported.collect()
     }
 
     /// The hosts that the resources of a namespace name, or those of all namespaces.
@@ -137,12 +147,17 @@ impl HostNames {
     }
 }
 
-/// The FQDNs of the hosts that a resource gives to sidecars.
-fn hosts_of(stored: &Arc<StoredResource>) -> Vec<String> {
+/// The FQDNs of the hosts that a resource gives to sidecars, each with its `exportTo`.
+fn hosts_of(stored: &Arc<StoredResource>) -> Vec<(String, Vec<String>)> {
     let Some(service) = stored.spec::<VirtualService>() else {
-        return declared_hosts(stored).into_iter().map(|host| host.name).collect();
+        return declared_hosts(stored).into_iter().map(|host| (host.name, host.export_to)).collect();
     };
-    service.hosts.iter().filter(|_| service.is_for_sidecars()).map(|host| stored.fqdn(host)).collect()
+    service
+        .hosts
+        .iter()
+        .filter(|_| service.is_for_sidecars())
+        .map(|host| (stored.fqdn(host), service.export_to.clone()))
+        .collect()
 }
 
 fn domains_of(host: String, domain: &ClusterDomain) -> Vec<String> {
@@ -163,5 +178,23 @@ fn domain_of_address(address: String, host: &Host) -> String {
     match address.parse::<Ipv4Addr>().map(|address| address.octets()) {
         Ok([first, second, ..]) if host.is_service() => format!("{first}.{second}.*"),
         _ => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        Mesh,
+        testing::{istio, mesh, with},
+    };
+
+    #[test]
+    fn a_proxy_learns_only_the_names_that_are_exported_to_it() {
+        let mut now = Mesh::new(mesh(""), None);
+        for (export_to, expected) in [("", [2, 2]), (".", [2, 0]), ("shop", [0, 2])] {
+            let spec = format!("hosts: [merger.test], addresses: [192.0.2.1], exportTo: [{export_to}]");
+            now = Mesh::new(with(&now.snapshot, &istio("ServiceEntry", "legal/a", &spec)), Some(&now));
+            assert_eq!(["legal", "shop"].map(|namespace| now.host_names.domains(namespace).len()), expected);
+        }
     }
 }

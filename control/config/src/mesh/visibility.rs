@@ -39,9 +39,9 @@ impl Snapshot {
             || !self.mesh_config.discovery_selectors.is_empty() && !self.shares(before, [Kind::Namespace])
     }
 
-    /// Gives the changed resources the `exportTo` of the `MeshConfig`.
+    /// Gives both versions of the changed resources the `exportTo` of the `MeshConfig`.
     pub(super) fn apply_visibility(&self, changed: &mut [ChangedResource]) {
-        for stored in changed.iter_mut().filter_map(|change| change.after.as_mut()) {
+        for stored in changed.iter_mut().flat_map(|change| change.before.iter_mut().chain(&mut change.after)) {
             let own = match &stored.resource.spec {
                 Spec::Service(_) => {
                     stored.resource.annotations.get(EXPORT_TO).map(std::slice::from_ref).unwrap_or_default()
