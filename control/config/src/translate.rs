@@ -87,10 +87,10 @@ fn first_parent(resolver: Resolver<'_>, route: Route<'_>) -> (AttachmentPoint, H
 }
 
 /// Whether a resource has a rule that one translation of it may lack. The rule of an Ingress may be for another host, and the rule
-/// of a delegate may be for another root.
+/// of a virtual service may lack its delegate or be for another root.
 pub(crate) fn has_rule(stored: &StoredResource, name: &str) -> bool {
     match &stored.resource.spec {
-        Spec::VirtualService(service) => service.is_delegate() && service.http.iter().any(|entry| entry.name == name),
+        Spec::VirtualService(service) => service.http.iter().any(|entry| entry.name == name),
         Spec::Ingress(ingress) => {
             let mut services = ingress.backends().filter_map(|(_, backend)| backend.service.as_ref());
             services.any(|service| name == service.name || name == ingress::route_name(stored.id(), &service.name))

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use model::{Reason, Routes, bytes_of};
+use model::{Cause, Reason, Routes, bytes_of};
 use resources::{
-    Id, StringMatch,
-    kinds::virtual_service::{HttpMatchRequest, VirtualService},
+    Id, StoredResource, StringMatch,
+    kinds::{
+        route_settings::RouteSettings,
+        virtual_service::{HttpMatchRequest, VirtualService},
+    },
     visible,
 };
 
@@ -14,7 +17,32 @@ use crate::mesh::virtual_services::gateway_name;
 
 impl Translation<'_> {
     /// Adds the routes of the virtual service `id`, to which `root` delegates. As in Istio, a route that cannot be merged is skipped.
+    ///
+    /// The requests of a skipped route must not fall through to a later route that lacks their protection. So if the delegation has one,
+    /// a closed route takes the remaining requests of `root`.
     pub(super) fn add_delegated(&self, root: &Entry<'_>, id: &Id, routes: &mut Routes) {
+        let known = routes.unresolved.len();
+        self.merge_delegate(root, id, routes);
+        let is_protected = || self.is_protected(self.id, &root.spec.name) || self.is_protected(id, "");
+        if let Some(reason) = routes.unresolved.get(known).filter(|_| is_protected()).cloned() {
+            let mut route = self.route(None, root, root.matches());
+            route.close(Cause::Unenforceable, reason);
+            routes.add_http(route);
+        }
+    }
+
+    /// Whether a protecting `RouteSettings` targets the virtual service `id` as a whole, or its rule with this name. An empty name
+    /// stands for any rule.
+    fn is_protected(&self, id: &Id, rule: &str) -> bool {
+        let settings =
+            self.resolver.snapshot.attached(id).into_iter().filter_map(StoredResource::spec::<RouteSettings>);
+        settings.filter(|one| one.protects()).flat_map(|one| &one.target_refs).any(|target| {
+            target.id(&id.namespace) == *id
+                && target.section_name.as_ref().is_none_or(|name| rule.is_empty() || name == rule)
+        })
+    }
+
+    fn merge_delegate(&self, root: &Entry<'_>, id: &Id, routes: &mut Routes) {
         let delegate = match self.delegate(id) {
             Ok(delegate) => delegate,
             Err(why) => {
