@@ -107,7 +107,13 @@ fn split<'a>(backends: &'a [Backend], route_policies: &[Policy]) -> Vec<Share<'a
         backend.policies.iter().filter(|policy| backend.destination().is_none() || !fits_weighted_cluster(policy))
     }
     let weight = |group: &[&Backend]| group.iter().map(|backend| u64::from(backend.weight)).sum::<u64>();
-    let backends: Vec<_> = backends.iter().filter(|backend| backend.weight > 0).collect();
+    let has_checks = backends.iter().flat_map(|backend| &backend.policies).any(|policy| policy.kind.restricts_access());
+    let (backends, drained): (Vec<_>, Vec<_>) = backends.iter().partition(|backend| backend.weight > 0);
+    // A backend with weight 0 may still have open streams. Its empty share tells the proxy which checks those have to pass.
+    let drained = drained.into_iter().filter(|_| has_checks).filter_map(|backend| {
+        let outcome = Outcome::Forward(backend.destination()?);
+        Some(Share { fraction: Some(Fraction(0)), policies: backend.policies.iter().collect(), outcome })
+    });
     let groups = backends.chunk_by(|left, right| {
         left.destination().and(right.destination()).is_some() && of_route(left).eq(of_route(right))
     });
@@ -128,7 +134,7 @@ fn split<'a>(backends: &'a [Backend], route_policies: &[Policy]) -> Vec<Share<'a
             },
         }
     });
-    shares.collect()
+    drained.chain(shares).collect()
 }
 
 impl Outcome<'_> {

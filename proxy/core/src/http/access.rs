@@ -201,7 +201,7 @@ impl AuthorizedRequest {
     /// Takes the route that the request would get now, if that route has other filters of its own. Returns whether it has.
     ///
     /// If the backends of its rule have a route each, the request follows its own backend. Another backend's filters apply only
-    /// once that backend is removed or has weight 0, and no other backend has its filters.
+    /// once that backend is removed, and no other backend has its filters.
     fn follow_route(&mut self, connection: &HttpConnection, forwarded: &ForwardedRequest) -> bool {
         let head = if let RoutedBy::FilteredHead(head) = &forwarded.routed_by { head } else { &self.head };
         let request = RequestView::new(head, &connection.downstream.info);
