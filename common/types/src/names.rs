@@ -36,6 +36,8 @@ pub const IDENTITY_HEADERS_KEY: &str = "identity_headers";
 /// The headers that name the user of a login. Source: oauth2-proxy, whose headers many applications read.
 pub const LOGIN_HEADERS: [&str; 4] =
     ["x-forwarded-user", "x-forwarded-email", "x-forwarded-preferred-username", "x-forwarded-groups"];
+/// Ends the `system_version_info` of an LDS response if a VHDS response with more changes of the same revision follows.
+pub const VIRTUAL_HOSTS_FOLLOW: &str = "+vhds";
 /// The SDS secret with the roots of the mesh and the revocation lists.
 pub const ROOTS_SECRET: &str = "ROOTCA";
 /// The metadata of xDS clusters and endpoints that only our proxy reads: what its DNS records and instance addresses need.

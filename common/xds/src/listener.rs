@@ -337,8 +337,8 @@ impl ListenerConfig {
         named.chain(of_filters).cloned().collect()
     }
 
-    /// The names of the route tables that it refers to.
-    pub fn route_names(&self) -> HashSet<Arc<str>> {
+    /// The name of the route table of each filter chain that uses RDS.
+    pub fn route_names(&self) -> Vec<Arc<str>> {
         let named = |chain: &Arc<FilterChain>| match &chain.terminal {
             TerminalFilter::Http(http) => match &http.routes {
                 Routes::Rds(name) => Some(name.clone()),

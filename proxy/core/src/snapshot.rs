@@ -8,6 +8,7 @@
 //! - That order holds only once a new stream has responded for all types. Until then, tables wait for all of their
 //!   clusters, and none that they reference is removed.
 
+mod joint_update;
 mod on_demand;
 mod resource_type;
 mod revocation;
@@ -30,6 +31,7 @@ use xds::{
 };
 
 use self::{
+    joint_update::RetiredTables,
     on_demand::{LoadedHosts, SubscribedHosts},
     virtual_hosts::VirtualHosts,
 };
@@ -52,6 +54,7 @@ pub(crate) struct Snapshot {
     pub(crate) routing_version: u64,
     /// The route tables whose newest version is not active yet.
     warming_tables: Vec<Arc<str>>,
+    retired_tables: Option<Arc<RetiredTables>>,
     /// `None` without on-demand xDS: the proxy has all hosts that it can call.
     loaded: Option<LoadedHosts>,
     services: OnceLock<ServiceIndex>,
@@ -91,8 +94,10 @@ pub(crate) struct SnapshotBuilder {
     listeners: Accepted<ListenerConfig>,
     secrets: HashMap<Arc<str>, SecretContent>,
     pub(crate) hosts: SubscribedHosts,
-    /// The type URLs for which a new stream has yet to respond.
+    /// The type URLs for which a new stream has yet to respond, or has announced a response.
     pub(crate) awaited_types: HashSet<&'static str>,
+    /// Since when the listeners and the route tables have waited for each other.
+    joint_update: Option<Instant>,
     /// The last snapshot and its listeners.
     current: Arc<Snapshot>,
     current_listeners: BTreeMap<Arc<str>, Arc<ListenerConfig>>,
@@ -122,6 +127,7 @@ impl SnapshotBuilder {
             secrets: HashMap::new(),
             hosts: SubscribedHosts::default(),
             awaited_types: HashSet::new(),
+            joint_update: None,
             current: Arc::default(),
             current_listeners: BTreeMap::new(),
         }
@@ -256,7 +262,7 @@ impl SnapshotBuilder {
             !exists && (is_resuming || self.clusters.contains_key(name))
         };
         let is_warm = |table: &RouteTable| !table.clusters.iter().any(is_awaited);
-        let routes: foldhash::HashMap<_, _> =
+        let mut routes: foldhash::HashMap<_, _> =
             choose(&self.routes, is_warm, |name| self.current.routes.get(name), &mut may_wait);
         let uses_dns = |config: &ClusterConfig| matches!(config.discovery, Discovery::Dns(_));
         let resolving =
@@ -270,8 +276,22 @@ impl SnapshotBuilder {
                 && listener.secret_names().iter().all(|name| self.secrets.contains_key(name))
                 && !needs_dns(listener)
         };
-        let listeners: BTreeMap<_, _> =
+        let mut listeners: BTreeMap<_, _> =
             choose(&self.listeners, complete, |name| self.current_listeners.get(name), &mut may_wait);
+        let mut retired_tables = self.current.retired_tables.clone().filter(|retired| now < retired.until);
+        if let Some(since) = self.joint_update {
+            let is_ready = !is_resuming
+                && are_all_accepted(&self.routes, &routes)
+                && are_all_accepted(&self.listeners, &listeners);
+            if !is_ready && may_wait(since) {
+                (routes, listeners) = (self.current.routes.clone(), self.current_listeners.clone());
+            } else {
+                let replaced =
+                    self.current_listeners.values().filter(|old| !listeners.values().any(|new| Arc::ptr_eq(old, new)));
+                retired_tables = Some(Arc::new(RetiredTables::new(replaced, &self.current, now)));
+                self.joint_update = None;
+            }
+        }
         // A removed cluster stays for an old route table or listener, which stays active until its replacement has warmed.
         let old_routes = routes.iter().filter(|(name, table)| is_resuming || !is_accepted(&self.routes, name, table));
         let old_listeners =
@@ -292,6 +312,7 @@ impl SnapshotBuilder {
         self.current = Arc::new(Snapshot {
             routing_version: self.current.next_routing_version(&routes, &clusters),
             warming_tables,
+            retired_tables,
             clusters,
             routes,
             loaded,
@@ -309,6 +330,14 @@ impl SnapshotBuilder {
 /// Whether `resource` is the newest one with this name.
 fn is_accepted<T>(accepted: &Accepted<T>, name: &str, resource: &Arc<T>) -> bool {
     accepted.get(name).is_some_and(|(newest, _)| Arc::ptr_eq(newest, resource))
+}
+
+/// Whether no accepted resource is still warming.
+fn are_all_accepted<'a, T: 'a>(
+    accepted: &Accepted<T>,
+    chosen: impl IntoIterator<Item = (&'a Arc<str>, &'a Arc<T>)>,
+) -> bool {
+    chosen.into_iter().filter(|(name, resource)| is_accepted(accepted, name, resource)).count() == accepted.len()
 }
 
 /// Rejects a resource whose content has another name than its envelope.

@@ -75,3 +75,38 @@ async fn each_setting_applies_to_its_own_route() {
     gateway.mesh.mesh(&["delete", "routesettings", "admin", "--wait"]).await.unwrap();
     gateway.expect("GET shop.test/admin => 200").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_passes_while_a_protection_moves_between_the_listener_and_a_route() {
+    let protections = |denied: &str, rule: &str| {
+        format!(
+            "
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: {{name: moving}}
+spec: {{action: DENY, rules: [{{to: [{{operation: {{paths: [{denied}]}}}}]}}]}}
+---
+apiVersion: meshstore.io/v1
+kind: RouteSettings
+metadata: {{name: admin}}
+spec: {{targetRefs: [{{kind: HTTPRoute, name: shop, sectionName: '{rule}'}}], basicAuth: {{secretName: users}}}}"
+        )
+    };
+    let gateway = Gateway::start().await;
+    gateway.apply(&[SHARED, ROUTES]).await;
+    let moves = async {
+        for (denied, rule) in [("/admin", "0"), ("/other", "admin")].repeat(10) {
+            gateway.apply(&[&protections(denied, rule)]).await;
+        }
+    };
+    let requests = async {
+        loop {
+            let (_, headers) = gateway.send("GET shop.test/admin").await;
+            assert!(!headers.contains_key("backend"));
+        }
+    };
+    tokio::select! {
+        () = moves => {}
+        () = requests => {}
+    }
+}

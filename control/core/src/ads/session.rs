@@ -83,6 +83,8 @@ pub(super) struct Response {
     pub(super) revision: Revision,
     pub(super) resources: Vec<Arc<EncodedResource>>,
     pub(super) removed: Vec<String>,
+    /// Whether these are listeners that the client should apply together with the next VHDS response.
+    pub(super) precedes_virtual_hosts: bool,
 }
 
 /// A response that waits for its ACK or NACK.
@@ -432,7 +434,22 @@ impl Session {
         }
         subscription.ack_state.is_up_to_date = false;
         subscription.ack_state.sent = Some(revision);
-        Response { resource_type, nonce, revision, resources, removed }
+        let precedes_virtual_hosts = resource_type == ResourceType::Listener && self.promise_virtual_hosts();
+        Response { resource_type, nonce, revision, resources, removed, precedes_virtual_hosts }
+    }
+
+    /// Whether the built-in proxy lacks some changes of virtual hosts. It then gets a response, even if a later revision undoes them.
+    fn promise_virtual_hosts(&mut self) -> bool {
+        let config = self.config.clone();
+        let resources = config.resources(ResourceType::VirtualHost);
+        let subscription = self.subscription(ResourceType::VirtualHost);
+        if !subscription.is_open || !subscription.judges_all {
+            return false;
+        }
+        subscription.compare_with(resources);
+        subscription.needs_response |=
+            !subscription.changed(resources).is_empty() || subscription.stale(resources).next().is_some();
+        subscription.needs_response
     }
 
     /// Called when nothing is left to send. Types without unacknowledged responses are at the newest revision.

@@ -7,6 +7,7 @@ use proto::envoy::{
         DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest, DiscoveryResponse, Resource,
     },
 };
+use types::names::VIRTUAL_HOSTS_FOLLOW;
 
 use super::session::{Request, ResourceNames, Response};
 use crate::registry::Protocol;
@@ -67,8 +68,9 @@ impl XdsVariant for Delta {
             resource: Some(resource.body.clone()),
             ..Default::default()
         });
+        let suffix = if response.precedes_virtual_hosts { VIRTUAL_HOSTS_FOLLOW } else { "" };
         DeltaDiscoveryResponse {
-            system_version_info: response.revision.to_string(),
+            system_version_info: format!("{}{suffix}", response.revision),
             resources: resources.collect(),
             type_url: response.resource_type.type_url().to_owned(),
             removed_resources: response.removed,

@@ -3,6 +3,7 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
+    time::Instant,
 };
 
 use agent::{ServerConnection, node};
@@ -25,6 +26,7 @@ use proto::{
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+use types::names::VIRTUAL_HOSTS_FOLLOW;
 
 use super::{Client, NamedResource};
 use crate::snapshot::{RESOURCE_TYPES, ResourceType, WILDCARD, host_of_table};
@@ -193,6 +195,11 @@ impl Session {
                 stale.remove(&resource.name);
             }
             response.removed_resources.extend(stale.into_keys());
+        }
+        if type_url == Listener::type_url() {
+            client
+                .builder
+                .begin_listeners(response.system_version_info.ends_with(VIRTUAL_HOSTS_FOLLOW), Instant::now());
         }
         client.builder.awaited_types.remove(type_url.as_str());
         let mut rejected = match ResourceType::find(&type_url) {

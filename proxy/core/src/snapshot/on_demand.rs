@@ -57,7 +57,9 @@ impl Snapshot {
     /// The table that routes requests for `authority`. `None` if it is missing: see `ProxyShared::load_host`.
     pub(crate) fn route_table<'a>(&'a self, routes: &'a Routes, authority: &str) -> Option<&'a Arc<RouteTable>> {
         let table = match routes {
-            Routes::Rds(name) => self.routes.get(name)?,
+            Routes::Rds(name) => {
+                self.retired_tables.as_ref().and_then(|retired| retired.get(name)).or_else(|| self.routes.get(name))?
+            }
             Routes::Inline(table) => table,
         };
         let (Some(domains), Some(loaded)) = (&table.on_demand, &self.loaded) else { return Some(table) };

@@ -1,0 +1,58 @@
+//! Switches the listeners and the route tables of a gateway together, if one revision changes both.
+//!
+//! A protection may move between a listener and a route. A request would pass neither if it met the listener of one revision and the
+//! route of the other.
+//!
+//! - The old listeners and tables stay active until all new ones are ready, but no longer than the warming timeout.
+//! - A connection gets its new listener a moment after the switch. Until then, it finds the old table.
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use xds::{ListenerConfig, RouteTable};
+
+use super::{Snapshot, SnapshotBuilder};
+
+const VIRTUAL_HOSTS: &str = "type.googleapis.com/envoy.config.route.v3.VirtualHost";
+/// The snapshots that are built within this time have the tables of a replaced listener. Its connections need only to be scheduled once.
+const RETENTION: Duration = Duration::from_secs(1);
+
+/// The tables of the listeners that the last joint update has replaced.
+#[derive(Debug)]
+pub(super) struct RetiredTables {
+    /// By the address of the table's name in a filter chain, which no other version of that chain has. Each entry keeps that name alive.
+    tables: HashMap<usize, (Arc<str>, Arc<RouteTable>)>,
+    pub(super) until: Instant,
+}
+
+impl RetiredTables {
+    /// `old` is the last snapshot with the `replaced` listeners.
+    pub(super) fn new<'a>(
+        replaced: impl Iterator<Item = &'a Arc<ListenerConfig>>,
+        old: &Snapshot,
+        now: Instant,
+    ) -> Self {
+        let names = replaced.flat_map(|listener| listener.route_names());
+        let tables =
+            names.filter_map(|name| Some((name.as_ptr().addr(), (name.clone(), old.routes.get(&name)?.clone()))));
+        Self { tables: tables.collect(), until: now + RETENTION }
+    }
+
+    /// The old table, if `name` belongs to a replaced listener.
+    pub(super) fn get(&self, name: &str) -> Option<&Arc<RouteTable>> {
+        self.tables.get(&name.as_ptr().addr()).map(|(_, table)| table)
+    }
+}
+
+impl SnapshotBuilder {
+    /// Precedes an LDS response. Virtual hosts follow it if the control plane says so, and at the start of each stream.
+    pub(crate) fn begin_listeners(&mut self, precedes_virtual_hosts: bool, now: Instant) {
+        self.awaited_types.extend(precedes_virtual_hosts.then_some(VIRTUAL_HOSTS));
+        if self.awaited_types.contains(VIRTUAL_HOSTS) {
+            self.joint_update.get_or_insert(now);
+        }
+    }
+}
