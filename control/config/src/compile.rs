@@ -49,7 +49,7 @@ use crate::{
         tls,
     },
     mesh::{
-        Changes, Mesh, Peer, ReadSet, Snapshot, complete_proxy,
+        Changes, Mesh, Peer, Read, ReadSet, Snapshot, complete_proxy,
         destination_rules::Caller,
         mutual_tls::PeerAuthentications,
         proxy_settings::AppliedSettings,
@@ -117,6 +117,17 @@ impl ProxyConfig {
     /// The number of on-demand subscriptions that match no host.
     pub fn unknown_names(&self) -> usize {
         self.proxy_scope.tables.iter().filter(|tables| tables.content.is_unknown).count()
+    }
+
+    /// The first three resources with a route that is closed only because this client cannot enforce one of its policies.
+    pub fn unenforced(&self) -> Vec<String> {
+        let all = self.reads().flat_map(|reads| {
+            reads
+                .iter()
+                .rev()
+                .map_while(|read| if let Read::Unenforced(resource) = read { Some(resource) } else { None })
+        });
+        all.collect::<BTreeSet<_>>().into_iter().take(3).cloned().collect()
     }
 
     /// Everything that it was compiled from.

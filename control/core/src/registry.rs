@@ -61,6 +61,8 @@ pub(crate) struct ProxyStatus {
     pub(crate) pending: VecDeque<RangeInclusive<Revision>>,
     /// The revision up to which `pending` is complete. `None` before the first configuration.
     pub(crate) pending_until: Option<Revision>,
+    /// See [`ProxyConfig::unenforced`].
+    pub(crate) unenforced: Vec<String>,
 }
 
 impl ProxyStatus {
@@ -178,6 +180,7 @@ impl Registry {
             trust_bundle_version: None,
             pending: VecDeque::new(),
             pending_until: None,
+            unenforced: Vec::new(),
         };
         let mut proxies = self.0.lock();
         proxies.last_key += 1;
@@ -287,6 +290,7 @@ impl ProxyHandle {
             *ack_state = AckState { is_up_to_date: false, ..stream.effective(ack_state, connected.revision) };
         }
         stream.status.types = types;
+        stream.status.unenforced = config.unenforced();
         if stream.status.pending_until.replace(config.revision).is_none() {
             stream.status.add_pending(Revision::FIRST..=config.revision);
         }

@@ -171,11 +171,18 @@ impl ProxyReports {
             .iter()
             .map(|(key, reported)| ((key.spiffe_id.to_string(), key.node.clone()), reported))
             .collect();
+        let closed = |resource: &String| {
+            format!("routes of {resource} are closed, because only the built-in proxy enforces their settings")
+        };
         let observed = |state: ProxyState, reported: Option<&LastReport>| ObservedProxy {
+            problems: reported
+                .iter()
+                .flat_map(|reported| reported.problems.clone())
+                .chain(state.unenforced.iter().map(closed))
+                .collect(),
             state: Some(state),
             member: member.to_owned(),
             certificate_not_after: reported.map_or(0, |reported| reported.certificate_not_after),
-            problems: reported.map(|reported| reported.problems.clone()).unwrap_or_default(),
             disconnected_seconds: reported
                 .and_then(|reported| reported.disconnected)
                 .map_or(0, |disconnected| disconnected.elapsed().as_secs().max(1)),

@@ -389,6 +389,9 @@ pub struct ProxyState {
     /// changes concern the proxy.
     #[prost(int64, tag = "8")]
     pub pending_until: i64,
+    /// The first few resources that have routes which are closed only because this proxy cannot enforce one of their policies.
+    #[prost(string, repeated, tag = "9")]
+    pub unenforced: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevisionRange {

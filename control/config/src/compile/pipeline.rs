@@ -5,15 +5,15 @@
 //! 3. The caller orders the routes, and assigns them to virtual hosts.
 //! 4. [`Pipeline::encode`] closes what the proxy cannot enforce, applies rollouts, confines the routes, and calls the back end.
 
-use model::{Action, Backend, Hosts, HttpMatch, HttpRoute, Placement, Routes, TcpRoute};
+use model::{Action, Backend, Cause, Hosts, HttpMatch, HttpRoute, Placement, Routes, TcpRoute};
 use proto::envoy::config::route::v3::Route;
 
 use crate::{
     attach::{rollouts, route_settings},
     confine::Confinement,
     encode::routes::{self, RouteDefaults, WeightedClusters},
-    mesh::{Mesh, gateway_api::Resolver, virtual_services::BoundVirtualService},
-    proxy::Proxy,
+    mesh::{Mesh, Read, gateway_api::Resolver, record_read, virtual_services::BoundVirtualService},
+    proxy::{NodeType, Proxy},
     translate::istio,
 };
 
@@ -71,6 +71,13 @@ impl<'a> Pipeline<'a> {
         };
         let encode = |mut route: HttpRoute| {
             route.close_unsupported(self.proxy.client);
+            // A sidecar also gets the routes of hosts that its workload never calls.
+            if self.proxy.node_type == NodeType::Gateway
+                && route.closures().any(|closed| closed.cause == Cause::Unsupported)
+                && let Some(resource) = &route.source.resource
+            {
+                record_read(|| Read::Unenforced(resource.to_string()));
+            }
             if let Action::Forward(backends) = &mut route.action {
                 rollouts::apply(backends, self.mesh, &self.proxy.namespace);
             }
@@ -92,5 +99,27 @@ impl<'a> Pipeline<'a> {
 
     fn placement(self, gateway: &'a str, port: u16) -> Placement<'a> {
         Placement { gateway, port, namespace: &self.proxy.namespace, labels: &self.proxy.labels }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        Client, CompiledMesh, Proxy,
+        testing::{gateway, istio, mesh, trust_domain},
+    };
+
+    #[test]
+    fn a_gateway_names_the_routes_that_only_it_cannot_serve() {
+        let text = [
+            "{apiVersion: meshstore.io/v1, kind: RouteSettings, metadata: {name: a}, \
+              spec: {targetRefs: [{kind: VirtualService, name: a}], maxRequestBodyBytes: 1}}\n",
+            &istio("Gateway", "web", "servers: [{port: {number: 80, protocol: HTTP}, hosts: ['*']}]"),
+            &istio("VirtualService", "a", "hosts: [a.test], gateways: [web], http: [{directResponse: {status: 204}}]"),
+        ];
+        let compiled = CompiledMesh::new(mesh(&text.concat()), &trust_domain(), None);
+        let unenforced = |client| compiled.for_proxy(&Proxy { client, ..gateway() }, None).unenforced();
+        assert_eq!(unenforced(Client::BuiltIn), [""; 0]);
+        assert_eq!(unenforced(Client::Envoy), ["VirtualService default/a"]);
     }
 }

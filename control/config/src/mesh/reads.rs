@@ -82,6 +82,9 @@ pub(crate) enum Read {
     VirtualIp(String),
     /// The services that select workloads of a namespace by a label.
     Selector { namespace: String, label: String, value: String },
+    /// A resource with a route that is closed for the client. Like [`Self::Clusters`], it never changes. It is recorded as a read
+    /// so that it passes through all caches. It sorts last.
+    Unenforced(String),
 }
 
 thread_local! {
@@ -148,7 +151,7 @@ impl ReadSet {
         });
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Read> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Read> {
         self.0.reads.iter()
     }
 
