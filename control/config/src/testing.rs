@@ -21,6 +21,11 @@ pub fn trust_domain() -> TrustDomain {
     TrustDomain::parse("cluster.local").expect("valid")
 }
 
+/// The names of all annotations of ingress-nginx that the compiler knows, without their prefix.
+pub fn ingress_annotations() -> impl Iterator<Item = &'static str> {
+    crate::mesh::ingress::annotation_names()
+}
+
 /// The revision with this number.
 pub fn revision(value: i64) -> Revision {
     Revision::new(value).expect("positive")

@@ -68,7 +68,7 @@ fn needed_grants<'a>(stored: &'a StoredResource, translator: &Translator<'a>) ->
     });
     let ungranted = service.and_then(|service| permit(snapshot, id, &service).err()).map(|error| {
         let message = format!("on Kubernetes, requests will get status 503, because {}", error.message);
-        field_error(Code::IngressDiffers, id, &Annotations::field("auth-url"), &message, "add that ReferenceGrant")
+        field_error(Code::IngressDiffers, id, Annotations::field("auth-url"), &message, "add that ReferenceGrant")
     });
     translator
         .ingresses

@@ -21,6 +21,8 @@ use resources::{
 
 use super::{Snapshot, gateway_api::permit, ownership::host_key};
 
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use annotations::annotation_names;
 pub use annotations::is_setting;
 pub(crate) use annotations::{Annotations, AuthUrl, Finding};
 pub(crate) use backend::apply_backend_settings;

@@ -371,6 +371,12 @@ pub fn is_setting(key: &str) -> bool {
     ["ingress", "haproxy", "nginx", "konghq"].iter().any(|word| domain.contains(word))
 }
 
+/// The names of ingress-nginx's annotations, without their prefix.
+#[cfg(any(test, feature = "testing"))]
+pub(crate) fn annotation_names() -> impl Iterator<Item = &'static str> {
+    ANNOTATIONS.iter().flat_map(|(names, _)| names.split(' '))
+}
+
 /// Whether a setting has to close its routes if it is not honoured. `syntax` is `None` for an unknown name.
 fn may_guard(name: &str, syntax: Option<Syntax>) -> bool {
     !matches!(syntax, None | Some(Harmless)) && !GUARDS_NOTHING.iter().any(|names| has_word(names, name))
@@ -485,7 +491,7 @@ mod tests {
     fn every_annotation_has_a_snapshot_case() {
         let dir = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/snapshots/cases/ingress")).unwrap();
         let cases: String = dir.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
-        for name in ANNOTATIONS.iter().flat_map(|(names, _)| names.split(' ')) {
+        for name in annotation_names() {
             assert!(cases.contains(&format!("  {PREFIX}{name}: ")), "add {name} to a case");
         }
     }
