@@ -102,11 +102,17 @@ impl Host {
     }
 
     /// Whether a proxy of `namespace` must check the addresses of the host, because a tenant of another namespace has chosen them.
-    /// A sidecar needs no check to resolve the very name that its workload has called.
+    /// A sidecar needs no check to resolve the very name that its workload has called. It also follows a Service's
+    /// `EndpointSlice`s wherever kube-proxy would: those of `default/kubernetes` list nodes.
     pub(crate) fn has_address_limits(&self, namespace: &str, is_gateway: bool) -> bool {
         let has_endpoints = |entry: &ServiceEntry| !entry.endpoints.is_empty() || entry.workload_selector.is_some();
+        let selects_written = || {
+            let mut synced = self.workloads.iter().filter(|stored| stored.resource.is_from_kubernetes());
+            synced.any(|stored| stored.spec::<WorkloadEntry>().is_some_and(|entry| !entry.is_pod()))
+        };
         let entries = || self.declarations().filter_map(|host| host.stored.spec());
-        self.is_confined_in(namespace) && (is_gateway || self.external_name().is_some() || entries().any(has_endpoints))
+        self.is_confined_in(namespace)
+            && (is_gateway || self.external_name().is_some() || entries().any(has_endpoints) || selects_written())
     }
 
     /// Whether a `ServiceEntry` declares it.
