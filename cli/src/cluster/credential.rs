@@ -72,7 +72,7 @@ pub(crate) struct CreateArgs {
     /// Host names that an editor may route at shared gateways
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', requires = "namespaces")]
     hostnames: Vec<String>,
-    /// Hosts in private networks from which servers may fetch a JWKS for an editor
+    /// Hosts in private networks that an editor's JWKS, authorization and OIDC URLs may name
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', requires = "namespaces")]
     jwks_hosts: Vec<String>,
     /// New directory for admin.crt, admin.key and ca.crt [default: credentials-NAME]

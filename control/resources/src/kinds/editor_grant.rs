@@ -26,8 +26,8 @@ message! {
         /// `*.shop.example.com`. It may route them at the gateways of other namespaces, and get ACME certificates for
         /// them. Default: none.
         hostnames: Vec<String>,
-        /// The hosts in private networks from which the control plane may fetch a JWKS for the editor, such as `keycloak.corp`,
-        /// `*.idp.corp` or `10.8.0.2`. Default: it fetches only from public addresses.
+        /// The hosts in private networks that the editor's JWKS, authorization and OIDC URLs may name, such as `keycloak.corp`,
+        /// `*.idp.corp` or `10.8.0.2`. Default: those URLs reach only public addresses.
         jwks_hosts: Vec<String>,
     }
 }
