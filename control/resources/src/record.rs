@@ -144,6 +144,9 @@ pub struct Status {
     /// The revision that first created the resource, if a rollback has restored it. Of two resources that conflict, the older wins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created: Option<i64>,
+    /// An editor has written the content, and a rollback has restored it. The content keeps the authority of that editor.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub restored_from_editor: bool,
     /// See [`Record::added_hosts`].
     #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     pub added_hosts: std::collections::BTreeMap<String, String>,
@@ -232,9 +235,9 @@ impl Record {
         })
     }
 
-    /// Whether its last author is an editor.
-    fn is_by_editor(&self) -> bool {
-        self.status.author.as_ref().is_some_and(Author::is_editor)
+    /// Whether an editor has written its content.
+    pub fn is_by_editor(&self) -> bool {
+        self.status.restored_from_editor || self.status.author.as_ref().is_some_and(Author::is_editor)
     }
 
     /// The kind of author that manages it.

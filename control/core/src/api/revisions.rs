@@ -256,10 +256,10 @@ impl RollbackPlan {
             let message = format!("it was changed meanwhile, at revision {changed}");
             return self.errors.push(diagnostic(message, "review the rollback again"));
         }
-        let change = match then.map(|record| (record.content, record.version.created)) {
+        let change = match then.map(Change::restore) {
             None => Change::delete(key),
-            Some((Ok(resource), created)) => Change::restore(resource, created),
-            Some((Err(error), _)) => {
+            Some(Ok(change)) => change,
+            Some(Err(error)) => {
                 let message = format!("its earlier version cannot be read: {error}");
                 return self.errors.push(diagnostic(message, "roll back the other resources by kind or namespace"));
             }

@@ -21,6 +21,8 @@ pub struct Change {
     pub(super) lease: Option<LeaseId>,
     /// The revision that counts as the creation of a restored resource.
     pub(super) created: Option<Revision>,
+    /// Whether an editor has written the version that is restored.
+    pub(super) restored_from_editor: bool,
     /// Whether the resource to delete may already be deleted.
     pub(super) ignore_not_found: bool,
 }
@@ -34,9 +36,10 @@ impl Change {
         Self { put: Some(parsed), ..change }
     }
 
-    /// Puts an earlier version of a resource, with the age that it had.
-    pub(crate) fn restore(resource: Resource, created: Revision) -> Self {
-        Self { created: Some(created), ..Self::put(resource) }
+    /// Puts an earlier version of a resource, with the age and the authority that it had.
+    pub(crate) fn restore(record: Record) -> Result<Self, resources::UnreadableResource> {
+        let restored_from_editor = record.is_by_editor();
+        Ok(Self { created: Some(record.version.created), restored_from_editor, ..Self::put(record.content?) })
     }
 
     /// Marks the resource of a per-object commit as invalid, if there are `errors`. It may then be incomplete: all that a
@@ -56,6 +59,7 @@ impl Change {
             expected: None,
             lease: None,
             created: None,
+            restored_from_editor: false,
             ignore_not_found: false,
         }
     }

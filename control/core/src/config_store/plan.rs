@@ -9,7 +9,8 @@ use client::KeyValue;
 use config::{Dependents, Mesh, Snapshot, ValidationResult, resource_name, validate_affected};
 use proto::mesh::change::Action;
 use resources::{
-    CipherError, Diagnostic, Key, Kind, ParsedResource, Record, Resource, Status, StoredResource, Version, did_you_mean,
+    Author, CipherError, Diagnostic, Key, Kind, ParsedResource, Record, Resource, Status, StoredResource, Version,
+    did_you_mean,
 };
 use types::Revision;
 
@@ -86,7 +87,7 @@ impl Planner {
             let ValidationResult { errors, unresolved, warnings } = validate_affected(&parsed, base, [before, &after]);
             plan.result = Some(after);
             plan.errors = errors;
-            plan.warnings = warnings;
+            plan.warnings.extend(warnings);
             if require_references { &mut plan.errors } else { &mut plan.warnings }.extend(unresolved);
         }
         if !plan.errors.is_empty() {
@@ -158,8 +159,26 @@ impl Planner {
             let now = types::rfc3339(SystemTime::now());
             let added_hosts =
                 current.zip(change.resource()).map(|(record, next)| record.added_hosts(next, &now)).unwrap_or_default();
-            let status =
-                Status { author: Some(self.attribution.author.clone()), created, added_hosts, ..Status::default() };
+            let status = Status {
+                author: Some(self.attribution.author.clone()),
+                created,
+                restored_from_editor: change.restored_from_editor,
+                added_hosts,
+                ..Status::default()
+            };
+            if action == Action::Updated
+                && current.is_some_and(Record::is_by_editor)
+                && !self.is_by_editor(change)
+                && matches!(self.attribution.author, Author::Administrator(_))
+            {
+                let message =
+                    "an editor has written the last version, and all its settings now have your authority".to_owned();
+                plan.warnings.push(change.diagnostic(
+                    "",
+                    message,
+                    "review the whole resource, or let an editor make the change",
+                ));
+            }
             plan.writes.push(self.write(
                 change,
                 change.put.as_ref().map(|parsed| &parsed.resource),
@@ -169,6 +188,10 @@ impl Planner {
         }
         plan.actions.push((change.key.clone(), action, current.map(|record| record.version)));
         Ok(())
+    }
+
+    fn is_by_editor(&self, change: &Change) -> bool {
+        change.restored_from_editor || self.attribution.author.is_editor()
     }
 
     /// Stores why a resource is invalid, besides its last valid version. Without one, the invalid version is stored,
@@ -190,6 +213,7 @@ impl Planner {
             rejected: errors.iter().take(STATUS_ERRORS_MAX).map(text).collect(),
             never_valid: valid.is_none(),
             created: current.and_then(|record| record.status.created),
+            restored_from_editor: false,
             added_hosts: current.map(|record| record.status.added_hosts.clone()).unwrap_or_default(),
         };
         // A resource with an invalid name has no key.
@@ -240,7 +264,7 @@ impl Planner {
                     let created = current.as_ref().map_or(after.revision, |record| record.version.created);
                     let stored =
                         StoredResource::new(resource.clone(), change.created.unwrap_or(created), after.revision);
-                    after.replace(StoredResource { is_by_editor: self.attribution.author.is_editor(), ..stored });
+                    after.replace(StoredResource { is_by_editor: self.is_by_editor(change), ..stored });
                 }
                 None => after.delete(&change.key),
             }

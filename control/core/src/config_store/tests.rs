@@ -26,6 +26,10 @@ fn administrator() -> Author {
     Author::Administrator("spiffe://cluster.local/ns/meshstore-system/sa/admin".to_owned())
 }
 
+fn editor() -> Author {
+    Author::Administrator("spiffe://cluster.local/ns/meshstore-system/sa/editor-ed".to_owned())
+}
+
 /// It is valid if `status` is an HTTP status code.
 fn route(name: &str, status: u32) -> Resource {
     read(&istio("VirtualService", name, &format!("hosts: [{name}], http: [{{directResponse: {{status: {status}}}}}]")))
@@ -239,4 +243,17 @@ async fn a_commit_is_validated_again_if_its_predecessor_is_not_stored() {
     );
     assert_eq!(first.unwrap().revision, None);
     assert!(second.revision.is_none() && !second.errors.is_empty(), "{second:?}");
+}
+
+#[tokio::test]
+async fn a_restored_version_has_the_authority_of_its_editor() {
+    let (_, config_store) = start();
+    let first = route("a", 200);
+    put(&config_store, &first, editor(), Mode::ALL_OR_NOTHING).await;
+    let restore = Change::restore(stored(&config_store, &first).await).unwrap();
+    let adopted = put(&config_store, &route("a", 201), administrator(), Mode::ALL_OR_NOTHING).await;
+    assert!(adopted.warnings.iter().any(|warning| warning.message.contains("your authority")));
+    assert!(!stored(&config_store, &first).await.is_by_editor());
+    config_store.commit(vec![restore], administrator(), Mode::ALL_OR_NOTHING).await.unwrap();
+    assert!(stored(&config_store, &first).await.into_stored().unwrap().is_by_editor);
 }
