@@ -191,7 +191,8 @@ impl ConfigStore {
         for _ in 0..ATTEMPTS {
             let values = self.stored_values(planner).await?;
             let shared = planner.clone();
-            let plan = blocking(move || shared.plan(values, |current| shared.per_object(current))).await?;
+            let before = self.snapshot().unwrap_or_else(|| Snapshot::empty(Revision::FIRST));
+            let plan = blocking(move || shared.plan(values, |current| shared.per_object(current, &before))).await?;
             let batches = batches(&plan.writes, self.txn_ops_max.saturating_sub(fence.len().max(OPS_PER_ENTRY)));
             if let Some(revisions) =
                 store(&self.client, &batches, Guard::Fence(fence), &planner.attribution, &self.cipher).await?

@@ -86,8 +86,8 @@ pub(crate) use other_kinds::other_kind;
 pub(crate) use redaction::redact_document;
 pub use redaction::{jwks_name, redacted_url};
 pub use resource::{
-    CREATED_ANNOTATION, CREATED_BY, CipherError, Creation, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Metadata, Resource,
-    StoredResource, UID_ANNOTATION, UnreadableResource,
+    CREATED_ANNOTATION, CREATED_BY, CipherError, Claim, Claims, Creation, Id, KEY_PREFIX, KUBERNETES_CONTROLLER,
+    Metadata, Resource, StoredResource, UID_ANNOTATION, UnreadableResource,
 };
 
 /// Everything that the rest of the crate has to know about a kind. The struct of the kind's `spec` implements it.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use types::{LeaseId, Revision};
 
 use crate::kinds::{
-    Id, KEY_PREFIX, Kind, Resource, SECURITY, StoredResource, UnreadableResource, config_map, redact_document,
+    Claims, Id, KEY_PREFIX, Kind, Resource, SECURITY, StoredResource, UnreadableResource, config_map, redact_document,
 };
 
 /// The name of a stored resource. Unlike an [`Id`], it may name a kind that this release does not know.
@@ -147,9 +147,9 @@ pub struct Status {
     /// An editor has written the content, and a rollback has restored it. The content keeps the authority of that editor.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub restored_from_editor: bool,
-    /// See [`Record::added_hosts`].
-    #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
-    pub added_hosts: std::collections::BTreeMap<String, String>,
+    /// Since when its namespace has claimed those hosts that are not as old as the resource.
+    #[serde(skip_serializing_if = "Claims::is_empty")]
+    pub claims: Claims,
 }
 
 /// The metadata of a key in the store.
@@ -230,7 +230,7 @@ impl Record {
         Some(StoredResource {
             is_by_editor: self.is_by_editor(),
             is_by_workload: self.owner() == Owner::Registration,
-            added_hosts: self.status.added_hosts,
+            claims: self.status.claims,
             ..StoredResource::new(self.content.ok()?, self.version.created, self.version.modified)
         })
     }

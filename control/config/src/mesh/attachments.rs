@@ -111,7 +111,7 @@ fn parents(stored: &StoredResource) -> Vec<Id> {
     if let Some(spec) = stored.spec() {
         return claims().chain(super::ingress::parents(stored.id(), spec)).collect();
     }
-    if stored.id().kind == Kind::Gateway {
+    if matches!(stored.id().kind, Kind::Gateway | Kind::ServiceEntry) {
         return claims().collect();
     }
     let Some(service) = stored.spec::<VirtualService>() else { return gateway_api::parents(stored) };

@@ -1,11 +1,14 @@
 //! Which namespace owns a host name. A tenant may route a host only if its namespace owns the host, or if the owner shares it.
 //!
 //! - The oldest claim wins. A wildcard claims all names below it, so it owns the names that have no older claim.
+//! - A namespace keeps its claim for as long as any of its resources has the host.
 //! - `*` claims nothing.
 //! - Ownership never restricts an administrator.
 
+use std::time::SystemTime;
+
 use resources::{
-    Id, Kind, StoredResource, covers,
+    Claim, Claims, Id, Kind, Resource, StoredResource, covers,
     kinds::gateway::{Gateway, allowed_host},
 };
 
@@ -32,18 +35,43 @@ pub(super) fn oldest_claim<'a>(
     let mut oldest = None;
     for name in claiming_names(host) {
         for stored in snapshot.attached(&host_key(kind, &name)) {
-            // A timestamp has only whole seconds. Within one second, the order in the store decides.
-            let claim = (stored.claim(&name).0, stored.created);
-            if oldest.is_none_or(|(known, _)| claim < known) && competes(stored) {
-                oldest = Some((claim, stored));
-            }
-            // The resources are ordered by their age, and no claim is older than its resource.
-            if oldest.is_some_and(|((time, _), _)| time < stored.creation()) {
-                break;
+            let age = (stored.claim(&name), stored.creation(), stored.created);
+            if oldest.as_ref().is_none_or(|(known, _)| age < *known) && competes(stored) {
+                oldest = Some((age, stored));
             }
         }
     }
     oldest.map(|(_, stored)| stored)
+}
+
+impl Snapshot {
+    /// The claims of `next`, a version of a resource that is written at the time `now`, and that has no claims yet.
+    /// `earlier` is the version that it replaces, if that was valid.
+    pub fn claims_of(&self, next: &StoredResource, earlier: Option<(&Resource, &Claims)>, now: SystemTime) -> Claims {
+        let earlier = earlier.filter(|(resource, _)| resource.has_proxies_of(&next.resource));
+        let kept = earlier.map(|(resource, _)| resource.claimed_hosts()).unwrap_or_default();
+        let is_synced = next.resource.is_from_kubernetes();
+        let update = (next.created != next.modified && (is_synced || next.is_by_editor))
+            .then(|| Claim { time: is_synced.then(|| types::rfc3339(now)), revision: next.modified.get() });
+        let claim = |host: &str| {
+            if kept.contains(host) {
+                return earlier?.1.get(host).cloned();
+            }
+            let own = update.clone().unwrap_or_else(|| next.claim(host));
+            let inherited = claiming_names(host).filter_map(|name| self.claim_of_namespace(&next.resource, &name));
+            Some(inherited.fold(own, Ord::min)).filter(|claim| *claim != next.claim(host))
+        };
+        next.resource.claimed_hosts().into_iter().filter_map(|host| claim(&host).map(|claim| (host, claim))).collect()
+    }
+
+    /// The claim to a name that the namespace of `resource` already has at the same proxies.
+    fn claim_of_namespace(&self, resource: &Resource, name: &str) -> Option<Claim> {
+        let all = self.attached_index(&host_key(resource.id.kind, name));
+        let found = all
+            .values()
+            .find(|one| one.id().namespace == resource.id.namespace && one.resource.has_proxies_of(resource));
+        found.map(|stored| stored.claim(name))
+    }
 }
 
 /// The one of Istio's Gateways that owns a host at some proxy.

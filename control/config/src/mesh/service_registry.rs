@@ -122,8 +122,8 @@ impl Host {
 
     /// Orders the declarations of a name. A Service or an import comes first, and then the oldest claim.
     fn precedence(&self) -> impl Ord {
-        let (time, name, namespace) = self.stored.claim(&self.name);
-        (self.is_entry(), time, self.stored.created, name, namespace)
+        let (time, name, namespace) = self.stored.age();
+        (self.is_entry(), self.stored.claim(&self.name), time, self.stored.created, name, namespace)
     }
 
     pub(crate) fn namespace(&self) -> &str {

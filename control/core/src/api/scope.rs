@@ -141,10 +141,14 @@ fn refusals(before: &Mesh, namespaces: &[String], changes: &[Change]) -> Vec<Dia
     for change in changes {
         match (change.resource(), change.id()) {
             (Some(resource), _) => {
-                let created = after.get(&resource.id).map_or(revision, |stored| stored.created);
+                let earlier = before.snapshot.get(&resource.id);
+                let created = earlier.map_or(revision, |stored| stored.created);
+                let next =
+                    StoredResource { is_by_editor: true, ..StoredResource::new(resource.clone(), created, revision) };
+                let earlier = earlier.map(|stored| (&stored.resource, &stored.claims));
                 after.replace(StoredResource {
-                    is_by_editor: true,
-                    ..StoredResource::new(resource.clone(), created, revision)
+                    claims: before.snapshot.claims_of(&next, earlier, std::time::SystemTime::now()),
+                    ..next
                 });
             }
             (None, Some(id)) => after.remove(&id),

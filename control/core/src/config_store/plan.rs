@@ -74,7 +74,7 @@ impl Planner {
         for (change, current) in self.changes.iter().zip(current) {
             let planned = match (&change.put, current) {
                 (None, None) if !change.ignore_not_found => Err(not_found(change, &before.snapshot).into()),
-                _ => self.add(change, current.as_ref(), &mut plan),
+                _ => self.add(change, current.as_ref(), &before.snapshot, &mut plan),
             };
             plan.errors.extend(planned.err().map(|diagnostic| *diagnostic));
         }
@@ -97,8 +97,8 @@ impl Planner {
         plan
     }
 
-    /// Each change by itself, in their order.
-    pub(super) fn per_object(&self, current: &[Option<Record>]) -> Plan {
+    /// Each change by itself, in their order. `before` may lag behind the store.
+    pub(super) fn per_object(&self, current: &[Option<Record>], before: &Snapshot) -> Plan {
         let mut plan = Plan::default();
         for (change, current) in self.changes.iter().zip(current) {
             let [mut errors, warnings] = change.put.as_ref().map(ParsedResource::validate).unwrap_or_default();
@@ -110,7 +110,7 @@ impl Planner {
                 Some(parsed) if !errors.is_empty() => {
                     self.mark_invalid(change, &parsed.resource, current.as_ref(), &errors, &mut plan)
                 }
-                _ => self.add(change, current.as_ref(), &mut plan),
+                _ => self.add(change, current.as_ref(), before, &mut plan),
             };
             let is_written = plan.writes.last().is_some_and(|write| write.key == change.key);
             if is_written && current.as_ref().is_some_and(|record| record.owner() != self.attribution.author.owner()) {
@@ -143,7 +143,13 @@ impl Planner {
         }
     }
 
-    fn add(&self, change: &Change, current: Option<&Record>, plan: &mut Plan) -> Result<(), Box<Diagnostic>> {
+    fn add(
+        &self,
+        change: &Change,
+        current: Option<&Record>,
+        before: &Snapshot,
+        plan: &mut Plan,
+    ) -> Result<(), Box<Diagnostic>> {
         let action = match (&change.put, current) {
             (None, None) => return Ok(()),
             (_, Some(current)) if change.is_stored(current, &self.attribution.author) => Action::Unchanged,
@@ -156,14 +162,14 @@ impl Planner {
                 .diagnostic(change.put.as_ref())
                 .map_or(Ok(()), |diagnostic| Err(Box::new(diagnostic)))?;
             let created = change.created.map(Revision::get).or_else(|| current?.status.created);
-            let now = types::rfc3339(SystemTime::now());
-            let added_hosts =
-                current.zip(change.resource()).map(|(record, next)| record.added_hosts(next, &now)).unwrap_or_default();
+            let with_hosts = change.resource().filter(|resource| !resource.claimed_hosts().is_empty());
+            let claims =
+                with_hosts.map(|resource| self.stored(change, resource, current, before).claims).unwrap_or_default();
             let status = Status {
                 author: Some(self.attribution.author.clone()),
                 created,
                 restored_from_editor: change.restored_from_editor,
-                added_hosts,
+                claims,
                 ..Status::default()
             };
             if action == Action::Updated
@@ -214,7 +220,7 @@ impl Planner {
             never_valid: valid.is_none(),
             created: current.and_then(|record| record.status.created),
             restored_from_editor: false,
-            added_hosts: current.map(|record| record.status.added_hosts.clone()).unwrap_or_default(),
+            claims: current.map(|record| record.status.claims.clone()).unwrap_or_default(),
         };
         // A resource with an invalid name has no key.
         let has_key =
@@ -254,18 +260,31 @@ impl Planner {
         Ok(write)
     }
 
+    /// The resource of a change, as the next snapshot will have it.
+    fn stored(
+        &self,
+        change: &Change,
+        resource: &Resource,
+        current: Option<&Record>,
+        before: &Snapshot,
+    ) -> StoredResource {
+        let modified = current.map_or(before.revision, |record| record.version.modified.max(before.revision)).next();
+        let created = change.created.or(current.map(|record| record.version.created)).unwrap_or(modified);
+        let next = StoredResource {
+            is_by_editor: self.is_by_editor(change),
+            ..StoredResource::new(resource.clone(), created, modified)
+        };
+        let earlier = current.and_then(|record| Some((record.content.as_ref().ok()?, &record.status.claims)));
+        StoredResource { claims: before.claims_of(&next, earlier, SystemTime::now()), ..next }
+    }
+
     /// The configuration after the changes.
     fn result(&self, before: &Snapshot, current: &[Option<Record>]) -> Snapshot {
         let mut after = before.clone();
         after.revision = before.revision.next();
         for (change, current) in self.changes.iter().zip(current) {
             match &change.put {
-                Some(ParsedResource { resource, .. }) => {
-                    let created = current.as_ref().map_or(after.revision, |record| record.version.created);
-                    let stored =
-                        StoredResource::new(resource.clone(), change.created.unwrap_or(created), after.revision);
-                    after.replace(StoredResource { is_by_editor: self.is_by_editor(change), ..stored });
-                }
+                Some(parsed) => after.replace(self.stored(change, &parsed.resource, current.as_ref(), before)),
                 None => after.delete(&change.key),
             }
         }

@@ -257,3 +257,24 @@ async fn a_restored_version_has_the_authority_of_its_editor() {
     config_store.commit(vec![restore], administrator(), Mode::ALL_OR_NOTHING).await.unwrap();
     assert!(stored(&config_store, &first).await.into_stored().unwrap().is_by_editor);
 }
+
+#[tokio::test]
+async fn a_claim_to_a_host_is_as_old_as_its_first_use_in_the_namespace() {
+    let synced = [(resources::UID_ANNOTATION, "u"), (resources::CREATED_ANNOTATION, "2020")];
+    for (author, annotations) in [(editor(), &[][..]), (controller(), &synced)] {
+        let (_, config_store) = start();
+        let write = async |namespace: &str, name: &str, hosts: &str| {
+            let mut resource = read(&istio("ServiceEntry", name, &format!("hosts: [{hosts}]"))).remove(0).resource;
+            namespace.clone_into(&mut resource.id.namespace);
+            resource.annotations.extend(annotations.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())));
+            let revision = put(&config_store, &resource, author.clone(), Mode::PER_OBJECT).await.revision;
+            config_store.compiled_at(revision).await.expect("compiled");
+            stored(&config_store, &resource).await.into_stored().unwrap().claim("bank.test")
+        };
+        write("evil", "oldest", "evil.test").await;
+        let first = write("bank", "first", "bank.test").await;
+        assert!(write("evil", "oldest", "evil.test, bank.test").await > first);
+        assert_eq!(write("bank", "renamed", "bank.test").await, first);
+        assert_eq!(write("bank", "renamed", "bank.test, other.test").await, first);
+    }
+}

@@ -346,8 +346,8 @@ pub struct StoredResource {
     pub is_by_editor: bool,
     /// Whether the registration of a workload has written this version.
     pub is_by_workload: bool,
-    /// The hosts that updates have added, each with the time in RFC 3339.
-    pub added_hosts: BTreeMap<String, String>,
+    /// Read them by [`Self::claim`].
+    pub claims: Claims,
 }
 
 impl StoredResource {
@@ -360,7 +360,7 @@ impl StoredResource {
             domain: ClusterDomain::default(),
             is_by_editor: false,
             is_by_workload: false,
-            added_hosts: BTreeMap::new(),
+            claims: Claims::new(),
         }
     }
 
@@ -400,6 +400,19 @@ pub enum Creation<'a> {
     /// Kubernetes' `creationTimestamp`. The order in which objects are synced means nothing.
     Timestamp(&'a str),
 }
+
+/// When a host was claimed. An older claim is less.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+pub struct Claim {
+    /// RFC 3339. Only the resources of Kubernetes have a time, as in [`Creation`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<String>,
+    /// The revision of the store. It also orders the claims of one second.
+    pub revision: i64,
+}
+
+/// The claims of a resource that are older or newer than the resource, by host.
+pub type Claims = BTreeMap<String, Claim>;
 
 /// Why a value cannot be encrypted or decrypted. The text never contains the value.
 #[derive(Clone, Debug, thiserror::Error)]
