@@ -12,6 +12,7 @@
 //! namespace's host must be absent, because even a closed route would take the owner's requests.
 
 mod destinations;
+pub(crate) mod identity;
 pub(crate) mod quota;
 mod violations;
 

@@ -20,6 +20,7 @@ use resources::{
 
 use super::{CompiledMesh, Dependencies, selection::HostSelection};
 use crate::{
+    confine::identity::{directs_identity, misuse_of_identity},
     encode::{
         clusters,
         endpoints::{self, ClusterTarget, remote::imports, versions::RolloutVersion},
@@ -29,7 +30,9 @@ use crate::{
         Changes, Host, Mesh, OrderedMap, Read, ReadSet, TenantAddresses,
         destination_rules::{Caller, MergedRules},
         ingress::apply_backend_settings,
-        named_instances, recording,
+        named_instances,
+        namespace_trust::is_confined_in,
+        recording,
         rollouts::state_of_host,
     },
     proxy::Proxy,
@@ -148,6 +151,9 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option
     if needs_own_pools || relevant.has_address_limits || !caller.client.has(Feature::Instances) && has_instances() {
         relevant.client = caller.client;
     }
+    if tls_sources(host, &rules).any(directs_identity) {
+        relevant.namespace.clone_from(&caller.namespace);
+    }
     // A Gateway may present a certificate of its own to a backend with TLS.
     let has_policy = || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);
     if let Some(gateway) = caller.labels.get(GATEWAY_LABEL).filter(|_| has_policy()) {
@@ -258,6 +264,11 @@ impl ClusterView {
     }
 }
 
+/// The resources that may have TLS settings for a host.
+fn tls_sources<'a>(host: &'a Host, rules: &'a [Arc<StoredResource>]) -> impl Iterator<Item = &'a StoredResource> {
+    rules.iter().chain([&host.stored]).map(Arc::as_ref)
+}
+
 fn compile_host(
     host: &Host,
     rules: [Vec<Arc<StoredResource>>; 3],
@@ -294,6 +305,9 @@ fn compile(
     let merged = MergedRules(destination_rules);
     let rollout = state_of_host(snapshot, host);
     let tenant_addresses = caller.has_address_limits.then(|| TenantAddresses::new(&inputs.mesh, host));
+    let is_refused = tls_sources(host, destination_rules).any(|stored| {
+        is_confined_in(snapshot, stored, &caller.namespace) && misuse_of_identity(snapshot, stored).is_some()
+    });
     let mut parts = vec![(None, None)];
     parts.extend(merged.subsets().into_iter().map(|subset| (Some(subset), None)));
     parts.extend(rollout.iter().flat_map(RolloutVersion::both).map(|version| (None, Some(version))));
@@ -302,6 +316,7 @@ fn compile(
     for port in &host.ports {
         for (subset, version) in parts.iter().copied() {
             let mut policy = merged.policy(host, port, subset);
+            policy.is_refused = is_refused;
             let port = &mut port.clone();
             apply_backend_settings(snapshot, caller, host, port, &mut policy);
             let destination = ClusterTarget {

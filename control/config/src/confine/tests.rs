@@ -3,8 +3,8 @@
 use resources::{Id, Kind, UID_ANNOTATION};
 
 use crate::{
-    Mesh,
-    testing::{mesh, warnings, with},
+    CompiledMesh, Mesh, Proxy, ResourceType,
+    testing::{mesh, sidecar, trust_domain, warnings, with},
 };
 
 /// A resource that a user of the untrusted namespace `shop` has written.
@@ -84,5 +84,32 @@ fn the_newest_routes_lose_their_share_and_no_protection_is_dropped_beside_a_serv
         now = Mesh::new(with(&now.snapshot, &change), Some(&now));
         assert_eq!(verdicts(&now), expected);
         assert_eq!(verdicts(&Mesh::new(now.snapshot.clone(), None)), expected);
+    }
+}
+
+#[test]
+fn only_its_own_proxies_let_a_tenant_direct_their_identity() {
+    let before = mesh(&of_tenant("Service", "web", "ports: [{port: 80}]"));
+    let accepts = |namespace| format!("subjectAltNames: ['spiffe://cluster.local/ns/{namespace}/sa/web']");
+    let rule = |tls: &str| of_tenant("DestinationRule", "a", &format!("host: web, trafficPolicy: {{tls: {{{tls}}}}}"));
+    let entry = "hosts: [a.test], ports: [{number: 80, name: http, protocol: HTTP}], resolution: STATIC, endpoints: [{address: 1.1.1.1}]";
+    let web = "web.shop.svc.cluster.local";
+    for (text, host, is_refused) in [
+        (rule(&format!("mode: ISTIO_MUTUAL, {}", accepts("shop"))), web, false),
+        (rule(&format!("mode: ISTIO_MUTUAL, {}", accepts("bank"))), web, true),
+        (rule("mode: MUTUAL, clientCertificate: /a, privateKey: /b"), web, true),
+        (of_tenant("ServiceEntry", "a", &format!("{entry}, {}", accepts("bank"))), "a.test", true),
+    ] {
+        assert_eq!(
+            warnings(&before, &text).iter().any(|one| one.message.contains("get no endpoints")),
+            is_refused,
+            "{text}"
+        );
+        let compiled = CompiledMesh::new(with(&before, &text), &trust_domain(), None);
+        let has_endpoints = |namespace: &str| {
+            let config = compiled.for_proxy(&Proxy { namespace: namespace.to_owned(), ..sidecar("a") }, None);
+            config.resources(ResourceType::Endpoints).get(&format!("outbound|80||{host}")).is_some()
+        };
+        assert_eq!(["shop", "other"].map(has_endpoints), [true, !is_refused], "{text}");
     }
 }

@@ -13,7 +13,7 @@ use resources::{
     visible,
 };
 
-use super::{Call, Confinement, quota};
+use super::{Call, Confinement, identity::misuse_of_identity, quota};
 use crate::{
     attach::route_settings,
     mesh::{
@@ -35,7 +35,11 @@ const OTHER_NAMESPACE: &str = "";
 /// What a tenant's resource may not do: its excess of the quota, the hosts of other namespaces, and the forbidden destinations.
 pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
     let mesh = translator.mesh;
-    let mut found = if is_by_tenant(&mesh.snapshot, stored) { foreign_hosts(translator, stored) } else { Vec::new() };
+    let mut found = Vec::new();
+    if is_by_tenant(&mesh.snapshot, stored) {
+        found.extend(foreign_hosts(translator, stored));
+        found.extend(misuse_of_identity(&mesh.snapshot, stored).filter(|_| configures_other_callers(mesh, stored)));
+    }
     if !quota::has_routes(stored) || !has_tenant_settings(&mesh.snapshot, stored) {
         return found;
     }
@@ -67,6 +71,25 @@ pub(crate) fn closures<'a>(translator: &Translator<'a>, stored: &'a StoredResour
         found.extend(faults.map(|closed| closed.reason.clone()));
     }
     distinct(found)
+}
+
+/// Whether the proxies of other namespaces get a `ServiceEntry` or a `DestinationRule`.
+fn configures_other_callers(mesh: &Mesh, stored: &StoredResource) -> bool {
+    let own = stored.id().namespace.as_str();
+    let is_exported = |export_to: &Vec<String>| {
+        let of_mesh_config = mesh.snapshot.export_to_of_mesh_config(stored, export_to);
+        let export_to = of_mesh_config.as_ref().unwrap_or(export_to);
+        export_to.is_empty() || export_to.iter().any(|to| ![".", "~", own].contains(&to.as_str()))
+    };
+    match &stored.resource.spec {
+        Spec::ServiceEntry(entry) => is_exported(&entry.export_to),
+        Spec::DestinationRule(rule) => {
+            let hosts = mesh.registry.named(&stored.fqdn(&rule.host));
+            let has_own_host = rule.host.starts_with('*') || hosts.iter().any(|host| host.namespace() == own);
+            has_own_host && rule.selector().is_none() && is_exported(&rule.export_to)
+        }
+        _ => false,
+    }
 }
 
 fn distinct(mut reasons: Vec<Reason>) -> Vec<Reason> {

@@ -87,6 +87,8 @@ fn check_requests(proxy: &mut SharedProxy, witnesses: &mut Witnesses) -> TestCas
 fn check_addresses(proxy: &SharedProxy, entry: Entry, witnesses: &mut Witnesses) -> TestCaseResult {
     let all = proxy.config.resources(ResourceType::Cluster).iter();
     for resource in all.filter(|one| one.name.starts_with("outbound|") && !one.name.ends_with(OF_BANK)) {
+        let accepts_bank = String::from_utf8_lossy(&resource.body.value).contains("/ns/bank/sa/vault");
+        prop_assert!(!accepts_bank, "an endpoint of {} could relay mutual TLS to the vault", resource.name);
         let cluster = ClusterConfig::compile(unpack(&resource.body)?)?;
         let endpoints = match &cluster.discovery {
             // A sidecar follows the EndpointSlices of a Service, as kube-proxy does without the mesh.

@@ -346,11 +346,16 @@ impl DestinationRule {
         all.flatten().flat_map(|balancer| &balancer.locality_lb_setting)
     }
 
-    /// The TLS settings that name a secret, at all levels.
-    pub fn credentials(&self) -> impl Iterator<Item = &ClientTlsSettings> {
+    /// The TLS settings at all levels.
+    pub fn tls_settings(&self) -> impl Iterator<Item = &ClientTlsSettings> {
         let of_ports = self.policies().flat_map(|policy| &policy.port_level_settings).map(|port| &port.tls);
         let all = self.policies().map(|policy| &policy.tls).chain(of_ports);
-        all.filter_map(Option::as_deref).filter(|tls| !tls.credential_name.is_empty())
+        all.filter_map(Option::as_deref)
+    }
+
+    /// The TLS settings that name a secret, at all levels.
+    pub fn credentials(&self) -> impl Iterator<Item = &ClientTlsSettings> {
+        self.tls_settings().filter(|tls| !tls.credential_name.is_empty())
     }
 
     /// The secrets whose certificates callers present.
