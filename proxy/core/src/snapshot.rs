@@ -3,6 +3,7 @@
 //! - A snapshot is immutable. A request uses one snapshot from start to end.
 //! - Make before break: a new route table waits for the endpoints of the clusters that it references, and the old table stays active
 //!   meanwhile, with its clusters even if they were removed. So does a listener for its route tables and secrets.
+//! - A tenant chooses how slow its DNS names are. So all such clusters share one short deadline, which further changes do not extend.
 //! - As xDS demands, the control plane sends clusters before the routes that reference them, and removes them after these. So a
 //!   cluster that has not arrived does not exist, and its requests get 503.
 //! - That order holds only once a new stream has responded for all types. Until then, tables wait for all of their
@@ -44,6 +45,9 @@ pub(crate) use self::{
     virtual_hosts::WILDCARD,
 };
 
+/// How long the routes of all namespaces wait for the first lookup of tenants' names.
+const TENANT_LOOKUP_TIME: Duration = Duration::from_secs(2);
+
 /// What connections and requests use.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot {
@@ -67,7 +71,7 @@ impl Snapshot {
     }
 }
 
-/// Accepted resources of one type by name, and when each was accepted.
+/// Accepted resources of one type by name, and until when each may be warming.
 type Accepted<T> = BTreeMap<Arc<str>, (Arc<T>, Instant)>;
 
 /// Why a resource, or a part of it, is rejected.
@@ -96,7 +100,9 @@ pub(crate) struct SnapshotBuilder {
     pub(crate) hosts: SubscribedHosts,
     /// The type URLs for which a new stream has yet to respond, or has announced a response.
     pub(crate) awaited_types: HashSet<&'static str>,
-    /// Since when the listeners and the route tables have waited for each other.
+    /// The deadline of the tenants' clusters that wait for DNS.
+    tenant_deadline: Option<Instant>,
+    /// Until when the listeners and the route tables may wait for each other.
     joint_update: Option<Instant>,
     /// The last snapshot and its listeners.
     current: Arc<Snapshot>,
@@ -127,6 +133,7 @@ impl SnapshotBuilder {
             secrets: HashMap::new(),
             hosts: SubscribedHosts::default(),
             awaited_types: HashSet::new(),
+            tenant_deadline: None,
             joint_update: None,
             current: Arc::default(),
             current_listeners: BTreeMap::new(),
@@ -151,7 +158,12 @@ impl SnapshotBuilder {
     fn accept_cluster(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), ResourceError> {
         let config = ClusterConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
-        self.clusters.insert(config.name.clone(), (Arc::new(config), now));
+        let deadline = if config.address_limits.is_some() {
+            *self.tenant_deadline.get_or_insert(now + self.warming.min(TENANT_LOOKUP_TIME))
+        } else {
+            now + self.warming
+        };
+        self.clusters.insert(config.name.clone(), (Arc::new(config), deadline));
         Ok(())
     }
 
@@ -170,7 +182,7 @@ impl SnapshotBuilder {
     fn accept_listener(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), ResourceError> {
         let config = ListenerConfig::compile(unpack(any)?)?;
         same_name(name, &config.name)?;
-        self.listeners.insert(config.name.clone(), (Arc::new(config), now));
+        self.listeners.insert(config.name.clone(), (Arc::new(config), now + self.warming));
         Ok(())
     }
 
@@ -189,7 +201,7 @@ impl SnapshotBuilder {
         if let Some(host) = host_of_table(name) {
             self.hosts.add(host);
         }
-        self.routes.insert(table.name.clone(), (Arc::new(table), now));
+        self.routes.insert(table.name.clone(), (Arc::new(table), now + self.warming));
         if rejected.is_empty() { Ok(()) } else { Err(ResourceError::Partial(rejected)) }
     }
 
@@ -235,8 +247,7 @@ impl SnapshotBuilder {
     pub(crate) fn build(&mut self, now: Instant) -> BuiltSnapshot {
         self.assemble_tables(now);
         let mut rebuild_at: Option<Instant> = None;
-        let mut may_wait = |since: Instant| {
-            let deadline = since + self.warming;
+        let mut may_wait = |deadline: Instant| {
             if deadline > now {
                 rebuild_at = Some(rebuild_at.map_or(deadline, |other| other.min(deadline)));
             }
@@ -256,6 +267,7 @@ impl SnapshotBuilder {
             dns_clusters: &self.dns_clusters,
         };
         let mut clusters = build_clusters(&sources, &self.clusters, &self.current, &mut may_wait);
+        self.tenant_deadline.take_if(|deadline| *deadline <= now || clusters.len() == self.clusters.len());
         let is_resuming = !self.awaited_types.is_empty();
         let is_awaited = |name: &Arc<str>| {
             let exists = clusters.contains_key(name) || self.current.clusters.contains_key(name);
@@ -279,11 +291,11 @@ impl SnapshotBuilder {
         let mut listeners: BTreeMap<_, _> =
             choose(&self.listeners, complete, |name| self.current_listeners.get(name), &mut may_wait);
         let mut retired_tables = self.current.retired_tables.clone().filter(|retired| now < retired.until);
-        if let Some(since) = self.joint_update {
+        if let Some(deadline) = self.joint_update {
             let is_ready = !is_resuming
                 && are_all_accepted(&self.routes, &routes)
                 && are_all_accepted(&self.listeners, &listeners);
-            if !is_ready && may_wait(since) {
+            if !is_ready && may_wait(deadline) {
                 (routes, listeners) = (self.current.routes.clone(), self.current_listeners.clone());
             } else {
                 let replaced =
@@ -387,11 +399,11 @@ fn build_clusters(
     may_wait: &mut impl FnMut(Instant) -> bool,
 ) -> foldhash::HashMap<Arc<str>, Arc<Cluster>> {
     let mut clusters = foldhash::HashMap::default();
-    for (name, (config, since)) in accepted {
+    for (name, (config, deadline)) in accepted {
         let old = current.clusters.get(name);
         let cluster = match (sources.cluster(config, old), old) {
             (Some(cluster), _) => Some(cluster),
-            (None, old) if may_wait(*since) => old.cloned(),
+            (None, old) if may_wait(*deadline) => old.cloned(),
             (None, old) => Some(sources.builder.cluster(config, &Arc::default(), old)),
         };
         if let Some(cluster) = cluster {
@@ -408,8 +420,8 @@ fn choose<'a, T: 'a, Chosen: FromIterator<(Arc<str>, Arc<T>)>>(
     current: impl Fn(&str) -> Option<&'a Arc<T>>,
     may_wait: &mut impl FnMut(Instant) -> bool,
 ) -> Chosen {
-    let chosen = accepted.iter().filter_map(|(name, (resource, since))| {
-        let chosen = if is_ready(resource) || !may_wait(*since) { resource } else { current(name)? };
+    let chosen = accepted.iter().filter_map(|(name, (resource, deadline))| {
+        let chosen = if is_ready(resource) || !may_wait(*deadline) { resource } else { current(name)? };
         Some((name.clone(), chosen.clone()))
     });
     chosen.collect()

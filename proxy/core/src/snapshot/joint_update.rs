@@ -52,7 +52,7 @@ impl SnapshotBuilder {
     pub(crate) fn begin_listeners(&mut self, precedes_virtual_hosts: bool, now: Instant) {
         self.awaited_types.extend(precedes_virtual_hosts.then_some(VIRTUAL_HOSTS));
         if self.awaited_types.contains(VIRTUAL_HOSTS) {
-            self.joint_update.get_or_insert(now);
+            self.joint_update.get_or_insert(now + self.warming);
         }
     }
 }

@@ -81,7 +81,7 @@ impl SnapshotBuilder {
             let errors = match table {
                 Ok(mut table) => {
                     let errors = mem::take(&mut table.rejected);
-                    self.routes.insert(table.name.clone(), (Arc::new(table), now));
+                    self.routes.insert(table.name.clone(), (Arc::new(table), now + self.warming));
                     errors
                 }
                 Err(error) => vec![error],

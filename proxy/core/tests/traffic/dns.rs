@@ -328,6 +328,30 @@ async fn routes_wait_for_an_unresolved_name_only_until_the_warming_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_cannot_delay_routes_by_one_unresolved_name_after_another() {
+    let fixture = DnsFixture::strict(addresses(&[ONE])).await;
+    let state = &fixture.mesh.state;
+    fixture.name_server.set_entry("silent.example.com", ZoneEntry::NoResponse);
+    state.put("two", &cluster("two"));
+    state.put("two", &assignment("two", &[fixture.two.address]));
+    let tenant = async {
+        for name in (0..u16::MAX).map(|number| format!("silent-{number}")) {
+            let mut silent = dns_cluster(&name, DiscoveryType::StrictDns, "silent.example.com", 80);
+            let typed = &mut silent.metadata.get_or_insert_default().typed_filter_metadata;
+            typed.insert(xds::ClusterConfig::ADDRESS_LIMITS.to_owned(), any(&proto::route::AddressLimits::default()));
+            state.put(&name, &silent);
+            state.put("routes", &table("routes", vec![on_prefix("/silent", forward(&name)), route_to("two")]));
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::select! {
+        () = tenant => panic!("the routes have never applied"),
+        () = fixture.responses_come_from(&["two"]) => {}
+    }
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lookups_stop_when_their_cluster_is_removed() {
     let fixture = DnsFixture::strict(addresses(&[ONE])).await;
     fixture.name_server.set_addresses(NAME, &[TWO]);
