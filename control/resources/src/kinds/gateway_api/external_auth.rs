@@ -88,6 +88,15 @@ impl ExternalAuth {
                 check.header_name(field, &header.replace('*', " "));
             }
         }
+        if matches!(self.protocol, AuthProtocol::Http) && allowed_response_headers.is_empty() {
+            let message =
+                "without this list, the gateway cannot keep a client from forging the headers that the service sets";
+            check.warn(
+                format_args!("{field}.http.allowedResponseHeaders"),
+                message,
+                "list each header that the application trusts",
+            );
+        }
         if !(path.is_empty() || path.starts_with('/') && path.parse::<http::uri::PathAndQuery>().is_ok()) {
             check.error(format_args!("{field}.http.path"), "this is not a path that begins with a slash", "");
         }
