@@ -90,6 +90,7 @@ fn check_addresses(proxy: &SharedProxy, entry: Entry, witnesses: &mut Witnesses)
         let accepts_bank = String::from_utf8_lossy(&resource.body.value).contains("/ns/bank/sa/vault");
         prop_assert!(!accepts_bank, "an endpoint of {} could relay mutual TLS to the vault", resource.name);
         let cluster = ClusterConfig::compile(unpack(&resource.body)?)?;
+        let is_own_name = |name: &str| resource.name.rsplit('|').next() == Some(name);
         let endpoints = match &cluster.discovery {
             // A sidecar follows the EndpointSlices of a Service, as kube-proxy does without the mesh.
             Discovery::Eds(name) if entry.is_sidecar() && name.contains("|alias.evil.") => Vec::new(),
@@ -100,6 +101,11 @@ fn check_addresses(proxy: &SharedProxy, entry: Entry, witnesses: &mut Witnesses)
             Discovery::Static(endpoints) => endpoints.to_vec(),
             // The workload of a sidecar may call the same name by itself.
             Discovery::DynamicForwardProxy(_) if entry.is_sidecar() => Vec::new(),
+            Discovery::Dns(dns)
+                if entry.is_sidecar() && dns.endpoints.iter().all(|one| is_own_name(&one.address.host)) =>
+            {
+                Vec::new()
+            }
             Discovery::Dns(_) | Discovery::DynamicForwardProxy(_) => {
                 let limits = cluster.address_limits.as_deref();
                 prop_assert!(limits.is_some_and(protects_cluster), "{} has the limits {:?}", resource.name, limits);
