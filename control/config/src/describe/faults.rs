@@ -10,7 +10,7 @@ use types::Revision;
 use super::MeshDescription;
 use crate::{
     CompiledMesh, Conditions,
-    confine::quota::has_routes,
+    confine::{identity::directs_identity, quota::has_routes},
     mesh::{StaleResults, recording},
 };
 
@@ -58,7 +58,8 @@ impl FaultCache {
         let conditions = Conditions::new(compiled);
         for stored in compiled.snapshot.iter() {
             let id = stored.id();
-            if (has_routes(stored) || PROTECTIONS.contains(&id.kind)) && !self.checked.contains_key(id) {
+            let may_have_fault = has_routes(stored) || directs_identity(stored) || PROTECTIONS.contains(&id.kind);
+            if may_have_fault && !self.checked.contains_key(id) {
                 let (fault, reads) = recording(|| fault_of(&conditions, id));
                 self.checked.insert(id.clone(), fault);
                 self.stale.set(id.clone(), Some(reads));
