@@ -28,7 +28,7 @@ expect_refusal() { # SERVICE
 }
 
 grant() { # GROUP KIND SERVICE
-  bank apply -f - <<<"{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, metadata: {name: tenant},
+  bank apply -f - <<<"{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, metadata: {name: ${2,,}},
     spec: {from: [{group: '$1', kind: $2, namespace: $TENANT}], to: [{group: '', kind: Service, name: $3}]}}"
 }
 
@@ -55,7 +55,7 @@ tenant create ingress auth --class shared --rule 'auth.test/*=shop:http' \
 expect status=50 request http://auth.test/
 grant networking.k8s.io Ingress web
 expect Hostname=shop request http://auth.test/
-bank delete referencegrant tenant
+bank delete referencegrant --all
 expect status=50 request http://auth.test/
 
 step "an auth-url does not call a pod of another namespace by its address"
@@ -96,8 +96,10 @@ for name in short listed; do expect status=50 request "http://$name.test/"; done
 
 step "they reach the bank while it has a ReferenceGrant"
 grant '' Service plain
-for name in short pod listed; do expect Hostname=plain request "http://$name.test/"; done
-bank delete referencegrant tenant
+for name in pod listed; do expect Hostname=plain request "http://$name.test/"; done
+grant networking.k8s.io Ingress plain
+expect Hostname=plain request http://short.test/
+bank delete referencegrant --all
 for name in short pod listed; do expect status=50 request "http://$name.test/"; done
 
 if is_own_cluster; then
