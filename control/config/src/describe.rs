@@ -57,6 +57,8 @@ pub struct ServiceDescription {
     pub ports: Vec<PortDescription>,
     /// The registered workloads and static endpoints behind it.
     pub endpoints: Vec<EndpointDescription>,
+    /// Whether it is an `ExternalName`, which works without endpoints.
+    pub is_alias: bool,
 }
 
 /// A port of a service.
@@ -280,6 +282,7 @@ fn service(host: &Host, compiled: &CompiledMesh) -> ServiceDescription {
         name: host.service_name().to_owned(),
         host: host.name.clone(),
         ports: host.ports.iter().map(port).collect(),
+        is_alias: host.external_name().is_some(),
         endpoints: endpoints(host).into_iter().chain(peers(host, compiled)).collect(),
     }
 }

@@ -184,7 +184,7 @@ fn service(name: &str) -> ServiceDescription {
     let instances = PROXIES.into_iter().map(|(_, instance, _)| instance).filter(|instance| instance.starts_with(name));
     let endpoints = instances.map(|name| EndpointDescription { workload: name.into(), ..Default::default() }).collect();
     let host = if name.contains('.') { name.into() } else { format!("{name}.default.svc.cluster.local") };
-    ServiceDescription { namespace: "default".into(), name: name.into(), host, endpoints, ports: Vec::new() }
+    ServiceDescription { namespace: "default".into(), name: name.into(), host, endpoints, ..Default::default() }
 }
 
 /// The instance `SERVICE-NUMBER`, or `-` for a peer outside the mesh.

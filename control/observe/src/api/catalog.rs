@@ -367,8 +367,8 @@ impl Catalog {
         version: Option<&str>,
         received: &Traffic,
     ) -> HealthStatus {
-        let is_empty =
-            self.is_in_mesh(service) && self.description(service).is_some_and(|one| one.endpoints.is_empty());
+        let is_empty = self.is_in_mesh(service)
+            && self.description(service).is_some_and(|one| one.endpoints.is_empty() && !one.is_alias);
         if is_empty && version.is_none() && requests(received) + received.connections > 0 {
             let mut known = self.workloads(service);
             let problem = known.find_map(|(name, workload)| Some(format!("{name}: {}", workload.problem.as_ref()?)));
