@@ -54,7 +54,7 @@ pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredReso
     distinct(found)
 }
 
-/// Why routes of a resource serve nothing at the built-in proxy, whoever has written the resource.
+/// Why routes of a resource serve nothing at the built-in proxy. This covers administrators and tenants alike.
 pub(crate) fn closures<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
     let mut found = violations(translator, stored);
     for proxy in proxies(translator.mesh, stored) {
