@@ -12,6 +12,9 @@ use crate::{
 const DIR: &str = "/var/run/meshstore";
 /// The kubelet rotates the token at 80% of this TTL.
 const TOKEN_SECONDS: u32 = 3_600;
+const TEMPORARY_VOLUME: &str = "meshstore-tmp";
+/// This is above the default of `request-buffer-disk-bytes-max`, because the kubelet evicts a pod that exceeds the size.
+const TEMPORARY_VOLUME_SIZE: &str = "10Gi";
 
 /// The container that runs `meshstore proxy ROLE`, with more `arguments`. It meets the Pod Security Standard `restricted`.
 pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String], resources: &ProxyResources) -> Value {
@@ -77,4 +80,18 @@ pub(crate) fn volumes() -> [Value; 2] {
         json!({"name": "meshstore-identity", "projected": {"sources": sources}}),
         json!({"name": "meshstore-state", "emptyDir": {"medium": "Memory"}}),
     ]
+}
+
+/// Mounts a volume on disk into a gateway's [`container`], for the files of request buffering. Returns all volumes of the pod.
+pub(crate) fn add_temporary_volume(container: &mut Value) -> Vec<Value> {
+    if let Some(mounts) = container["volumeMounts"].as_array_mut() {
+        mounts.push(json!({"name": TEMPORARY_VOLUME, "mountPath": "/tmp"}));
+    }
+    let volume = json!({"name": TEMPORARY_VOLUME, "emptyDir": {"sizeLimit": TEMPORARY_VOLUME_SIZE}});
+    volumes().into_iter().chain([volume]).collect()
+}
+
+/// Without this annotation, the Cluster Autoscaler never removes the node of a pod that has the temporary volume.
+pub(crate) fn eviction_annotation() -> (String, String) {
+    ("cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes".to_owned(), TEMPORARY_VOLUME.to_owned())
 }

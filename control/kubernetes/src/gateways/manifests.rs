@@ -125,6 +125,7 @@ impl Manifests {
         let ready = json!({"path": READY_PATH, "port": STATUS_PORT});
         container["readinessProbe"] =
             json!({"httpGet": ready, "periodSeconds": 2, "timeoutSeconds": 3, "failureThreshold": 10});
+        let volumes = proxy_container::add_temporary_volume(&mut container);
         let pod = json!({
             "serviceAccountName": name,
             "automountServiceAccountToken": false,
@@ -136,10 +137,13 @@ impl Manifests {
             "tolerations": defaults.tolerations,
             "affinity": defaults.affinity,
             "priorityClassName": defaults.priority_class_name,
-            "volumes": proxy_container::volumes(),
+            "volumes": volumes,
         });
-        let annotations: BTreeMap<_, _> =
-            proxy_container::scrape_annotations().into_iter().chain(annotations).collect();
+        let annotations: BTreeMap<_, _> = proxy_container::scrape_annotations()
+            .into_iter()
+            .chain([proxy_container::eviction_annotation()])
+            .chain(annotations)
+            .collect();
         let template = json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod});
         let deployment =
             json!({"metadata": metadata, "spec": {"selector": {"matchLabels": selector}, "template": template}});
@@ -291,6 +295,16 @@ mod tests {
             parameters: Some(stored(parameters)),
         };
         Manifests::of(&deployed, &Settings { image: "meshstore:1".to_owned(), ..Settings::default() }, &[])
+    }
+
+    #[test]
+    fn a_gateway_has_a_bounded_volume_on_disk_and_a_read_only_root() {
+        let deployment = json!(manifests("{spec: {replicas: 2}}").expect("valid").deployment);
+        let pod = &deployment["spec"]["template"]["spec"];
+        assert_eq!(pod["volumes"][2], json!({"name": "meshstore-tmp", "emptyDir": {"sizeLimit": "10Gi"}}));
+        let container = &pod["containers"][0];
+        assert_eq!(container["volumeMounts"][2], json!({"name": "meshstore-tmp", "mountPath": "/tmp"}));
+        assert_eq!(container["securityContext"]["readOnlyRootFilesystem"], true);
     }
 
     #[test]
