@@ -93,6 +93,8 @@ pub const GRPC_CODES: [&str; 17] = [
 pub const ANY_PORT: u16 = 0;
 /// The field of a cluster's [`DISCOVERY_METADATA`] that says that the DNS server of Kubernetes has the records of its Service.
 pub const CLUSTER_DNS_KEY: &str = "cluster_dns";
+/// The field of a cluster's [`DISCOVERY_METADATA`] that says that its port is declared as HTTP/1.1, although the cluster uses HTTP/2.
+pub const H2_UPGRADE_KEY: &str = "h2_upgrade";
 /// The field of a cluster's [`DISCOVERY_METADATA`] with the instances whose names resolve also without an endpoint, separated by commas.
 pub const INSTANCE_NAMES_KEY: &str = "instance_names";
 /// The field of a cluster's [`DISCOVERY_METADATA`] with the last addresses of these instances on its port, as `NAME=IP`, separated by commas.

@@ -34,7 +34,7 @@ use proto::{
     google::protobuf::{UInt32Value, Value, value::Kind},
 };
 use types::names::{
-    ANY_PORT, CLUSTER_DNS_KEY, ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, INSTANCE_ADDRESSES_KEY,
+    ANY_PORT, CLUSTER_DNS_KEY, ClusterName, DISCOVERY_METADATA, H2_UPGRADE_KEY, INBOUND_SOURCE, INSTANCE_ADDRESSES_KEY,
     INSTANCE_NAMES_KEY, PEER_KEY, SNI_KEY, TLS_MODE_KEY,
 };
 
@@ -85,6 +85,8 @@ pub struct ClusterConfig {
     pub keepalive: Option<Keepalive>,
     /// The HTTP protocol options.
     pub http: HttpOptions,
+    /// Whether it uses HTTP/2 only by an `h2UpgradePolicy`, for a port that is declared as HTTP/1.1.
+    pub is_h2_upgrade: bool,
     /// The options for TCP proxying.
     pub tcp: TcpOptions,
     /// Transport socket matches: the first that matches an endpoint's metadata selects its transport socket.
@@ -228,6 +230,7 @@ impl ClusterConfig {
             keepalive: keepalive(wire.upstream_connection_options.take())?,
             http: HttpOptions::compile(&mut wire, &discovery)?,
             discovery,
+            is_h2_upgrade: records.contains_key(H2_UPGRADE_KEY),
             address_limits: address_limits(wire.metadata.as_ref())?,
             tcp: TcpOptions::compile(wire.metadata.as_ref())?,
             health_check: HealthCheckConfig::compile(&mut wire).within(|| "health_checks".to_owned())?.map(Arc::new),

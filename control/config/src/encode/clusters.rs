@@ -40,7 +40,8 @@ use resources::{
     },
 };
 use types::names::{
-    CLUSTER_DNS_KEY, DISCOVERY_METADATA, INSTANCE_ADDRESSES_KEY, INSTANCE_NAMES_KEY, PASSTHROUGH_CLUSTER,
+    CLUSTER_DNS_KEY, DISCOVERY_METADATA, H2_UPGRADE_KEY, INSTANCE_ADDRESSES_KEY, INSTANCE_NAMES_KEY,
+    PASSTHROUGH_CLUSTER,
 };
 
 use super::{
@@ -93,6 +94,11 @@ pub(crate) fn outbound(destination: &ClusterTarget<'_>) -> Cluster {
         isolate_clients(&mut cluster);
     }
     set_dns_records(&mut cluster, destination);
+    // Only a gateway limits the bodies that it sends to other workloads. An upgrade must not exempt them as gRPC.
+    if caller.is_gateway && matches!(destination.port.protocol, Protocol::Http) && protocol.is_http2() {
+        let own = cluster.metadata.get_or_insert_default().filter_metadata.entry(DISCOVERY_METADATA.to_owned());
+        own.or_default().fields.insert(H2_UPGRADE_KEY.to_owned(), string_value("true"));
+    }
     balancing::set(&mut cluster, destination);
     set_discovery(&mut cluster, destination);
     confine(&mut cluster, destination);
