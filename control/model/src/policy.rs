@@ -67,6 +67,8 @@ pub enum PolicyKind {
     SourceRanges(SourceRanges),
     /// Responds with status 413 to a longer request.
     BodyLimit(BodyLimit),
+    /// Whether the proxy reads the whole body of a request before it chooses an endpoint.
+    RequestBuffering(bool),
     /// Limits the requests of each client address.
     ClientLimits(ClientLimits),
     /// Requires a password.
@@ -115,6 +117,7 @@ impl PolicyKind {
             | Self::Cors(_)
             | Self::SessionPersistence(_)
             | Self::IdentityHeaders(_)
+            | Self::RequestBuffering(_)
             | Self::BodyLimit(BodyLimit::Unlimited) => None,
         }
     }
@@ -143,6 +146,7 @@ impl PolicyKind {
             | Self::ClientCertificate(_)
             | Self::SourceRanges(_)
             | Self::BodyLimit(_)
+            | Self::RequestBuffering(_)
             | Self::ClientLimits(_)
             | Self::IdentityHeaders(_)
             | Self::BasicAuth(_) => None,

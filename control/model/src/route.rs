@@ -3,8 +3,8 @@
 use std::{mem, sync::Arc};
 
 use crate::{
-    Action, Backend, Cause, Client, Closed, Destination, HttpMatch, Placement, Policy, PolicyKind, Reason, Source,
-    TcpMatch,
+    Action, Backend, Cause, Client, Closed, Destination, Feature, HttpMatch, Placement, Policy, PolicyKind, Reason,
+    Source, TcpMatch,
 };
 
 /// DNS names, wildcards, addresses or `*`. All routes of a resource share the list.
@@ -118,7 +118,12 @@ impl HttpRoute {
     }
 
     /// Closes the route, or the backend, that has a policy which `client` must not skip and cannot enforce.
+    ///
+    /// Request buffering keeps no request from a backend, so it is only removed for a client that lacks it.
     pub fn close_unsupported(&mut self, client: Client) {
+        if !client.has(Feature::RouteFilters) {
+            self.policies.retain(|policy| !matches!(*policy.kind, PolicyKind::RequestBuffering(_)));
+        }
         let lacks = |policy: &&Policy| policy.kind.required_feature().is_some_and(|feature| !client.has(feature));
         let reason = |policy: &Policy| Reason::new(policy.source.clone(), format!("{client} cannot enforce this"));
         if let Some(reason) = self.policies.iter().find(lacks).map(reason) {

@@ -15,6 +15,9 @@ pub struct RouteFilters {
     /// 0 for no limit.
     #[prost(uint64, tag = "4")]
     pub body_bytes_max: u64,
+    /// The proxy reads the whole body of a request before it chooses an endpoint.
+    #[prost(bool, tag = "16")]
+    pub buffers_request: bool,
     #[prost(message, optional, tag = "5")]
     pub client_limits: ::core::option::Option<ClientLimits>,
     #[prost(message, optional, tag = "6")]
@@ -136,10 +139,8 @@ pub struct OidcClient {
     pub scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// More query parameters of the authorization request.
     #[prost(btree_map = "string, string", tag = "5")]
-    pub authorization_parameters: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
+    pub authorization_parameters:
+        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
     /// The CAs of the provider's TLS certificates, PEM. Empty for the system's trust store.
     #[prost(string, tag = "6")]
     pub ca_bundle: ::prost::alloc::string::String,

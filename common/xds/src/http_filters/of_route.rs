@@ -34,6 +34,8 @@ pub struct OwnFilters {
     /// Whether they keep some clients out.
     pub(crate) restricts_access: bool,
     pub(crate) keeps_path_spelling: bool,
+    /// Whether the proxy reads the whole body of a request before it chooses an endpoint.
+    pub buffers_request: bool,
 }
 
 impl OwnFilters {
@@ -70,7 +72,15 @@ impl OwnFilters {
         // A trusted proxy may name the client in a header that the sanitizer removes, such as `X-Real-IP`.
         filters.splice(..0, real_ip.into_iter().chain([sanitizer.clone() as _]));
         let version = crate::xxhash(0, &config.value);
-        Ok(Self { filters, sanitizer, login, version, restricts_access, keeps_path_spelling: wire.keeps_path_spelling })
+        Ok(Self {
+            filters,
+            sanitizer,
+            login,
+            version,
+            restricts_access,
+            keeps_path_spelling: wire.keeps_path_spelling,
+            buffers_request: wire.buffers_request,
+        })
     }
 
     /// The filters of a route whose namespace has these identity headers on its host.

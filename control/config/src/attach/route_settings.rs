@@ -125,7 +125,7 @@ fn targeting<'a>(snapshot: &'a Snapshot, route: &HttpRoute, rule: &Rule) -> Vec<
 }
 
 impl Settings<'_> {
-    /// The authentication and the body limit. A sidecar gets neither, because a caller could evade a check in its own sidecar.
+    /// The authentication and the policies for bodies. A sidecar gets neither, because a caller could evade a check in its own sidecar.
     pub(crate) fn protections(self, resolver: Resolver<'_>, at: Placement<'_>) -> Result<Vec<Policy>, Reason> {
         let (id, spec, source) = (self.stored.id(), self.spec, self.source());
         let mut policies = Vec::new();
@@ -138,6 +138,9 @@ impl Settings<'_> {
         let mut add = |field, kind| policies.push(Policy::new(source.at(field), kind));
         if let Some(bytes) = spec.max_request_body_bytes {
             add("maxRequestBodyBytes", PolicyKind::BodyLimit(BodyLimit::new(bytes)));
+        }
+        if let Some(is_on) = spec.request_buffering {
+            add("requestBuffering", PolicyKind::RequestBuffering(is_on));
         }
         if let Some(auth) = &spec.basic_auth {
             let secret = Id::new(Kind::Secret, &id.namespace, &auth.secret_name);

@@ -51,8 +51,8 @@ message! {
         headers: Option<HeaderSettings>,
         /// Compresses responses for clients that accept it. Default: off.
         compression: Option<Compression>,
-        /// A request with a larger body gets status 413. gRPC calls and upgrades to `websocket` are exempt. Envoy
-        /// buffers each body up to this size. Default: 0, which is no limit.
+        /// A request with a larger body gets status 413. An accepted upgrade is exempt, and so is a gRPC call whose route or
+        /// port is declared as gRPC or HTTP/2. Envoy buffers each body up to this size. Default: 0, which is no limit.
         max_request_body_bytes: Option<u32>,
         /// Settings for downstream connections.
         connection: Option<ConnectionSettings>,

@@ -12,7 +12,7 @@ use crate::document::{
 };
 
 message! {
-    /// Adds authentication, a body limit, an idle timeout or session persistence to routes of its namespace.
+    /// Adds authentication, a body limit, request buffering, an idle timeout or session persistence to routes of its namespace.
     ///
     /// Gateways enforce all fields, and sidecars only `idleTimeout` and `sessionPersistence`. If several resources set a
     /// limit for one route, one with a `sectionName` wins, then the oldest. A request has to pass the authentication of all.
@@ -33,6 +33,9 @@ message! {
         sign_in_url: String,
         /// A request with a longer body gets status 413; 0 for no limit. The limit of the gateway's `ProxySettings` applies, too.
         max_request_body_bytes: Option<u64>,
+        /// Reads the whole body before an endpoint is chosen, and sends it with `Content-Length`. Envoy ignores this. If it is
+        /// unset, only an Ingress whose class behaves as ingress-nginx buffers requests.
+        request_buffering: Option<bool>,
         /// Ends a request, a stream or a WebSocket that carries no data in either direction for this time; `0s` for never.
         idle_timeout: Option<GoDuration>,
         /// Sends all requests of a client to the same endpoint.

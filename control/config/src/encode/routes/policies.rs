@@ -106,6 +106,7 @@ impl<'a> EncodedPolicies<'a> {
                 own.source_ranges.push(wire::SourceRanges { ranges: list.ranges.clone(), denies: list.denies });
             }
             PolicyKind::BodyLimit(limit) => own.body_bytes_max = limit.bytes().unwrap_or_default(),
+            PolicyKind::RequestBuffering(is_on) => own.buffers_request = *is_on,
             PolicyKind::ClientLimits(limits) => own.client_limits = Some(own_filters::limits(limits)),
             PolicyKind::BasicAuth(auth) => {
                 own.basic_auth = Some(wire::BasicAuth { realm: auth.realm.clone(), htpasswd: auth.htpasswd.clone() });

@@ -102,6 +102,7 @@ const ANNOTATIONS: &[(&str, Syntax)] = &[
     ("auth-url", Value("an HTTP or HTTPS URL on another machine", |text| AuthUrl::parse(text, "host").is_some())),
     ("permanent-redirect-code temporal-redirect-code", Choice("301 302 303 307 308")),
     ("backend-protocol", Choice("HTTP HTTPS GRPC GRPCS")),
+    ("proxy-request-buffering", Choice("on off")),
     ("load-balance", Choice("round_robin ewma")),
     ("affinity", Choice("cookie")),
     ("session-cookie-samesite", Choice("None Lax Strict")),
@@ -111,10 +112,7 @@ const ANNOTATIONS: &[(&str, Syntax)] = &[
     ("auth-tls-verify-client", Choice("on off optional optional_no_ca")),
     ("satisfy", Choice("all")),
     ("configuration-snippet server-snippet auth-snippet", Syntax::Snippet),
-    (
-        "proxy-buffering proxy-buffer-size proxy-buffers-number proxy-busy-buffers-size proxy-request-buffering",
-        Harmless,
-    ),
+    ("proxy-buffering proxy-buffer-size proxy-buffers-number proxy-busy-buffers-size", Harmless),
     ("client-body-buffer-size proxy-max-temp-file-size service-upstream proxy-http-version", Harmless),
     ("affinity-mode affinity-canary-behavior session-cookie-change-on-failure proxy-ssl-server-name", Harmless),
     (
@@ -145,7 +143,7 @@ const ANNOTATIONS: &[(&str, Syntax)] = &[
 /// guard nothing either. Any other setting of ingress-nginx closes its routes unless it is honoured.
 const GUARDS_NOTHING: &[&str] = &[
     "proxy-read-timeout proxy-send-timeout proxy-connect-timeout proxy-next-upstream proxy-next-upstream-tries",
-    "proxy-body-size backend-protocol proxy-ssl-name load-balance upstream-hash-by",
+    "proxy-body-size proxy-request-buffering backend-protocol proxy-ssl-name load-balance upstream-hash-by",
     "affinity session-cookie-name session-cookie-path session-cookie-domain session-cookie-samesite",
     "session-cookie-secure session-cookie-max-age session-cookie-expires",
     "canary-weight canary-weight-total canary-by-header canary-by-cookie",
@@ -163,7 +161,7 @@ const GUARDS_NOTHING: &[&str] = &[
 /// The annotations whose default is the key of the same name in a class's `ConfigMap`.
 const INHERITED: &str = "proxy-body-size proxy-read-timeout proxy-send-timeout proxy-connect-timeout proxy-next-upstream \
     proxy-next-upstream-tries ssl-redirect force-ssl-redirect whitelist-source-range denylist-source-range load-balance \
-    proxy-redirect-from proxy-redirect-to server-snippet";
+    proxy-redirect-from proxy-redirect-to proxy-request-buffering server-snippet";
 
 /// The keys that the `ConfigMap` of any class may have.
 const CLASS_KEYS: &[(&str, Syntax)] = &[

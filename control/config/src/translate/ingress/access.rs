@@ -86,12 +86,14 @@ impl Translation<'_> {
             return Ok(Vec::new());
         }
         let body_limit = BodyLimit::new(annotations.bytes("proxy-body-size").unwrap_or(BODY_BYTES_MAX));
+        let buffers = annotations.text("proxy-request-buffering").is_none_or(|mode| mode.eq_ignore_ascii_case("on"));
         let mut policies = self.policies(
             ingress,
             [
                 (&[], Some(PolicyKind::ForwardedHeaders(forwarded_headers(annotations, self.port)))),
                 (&["enable-cors"], nginx::cors(annotations)),
                 (&["proxy-body-size"], Some(PolicyKind::BodyLimit(body_limit))),
+                (&["proxy-request-buffering"], Some(PolicyKind::RequestBuffering(buffers))),
                 (&CLIENT_LIMITS, client_limits(stored.id(), annotations).map(PolicyKind::ClientLimits)),
             ],
         );

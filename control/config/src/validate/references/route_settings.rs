@@ -58,6 +58,10 @@ pub(super) fn check(
         if let Some(section) = target.section_name.as_deref().filter(|_| selects_none && !is_reported) {
             references.missing(id, &field, format!("{route} has no rule with the name {section:?}"), "");
         }
+        if settings.request_buffering == Some(true) && is_for_sidecars(stored) {
+            let message = format!("{route} also applies to sidecars and gRPC clients, which do not buffer requests");
+            references.warn(id, &field, message, "send the requests through a built-in gateway");
+        }
         if settings.protects() && is_for_sidecars(stored) {
             let message = format!(
                 "{route} also applies to sidecars, which enforce neither authentication nor a body limit by this"

@@ -8,7 +8,6 @@ metadata:
     nginx.ingress.kubernetes.io/proxy-buffer-size: 16k
     nginx.ingress.kubernetes.io/proxy-buffers-number: '4'
     nginx.ingress.kubernetes.io/proxy-busy-buffers-size: 32k
-    nginx.ingress.kubernetes.io/proxy-request-buffering: 'off'
     nginx.ingress.kubernetes.io/client-body-buffer-size: 1m
     nginx.ingress.kubernetes.io/proxy-max-temp-file-size: 1024m
     nginx.ingress.kubernetes.io/service-upstream: 'true'

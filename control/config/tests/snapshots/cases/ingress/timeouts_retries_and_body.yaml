@@ -22,6 +22,7 @@ metadata:
   annotations:
     nginx.ingress.kubernetes.io/proxy-next-upstream: 'off'
     nginx.ingress.kubernetes.io/proxy-body-size: '0'
+    nginx.ingress.kubernetes.io/proxy-request-buffering: 'off'
 spec:
   rules:
   - host: shop.test

@@ -15,6 +15,7 @@ metadata: {name: older}
 spec:
   targetRefs: [{kind: VirtualService, name: shop}]
   maxRequestBodyBytes: 1000
+  requestBuffering: true
 ---
 apiVersion: meshstore.io/v1
 kind: RouteSettings
@@ -31,5 +32,6 @@ metadata: {name: upload}
 spec:
   targetRefs: [{kind: VirtualService, name: shop, sectionName: upload}]
   maxRequestBodyBytes: 3000
+  requestBuffering: false
   idleTimeout: 0s
   sessionPersistence: {sessionName: x-upload, type: Header}
