@@ -494,6 +494,11 @@ impl Route {
         namespace_of(source_resource(metadata).as_deref()).to_owned()
     }
 
+    /// Whether it was generated from a `GRPCRoute`.
+    pub fn is_grpc_route(&self) -> bool {
+        self.source.as_deref().is_some_and(|source| source.starts_with("GRPCRoute "))
+    }
+
     /// The clusters of its action and of its filters.
     fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
         self.action.clusters().chain(self.filters.own.iter().flat_map(|own| own.clusters()))

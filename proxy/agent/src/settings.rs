@@ -484,6 +484,10 @@ types::limits! {
         pub retry_buffer_bytes_max: usize = 1 << 20,
         /// Bytes buffered for the retries of all requests, beyond 64 KiB for each. A request that needs more is not retried.
         pub retry_buffer_total_bytes_max: usize = 64 << 20,
+        /// Bytes of one body that request buffering keeps in memory. A longer body goes to a temporary file in `$TMPDIR` or `/tmp`.
+        pub request_buffer_memory_bytes_max: usize = 64 << 10,
+        /// Bytes in all temporary files of request buffering. One client address gets at most half of what the others leave free.
+        pub request_buffer_disk_bytes_max: u64 = 8 << 30,
         /// Mirrored requests in flight. Further requests are not mirrored.
         pub mirrored_requests_max: usize = 512,
         /// Bytes buffered for all mirrored requests. A mirrored request that needs more is aborted.

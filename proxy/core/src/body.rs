@@ -1,20 +1,24 @@
 //! Request bodies, which stream through the proxy.
 //!
-//! Owns: the body's counters, its mirroring, and its replay buffer for retries.
+//! Owns: the body's counters, its mirroring, and the parts of it that are buffered.
 //! In:   frames from a client's connection.
 //! Out:  a [`RequestBody`] for each attempt, which `upstream` sends.
 
 mod base64_decoder;
+mod buffer;
 mod client_stream;
 mod grpc_messages;
 mod idle_timer;
 mod replay;
 mod tee;
+mod temporary_file;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::{
-    collections::VecDeque,
     future::poll_fn,
     io,
+    net::IpAddr,
     pin::Pin,
     sync::{
         Arc,
@@ -34,6 +38,7 @@ use xds::Sanitizer;
 
 use self::{
     base64_decoder::Base64Decoder,
+    buffer::BodyBuffer,
     client_stream::ClientStream,
     tee::{MirroredBody, Tee},
 };
@@ -45,6 +50,7 @@ pub(crate) use self::{
     idle_timer::IdleTimer,
     replay::{Replay, RetryBuffer, RetryBufferBudget},
     tee::{MirrorBudget, tee},
+    temporary_file::DiskBudget,
 };
 
 /// Why a body was aborted.
@@ -68,6 +74,8 @@ pub(crate) enum BodyError {
     Base64,
     #[error("the mirror is too slow, or the original request was aborted")]
     MirrorAborted,
+    #[error("the request body could not be written to a temporary file")]
+    NotStored,
 }
 
 impl BodyError {
@@ -152,12 +160,17 @@ impl BodyStats {
         self.client_error.store(client_error as u8, Relaxed);
     }
 
+    /// Notes that a frame has arrived or has left a buffer. Both are progress for the route's idle timeout.
+    fn postpone_idle_timeout(&self) {
+        *self.last_frame.lock() = Some(Instant::now());
+    }
+
     fn record(&self, polled: Option<&Result<Frame<Bytes>, BodyError>>) {
         match polled {
             Some(Ok(frame)) => {
                 let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
                 self.bytes.fetch_add(bytes, Relaxed);
-                *self.last_frame.lock() = Some(Instant::now());
+                self.postpone_idle_timeout();
             }
             Some(Err(BodyError::Malformed(_))) => self.set_client_error(ClientBodyError::Malformed),
             Some(Err(BodyError::Stalled)) => self.set_client_error(ClientBodyError::Stalled),
@@ -171,6 +184,8 @@ pub(crate) enum ClientBody {
     Empty,
     H1(ClientStream),
     H2(Incoming),
+    #[cfg(test)]
+    Frames(std::collections::VecDeque<Bytes>),
 }
 
 impl Body for ClientBody {
@@ -182,6 +197,8 @@ impl Body for ClientBody {
             Self::Empty => Poll::Ready(None),
             Self::H1(body) => Pin::new(body).poll_frame(cx),
             Self::H2(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::from),
+            #[cfg(test)]
+            Self::Frames(frames) => Poll::Ready(frames.pop_front().map(|data| Ok(Frame::data(data)))),
         }
     }
 
@@ -190,6 +207,8 @@ impl Body for ClientBody {
             Self::Empty => true,
             Self::H1(body) => body.is_end_stream(),
             Self::H2(body) => body.is_end_stream(),
+            #[cfg(test)]
+            Self::Frames(frames) => frames.is_empty(),
         }
     }
 
@@ -198,8 +217,21 @@ impl Body for ClientBody {
             Self::Empty => SizeHint::with_exact(0),
             Self::H1(body) => body.size_hint(),
             Self::H2(body) => body.size_hint(),
+            #[cfg(test)]
+            Self::Frames(_) => SizeHint::default(),
         }
     }
+}
+
+/// The state of request buffering for one body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Buffering {
+    /// The body streams.
+    Off,
+    /// The body has to be read before it is sent.
+    Due,
+    /// The whole body was read, checked against its limit, and decoded.
+    Done,
 }
 
 /// A request's body, which fails after an idle timeout.
@@ -209,8 +241,9 @@ pub(crate) struct StreamingBody {
     pub(crate) sanitizer: Arc<Sanitizer>,
     account: net::Account,
     /// What was read before the body is sent, and whether nothing follows.
-    read_ahead: VecDeque<Frame<Bytes>>,
+    read_ahead: BodyBuffer,
     ended: bool,
+    pub(crate) buffering: Buffering,
     body_stats: Arc<BodyStats>,
     bytes_max: u64,
     /// `None`: no timeout.
@@ -225,7 +258,7 @@ pub(crate) struct StreamingBody {
 }
 
 impl StreamingBody {
-    /// `idle_timeout` does not apply to gRPC, whose streams may be idle for any time.
+    /// `idle_timeout` does not apply to gRPC, whose streams may be idle for any time. See [`Self::limit_idle_time`].
     pub(crate) fn new(
         body: ClientBody,
         body_stats: Arc<BodyStats>,
@@ -239,9 +272,10 @@ impl StreamingBody {
         Self {
             body,
             sanitizer,
+            read_ahead: BodyBuffer::new(account.clone()),
             account,
-            read_ahead: VecDeque::new(),
             ended: false,
+            buffering: Buffering::Off,
             body_stats,
             bytes_max: u64::MAX,
             idle_timeout,
@@ -257,6 +291,11 @@ impl StreamingBody {
         self.bytes_max = bytes_max;
     }
 
+    /// Lowers the idle timeout to `limit`, also for a request that claims to be gRPC.
+    pub(crate) fn limit_idle_time(&mut self, limit: Duration) {
+        self.idle_timeout = Some(self.idle_timeout.unwrap_or(limit).min(limit));
+    }
+
     /// It stays true, so that a retry cannot send a truncated body as complete.
     fn is_too_large(&self) -> bool {
         self.received() > self.bytes_max
@@ -267,9 +306,13 @@ impl StreamingBody {
         self.base64 = Some(Box::default());
     }
 
-    /// Copies the body to a mirror while it is sent.
+    /// Copies the body to a mirror while it is sent. The mirror of a buffered body reads at its own pace.
     pub(crate) fn mirror_to(&mut self, tee: Tee) {
-        if self.is_end_stream() { tee.finish() } else { self.mirrors.push(tee) }
+        if self.buffering == Buffering::Done || self.is_end_stream() {
+            tee.pass_whole(&mut self.read_ahead);
+        } else {
+            self.mirrors.push(tee);
+        }
     }
 
     /// Copies a frame to the mirrors. `None` is the end of the body.
@@ -284,22 +327,42 @@ impl StreamingBody {
     /// `stop_at_max`: do not check whether more follows. Returns those bytes, and whether they are the whole body.
     pub(crate) async fn peek(&mut self, bytes_max: usize, stop_at_max: bool) -> Result<(Bytes, bool), BodyError> {
         let wanted = if stop_at_max { bytes_max } else { bytes_max.saturating_add(1) };
-        while !self.ended && self.read_ahead_bytes() < wanted {
+        while !self.ended && self.read_ahead.memory_bytes() < wanted {
             match poll_fn(|cx| self.poll_client(cx)).await.transpose()? {
                 Some(frame) => {
                     self.ended = frame.is_trailers() || self.body.is_end_stream();
-                    self.read_ahead.push_back(frame);
+                    self.read_ahead.append(&frame);
                 }
                 None => self.ended = true,
             }
         }
-        let whole: Vec<_> = self.read_ahead.iter().filter_map(Frame::data_ref).flatten().copied().collect();
-        let is_whole = self.ended && whole.len() <= bytes_max;
-        Ok((Bytes::from(whole).slice(..bytes_max.min(self.read_ahead_bytes())), is_whole))
+        let mut start = self.read_ahead.chunks().concat();
+        let is_whole = self.ended && start.len() <= bytes_max;
+        start.truncate(bytes_max);
+        Ok((self.read_ahead.counted(start), is_whole))
     }
 
-    fn read_ahead_bytes(&self) -> usize {
-        self.read_ahead.iter().filter_map(Frame::data_ref).map(Bytes::len).sum()
+    /// Reads the whole body ahead, and returns its length in bytes. A long body takes a part of the disk budget of `client`.
+    ///
+    /// # Errors
+    /// The body is broken, too long, or could not be stored. What was read is lost, so the body must not be sent.
+    pub(crate) async fn buffer(&mut self, disk: &Arc<DiskBudget>, client: IpAddr) -> Result<u64, BodyError> {
+        let mut whole = BodyBuffer::new(self.account.clone());
+        let mut file = None;
+        while let Some(frame) = poll_fn(|cx| Pin::new(&mut *self).poll_frame(cx)).await {
+            whole.append(&frame?);
+            if whole.memory_bytes() > disk.threshold_bytes {
+                file = Some(disk.append(file, client, whole.take_chunks()).await?);
+            }
+        }
+        if let Some(file) = file {
+            whole.begin_with(file.into_reader());
+        }
+        self.read_ahead = whole;
+        self.ended = true;
+        self.base64 = None;
+        self.buffering = Buffering::Done;
+        Ok(self.read_ahead.size_hint().lower())
     }
 
     /// The number of bytes that the client has sent so far.
@@ -354,10 +417,12 @@ impl Body for StreamingBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
         this.body_stats.awaits_client.store(true, Relaxed);
-        let mut frame = match this.read_ahead.pop_front() {
-            None if !this.ended => ready!(this.poll_client(cx)).transpose().inspect_err(|_| this.mirrors.clear())?,
-            read_ahead => read_ahead,
+        let polled = if this.ended || !this.read_ahead.is_end_stream() {
+            ready!(Pin::new(&mut this.read_ahead).poll_frame(cx)).inspect(|_| this.body_stats.postpone_idle_timeout())
+        } else {
+            ready!(this.poll_client(cx))
         };
+        let mut frame = polled.transpose().inspect_err(|_| this.mirrors.clear())?;
         if this.is_too_large() {
             this.mirrors.clear();
             this.body_stats.set_client_error(ClientBodyError::TooLarge);
@@ -373,7 +438,7 @@ impl Body for StreamingBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.read_ahead.is_empty()
+        self.read_ahead.is_end_stream()
             && !self.is_too_large()
             && (self.ended || self.body.is_end_stream())
             && self.base64.as_deref().is_none_or(Base64Decoder::is_drained)
@@ -384,7 +449,7 @@ impl Body for StreamingBody {
             return SizeHint::default();
         }
         let rest = if self.ended { SizeHint::with_exact(0) } else { self.body.size_hint() };
-        SizeHint::with_exact(self.read_ahead_bytes() as u64) + rest
+        self.read_ahead.size_hint() + rest
     }
 }
 
@@ -398,6 +463,13 @@ pub(crate) enum RequestBody {
     Replay(Replay),
     /// For a mirror.
     Mirrored(MirroredBody),
+}
+
+impl RequestBody {
+    /// Whether the whole body has to be read before the request goes to an endpoint or a mirror.
+    pub(crate) fn awaits_buffering(&self) -> bool {
+        matches!(self, Self::Streaming(body) if body.buffering == Buffering::Due)
+    }
 }
 
 impl Body for RequestBody {

@@ -22,7 +22,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     authz_cache::AuthzCache,
-    body::{MirrorBudget, RetryBufferBudget},
+    body::{DiskBudget, MirrorBudget, RetryBufferBudget},
     concurrency::ClientConcurrency,
     login::Logins,
     overload,
@@ -52,6 +52,7 @@ pub(crate) struct ProxyShared {
     pub(crate) authz_cache: Arc<AuthzCache>,
     pub(crate) mirrors: MirrorBudget,
     pub(crate) retry_buffers: RetryBufferBudget,
+    pub(crate) disk_budget: Arc<DiskBudget>,
     /// One permit for each response that is being compressed.
     pub(crate) compressions: Arc<Semaphore>,
     pub(crate) window_budget: WindowBudget,
@@ -105,6 +106,7 @@ impl ProxyShared {
             authz_cache: Arc::new(AuthzCache::new(limits.ext_authz_cache_bytes_max)),
             mirrors: MirrorBudget::new(limits),
             retry_buffers: RetryBufferBudget::new(limits),
+            disk_budget: DiskBudget::new(limits, std::env::temp_dir()),
             compressions: Arc::new(Semaphore::new(limits.compressed_responses_max.min(Semaphore::MAX_PERMITS))),
             pending_uploads: TaskTracker::new(),
             app_stopping: (config.is_in_pod() && config.role == Role::Sidecar).then(Arc::default),

@@ -14,14 +14,20 @@ async fn a_body_has_one_mebibyte_by_default_and_buffers_need_no_tuning() {
     let table = "
         a.test/ v1: {}
         a.test/small v1: {proxy-body-size: 1k}
-        a.test/any v1: {proxy-body-size: 0}";
+        a.test/any v1: {proxy-body-size: 0}
+        a.test/streamed v1: {proxy-body-size: 1k, proxy-request-buffering: 'off'}";
     let gateway = serve(table).await;
     let cases = "
         POST a.test/ body:1048576 => 200
         POST a.test/ body:1048577 http:2 => 413 upstreams:none
         POST a.test/small body:1024 => 200
         POST a.test/small body:1025 => 413
-        POST a.test/small body:1025 transfer-encoding:chunked => 413
+        POST a.test/small body:1025 transfer-encoding:chunked => 413 upstreams:none
+        POST a.test/small body:1025 content-type:application/grpc http:2 => 200 grpc-status:2 upstreams:none
+        POST a.test/ body:12 transfer-encoding:chunked => 200 >content-length:12
+        PUT a.test/any body:2000000 transfer-encoding:chunked x-do:once-close@v1 => 200 >content-length:2000000
+        POST a.test/streamed body:12 transfer-encoding:chunked => 200 >transfer-encoding:chunked
+        POST a.test/streamed body:1025 transfer-encoding:chunked => 413
         POST a.test/any body:3000000 => 200";
     gateway.expect(cases).await;
     gateway.expect(&format!("GET a.test/ x-do:x-large={0}@v1 => 200 x-large:{0}", "a".repeat(50_000))).await;

@@ -1,7 +1,7 @@
 //! The limit on request bodies. Source: Envoy's `envoy.filters.http.buffer`.
 //!
 //! - Nothing is buffered. A declared length is checked immediately; the proxy counts any other body while it streams.
-//! - gRPC calls are exempt, since a stream may carry any number of messages.
+//! - The proxy decides about a request that claims to be gRPC, because its exemption depends on the chosen cluster.
 
 use std::sync::Arc;
 
@@ -29,11 +29,9 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
 impl HttpFilter for RequestBodyLimit {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         let head = &mut *request.head;
-        if head.version == Version::HTTP_2 && is_grpc(&head.headers) {
-            return Decision::Continue;
-        }
+        let claims_grpc = head.version == Version::HTTP_2 && is_grpc(&head.headers);
         let declared = head.headers.get_number::<u64>(CONTENT_LENGTH);
-        if declared.is_some_and(|bytes| bytes > self.0) {
+        if !claims_grpc && declared.is_some_and(|bytes| bytes > self.0) {
             return Decision::LocalReply(LocalReply {
                 details: Some("request_payload_too_large".into()),
                 ..LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large")

@@ -2,6 +2,7 @@
 //!
 //! - The data that attempts read is buffered, up to a limit. A longer body still streams, but only once.
 //! - Large bodies also share a budget, so that many uploads cannot exhaust the proxy's memory. Small ones never depend on it.
+//! - A body that request buffering has read needs no second copy, so neither the limit nor the budget applies to it.
 //! - Only the latest attempt can read. Earlier attempts get an error.
 
 use std::{
@@ -13,12 +14,11 @@ use std::{
 
 use agent::Limits;
 use bytes::Bytes;
-use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{BodyError, StreamingBody};
+use super::{BodyBuffer, BodyError, Buffering, StreamingBody};
 
 /// The bytes of each body that the shared budget does not count.
 const GUARANTEED_BYTES: usize = 64 << 10;
@@ -45,47 +45,40 @@ pub(crate) struct Replay {
     shared: Arc<Mutex<SharedBody>>,
     attempt: u32,
     /// What earlier attempts have read, and this one has yet to send.
-    data: Bytes,
-    trailers: Option<Box<HeaderMap>>,
+    unsent: Option<Box<BodyBuffer>>,
 }
 
 struct SharedBody {
     body: StreamingBody,
     attempt: u32,
     /// `None` if no further attempt is possible.
-    buffered: Option<Buffered>,
+    buffered: Option<BudgetedBuffer>,
     ended: bool,
 }
 
-struct Buffered {
-    /// A copy, since a small frame would keep its whole read buffer alive.
-    data: Vec<u8>,
-    trailers: Option<Box<HeaderMap>>,
+struct BudgetedBuffer {
+    content: BodyBuffer,
     budget: RetryBufferBudget,
     permit: Option<OwnedSemaphorePermit>,
-    /// At a gateway, all bytes count against the client's connection.
-    reservation: net::Reservation,
 }
 
 impl RetryBuffer {
     /// The buffer, and the body of the first attempt.
-    pub(crate) fn new(body: StreamingBody, budget: RetryBufferBudget) -> (Self, Replay) {
-        let buffered = Some(Buffered::new(budget, &body.account));
-        let shared = Arc::new(Mutex::new(SharedBody { body, attempt: 0, buffered, ended: false }));
-        (Self(shared.clone()), Replay { shared, attempt: 0, data: Bytes::new(), trailers: None })
+    pub(crate) fn new(mut body: StreamingBody, budget: RetryBufferBudget) -> (Self, Replay) {
+        let ended = body.buffering == Buffering::Done;
+        let mut content = if ended { mem::take(&mut body.read_ahead) } else { BodyBuffer::new(body.account.clone()) };
+        let unsent = ended.then(|| Box::new(content.share()));
+        let buffered = Some(BudgetedBuffer { content, budget, permit: None });
+        let shared = Arc::new(Mutex::new(SharedBody { body, attempt: 0, buffered, ended }));
+        (Self(shared.clone()), Replay { shared, attempt: 0, unsent })
     }
 
     /// The whole body, for the next attempt. `None` if it has exceeded the limit or the budget.
     pub(crate) fn rewind(&self) -> Option<Replay> {
         let SharedBody { buffered, attempt, .. } = &mut *self.0.lock();
-        let Buffered { data, trailers, .. } = buffered.as_ref()?;
+        let unsent = Some(Box::new(buffered.as_mut()?.content.share()));
         *attempt += 1;
-        Some(Replay {
-            shared: self.0.clone(),
-            attempt: *attempt,
-            data: data.clone().into(),
-            trailers: trailers.clone(),
-        })
+        Some(Replay { shared: self.0.clone(), attempt: *attempt, unsent })
     }
 }
 
@@ -95,33 +88,21 @@ impl Drop for RetryBuffer {
     }
 }
 
-impl Buffered {
-    fn new(budget: RetryBufferBudget, account: &net::Account) -> Self {
-        Self {
-            data: Vec::new(),
-            trailers: None,
-            budget,
-            permit: None,
-            reservation: account.reserve(net::Usage::default()),
-        }
-    }
-
+impl BudgetedBuffer {
     /// `None` if the frame exceeds the limit or the budget.
     fn with(mut self, frame: &Frame<Bytes>) -> Option<Self> {
-        let Some(data) = frame.data_ref() else {
-            return Some(Self { trailers: frame.trailers_ref().cloned().map(Box::new), ..self });
-        };
-        let length = Some(self.data.len() + data.len()).filter(|length| *length <= self.budget.request_bytes_max)?;
+        let bytes = frame.data_ref().map_or(0, Bytes::len);
+        let length =
+            Some(self.content.memory_bytes() + bytes).filter(|length| *length <= self.budget.request_bytes_max)?;
         if length > GUARANTEED_BYTES {
-            let charged = u32::try_from(data.len().min(length - GUARANTEED_BYTES)).ok()?;
+            let charged = u32::try_from(bytes.min(length - GUARANTEED_BYTES)).ok()?;
             let more = self.budget.shared_bytes.clone().try_acquire_many_owned(charged).ok()?;
             match &mut self.permit {
                 Some(permit) => permit.merge(more),
                 None => self.permit = Some(more),
             }
         }
-        self.data.extend_from_slice(data);
-        self.reservation.resize(self.data.capacity());
+        self.content.append(frame);
         Some(self)
     }
 }
@@ -136,11 +117,14 @@ impl Body for Replay {
         if shared.attempt != this.attempt {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         }
-        if !this.data.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(mem::take(&mut this.data)))));
+        if let Some(unsent) = this.unsent.as_deref_mut()
+            && let Some(frame) = ready!(Pin::new(unsent).poll_frame(cx))
+        {
+            shared.body.body_stats.postpone_idle_timeout();
+            return Poll::Ready(Some(frame));
         }
         if shared.ended {
-            return Poll::Ready(this.trailers.take().map(|trailers| Ok(Frame::trailers(*trailers))));
+            return Poll::Ready(None);
         }
         let frame = ready!(Pin::new(&mut shared.body).poll_frame(cx)).transpose()?;
         shared.ended = frame.as_ref().is_none_or(Frame::is_trailers);
@@ -152,37 +136,31 @@ impl Body for Replay {
 
     fn is_end_stream(&self) -> bool {
         let shared = self.shared.lock();
-        shared.attempt == self.attempt && self.data.is_empty() && self.trailers.is_none() && shared.body.is_end_stream()
+        shared.attempt == self.attempt
+            && self.unsent.as_deref().is_none_or(Body::is_end_stream)
+            && shared.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
         let shared = self.shared.lock();
         let rest = if shared.ended { SizeHint::with_exact(0) } else { shared.body.size_hint() };
-        SizeHint::with_exact(self.data.len() as u64) + rest
+        self.unsent.as_deref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint) + rest
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use crate::body::ClientBody;
+    use crate::body::tests::upload;
 
     #[test]
     fn large_bodies_share_the_budget_until_their_last_attempt() {
         let budget = RetryBufferBudget::new(&Limits { retry_buffer_total_bytes_max: 100, ..Limits::default() });
-        let buffer =
-            |bytes| Buffered::new(budget.clone(), &net::Account::default()).with(&Frame::data(vec![0; bytes].into()));
-        let body = StreamingBody::new(
-            ClientBody::Empty,
-            Arc::default(),
-            Arc::default(),
-            net::Account::default(),
-            Duration::MAX,
-            true,
-        );
-        let (first, _streaming) = RetryBuffer::new(body, budget.clone());
+        let buffer = |bytes| {
+            BudgetedBuffer { content: BodyBuffer::default(), budget: budget.clone(), permit: None }
+                .with(&Frame::data(vec![0; bytes].into()))
+        };
+        let (first, _streaming) = RetryBuffer::new(upload(&[], 1), budget.clone());
         first.0.lock().buffered = buffer(GUARANTEED_BYTES + 100);
         assert!(buffer(GUARANTEED_BYTES).is_some());
         assert!(buffer(GUARANTEED_BYTES + 1).is_none());

@@ -19,7 +19,7 @@ use super::{
     record::RequestRecord,
     reply::{Failure, Outcome, Response, plain},
     role::RESPONSE_STEPS,
-    steps::upstream,
+    steps::{body, upstream},
 };
 use crate::{
     body::{BodyStats, ClientBody, RequestBody, StreamingBody},
@@ -155,6 +155,9 @@ impl Exchange {
             return local_reply;
         }
         access.watch(std::mem::take(&mut self.grant));
+        if self.body.awaits_buffering() {
+            Box::pin(body::buffer(self, access)).await?;
+        }
         access.guard(pin!(upstream::forward(self))).await.flatten()
     }
 

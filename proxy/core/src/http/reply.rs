@@ -65,6 +65,8 @@ pub(crate) enum Failure {
     UpgradeRejected,
     /// The client did not send the whole body.
     Body(ClientBodyError),
+    /// Request buffering has no disk space for the body.
+    BodyNotStored,
     /// The endpoint's response cannot be parsed.
     BadResponse,
     /// The request names a host outside the service registry, and cannot be sent there.
@@ -102,7 +104,7 @@ impl Failure {
 
     pub(crate) fn flags(&self) -> ResponseFlags {
         match self {
-            Self::Body(ClientBodyError::TooLarge) => ResponseFlags::default(),
+            Self::Body(ClientBodyError::TooLarge) | Self::BodyNotStored => ResponseFlags::default(),
             Self::Malformed(_) | Self::UpgradeRejected | Self::Body(_) => ResponseFlags::DOWNSTREAM_PROTOCOL_ERROR,
             Self::BadResponse => ResponseFlags::UPSTREAM_PROTOCOL_ERROR,
             Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE_FOUND,
@@ -123,6 +125,7 @@ impl Failure {
         match self {
             Self::Filter(local_reply) => local_reply.details.as_deref(),
             Self::Body(ClientBodyError::TooLarge) => Some("request_payload_too_large"),
+            Self::BodyNotStored => Some("request_buffer_full"),
             _ => None,
         }
     }
@@ -160,6 +163,7 @@ impl Failure {
             Self::Filter(local_reply) => (local_reply.status, local_reply.body.clone()),
             Self::UpgradeRejected => (StatusCode::FORBIDDEN, Bytes::new()),
             Self::Body(client_error) => (client_error.status(), Bytes::from_static(client_error.text().as_bytes())),
+            Self::BodyNotStored => unavailable("the gateway has no disk space to buffer the request body".to_owned()),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, Bytes::from(format!("{RESET}protocol error"))),
             Self::Host(why) => unavailable(why.to_string()),
         }

@@ -12,7 +12,7 @@ use xds::{Direction, HttpConfig};
 use super::{
     connection::HttpConnection,
     exchange::{ResponseStep, Step},
-    steps::{filters, forwarded, login, mirror, receive, rewrite, route, upstream, watch},
+    steps::{body, filters, forwarded, login, mirror, receive, rewrite, route, upstream, watch},
 };
 
 /// How a listener treats its HTTP clients.
@@ -58,6 +58,7 @@ static GATEWAY: Role = Role {
         watch::keep_head,
         filters::run,
         route::respond_locally,
+        body::apply_policies,
         watch::policies,
         watch::gateway_route,
         rewrite::request,
@@ -90,6 +91,7 @@ static INBOUND: Role = Role {
         watch::keep_head,
         filters::run,
         route::respond_locally,
+        body::apply_policies,
         watch::policies,
         rewrite::request,
         upstream::choose_workload_port,
@@ -121,6 +123,7 @@ static OUTBOUND: Role = Role {
         route::find,
         filters::run,
         route::respond_locally,
+        body::apply_policies,
         watch::egress,
         rewrite::request,
         upstream::resolve_host,

@@ -1,5 +1,6 @@
 //! The steps that `role` lists. Each is a function that reads and changes an `Exchange`.
 
+pub(super) mod body;
 pub(super) mod filters;
 pub(super) mod forwarded;
 pub(super) mod login;

@@ -4,7 +4,7 @@ use http::StatusCode;
 use message::known::SERVER;
 use xds::{
     BufferedBody, Decision, EXPANDED_BYTES_MAX, ExtAuthzCheck, FilterRequest, GrpcWebCall, HeaderMutation, LocalReply,
-    RequestBodyLimit, ResponseFlags, apply_response_mutations,
+    ResponseFlags, apply_response_mutations,
 };
 
 use super::{login, route};
@@ -177,11 +177,6 @@ fn conclude(exchange: &mut Exchange, result: Result<(), Failure>) -> Result<(), 
         Some(Routed { route, .. }) => connection.config.check_path(route, head).map_err(Failure::Malformed),
         None => Ok(()),
     });
-    if let (Ok(()), Some(RequestBodyLimit(bytes_max)), RequestBody::Streaming(upload)) =
-        (&result, head.extensions.get(), &mut *body)
-    {
-        upload.limit(*bytes_max);
-    }
     if let (Some(routed), RequestBody::Streaming(upload)) = (&routed, &mut *body)
         && let Some(own) = &routed.route.filters.own
     {

@@ -29,9 +29,14 @@ use crate::{
 };
 
 /// Mirrors a request that is about to be forwarded, unless it opens a tunnel.
+///
+/// With request buffering, `body::buffer` calls this again when the whole body has arrived.
 pub(in crate::http) fn send(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, body, routed, hops, upgrade: None, .. } = exchange else { return Flow::Continue };
     let Some((forward, _)) = routed.as_ref().and_then(Routed::forward) else { return Flow::Continue };
+    if body.awaits_buffering() {
+        return Flow::Continue;
+    }
     let shared = &connection.shared;
     for mirror in forward.mirrors.iter().filter(|mirror| head.method != Method::CONNECT && mirror.fraction.sample()) {
         let Some(cluster) = shared.snapshot.load().clusters.get(&mirror.cluster).cloned() else { continue };

@@ -1,0 +1,261 @@
+//! Temporary files for the bodies that request buffering does not keep in memory.
+//!
+//! Owns: the files, and the budget of disk space and open files that all clients share.
+//!
+//! - A file has no name, so the kernel frees it even if the proxy crashes.
+//! - A client may hold only as much of the budget as then remains free. So a load balancer that hides the addresses of all
+//!   clients gets half of the budget, and a few clients together cannot take all of it.
+//! - Bytes count when they are written. A client reserves nothing by announcing a length.
+//! - Blocking threads do the I/O, so that a slow disk delays no other traffic.
+
+use std::{
+    collections::HashMap,
+    fs::{File, Permissions},
+    io::{self, Write},
+    net::IpAddr,
+    os::unix::fs::{FileExt, PermissionsExt},
+    path::PathBuf,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::{Duration, Instant},
+};
+
+use agent::Limits;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::{runtime::Handle, sync::Semaphore};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::BodyError;
+
+const READ_BYTES: usize = 64 << 10;
+/// Concurrent file operations, each of which takes a thread. Further operations wait.
+const OPERATIONS_MAX: usize = 8;
+/// Freeing a larger file would block a worker for milliseconds.
+const LARGE_FILE_BYTES: u64 = 8 << 20;
+/// Time between two log lines about bodies that could not be stored.
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The disk space of all temporary files.
+pub(crate) struct DiskBudget {
+    directory: PathBuf,
+    /// A body of at most this many bytes needs no file.
+    pub(super) threshold_bytes: usize,
+    bytes_max: u64,
+    /// Each file counts at least this much, so that the budget also bounds the number of open files.
+    file_bytes_min: u64,
+    operations: Arc<Semaphore>,
+    usage: Mutex<DiskUsage>,
+}
+
+#[derive(Default)]
+struct DiskUsage {
+    bytes: u64,
+    bytes_by_client: HashMap<IpAddr, u64>,
+    warned: Option<Instant>,
+}
+
+/// What one file holds of the budget, until it is dropped.
+struct DiskReservation {
+    budget: Arc<DiskBudget>,
+    client: IpAddr,
+    bytes: u64,
+}
+
+/// The beginning of one body.
+pub(super) struct TemporaryFile {
+    file: Arc<File>,
+    length: u64,
+    reservation: DiskReservation,
+}
+
+type PendingRead = Pin<Box<dyn Future<Output = io::Result<Vec<u8>>> + Send + Sync>>;
+
+/// Reads a [`TemporaryFile`] from its start. The file exists until its last reader is dropped.
+pub(super) struct FileReader {
+    source: Arc<TemporaryFile>,
+    offset: u64,
+    pending: Option<PendingRead>,
+}
+
+impl DiskBudget {
+    pub(crate) fn new(limits: &Limits, directory: PathBuf) -> Arc<Self> {
+        // This is half of the open files that the proxy does not need for sockets.
+        let files_max = (Limits::sockets_per_side() / 7).max(2) as u64;
+        Arc::new(Self {
+            directory,
+            threshold_bytes: limits.request_buffer_memory_bytes_max,
+            bytes_max: limits.request_buffer_disk_bytes_max,
+            file_bytes_min: limits.request_buffer_disk_bytes_max / files_max,
+            operations: Arc::new(Semaphore::new(OPERATIONS_MAX)),
+            usage: Mutex::default(),
+        })
+    }
+
+    /// The longest body that fits while the budget is otherwise unused.
+    pub(crate) fn body_bytes_max(&self) -> u64 {
+        (self.bytes_max / 2).max(self.threshold_bytes as u64)
+    }
+
+    /// Appends `chunks` to `file`, or to a new file of `client`.
+    ///
+    /// # Errors
+    /// [`BodyError::NotStored`] if the budget or the disk is full. The file is gone then, so a part of a body cannot be sent.
+    pub(super) async fn append(
+        self: &Arc<Self>,
+        file: Option<TemporaryFile>,
+        client: IpAddr,
+        chunks: Vec<Bytes>,
+    ) -> Result<TemporaryFile, BodyError> {
+        let budget = self.clone();
+        let write = move || file.map_or_else(|| TemporaryFile::create(budget, client), Ok)?.append(&chunks);
+        run_blocking(self.operations.clone(), write).await.map_err(|error| {
+            let mut usage = self.usage.lock();
+            if usage.warned.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
+                usage.warned = Some(Instant::now());
+                tracing::warn!(%error, %client, directory = %self.directory.display(), "cannot buffer a request body");
+            }
+            BodyError::NotStored
+        })
+    }
+}
+
+impl DiskReservation {
+    fn grow_to(&mut self, length: u64) -> io::Result<()> {
+        let more = length.max(self.budget.file_bytes_min) - self.bytes;
+        let mut usage = self.budget.usage.lock();
+        let of_client = usage.bytes_by_client.get(&self.client).copied().unwrap_or_default() + more;
+        if more > 0 && of_client > self.budget.bytes_max.saturating_sub(usage.bytes + more) {
+            return Err(io::Error::other("the client has used up its share of request-buffer-disk-bytes-max"));
+        }
+        usage.bytes_by_client.insert(self.client, of_client);
+        usage.bytes += more;
+        self.bytes += more;
+        Ok(())
+    }
+}
+
+impl Drop for DiskReservation {
+    fn drop(&mut self) {
+        let mut usage = self.budget.usage.lock();
+        usage.bytes -= self.bytes;
+        let left = usage.bytes_by_client.remove(&self.client).unwrap_or_default() - self.bytes;
+        if left > 0 {
+            usage.bytes_by_client.insert(self.client, left);
+        }
+    }
+}
+
+impl TemporaryFile {
+    fn create(budget: Arc<DiskBudget>, client: IpAddr) -> io::Result<Self> {
+        // This uses `O_TMPFILE` where the file system has it, and otherwise unlinks the file at once.
+        let file = tempfile::tempfile_in(&budget.directory)?;
+        file.set_permissions(Permissions::from_mode(0o600))?;
+        let reservation = DiskReservation { budget, client: types::host_prefix(client), bytes: 0 };
+        Ok(Self { file: Arc::new(file), length: 0, reservation })
+    }
+
+    fn append(mut self, chunks: &[Bytes]) -> io::Result<Self> {
+        for chunk in chunks {
+            self.length += chunk.len() as u64;
+            self.reservation.grow_to(self.length)?;
+            self.file.write_all(chunk)?;
+        }
+        Ok(self)
+    }
+
+    pub(super) fn into_reader(self) -> FileReader {
+        FileReader { source: Arc::new(self), offset: 0, pending: None }
+    }
+}
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        if self.length > LARGE_FILE_BYTES
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let file = self.file.clone();
+            runtime.spawn_blocking(move || file.set_len(0));
+        }
+    }
+}
+
+impl FileReader {
+    /// A second reader at the same position.
+    pub(super) fn share(&self) -> Self {
+        Self { source: self.source.clone(), offset: self.offset, pending: None }
+    }
+
+    pub(super) fn bytes_left(&self) -> u64 {
+        self.source.length - self.offset
+    }
+
+    /// Reads the next part of the file. A file that ends early is an error.
+    pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Vec<u8>>> {
+        let bytes = usize::try_from(self.bytes_left()).unwrap_or(usize::MAX).min(READ_BYTES);
+        let offset = self.offset;
+        let pending = self.pending.get_or_insert_with(|| {
+            let file = self.source.file.clone();
+            Box::pin(run_blocking(self.source.reservation.budget.operations.clone(), move || {
+                let mut data = vec![0_u8; bytes];
+                file.read_exact_at(&mut data, offset).map(|()| data)
+            }))
+        });
+        let outcome = ready!(pending.as_mut().poll(cx));
+        self.pending = None;
+        Poll::Ready(outcome.inspect(|data| self.offset += data.len() as u64))
+    }
+}
+
+/// Runs `operation` on a blocking thread, as soon as `operations` has a permit.
+async fn run_blocking<T: Send + 'static>(
+    operations: Arc<Semaphore>,
+    operation: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    // A task waits for the permit, because the caller may pause while its peer does not read. A paused waiter would keep the
+    // permit from all other requests.
+    let task = tokio::spawn(async move {
+        let permit = operations.acquire_owned().await;
+        let blocking = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            operation()
+        });
+        blocking.await
+    });
+    AbortOnDropHandle::new(task).await??
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn budget() -> Arc<DiskBudget> {
+        DiskBudget::new(&Limits { request_buffer_disk_bytes_max: 400, ..Limits::default() }, std::env::temp_dir())
+    }
+
+    #[tokio::test]
+    async fn a_client_holds_at_most_as_much_as_remains_free() {
+        let budget = budget();
+        let mut files = Vec::new();
+        for (host, bytes, fits) in [(1_u8, 201, false), (1, 200, true), (1, 1, false), (2, 101, false), (2, 100, true)]
+        {
+            let file = budget.append(None, [10, 0, 0, host].into(), vec![vec![0_u8; bytes].into()]).await;
+            assert_eq!(file.is_ok(), fits, "{bytes} bytes of host {host}");
+            files.push(file);
+        }
+        drop(files);
+        let usage = budget.usage.lock();
+        assert_eq!((usage.bytes, usage.bytes_by_client.len()), (0, 0));
+    }
+
+    #[tokio::test]
+    async fn a_full_disk_fails_the_body_and_frees_its_reservation() {
+        let budget = budget();
+        let client = IpAddr::from([10, 0, 0, 1]);
+        let mut file = budget.append(None, client, vec!["start".into()]).await.unwrap();
+        file.file = Arc::new(File::options().write(true).open("/dev/full").unwrap());
+        assert!(matches!(budget.append(Some(file), client, vec!["end".into()]).await, Err(BodyError::NotStored)));
+        assert_eq!(budget.usage.lock().bytes, 0);
+    }
+}
