@@ -5,15 +5,22 @@
 //! - Any password counts as right. Otherwise a viewer could guess passwords without any limit.
 //! - The request's own headers stand for those that an authorization service or a gateway in front would set.
 
-use std::sync::Arc;
+use std::{
+    future::ready,
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
 
 use message::RequestHead;
 use types::rate::{ApiCall, Charge};
 
 use crate::{
-    AuditedRules, ConnectionDecision, ConnectionInfo, Decision, DryRun, ExtAuthzCheck, FilterChain, FilterRequest,
-    FilterState, HttpConfig, LocalReply, PresentedKeys, RecordedAttributes, RequestView, ResponseFlags, Route,
-    RouteTable, Secrets, http_filters::MatchedRules, sanitizer::WithheldHeaders,
+    ApiProducts, AuditedRules, ClientLimits, ConnectionDecision, ConnectionInfo, Decision, DryRun, Effects,
+    ExtAuthzCheck, FilterChain, FilterContext, FilterRequest, FilterState, HttpConfig, HttpFilter, LocalReply,
+    PasswordCheck, PresentedKeys, RateLimits, RecordedAttributes, RequestView, Route, RouteTable, Secrets,
+    http_filters::MatchedRules, run_filters, sanitizer::WithheldHeaders,
 };
 
 /// What a proxy decides about a request or a connection.
@@ -50,7 +57,6 @@ pub fn evaluate_request(
     connection: &ConnectionInfo,
     recorded: RecordedAttributes,
 ) -> FilterChainResult {
-    let is_replayed = recorded != RecordedAttributes::All;
     let find = |head: &RequestHead| table.route_to(authority, &RequestView::new(head, connection)).cloned();
     for filter in config.filters.of_route(None) {
         filter.take_credentials(head, &|_, head| Some(find(head)?.namespace().to_owned()));
@@ -59,60 +65,13 @@ pub fn evaluate_request(
     config.sanitizer.sanitize(head, true);
     let mut result = FilterChainResult { route: find(head), ..FilterChainResult::default() };
     head.extensions.insert(MatchedRules::default());
-    for position in 0.. {
-        let route = result.route.clone();
-        let namespace = route.as_deref().map(Route::namespace);
-        let overrides = route.as_ref().map(|route| &route.filters);
-        let Some(filter) = config.filters.of_route(overrides).nth(position) else { break };
-        for operation in filter.header_mutation().into_iter().flat_map(|mutation| &mutation.request) {
-            operation.apply(&mut head.headers);
-        }
-        let mut request = FilterRequest { head, connection, client: None };
-        if is_replayed && filter.is_indeterminate(&request, recorded) {
-            result.is_indeterminate = true;
-            continue;
-        }
-        match filter.request(&mut request) {
-            Decision::LocalReply(reply) if reply.flags != ResponseFlags::FAULT_INJECTED => {
-                result.reply = Some(reply);
-                break;
-            }
-            Decision::ExtAuthz(ExtAuthzCheck { authorizer, rule }) if !authorizer.is_dry_run => {
-                result.ext_authz.push(rule.unwrap_or_else(|| authorizer.cluster.name.clone()).to_string());
-                head.headers.extend(head.extensions.remove::<WithheldHeaders>().unwrap_or_default().0);
-            }
-            Decision::ApiProducts(products) => match products.authorize(head, secrets, namespace.as_slice()) {
-                Ok(charges) => result.charges.extend(charges),
-                Err(_) if is_replayed && head.extensions.get::<PresentedKeys>().is_none() => {
-                    result.lacks_api_credential = true;
-                }
-                Err(reply) => {
-                    // It may have had a JWT besides its key.
-                    result.lacks_api_credential = is_replayed;
-                    result.reply = Some(*reply);
-                    break;
-                }
-            },
-            Decision::RateLimits(limits) => {
-                let is_route_known = !table.is_indeterminate(authority, &request.view(), recorded);
-                let unknown =
-                    if is_replayed { limits.indeterminate(&request, recorded, is_route_known) } else { Vec::new() };
-                let charges = limits.of_request(&request, route.as_ref().map_or("", |route| &route.name));
-                result.charges.extend(charges.into_iter().filter(|charge| !unknown.contains(&&charge.limit)));
-                result.is_indeterminate |= !unknown.is_empty();
-            }
-            Decision::ClientLimits(_) if is_replayed => result.is_indeterminate = true,
-            Decision::ClientLimits(limits) => result.charges.extend(limits.charges(request.client())),
-            Decision::RemoveIdentityHeaders(reserved) => {
-                config.sanitizer.remove_identity_headers(&reserved, &mut head.headers);
-            }
-            Decision::ClearRouteCache => result.route = find(head),
-            Decision::LocalReply(_)
-            | Decision::ExtAuthz(_)
-            | Decision::Password(_)
-            | Decision::Continue
-            | Decision::Delay(..) => {}
-        }
+    let mut evaluation =
+        Evaluation { config, secrets, table, authority, head, connection, recorded, result: &mut result };
+    // No effect of an evaluation waits, so one poll runs all filters.
+    let polled = pin!(run_filters(&mut evaluation)).poll(&mut Context::from_waker(Waker::noop()));
+    match polled {
+        Poll::Ready(passed) => result.reply = passed.err().map(|reply| *reply),
+        Poll::Pending => result.is_indeterminate = true,
     }
     result.api_call = head.extensions.remove();
     result.rules = head.extensions.remove::<MatchedRules>().unwrap_or_default().0;
@@ -120,6 +79,110 @@ pub fn evaluate_request(
     let audited = head.extensions.remove::<AuditedRules>().unwrap_or_default().0;
     result.auditing = audited.iter().map(ToString::to_string).collect();
     result
+}
+
+/// A simulated request. Its effects are recorded in its result, and not performed.
+struct Evaluation<'a> {
+    config: &'a HttpConfig,
+    secrets: &'a Secrets,
+    table: &'a RouteTable,
+    authority: &'a str,
+    head: &'a mut RequestHead,
+    connection: &'a ConnectionInfo,
+    recorded: RecordedAttributes,
+    result: &'a mut FilterChainResult,
+}
+
+impl Evaluation<'_> {
+    fn is_replayed(&self) -> bool {
+        self.recorded != RecordedAttributes::All
+    }
+}
+
+impl Effects for Evaluation<'_> {
+    type Error = Box<LocalReply>;
+
+    fn context(&mut self) -> FilterContext<'_, impl FnMut(&dyn HttpFilter, &mut FilterRequest<'_>) -> bool> {
+        let is_replayed = self.is_replayed();
+        let recorded = self.recorded;
+        let is_indeterminate = &mut self.result.is_indeterminate;
+        FilterContext {
+            config: self.config,
+            route: self.result.route.as_deref(),
+            request: FilterRequest { head: self.head, connection: self.connection, client: None },
+            prepare: move |filter: &dyn HttpFilter, request: &mut FilterRequest<'_>| {
+                for operation in filter.header_mutation().into_iter().flat_map(|mutation| &mutation.request) {
+                    operation.apply(&mut request.head.headers);
+                }
+                let is_unknown = is_replayed && filter.is_indeterminate(request, recorded);
+                *is_indeterminate |= is_unknown;
+                !is_unknown && filter.injected_abort().is_none()
+            },
+        }
+    }
+
+    fn delay(&mut self, _time: Duration) -> impl Future<Output = ()> + Send {
+        ready(())
+    }
+
+    fn call_authorizer(&mut self, check: &ExtAuthzCheck) -> impl Future<Output = Result<Decision, Self::Error>> + Send {
+        let ExtAuthzCheck { authorizer, rule } = check;
+        if !authorizer.is_dry_run {
+            self.result.ext_authz.push(rule.as_ref().unwrap_or(&authorizer.cluster.name).to_string());
+            self.head.headers.extend(self.head.extensions.remove::<WithheldHeaders>().unwrap_or_default().0);
+        }
+        ready(Ok(Decision::Continue))
+    }
+
+    fn verify_password(&mut self, _check: PasswordCheck) -> impl Future<Output = bool> + Send {
+        ready(true)
+    }
+
+    fn authorize_api_client(&mut self, products: &ApiProducts) -> Result<Vec<Charge>, Box<LocalReply>> {
+        let namespace = self.result.route.as_deref().map(Route::namespace);
+        let authorized = products.authorize(self.head, self.secrets, namespace.as_slice());
+        if authorized.is_err() && self.is_replayed() {
+            // Even a request with a recorded key may have had a JWT besides that key.
+            self.result.lacks_api_credential = true;
+            if self.head.extensions.get::<PresentedKeys>().is_none() {
+                return Ok(Vec::new());
+            }
+        }
+        authorized
+    }
+
+    fn charges(&mut self, limits: &RateLimits) -> Vec<Charge> {
+        let is_replayed = self.is_replayed();
+        let request = FilterRequest { head: self.head, connection: self.connection, client: None };
+        let mut charges = limits.of_request(&request, self.result.route.as_ref().map_or("", |route| &route.name));
+        if is_replayed {
+            let is_route_known = !self.table.is_indeterminate(self.authority, &request.view(), self.recorded);
+            let unknown = limits.indeterminate(&request, self.recorded, is_route_known);
+            charges.retain(|charge| !unknown.contains(&&charge.limit));
+            self.result.is_indeterminate |= !unknown.is_empty();
+        }
+        charges
+    }
+
+    fn take_tokens(&mut self, charges: Vec<Charge>) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        self.result.charges.extend(charges);
+        ready(Ok(()))
+    }
+
+    fn admit_client(&mut self, limits: &ClientLimits) -> impl Future<Output = bool> + Send {
+        if self.is_replayed() {
+            self.result.is_indeterminate = true;
+        } else {
+            let client = self.context().request.client();
+            self.result.charges.extend(limits.charges(client));
+        }
+        ready(true)
+    }
+
+    fn route_again(&mut self) -> Result<(), Self::Error> {
+        self.result.route = self.table.route_to(self.authority, &RequestView::new(self.head, self.connection)).cloned();
+        Ok(())
+    }
 }
 
 /// Runs the network filters of a chain.

@@ -87,8 +87,9 @@ pub use grpc::is_grpc;
 pub use hosts::without_port;
 pub use htpasswd::{Htpasswd, HtpasswdError};
 pub use http_filters::{
-    AuditedRules, ClientLimits, Compressor, ContentCoding, Decision, ExtAuthzCheck, GrpcWebCall, HeaderMutation,
-    LoggedIn, Login, OwnFilters, PasswordCheck, RequestAge, RequestBodyLimit, WebEncoding, is_preflight, parse_range,
+    AuditedRules, ClientLimits, Compressor, ContentCoding, Decision, Effects, ExtAuthzCheck, FilterContext, FilterRun,
+    GrpcWebCall, HeaderMutation, HttpFilter, LoggedIn, Login, OwnFilters, PasswordCheck, RequestAge, RequestBodyLimit,
+    WebEncoding, is_preflight, parse_range, run_filters,
 };
 pub use listener::{
     Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, TcpConfig, TerminalFilter,

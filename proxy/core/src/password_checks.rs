@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use tokio::sync::{Mutex, Semaphore};
-use xds::{Decision, PasswordCheck};
+use xds::PasswordCheck;
 
 /// Bounds the CPU time that wrong passwords cost, and shares it between clients.
 pub(crate) struct PasswordChecks {
@@ -22,16 +22,15 @@ impl PasswordChecks {
         }
     }
 
-    pub(crate) async fn verify(&self, check: PasswordCheck, client: IpAddr) -> Decision {
+    pub(crate) async fn verify(&self, check: PasswordCheck, client: IpAddr) -> bool {
         let [queue, ..] = xds::hash_of_ip(types::host_prefix(client)).to_le_bytes();
         let _turn = self.queues[usize::from(queue)].lock().await;
         let thread = self.threads.clone().acquire_owned().await;
-        let challenge = check.challenge();
         let verified = tokio::task::spawn_blocking(move || {
             // The thread keeps the permit, since it goes on if the client disconnects.
             let _thread = thread;
             check.verify()
         });
-        if verified.await.unwrap_or(false) { Decision::Continue } else { Decision::LocalReply(challenge) }
+        verified.await.unwrap_or(false)
     }
 }

@@ -7,11 +7,11 @@
 //! - When routes change, an outbound request is aborted if they have revoked its access: see `Snapshot::revokes_request`.
 
 use std::{
-    future::poll_fn,
+    future::{poll_fn, ready},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -19,10 +19,11 @@ use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
 use message::RequestHead;
 use tokio::task::unconstrained;
-use types::names::ClusterName;
+use types::{names::ClusterName, rate::Charge};
 use xds::{
-    Authorizer, AuthzError, AuthzResponse, BufferedBody, CredentialExpiry, Decision, FilterRequest, LocalReply,
-    RequestAge, RequestView, ResponseFlags, Route,
+    ApiProducts, Authorizer, AuthzError, AuthzResponse, BufferedBody, ClientLimits, CredentialExpiry, Decision,
+    Effects, ExtAuthzCheck, FilterContext, FilterRequest, HttpFilter, LocalReply, PasswordCheck, RateLimits,
+    RequestAge, RequestView, ResponseFlags, Route, run_filters,
 };
 
 use super::{
@@ -234,46 +235,89 @@ impl AuthorizedRequest {
         connection.config.sanitizer.sanitize(&mut head, connection.downstream.is_gateway);
         head.extensions.insert(RequestAge(self.started.elapsed()));
         let client = (connection.role.client_address)(connection, &head.headers);
-        let mut request = FilterRequest { head: &mut head, connection: &connection.downstream.info, client };
-        let filters = connection.config.filters.of_route(self.route.as_ref().map(|route| &route.filters));
-        let filters: Vec<_> = filters.filter(|filter| filter.controls_access()).collect();
+        let request = FilterRequest { head: &mut head, connection: &connection.downstream.info, client };
+        let of_route = self.route.as_ref().map(|route| &route.filters);
         // A new policy on paths cannot know how the endpoint has interpreted the original one.
         if (self.has_original_path || self.head.method == Method::CONNECT)
-            && filters.iter().any(|filter| filter.reads_path())
+            && connection
+                .config
+                .filters
+                .of_route(of_route)
+                .any(|filter| filter.controls_access() && filter.reads_path())
         {
             let details = Some("path_not_normalized_before_the_policy".into());
             let denial = LocalReply { details, ..LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied") };
             return Err(Failure::Filter(Box::new(denial)));
         }
         let earlier = std::mem::take(&mut self.checks);
-        for filter in filters {
-            let mut decision = filter.request(&mut request);
-            if let Decision::ExtAuthz(authz_check) = &decision {
-                let authorizer = authz_check.authorizer.clone();
-                let response = if let Some(check) = earlier.iter().find(|check| check.authorizer == authorizer) {
-                    check.response.clone()
-                } else {
-                    let is_missing = self.has_body && authorizer.body.is_some();
-                    let body = is_missing.then(|| BufferedBody { bytes: Bytes::new(), received: 0, is_partial: true });
-                    check_request(connection, &authorizer, &request, body).await
-                };
-                decision = authz_check.decide(&mut request, response.clone());
-                self.checks.push(ExtAuthzResult { authorizer, response });
-            }
-            if let Decision::Password(check) = decision {
-                decision = connection.shared.password_checks.verify(check, request.client()).await;
-            }
-            if let Decision::ApiProducts(products) = &decision {
-                let namespace = self.route.as_deref().map(Route::namespace);
-                products
-                    .authorize(request.head, &connection.shared.snapshot.load().secrets, namespace.as_slice())
-                    .map_err(Failure::Filter)?;
-            }
-            if let Decision::LocalReply(local_reply) = decision {
-                return Err(Failure::Filter(Box::new(local_reply)));
-            }
+        run_filters(&mut Recheck { connection, authorized: self, request, earlier }).await?;
+        self.key_expiry = head.extensions.get().copied();
+        Ok(())
+    }
+}
+
+/// A request in flight that passes the filters again. Limits have counted it when it began, so they do not count it now.
+struct Recheck<'a> {
+    connection: &'a HttpConnection,
+    authorized: &'a mut AuthorizedRequest,
+    request: FilterRequest<'a>,
+    /// The responses that authorization services have already given for this request.
+    earlier: Vec<ExtAuthzResult>,
+}
+
+impl Effects for Recheck<'_> {
+    type Error = Failure;
+
+    fn context(&mut self) -> FilterContext<'_, impl FnMut(&dyn HttpFilter, &mut FilterRequest<'_>) -> bool> {
+        let request = &mut self.request;
+        FilterContext {
+            config: &self.connection.config,
+            route: self.authorized.route.as_deref(),
+            request: FilterRequest { head: request.head, connection: request.connection, client: request.client },
+            prepare: |filter: &dyn HttpFilter, _: &mut FilterRequest<'_>| filter.controls_access(),
         }
-        self.key_expiry = request.head.extensions.get().copied();
+    }
+
+    fn delay(&mut self, _time: Duration) -> impl Future<Output = ()> + Send {
+        ready(())
+    }
+
+    async fn call_authorizer(&mut self, check: &ExtAuthzCheck) -> Result<Decision, Failure> {
+        let authorizer = check.authorizer.clone();
+        let response = if let Some(earlier) = self.earlier.iter().find(|earlier| earlier.authorizer == authorizer) {
+            earlier.response.clone()
+        } else {
+            let is_missing = self.authorized.has_body && authorizer.body.is_some();
+            let body = is_missing.then(|| BufferedBody { bytes: Bytes::new(), received: 0, is_partial: true });
+            check_request(self.connection, &authorizer, &self.request, body).await
+        };
+        self.authorized.checks.push(ExtAuthzResult { authorizer, response: response.clone() });
+        Ok(check.decide(&mut self.request, response))
+    }
+
+    async fn verify_password(&mut self, check: PasswordCheck) -> bool {
+        self.connection.shared.password_checks.verify(check, self.request.client()).await
+    }
+
+    fn authorize_api_client(&mut self, products: &ApiProducts) -> Result<Vec<Charge>, Box<LocalReply>> {
+        let namespace = self.authorized.route.as_deref().map(Route::namespace);
+        products.authorize(self.request.head, &self.connection.shared.snapshot.load().secrets, namespace.as_slice())
+    }
+
+    fn charges(&mut self, _limits: &RateLimits) -> Vec<Charge> {
+        Vec::new()
+    }
+
+    fn take_tokens(&mut self, _charges: Vec<Charge>) -> impl Future<Output = Result<(), Failure>> + Send {
+        ready(Ok(()))
+    }
+
+    fn admit_client(&mut self, _limits: &ClientLimits) -> impl Future<Output = bool> + Send {
+        ready(true)
+    }
+
+    /// [`AuthorizedRequest::follow_route`] has already found the route, by the head as the filters had changed it.
+    fn route_again(&mut self) -> Result<(), Failure> {
         Ok(())
     }
 }

@@ -1,15 +1,13 @@
 //! Charges a request to its rate limits, and maps its result to a status for the usage of its API client.
 
-use std::net::IpAddr;
-
 use http::StatusCode;
 use limiter::{Denial, RateLimitDecision};
 use message::{Headers, RequestHead};
 use types::rate::Charge;
-use xds::{ClientLimits, DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc};
+use xds::{DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc};
 
 use super::reply::Failure;
-use crate::{concurrency::ConcurrencyPermit, worker::ProxyShared};
+use crate::worker::ProxyShared;
 
 /// The status of a request whose client has not waited for the response. Source: nginx.
 pub(super) const CLIENT_CLOSED: u16 = 499;
@@ -36,23 +34,6 @@ pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut 
     });
     head.extensions.insert(decision);
     reply.map_or(Ok(()), |reply| Err(Failure::Filter(Box::new(reply))))
-}
-
-/// Enforces the limits that a route has for each client. The request has to keep the permit until it ends.
-///
-/// # Errors
-/// [`Failure::Filter`] if a limit denies the request.
-pub(super) async fn admit(
-    shared: &ProxyShared,
-    limits: &ClientLimits,
-    client: IpAddr,
-) -> Result<Option<Box<ConcurrencyPermit>>, Failure> {
-    let denial = || Failure::Filter(Box::new(limits.denial()));
-    if shared.limiter.charge(&limits.charges(client)).await.denial.is_some() {
-        return Err(denial());
-    }
-    let acquire = |max| shared.concurrency.acquire(&limits.id, client, max).map(Box::new).ok_or_else(denial);
-    limits.concurrent_requests_max.map(acquire).transpose()
 }
 
 /// Adds the `RateLimit-…` headers, unless an upstream proxy or application reports a lower remaining quota.

@@ -73,6 +73,12 @@ pub(crate) enum Failure {
     Host(HostFailure),
 }
 
+impl From<Box<LocalReply>> for Failure {
+    fn from(local_reply: Box<LocalReply>) -> Self {
+        Self::Filter(local_reply)
+    }
+}
+
 impl From<SendFailure> for Failure {
     fn from(failure: SendFailure) -> Self {
         match failure {

@@ -1,9 +1,13 @@
-//! Runs the HTTP filters of a request, and enforces their decisions. `xds` has the filters themselves, and says how to add one.
+//! Runs the HTTP filters of a request, and performs their effects. `xds` has the filters and their runner, and says how to add one.
+
+use std::time::Duration;
 
 use http::StatusCode;
 use message::known::SERVER;
+use types::rate::Charge;
 use xds::{
-    BufferedBody, Decision, EXPANDED_BYTES_MAX, ExtAuthzCheck, FilterRequest, GrpcWebCall, HeaderMutation, LocalReply,
+    ApiProducts, BufferedBody, ClientLimits, Decision, EXPANDED_BYTES_MAX, Effects, ExtAuthzCheck, FilterContext,
+    FilterRequest, FilterRun, GrpcWebCall, HeaderMutation, HttpFilter, LocalReply, PasswordCheck, RateLimits,
     ResponseFlags, apply_response_mutations,
 };
 
@@ -37,35 +41,77 @@ pub(in crate::http) fn take_credentials(exchange: &mut Exchange) -> Flow<'_> {
 
 /// Passes the request to each filter, until one of them sends a local reply. Filters may change the request and its route.
 pub(in crate::http) fn run(exchange: &mut Exchange) -> Flow<'_> {
-    let mut position = 0;
-    match next_decision(exchange, &mut position) {
+    match FilterRun::begin(exchange) {
         None => conclude(exchange, Ok(())).into(),
-        Some(decision) => Flow::Wait(Box::pin(async move {
-            let result = enforce(exchange, decision, position).await;
+        Some(begun) => Flow::Wait(Box::pin(async move {
+            let result = begun.finish(exchange).await;
             conclude(exchange, result)
         })),
     }
 }
 
-/// Runs the filters from `position` on, until one decides more than that the request continues. `None` after the last filter.
-fn next_decision(exchange: &mut Exchange, position: &mut usize) -> Option<Decision> {
-    let Exchange { connection, head, record, routed, .. } = exchange;
-    let overrides = routed.as_ref().map(|routed| &routed.route.filters);
-    let mut request = FilterRequest { head, connection: &connection.downstream.info, client: record.client };
-    for filter in connection.config.filters.of_route(overrides).skip(*position) {
-        *position += 1;
-        if let Some(mutation) = filter.header_mutation() {
-            mutate_request(mutation, &mut request, record);
-        }
-        match filter.request(&mut request) {
-            Decision::Continue => {}
-            Decision::RemoveIdentityHeaders(reserved) => {
-                connection.config.sanitizer.remove_identity_headers(&reserved, &mut request.head.headers);
-            }
-            decision => return Some(decision),
+impl Effects for Exchange {
+    type Error = Failure;
+
+    #[inline]
+    fn context(&mut self) -> FilterContext<'_, impl FnMut(&dyn HttpFilter, &mut FilterRequest<'_>) -> bool> {
+        let Self { connection, head, record, routed, .. } = self;
+        FilterContext {
+            config: &connection.config,
+            route: routed.as_ref().map(|routed| &*routed.route),
+            request: FilterRequest { head, connection: &connection.downstream.info, client: record.client },
+            prepare: move |filter: &dyn HttpFilter, request: &mut FilterRequest<'_>| {
+                if let Some(mutation) = filter.header_mutation() {
+                    mutate_request(mutation, request, record);
+                }
+                true
+            },
         }
     }
-    None
+
+    async fn delay(&mut self, time: Duration) {
+        self.record.flag(ResponseFlags::DELAY_INJECTED);
+        tokio::time::sleep(time).await;
+    }
+
+    async fn call_authorizer(&mut self, check: &ExtAuthzCheck) -> Result<Decision, Failure> {
+        Box::pin(ask_authorizer(self, check)).await
+    }
+
+    async fn verify_password(&mut self, check: PasswordCheck) -> bool {
+        let client = self.filter_request().client();
+        Box::pin(self.connection.shared.password_checks.verify(check, client)).await
+    }
+
+    fn authorize_api_client(&mut self, products: &ApiProducts) -> Result<Vec<Charge>, Box<LocalReply>> {
+        let namespace = self.routed.as_ref().map(|routed| routed.route.namespace());
+        products.authorize(&mut self.head, &self.connection.shared.snapshot.load().secrets, namespace.as_slice())
+    }
+
+    fn charges(&mut self, limits: &RateLimits) -> Vec<Charge> {
+        let route = self.routed.as_ref().map(|routed| routed.route.name.clone()).unwrap_or_default();
+        limits.of_request(&self.filter_request(), &route)
+    }
+
+    async fn take_tokens(&mut self, charges: Vec<Charge>) -> Result<(), Failure> {
+        Box::pin(limits::charge(&self.connection.shared, &charges, &mut self.head)).await
+    }
+
+    async fn admit_client(&mut self, limits: &ClientLimits) -> bool {
+        let client = self.filter_request().client();
+        let shared = &self.connection.shared;
+        if Box::pin(shared.limiter.charge(&limits.charges(client))).await.denial.is_some() {
+            return false;
+        }
+        let Some(max) = limits.concurrent_requests_max else { return true };
+        self.record.concurrency = shared.concurrency.acquire(&limits.id, client, max).map(Box::new);
+        self.record.concurrency.is_some()
+    }
+
+    fn route_again(&mut self) -> Result<(), Failure> {
+        route::find_again(self);
+        login::check_new_route(self)
+    }
 }
 
 fn mutate_request(
@@ -84,66 +130,6 @@ fn mutate_request(
         // As in Envoy, access logs and the operations on the response see the changed request.
         record.with_request(&head.headers);
     }
-}
-
-/// Enforces the decision of one filter, and then those of the filters from `position` on.
-async fn enforce(exchange: &mut Exchange, first: Decision, mut position: usize) -> Result<(), Failure> {
-    let mut pending = Some(first);
-    let mut charges = Vec::new();
-    let mut api_denial = None;
-    while let Some(decision) = pending.take().or_else(|| next_decision(exchange, &mut position)) {
-        // A rate limit has to count the wrong credentials that a route's own filters reject.
-        if matches!(decision, Decision::Password(_) | Decision::ExtAuthz(_)) && !charges.is_empty() {
-            Box::pin(limits::charge(&exchange.connection.shared, &std::mem::take(&mut charges), &mut exchange.head))
-                .await?;
-        }
-        match decision {
-            // `next_decision` has removed the headers.
-            Decision::Continue | Decision::RemoveIdentityHeaders(_) => {}
-            Decision::LocalReply(local_reply) => return Err(Failure::Filter(Box::new(local_reply))),
-            Decision::Delay(time, next) => {
-                exchange.record.flag(ResponseFlags::DELAY_INJECTED);
-                tokio::time::sleep(time).await;
-                pending = Some(*next);
-            }
-            // Even without a route, unlike in Envoy: a later filter may find one, such as a route for JWT claims.
-            Decision::ExtAuthz(check) => pending = Some(Box::pin(ask_authorizer(exchange, &check)).await?),
-            Decision::ApiProducts(products) => {
-                let namespace = exchange.routed.as_ref().map(|routed| routed.route.namespace());
-                let snapshot = exchange.connection.shared.snapshot.load();
-                match products.authorize(&mut exchange.head, &snapshot.secrets, namespace.as_slice()) {
-                    Ok(of_product) => charges.extend(of_product),
-                    Err(reply) => {
-                        // The limits before this filter still count the request, and may deny it first.
-                        api_denial = Some(Failure::Filter(reply));
-                        break;
-                    }
-                }
-            }
-            Decision::RateLimits(limits) => {
-                let route = exchange.routed.as_ref().map(|routed| routed.route.name.clone()).unwrap_or_default();
-                // Before those of API products, so that a request beyond a rate limit takes no lease of a quota.
-                charges.splice(..0, limits.of_request(&exchange.filter_request(), &route));
-            }
-            Decision::Password(check) => {
-                let client = exchange.filter_request().client();
-                pending = Some(Box::pin(exchange.connection.shared.password_checks.verify(check, client)).await);
-            }
-            Decision::ClientLimits(of_route) => {
-                let client = exchange.filter_request().client();
-                exchange.record.concurrency =
-                    Box::pin(limits::admit(&exchange.connection.shared, &of_route, client)).await?;
-            }
-            Decision::ClearRouteCache => {
-                route::find_again(exchange);
-                login::check_new_route(exchange)?;
-            }
-        }
-    }
-    if !charges.is_empty() {
-        Box::pin(limits::charge(&exchange.connection.shared, &charges, &mut exchange.head)).await?;
-    }
-    api_denial.map_or(Ok(()), Err)
 }
 
 /// Calls an external authorization service, with the beginning of the body if the service wants that.
