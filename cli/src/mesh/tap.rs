@@ -122,7 +122,7 @@ pub(super) fn line(request: &AccessLogEntry) -> String {
         (code, _) => code.to_string(),
     };
     let has_flags = !matches!(response_flags.as_str(), "" | "-");
-    let reasons = [details.as_str(), if has_flags { response_flags } else { "" }];
+    let reasons = [details.as_str(), request.denial_source.as_str(), if has_flags { response_flags } else { "" }];
     let reasons: Vec<_> = reasons.into_iter().filter(|reason| !reason.is_empty()).collect();
     let reason = if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join(", ")) };
     let text = format!(
@@ -180,6 +180,8 @@ pub(super) fn document(request: &AccessLogEntry) -> Value {
         "grpcStatus": request.grpc_status,
         "responseFlags": request.response_flags,
         "details": request.details,
+        "denialReason": request.denial_reason,
+        "denialSource": request.denial_source,
         "durationMs": millis(request.duration_micros),
         "requestBytes": request.request_bytes,
         "responseBytes": request.response_bytes,
@@ -209,10 +211,11 @@ mod tests {
             response_code: 403,
             response_flags: "-".into(),
             details: "rbac_access_denied".into(),
+            denial_source: "AuthorizationPolicy a/b".into(),
             duration_micros: 1250,
             ..AccessLogEntry::default()
         };
-        let expected = r"08:01:02.120 reviews v3 → ratings GET /ratings/1\n 403 1.2 ms (rbac_access_denied)";
+        let expected = r"08:01:02.120 reviews v3 → ratings GET /ratings/1\n 403 1.2 ms (rbac_access_denied, AuthorizationPolicy a/b)";
         assert_eq!(line(&request), expected);
     }
 

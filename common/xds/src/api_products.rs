@@ -37,7 +37,7 @@ pub use self::{
     path::{PathTemplate, TemplateError},
 };
 use crate::{
-    DryRun, LocalReply, SecretContent,
+    DenialReason, DryRun, LocalReply, SecretContent,
     api_clients::{Client, Credential},
     matcher::Claims,
     query,
@@ -135,7 +135,12 @@ impl Denial {
                 (StatusCode::FORBIDDEN, "no product of the API client has this operation", "api_no_product")
             }
         };
-        let mut reply = LocalReply { details: Some(details.into()), ..LocalReply::new(status, body) };
+        let reason = match self {
+            Self::InvalidHost => DenialReason::InvalidHost,
+            Self::NoCredential | Self::UnknownCredential => DenialReason::ApiCredential,
+            Self::Suspended | Self::NoProduct => DenialReason::ApiClient,
+        };
+        let mut reply = LocalReply::new(status, body).denying(reason, details);
         if status == StatusCode::UNAUTHORIZED {
             reply.headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("ApiKey"));
         }
@@ -260,7 +265,7 @@ impl ApiProducts {
                 head.extensions.insert(DryRun(denial.reply().details.unwrap_or_default().to_string()));
                 Ok(Vec::new())
             }
-            Err(denial) => Err(Box::new(denial.reply())),
+            Err(denial) => Err(Box::new(denial.reply().with_source(source_of_denial(&products, head)))),
         }
     }
 
@@ -308,6 +313,16 @@ impl PresentedKeys {
 pub(crate) fn authority(head: &RequestHead) -> &[u8] {
     let header = || head.headers.get(HOST);
     head.uri.authority().map(|authority| authority.as_str().as_bytes()).or_else(header).unwrap_or_default()
+}
+
+/// The client of a denied request, if it is known. Otherwise an enforced product of the host, preferably one with the operation.
+fn source_of_denial(products: &[&Product], head: &RequestHead) -> Option<String> {
+    if let Some(call) = head.extensions.get::<ApiCall>() {
+        return Some(format!("ApiClient {}", call.qualified_client()));
+    }
+    let enforced = products.iter().filter(|product| !product.enforcement.is_dry_run);
+    let product = enforced.min_by_key(|product| product.operations(&head.method, head.uri.path()).next().is_none())?;
+    Some(format!("ApiProduct {}/{}", product.namespace, product.name))
 }
 
 fn is_dry_run(products: &[&Product]) -> bool {

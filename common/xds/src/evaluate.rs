@@ -20,7 +20,7 @@ use crate::{
     ApiProducts, AuditedRules, ClientLimits, ConnectionDecision, ConnectionInfo, Decision, DryRun, Effects,
     ExtAuthzCheck, FilterChain, FilterContext, FilterRequest, FilterState, HttpConfig, HttpFilter, LocalReply,
     PasswordCheck, PresentedKeys, RateLimits, RecordedAttributes, RequestView, Route, RouteTable, Secrets,
-    http_filters::MatchedRules, run_filters, sanitizer::WithheldHeaders,
+    http_filters::MatchedRules, rbac::RbacDenial, run_filters, sanitizer::WithheldHeaders,
 };
 
 /// What a proxy decides about a request or a connection.
@@ -28,7 +28,7 @@ use crate::{
 pub struct FilterChainResult {
     /// The route, after all filters.
     pub route: Option<Arc<Route>>,
-    /// The local reply of the filter that has stopped it. For a connection, only its details are set.
+    /// The local reply of the filter that has stopped it. For a connection, only its details and its denial apply.
     pub reply: Option<LocalReply>,
     /// The `ALLOW` rules that matched.
     pub rules: Vec<String>,
@@ -210,8 +210,7 @@ pub fn evaluate_connection(
             }
         }
     }
-    let denial = filter_state.denial();
-    result.reply = denial.map(|details| LocalReply { details: Some(details.into()), ..LocalReply::default() });
+    result.reply = filter_state.denied.as_ref().map(RbacDenial::reply);
     result.rules = filter_state.allowed_by.iter().map(ToString::to_string).collect();
     result.auditing = filter_state.audited.iter().map(ToString::to_string).collect();
     result

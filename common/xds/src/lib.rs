@@ -20,6 +20,7 @@ mod claims;
 mod client_certificate;
 mod cluster;
 mod connection;
+mod denial;
 mod edge_tls;
 mod evaluate;
 mod expression;
@@ -75,6 +76,7 @@ pub use cluster::{
     OutlierDetection, Protocol, RetryBudget, TcpTimeouts, Thresholds, endpoints, hash_of_ip, xxhash,
 };
 pub use connection::{ConnectionInfo, Direction, RecordedAttributes};
+pub use denial::{Denial, DenialReason, provider_of_rule, source_of_limit, source_of_rule};
 pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
 pub use evaluate::{FilterChainResult, evaluate_connection, evaluate_request};
 pub use ext_authz::{

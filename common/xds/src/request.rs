@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use message::RequestHead;
 
-use crate::{ConnectionInfo, Direction, HttpInfo, RequestView, ResponseFlags, StreamInfo};
+use crate::{ConnectionInfo, Denial, DenialReason, Direction, HttpInfo, RequestView, ResponseFlags, StreamInfo};
 
 /// A request as filters see it.
 pub struct FilterRequest<'a> {
@@ -81,14 +81,31 @@ pub struct LocalReply {
     pub grpc_status: Option<u32>,
     /// For metrics and access logs.
     pub flags: ResponseFlags,
-    /// Why, for the access log.
+    /// Envoy's response code details, for the access log.
     pub details: Option<Arc<str>>,
+    /// `None` if the reply denies nothing, such as the response to a CORS preflight request.
+    pub denial: Option<Box<Denial>>,
 }
 
 impl LocalReply {
     /// A local reply with a plain body.
     pub fn new(status: StatusCode, body: &'static str) -> Self {
         Self { status, body: Bytes::from_static(body.as_bytes()), ..Self::default() }
+    }
+
+    /// Makes the reply a denial, with these response code details.
+    #[must_use]
+    pub fn denying(self, reason: DenialReason, details: impl Into<Arc<str>>) -> Self {
+        Self { details: Some(details.into()), denial: Some(Box::new(Denial { reason, source: None })), ..self }
+    }
+
+    /// Names the source of a denial that has none yet. The runner does this for the filters that a route has of its own.
+    #[must_use]
+    pub fn with_source(mut self, source: Option<String>) -> Self {
+        if let Some(denial) = self.denial.as_mut().filter(|denial| denial.source.is_none()) {
+            denial.source = source;
+        }
+        self
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 use http::Version;
 use message::Headers;
 
-use super::{ConnectionInfo, Direction, PeerLabels, ResponseFlags};
+use super::{ConnectionInfo, Denial, Direction, PeerLabels, ResponseFlags};
 
 /// What is known of a request or TCP connection when it has completed, as in Envoy's `StreamInfo`.
 #[derive(Clone, Debug)]
@@ -79,6 +79,8 @@ pub struct HttpInfo {
     pub upstream_time: Option<Duration>,
     /// Envoy's response code details, such as the policy that denied the request.
     pub details: Option<String>,
+    /// Why a filter has denied the request.
+    pub denial: Option<Box<Denial>>,
     /// The dry-run policy that would have denied the request.
     pub dry_run: Option<String>,
     /// The matching rules of `AUDIT` policies.

@@ -10,16 +10,16 @@ use resources::{
     },
     selects,
 };
-use types::rate::{ApiCall, Charge};
-use xds::{ConnectionInfo, FilterChainResult, LocalReply};
+use types::rate::ApiCall;
+use xds::{
+    ConnectionInfo, Denial, DenialReason, FilterChainResult, LocalReply, provider_of_rule, source_of_limit,
+    source_of_rule,
+};
 
 use crate::{
     proxies::{ProxyXds, display_name},
     walk::Walk,
 };
-
-/// The response code details if no `ALLOW` rule matches.
-const UNMATCHED: &str = "rbac_access_denied_matched_policy[none]";
 
 impl Walk<'_> {
     /// False if a filter has stopped the call.
@@ -31,15 +31,12 @@ impl Walk<'_> {
             self.explanation.charges.extend(result.charges.iter().filter(|one| !one.enforcement.is_dry_run).cloned());
         }
         for rule in &result.ext_authz {
-            let text = format!("{name} consults the ext_authz provider {}", provider(rule).unwrap_or(rule));
+            let text = format!("{name} consults the ext_authz provider {}", provider_of_rule(rule).unwrap_or(rule));
             self.step(Stage::Authorization, Outcome::Indeterminate, text, policy(rule));
         }
         if let Some(reply) = &result.reply {
-            match reply.details.as_deref() {
-                Some(details) if details.starts_with("api_") => {
-                    self.denied_by_api(&name, reply, result.api_call.as_ref());
-                }
-                Some(details) => self.denied(xds, details, connection),
+            match &reply.denial {
+                Some(denial) => self.denied(xds, reply, denial, connection),
                 None if reply.status.is_success() => {
                     self.step(Stage::Route, Outcome::Ok, format!("{name} sends a local reply"), String::new());
                 }
@@ -76,7 +73,7 @@ impl Walk<'_> {
         }
         for charge in &result.charges {
             let dry_run = if charge.enforcement.is_dry_run { " (dry run)" } else { "" };
-            let resource = resource_of(charge);
+            let resource = source_of_limit(&charge.limit).unwrap_or_default();
             self.step(
                 Stage::Limits,
                 Outcome::Ok,
@@ -87,67 +84,83 @@ impl Walk<'_> {
         true
     }
 
-    fn denied_by_api(&mut self, gateway: &str, reply: &LocalReply, call: Option<&ApiCall>) {
-        let text = format!(
-            "{gateway} responds with status {}: {}",
-            reply.status.as_u16(),
-            String::from_utf8_lossy(reply.body.as_ref())
-        );
-        let (resource, fix) = match call {
-            Some(call) => (
-                format!("ApiClient {}", call.qualified_client()),
-                "check the client's products, and that it is not suspended",
+    /// The step for a denial, with the advice for its reason.
+    fn denied(&mut self, xds: &ProxyXds, reply: &LocalReply, denial: &Denial, connection: &ConnectionInfo) {
+        let name = display_name(&xds.proxy);
+        let (stage, fix) = match denial.reason {
+            DenialReason::NoAllowRule => return self.not_allowed(xds, connection),
+            DenialReason::DenyRule(_) => (Stage::Authorization, "narrow the rule, or remove it"),
+            DenialReason::ProviderUnusable(_) => {
+                (Stage::Authorization, "check the provider in the MeshConfig, and the protocol of the port")
+            }
+            DenialReason::AuthorizerDenied | DenialReason::AuthorizerFailed => {
+                (Stage::Authorization, "see the log of the authorization service")
+            }
+            DenialReason::SourceAddress => {
+                (Stage::Authorization, "give the caller's address by --ip, or change the source ranges")
+            }
+            DenialReason::InvalidJwt(_) => (
+                Stage::Authentication,
+                "compare the token with the issuer, audiences and JWKS of the RequestAuthentication",
             ),
-            None => (String::new(), "give a valid API key by --header, or a JWT by --token"),
+            DenialReason::InvalidHost => (Stage::Authentication, "call the API by its DNS name"),
+            DenialReason::ApiCredential => {
+                (Stage::Authentication, "give a valid API key by --header, or a JWT by --token")
+            }
+            DenialReason::ApiClient => {
+                (Stage::Authentication, "check the client's products, and that it is not suspended")
+            }
+            DenialReason::ClientCertificate => {
+                (Stage::Authentication, "call this host with a client certificate that the route accepts")
+            }
+            DenialReason::Password => {
+                (Stage::Authentication, "give a user and a password by --header, as Basic credentials in Authorization")
+            }
+            DenialReason::LoginRequired | DenialReason::LoginFailed => {
+                (Stage::Authentication, "open the URL in a browser, and log in")
+            }
+            DenialReason::RateLimited => (Stage::Limits, "send fewer requests, or raise the limit"),
+            DenialReason::RateLimitUnavailable => (Stage::Limits, "check that the proxy reaches the control plane"),
+            DenialReason::BodyTooLarge => (Stage::Limits, "send a smaller body, or raise the limit"),
         };
-        self.fail(Stage::Authentication, gateway, text, resource, fix.to_owned());
+        let text = match &denial.reason {
+            DenialReason::DenyRule(rule) => format!("{name} denies it by {}", rule_text(rule)),
+            DenialReason::ProviderUnusable(provider) => {
+                format!("{name} denies it: the ext_authz provider {provider} cannot be consulted")
+            }
+            DenialReason::InvalidJwt(why) => format!("{name} rejects the JWT: {why}"),
+            DenialReason::SourceAddress => format!("{name} denies the caller's address"),
+            DenialReason::Password => format!("{name} requires a password"),
+            _ => {
+                let body = String::from_utf8_lossy(&reply.body);
+                format!("{name} responds with status {}: {body}", reply.status.as_u16())
+            }
+        };
+        self.fail(stage, &name, text, denial.source.clone().unwrap_or_default(), fix.to_owned());
     }
 
-    /// `details`: as in the access log.
-    fn denied(&mut self, xds: &ProxyXds, details: &str, connection: &ConnectionInfo) {
+    /// The step for a call that no `ALLOW` rule matches. All `ALLOW` policies of the proxy are its source.
+    fn not_allowed(&mut self, xds: &ProxyXds, connection: &ConnectionInfo) {
         let name = display_name(&xds.proxy);
-        if let Some(reason) = details.strip_prefix("jwt_authn_access_denied") {
-            let text = format!("{name} rejects the JWT: {}", reason.trim_matches(['{', '}']).replace('_', " "));
-            let fix = "compare the token with the issuer, audiences and JWKS of the RequestAuthentication".to_owned();
-            return self.fail(Stage::Authentication, &name, text, String::new(), fix);
-        }
-        let (text, resource, fix) = if details == UNMATCHED {
-            let policies = self.proxies.compiled.allow_policies_of(&xds.proxy);
-            let fix = match connection.peer_identity.as_deref() {
-                _ if self.any_source(&policies, |source| !source.request_principals.is_empty()) => {
-                    "a rule requires a JWT: give a matching one by --token, or add a rule for this caller".to_owned()
-                }
-                _ if self.any_source(&policies, |source| {
-                    !source.ip_blocks.is_empty() || !source.remote_ip_blocks.is_empty()
-                }) =>
-                {
-                    "a rule requires a source address: give the caller's by --ip, or add a rule for this caller"
-                        .to_owned()
-                }
-                Some(id) => format!("add an ALLOW rule for the principal {}", id.trim_start_matches("spiffe://")),
-                None if xds.proxy.node_type == NodeType::Gateway => {
-                    "a default deny also blocks gateways: add an ALLOW policy that selects this one".to_owned()
-                }
-                None => {
-                    "the caller has no identity: give it a sidecar, or add an ALLOW rule without principals".to_owned()
-                }
-            };
-            (
-                format!("{name} denies it: no ALLOW rule matches"),
-                format!("AuthorizationPolicy {}", policies.join(", ")),
-                fix,
-            )
-        } else if let Some(provider) = provider(details) {
-            let text = format!("{name} denies it: the ext_authz provider {provider} cannot be consulted");
-            (text, policy(details), "check the provider in the MeshConfig, and the protocol of the port".to_owned())
-        } else {
-            (
-                format!("{name} denies it by {}", rule_text(details)),
-                policy(details),
-                "narrow the rule, or remove it".to_owned(),
-            )
+        let policies = self.proxies.compiled.allow_policies_of(&xds.proxy);
+        let fix = match connection.peer_identity.as_deref() {
+            _ if self.any_source(&policies, |source| !source.request_principals.is_empty()) => {
+                "a rule requires a JWT: give a matching one by --token, or add a rule for this caller".to_owned()
+            }
+            _ if self.any_source(&policies, |source| {
+                !source.ip_blocks.is_empty() || !source.remote_ip_blocks.is_empty()
+            }) =>
+            {
+                "a rule requires a source address: give the caller's by --ip, or add a rule for this caller".to_owned()
+            }
+            Some(id) => format!("add an ALLOW rule for the principal {}", id.trim_start_matches("spiffe://")),
+            None if xds.proxy.node_type == NodeType::Gateway => {
+                "a default deny also blocks gateways: add an ALLOW policy that selects this one".to_owned()
+            }
+            None => "the caller has no identity: give it a sidecar, or add an ALLOW rule without principals".to_owned(),
         };
-        self.fail(Stage::Authorization, &name, text, resource, fix);
+        let text = format!("{name} denies it: no ALLOW rule matches");
+        self.fail(Stage::Authorization, &name, text, format!("AuthorizationPolicy {}", policies.join(", ")), fix);
     }
 
     /// Whether a rule of these policies, each `NAMESPACE/NAME`, has such a source.
@@ -179,45 +192,13 @@ impl Walk<'_> {
     }
 }
 
-/// The resource that has the limit of a charge.
-pub(crate) fn resource_of(charge: &Charge) -> String {
-    let (kind, name) = charge.limit.split_once('/').unwrap_or_default();
-    format!("{} {name}", if kind == "ratelimit" { "RateLimit" } else { "ApiProduct" })
-}
-
-/// The value of `KEY[VALUE]` in a rule's name, which Istio writes as `ns[default]-policy[reviews]-rule[0]`.
-fn bracketed_value<'a>(rule: &'a str, key: &str) -> Option<&'a str> {
-    Some(rule.rsplit_once(key)?.1.split_once(']')?.0)
-}
-
 /// The policy of a rule; empty if the compiler has added the rule.
 fn policy(rule: &str) -> String {
-    let named = bracketed_value(rule, "ns[").zip(bracketed_value(rule, "-policy["));
-    named.map(|(namespace, name)| format!("AuthorizationPolicy {namespace}/{name}")).unwrap_or_default()
+    source_of_rule("AuthorizationPolicy", rule).unwrap_or_default()
 }
 
+/// The field of a rule in its policy, or the name of a rule that the compiler has added.
 fn rule_text(rule: &str) -> String {
-    let name = || bracketed_value(rule, "matched_policy[").unwrap_or(rule).to_owned();
-    bracketed_value(rule, "-rule[").map_or_else(name, |index| format!("rules[{index}]"))
-}
-
-/// The provider in the name that Istio gives to a rule with the action `CUSTOM`.
-fn provider(rule: &str) -> Option<&str> {
-    Some(rule.split_once("istio-ext-authz-")?.1.rsplit_once("-ns[")?.0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_rule_names_its_policy_and_its_provider() {
-        let rule = "rbac_access_denied_matched_policy[istio-ext-authz-my-ns-opa-ns[shop]-policy[a]-rule[2]-deny]";
-        assert_eq!(
-            (&*policy(rule), &*rule_text(rule), provider(rule)),
-            ("AuthorizationPolicy shop/a", "rules[2]", Some("my-ns-opa"))
-        );
-        let added = "rbac_access_denied_matched_policy[needs-http]";
-        assert_eq!((&*policy(added), &*rule_text(added), provider(added)), ("", "needs-http", None));
-    }
+    let index = rule.rsplit_once("-rule[").and_then(|(_, rest)| rest.split_once(']'));
+    index.map_or_else(|| rule.to_owned(), |(index, _)| format!("rules[{index}]"))
 }

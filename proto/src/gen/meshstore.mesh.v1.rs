@@ -4095,6 +4095,12 @@ pub struct AccessLogEntry {
     /// For a response that became a stream, the time until then. `duration_micros` includes the stream.
     #[prost(uint64, optional, tag = "25")]
     pub stream_latency_micros: ::core::option::Option<u64>,
+    /// Why a filter of the built-in proxy denied the request, for example "password". Otherwise it is empty.
+    #[prost(string, tag = "26")]
+    pub denial_reason: ::prost::alloc::string::String,
+    /// The resource that denied the request, as "KIND NAMESPACE/NAME". It is empty if no single resource did.
+    #[prost(string, tag = "27")]
+    pub denial_source: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordedRequestsRequest {

@@ -32,6 +32,27 @@ pub struct RouteFilters {
     /// The endpoint gets escaped and repeated slashes as the client has sent them, although routes match the normalized path.
     #[prost(bool, tag = "9")]
     pub keeps_path_spelling: bool,
+    /// It is absent if the route's resource has configured all filters that can deny a request.
+    #[prost(message, optional, tag = "15")]
+    pub sources: ::core::option::Option<FilterSources>,
+}
+/// The resource that has configured each filter, as "KIND NAMESPACE/NAME". An empty string means the route's resource.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FilterSources {
+    #[prost(string, tag = "1")]
+    pub client_certificate: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub source_ranges: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "3")]
+    pub body_limit: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub client_limits: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub basic_auth: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub login: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "7")]
+    pub external_auth: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Overwrites X-Real-IP and the X-Forwarded- headers, as ingress-nginx does.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -139,8 +160,10 @@ pub struct OidcClient {
     pub scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// More query parameters of the authorization request.
     #[prost(btree_map = "string, string", tag = "5")]
-    pub authorization_parameters:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, ::prost::alloc::string::String>,
+    pub authorization_parameters: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
     /// The CAs of the provider's TLS certificates, PEM. Empty for the system's trust store.
     #[prost(string, tag = "6")]
     pub ca_bundle: ::prost::alloc::string::String,

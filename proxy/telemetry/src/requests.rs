@@ -134,6 +134,8 @@ fn with_http(connection: AccessLogEntry, http: &HttpInfo) -> AccessLogEntry {
         response_code: http.status.into(),
         grpc_status: http.grpc_status,
         details: http.details.clone().unwrap_or_default(),
+        denial_reason: http.denial.as_ref().map(|denial| denial.reason.to_string()).unwrap_or_default(),
+        denial_source: http.denial.as_ref().and_then(|denial| denial.source.clone()).unwrap_or_default(),
         route: http.route.clone(),
         request_id: http.request_id.clone(),
         trace_id: http.trace_id.clone(),

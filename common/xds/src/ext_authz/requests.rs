@@ -22,9 +22,10 @@ use super::{
     http_service::{self, HttpService},
 };
 use crate::{
-    DryRun, FilterRequest, LocalReply, ResponseFlags, Sanitizer,
+    DenialReason, DryRun, FilterRequest, LocalReply, ResponseFlags, Sanitizer,
     format::Format,
     mutation::Mutations,
+    source_of_rule,
     wire::{ErrorContext, XdsError, reject_unread_fields},
 };
 
@@ -230,7 +231,8 @@ impl Authorizer {
                     status = StatusCode::FOUND;
                     headers.insert(http::header::LOCATION, location);
                 }
-                Some(LocalReply { headers, ..denial(status, body.into(), format!("ext_authz_denied[{rule}]")) })
+                let reply = denial(status, DenialReason::AuthorizerDenied, format!("ext_authz_denied[{rule}]"));
+                Some(LocalReply { headers, body: body.into(), ..reply })
             }
             Err(failed) => self.failure(rule, &failed),
         };
@@ -240,7 +242,7 @@ impl Authorizer {
                 request.head.extensions.insert(DryRun(details));
                 Ok(false)
             }
-            Some(denial) => Err(Box::new(denial)),
+            Some(denial) => Err(Box::new(denial.with_source(source_of_rule("AuthorizationPolicy", rule)))),
             None => Ok(false),
         }
     }
@@ -251,7 +253,7 @@ impl Authorizer {
             AuthzError::Unavailable(_) => (self.status_on_error?, "error"),
             AuthzError::Invalid(_) => (StatusCode::INTERNAL_SERVER_ERROR, "invalid"),
         };
-        Some(denial(status, Bytes::new(), format!("ext_authz_{kind}[{rule}]: {failed}")))
+        Some(denial(status, DenialReason::AuthorizerFailed, format!("ext_authz_{kind}[{rule}]: {failed}")))
     }
 }
 
@@ -268,9 +270,11 @@ fn status_on_error(wire: Option<HttpStatus>) -> Result<StatusCode, XdsError> {
     status.ok_or_else(|| XdsError::invalid("status_on_error", code))
 }
 
-fn denial(status: StatusCode, body: Bytes, details: String) -> LocalReply {
-    let details = Some(details.into());
-    LocalReply { body, flags: ResponseFlags::UNAUTHORIZED_EXTERNAL_SERVICE, details, ..LocalReply::new(status, "") }
+fn denial(status: StatusCode, reason: DenialReason, details: String) -> LocalReply {
+    LocalReply {
+        flags: ResponseFlags::UNAUTHORIZED_EXTERNAL_SERVICE,
+        ..LocalReply::new(status, "").denying(reason, details)
+    }
 }
 
 /// Applies the response header mutations from authorization services.

@@ -11,7 +11,7 @@ use proto::{envoy::extensions::filters::http::buffer::v3::Buffer, google::protob
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
-    is_grpc,
+    DenialReason, is_grpc,
     wire::{XdsError, number, reject_unread_fields, unpack},
 };
 
@@ -32,10 +32,8 @@ impl HttpFilter for RequestBodyLimit {
         let claims_grpc = head.version == Version::HTTP_2 && is_grpc(&head.headers);
         let declared = head.headers.get_number::<u64>(CONTENT_LENGTH);
         if !claims_grpc && declared.is_some_and(|bytes| bytes > self.0) {
-            return Decision::LocalReply(LocalReply {
-                details: Some("request_payload_too_large".into()),
-                ..LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large")
-            });
+            let reply = LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large");
+            return Decision::LocalReply(reply.denying(DenialReason::BodyTooLarge, "request_payload_too_large"));
         }
         // Both the listener and the route may have a limit.
         let Self(lowest) = head.extensions.get_or_insert(*self);

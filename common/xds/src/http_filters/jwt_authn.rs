@@ -29,10 +29,12 @@ use serde_json::Value;
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply, cors::is_preflight};
 use crate::{
+    DenialReason,
     claims::{CLAIMS, find},
     matcher::Claims,
     query::edited,
     sanitizer::Sanitizer,
+    source_of_rule,
     wire::{ErrorContext, XdsError, inline, reject_unread_fields, unpack},
 };
 
@@ -63,6 +65,8 @@ enum JwtLocation {
 
 #[derive(Debug)]
 struct Provider {
+    /// The resource that has configured it.
+    source: Option<String>,
     /// The required `iss` claim. `None` accepts any.
     issuer: Option<String>,
     keys: Vec<Key>,
@@ -97,6 +101,9 @@ enum JwtError {
     Audience,
 }
 
+/// An error, with the index of the provider that has expected the JWT.
+type Rejection = (JwtError, usize);
+
 impl JwtError {
     fn text(self) -> &'static str {
         match self {
@@ -114,7 +121,7 @@ impl JwtError {
     fn local_reply(self) -> LocalReply {
         let status = if self == Self::Audience { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED };
         let details = format!("jwt_authn_access_denied{{{}}}", self.text().replace(' ', "_"));
-        LocalReply { details: Some(details.into()), ..LocalReply::new(status, self.text()) }
+        LocalReply::new(status, self.text()).denying(DenialReason::InvalidJwt(self.text()), details)
     }
 }
 
@@ -126,7 +133,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
         JwtAuthn { allows_missing: required.iter().any(Option::is_none), bypasses_preflight, ..JwtAuthn::default() };
     for name in required.into_iter().flatten() {
         let provider = wire.providers.remove(&name).ok_or_else(|| XdsError::invalid("provider_name", &name))?;
-        filter.add(provider).within(|| format!("provider {name:?}"))?;
+        filter.add(&name, provider).within(|| format!("provider {name:?}"))?;
     }
     reject_unread_fields(&wire)?;
     Ok(Arc::new(filter))
@@ -150,17 +157,17 @@ fn requirement(wire: &mut JwtAuthentication) -> Result<Vec<Option<String>>, XdsE
 }
 
 impl JwtAuthn {
-    fn add(&mut self, mut wire: JwtProvider) -> Result<(), XdsError> {
+    fn add(&mut self, name: &str, mut wire: JwtProvider) -> Result<(), XdsError> {
         let index = self.providers.len();
         for location in locations(&mut wire) {
             self.locations.entry(location).or_default().push(index);
         }
-        self.providers.push(Provider::compile(wire)?);
+        self.providers.push(Provider::compile(name, wire)?);
         Ok(())
     }
 
     /// Verifies all JWTs of a request. The first one provides the claims. Returns whether they may change the route.
-    fn verify(&self, head: &mut RequestHead) -> Result<bool, JwtError> {
+    fn verify(&self, head: &mut RequestHead) -> Result<bool, Rejection> {
         let age = head.extensions.get().copied().unwrap_or_default();
         let mut accepted = Vec::new();
         for (location, providers) in &self.locations {
@@ -169,7 +176,7 @@ impl JwtAuthn {
             }
         }
         if accepted.is_empty() && !self.allows_missing {
-            return Err(JwtError::Missing);
+            return Err((JwtError::Missing, 0));
         }
         if !accepted.is_empty() {
             for location in self.locations.keys() {
@@ -191,16 +198,18 @@ impl JwtAuthn {
     }
 
     /// The provider that accepts a JWT, and its claims.
-    fn accept(&self, token: &str, expected: &[usize], age: RequestAge) -> Result<(&Provider, Value), JwtError> {
-        let claims: Value = insecure_decode_claims(token).map_err(|_| JwtError::Malformed)?;
+    fn accept(&self, token: &str, expected: &[usize], age: RequestAge) -> Result<(&Provider, Value), Rejection> {
+        let first = expected.first().copied().unwrap_or_default();
+        let claims: Value = insecure_decode_claims(token).map_err(|_| (JwtError::Malformed, first))?;
         let issuer = claims.get("iss").and_then(Value::as_str);
-        let providers = expected.iter().map(|index| &self.providers[*index]);
-        let providers = providers.filter(|provider| provider.issuer.is_none() || provider.issuer.as_deref() == issuer);
-        let mut failure = JwtError::UnknownIssuer;
-        for provider in providers {
+        let providers = expected.iter().map(|index| (*index, &self.providers[*index]));
+        let providers =
+            providers.filter(|(_, provider)| provider.issuer.is_none() || provider.issuer.as_deref() == issuer);
+        let mut failure = (JwtError::UnknownIssuer, first);
+        for (index, provider) in providers {
             match provider.verify(token, age) {
                 Ok(claims) => return Ok((provider, claims)),
-                Err(reason) => failure = reason,
+                Err(reason) => failure = (reason, index),
             }
         }
         Err(failure)
@@ -232,10 +241,10 @@ impl HttpFilter for JwtAuthn {
             }
             return Decision::Continue;
         }
-        let failure = match self.verify(request.head) {
+        let (failure, provider) = match self.verify(request.head) {
             Ok(true) => return Decision::ClearRouteCache,
             Ok(false) => return Decision::Continue,
-            Err(failure) => failure,
+            Err(rejection) => rejection,
         };
         let view = request.view();
         let realm = format!("{}://{}{}", view.scheme, view.authority, view.path).replace(['"', '\\'], "");
@@ -243,7 +252,8 @@ impl HttpFilter for JwtAuthn {
         if let Ok(challenge) = HeaderValue::try_from(format!("Bearer realm=\"{realm}\"{error}")) {
             request.head.extensions.insert(Challenge(challenge));
         }
-        Decision::LocalReply(failure.local_reply())
+        let source = self.providers.get(provider).and_then(|provider| provider.source.clone());
+        Decision::LocalReply(failure.local_reply().with_source(source))
     }
 
     fn response(&self, filter_state: &Extensions, headers: &mut Headers) {
@@ -354,7 +364,7 @@ fn is_spelling_of(sent: &str, name: &str) -> bool {
 }
 
 impl Provider {
-    fn compile(mut wire: JwtProvider) -> Result<Self, XdsError> {
+    fn compile(name: &str, mut wire: JwtProvider) -> Result<Self, XdsError> {
         if mem::take(&mut wire.payload_in_metadata) != CLAIMS {
             return Err(XdsError::Unsupported(format!("JwtProvider.payload_in_metadata other than {CLAIMS:?}")));
         }
@@ -374,6 +384,7 @@ impl Provider {
         });
         let payload_header = Some(mem::take(&mut wire.forward_payload_header)).filter(|name| !name.is_empty());
         let provider = Self {
+            source: source_of_rule("RequestAuthentication", name),
             issuer: Some(mem::take(&mut wire.issuer)).filter(|issuer| !issuer.is_empty()),
             keys: keys.keys.iter().filter_map(|key| Key::new(key, &audiences, leeway)).collect(),
             forward: mem::take(&mut wire.forward),

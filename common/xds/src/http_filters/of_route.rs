@@ -10,6 +10,7 @@ mod login;
 
 use std::sync::Arc;
 
+use prost::Message;
 use proto::{google::protobuf::Any, route::RouteFilters as Wire};
 
 use super::{Decision, FilterRequest, HttpFilter, RequestBodyLimit, cors, ext_authz};
@@ -26,10 +27,12 @@ pub use login::{LoggedIn, Login};
 #[derive(Clone, Debug, Default)]
 pub struct OwnFilters {
     pub(super) filters: Vec<Arc<dyn HttpFilter>>,
+    /// The filters that another resource than the route's has configured, each with that resource.
+    sources: Vec<(Arc<dyn HttpFilter>, String)>,
     /// Removes the headers that these filters set, and all trailers.
     pub sanitizer: Arc<Sanitizer>,
     pub(crate) login: Option<Arc<Login>>,
-    /// A hash of their configuration.
+    /// A hash of their configuration. It omits the sources, so that renaming a resource checks no open stream again.
     pub version: u64,
     /// Whether they keep some clients out.
     pub(crate) restricts_access: bool,
@@ -43,44 +46,71 @@ impl OwnFilters {
     pub const NAME: &str = "meshstore.route_filters";
 
     pub(super) fn compile(config: &Any) -> Result<Self, XdsError> {
-        let wire: Wire = unpack(config)?;
-        let login = wire.login.map(Login::compile);
+        let mut wire: Wire = unpack(config)?;
+        let sources = wire.sources.take().unwrap_or_default();
+        let version = crate::xxhash(0, &wire.encode_to_vec());
+        let login = wire.login.map(|login| Login::compile(login, Some(sources.login).filter(|name| !name.is_empty())));
         let restricts_access = login.is_some()
             || wire.basic_auth.is_some()
             || !wire.external_auth.is_empty()
             || !wire.source_ranges.is_empty();
         let body_limit = (wire.body_bytes_max > 0).then(|| Ok(Arc::new(RequestBodyLimit(wire.body_bytes_max)) as _));
         let real_ip = wire.forwarded_headers.as_ref().and_then(clients::real_ip).transpose()?;
-        let mut filters = std::iter::empty()
-            .chain((!wire.cors.is_empty()).then(|| cors::compile_for_route(&wire.cors)))
-            .chain(wire.forwarded_headers.map(|settings| Ok(Arc::new(settings) as _)))
-            .chain(wire.client_certificate.map(client_certificate::compile))
-            .chain(wire.source_ranges.iter().map(clients::source_ranges))
-            .chain(body_limit)
-            .chain(wire.client_limits.map(clients::limits))
-            .chain(wire.basic_auth.iter().map(basic_auth::compile))
-            .chain(login.clone().map(|login| Ok(login as _)))
-            .chain(wire.external_auth.iter().map(ext_authz::compile_for_route))
-            .chain(wire.location_rewrite.iter().map(headers::location_rewrite))
-            .collect::<Result<Vec<Arc<dyn HttpFilter>>, _>>()?;
+        let mut own = Self::default();
+        // CORS comes first, because a preflight request has no credentials, and a browser needs CORS headers to read a denial.
+        own.add((!wire.cors.is_empty()).then(|| cors::compile_for_route(&wire.cors)), &[])?;
+        // These two filters set headers that an authorization service may read.
+        own.add(wire.forwarded_headers.map(|settings| Ok(Arc::new(settings) as _)), &[])?;
+        own.add(wire.client_certificate.map(client_certificate::compile), &[sources.client_certificate])?;
+        // The cheap checks come before the client's limits, so that a request which they deny takes no token.
+        own.add(wire.source_ranges.iter().map(clients::source_ranges), &sources.source_ranges)?;
+        own.add(body_limit, &[sources.body_limit])?;
+        // The limits come before the checks of credentials, so that they count wrong guesses.
+        own.add(wire.client_limits.map(clients::limits), &[sources.client_limits])?;
+        own.add(wire.basic_auth.iter().map(basic_auth::compile), &[sources.basic_auth])?;
+        own.add(login.clone().map(|login| Ok(login as _)), &[])?;
+        // An authorization service is the last check. So it sees the user of a login, and no password that the route has checked.
+        own.add(wire.external_auth.iter().map(ext_authz::compile_for_route), &sources.external_auth)?;
+        own.add(wire.location_rewrite.iter().map(headers::location_rewrite), &[])?;
         let mut sanitizer = Sanitizer::default();
         sanitizer.reserve_all_trailers();
-        for filter in &filters {
+        for filter in &own.filters {
             filter.reserve_headers(&mut sanitizer);
         }
         let sanitizer = Arc::new(sanitizer);
         // A trusted proxy may name the client in a header that the sanitizer removes, such as `X-Real-IP`.
-        filters.splice(..0, real_ip.into_iter().chain([sanitizer.clone() as _]));
-        let version = crate::xxhash(0, &config.value);
+        own.filters.splice(..0, real_ip.into_iter().chain([sanitizer.clone() as _]));
         Ok(Self {
-            filters,
             sanitizer,
             login,
             version,
             restricts_access,
             keeps_path_spelling: wire.keeps_path_spelling,
             buffers_request: wire.buffers_request,
+            ..own
         })
+    }
+
+    /// Appends filters. `sources` has their resources in the same order.
+    fn add(
+        &mut self,
+        filters: impl IntoIterator<Item = Result<Arc<dyn HttpFilter>, XdsError>>,
+        sources: &[String],
+    ) -> Result<(), XdsError> {
+        for (index, filter) in filters.into_iter().enumerate() {
+            let filter = filter?;
+            if let Some(source) = sources.get(index).filter(|source| !source.is_empty()) {
+                self.sources.push((filter.clone(), source.clone()));
+            }
+            self.filters.push(filter);
+        }
+        Ok(())
+    }
+
+    /// The resource that has configured the filter with this index. `None` if that is the route's resource.
+    pub(super) fn source_at(&self, index: usize) -> Option<&str> {
+        let filter = self.filters.get(index)?;
+        self.sources.iter().find(|(other, _)| Arc::ptr_eq(filter, other)).map(|(_, source)| source.as_str())
     }
 
     /// The filters of a route whose namespace has these identity headers on its host.
@@ -122,5 +152,27 @@ impl HttpFilter for Sanitizer {
 
     fn is_indeterminate(&self, _request: &FilterRequest<'_>, _recorded: RecordedAttributes) -> bool {
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Name;
+    use proto::route::{FilterSources, SourceRanges};
+
+    use super::*;
+
+    #[test]
+    fn each_filter_has_its_source_and_the_version_has_none() {
+        let compile = |names: [&str; 2]| {
+            let sources = FilterSources { source_ranges: names.map(str::to_owned).into(), ..FilterSources::default() };
+            let wire =
+                Wire { source_ranges: vec![SourceRanges::default(); 2], sources: Some(sources), ..Wire::default() };
+            OwnFilters::compile(&Any { type_url: Wire::type_url(), value: wire.encode_to_vec() }).unwrap()
+        };
+        let own = compile(["", "ConfigMap a/b"]);
+        // The route's sanitizer has the index 0.
+        assert_eq!([own.source_at(1), own.source_at(2)], [None, Some("ConfigMap a/b")]);
+        assert_eq!(own.version, compile(["ConfigMap a/c", ""]).version);
     }
 }

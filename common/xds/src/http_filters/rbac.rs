@@ -7,8 +7,9 @@ use proto::{envoy::extensions::filters::http::rbac::v3::Rbac, google::protobuf::
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
-    DryRun, RecordedAttributes, Sanitizer,
+    DenialReason, DryRun, RecordedAttributes, Sanitizer, provider_of_rule,
     rbac::{Authorization, DynamicMetadata, RbacDenial, RbacInput, Rules},
+    source_of_rule,
     wire::{XdsError, reject_unread_fields, unpack},
 };
 
@@ -48,7 +49,7 @@ impl HttpFilter for Authorization {
             filter_state.insert(DryRun(denied.to_string()));
         }
         let allowed = match enforced.transpose() {
-            Err(denied) => return Decision::LocalReply(denial_reply(&denied)),
+            Err(denied) => return Decision::LocalReply(denied.reply()),
             Ok(allowed) => allowed.unwrap_or_default(),
         };
         if let Some(rule) = allowed.by {
@@ -75,9 +76,17 @@ impl HttpFilter for Authorization {
     }
 }
 
-fn denial_reply(denied: &RbacDenial) -> LocalReply {
-    LocalReply {
-        details: Some(denied.to_string().into()),
-        ..LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied")
+impl RbacDenial {
+    /// The response to the denied request.
+    pub(crate) fn reply(&self) -> LocalReply {
+        let reason = match (&self.policy, self.policy.as_deref().and_then(provider_of_rule)) {
+            (None, _) => DenialReason::NoAllowRule,
+            (Some(rule), None) => DenialReason::DenyRule(rule.clone()),
+            (Some(_), Some(provider)) => DenialReason::ProviderUnusable(provider.to_owned()),
+        };
+        let source = self.policy.as_deref().and_then(|rule| source_of_rule("AuthorizationPolicy", rule));
+        LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied")
+            .denying(reason, self.to_string())
+            .with_source(source)
     }
 }

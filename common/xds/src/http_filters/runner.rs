@@ -100,7 +100,10 @@ impl FilterRun {
             match decision {
                 // `next_decision` has removed the headers.
                 Decision::Continue | Decision::RemoveIdentityHeaders(_) => {}
-                Decision::LocalReply(reply) => return Err(Box::new(reply).into()),
+                Decision::LocalReply(reply) => {
+                    let source = source_of_last_filter(effects, position);
+                    return Err(Box::new(reply.with_source(source)).into());
+                }
                 Decision::Delay(time, next) => {
                     effects.delay(time).await;
                     pending = Some(*next);
@@ -157,6 +160,14 @@ fn next_decision(effects: &mut impl Effects, position: &mut usize) -> Option<Dec
         }
     }
     None
+}
+
+/// The resource that has configured the filter before `position`. `None` for a listener's filter, which names its own sources.
+fn source_of_last_filter(effects: &mut impl Effects, position: usize) -> Option<String> {
+    let FilterContext { config, route, .. } = effects.context();
+    let route = route?;
+    let index = position.checked_sub(config.filters.filters.len() + 1)?;
+    route.filters.own.as_ref()?.source_at(index).or(route.source.as_deref()).map(str::to_owned)
 }
 
 async fn take_tokens<E: Effects>(effects: &mut E, charges: &mut Vec<Charge>) -> Result<(), E::Error> {

@@ -154,7 +154,8 @@ impl Share<'_> {
     fn encode(&self, route: &HttpRoute, matched: RouteMatch, defaults: &RouteDefaults) -> Route {
         let is_unavailable = matches!(self.outcome, Outcome::Unavailable(_));
         let all = self.policies.iter().copied().chain(&route.policies);
-        let policies = EncodedPolicies::new(all.filter(|policy| !is_unavailable || policies::outlasts_closing(policy)));
+        let kept = all.filter(|policy| !is_unavailable || policies::outlasts_closing(policy));
+        let policies = EncodedPolicies::new(kept, route.source.resource.as_deref());
         let ends_with_slash = matches!(matched.path_specifier, Some(PathSpecifier::Prefix(_)));
         let forward = |clusters| actions::forward(clusters, &policies, ends_with_slash, defaults);
         let action = match &self.outcome {

@@ -116,16 +116,16 @@ pub fn jwks_urls(snapshot: &Snapshot) -> BTreeMap<String, Option<Vec<String>>> {
     urls
 }
 
-/// The rules for a workload of `namespace` with these labels.
+/// The rules for a workload of `namespace` with these labels, each with its policy.
 pub(crate) fn jwt_rules<'a>(
     snapshot: &'a Snapshot,
     namespace: &'a str,
     labels: &'a BTreeMap<String, String>,
-) -> impl Iterator<Item = &'a JwtRule> {
+) -> impl Iterator<Item = (&'a Id, &'a JwtRule)> {
     let policies = snapshot
         .policies::<RequestAuthentication>(namespace)
         .filter(move |(stored, policy)| applies_to(policy.scope(), stored, snapshot, namespace, labels));
-    policies.flat_map(|(_, policy)| &policy.jwt_rules)
+    policies.flat_map(|(stored, policy)| policy.jwt_rules.iter().map(move |rule| (stored.id(), rule)))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use types::{
 };
 
 use super::CallEffect;
-use crate::{filters::resource_of, proxies::display_name, walk::Explanation};
+use crate::{proxies::display_name, walk::Explanation};
 
 /// A call is reported up to a second late, and its time is rounded to a second.
 const UNCERTAIN_SECONDS: u64 = 2;
@@ -110,7 +110,7 @@ impl Demand {
         } else {
             return None;
         };
-        Some((effect, reason, resource_of(charge)))
+        Some((effect, reason, xds::source_of_limit(&charge.limit).unwrap_or_default()))
     }
 }
 

@@ -86,6 +86,8 @@ fn merged_entry(sent: AccessLogEntry, received: AccessLogEntry) -> AccessLogEntr
         source: merged_peer(sent.source, received.source),
         destination: merged_peer(received.destination, sent.destination),
         details: if rejected { received.details } else { sent.details },
+        denial_reason: if rejected { received.denial_reason } else { sent.denial_reason },
+        denial_source: if rejected { received.denial_source } else { sent.denial_source },
         response_flags: match sent.response_flags.as_str() {
             "" | "-" => received.response_flags,
             _ => sent.response_flags,

@@ -89,6 +89,8 @@ pub(super) fn sanitized(mut request: AccessLogEntry, reporter: &SpiffeId) -> Acc
         &mut request.protocol,
         &mut request.response_flags,
         &mut request.details,
+        &mut request.denial_reason,
+        &mut request.denial_source,
         &mut request.route,
         &mut request.upstream,
         &mut request.request_id,

@@ -4,7 +4,7 @@ use http::StatusCode;
 use limiter::{Denial, RateLimitDecision};
 use message::{Headers, RequestHead};
 use types::rate::Charge;
-use xds::{DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc};
+use xds::{DenialReason, DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc, source_of_limit};
 
 use super::reply::Failure;
 use crate::worker::ProxyShared;
@@ -25,11 +25,15 @@ pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut 
     let reply = decision.denial.as_ref().map(|denial| {
         let (status, body) = denial.response();
         let is_exceeded = matches!(denial, Denial::Exceeded(_));
+        let (reason, limit) = match denial {
+            Denial::Exceeded(limit) => (DenialReason::RateLimited, limit),
+            Denial::Unavailable(limit) => (DenialReason::RateLimitUnavailable, limit),
+        };
+        let reply = LocalReply::new(StatusCode::from_u16(status).unwrap_or(StatusCode::TOO_MANY_REQUESTS), body);
         LocalReply {
             grpc_status: (is_grpc && is_exceeded).then_some(tonic::Code::ResourceExhausted as u32),
             flags: if is_exceeded { ResponseFlags::RATE_LIMITED } else { ResponseFlags::RATE_LIMIT_SERVICE_ERROR },
-            details: Some(denial.details().into()),
-            ..LocalReply::new(StatusCode::from_u16(status).unwrap_or(StatusCode::TOO_MANY_REQUESTS), body)
+            ..reply.denying(reason, denial.details()).with_source(source_of_limit(limit))
         }
     });
     head.extensions.insert(decision);

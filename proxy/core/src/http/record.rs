@@ -18,7 +18,7 @@ use telemetry::{
     Telemetry, Trace, UploadProgress, trace_of,
 };
 use types::rate::ApiCall;
-use xds::{AuditedRules, DryRun, HttpInfo, RequestView, ResponseFlags, Route, StreamInfo, is_grpc};
+use xds::{AuditedRules, Denial, DryRun, HttpInfo, RequestView, ResponseFlags, Route, StreamInfo, is_grpc};
 
 use super::{
     connection::HttpConnection,
@@ -89,6 +89,7 @@ struct RequestSummary {
     request_id: Box<[u8]>,
     route: Option<Arc<str>>,
     response_code_details: Option<String>,
+    denial: Option<Box<Denial>>,
 }
 
 impl RequestRecord {
@@ -297,6 +298,7 @@ impl RequestRecord {
     pub(super) fn failed(&mut self, failure: &Failure) {
         self.flags.add(failure.flags());
         self.summary.response_code_details = failure.details().map(str::to_owned);
+        self.summary.denial = failure.denial();
     }
 
     /// Counts the call of an API client by its status. A gRPC call that an endpoint serves has its status at the end of the
@@ -490,6 +492,7 @@ impl RequestRecord {
             stream_latency: self.stream_latency,
             upstream_time: self.attempts.upstream_time,
             details: self.summary.response_code_details.clone(),
+            denial: self.summary.denial.clone(),
             ..http
         };
         StreamInfo {

@@ -9,7 +9,7 @@ use message::{
     known::{CONTENT_LENGTH, CONTENT_TYPE, GRPC_STATUS, KnownHeaders, WORKLOAD_CLOSED},
 };
 use types::sidecar_protocol::WORKLOAD_CLOSED_VALUE;
-use xds::{LocalReply, ResponseFlags};
+use xds::{Denial, DenialReason, LocalReply, ResponseFlags};
 
 use super::response_body::ResponseBody;
 use crate::{
@@ -132,6 +132,17 @@ impl Failure {
             Self::Filter(local_reply) => local_reply.details.as_deref(),
             Self::Body(ClientBodyError::TooLarge) => Some("request_payload_too_large"),
             Self::BodyNotStored => Some("request_buffer_full"),
+            _ => None,
+        }
+    }
+
+    /// The denial, if a policy has stopped the request.
+    pub(super) fn denial(&self) -> Option<Box<Denial>> {
+        match self {
+            Self::Filter(local_reply) => local_reply.denial.clone(),
+            Self::Body(ClientBodyError::TooLarge) => {
+                Some(Box::new(Denial { reason: DenialReason::BodyTooLarge, source: None }))
+            }
             _ => None,
         }
     }

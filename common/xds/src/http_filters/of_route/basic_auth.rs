@@ -10,7 +10,7 @@ use message::known::AUTHORIZATION;
 use proto::route as wire;
 
 use super::{Decision, FilterRequest, HttpFilter};
-use crate::{Htpasswd, LocalReply, XdsError};
+use crate::{DenialReason, Htpasswd, LocalReply, XdsError};
 
 #[derive(Clone, Debug)]
 struct BasicAuth {
@@ -52,8 +52,8 @@ impl BasicAuth {
     fn challenge(&self) -> LocalReply {
         LocalReply {
             headers: [(WWW_AUTHENTICATE, self.www_authenticate.clone())].into_iter().collect(),
-            details: Some("basic_auth_denied".into()),
             ..LocalReply::new(StatusCode::UNAUTHORIZED, "Unauthorized")
+                .denying(DenialReason::Password, "basic_auth_denied")
         }
     }
 }

@@ -9,7 +9,7 @@ use proto::route as wire;
 use regex::Regex;
 
 use super::{Decision, FilterRequest, HttpFilter};
-use crate::{ClientCertificate, LocalReply, Sanitizer, XdsError, without_port};
+use crate::{ClientCertificate, DenialReason, LocalReply, Sanitizer, XdsError, without_port};
 
 const VERIFY: &str = "ssl-client-verify";
 const SUBJECT: &str = "ssl-client-subject-dn";
@@ -46,7 +46,7 @@ impl HttpFilter for CertificateCheck {
 
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         if let Err(denial) = self.check(request) {
-            return Decision::LocalReply(LocalReply { details: Some("client_certificate_denied".into()), ..*denial });
+            return Decision::LocalReply(denial.denying(DenialReason::ClientCertificate, "client_certificate_denied"));
         }
         let headers = &mut request.head.headers;
         let Some(certificate) = &request.connection.certificate else {

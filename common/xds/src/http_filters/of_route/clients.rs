@@ -9,7 +9,7 @@ use types::rate::{Charge, Enforcement, FailureMode, Rate};
 
 use super::{Decision, FilterRequest, HttpFilter};
 use crate::{
-    LocalReply, RecordedAttributes, ResponseFlags,
+    DenialReason, LocalReply, RecordedAttributes, ResponseFlags,
     rate_limits::{bucket_key, network_of},
     request::{RealClient, forwarded_address},
     wire::{XdsError, status_code},
@@ -99,8 +99,8 @@ impl HttpFilter for SourceRanges {
         if self.ranges.contain(request.client()) != self.denies {
             return Decision::Continue;
         }
-        let details = Some("source_range_denied".into());
-        Decision::LocalReply(LocalReply { details, ..LocalReply::new(StatusCode::FORBIDDEN, "Forbidden") })
+        let reply = LocalReply::new(StatusCode::FORBIDDEN, "Forbidden");
+        Decision::LocalReply(reply.denying(DenialReason::SourceAddress, "source_range_denied"))
     }
 
     fn controls_access(&self) -> bool {
@@ -150,7 +150,8 @@ impl ClientLimits {
 
     /// The response to a request beyond a limit.
     pub fn denial(&self) -> LocalReply {
-        let details = Some(format!("client_limit[{}]", self.id).into());
-        LocalReply { flags: ResponseFlags::RATE_LIMITED, details, ..LocalReply::new(self.status, "too many requests") }
+        let reply =
+            LocalReply { flags: ResponseFlags::RATE_LIMITED, ..LocalReply::new(self.status, "too many requests") };
+        reply.denying(DenialReason::RateLimited, format!("client_limit[{}]", self.id))
     }
 }

@@ -16,7 +16,8 @@ use sha2::{Digest, Sha256};
 use types::names::LOGIN_HEADERS;
 
 use crate::{
-    CredentialExpiry, Decision, FilterRequest, LocalReply, Sanitizer, http_filters::HttpFilter, matcher::Claims,
+    CredentialExpiry, Decision, DenialReason, FilterRequest, LocalReply, Sanitizer, http_filters::HttpFilter,
+    matcher::Claims,
 };
 
 /// The headers that name the user, each with its claim.
@@ -37,6 +38,8 @@ pub struct Login {
     pub secret: [u8; 32],
     /// Names its cookies, without revealing the secret.
     pub name: String,
+    /// The resource that requires the login, as `KIND NAMESPACE/NAME`.
+    pub source: Option<String>,
     forwards_id_token: bool,
     is_untrusted: bool,
 }
@@ -75,20 +78,19 @@ impl LoggedIn {
 impl Login {
     pub(super) fn compile(
         wire::Login { client, cookie_secret, forwards_id_token, is_untrusted }: wire::Login,
+        source: Option<String>,
     ) -> Arc<Self> {
         let client = client.unwrap_or_default();
         let context = format!("{:?} {:?}", client.issuer, client.client_id);
         let secret: [u8; 32] = Sha256::new().chain_update(context).chain_update(cookie_secret).finalize().into();
         let name = format!("{:016x}", crate::xxhash(0, &Sha256::digest(secret)));
-        Arc::new(Self { client, secret, name, forwards_id_token, is_untrusted })
+        Arc::new(Self { client, secret, name, source, forwards_id_token, is_untrusted })
     }
 
     /// The response to a request without a session, if it is not redirected.
-    pub fn denial() -> LocalReply {
-        LocalReply {
-            details: Some("login_required".into()),
-            ..LocalReply::new(StatusCode::UNAUTHORIZED, "Login required")
-        }
+    pub fn denial(&self) -> LocalReply {
+        let reply = LocalReply::new(StatusCode::UNAUTHORIZED, "Login required");
+        reply.denying(DenialReason::LoginRequired, "login_required").with_source(self.source.clone())
     }
 }
 
@@ -103,7 +105,7 @@ impl HttpFilter for Login {
         let RequestHead { headers, extensions, .. } = request.head;
         let is_valid = |user: &&LoggedIn| user.login.secret == self.secret && SystemTime::now() < user.ends;
         let Some(user) = extensions.get().filter(is_valid) else {
-            return Decision::LocalReply(Self::denial());
+            return Decision::LocalReply(self.denial());
         };
         let token = self.forwards_id_token.then(|| (AUTHORIZATION, format!("Bearer {}", user.id_token)));
         for (name, text) in USER_HEADERS.map(|(name, claim)| (name, text(&user.claims[claim]))).into_iter().chain(token)
@@ -143,7 +145,7 @@ mod tests {
         for is_untrusted in [false, true] {
             let mut head = RequestHead::from(http::Request::new(()).into_parts().0);
             let user = LoggedIn {
-                login: Login::compile(wire::Login { is_untrusted, ..wire::Login::default() }),
+                login: Login::compile(wire::Login { is_untrusted, ..wire::Login::default() }, None),
                 claims: Arc::default(),
                 ends: SystemTime::now(),
                 id_token: String::new(),

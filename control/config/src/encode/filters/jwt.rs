@@ -53,8 +53,12 @@ pub(crate) fn filter(
     is_gateway: bool,
 ) -> Option<HttpFilter> {
     let rules = jwt_rules(snapshot, namespace, labels).enumerate();
-    let providers: BTreeMap<_, _> =
-        rules.map(|(index, rule)| (format!("rule-{index:04}"), provider(rule, snapshot, is_gateway))).collect();
+    // A proxy reads the source of a denial from the provider's name.
+    let named = rules.map(|(index, (policy, rule))| {
+        let name = format!("rule-{index:04}-ns[{}]-policy[{}]", policy.namespace, policy.name);
+        (name, provider(rule, snapshot, is_gateway))
+    });
+    let providers: BTreeMap<_, _> = named.collect();
     if providers.is_empty() {
         return None;
     }

@@ -73,7 +73,7 @@ pub(super) fn weighted_clusters(backends: &[&Backend], route_has_host: bool) -> 
 
 /// In Envoy, the host of a weighted cluster wins over the host of its route. In the model, the route wins.
 fn weighted(backend: &Backend, route_has_host: bool) -> Option<ClusterWeight> {
-    let own = EncodedPolicies::new(backend.policies.iter().filter(|policy| fits_weighted_cluster(policy)));
+    let own = EncodedPolicies::new(backend.policies.iter().filter(|policy| fits_weighted_cluster(policy)), None);
     let host = own.host.filter(|_| !route_has_host).cloned();
     Some(ClusterWeight {
         name: cluster_of(backend.destination()?),

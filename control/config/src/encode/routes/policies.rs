@@ -2,7 +2,9 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use model::{Abort, Cors, Destination, Fault, Fraction, HeaderChanges, PathRewrite, Policy, PolicyKind, Retry};
+use model::{
+    Abort, Cors, Destination, Fault, Fraction, HeaderChanges, PathRewrite, Policy, PolicyKind, ResourceName, Retry,
+};
 use proto::{
     envoy::{
         config::core::v3::{
@@ -18,7 +20,7 @@ use proto::{
         r#type::v3::{FractionalPercent, fractional_percent::DenominatorType},
     },
     google::protobuf::Any,
-    route::{self as wire, RouteFilters},
+    route::{self as wire, FilterSources, RouteFilters},
 };
 use xds::{OwnFilters, SessionPersistence};
 
@@ -62,12 +64,21 @@ pub(super) fn outlasts_closing(policy: &Policy) -> bool {
 }
 
 impl<'a> EncodedPolicies<'a> {
-    pub(super) fn new(policies: impl Iterator<Item = &'a Policy>) -> Self {
+    /// `route` is the route's resource. A proxy knows it from the route's metadata, so only the other sources of policies are encoded.
+    pub(super) fn new(policies: impl Iterator<Item = &'a Policy>, route: Option<&ResourceName>) -> Self {
         let (mut encoded, mut own) = (Self::default(), RouteFilters::default());
+        let mut sources = FilterSources::default();
+        let mut has_sources = false;
         for policy in policies {
             encoded.add(&policy.kind, &mut own);
+            if let Some(field) = source_field(&policy.kind, &mut sources) {
+                let other = policy.source.resource.as_deref().filter(|resource| Some(*resource) != route);
+                *field = other.map(ToString::to_string).unwrap_or_default();
+                has_sources |= other.is_some();
+            }
         }
         if own != RouteFilters::default() {
+            own.sources = has_sources.then_some(sources);
             encoded.configure(OwnFilters::NAME, any(&own));
         }
         encoded
@@ -118,6 +129,24 @@ impl<'a> EncodedPolicies<'a> {
 
     fn configure(&mut self, filter: &str, config: Any) {
         self.filter_config.insert(filter.to_owned(), config);
+    }
+}
+
+/// The field for the source of a policy. `None` unless the policy becomes a filter of the route that can deny a request.
+fn source_field<'a>(policy: &PolicyKind, sources: &'a mut FilterSources) -> Option<&'a mut String> {
+    let appended = |list: &'a mut Vec<String>| {
+        list.push(String::new());
+        list.last_mut()
+    };
+    match policy {
+        PolicyKind::ClientCertificate(_) => Some(&mut sources.client_certificate),
+        PolicyKind::SourceRanges(_) => appended(&mut sources.source_ranges),
+        PolicyKind::BodyLimit(_) => Some(&mut sources.body_limit),
+        PolicyKind::ClientLimits(_) => Some(&mut sources.client_limits),
+        PolicyKind::BasicAuth(_) => Some(&mut sources.basic_auth),
+        PolicyKind::Login(_) => Some(&mut sources.login),
+        PolicyKind::ExternalAuth(_) => appended(&mut sources.external_auth),
+        _ => None,
     }
 }
 

@@ -6,9 +6,9 @@ use http::StatusCode;
 use message::known::SERVER;
 use types::rate::Charge;
 use xds::{
-    ApiProducts, BufferedBody, ClientLimits, Decision, EXPANDED_BYTES_MAX, Effects, ExtAuthzCheck, FilterContext,
-    FilterRequest, FilterRun, GrpcWebCall, HeaderMutation, HttpFilter, LocalReply, PasswordCheck, RateLimits,
-    ResponseFlags, apply_response_mutations,
+    ApiProducts, BufferedBody, ClientLimits, Decision, DenialReason, EXPANDED_BYTES_MAX, Effects, ExtAuthzCheck,
+    FilterContext, FilterRequest, FilterRun, GrpcWebCall, HeaderMutation, HttpFilter, LocalReply, PasswordCheck,
+    RateLimits, ResponseFlags, apply_response_mutations,
 };
 
 use super::{login, route};
@@ -142,7 +142,10 @@ async fn ask_authorizer(exchange: &mut Exchange, check: &ExtAuthzCheck) -> Resul
             let read = upload.peek(rules.bytes_max, rules.allow_partial).await;
             let (bytes, is_whole) = read.map_err(|_| upload.client_error().map_or(Failure::Reset, Failure::Body))?;
             if !is_whole && !rules.allow_partial {
-                return Ok(Decision::LocalReply(LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large")));
+                let reply = LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large");
+                return Ok(Decision::LocalReply(
+                    reply.denying(DenialReason::BodyTooLarge, "request_payload_too_large"),
+                ));
             }
             Some(BufferedBody { bytes, received: upload.received(), is_partial: !is_whole })
         }

@@ -11,7 +11,7 @@ use http::{
 };
 use message::{Headers, RequestHead, known::HOST};
 use oidc::{Cookies, LoginError, Origin};
-use xds::{LocalReply, LoggedIn, Login, RequestView, is_preflight};
+use xds::{DenialReason, LocalReply, LoggedIn, Login, RequestView, is_preflight};
 
 use crate::{
     http::{
@@ -23,6 +23,8 @@ use crate::{
 };
 
 const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+/// The response code details of a redirect to or from the identity provider.
+const REDIRECT_DETAILS: &str = "login_redirect";
 
 /// This step comes before the filters, so that authorization policies see the user's claims.
 pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
@@ -49,10 +51,9 @@ pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
 /// chooses its provider and knows its cookie secret, so those claims prove nothing to another route.
 pub(super) fn check_new_route(Exchange { head, routed, .. }: &Exchange) -> Result<(), Failure> {
     let has_login = routed.as_ref().is_none_or(|routed| routed.route.filters.login().is_some());
-    if has_login || head.extensions.get::<LoggedIn>().is_none() {
-        Ok(())
-    } else {
-        Err(Failure::Filter(Box::new(Login::denial())))
+    match head.extensions.get::<LoggedIn>() {
+        Some(user) if !has_login => Err(Failure::Filter(Box::new(user.login.denial()))),
+        _ => Ok(()),
     }
 }
 
@@ -72,7 +73,7 @@ async fn serve_own_path(
 
 async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: Arc<Login>) -> Result<(), Failure> {
     let mut browser = browser(connection, head);
-    if let Some((tokens, ends)) = browser.valid_session(&login).await? {
+    if let Some((tokens, ends)) = browser.valid_session(&login).await.map_err(|error| failure(&error, Some(&login)))? {
         remove_own_cookies(&mut head.headers);
         let claims = Arc::new(tokens.claims().into());
         let ends = UNIX_EPOCH.checked_add(Duration::from_secs(ends)).unwrap_or(UNIX_EPOCH);
@@ -83,11 +84,12 @@ async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: A
     let is_navigation = [Method::GET, Method::HEAD].contains(&head.method)
         && head.headers.get_str(SEC_FETCH_MODE).is_none_or(|mode| mode == "navigate");
     if !is_navigation {
-        return Err(Failure::Filter(Box::new(Login::denial())));
+        return Err(Failure::Filter(Box::new(login.denial())));
     }
     let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
-    let url = Box::pin(browser.start(&login, target)).await?;
-    Err(with_cookies(redirect(url), browser))
+    let url = Box::pin(browser.start(&login, target)).await.map_err(|error| failure(&error, Some(&login)))?;
+    let reply = redirect(url).denying(DenialReason::LoginRequired, REDIRECT_DETAILS);
+    Err(with_cookies(reply.with_source(login.source.clone()), browser))
 }
 
 fn browser<'a>(connection: &'a HttpConnection, head: &RequestHead) -> Browser<'a> {
@@ -109,7 +111,7 @@ fn remove_own_cookies(headers: &mut Headers) {
 
 fn redirect(url: String) -> LocalReply {
     let headers = HeaderValue::try_from(url).into_iter().map(|url| (LOCATION, url)).collect();
-    LocalReply { headers, details: Some("login_redirect".into()), ..LocalReply::new(StatusCode::FOUND, "") }
+    LocalReply { headers, details: Some(REDIRECT_DETAILS.into()), ..LocalReply::new(StatusCode::FOUND, "") }
 }
 
 fn with_cookies(mut reply: LocalReply, browser: Browser<'_>) -> Failure {
@@ -120,17 +122,19 @@ fn with_cookies(mut reply: LocalReply, browser: Browser<'_>) -> Failure {
 
 impl From<LoginError> for Failure {
     fn from(error: LoginError) -> Self {
-        let details = Some(format!("login_failed{{{}}}", error.to_string().replace(' ', "_")).into());
-        // Only the access log says what the gateway has found in its network.
-        let body = match &error {
-            LoginError::Unavailable(_) => "The identity provider is unavailable.".to_owned(),
-            error => format!("Cannot log in: {error}."),
-        };
-        Self::Filter(Box::new(LocalReply {
-            status: error.status(),
-            body: body.into(),
-            details,
-            ..LocalReply::default()
-        }))
+        failure(&error, None)
     }
+}
+
+/// `login` is `None` on the gateway's own paths, which serve all logins of a host.
+fn failure(error: &LoginError, login: Option<&Arc<Login>>) -> Failure {
+    let details = format!("login_failed{{{}}}", error.to_string().replace(' ', "_"));
+    // Only the access log says what the gateway has found in its network.
+    let body = match error {
+        LoginError::Unavailable(_) => "The identity provider is unavailable.".to_owned(),
+        error => format!("Cannot log in: {error}."),
+    };
+    let reply = LocalReply { status: error.status(), body: body.into(), ..LocalReply::default() };
+    let source = login.and_then(|login| login.source.clone());
+    Failure::Filter(Box::new(reply.denying(DenialReason::LoginFailed, details).with_source(source)))
 }
