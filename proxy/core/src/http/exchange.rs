@@ -29,14 +29,15 @@ use crate::{
 
 /// One thing that the proxy does with a request.
 pub(super) type Step = fn(&mut Exchange) -> Flow<'_>;
-/// One thing that the proxy does with a response.
-pub(super) type ResponseStep = fn(&mut Exchange, &mut Response);
+/// One thing that the proxy does with a response. A local reply replaces the response, and passes the remaining steps.
+/// A step that waits needs a timeout of its own, because the request's timeouts do not cover it.
+pub(super) type ResponseStep = for<'a> fn(&'a mut Exchange, &'a mut Response) -> Flow<'a>;
 
 /// How a request goes on after a step.
 pub(super) enum Flow<'a> {
     /// The next step follows.
     Continue,
-    /// The client gets a local reply, and no further step runs.
+    /// The client gets a local reply, and no further step sees the request.
     Respond(Outcome),
     /// The step has to wait. Few requests do, so only those pay for a future. An error is a local reply.
     Wait(Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'a>>),
@@ -178,23 +179,39 @@ impl Exchange {
     }
 
     /// Turns the outcome of [`Self::run`] into the response for the client. The request is recorded when that response is dropped.
-    pub(super) fn finish(mut self: Box<Self>, outcome: Outcome) -> Box<Response> {
+    pub(super) async fn finish(mut self: Box<Self>, outcome: Outcome) -> Box<Response> {
         self.record.count_api_call(&outcome);
-        let mut response = outcome.unwrap_or_else(|failure| {
-            tracing::debug!(?failure, "request not forwarded");
-            self.record.failed(&failure);
-            failure.reply(self.record.grpc)
-        });
-        for step in RESPONSE_STEPS {
-            step(&mut self, &mut response);
-        }
+        let mut response = outcome.unwrap_or_else(|failure| self.local_reply(&failure));
+        self.pass_response_steps(RESPONSE_STEPS, &mut response).await;
         self.record.responded(response.head.status, &response.head.headers);
         response.body.set_record(self.record);
         response
     }
 
+    /// Lets each step change or replace the response.
+    pub(super) async fn pass_response_steps(&mut self, steps: &[ResponseStep], response: &mut Response) {
+        for step in steps {
+            let replacement = match step(self, response) {
+                Flow::Continue => continue,
+                Flow::Respond(local_reply) => local_reply,
+                Flow::Wait(waiting) => match waiting.await {
+                    Ok(()) => continue,
+                    Err(failure) => Err(failure),
+                },
+            };
+            *response = *replacement.unwrap_or_else(|failure| self.local_reply(&failure));
+        }
+    }
+
+    /// Records a failure, and returns its response.
+    fn local_reply(&mut self, failure: &Failure) -> Box<Response> {
+        tracing::debug!(?failure, "request not forwarded");
+        self.record.failed(failure);
+        failure.reply(self.record.grpc)
+    }
+
     /// The local reply to a request whose head could not be parsed. `line` is what was parsed of its method and target.
-    pub(super) fn reject_malformed(
+    pub(super) async fn reject_malformed(
         connection: Arc<HttpConnection>,
         (method, mut target): (String, String),
         status: StatusCode,
@@ -208,7 +225,7 @@ impl Exchange {
         exchange.record.arrived(&exchange.head);
         exchange.record.malformed(method, target);
         exchange.record.flag(ResponseFlags::DOWNSTREAM_PROTOCOL_ERROR);
-        exchange.finish(Ok(plain(status, format!("bad request: {why}").into())))
+        exchange.finish(Ok(plain(status, format!("bad request: {why}").into()))).await
     }
 
     /// The request as filters see it.

@@ -225,7 +225,8 @@ impl Server {
             outcome.await
         };
         let Some(outcome) = outcome else { return Ok(AfterResponse::Close { sending: false }) };
-        self.respond(exchange.finish(outcome), &to, keep_alive, access).await
+        let response = exchange.finish(outcome).await;
+        self.respond(response, &to, keep_alive, access).await
     }
 
     /// Waits until the client no longer wants the response.
@@ -257,7 +258,7 @@ impl Server {
         access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
         let to = ResponseContext { method: Method::GET, version: Version::HTTP_11 };
-        let response = Exchange::reject_malformed(self.connection.clone(), line, status, why);
+        let response = Box::pin(Exchange::reject_malformed(self.connection.clone(), line, status, why)).await;
         Box::pin(self.respond(response, &to, false, access)).await?;
         Ok(AfterResponse::Close { sending: true })
     }

@@ -206,7 +206,7 @@ async fn serve_stream(
         outcome.await
     };
     let Some(outcome) = outcome else { return };
-    let mut response = exchange.finish(outcome);
+    let mut response = exchange.finish(outcome).await;
     let Response { head, body, .. } = &mut *response;
     let tunnel = body.take_tunnel();
     if tunnel_input.is_some() {

@@ -2,6 +2,15 @@
 //!
 //! A step never asks which role runs it: a role that needs other behaviour lists another step. The rules for paths and
 //! reserved headers also differ between the roles. `xds` compiles those into the listener, because `mesh explain` needs them too.
+//!
+//! Security depends on the order of the steps. All roles keep these rules:
+//!
+//! 1. The arrival is recorded before normalization, so that the log has the target as the client has sent it.
+//! 2. Normalization, sanitizing and the forwarded headers come before routing, so that routes and policies read nothing forged.
+//! 3. Routing comes before the filters, because a route has filters of its own.
+//! 4. The filters come before redirects, direct responses and mirrors, so that no request reaches those around a policy.
+//! 5. The watch for revocation follows the filters, which may change the route. It precedes the rewrites, which change what has matched.
+//! 6. Mirrors follow the rewrites, so that they get the same request as the endpoint.
 
 use std::net::IpAddr;
 
@@ -41,6 +50,9 @@ impl Role {
 }
 
 /// Serves clients that may be anywhere, so it believes nothing that they say about themselves.
+///
+/// API keys are taken first, so that nothing logs them. The login precedes the copy of the head and the filters, so that policies
+/// see its claims, also in a recheck. The count of hops is set after the rewrites, so that no route can hide a loop.
 static GATEWAY: Role = Role {
     steps: &[
         filters::take_credentials,
@@ -77,6 +89,8 @@ static GATEWAY: Role = Role {
 };
 
 /// Protects a workload from its callers.
+///
+/// The head is copied just before the filters, because a recheck needs the credentials that they remove.
 static INBOUND: Role = Role {
     steps: &[
         receive::record_arrival,
@@ -109,6 +123,9 @@ static INBOUND: Role = Role {
 };
 
 /// Carries the requests of the proxy's own workload. They were captured, or the workload uses the proxy as its HTTP proxy.
+///
+/// The credentials for the proxy are removed before a trace or a filter can copy them. On-demand xDS loads the host before routing,
+/// because the request would otherwise match the route for unknown hosts.
 static OUTBOUND: Role = Role {
     steps: &[
         receive::record_arrival,
@@ -140,5 +157,8 @@ static OUTBOUND: Role = Role {
 
 /// Every response passes these steps, in all roles, whether it comes from an endpoint or is a local reply. A step does nothing
 /// if the request has not come far enough for it, for example if the request has no route.
+///
+/// As in Envoy, the route changes the response before the filters do. The listener's header operations follow, so that no route can
+/// undo them. Compression follows those, because it depends on the final headers.
 pub(super) const RESPONSE_STEPS: &[ResponseStep] =
     &[rewrite::response, filters::respond, filters::mutate_response, filters::compress];

@@ -182,7 +182,10 @@ fn conclude(exchange: &mut Exchange, result: Result<(), Failure>) -> Result<(), 
 }
 
 /// Lets the filters change the response, in reverse order.
-pub(in crate::http) fn respond(Exchange { connection, head, routed, .. }: &mut Exchange, response: &mut Response) {
+pub(in crate::http) fn respond<'a>(
+    Exchange { connection, head, routed, .. }: &'a mut Exchange,
+    response: &'a mut Response,
+) -> Flow<'a> {
     let filter_state = &head.extensions;
     let headers = &mut response.head.headers;
     apply_response_mutations(filter_state, headers);
@@ -195,10 +198,14 @@ pub(in crate::http) fn respond(Exchange { connection, head, routed, .. }: &mut E
     if let Some(call) = filter_state.get::<GrpcWebCall>() {
         grpc_web::translate_response(response, call.response);
     }
+    Flow::Continue
 }
 
 /// Applies the listener's header operations, also to the response to a request that no filter has seen.
-pub(in crate::http) fn mutate_response(Exchange { connection, record, .. }: &mut Exchange, response: &mut Response) {
+pub(in crate::http) fn mutate_response<'a>(
+    Exchange { connection, record, .. }: &'a mut Exchange,
+    response: &'a mut Response,
+) -> Flow<'a> {
     let status = response.head.status;
     let headers = &mut response.head.headers;
     let mut budget = EXPANDED_BYTES_MAX;
@@ -210,11 +217,13 @@ pub(in crate::http) fn mutate_response(Exchange { connection, record, .. }: &mut
     if let Some(server) = &connection.config.headers.server {
         headers.insert(SERVER, server);
     }
+    Flow::Continue
 }
 
 /// Compresses the body, if the listener's filters say so. This is the last change to a response.
-pub(in crate::http) fn compress(exchange: &mut Exchange, response: &mut Response) {
+pub(in crate::http) fn compress<'a>(exchange: &'a mut Exchange, response: &'a mut Response) -> Flow<'a> {
     compression::compress(&exchange.connection, exchange.coding, response);
+    Flow::Continue
 }
 
 #[cfg(test)]
@@ -260,5 +269,21 @@ mod tests {
         let start = tokio::time::Instant::now();
         assert_eq!(pass(&mut request, &[route::find, run]).await, Some(413));
         assert_eq!((start.elapsed().as_secs(), request.record.grpc), (7, false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_step_may_wait_and_later_steps_see_its_local_reply() {
+        fn time_out<'a>(_: &'a mut Exchange, _: &'a mut Response) -> Flow<'a> {
+            Flow::Wait(Box::pin(async {
+                tokio::task::yield_now().await;
+                Err(Failure::Timeout)
+            }))
+        }
+        let listener = TestListener { filters: vec![pack(&GrpcWeb::default())], ..TestListener::gateway() };
+        let mut request = exchange(listener.connection(), WEB_CALL);
+        assert_eq!(pass(&mut request, &[run]).await, None);
+        let mut response = Failure::NoRoute.reply(true);
+        request.pass_response_steps(&[time_out, respond], &mut response).await;
+        assert!(lines(&response.head.headers).starts_with("content-type: application/grpc-web+proto|grpc-status: 14"));
     }
 }

@@ -75,8 +75,11 @@ fn rewrite_path(head: &mut RequestHead, forward: &Forward, envoy_headers: bool) 
 }
 
 /// Applies the route's header mutations to a response, whether it is from an endpoint or a local reply.
-pub(in crate::http) fn response(Exchange { record, routed, .. }: &mut Exchange, response: &mut Response) {
-    let Some(routed) = routed else { return };
+pub(in crate::http) fn response<'a>(
+    Exchange { record, routed, .. }: &'a mut Exchange,
+    response: &'a mut Response,
+) -> Flow<'a> {
+    let Some(routed) = routed else { return Flow::Continue };
     let status = response.head.status;
     let headers = &mut response.head.headers;
     // As in Envoy, a local reply gets its default type only if the mutations give it none.
@@ -90,6 +93,7 @@ pub(in crate::http) fn response(Exchange { record, routed, .. }: &mut Exchange, 
     if has_default_type && !headers.contains(CONTENT_TYPE) {
         headers.insert(CONTENT_TYPE, DEFAULT_CONTENT_TYPE);
     }
+    Flow::Continue
 }
 
 #[cfg(test)]
