@@ -296,7 +296,8 @@ impl Effects for Recheck<'_> {
     }
 
     async fn verify_password(&mut self, check: PasswordCheck) -> bool {
-        self.connection.shared.password_checks.verify(check, self.request.client()).await
+        let namespace = self.authorized.route.as_deref().map_or("", Route::namespace);
+        self.connection.shared.password_checks.verify(namespace, self.request.client(), move || check.verify()).await
     }
 
     fn authorize_api_client(&mut self, products: &ApiProducts) -> Result<Vec<Charge>, Box<LocalReply>> {

@@ -80,7 +80,8 @@ impl Effects for Exchange {
 
     async fn verify_password(&mut self, check: PasswordCheck) -> bool {
         let client = self.filter_request().client();
-        Box::pin(self.connection.shared.password_checks.verify(check, client)).await
+        let namespace = self.routed.as_ref().map_or("", |routed| routed.route.namespace());
+        Box::pin(self.connection.shared.password_checks.verify(namespace, client, move || check.verify())).await
     }
 
     fn authorize_api_client(&mut self, products: &ApiProducts) -> Result<Vec<Charge>, Box<LocalReply>> {
