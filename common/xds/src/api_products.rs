@@ -75,6 +75,8 @@ pub struct ApiProducts(Arc<ProductIndex>);
 struct ProductIndex {
     /// A wildcard is without its `*`.
     by_host: HashMap<String, Vec<Arc<Product>>>,
+    /// The length of the longest name in `by_host`.
+    host_bytes_max: usize,
     secret_names: Vec<Arc<str>>,
     /// Whether any product is not in a dry run.
     is_enforced: bool,
@@ -165,6 +167,7 @@ impl ApiProducts {
         let is_enforced = wire.products.iter().any(|product| !product.dry_run);
         let has_confined = wire.products.iter().any(|product| product.is_confined);
         Ok(Self(Arc::new(ProductIndex {
+            host_bytes_max: by_host.keys().map(String::len).max().unwrap_or_default(),
             by_host,
             secret_names: secret_names.into_iter().collect(),
             is_enforced,
@@ -211,6 +214,8 @@ impl ApiProducts {
         let host = bare_host(str::from_utf8(authority(head)).unwrap_or_default()).to_ascii_lowercase();
         let suffixes = host.match_indices('.').map(|(at, _)| &host[at..]);
         let names = Some(&*host).filter(|host| !host.is_empty()).into_iter().chain(suffixes).chain([""]);
+        // Hashing every suffix of a long host would take quadratic time.
+        let names = names.filter(|name| name.len() <= self.0.host_bytes_max);
         names.filter_map(|name| self.0.by_host.get(name)).map(Vec::as_slice).collect()
     }
 

@@ -13,10 +13,11 @@ use std::{
 
 use cel::{
     Context, Env, ExecutionError, IdedExpr, ParseErrors, Program, Value,
-    common::ast::{EntryExpr, Expr, IdedEntryExpr, operators},
+    common::ast::{CallExpr, EntryExpr, Expr, IdedEntryExpr, LiteralValue, operators},
     objects::Key,
 };
 use message::Headers;
+use regex::RegexBuilder;
 
 use super::{Direction, HttpInfo, ResponseFlags, StreamInfo, wire::XdsError};
 
@@ -26,6 +27,8 @@ static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()
 const DEPTH_MAX: u16 = 32;
 /// The parser limits nesting, but not the length of a chain such as `1+1+…`. This many operators take less than 1 MiB of its stack.
 const OPERATORS_MAX: usize = 512;
+/// The largest compiled pattern of `matches`. The interpreter compiles the pattern in each evaluation.
+const PATTERN_BYTES_MAX: usize = 256 << 10;
 
 /// A root and its attributes in a record.
 type Root = (&'static str, fn(&StreamInfo) -> Attributes);
@@ -146,7 +149,7 @@ fn holds(condition: &IdedExpr, context: &Context<'_, '_>) -> Option<bool> {
     })
 }
 
-/// Checks the syntax and the depth of an expression, with a bounded stack.
+/// Checks the syntax, the depth and the patterns of an expression, with a bounded stack.
 pub(crate) fn check_syntax(source: &str) -> Result<(), String> {
     // Those in string literals count too: skipping them would take a second lexer that agrees with the parser's.
     let operators = source.bytes().filter(|byte| b"+-*/%<>=!?.[".contains(byte)).count() + source.matches("in").count();
@@ -155,11 +158,25 @@ pub(crate) fn check_syntax(source: &str) -> Result<(), String> {
     }
     let parser = ENVIRONMENT.parser().max_recursion_depth(DEPTH_MAX);
     let tree = parser.parse(source).map_err(|errors| syntax_error(source, &errors))?;
-    if is_within(&tree, DEPTH_MAX) {
-        Ok(())
-    } else {
-        Err(format!("the expression is nested more than {DEPTH_MAX} levels deep: simplify it"))
+    if !is_within(&tree, DEPTH_MAX, |_| true) {
+        return Err(format!("the expression is nested more than {DEPTH_MAX} levels deep: simplify it"));
     }
+    if !is_within(&tree, DEPTH_MAX, has_bounded_cost) {
+        let kib = PATTERN_BYTES_MAX >> 10;
+        return Err(format!("matches needs a string literal with a valid pattern that compiles to at most {kib} KiB"));
+    }
+    Ok(())
+}
+
+/// A pattern has to be a literal, because a client could otherwise choose it, and with it the cost of its request.
+fn has_bounded_cost(call: &CallExpr) -> bool {
+    if call.func_name != "matches" {
+        return true;
+    }
+    let Some(Expr::Literal(LiteralValue::String(pattern))) = call.args.last().map(|last| &last.expr) else {
+        return false;
+    };
+    RegexBuilder::new(pattern.inner()).size_limit(PATTERN_BYTES_MAX).build().is_ok()
 }
 
 /// The message for the first of `errors`.
@@ -168,17 +185,17 @@ pub(crate) fn syntax_error(source: &str, errors: &ParseErrors) -> String {
     format!("{source:?} is not valid CEL{}", reason.unwrap_or_default())
 }
 
-/// Whether a syntax tree has at most `depth` levels.
-fn is_within(tree: &IdedExpr, depth: u16) -> bool {
+/// Whether a syntax tree has at most `depth` levels, and only calls that `accepts` allows.
+fn is_within(tree: &IdedExpr, depth: u16, accepts: fn(&CallExpr) -> bool) -> bool {
     let Some(below) = depth.checked_sub(1) else { return false };
-    let fits = |child: &IdedExpr| is_within(child, below);
+    let fits = |child: &IdedExpr| is_within(child, below, accepts);
     let entry_fits = |entry: &IdedEntryExpr| match &entry.expr {
         EntryExpr::StructField(field) => fits(&field.value),
         EntryExpr::MapEntry(pair) => fits(&pair.key) && fits(&pair.value),
     };
     match &tree.expr {
         Expr::Unspecified | Expr::Ident(_) | Expr::Literal(_) => true,
-        Expr::Call(call) => call.target.as_deref().into_iter().chain(&call.args).all(fits),
+        Expr::Call(call) => accepts(call) && call.target.as_deref().into_iter().chain(&call.args).all(fits),
         Expr::Comprehension(each) => {
             [&each.iter_range, &each.accu_init, &each.loop_cond, &each.loop_step, &each.result].into_iter().all(fits)
         }
@@ -380,5 +397,12 @@ mod tests {
             }
         }
         assert!(Expression::compile(&["response.code == 503"; 100].join(" || ")).expect("flat").matches(&record()));
+    }
+
+    #[test]
+    fn a_pattern_is_a_small_literal() {
+        for (pattern, is_accepted) in [("'^/v[0-9]+/'", true), ("request.host", false), ("'(a{300}){300}'", false)] {
+            assert_eq!(check_syntax(&format!("!request.path.matches({pattern})")).is_ok(), is_accepted, "{pattern}");
+        }
     }
 }

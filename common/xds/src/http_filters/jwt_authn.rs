@@ -38,6 +38,9 @@ use crate::{
     wire::{ErrorContext, XdsError, inline, reject_unread_fields, unpack},
 };
 
+/// The most JWTs in one request. Each costs signature checks, and a pass over the headers or the query.
+const TOKENS_MAX: usize = 8;
+
 /// Stored in the extensions of a rejected request: the `WWW-Authenticate` challenge.
 #[derive(Clone, Debug)]
 struct Challenge(HeaderValue);
@@ -99,6 +102,8 @@ enum JwtError {
     Expired,
     NotYetValid,
     Audience,
+    /// Envoy has no such limit.
+    TooMany,
 }
 
 /// An error, with the index of the provider that has expected the JWT.
@@ -115,6 +120,7 @@ impl JwtError {
             Self::Expired => "Jwt is expired",
             Self::NotYetValid => "Jwt not yet valid",
             Self::Audience => "Audiences in Jwt are not allowed",
+            Self::TooMany => "Too many Jwts",
         }
     }
 
@@ -172,6 +178,9 @@ impl JwtAuthn {
         let mut accepted = Vec::new();
         for (location, providers) in &self.locations {
             for token in location.tokens(head) {
+                if accepted.len() == TOKENS_MAX {
+                    return Err((JwtError::TooMany, providers.first().copied().unwrap_or_default()));
+                }
                 accepted.push((location, self.accept(&token, providers, age)?, token));
             }
         }

@@ -191,6 +191,9 @@ fn is_http_url(url: &str) -> bool {
     uri.is_some_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), Some("http" | "https")))
 }
 
+/// The most keys in a JWKS. A proxy tries each of them for a JWT without a key ID.
+const KEYS_MAX: usize = 100;
+
 /// Why a JWKS is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum JwksError {
@@ -200,11 +203,17 @@ pub enum JwksError {
     /// None of its keys can verify a signature.
     #[error("the JWKS has no key that can verify a JWT")]
     NoUsableKey,
+    /// It would make a JWT too expensive to verify.
+    #[error("the JWKS has more than {KEYS_MAX} keys: remove those that sign no JWT any more")]
+    TooManyKeys,
 }
 
 /// The public parts of the keys in a JSON Web Key Set.
 pub fn public_keys(jwks: &str) -> Result<JwkSet, JwksError> {
     let keys: JwkSet = serde_json::from_str(jwks)?;
+    if keys.keys.len() > KEYS_MAX {
+        return Err(JwksError::TooManyKeys);
+    }
     let usable = keys.keys.iter().any(|key| DecodingKey::from_jwk(key).is_ok());
     if usable { Ok(keys) } else { Err(JwksError::NoUsableKey) }
 }
@@ -217,6 +226,7 @@ mod tests {
     #[test]
     fn errors_are_rejected_with_their_field() {
         let keys = r#"{"keys":[{"kty":"oct","k":"c2VjcmV0"}]}"#;
+        let many = [r#"{"kty":"oct","k":"c2VjcmV0"}"#; super::KEYS_MAX + 1].join(",");
         let cases = [
             (format!("{{jwks: '{keys}'}}"), "issuer", "needs an issuer"),
             ("{issuer: a}".to_owned(), "jwksUri", "JWKS is missing"),
@@ -224,6 +234,7 @@ mod tests {
             (format!("{{issuer: a, jwks: '{keys}', jwksUri: 'https://a'}}"), "jwksUri", "either"),
             ("{issuer: a, jwks: '{'}".to_owned(), "jwks", "not a JSON Web Key Set"),
             ("{issuer: a, jwks: '{\"keys\":[]}'}".to_owned(), "jwks", "has no key"),
+            (format!("{{issuer: a, jwks: '{{\"keys\":[{many}]}}'}}"), "jwks", "more than 100 keys"),
             (format!("{{issuer: a, jwks: '{keys}', audiences: ['']}}"), "audiences[0]", "empty"),
             (format!("{{issuer: a, jwks: '{keys}', fromHeaders: [{{name: a b}}]}}"), "fromHeaders[0].name", "header"),
         ];

@@ -219,3 +219,11 @@ fn no_forged_token_passes_beside_a_valid_one() {
     }
     assert!(pass(&*filter, http::Request::get(format!("{target}&access%5Ftoken=a.b.c"))).is_err());
 }
+
+#[test]
+fn the_tokens_of_a_request_are_bounded() {
+    let filter = filter(vec![provider("id")]);
+    let parameter = format!("access_token={}&", token("secret", &json!({"iss": "id"})));
+    let passes = |count: usize| pass(&*filter, http::Request::get(format!("/?{}", parameter.repeat(count)))).is_ok();
+    assert_eq!([passes(TOKENS_MAX), passes(TOKENS_MAX + 1)], [true, false]);
+}
