@@ -195,6 +195,23 @@ fn typical_mistakes_are_named_with_their_fix() {
 }
 
 #[test]
+fn a_missing_password_names_the_resource_that_asks_for_it() {
+    let protected = "
+{apiVersion: v1, kind: Secret, metadata: {name: users}, stringData: {auth: 'ann:$apr1$zYqDBNpS$8iZN62N00yygy1H1aesFQ1'}}
+---
+apiVersion: meshstore.io/v1
+kind: RouteSettings
+metadata: {name: staff}
+spec: {targetRefs: [{kind: VirtualService, name: edge}], basicAuth: {secretName: users}}
+";
+    let found = failure(protected, "outside shop.example");
+    assert!(
+        found.contains("requires a password | RouteSettings default/staff | give a user and a password"),
+        "{found}"
+    );
+}
+
+#[test]
 fn each_port_gets_the_decision_of_its_listener() {
     let deny = |rule: &str| policy(&format!("action: DENY, rules: [{rule}]"));
     let by_namespace = policy("rules: [{from: [{source: {namespaces: [default]}}]}]");
