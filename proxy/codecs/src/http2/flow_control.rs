@@ -26,13 +26,23 @@ struct State {
     pinger: Pinger,
     bodies: Vec<Weak<Mutex<ReceiveBuffer>>>,
     bytes_since_coalescing: usize,
+    /// What the bodies held when they were last counted, plus all that has arrived since.
+    buffered_bytes: usize,
+    polls_since_counting: usize,
 }
 
 impl FlowControl {
     /// For a connection that begins with these `windows`. Their growth is charged to `budget` until the last clone is dropped.
     pub fn new(windows: Windows, budget: WindowBudget, pinger: Pinger) -> Self {
         let windows = WindowSizer::new(windows, budget);
-        Self(Arc::new(Mutex::new(State { windows, pinger, bodies: Vec::new(), bytes_since_coalescing: 0 })))
+        Self(Arc::new(Mutex::new(State {
+            windows,
+            pinger,
+            bodies: Vec::new(),
+            bytes_since_coalescing: 0,
+            buffered_bytes: 0,
+            polls_since_counting: 0,
+        })))
     }
 
     /// The connection's task calls this before each poll of `h2`, with the bytes that it has read since the last call, and the
@@ -40,7 +50,8 @@ impl FlowControl {
     /// that has changed. `set_windows` returns whether `h2` has applied them.
     pub fn begin_poll(&self, read_bytes: usize, streams: usize, set_windows: impl FnOnce(u32, Option<u32>) -> bool) {
         let mut state = self.0.lock();
-        let State { windows, pinger, bodies, bytes_since_coalescing } = &mut *state;
+        let State { windows, pinger, bodies, bytes_since_coalescing, buffered_bytes, .. } = &mut *state;
+        *buffered_bytes = buffered_bytes.saturating_add(read_bytes);
         let read_by_body = bodies.iter().filter_map(Weak::upgrade).map(|body| body.lock().read_bytes);
         windows.received(read_bytes);
         windows.update(streams, || read_by_body.max().unwrap_or(0), || pinger.round_trip());
@@ -65,9 +76,18 @@ impl FlowControl {
         self.0.lock().windows.cover(streams)
     }
 
-    /// The memory of the payloads that wait for slow readers.
+    /// Estimates the memory of the payloads that wait for slow readers. The connection's task calls this after each poll.
+    ///
+    /// A connection may have thousands of quiet streams. So the more bodies it has, the more rarely they are counted.
     pub fn buffered_bytes(&self) -> usize {
-        self.0.lock().bodies.iter().filter_map(Weak::upgrade).map(|body| body.lock().buffered_bytes()).sum()
+        let mut state = self.0.lock();
+        state.polls_since_counting += 1;
+        if state.polls_since_counting > state.bodies.len() / 4 {
+            state.polls_since_counting = 0;
+            state.buffered_bytes =
+                state.bodies.iter().filter_map(Weak::upgrade).map(|body| body.lock().buffered_bytes()).sum();
+        }
+        state.buffered_bytes
     }
 
     pub(super) fn add(&self, body: &Arc<Mutex<ReceiveBuffer>>) {

@@ -12,7 +12,7 @@ const FIELD_BYTES: usize = 128;
 const FIELD_BLOCK_BYTES_MAX: usize = 384 << 10;
 /// A slot in the queue of received frames. That queue grows by doubling, and never shrinks.
 const QUEUED_FRAME_BYTES: usize = 640;
-/// The DATA frames that may wait in the queue from one poll to the next.
+/// The DATA frames that may wait in the queue from one poll to the next. Each stream adds one, because coalescing visits all streams.
 const WAITING_FRAMES_MAX: usize = 16;
 
 /// Follows the bytes that a server reads from one connection.
@@ -77,6 +77,11 @@ impl FrameMeter {
         }
     }
 
+    /// Whether a field block has begun, and its end has not arrived.
+    pub fn has_partial_head(&self) -> bool {
+        self.open_block > 0
+    }
+
     /// All bytes so far.
     pub fn read_bytes(&self) -> u64 {
         self.read_bytes
@@ -86,7 +91,7 @@ impl FrameMeter {
     pub fn end_poll(&mut self, streams: usize) -> (usize, bool) {
         self.trailers = self.trailers.min(streams * FIELD_BLOCK_BYTES_MAX);
         self.queue_slots = self.queue_slots.max(self.waiting_frames);
-        let coalesces = self.waiting_frames > WAITING_FRAMES_MAX;
+        let coalesces = self.waiting_frames > WAITING_FRAMES_MAX + streams;
         if coalesces {
             self.waiting_frames = 0;
         }
