@@ -6,7 +6,11 @@ use types::Limits;
 use super::failure::Failure;
 
 /// Deprecated aliases of limits, which still work.
-const RENAMED: &[(&str, &str)] = &[("drain", "drain-timeout"), ("issuer-local-addresses", "jwks-local-addresses")];
+const RENAMED: &[(&str, &str)] = &[
+    ("drain", "drain-timeout"),
+    ("gateway-memory-bytes", "memory-bytes"),
+    ("issuer-local-addresses", "jwks-local-addresses"),
+];
 
 /// Makes changes, each NAME=VALUE. `sets`: all limits of the command.
 pub(crate) fn change_limits(changes: &[String], sets: &mut [&mut dyn Limits]) -> Result<(), Failure> {

@@ -287,6 +287,10 @@ impl Args {
     fn limits(&self) -> Result<Limits, Failure> {
         let mut limits = Limits::default();
         change_limits(&self.limits, &mut [&mut limits])?;
+        if limits.memory_bytes == 0 {
+            // The application is in the same cgroup.
+            limits.memory_bytes = limits.memory() / 2;
+        }
         Ok(limits.for_sidecar())
     }
 

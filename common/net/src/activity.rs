@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep_until};
 /// Counts the current requests of a connection, and records when the last one completed.
 #[derive(Debug)]
 pub struct Activity {
-    epoch: Instant,
+    /// When the connection was opened.
+    pub(crate) epoch: Instant,
     requests: AtomicU32,
     /// Milliseconds since `epoch`.
     last_end: AtomicU64,

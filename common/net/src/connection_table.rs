@@ -4,8 +4,10 @@
 //!   client has far more connections than the new one's. Without such a connection, the new one is refused.
 //! - Of several such connections, unauthenticated ones are evicted first, then those of the client with most, then the longest idle.
 //! - Only [`CANDIDATES_MAX`] connections are compared, so that a flood of new ones costs little.
+//! - A table with a budget sheds by `shedding` first. It evicts as above only from a client that has most of the table.
 
 mod budget;
+mod shedding;
 
 use std::{
     cmp::Reverse,
@@ -22,7 +24,7 @@ use tracing::warn;
 use types::host_prefix;
 
 use self::budget::Totals;
-pub use self::budget::{Account, Load, Reservation, Resource, Usage};
+pub use self::budget::{Account, Load, Reservation, Resource, Transfer, Usage};
 use crate::activity::Activity;
 
 /// Connections that are compared for an eviction.
@@ -113,21 +115,25 @@ impl ConnectionTable {
         Arc::new(Self { limit, max, budget, totals: Totals::default(), table: Mutex::default() })
     }
 
-    /// A slot for a new connection. `None` if the table is full, and no connection may be evicted.
+    /// A slot for a new connection. `None` if the table is full or out of memory, and no connection may be evicted.
     pub fn admit(self: &Arc<Self>, client: impl Into<ClientKey>) -> Option<(Slot, Evicted)> {
         let client = client.into();
         let mut table = self.table.lock();
+        if self.budget.is_some() && !self.make_room_for_connection(&mut table) {
+            table.count_shed(Resource::Memory, &client, Resource::Memory.name());
+            return None;
+        }
         if table.open.len() >= self.max {
-            let candidate = table.eviction_candidate(&client);
-            if self.budget.is_some() && !matches!(candidate, Some((EvictionRank::Idle, _))) {
-                // Behind a load balancer all clients have one address, and stalled requests must not keep new ones out.
-                self.shed(&mut table, Resource::Connections);
-            } else {
-                let evicted = candidate.map(|(_, key)| key);
-                let victim = evicted.map_or(&client, |key| &table.open[key].client).clone();
-                table.count_shed(Resource::Connections, &victim, self.limit);
-                self.evict(&mut table, evicted?);
-            }
+            // Many users may share an address, so having more connections than another client is no reason to lose one.
+            let has_most =
+                |key: usize| table.clients.get(&table.open[key].client).is_some_and(|count| *count > self.max / 2);
+            let evicted = table
+                .eviction_candidate(&client)
+                .filter(|(rank, key)| self.budget.is_none() || (*rank != EvictionRank::New && has_most(*key)))
+                .map(|(_, key)| key);
+            let victim = evicted.map_or(&client, |key| &table.open[key].client).clone();
+            table.count_shed(Resource::Connections, &victim, self.limit);
+            self.evict(&mut table, evicted?);
         }
         let account = Account::open(self);
         let activity = Arc::<Activity>::default();

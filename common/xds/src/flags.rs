@@ -36,6 +36,7 @@ flags! {
     UNAUTHORIZED_EXTERNAL_SERVICE = 15, "UAEX";
     RATE_LIMITED = 16, "RL";
     RATE_LIMIT_SERVICE_ERROR = 17, "RLSE";
+    OVERLOAD_MANAGER = 18, "OM";
 }
 
 impl ResponseFlags {

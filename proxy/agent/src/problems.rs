@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 pub enum ProblemSource {
     /// A port cannot be bound.
     Listeners,
-    /// A gateway sheds load.
+    /// The proxy sheds load.
     Overload,
     /// The node agent is down, or connections from before a pod joined the mesh bypass its policies.
     NodeAgent,

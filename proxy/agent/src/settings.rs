@@ -424,11 +424,11 @@ types::limits! {
         /// Worker threads; 0 starts one for each core, but at most two in a sidecar.
         pub workers: usize = 0,
         /// Concurrent client connections for each worker, and in total at most 7/16 of the open file limit. At the limit,
-        /// an idle connection is evicted, or one of a client with far more connections than others.
+        /// stalled and idle connections are closed.
         pub connections_max: usize = 8_192,
-        /// The memory of a gateway; 0 for the limit of its cgroup, its process or its machine. It sheds load when its clients
-        /// together hold about half of this.
-        pub gateway_memory_bytes: usize = 0,
+        /// The memory of the proxy; 0 for the limit of its cgroup, its process or its machine, or half of that under `meshstore run`.
+        /// The proxy sheds load when its clients together hold about half of this.
+        pub memory_bytes: usize = 0,
         /// Maximum number of headers in one message, at most 512.
         pub headers_max: usize = 100,
         /// Maximum size of an HTTP/1.1 start line and headers.
@@ -562,16 +562,24 @@ impl Limits {
         self.connections_max.saturating_mul(self.worker_count()).min(Self::sockets_per_side())
     }
 
+    /// The memory of the proxy in bytes, with the default resolved.
+    pub fn memory(&self) -> usize {
+        static OF_PROCESS: std::sync::LazyLock<usize> = std::sync::LazyLock::new(memory_limit::of_process);
+        if self.memory_bytes == 0 { *OF_PROCESS } else { self.memory_bytes }
+    }
+
     /// These limits with a gateway's memory. Each kind of optional buffer gets at most a sixteenth of it.
     #[must_use]
     pub fn for_gateway(self) -> Self {
+        self.with_buffer_share(16)
+    }
+
+    /// Caps each kind of optional buffer at the memory divided by `divisor`.
+    fn with_buffer_share(self, divisor: usize) -> Self {
         /// About what the state of a compressor takes.
         const COMPRESSOR_BYTES: usize = 512 << 10;
-        let memory =
-            if self.gateway_memory_bytes == 0 { memory_limit::of_process() } else { self.gateway_memory_bytes };
-        let share = memory / 16;
+        let share = self.memory() / divisor;
         Self {
-            gateway_memory_bytes: memory,
             h2_window_growth_bytes_max: self.h2_window_growth_bytes_max.min(share),
             retry_buffer_total_bytes_max: self.retry_buffer_total_bytes_max.min(share),
             mirrored_bytes_max: self.mirrored_bytes_max.min(share),
@@ -581,11 +589,11 @@ impl Limits {
     }
 
     /// These limits with a sidecar's default number of workers, which does not grow with the host. Source: Istio's
-    /// `concurrency`.
+    /// `concurrency`. Each kind of optional buffer gets up to a quarter of the memory, because bulk transfers need large windows.
     #[must_use]
     pub fn for_sidecar(self) -> Self {
         let workers = if self.workers == 0 { self.worker_count().min(2) } else { self.workers };
-        Self { workers, gateway_memory_bytes: 0, ..self }
+        Self { workers, ..self }.with_buffer_share(4)
     }
 
     /// The number of worker threads to start.

@@ -239,6 +239,7 @@ pub(crate) struct StreamingBody {
     body: ClientBody,
     /// Removes reserved headers from the body's trailers.
     pub(crate) sanitizer: Arc<Sanitizer>,
+    upload: overload::Upload,
     account: net::Account,
     /// What was read before the body is sent, and whether nothing follows.
     read_ahead: BodyBuffer,
@@ -273,6 +274,7 @@ impl StreamingBody {
             body,
             sanitizer,
             read_ahead: BodyBuffer::new(account.clone()),
+            upload: overload::Upload::begin(&account, grpc),
             account,
             ended: false,
             buffering: Buffering::Off,
@@ -396,9 +398,8 @@ impl StreamingBody {
         if let Some(trailers) = polled.as_mut().and_then(|frame| frame.as_mut().ok()?.trailers_mut()) {
             self.sanitizer.sanitize_trailers(trailers);
         }
-        if let Some(chunk) = polled.as_mut().and_then(|frame| frame.as_mut().ok()?.data_mut()) {
-            overload::reserve_chunk(&self.account, chunk);
-        }
+        let frame = polled.as_mut().and_then(|frame| frame.as_mut().ok());
+        self.upload.received(&self.account, frame, self.body.is_end_stream());
         self.body_stats.record(polled.as_ref());
         if let (Some(messages), Some(Ok(frame))) = (&mut self.messages, &polled)
             && let Some(data) = frame.data_ref()

@@ -93,7 +93,12 @@ pub fn configuration(resources: &[Resource], mutations: &[u8]) {
 
 /// Builds clusters outside a running proxy.
 pub(crate) fn cluster_builder() -> ClusterBuilder {
-    ClusterBuilder::new(CREDENTIALS.clone(), TELEMETRY.clone(), Limits { workers: 1, ..Limits::default() })
+    ClusterBuilder::new(
+        CREDENTIALS.clone(),
+        TELEMETRY.clone(),
+        Limits { workers: 1, ..Limits::default() },
+        agent::Role::Sidecar,
+    )
 }
 
 fn resolver() -> Resolver {

@@ -1,11 +1,11 @@
-//! Keeps a gateway within its memory and its open files, whatever its clients do.
+//! Keeps a proxy within its memory and its open files, whatever its clients do.
 //!
 //! Owns: the size of the budgets, and what each part of a connection counts in them. `net::ConnectionTable` decides what is shed.
 //!
 //! - Memory is counted where it is taken, not measured. A few kilobytes on the wire can take megabytes before any measurement
 //!   would notice, and the allocator returns freed memory late.
 //! - The counts are estimates, so the budget is only half of the memory.
-//! - A sidecar has no budget, and counts nothing.
+//! - Only a gateway changes socket options to save resources. A sidecar must not change what its application sees of a connection.
 
 use std::{
     io,
@@ -16,17 +16,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::{Limits, ProblemSource, Problems};
+use agent::{Limits, ProblemSource, Problems, Role};
 use bytes::Bytes;
+use http_body::Frame;
 use message::RequestHead;
-use net::{Account, ConnectionTable, Reservation, Resource, Usage};
+use net::{Account, ConnectionTable, Reservation, Resource, Transfer, Usage};
 use socket2::SockRef;
 use tokio::{
     net::{TcpSocket, TcpStream},
     sync::Notify,
 };
 
-/// What a gateway needs without any client.
+/// What a proxy needs without any client.
 const BASE_BYTES: usize = 32 << 20;
 /// A client connection with its TLS state. HTTP/2 takes as much again.
 pub(crate) const CONNECTION_BYTES: usize = 24 << 10;
@@ -38,34 +39,66 @@ const HEAD_COPIES: usize = 5;
 const CHUNK_COPIES: usize = 3;
 /// What `h2` spends on each frame that waits to be sent.
 const FRAME_BYTES: usize = 512;
-/// A request's own reservation covers a chunk of this size for an HTTP/1 client, whose connection queues no further responses.
-pub(crate) const COVERED_CHUNK_BYTES: usize = 4 << 10;
+/// A request's own reservation covers one chunk or one response head of this size.
+pub(crate) const COVERED_BYTES: usize = 4 << 10;
+/// One direction of a relay under backpressure holds the rest of one read, and as much in the buffer of TLS or HTTP/2.
+pub(crate) const RELAY_BUFFER_BYTES: usize = 128 << 10;
 /// What the kernel may queue for a peer that does not read. The default is megabytes, which count against the cgroup.
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 /// How long the proxy reports a problem after it has shed load.
 const PROBLEM_TIME: Duration = Duration::from_mins(5);
 
-/// What all clients together may hold. `None` for a sidecar.
-pub(crate) fn budget(limits: &Limits) -> Option<Usage> {
-    let memory = limits.gateway_memory_bytes;
+/// What all clients together may hold.
+pub(crate) fn budget(limits: &Limits, role: Role) -> Usage {
+    let memory = limits.memory();
     let bytes = (memory.saturating_sub(BASE_BYTES) / 2).max(memory / 4);
-    // The last seventh is for idle upstream connections.
-    let requests = (Limits::sockets_per_side() / 7 * 6).min(bytes / REQUEST_BYTES);
-    (memory > 0).then_some(Usage { bytes, requests })
+    // The last seventh is for idle upstream connections. A sidecar multiplexes many requests on few sockets, so only memory bounds them.
+    let sockets = if role == Role::Gateway { Limits::sockets_per_side() / 7 * 6 } else { usize::MAX };
+    Usage { bytes, requests: sockets.min(bytes / REQUEST_BYTES) }
 }
 
-/// Counts a request until the reservation is dropped.
-pub(crate) fn reserve_request(account: &Account, head: &RequestHead) -> Option<Reservation> {
-    account.has_budget().then(|| {
-        let target = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
-        let bytes = REQUEST_BYTES + HEAD_COPIES * (target + head.headers.http1_bytes_max());
-        account.reserve(Usage { bytes, requests: 1 })
-    })
+/// The size of a request's target and headers.
+pub(crate) fn head_bytes(head: &RequestHead) -> usize {
+    head.uri.path_and_query().map_or(0, |target| target.as_str().len()) + head.headers.http1_bytes_max()
+}
+
+fn request_bytes(head_bytes: usize) -> usize {
+    REQUEST_BYTES + HEAD_COPIES * head_bytes
+}
+
+/// Counts a client's request until it is dropped.
+pub(crate) struct RequestReservation {
+    reservation: Reservation,
+    /// Whether the budget has room for the request. A refused request still holds memory until it has its local reply.
+    pub(crate) is_admitted: bool,
+}
+
+impl RequestReservation {
+    pub(crate) fn new(account: &Account, head: &RequestHead) -> Self {
+        let is_admitted = account.admits_request();
+        let usage = Usage { bytes: request_bytes(head_bytes(head)), requests: is_admitted.into() };
+        Self { reservation: account.reserve(usage), is_admitted }
+    }
+
+    /// Grows to cover a head as it is sent, which a route may have made much larger than the head that has arrived.
+    pub(crate) fn cover_head(&mut self, head_bytes: usize) {
+        let bytes = request_bytes(head_bytes);
+        // The few headers that every request gets are not worth an update of the account.
+        if bytes > self.reservation.bytes() + COVERED_BYTES {
+            self.reservation.resize(bytes);
+        }
+    }
+}
+
+/// Counts a request that the proxy sends to a mirror or an authorizer for a client. `bytes` is the size of its message.
+pub(crate) fn reserve_copy(account: &Account, bytes: usize) -> Reservation {
+    account.reserve(Usage::bytes(request_bytes(bytes)))
 }
 
 /// Detects an HPACK bomb (CVE-2016-6581): requests that name one large entry of the dynamic table many times.
 ///
 /// The budget would bound their memory. But a few megabytes a second would keep all workers busy with copying headers.
+/// Only a gateway checks this. At a sidecar, one request that repeats a header would close a connection that many clients share.
 #[derive(Default)]
 pub(crate) struct HeaderExpansion {
     /// The header bytes of a connection's requests that HPACK's tables do not explain.
@@ -88,21 +121,61 @@ pub(crate) fn reserve_relay(account: &Account) -> Reservation {
     account.reserve(Usage { bytes: REQUEST_BYTES, requests: 1 })
 }
 
-/// Counts a chunk of a body until its last byte is sent. `h2` may keep a chunk long after its request has ended.
-pub(crate) fn reserve_chunk(account: &Account, chunk: &mut Bytes) {
-    struct Reserved {
-        chunk: Bytes,
-        _reservation: Reservation,
+/// Follows the progress of a request's body, and counts its chunks.
+pub(crate) struct Upload(Option<Transfer>);
+
+impl Upload {
+    /// `may_pause`: the body is a stream, whose silence is no stall.
+    pub(crate) fn begin(account: &Account, may_pause: bool) -> Self {
+        Self((!may_pause).then(|| account.begin_transfer(0)))
     }
-    impl AsRef<[u8]> for Reserved {
-        fn as_ref(&self) -> &[u8] {
-            &self.chunk
+
+    /// Takes the next frame from the client. `None` if the body has ended or failed.
+    pub(crate) fn received(&mut self, account: &Account, frame: Option<&mut Frame<Bytes>>, is_last: bool) {
+        let chunk = frame.and_then(Frame::data_mut);
+        match (&mut self.0, &chunk) {
+            (Some(transfer), Some(chunk)) if !is_last => transfer.advance(chunk.len()),
+            _ => self.0 = None,
+        }
+        if let Some(chunk) = chunk.filter(|chunk| !is_last || chunk.len() > COVERED_BYTES) {
+            // The chunk is no transfer of its own, because a retry buffer may keep it after it was sent.
+            let reservation = account.reserve(Usage::bytes(FRAME_BYTES + CHUNK_COPIES * chunk.len()));
+            *chunk = with_guard(std::mem::take(chunk), reservation);
         }
     }
-    if account.has_budget() {
-        let reservation = account.reserve(Usage::bytes(FRAME_BYTES + CHUNK_COPIES * chunk.len()));
-        *chunk = Bytes::from_owner(Reserved { chunk: std::mem::take(chunk), _reservation: reservation });
+}
+
+/// Counts a chunk of a response until its last byte is sent. `h2` may keep a chunk long after its request has ended.
+pub(crate) fn reserve_response_chunk(account: &Account, chunk: &mut Bytes) {
+    let transfer = account.begin_transfer(FRAME_BYTES + CHUNK_COPIES * chunk.len());
+    *chunk = with_guard(std::mem::take(chunk), transfer);
+}
+
+/// Counts a response head of this size until `h2` has encoded it, which may be long after its request has ended.
+///
+/// `h2` does not report that moment. So the value of `date`, which every response has, owns the reservation.
+pub(crate) fn reserve_queued_head(account: &Account, headers: &mut http::HeaderMap, bytes: usize) {
+    let Some(date) = headers.get_mut(http::header::DATE) else { return };
+    let guarded = with_guard(Bytes::copy_from_slice(date.as_bytes()), account.begin_transfer(bytes));
+    if let Ok(value) = http::HeaderValue::from_maybe_shared(guarded) {
+        *date = value;
+        // Otherwise HPACK's dynamic table would keep the value.
+        date.set_sensitive(true);
     }
+}
+
+/// The same bytes, which keep `guard` until their last clone is dropped.
+fn with_guard(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct Guarded<G> {
+        bytes: Bytes,
+        _guard: G,
+    }
+    impl<G> AsRef<[u8]> for Guarded<G> {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+    Bytes::from_owner(Guarded { bytes, _guard: guard })
 }
 
 /// Bounds the socket's unsent bytes. Bytes in flight stay unbounded, so a long path loses no throughput.
@@ -120,10 +193,12 @@ pub(crate) async fn connect_resetting(address: std::net::SocketAddr) -> io::Resu
     socket.connect(address).await
 }
 
-/// Counts the pooled connections of a gateway to all its endpoints. The budget of requests bounds those that are in use.
+/// Counts the pooled connections of a proxy to all its endpoints. The budget of requests bounds those that are in use.
 pub(crate) struct UpstreamBudget {
     open: AtomicUsize,
     max: usize,
+    /// Whether the connections use [`connect_resetting`] and [`limit_unsent`].
+    pub(crate) is_gateway: bool,
     /// Notified when the idle connections have to be closed.
     pub(crate) exceeded: Notify,
 }
@@ -132,10 +207,9 @@ pub(crate) struct UpstreamBudget {
 pub(crate) struct UpstreamPermit(Arc<UpstreamBudget>);
 
 impl UpstreamBudget {
-    /// `None` for a sidecar.
-    pub(crate) fn new(limits: &Limits) -> Option<Arc<Self>> {
-        let max = budget(limits)?.requests / 6 * 7;
-        Some(Arc::new(Self { open: AtomicUsize::new(0), max, exceeded: Notify::new() }))
+    pub(crate) fn new(limits: &Limits, role: Role) -> Arc<Self> {
+        let max = budget(limits, role).requests / 6 * 7;
+        Arc::new(Self { open: AtomicUsize::new(0), max, is_gateway: role == Role::Gateway, exceeded: Notify::new() })
     }
 
     pub(crate) fn acquire(self: &Arc<Self>) -> UpstreamPermit {
@@ -152,11 +226,12 @@ impl Drop for UpstreamPermit {
     }
 }
 
-/// Reports a problem for each resource that has recently made the gateway shed load. It never returns.
-pub(crate) async fn report(connections: Arc<ConnectionTable>, problems: Problems) {
+/// Drives the clock of the table, and reports a problem for each resource that has recently made the proxy shed load. It never returns.
+pub(crate) async fn supervise(connections: Arc<ConnectionTable>, problems: Problems) {
     let mut last_shed = Resource::ALL.map(|resource| (resource, 0, Instant::now()));
     loop {
         tasks::next_tick(Duration::from_secs(1)).await;
+        connections.tick();
         for (resource, count, time) in &mut last_shed {
             if std::mem::replace(count, connections.load(*resource).shed) != *count {
                 *time = Instant::now();
@@ -165,7 +240,7 @@ pub(crate) async fn report(connections: Arc<ConnectionTable>, problems: Problems
         let recent = last_shed.iter().filter(|(_, count, time)| *count > 0 && time.elapsed() < PROBLEM_TIME);
         let advice = "add replicas, or raise its limits of memory and open files";
         let message =
-            |name| format!("it is overloaded, and has shed connections to stay within its budget of {name}: {advice}");
+            |name| format!("it is overloaded, and has shed load to stay within its budget of {name}: {advice}");
         problems.set(ProblemSource::Overload, recent.map(|(resource, ..)| message(resource.name())));
     }
 }

@@ -211,7 +211,7 @@ impl DataPlane {
         let own = LocalWorkload { workload: own_workload(config), principal };
         let telemetry = Arc::new(Telemetry::new(own, config).map_err(cannot("open the access log"))?);
         let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
-        let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone())
+        let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone(), config.role)
             .with_app(WorkloadNetwork::new(config));
         let dns_clusters = DnsClusters::new(
             resolver.clone(),
@@ -238,11 +238,9 @@ impl DataPlane {
         }
         let swept = shared.clone();
         let budget = clusters.upstream_budget.clone();
-        if budget.is_some() {
-            let connections = shared.telemetry.proxy_stats.budgets.get_or_init(|| shared.connections.clone()).clone();
-            let problems = shared.telemetry.problems.clone();
-            tasks.spawn_restarting("overload", move || overload::report(connections.clone(), problems.clone()));
-        }
+        let connections = shared.telemetry.proxy_stats.budgets.get_or_init(|| shared.connections.clone()).clone();
+        let problems = shared.telemetry.problems.clone();
+        tasks.spawn_restarting("overload", move || overload::supervise(connections.clone(), problems.clone()));
         tasks.spawn_restarting("idle-connections", move || sweep(swept.clone(), captured.clone(), budget.clone()));
         let builder = SnapshotBuilder::new(clusters, dns_clusters, limits.warming_timeout);
         let listeners = Listeners::new(shared.clone(), outbound, config);
@@ -341,14 +339,13 @@ fn own_workload(config: &Config) -> Workload {
 }
 
 /// Closes upstream connections that have been idle for too long, and all idle ones when there are more than `budget` allows.
-async fn sweep(shared: Arc<ProxyShared>, captured: Option<Arc<ApplicationState>>, budget: Option<Arc<UpstreamBudget>>) {
+async fn sweep(shared: Arc<ProxyShared>, captured: Option<Arc<ApplicationState>>, budget: Arc<UpstreamBudget>) {
     /// No idle timeout is longer.
     const IDLE_TIMEOUT_MAX: Duration = Duration::from_hours(24);
     loop {
-        let exceeded = OptionFuture::from(budget.as_ref().map(|budget| budget.exceeded.notified()));
         let ahead = tokio::select! {
             () = tasks::next_tick(SWEEP_INTERVAL) => Duration::ZERO,
-            Some(()) = exceeded => IDLE_TIMEOUT_MAX,
+            () = budget.exceeded.notified() => IDLE_TIMEOUT_MAX,
         };
         let now = Instant::now();
         for cluster in shared.snapshot.load().clusters.values() {

@@ -183,6 +183,7 @@ impl ConnectAttempt {
 /// Relays between a client and the endpoint of an attempt, until both sides have closed.
 pub(crate) async fn serve(
     shared: &ProxyShared,
+    account: &net::Account,
     worker: usize,
     config: &TcpConfig,
     downstream: &Downstream,
@@ -195,7 +196,7 @@ pub(crate) async fn serve(
     match attempt.outcome {
         Ok(Upstream { socket, mut timeouts, _in_flight, _permit, .. }) => {
             timeouts.idle = timeouts.idle.or(config.idle_timeout);
-            let is_reset = relay(shared, client, socket, timeouts, &report.counters).await;
+            let is_reset = relay(shared, account, client, socket, timeouts, &report.counters).await;
             // Later resets are common: some servers close that way. And a client that has sent nothing is a probe.
             report.is_reset = is_reset && matches!(report.counters.bytes(), (1.., 0));
         }
@@ -223,13 +224,14 @@ pub(crate) fn report_refusal(
 /// Copies bytes both ways until both sides have closed, or one of the timeouts expires. Returns whether the endpoint has reset the connection.
 pub(crate) async fn relay(
     shared: &ProxyShared,
+    account: &net::Account,
     client: impl ByteStream,
     endpoint: impl ByteStream,
     timeouts: TcpTimeouts,
     counters: &ByteCounters,
 ) -> bool {
-    let mut client = RelayedStream::new(client, None);
-    let mut endpoint = RelayedStream::new(endpoint, Some(&shared.pending_uploads));
+    let mut client = RelayedStream::new(client, account, None);
+    let mut endpoint = RelayedStream::new(endpoint, account, Some(&shared.pending_uploads));
     let idle = timeouts.idle.or(Some(shared.limits.tcp_idle_timeout).filter(|limit| !limit.is_zero()));
     let copied = {
         let (client, endpoint) = counters.wrap(&mut client, &mut endpoint);

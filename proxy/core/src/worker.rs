@@ -40,6 +40,7 @@ pub(crate) struct ProxyShared {
     pub(crate) credentials: Credentials,
     /// Client connections of all listeners.
     pub(crate) connections: Arc<net::ConnectionTable>,
+    pub(crate) is_gateway: bool,
     pub(crate) bindings: InboundBindings,
     pub(crate) parents: ParentProcesses,
     pub(crate) limits: Limits,
@@ -93,8 +94,9 @@ impl ProxyShared {
             connections: net::ConnectionTable::with_budget(
                 "connections-max",
                 limits.client_connections(),
-                overload::budget(limits),
+                Some(overload::budget(limits, config.role)),
             ),
+            is_gateway: config.role == Role::Gateway,
             concurrency: Arc::default(),
             logins: std::sync::LazyLock::default(),
             password_checks: PasswordChecks::new(limits.worker_count()),

@@ -11,13 +11,8 @@ const PAGE: &str = "reference/metrics.md";
 const UPDATE: &str = "UPDATE_DOCS=1 cargo test --test end_to_end book::metrics";
 
 /// The file that [`SCRAPE`] writes, and the heading and introduction of its table.
-const SECTIONS: [(&str, &str, &str); 6] = [
+const SECTIONS: [(&str, &str, &str); 5] = [
     ("proxy.txt", "Proxy", "`/metrics` on the admin port of the built-in proxy."),
-    (
-        "gateway.txt",
-        "Gateway",
-        "A gateway also has these, by `resource`: see [Gateways under overload](../operations/overload.md).",
-    ),
     (
         "mesh.txt",
         "Whole mesh",
@@ -45,10 +40,6 @@ printf '\0\0\0\0\0' | curl --silent --proxy http://127.0.0.1:15001 --header 'con
 until curl --silent --fail http://127.0.0.1:15002/; do sleep 1; done
 printf '\0\n' | meshstore run --service not-http -- curl --silent --output /dev/null telnet://reviews:9080
 scrape 127.0.0.1:15000/metrics proxy.txt istio_tcp_connections_closed_total
-meshstore cluster token create default/gateway --labels istio=ingressgateway > gateway.token
-meshstore proxy gateway --trust-bundle credentials/ca.crt --token-file gateway.token --service-account gateway \
-    --labels istio=ingressgateway --admin 127.0.0.1:15003 2> gateway.log &
-until curl --silent http://127.0.0.1:15003/metrics | grep meshstore_gateway_ > gateway.txt; do sleep 1; done
 scrape $server/v1/prometheus/metrics mesh.txt istio_tcp_connections_closed_total
 scrape $server/v1/prometheus/objectives slos.txt meshstore_slo_burn_rate
 scrape $server/v1/prometheus/conditions conditions.txt meshstore_problem

@@ -1,12 +1,11 @@
 //! One budget of memory and requests for all connections of a table, and load shedding when they exceed it.
 //!
-//! - A reservation never fails. If the total then exceeds the budget, the table closes connections until an eighth is free.
-//! - A connection is shed the sooner, the more it holds, the more its client holds, and the longer it has made no progress.
+//! - New work may be refused, but a reservation for admitted work never fails. `shedding` chooses what is closed to make room.
+//! - Each transfer has its own progress. So neither a connection's past nor its other streams hide a stalled one.
+//! - A reservation reads no clock. Time is the number of calls of [`ConnectionTable::tick`].
 //! - Only a connection's own task can free its memory. So the other tasks yield until it has: see [`Account::poll_turn`].
 
 use std::{
-    cmp::Reverse,
-    collections::HashMap,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -17,12 +16,15 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Connection, ConnectionTable, Table};
+use super::{
+    ConnectionTable, Table,
+    shedding::{self, Candidate, Level},
+};
 
-/// Idleness counts up to this many seconds. Otherwise a quiet WebSocket would be shed before a flood that has just begun.
-const IDLE_SECONDS_MAX: u64 = 10;
-/// Up to this many connections of a client weigh as much as one. Otherwise a browser would be shed before a flood from many addresses.
-const USUAL_CONNECTIONS: u128 = 16;
+/// A transfer has made progress when it has moved this many bytes. A trickle must not keep a connection safe.
+const PROGRESS_BYTES: usize = 1 << 10;
+/// The resources that a [`Usage`] has.
+const RESERVED: [Resource; 2] = [Resource::Memory, Resource::Requests];
 
 /// What the connections of a table compete for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +62,7 @@ impl Usage {
         Self { bytes, requests: 0 }
     }
 
-    fn of(self, resource: Resource) -> usize {
+    pub(super) fn of(self, resource: Resource) -> usize {
         match resource {
             Resource::Memory => self.bytes,
             Resource::Requests => self.requests,
@@ -76,7 +78,7 @@ pub struct Load {
     pub used: usize,
     /// What they may hold.
     pub budget: usize,
-    /// The connections that were closed or refused for this resource, since the table was created.
+    /// The connections and requests that were closed or refused for this resource, since the table was created.
     pub shed: u64,
 }
 
@@ -85,6 +87,10 @@ pub struct Load {
 pub(super) struct Totals {
     bytes: AtomicUsize,
     requests: AtomicUsize,
+    ticks: AtomicUsize,
+    /// By [`Resource`]: the usage up to which the connections are not ranked again before the next tick. Otherwise each
+    /// reservation would sort all connections while none of them can be shed.
+    ranked_up_to: [AtomicUsize; 3],
     /// The evicted connections whose tasks have not closed them yet.
     pub(super) closing: AtomicUsize,
 }
@@ -95,8 +101,18 @@ pub struct Account(Option<Arc<AccountState>>);
 
 struct AccountState {
     table: Arc<ConnectionTable>,
-    /// The usage, and when it last grew. `None` once the connection has left the table.
-    held: Mutex<Option<(Usage, Instant)>>,
+    budget: Usage,
+    /// `None` once the connection has left the table.
+    held: Mutex<Option<Held>>,
+}
+
+#[derive(Debug, Default)]
+struct Held {
+    usage: Usage,
+    has_completed_request: bool,
+    transfers: usize,
+    /// For the latest even and odd tick: that tick, and the transfers whose last progress was in it. All others are stalled.
+    recent: [(usize, usize); 2],
 }
 
 /// A part of an [`Account`], until it is dropped.
@@ -105,24 +121,43 @@ pub struct Reservation {
     usage: Usage,
 }
 
+/// A reservation for data that waits for a peer: an incomplete head, an upload, or a part of a response.
+///
+/// The transfer is stalled after a whole tick without progress, which makes its connection the first to be shed.
+pub struct Transfer {
+    reservation: Reservation,
+    /// The tick of its start, or of its last progress.
+    tick: usize,
+    /// The bytes that it has moved since then.
+    moved_bytes: usize,
+}
+
 impl Account {
     pub(super) fn open(table: &Arc<ConnectionTable>) -> Self {
-        let state =
-            |_| AccountState { table: table.clone(), held: Mutex::new(Some((Usage::default(), Instant::now()))) };
+        let state = |budget| AccountState { table: table.clone(), budget, held: Mutex::new(Some(Held::default())) };
         Self(table.budget.map(state).map(Arc::new))
     }
 
-    /// Whether reservations count against a budget.
+    /// Whether the connection may begin a request. That may shed connections to make room. A refusal counts in [`Load::shed`].
     #[inline]
-    pub fn has_budget(&self) -> bool {
-        self.0.is_some()
+    pub fn admits_request(&self) -> bool {
+        self.0.as_ref().is_none_or(|state| !state.is_over_budget() || state.admits_over_budget())
     }
 
     /// Adds to what the connection holds. That may shed any connection, also this one.
     #[inline]
     pub fn reserve(&self, usage: Usage) -> Reservation {
-        self.replace(Usage::default(), usage);
+        self.update(Usage::default(), usage, |_, _| ());
         Reservation { account: self.clone(), usage }
+    }
+
+    /// As [`Self::reserve`], for this many bytes of memory that wait for a peer.
+    #[inline]
+    pub fn begin_transfer(&self, bytes: usize) -> Transfer {
+        let usage = Usage::bytes(bytes);
+        let mut tick = 0;
+        self.update(Usage::default(), usage, |held, totals| tick = held.begin_transfer(totals));
+        Transfer { reservation: Reservation { account: self.clone(), usage }, tick, moved_bytes: 0 }
     }
 
     /// Records that the connection's own task closes it to save memory.
@@ -144,21 +179,34 @@ impl Account {
         Poll::Pending
     }
 
+    /// Replaces `old` by `new`, and applies `change` under the same lock.
     #[inline]
-    fn replace(&self, old: Usage, new: Usage) {
-        if let Some(state) = self.0.as_ref().filter(|_| old != new) {
-            state.replace(old, new);
+    fn update(&self, old: Usage, new: Usage, change: impl FnOnce(&mut Held, &Totals)) {
+        let Some(state) = &self.0 else { return };
+        {
+            let mut guard = state.held.lock();
+            let Some(held) = guard.as_mut() else { return };
+            held.usage.bytes = held.usage.bytes - old.bytes + new.bytes;
+            held.usage.requests = held.usage.requests - old.requests + new.requests;
+            held.has_completed_request |= new.requests < old.requests;
+            state.table.totals.replace(old, new);
+            change(held, &state.table.totals);
+        }
+        if (new.bytes > old.bytes || new.requests > old.requests) && state.is_over_budget() {
+            for resource in RESERVED {
+                state.table.make_room(resource);
+            }
         }
     }
 
-    fn held(&self) -> Option<(Usage, Instant)> {
-        *self.0.as_ref()?.held.lock()
+    fn candidate(&self) -> Option<Candidate> {
+        self.0.as_ref()?.candidate()
     }
 
     /// Returns all that it holds to the budget. Its reservations have no effect from now on.
     pub(super) fn close(&self) {
         let Some(state) = &self.0 else { return };
-        if let Some((usage, _)) = state.held.lock().take() {
+        if let Some(Held { usage, .. }) = state.held.lock().take() {
             state.table.totals.replace(usage, Usage::default());
         }
     }
@@ -167,50 +215,121 @@ impl Account {
 impl std::fmt::Debug for Account {
     /// Leaves out the table, which has this account in turn.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.held().fmt(f)
+        self.candidate().fmt(f)
     }
 }
 
 impl AccountState {
-    fn replace(&self, old: Usage, new: Usage) {
-        {
-            let Some((usage, progress)) = &mut *self.held.lock() else { return };
-            usage.bytes = usage.bytes - old.bytes + new.bytes;
-            usage.requests = usage.requests - old.requests + new.requests;
-            self.table.totals.replace(old, new);
-            if new.bytes <= old.bytes && new.requests <= old.requests {
-                return;
+    #[inline]
+    fn is_over_budget(&self) -> bool {
+        let totals = &self.table.totals;
+        totals.bytes.load(Relaxed) > self.budget.bytes || totals.requests.load(Relaxed) > self.budget.requests
+    }
+
+    #[cold]
+    fn admits_over_budget(&self) -> bool {
+        let is_well_behaved = self.candidate().is_some_and(|own| own.is_well_behaved(self.budget.bytes));
+        for resource in RESERVED {
+            let budget = self.budget.of(resource);
+            let limit = if is_well_behaved { Level::RefuseAll.of(budget) } else { budget };
+            if self.table.make_room(resource) > limit {
+                self.table.table.lock().shed[resource as usize] += 1;
+                return false;
             }
-            *progress = Instant::now();
         }
-        for resource in [Resource::Memory, Resource::Requests] {
-            if self.table.totals.of(resource) > self.table.budget_of(resource) {
-                self.table.shed(&mut self.table.table.lock(), resource);
-            }
-        }
+        true
+    }
+
+    /// The fields that the account knows. The table has the others.
+    fn candidate(&self) -> Option<Candidate> {
+        let guard = self.held.lock();
+        let &Held { usage, has_completed_request, transfers, recent } = guard.as_ref()?;
+        let now = self.table.totals.ticks.load(Relaxed);
+        let moving: usize = recent.iter().filter(|(tick, _)| tick + 1 >= now).map(|(_, count)| count).sum();
+        Some(Candidate { usage, transfers, stalled: transfers - moving, has_completed_request, ..Candidate::default() })
+    }
+}
+
+impl Held {
+    /// Returns the current tick. It is read under the account's lock, so the ticks in `recent` never go back.
+    #[inline]
+    fn begin_transfer(&mut self, totals: &Totals) -> usize {
+        let now = totals.ticks.load(Relaxed);
+        let (tick, count) = &mut self.recent[now % 2];
+        *count = if *tick == now { *count + 1 } else { 1 };
+        *tick = now;
+        self.transfers += 1;
+        now
+    }
+
+    #[inline]
+    fn end_transfer(&mut self, began: usize) {
+        let (tick, count) = &mut self.recent[began % 2];
+        *count -= usize::from(*tick == began);
+        self.transfers -= 1;
     }
 }
 
 impl Reservation {
+    /// Its memory in bytes.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.usage.bytes
+    }
+
     /// Changes its memory, for a buffer that grows and shrinks.
     #[inline]
     pub fn resize(&mut self, bytes: usize) {
-        let resized = Usage { bytes, ..self.usage };
-        self.account.replace(std::mem::replace(&mut self.usage, resized), resized);
+        if bytes != self.usage.bytes {
+            let resized = Usage { bytes, ..self.usage };
+            self.account.update(std::mem::replace(&mut self.usage, resized), resized, |_, _| ());
+        }
     }
 }
 
 impl Drop for Reservation {
     #[inline]
     fn drop(&mut self) {
-        self.account.replace(self.usage, Usage::default());
+        if self.usage != Usage::default() {
+            self.account.update(self.usage, Usage::default(), |_, _| ());
+        }
+    }
+}
+
+impl Transfer {
+    /// Changes its memory. That is no progress.
+    pub fn resize(&mut self, bytes: usize) {
+        self.reservation.resize(bytes);
+    }
+
+    /// Records that this many bytes have moved.
+    pub fn advance(&mut self, bytes: usize) {
+        self.moved_bytes += bytes;
+        if self.moved_bytes >= PROGRESS_BYTES {
+            self.moved_bytes = 0;
+            self.reservation.account.update(Usage::default(), Usage::default(), |held, totals| {
+                held.end_transfer(self.tick);
+                self.tick = held.begin_transfer(totals);
+            });
+        }
+    }
+}
+
+impl Drop for Transfer {
+    #[inline]
+    fn drop(&mut self) {
+        let usage = std::mem::take(&mut self.reservation.usage);
+        self.reservation.account.update(usage, Usage::default(), |held, _| held.end_transfer(self.tick));
     }
 }
 
 impl Totals {
+    #[inline]
     fn replace(&self, old: Usage, new: Usage) {
         self.bytes.fetch_add(new.bytes.wrapping_sub(old.bytes), Relaxed);
-        self.requests.fetch_add(new.requests.wrapping_sub(old.requests), Relaxed);
+        if new.requests != old.requests {
+            self.requests.fetch_add(new.requests.wrapping_sub(old.requests), Relaxed);
+        }
     }
 
     fn of(&self, resource: Resource) -> usize {
@@ -221,64 +340,86 @@ impl Totals {
 impl ConnectionTable {
     /// The current state of one resource.
     pub fn load(&self, resource: Resource) -> Load {
-        self.load_of(&self.table.lock(), resource)
+        let table = self.table.lock();
+        let used = if resource == Resource::Connections { table.open.len() } else { self.totals.of(resource) };
+        Load { used, budget: self.budget_of(resource), shed: table.shed[resource as usize] }
     }
 
-    fn load_of(&self, table: &Table, resource: Resource) -> Load {
-        let (used, budget) = match resource {
-            Resource::Connections => (table.open.len(), self.max),
-            _ => (self.totals.of(resource), self.budget_of(resource)),
-        };
-        Load { used, budget, shed: table.shed[resource as usize] }
+    /// Advances the clock by which a [`Transfer`] stalls. The owner of a table with a budget calls this once a second.
+    pub fn tick(&self) {
+        self.totals.ticks.fetch_add(1, Relaxed);
+        for usage in &self.totals.ranked_up_to {
+            usage.store(0, Relaxed);
+        }
     }
 
     fn budget_of(&self, resource: Resource) -> usize {
-        self.budget.map_or(usize::MAX, |budget| budget.of(resource))
+        match resource {
+            Resource::Connections => self.max,
+            _ => self.budget.map_or(usize::MAX, |budget| budget.of(resource)),
+        }
     }
 
-    /// It frees more than the excess, because it visits all connections.
+    /// Sheds connections for a new one. Returns whether there is memory for it.
+    pub(super) fn make_room_for_connection(&self, table: &mut Table) -> bool {
+        let connections = table.open.len() + 1;
+        self.shed(table, Resource::Connections, connections);
+        let bytes = self.shed(table, Resource::Memory, self.totals.of(Resource::Memory));
+        bytes <= Level::RefuseConnections.of(self.budget_of(Resource::Memory))
+    }
+
+    /// As [`Self::shed`], but it locks the table only if that is needed.
     #[cold]
-    pub(super) fn shed(&self, table: &mut Table, resource: Resource) {
-        for key in table.shedding_order(resource) {
-            let Load { used, budget, .. } = self.load_of(table, resource);
-            if used <= budget - budget.div_ceil(8) {
-                break;
-            }
+    fn make_room(&self, resource: Resource) -> usize {
+        let used = self.totals.of(resource);
+        if !self.needs_ranking(resource, used) {
+            return used;
+        }
+        let mut table = self.table.lock();
+        // Another worker may have made room meanwhile.
+        self.shed(&mut table, resource, self.totals.of(resource))
+    }
+
+    fn needs_ranking(&self, resource: Resource, used: usize) -> bool {
+        used > self.budget_of(resource).max(self.totals.ranked_up_to[resource as usize].load(Relaxed))
+    }
+
+    /// Sheds connections if `used` exceeds the budget. Returns the usage that remains.
+    fn shed(&self, table: &mut Table, resource: Resource, used: usize) -> usize {
+        if !self.needs_ranking(resource, used) {
+            return used;
+        }
+        let budget = self.budget_of(resource);
+        let (keys, remaining) = shedding::choose(&table.candidates(), resource, used, budget);
+        for key in keys {
             let client = table.open[key].client.clone();
             table.count_shed(resource, &client, resource.name());
             self.evict(table, key);
         }
+        self.totals.ranked_up_to[resource as usize].store(remaining + budget.div_ceil(32), Relaxed);
+        remaining
     }
 }
 
 impl Table {
-    /// The connections that hold some of a resource, in the order in which they are shed.
-    fn shedding_order(&self, resource: Resource) -> Vec<usize> {
-        let mut of_clients = HashMap::<_, u128>::new();
-        let mut holders = Vec::new();
-        // Closing a connection without a request cuts nobody off. But if there are few of them, those have only just arrived.
-        let is_idle = |connection: &Connection| connection.account.held().is_some_and(|(usage, _)| usage.requests == 0);
-        let idle_suffice = resource == Resource::Connections
-            && self.open.iter().filter(|(_, one)| is_idle(one)).count() > self.open.len() / 8;
-        for (key, connection) in self.open.iter().filter(|(_, one)| !idle_suffice || is_idle(one)) {
-            let Some((usage, progress)) = connection.account.held() else { continue };
-            let amount = usage.of(resource) as u128;
-            *of_clients.entry(&connection.client).or_default() += amount;
-            holders.extend((amount > 0).then_some((key, amount, progress)));
-        }
+    fn candidates(&self) -> Vec<Candidate> {
         let now = Instant::now();
-        holders.sort_by_cached_key(|(key, amount, progress)| {
-            let idleness = 1 + now.duration_since(*progress).as_secs().min(IDLE_SECONDS_MAX);
-            let unit = if resource == Resource::Connections { USUAL_CONNECTIONS } else { 1 };
-            (Reverse(of_clients[&self.open[*key].client].div_ceil(unit) * amount * u128::from(idleness)), *progress)
+        let all = self.open.iter().filter_map(|(key, connection)| {
+            Some(Candidate {
+                key,
+                has_identity: connection.has_identity,
+                age: now.duration_since(connection.activity.epoch),
+                idle: now.duration_since(connection.activity.idle_since().unwrap_or(now)),
+                ..connection.account.candidate()?
+            })
         });
-        holders.into_iter().map(|(key, ..)| key).collect()
+        all.collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{net::IpAddr, task::Waker, time::Duration};
+    use std::{net::IpAddr, task::Waker};
 
     use tokio::sync::oneshot::error::TryRecvError;
 
@@ -302,63 +443,70 @@ mod tests {
         }
     }
 
-    fn table() -> Arc<ConnectionTable> {
-        ConnectionTable::with_budget("connections-max", 1_000, Some(Usage { bytes: 800, requests: 8 }))
+    fn table(connections: usize) -> Arc<ConnectionTable> {
+        ConnectionTable::with_budget("connections-max", connections, Some(Usage { bytes: 1_600, requests: 16 }))
+    }
+
+    fn request(bytes: usize) -> Usage {
+        Usage { bytes, requests: 1 }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn of_one_client_the_largest_connection_is_shed() {
-        let table = table();
-        let mut clients = [100, 600, 150].map(|bytes| Client::holding(&table, 1, Usage::bytes(bytes)));
-        assert_eq!(clients.each_mut().map(Client::is_shed), [false, true, false]);
-        assert_eq!(table.load(Resource::Memory), Load { used: 250, budget: 800, shed: 1 });
-        drop(clients);
-        assert_eq!(table.load(Resource::Memory).used, 0);
+    async fn a_trickle_is_shed_even_beside_a_lively_stream_and_the_others_yield_until_it_is_closed() {
+        let table = table(100);
+        let [mut slow, mut fast] = [500, 900].map(|bytes| Client::holding(&table, 1, request(bytes)));
+        let mut transfers = [&slow, &slow, &fast].map(|client| client.slot.account().begin_transfer(10));
+        for _ in 0..3 {
+            table.tick();
+            for (transfer, bytes) in transfers.iter_mut().zip([1, PROGRESS_BYTES, PROGRESS_BYTES]) {
+                transfer.advance(bytes);
+            }
+        }
+        fast.reservation.resize(1_100);
+        assert!(slow.is_shed() && !fast.is_shed());
+        let has_turn = || fast.slot.account().poll_turn(&mut Context::from_waker(Waker::noop())).is_ready();
+        assert!(!has_turn());
+        drop((slow, transfers));
+        assert!(has_turn());
+        assert_eq!(table.load(Resource::Memory), Load { used: 1_100, budget: 1_600, shed: 1 });
     }
 
     #[tokio::test(start_paused = true)]
-    async fn many_small_connections_do_not_displace_a_larger_one_of_another_client() {
-        let table = table();
-        let mut browser = Client::holding(&table, 1, Usage::bytes(50));
-        let _flood: Vec<_> = (0..500).map(|_| Client::holding(&table, 2, Usage::bytes(10))).collect();
-        assert!(!browser.is_shed() && table.load(Resource::Memory).used <= 800);
+    async fn new_work_is_refused_in_stages_before_a_stream_is_closed() {
+        let table = table(100);
+        let [regular, new] = [1, 2].map(|host| Client::holding(&table, host, Usage::bytes(1)));
+        drop(regular.slot.account().reserve(request(1)));
+        let mut stream = Client::holding(&table, 3, request(1));
+        for (bytes, expected) in [(1_500, [true; 3]), (1_650, [false, true, true]), (1_750, [false, false, true])] {
+            stream.reservation.resize(bytes);
+            let connects = table.admit(IpAddr::from([10, 0, 0, 4])).is_some();
+            assert_eq!(
+                [new.slot.account().admits_request(), connects, regular.slot.account().admits_request()],
+                expected
+            );
+            assert!(!stream.is_shed());
+        }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stalled_connection_is_shed_before_a_larger_one_that_makes_progress() {
-        let table = table();
-        let mut clients = [300, 450].map(|bytes| Client::holding(&table, 1, Usage::bytes(bytes)));
-        tokio::time::advance(Duration::from_secs(3)).await;
-        clients[1].reservation.resize(550);
-        assert_eq!(clients.each_mut().map(Client::is_shed), [true, false]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_full_table_sheds_the_connection_with_the_oldest_progress() {
-        let table = ConnectionTable::with_budget("connections-max", 2, Some(Usage::bytes(800)));
-        let mut clients = [1, 1].map(|host| Client::holding(&table, host, Usage::bytes(1)));
-        tokio::time::advance(Duration::from_millis(1)).await;
-        clients[0].reservation.resize(2);
-        let _new = Client::holding(&table, 1, Usage::bytes(1));
+    async fn a_full_table_refuses_connections_until_one_has_stalled() {
+        let table = table(2);
+        let mut clients = [1, 1].map(|host| Client::holding(&table, host, request(1)));
+        let _upload = clients[1].slot.account().begin_transfer(0);
+        for is_admitted in [false, false, true] {
+            assert_eq!(table.admit(IpAddr::from([10, 0, 0, 1])).is_some(), is_admitted);
+            table.tick();
+        }
         assert_eq!(clients.each_mut().map(Client::is_shed), [false, true]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn silent_connections_from_many_addresses_displace_no_request() {
-        let table = ConnectionTable::with_budget("connections-max", 16, Some(Usage { bytes: 800, requests: 8 }));
-        let mut working = [0; 4].map(|host| Client::holding(&table, host, Usage { bytes: 1, requests: 1 }));
-        let _in_flight = working.each_ref().map(|client| client.slot.activity().begin());
-        let _silent: Vec<_> = (1..100).map(|host| Client::holding(&table, host, Usage::bytes(1))).collect();
-        assert_eq!(working.each_mut().map(Client::is_shed), [false; 4]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn the_others_yield_until_a_connection_that_has_too_many_requests_is_closed() {
-        let table = table();
-        let [idle, mut busy] = [0, 9].map(|requests| Client::holding(&table, 1, Usage { bytes: 1, requests }));
-        let has_turn = || idle.slot.account().poll_turn(&mut Context::from_waker(Waker::noop())).is_ready();
-        assert!(busy.is_shed() && !has_turn());
-        drop(busy);
-        assert!(has_turn());
+        for (connections, bytes) in [(16, 1), (1_000, 50)] {
+            let table = table(connections);
+            let mut office = [0; 4].map(|host| Client::holding(&table, host, request(100)));
+            let _silent: Vec<_> = (1..100).map(|host| Client::holding(&table, host, Usage::bytes(bytes))).collect();
+            assert_eq!(office.each_mut().map(Client::is_shed), [false; 4]);
+        }
     }
 }

@@ -170,7 +170,8 @@ fn proxy_spec(pod: &Value, namespace: &Value, settings: &Settings) -> ProxySpec 
         format!("--namespace={}", text(&pod["metadata"]["namespace"])),
         format!("--service-account={}", text(&pod["spec"]["serviceAccountName"])),
     ];
-    // The proxy does not see its cgroup, from which a sidecar takes its number of workers.
+    // The proxy does not see its cgroup, from which a sidecar takes its memory and its number of workers.
+    flags.extend(memory_bytes.map(|limit| format!("--limit=memory-bytes={limit}")));
     flags.extend(millicores.filter(|limit| *limit <= 1_000).map(|_| "--limit=workers=1".to_owned()));
     flags.extend(proxy_flags::of_metadata(pod, &annotations));
     if proxy_flags::merges_metrics(pod, &annotations) {

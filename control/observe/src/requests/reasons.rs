@@ -3,7 +3,7 @@
 use proto::mesh::AccessLogEntry;
 
 /// Source: Envoy's documentation of `%RESPONSE_FLAGS%`.
-const FLAGS: [(&str, &str); 20] = [
+const FLAGS: [(&str, &str); 21] = [
     ("UH", "no healthy upstream"),
     ("UF", "upstream connection failure"),
     ("UO", "upstream overflow: a circuit breaker is open"),
@@ -20,6 +20,7 @@ const FLAGS: [(&str, &str); 20] = [
     ("DPE", "downstream protocol error"),
     ("UPE", "upstream protocol error"),
     ("DF", "DNS resolution failed"),
+    ("OM", "the proxy is overloaded"),
     ("UAEX", "denied by external authorization"),
     ("RL", "rate limited"),
     ("SI", "stream idle timeout"),

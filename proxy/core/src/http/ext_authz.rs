@@ -12,7 +12,7 @@ use super::{
     forward::send_once,
     reply::{Failure, Response},
 };
-use crate::{body::RequestBody, worker::ProxyShared};
+use crate::{body::RequestBody, overload, worker::ProxyShared};
 
 /// Calls an authorization service for a request.
 pub(super) async fn check_request(
@@ -22,6 +22,8 @@ pub(super) async fn check_request(
     body: Option<BufferedBody>,
 ) -> Result<AuthzResponse, AuthzError> {
     let authz_check = authorizer.check_request(request, &connection.shared.own_id, body)?;
+    let header_bytes: usize = authz_check.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    let _reserved = overload::reserve_copy(&connection.account, header_bytes + authz_check.body().len());
     match authorizer.cache_key(&authz_check, request, &connection.shared.own_id) {
         // Boxed, so that the future of every request does not grow by it.
         Some(key) => Box::pin(check_with_cache(connection, authorizer, request, authz_check, key)).await,

@@ -62,6 +62,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         },
         searched: 0,
         outgoing: OutgoingMessage::default(),
+        head_bytes: 0,
+        unread: None,
         ended: false,
         may_half_close: false,
         interim: Arc::default(),
@@ -91,7 +93,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             }
             AfterResponse::Tunnel(tunnel) => {
                 let Some(client) = server.shared.0.lock().socket.take() else { return Ok(()) };
-                Box::pin(tunnel.relay(&server.connection.shared, &mut access, client)).await;
+                Box::pin(tunnel.relay(&server.connection.shared, &server.connection.account, &mut access, client))
+                    .await;
                 return Ok(());
             }
         }
@@ -124,6 +127,10 @@ struct Server {
     /// Bytes that were searched for the end of the next head.
     searched: usize,
     outgoing: OutgoingMessage,
+    /// The size of the current response's headers.
+    head_bytes: usize,
+    /// Counts `outgoing` while the client does not read it. The request's own reservation ends before the last write.
+    unread: Option<net::Transfer>,
     /// Whether the whole response was added to `outgoing`.
     ended: bool,
     /// Whether the client still wants the current response after its FIN. A half-close and a close look the same.
@@ -166,7 +173,7 @@ impl Server {
                     self.timer.set(limit);
                 }
                 if begun {
-                    let reserve = || self.connection.account.reserve(net::Usage::default());
+                    let reserve = || self.connection.account.begin_transfer(0);
                     partial_head.get_or_insert_with(reserve).resize(socket.input.capacity());
                 }
                 match socket.poll_fill(cx)? {
@@ -288,6 +295,7 @@ impl Server {
         .await?;
         let keep_alive = self.outgoing.response(head, to, length, keep_alive);
         self.ended = !to.has_body(head.status);
+        self.head_bytes = head.headers.http1_bytes_max();
         // A body may stream for hours.
         head.headers = Headers::default();
         if self.ended {
@@ -350,9 +358,11 @@ impl Server {
                 self.outgoing.poll_write(&mut state.socket()?.io, cx)?
             };
             if written.is_pending() {
+                self.unread.get_or_insert_with(|| self.connection.account.begin_transfer(self.head_bytes));
                 body.poll_progress(cx).map_err(io::Error::other)?;
                 return self.timer.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
             }
+            self.unread = None;
             if self.ended {
                 return Poll::Ready(Ok(()));
             }

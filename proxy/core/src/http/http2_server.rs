@@ -83,7 +83,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let pinger = Pinger::default();
     let flow_control = FlowControl::new(windows, client.shared.window_budget.clone(), pinger.clone());
     let rewriter = client.downstream.destination.is_some().then(AuthorityRewriter::default);
-    let meter = client.account.has_budget().then(FrameMeter::default);
+    let meter = FrameMeter::default();
     let cork = Cork::new(LingeringSocket { socket, rewriter, meter, linger_timer: None });
     let handshake = builder(&client, streams_max, windows).handshake(cork.clone());
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
@@ -96,9 +96,10 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let mut ignores_goaway = PollOnWake::new(ignores_goaway);
     let mut streams = JoinSet::new();
     let mut buffers = client.account.reserve(net::Usage::default());
+    let mut partial_head = None;
     let mut expansion = overload::HeaderExpansion::default();
-    let read_bytes = || cork.with_stream(|socket| socket.meter.as_ref().map_or(u64::MAX, FrameMeter::read_bytes));
-    let mut is_bomb = |head: &RequestHead| expansion.is_bomb(head, read_bytes);
+    let read_bytes = || cork.with_stream(|socket| socket.meter.read_bytes());
+    let mut is_bomb = |head: &RequestHead| client.shared.is_gateway && expansion.is_bomb(head, read_bytes);
     let ended = loop {
         let served = poll_fn(|cx| {
             while streams.try_join_next().is_some() {}
@@ -109,15 +110,15 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             let polled = cork.batch(cx, |cx| {
                 poll_streams(cx, &mut connection, &flow_control, &versions, &mut streams, &mut is_bomb)
             });
-            if let Some((in_h2, coalesces)) =
-                cork.with_stream(|socket| Some(socket.meter.as_mut()?.end_poll(streams.len())))
-            {
-                if coalesces {
-                    flow_control.coalesce();
-                }
-                buffers
-                    .resize(overload::CONNECTION_BYTES + in_h2 + cork.buffered_bytes() + flow_control.buffered_bytes());
+            let ((in_h2, coalesces), has_partial_head) =
+                cork.with_stream(|socket| (socket.meter.end_poll(streams.len()), socket.meter.has_partial_head()));
+            if coalesces {
+                flow_control.coalesce();
             }
+            if has_partial_head != partial_head.is_some() {
+                partial_head = has_partial_head.then(|| client.account.begin_transfer(0));
+            }
+            buffers.resize(overload::CONNECTION_BYTES + in_h2 + cork.buffered_bytes() + flow_control.buffered_bytes());
             polled
         });
         tokio::select! {
@@ -167,12 +168,15 @@ fn poll_streams(
             let mut access = RequestAuthorization::of_stream(versions.clone());
             let exchange = Exchange::new(access.begin(), head, body, Arc::default());
             let account = exchange.connection.account.clone();
+            let turn = account.poll_turn(cx);
             // Boxed, since spawning and completing a task copy its future several times.
             let mut served = Box::pin(serve_stream(exchange, access, tunnel_input, respond));
             streams.spawn(poll_fn(move |cx| {
                 ready!(account.poll_turn(cx));
                 served.as_mut().poll(cx)
             }));
+            // This connection may just have been shed, and one read can have a thousand more requests.
+            ready!(turn);
         }
     }
     Poll::Pending
@@ -186,6 +190,7 @@ async fn serve_stream(
     mut respond: SendResponse<Bytes>,
 ) {
     let shared = exchange.connection.shared.clone();
+    let account = exchange.connection.account.clone();
     let outcome = {
         let interim = exchange.interim.clone();
         let mut running = pin!(exchange.run(&mut access));
@@ -199,7 +204,7 @@ async fn serve_stream(
             for (mut head, _) in interim.take().into_iter().zip(&mut interim_left) {
                 strip_hop_by_hop(&mut head.headers);
                 // The final response fails for the same reason.
-                let _sent = to_h2(head).map(|head| respond.send_informational(head));
+                let _sent = to_h2(head, &account).map(|head| respond.send_informational(head));
             }
             outcome.map(Some)
         });
@@ -223,20 +228,27 @@ async fn serve_stream(
     }
     let grpc = is_grpc(&head.headers);
     let end_of_stream = tunnel.is_none() && body.is_end_stream();
-    let Some(stream) = to_h2(mem::take(head)).and_then(|head| respond.send_response(head, end_of_stream).ok()) else {
+    let Some(stream) =
+        to_h2(mem::take(head), &account).and_then(|head| respond.send_response(head, end_of_stream).ok())
+    else {
         return respond.send_reset(Reason::INTERNAL_ERROR);
     };
     match tunnel.zip(tunnel_input) {
-        Some((tunnel, input)) => Box::pin(tunnel.relay(&shared, &mut access, TunnelStream::new(input, stream))).await,
+        Some((tunnel, input)) => {
+            Box::pin(tunnel.relay(&shared, &account, &mut access, TunnelStream::new(input, stream))).await;
+        }
         None => send_body(&mut access, Outgoing::new(stream), body, grpc, shared.limits.body_timeout).await,
     }
 }
 
 /// `None` if the headers exceed what `h2` can send.
-fn to_h2(ResponseHead { status, headers, .. }: ResponseHead) -> Option<http::Response<()>> {
+fn to_h2(ResponseHead { status, headers, .. }: ResponseHead, account: &net::Account) -> Option<http::Response<()>> {
     let mut response = http::Response::new(());
     *response.status_mut() = status;
     *response.headers_mut() = headers.to_map(KnownHeaders::default()).ok()?;
+    if headers.http1_bytes_max() > overload::COVERED_BYTES {
+        overload::reserve_queued_head(account, response.headers_mut(), headers.http1_bytes_max());
+    }
     Some(response)
 }
 
@@ -327,8 +339,7 @@ struct LingeringSocket {
     socket: BufferedSocket,
     /// Only for a captured application, whose `:authority` does not choose the service.
     rewriter: Option<AuthorityRewriter>,
-    /// Only at a gateway.
-    meter: Option<FrameMeter>,
+    meter: FrameMeter,
     /// When it stops discarding.
     linger_timer: Option<Pin<Box<Sleep>>>,
 }
@@ -338,9 +349,7 @@ impl AsyncRead for LingeringSocket {
         let Self { socket, rewriter, meter, .. } = self.get_mut();
         let before = buffer.filled().len();
         ready!(Pin::new(socket).poll_read(cx, buffer))?;
-        if let Some(meter) = meter {
-            meter.read(&buffer.filled()[before..]);
-        }
+        meter.read(&buffer.filled()[before..]);
         if let Some(rewriter) = rewriter {
             rewriter.rewrite(&mut buffer.filled_mut()[before..]);
         }

@@ -67,7 +67,7 @@ pub(super) struct RequestRecord {
     stream_latency: Option<Duration>,
     _active: net::ActiveRequestGuard,
     _open: OpenRequest,
-    _reserved: Option<net::Reservation>,
+    pub(super) reserved: overload::RequestReservation,
     pub(super) client_version: Version,
     /// Counts the request among those of its client, if its route limits them.
     pub(super) concurrency: Option<Box<ConcurrencyPermit>>,
@@ -118,7 +118,7 @@ impl RequestRecord {
             stream_latency: None,
             _active: connection.activity.begin(),
             _open: OpenRequest::begin(),
-            _reserved: overload::reserve_request(&connection.account, head),
+            reserved: overload::RequestReservation::new(&connection.account, head),
             client_version: head.version,
             concurrency: None,
             details: None,
@@ -320,6 +320,7 @@ impl RequestRecord {
 
     /// Records the response's head.
     pub(super) fn responded(&mut self, status: StatusCode, headers: &Headers) {
+        self.reserved.cover_head(headers.http1_bytes_max());
         self.status = status.as_u16();
         self.read_grpc_status(headers);
         self.is_body_due = if self.grpc { self.is_body_due } else { headers.contains(CONTENT_LENGTH) };

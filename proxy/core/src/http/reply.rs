@@ -46,6 +46,8 @@ pub(crate) enum Failure {
     /// The instance that the client has called is no endpoint any more.
     NoInstance,
     Overflow,
+    /// The proxy's own budget has no room for the request.
+    Overloaded,
     Connect(Arc<ConnectFailure>),
     /// The connection closed before the request was sent.
     Unsent,
@@ -118,6 +120,7 @@ impl Failure {
             Self::Host(_) => ResponseFlags::DNS_RESOLUTION_FAILED,
             Self::NoHealthyUpstream | Self::NoInstance => ResponseFlags::NO_HEALTHY_UPSTREAM,
             Self::Overflow => ResponseFlags::UPSTREAM_OVERFLOW,
+            Self::Overloaded => ResponseFlags::OVERLOAD_MANAGER,
             Self::Connect(_) => ResponseFlags::UPSTREAM_CONNECTION_FAILURE,
             Self::Unsent | Self::Reset | Self::BrokenResponse => ResponseFlags::UPSTREAM_CONNECTION_TERMINATION,
             Self::RefusedStream => ResponseFlags::UPSTREAM_REMOTE_RESET,
@@ -131,6 +134,7 @@ impl Failure {
         match self {
             Self::Filter(local_reply) => local_reply.details.as_deref(),
             Self::Body(ClientBodyError::TooLarge) => Some("request_payload_too_large"),
+            Self::Overloaded => Some("overload"),
             Self::BodyNotStored => Some("request_buffer_full"),
             _ => None,
         }
@@ -167,6 +171,7 @@ impl Failure {
             Self::NoCluster(status) => (*status, Bytes::new()),
             Self::NoHealthyUpstream | Self::NoInstance => unavailable("no healthy upstream".to_owned()),
             Self::Overflow => unavailable(format!("{RESET}overflow")),
+            Self::Overloaded => unavailable("proxy overloaded".to_owned()),
             Self::Connect(failure) if matches!(**failure, ConnectFailure::Timeout) => {
                 unavailable(format!("{RESET}connection timeout"))
             }

@@ -268,8 +268,9 @@ impl ResponseBody {
         let Some(record) = &mut self.record else { return };
         if let Some(data) = frame.data_mut() {
             record.sent(data);
-            if record.client_version == http::Version::HTTP_2 || data.len() > overload::COVERED_CHUNK_BYTES {
-                overload::reserve_chunk(&record.connection.account, data);
+            // An HTTP/1.1 connection holds one chunk at a time, but `h2` queues them.
+            if record.client_version == http::Version::HTTP_2 || data.len() > overload::COVERED_BYTES {
+                overload::reserve_response_chunk(&record.connection.account, data);
             }
         }
         if let Some(trailers) = frame.trailers_ref() {

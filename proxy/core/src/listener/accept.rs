@@ -96,6 +96,8 @@ pub(super) enum CloseReason {
     Drained,
     #[error("the TLS handshake timed out")]
     TlsTimeout,
+    #[error("the proxy is overloaded")]
+    Overloaded,
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -131,7 +133,7 @@ impl AcceptLoop {
                 continue;
             }
             let Some((slot, evicted)) = self.shared.connections.admit(address.ip()) else {
-                tracing::debug!(peer = %address, "connection refused: the connection limit is reached and none is idle");
+                tracing::debug!(peer = %address, "connection refused: the proxy is overloaded");
                 continue;
             };
             let accept = self.clone();
@@ -171,7 +173,7 @@ impl AcceptLoop {
         drain: CancellationToken,
     ) -> Result<(), CloseReason> {
         stream.set_nodelay(true)?;
-        if slot.account().has_budget() {
+        if self.shared.is_gateway {
             overload::limit_unsent(&stream)?;
         }
         let _reserved = slot.account().reserve(net::Usage::bytes(overload::CONNECTION_BYTES));
@@ -187,7 +189,8 @@ impl AcceptLoop {
             && let Some(reason) = Box::pin(bypass.reason(&stream, address, local)).await
         {
             let _active = slot.activity().begin();
-            return Ok(Box::pin(bypass.serve(self, reason, stream, local)).await?);
+            let _relay = overload::reserve_relay(slot.account());
+            return Ok(Box::pin(bypass.serve(self, slot.account(), reason, stream, local)).await?);
         }
         let config = generation.config.for_port(local.port());
         let limit = self.shared.limits.protocol_detection_timeout;

@@ -104,6 +104,7 @@ impl Bypass {
     pub(super) async fn serve(
         &self,
         listener: &AcceptLoop,
+        account: &net::Account,
         reason: Reason<'_>,
         mut client: TcpStream,
         server: SocketAddr,
@@ -127,7 +128,7 @@ impl Bypass {
         let [client, upstream] = [client, upstream].map(|stream| BufferedSocket::new(Io::Plain(stream)));
         let counters = ByteCounters::default();
         tokio::select! {
-            _ = tcp::relay(&listener.shared, client, upstream, TcpTimeouts::default(), &counters) => {}
+            _ = tcp::relay(&listener.shared, account, client, upstream, TcpTimeouts::default(), &counters) => {}
             () = expired, if transitional.is_some() => {}
         }
         Ok(())

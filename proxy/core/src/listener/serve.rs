@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use codecs::{BufferedSocket, Io};
+use codecs::{BufferedSocket, ByteStream, Io};
 use tokio::{sync::watch, time::timeout};
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::sync::CancellationToken;
@@ -194,7 +194,12 @@ impl ActiveConnection<'_> {
     ) -> Result<(), CloseReason> {
         // The proxy cannot tell whether an idle connection is in use.
         let _active = self.slot.activity().begin();
-        let _reserved = overload::reserve_relay(self.slot.account());
+        let account = self.slot.account();
+        if !account.admits_request() {
+            client.reset_on_close(true);
+            return Err(CloseReason::Overloaded);
+        }
+        let _reserved = overload::reserve_relay(account);
         let listener = self.listener;
         let downstream = self.downstream.clone();
         if self.generation.config.direction == Direction::Outbound {
@@ -203,7 +208,8 @@ impl ActiveConnection<'_> {
             self.check_route().await?;
         }
         // Boxed, so that HTTP connections do not grow by it.
-        let mut served = Box::pin(tcp::serve(&listener.shared, listener.worker, config, &downstream, client, attempt));
+        let mut served =
+            Box::pin(tcp::serve(&listener.shared, account, listener.worker, config, &downstream, client, attempt));
         self.watch(served.as_mut()).await
     }
 

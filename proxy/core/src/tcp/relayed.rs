@@ -8,11 +8,14 @@ use std::{
 };
 
 use codecs::{ByteStream, Io};
+use net::{Account, Transfer};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Sleep, sleep},
 };
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
+
+use crate::overload::RELAY_BUFFER_BYTES;
 
 /// A peer may send its last bytes and then reset the connection. The error of a write waits this long for them to be read. No
 /// longer, since their reader may be blocked in a write itself.
@@ -28,13 +31,25 @@ pub(super) struct RelayedStream<'a, S> {
     pub(super) has_read_error: bool,
     backlogs: Option<&'a TaskTracker>,
     backlog: Option<TaskTrackerToken>,
+    account: &'a Account,
+    /// Counts the bytes that wait for the peer, from the first backpressure until they are flushed.
+    unread: Option<Transfer>,
 }
 
 impl<'a, S: ByteStream> RelayedStream<'a, S> {
     /// `backlogs` counts the stream from when it comes under backpressure until all is written.
-    pub(super) fn new(stream: S, backlogs: Option<&'a TaskTracker>) -> Self {
+    pub(super) fn new(stream: S, account: &'a Account, backlogs: Option<&'a TaskTracker>) -> Self {
         stream.reset_on_close(true);
-        Self { stream, write_error: None, has_eof: false, has_read_error: false, backlogs, backlog: None }
+        Self {
+            stream,
+            write_error: None,
+            has_eof: false,
+            has_read_error: false,
+            backlogs,
+            backlog: None,
+            account,
+            unread: None,
+        }
     }
 
     fn write<T>(
@@ -58,6 +73,7 @@ impl<'a, S: ByteStream> RelayedStream<'a, S> {
     }
 
     fn backlogged<T>(&mut self) -> Poll<T> {
+        self.unread.get_or_insert_with(|| self.account.begin_transfer(RELAY_BUFFER_BYTES));
         if self.backlog.is_none() {
             self.backlog = self.backlogs.map(TaskTracker::token);
         }
@@ -88,11 +104,16 @@ impl<S: ByteStream> AsyncRead for RelayedStream<'_, S> {
 
 impl<S: ByteStream> AsyncWrite for RelayedStream<'_, S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.write(cx, |stream, cx| stream.poll_write(cx, bytes))
+        let written = ready!(self.write(cx, |stream, cx| stream.poll_write(cx, bytes)))?;
+        if let Some(unread) = &mut self.unread {
+            unread.advance(written);
+        }
+        Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = ready!(self.write(cx, AsyncWrite::poll_flush));
+        self.unread = None;
         // Once the proxy waits for the backlogs, a flush between two writes must not end that wait.
         self.backlog.take_if(|backlog| !backlog.task_tracker().is_closed());
         Poll::Ready(flushed)
@@ -105,6 +126,7 @@ impl<S: ByteStream> AsyncWrite for RelayedStream<'_, S> {
         }
         self.stream.reset_on_close(false);
         self.backlog = None;
+        self.unread = None;
         Poll::Ready(Ok(()))
     }
 }

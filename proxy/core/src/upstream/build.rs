@@ -177,7 +177,7 @@ impl Cluster {
 pub(crate) struct ClusterBuilder {
     pub(crate) certificates: ClientCertificates,
     pub(crate) window_budget: WindowBudget,
-    pub(crate) upstream_budget: Option<Arc<UpstreamBudget>>,
+    pub(crate) upstream_budget: Arc<UpstreamBudget>,
     credentials: Credentials,
     telemetry: Arc<Telemetry>,
     limits: Limits,
@@ -187,11 +187,11 @@ pub(crate) struct ClusterBuilder {
 }
 
 impl ClusterBuilder {
-    pub(crate) fn new(credentials: Credentials, telemetry: Arc<Telemetry>, limits: Limits) -> Self {
+    pub(crate) fn new(credentials: Credentials, telemetry: Arc<Telemetry>, limits: Limits, role: agent::Role) -> Self {
         Self {
             certificates: ClientCertificates::default(),
             window_budget: WindowBudget::new(limits.h2_window_growth_bytes_max),
-            upstream_budget: UpstreamBudget::new(&limits),
+            upstream_budget: UpstreamBudget::new(&limits, role),
             credentials,
             telemetry,
             limits,

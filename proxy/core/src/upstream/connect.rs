@@ -238,13 +238,13 @@ impl Connector {
                 "a tenant's host resolves to a refused address",
             ));
         }
-        let mut tcp = if is_pooled && self.upstream_budget.is_some() {
+        let mut tcp = if is_pooled && self.upstream_budget.is_gateway {
             overload::connect_resetting(address).await?
         } else {
             self.network.connect(address, self.original_addresses(client)).await?
         };
         tcp.set_nodelay(true)?;
-        if self.upstream_budget.is_some() {
+        if self.upstream_budget.is_gateway {
             overload::limit_unsent(&tcp)?;
         }
         let settings = &self.settings;

@@ -38,8 +38,7 @@ pub(crate) struct Connector {
     /// The network namespace of the endpoints. Only the workload's own ports may be in another one.
     pub(crate) network: WorkloadNetwork,
     pub(crate) window_budget: WindowBudget,
-    /// Only in a gateway.
-    pub(crate) upstream_budget: Option<Arc<UpstreamBudget>>,
+    pub(crate) upstream_budget: Arc<UpstreamBudget>,
 }
 
 /// The settings that a [`Connector`] is built from.

@@ -36,7 +36,7 @@ use super::{
     http1_client::Client,
     http2_client,
 };
-use crate::overload::{UpstreamBudget, UpstreamPermit};
+use crate::overload::UpstreamPermit;
 
 /// Idle and shared connections.
 #[derive(Default)]
@@ -399,7 +399,7 @@ impl Endpoint {
         if version == HttpVersion::Negotiated {
             self.declines_http2.store(!h2, Relaxed);
         }
-        let resets_on_close = self.connector.upstream_budget.is_some();
+        let resets_on_close = self.connector.upstream_budget.is_gateway;
         if h2 {
             if resets_on_close {
                 connected.io.socket().set_linger(None)?;
@@ -478,13 +478,13 @@ struct OpenConnectionGuard {
     pools: Weak<[Pool]>,
     worker: usize,
     _permit: Permit,
-    _budget: Option<UpstreamPermit>,
+    _budget: UpstreamPermit,
 }
 
 impl OpenConnectionGuard {
     fn new(endpoint: &Endpoint, worker: usize, permit: Permit) -> Self {
         endpoint.pools[worker].open.fetch_add(1, Relaxed);
-        let budget = endpoint.connector.upstream_budget.as_ref().map(UpstreamBudget::acquire);
+        let budget = endpoint.connector.upstream_budget.acquire();
         Self { pools: Arc::downgrade(&endpoint.pools), worker, _permit: permit, _budget: budget }
     }
 }

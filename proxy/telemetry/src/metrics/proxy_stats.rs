@@ -36,22 +36,23 @@ pub struct ProxyStats {
     pub authz_misses: Counter,
     /// Failed checks for which a stale cached response was used.
     pub authz_masked_failures: Counter,
-    /// A gateway's client connections, with their budgets.
+    /// The proxy's client connections, with their budgets.
     pub budgets: OnceLock<Arc<ConnectionTable>>,
 }
 
 fn write_budgets(connections: &ConnectionTable, exposition: &mut Exposition) {
     let loads = Resource::ALL.map(|resource| ([("resource", resource.name())], connections.load(resource)));
     let mut budget =
-        exposition.gauge("meshstore_gateway_budget", "What all clients together may hold: bytes or a count.");
+        exposition.gauge("meshstore_proxy_budget", "What all clients together may hold: bytes or a count.");
     for (labels, load) in &loads {
         budget.with(labels, load.budget);
     }
-    let mut used = exposition.gauge("meshstore_gateway_budget_used", "What all clients together hold now.");
+    let mut used = exposition.gauge("meshstore_proxy_budget_used", "What all clients together hold now.");
     for (labels, load) in &loads {
         used.with(labels, load.used);
     }
-    let mut shed = exposition.counter("meshstore_gateway_shed_total", "Connections closed or refused for a budget.");
+    let mut shed =
+        exposition.counter("meshstore_proxy_shed_total", "Connections and requests closed or refused for a budget.");
     for (labels, load) in &loads {
         shed.with(labels, load.shed);
     }

@@ -25,6 +25,7 @@ use crate::{
         exchange::{Exchange, Flow, Routed},
         forward::send_once,
     },
+    overload,
     upstream::Cluster,
 };
 
@@ -61,7 +62,8 @@ pub(in crate::http) fn send(exchange: &mut Exchange) -> Flow<'_> {
             _ => RequestBody::Empty,
         };
         let timeout = forward.timeout.unwrap_or(shared.limits.mirror_timeout);
-        tokio::spawn(send_and_discard(cluster, connection.worker, (head, body), timeout, permit));
+        let reserved = overload::reserve_copy(&connection.account, overload::head_bytes(&head));
+        tokio::spawn(send_and_discard(cluster, connection.worker, (head, body), timeout, (permit, reserved)));
     }
     Flow::Continue
 }
@@ -71,7 +73,7 @@ async fn send_and_discard(
     worker: usize,
     request: (RequestHead, RequestBody),
     timeout: Duration,
-    _permit: OwnedSemaphorePermit,
+    _held: (OwnedSemaphorePermit, net::Reservation),
 ) {
     match send_once(&cluster, worker, request, Some(timeout)).await {
         // After the whole response, the connection can carry another request.

@@ -103,6 +103,11 @@ pub(in crate::http) fn begin_trace(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
+/// Refuses a request for which the budget has no room. The request is recorded by now, and no filter has worked for it yet.
+pub(in crate::http) fn reject_overload(exchange: &mut Exchange) -> Flow<'_> {
+    if exchange.record.reserved.is_admitted { Flow::Continue } else { Failure::Overloaded.into() }
+}
+
 /// A tunnel through a gateway or to a workload would carry requests that no policy sees.
 pub(in crate::http) fn reject_connect(exchange: &mut Exchange) -> Flow<'_> {
     if exchange.head.method == Method::CONNECT { Failure::UpgradeRejected.into() } else { Flow::Continue }
@@ -166,6 +171,15 @@ mod tests {
             assert_eq!(pass(&mut request, &[ignore_upgrade_of_http10, sanitize]).await, None);
             assert_eq!((&*lines(&request.head.headers), request.upgrade), ("Accept: a", upgrade));
         }
+    }
+
+    #[tokio::test]
+    async fn a_request_beyond_the_budget_gets_503() {
+        let table = net::ConnectionTable::with_budget("test", 1, Some(net::Usage { bytes: 1 << 20, requests: 8 }));
+        let (slot, _evicted) = table.admit(std::net::IpAddr::from([10, 0, 0, 1])).unwrap();
+        let _others = slot.account().reserve(net::Usage { bytes: (1 << 20) + 1, requests: 1 });
+        let connection = HttpConnection { account: slot.account().clone(), ..TestListener::inbound().connection() };
+        assert_eq!(pass(&mut exchange(connection, "GET / HTTP/1.1"), &[reject_overload]).await, Some(503));
     }
 
     #[test]

@@ -36,7 +36,9 @@ pub(in crate::http) fn request(exchange: &mut Exchange) -> Flow<'_> {
         xds::grpc::timeout::subtract(&mut head.headers, record.started.elapsed());
     }
     rewrite_host(&mut head.headers, (route, forward, entry), envoy_headers);
-    rewrite_path(head, forward, envoy_headers).map_err(Failure::Malformed).into()
+    let rewritten = rewrite_path(head, forward, envoy_headers);
+    record.reserved.cover_head(crate::overload::head_bytes(head));
+    rewritten.map_err(Failure::Malformed).into()
 }
 
 fn rewrite_host(

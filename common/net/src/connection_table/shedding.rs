@@ -1,0 +1,199 @@
+//! Chooses the connections that a table closes when it exceeds its budget. The choice is a pure function.
+//!
+//! Each measure begins at its own level of usage, so the milder ones come first:
+//!
+//! | Usage above | Measure |
+//! |---|---|
+//! | the budget | Stalled, idle and oversized connections are closed. If that is not enough, new requests are refused. |
+//! | [`Level::RefuseConnections`] | New connections are refused. Below this level, their clients get an error response. |
+//! | [`Level::CloseBuffering`] | Connections that buffer data are closed, because admitted work has kept growing. |
+//! | [`Level::RefuseAll`] | The requests of well-behaved connections are refused, too. |
+//! | [`Level::CloseAny`] | The largest connections are closed, whatever they do. |
+
+use std::{cmp::Reverse, time::Duration};
+
+use super::{Resource, Usage};
+
+/// A connection is oversized if it holds this many times an equal share of the budget.
+const OVERSIZE_FACTOR: usize = 8;
+/// The share does not shrink beyond this many connections. Otherwise a flood of small ones would make a browser look oversized.
+const SHARES_MAX: usize = 256;
+/// One stalled transfer among more requests than this does not condemn a connection, which may carry many clients.
+const REQUESTS_PER_STALL_MAX: usize = 4;
+/// The time that a client has for its first or its next head. Under overload, that head may have arrived and still wait for a worker.
+const HEAD_GRACE: Duration = Duration::from_secs(2);
+
+/// A level of usage, in sixteenths above the budget.
+#[derive(Clone, Copy)]
+pub(super) enum Level {
+    RefuseConnections = 1,
+    CloseBuffering,
+    RefuseAll,
+    CloseAny,
+}
+
+impl Level {
+    pub(super) fn of(self, budget: usize) -> usize {
+        budget.saturating_add(budget / 16 * self as usize)
+    }
+}
+
+/// What the ranking knows about one connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Candidate {
+    /// Its key in the table.
+    pub(super) key: usize,
+    pub(super) usage: Usage,
+    /// The heads, uploads and chunks of responses that wait for a peer.
+    pub(super) transfers: usize,
+    /// Those of the transfers that make no progress.
+    pub(super) stalled: usize,
+    pub(super) has_completed_request: bool,
+    pub(super) has_identity: bool,
+    /// The time since the connection was accepted.
+    pub(super) age: Duration,
+    /// The time since its last request. Zero during a request.
+    pub(super) idle: Duration,
+}
+
+/// Connections are closed in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Stalled,
+    /// The connection looks like a part of a flood that is too recent to have stalled.
+    Flooding,
+    Idle,
+    Oversized,
+    Buffering,
+    Served,
+}
+
+impl Candidate {
+    /// Whether the connection may begin a request in the headroom above the budget.
+    pub(super) fn is_well_behaved(&self, budget_bytes: usize) -> bool {
+        self.has_completed_request && self.stalled == 0 && self.holds_little(budget_bytes)
+    }
+
+    fn holds_little(&self, budget_bytes: usize) -> bool {
+        self.usage.bytes <= budget_bytes / 128
+    }
+
+    fn is_new(&self) -> bool {
+        !self.has_completed_request && self.usage.requests == 0
+    }
+
+    fn is_stalled(&self) -> bool {
+        (self.stalled > 0 && self.stalled * REQUESTS_PER_STALL_MAX >= self.usage.requests)
+            || (self.is_new() && self.age > HEAD_GRACE)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.has_completed_request && self.transfers == 0 && self.idle > HEAD_GRACE
+    }
+}
+
+/// The keys of the connections to close, in order, and the usage that remains of `used`.
+///
+/// It tries to free an eighth of the budget, and not only the excess, because each call visits all connections.
+pub(super) fn choose(all: &[Candidate], resource: Resource, mut used: usize, budget: usize) -> (Vec<usize>, usize) {
+    let mut keys = Vec::new();
+    for (class, candidate) in rank(all, resource, budget) {
+        let target = match class {
+            Class::Stalled | Class::Flooding | Class::Idle => budget - budget.div_ceil(8),
+            Class::Oversized => budget,
+            Class::Buffering => Level::CloseBuffering.of(budget),
+            Class::Served => Level::CloseAny.of(budget),
+        };
+        if used <= target {
+            break;
+        }
+        used = used.saturating_sub(candidate.usage.of(resource));
+        keys.push(candidate.key);
+    }
+    (keys, used)
+}
+
+fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Candidate)> {
+    let amount = |one: &Candidate| one.usage.of(resource);
+    let share = budget.div_ceil(all.iter().filter(|one| one.usage.requests > 0).count().clamp(1, SHARES_MAX));
+    // A busy listener always has a few connections in their handshake, and those are no flood.
+    let has_many_new = all.iter().filter(|one| one.is_new()).map(amount).sum::<usize>() > budget / 8;
+    let classify = |one: &Candidate| {
+        let is_oversized = amount(one) > share.saturating_mul(OVERSIZE_FACTOR);
+        if one.is_stalled() {
+            Some(Class::Stalled)
+        } else if (has_many_new && one.is_new()) || (is_oversized && one.transfers > 0) {
+            Some(Class::Flooding)
+        } else if one.is_idle() {
+            Some(Class::Idle)
+        } else if is_oversized {
+            Some(Class::Oversized)
+        } else if resource != Resource::Memory {
+            // Only memory grows after its admission, so refusals are enough to bound the other resources.
+            None
+        } else if one.transfers > 0 || !one.holds_little(budget) {
+            Some(Class::Buffering)
+        } else {
+            Some(Class::Served)
+        }
+    };
+    let mut ranked: Vec<_> =
+        all.iter().filter(|one| amount(one) > 0).filter_map(|one| Some((classify(one)?, one))).collect();
+    ranked.sort_unstable_by_key(|&(class, one)| match class {
+        Class::Idle => (class, one.has_identity, Reverse((0, one.idle))),
+        _ => (class, false, Reverse((amount(one), one.age))),
+    });
+    ranked
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BUDGET: usize = 16_000;
+
+    fn served(bytes: usize, requests: usize) -> Candidate {
+        Candidate { usage: Usage { bytes, requests }, has_completed_request: true, ..Candidate::default() }
+    }
+
+    #[test]
+    fn connections_that_are_served_are_closed_last() {
+        let stalled = |bytes, stalled, requests| Candidate { transfers: stalled, stalled, ..served(bytes, requests) };
+        let moving = |bytes| Candidate { transfers: 1, ..served(bytes, 1) };
+        let idle = |seconds| Candidate { idle: Duration::from_secs(seconds), ..served(10, 0) };
+        let new = |bytes, seconds| Candidate {
+            has_completed_request: false,
+            age: Duration::from_secs(seconds),
+            ..served(bytes, 0)
+        };
+        let cases = [
+            ("stalled, then idle", 16_001, vec![idle(9), stalled(20, 1, 1), stalled(30, 1, 0)], vec![2, 1, 0]),
+            ("the longest idle first", 16_001, vec![idle(0), idle(3), idle(9)], vec![2, 1]),
+            ("an eighth is enough", 16_001, vec![idle(9), stalled(2_001, 1, 1)], vec![1]),
+            ("one lively stream hides nothing", 16_001, vec![stalled(500, 99, 100)], vec![0]),
+            ("one stalled stream condemns nothing", 16_001, vec![stalled(500, 1, 100)], vec![]),
+            ("a few handshakes get time", 16_001, vec![new(10, 0), new(10, 3)], vec![1]),
+            ("a flood of them gets none", 16_001, vec![idle(9), new(1_100, 0), new(1_100, 1)], vec![2, 1]),
+            ("an oversized transfer gets none", 16_001, vec![idle(9), moving(3_000)], vec![1]),
+            ("oversized after idle", 16_100, vec![served(3_000, 50), idle(9)], vec![1, 0]),
+            ("refusals come first", 18_000, vec![moving(200), served(300, 1)], vec![]),
+            ("buffers stay bounded", 18_001, vec![moving(100), moving(200)], vec![1]),
+            ("quiet streams stay", 20_000, vec![served(60, 1)], vec![]),
+            ("memory stays bounded", 20_001, vec![served(60, 1)], vec![0]),
+        ];
+        for (name, used, mut all, expected) in cases {
+            all.extend([served(50, 1); 100]);
+            for (key, candidate) in all.iter_mut().enumerate() {
+                candidate.key = key;
+            }
+            assert_eq!(choose(&all, Resource::Memory, used, BUDGET).0, expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn the_only_busy_connection_may_hold_the_whole_budget() {
+        let mut all = vec![served(1, 0); 100];
+        all.push(served(BUDGET, 500));
+        assert!(choose(&all, Resource::Memory, BUDGET + 100, BUDGET).0.is_empty());
+    }
+}
