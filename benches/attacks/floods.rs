@@ -2,13 +2,10 @@
 
 use std::{fs, time::Duration};
 
-use crate::{
-    gateway::{Flood, Target},
-    percentiles,
-};
+use crate::{attackers::Flood, gateway::Target, percentiles};
 
 pub(crate) async fn run(floods: &[Flood], time: Duration) -> anyhow::Result<()> {
-    println!("{:12} {:10} {:>16} {:>20} {:>10}", "flood", "gateway", "errors", "ms, p50 / p99", "peak MiB");
+    println!("{:22} {:10} {:>16} {:>20} {:>10}", "flood", "gateway", "errors", "ms, p50 / p99", "peak MiB");
     for flood in floods {
         for name in ["meshstore", "nginx"] {
             let mut target = Target::new().await.map_err(anyhow::Error::msg)?;
@@ -22,7 +19,7 @@ pub(crate) async fn run(floods: &[Flood], time: Duration) -> anyhow::Result<()> 
             let errors = format!("{} of {}", damage.errors, damage.latencies.len());
             let peak = damage.peak_mib.map_or_else(|| "killed".to_owned(), |mib| mib.to_string());
             println!(
-                "{:12} {name:10} {errors:>16} {:>20} {peak:>10}",
+                "{:22} {name:10} {errors:>16} {:>20} {peak:>10}",
                 format!("{flood:?}"),
                 percentiles(damage.latencies)
             );

@@ -8,10 +8,11 @@
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints what it measured")]
 
+#[path = "../../tests/end_to_end/attacks/attackers.rs"]
+mod attackers;
 #[path = "../../tests/end_to_end/attacks/caller.rs"]
 mod caller;
 mod floods;
-#[path = "../../tests/end_to_end/attacks/gateway.rs"]
 mod gateway;
 mod workload;
 
@@ -39,7 +40,7 @@ struct Args {
     attacks: Vec<Attack>,
     /// The attacks on a gateway. They need nginx, and the permission to create a cgroup.
     #[arg(long, value_delimiter = ',')]
-    flood: Vec<gateway::Flood>,
+    flood: Vec<attackers::Flood>,
     /// Duration of each measurement.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
@@ -69,7 +70,7 @@ async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let time = Duration::from_secs(args.seconds);
     let (attacks, floods) = match (&args.attacks[..], &args.flood[..]) {
-        ([], []) => (Attack::value_variants(), gateway::Flood::value_variants()),
+        ([], []) => (Attack::value_variants(), attackers::Flood::value_variants()),
         chosen => chosen,
     };
     if !attacks.is_empty() {

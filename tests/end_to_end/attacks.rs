@@ -1,9 +1,10 @@
 //! What unauthorized or malicious clients can cost a server. `benches/attacks` measures the same with a
 //! concurrent well-behaved client.
 
+mod attackers;
+mod budget;
 #[path = "attacks/caller.rs"]
 mod caller;
-mod gateway;
 #[path = "attacks/workload.rs"]
 pub(crate) mod workload;
 
@@ -150,27 +151,4 @@ async fn a_stream_is_closed_when_its_certificate_expires() {
     assert!(watch.message().await.unwrap().expect("a response").created);
     let until_closed = async { while let Ok(Some(_)) = watch.message().await {} };
     timeout(Duration::from_mins(1), until_closed).await.expect("the stream is closed");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_small_gateway_serves_another_client_under_each_flood() {
-    for flood in <gateway::Flood as clap::ValueEnum>::value_variants() {
-        let Some(mut target) = harness::commands::or_skip(harness::Requirement::CGROUP, gateway::Target::new().await)
-        else {
-            return;
-        };
-        let (mesh, admin) = target.start_meshstore().await;
-        let result = target.attack(*flood, Duration::from_secs(5)).await;
-        eprintln!("{flood:?}: {} requests, {:?} MiB", result.latencies.len(), result.peak_mib);
-        assert!(result.peak_mib.is_some(), "{flood:?}: the gateway has died");
-        assert_eq!(result.errors, 0, "{flood:?}");
-
-        let metrics = crate::envoy::get(admin, "localhost", "/stats/prometheus").await.unwrap().1;
-        let mut shed = metrics.lines().filter(|line| line.starts_with("meshstore_gateway_shed_total"));
-        assert!(shed.any(|line| !line.ends_with(" 0")), "{flood:?}: the gateway has shed nothing");
-        eventually("the problem", || async {
-            String::from_utf8_lossy(&mesh.mesh_output(&["status"]).await.stdout).contains("overloaded").then_some(())
-        })
-        .await;
-    }
 }

@@ -13,8 +13,6 @@ impl Requirement {
     pub const MOUNT: Self = Self("mount");
     /// File systems on loop devices, by losetup, mkfs.ext4 and mount.
     pub const LOOP: Self = Self("loop");
-    /// A cgroup with a memory limit.
-    pub const CGROUP: Self = Self("cgroup");
     /// Network namespaces, by ip and tc.
     pub const NAMESPACES: Self = Self("namespaces");
     /// A Redis server and its client.
