@@ -11,7 +11,7 @@ mod shedding;
 
 use std::{
     cmp::Reverse,
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     net::IpAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -67,6 +67,8 @@ struct Table {
     open: Slab<Connection>,
     /// The number of connections of each client.
     clients: HashMap<ClientKey, usize>,
+    /// The clients that held a large part of a budget when the connections were last ranked.
+    heavy: HashSet<ClientKey>,
     /// The connections that were evicted or refused, by [`Resource`].
     shed: [u64; 3],
     warned: Option<Instant>,
@@ -119,7 +121,7 @@ impl ConnectionTable {
     pub fn admit(self: &Arc<Self>, client: impl Into<ClientKey>) -> Option<(Slot, Evicted)> {
         let client = client.into();
         let mut table = self.table.lock();
-        if self.budget.is_some() && !self.make_room_for_connection(&mut table) {
+        if self.budget.is_some() && !self.make_room_for_connection(&mut table, &client) {
             table.count_shed(Resource::Memory, &client, Resource::Memory.name());
             return None;
         }
@@ -135,7 +137,7 @@ impl ConnectionTable {
             table.count_shed(Resource::Connections, &victim, self.limit);
             self.evict(&mut table, evicted?);
         }
-        let account = Account::open(self);
+        let account = Account::open(self, &client);
         let activity = Arc::<Activity>::default();
         let (open, evicted) = oneshot::channel();
         *table.clients.entry(client.clone()).or_default() += 1;
@@ -186,7 +188,7 @@ impl Table {
         self.shed[resource as usize] += 1;
         if self.warned.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
             self.warned = Some(Instant::now());
-            warn!(?client, limit, "too many connections, evicting one");
+            warn!(?client, limit, "at a limit: closing a connection, or refusing new work");
         }
     }
 

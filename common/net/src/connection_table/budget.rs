@@ -6,6 +6,7 @@
 //! - Only a connection's own task can free its memory. So the other tasks yield until it has: see [`Account::poll_turn`].
 
 use std::{
+    collections::{HashMap, HashSet},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -17,12 +18,14 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
-    ConnectionTable, Table,
+    ClientKey, ConnectionTable, Table,
     shedding::{self, Candidate, Level},
 };
 
 /// A transfer has made progress when it has moved this many bytes. A trickle must not keep a connection safe.
 const PROGRESS_BYTES: usize = 1 << 10;
+/// A client is heavy if it holds more than the budget divided by this.
+const HEAVY_DIVISOR: usize = 64;
 /// The resources that a [`Usage`] has.
 const RESERVED: [Resource; 2] = [Resource::Memory, Resource::Requests];
 
@@ -101,6 +104,7 @@ pub struct Account(Option<Arc<AccountState>>);
 
 struct AccountState {
     table: Arc<ConnectionTable>,
+    client: ClientKey,
     budget: Usage,
     /// `None` once the connection has left the table.
     held: Mutex<Option<Held>>,
@@ -133,8 +137,13 @@ pub struct Transfer {
 }
 
 impl Account {
-    pub(super) fn open(table: &Arc<ConnectionTable>) -> Self {
-        let state = |budget| AccountState { table: table.clone(), budget, held: Mutex::new(Some(Held::default())) };
+    pub(super) fn open(table: &Arc<ConnectionTable>, client: &ClientKey) -> Self {
+        let state = |budget| AccountState {
+            table: table.clone(),
+            client: client.clone(),
+            budget,
+            held: Mutex::new(Some(Held::default())),
+        };
         Self(table.budget.map(state).map(Arc::new))
     }
 
@@ -231,9 +240,15 @@ impl AccountState {
         let is_well_behaved = self.candidate().is_some_and(|own| own.is_well_behaved(self.budget.bytes));
         for resource in RESERVED {
             let budget = self.budget.of(resource);
-            let limit = if is_well_behaved { Level::RefuseAll.of(budget) } else { budget };
-            if self.table.make_room(resource) > limit {
-                self.table.table.lock().shed[resource as usize] += 1;
+            let used = self.table.make_room(resource);
+            let mut table = self.table.table.lock();
+            let limit = match (is_well_behaved, table.heavy.contains(&self.client)) {
+                (true, _) => Level::RefuseAll.of(budget),
+                (false, false) => Level::RefuseRequests.of(budget),
+                (false, true) => budget,
+            };
+            if used > limit {
+                table.count_shed(resource, &self.client, resource.name());
                 return false;
             }
         }
@@ -361,11 +376,12 @@ impl ConnectionTable {
     }
 
     /// Sheds connections for a new one. Returns whether there is memory for it.
-    pub(super) fn make_room_for_connection(&self, table: &mut Table) -> bool {
+    pub(super) fn make_room_for_connection(&self, table: &mut Table, client: &ClientKey) -> bool {
         let connections = table.open.len() + 1;
         self.shed(table, Resource::Connections, connections);
         let bytes = self.shed(table, Resource::Memory, self.totals.of(Resource::Memory));
-        bytes <= Level::RefuseConnections.of(self.budget_of(Resource::Memory))
+        let level = if table.heavy.contains(client) { Level::RefuseHeavyConnections } else { Level::RefuseConnections };
+        bytes <= level.of(self.budget_of(Resource::Memory))
     }
 
     /// As [`Self::shed`], but it locks the table only if that is needed.
@@ -396,12 +412,26 @@ impl ConnectionTable {
             table.count_shed(resource, &client, resource.name());
             self.evict(table, key);
         }
+        table.heavy = table.heavy_clients(self.budget.unwrap_or_default());
         self.totals.ranked_up_to[resource as usize].store(remaining + budget.div_ceil(32), Relaxed);
         remaining
     }
 }
 
 impl Table {
+    fn heavy_clients(&self, budget: Usage) -> HashSet<ClientKey> {
+        let mut by_client = HashMap::<_, Usage>::new();
+        for (_, connection) in &self.open {
+            let usage = connection.account.candidate().unwrap_or_default().usage;
+            let sum = by_client.entry(&connection.client).or_default();
+            sum.bytes += usage.bytes;
+            sum.requests += usage.requests;
+        }
+        by_client
+            .retain(|_, sum| RESERVED.iter().any(|&resource| sum.of(resource) > budget.of(resource) / HEAVY_DIVISOR));
+        by_client.into_keys().cloned().collect()
+    }
+
     fn candidates(&self) -> Vec<Candidate> {
         let now = Instant::now();
         let all = self.open.iter().filter_map(|(key, connection)| {
@@ -477,13 +507,12 @@ mod tests {
         let [regular, new] = [1, 2].map(|host| Client::holding(&table, host, Usage::bytes(1)));
         drop(regular.slot.account().reserve(request(1)));
         let mut stream = Client::holding(&table, 3, request(1));
-        for (bytes, expected) in [(1_500, [true; 3]), (1_650, [false, true, true]), (1_750, [false, false, true])] {
+        for (bytes, refusals) in [(1_500, 0), (1_620, 1), (1_700, 2), (1_770, 3), (1_820, 4)] {
             stream.reservation.resize(bytes);
-            let connects = table.admit(IpAddr::from([10, 0, 0, 4])).is_some();
-            assert_eq!(
-                [new.slot.account().admits_request(), connects, regular.slot.account().admits_request()],
-                expected
-            );
+            let connects = |host| table.admit(IpAddr::from([10, 0, 0, host])).is_some();
+            let requests = |client: &Client| client.slot.account().admits_request();
+            let admitted = [requests(&stream), connects(3), requests(&new), connects(4), requests(&regular)];
+            assert_eq!(admitted, std::array::from_fn(|stage| stage >= refusals), "{bytes} bytes");
             assert!(!stream.is_shed());
         }
     }

@@ -4,11 +4,15 @@
 //!
 //! | Usage above | Measure |
 //! |---|---|
-//! | the budget | Stalled, idle and oversized connections are closed. If that is not enough, new requests are refused. |
-//! | [`Level::RefuseConnections`] | New connections are refused. Below this level, their clients get an error response. |
+//! | the budget | Stalled, idle and oversized connections are closed. If that is not enough, heavy clients' new requests are refused. |
+//! | [`Level::RefuseHeavyConnections`] | Heavy clients' new connections are refused. Below this level, they get an error response. |
+//! | [`Level::RefuseRequests`] | Other clients' new requests are refused, too. |
+//! | [`Level::RefuseConnections`] | Other clients' new connections are refused, too. |
 //! | [`Level::CloseBuffering`] | Connections that buffer data are closed, because admitted work has kept growing. |
 //! | [`Level::RefuseAll`] | The requests of well-behaved connections are refused, too. |
 //! | [`Level::CloseAny`] | The largest connections are closed, whatever they do. |
+//!
+//! A client is heavy if its address holds a large part of a budget. Many users may share an address, so that closes no connection.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -23,18 +27,20 @@ const REQUESTS_PER_STALL_MAX: usize = 4;
 /// The time that a client has for its first or its next head. Under overload, that head may have arrived and still wait for a worker.
 const HEAD_GRACE: Duration = Duration::from_secs(2);
 
-/// A level of usage, in sixteenths above the budget.
+/// A level of usage, in thirty-seconds of the budget above the budget.
 #[derive(Clone, Copy)]
 pub(super) enum Level {
-    RefuseConnections = 1,
-    CloseBuffering,
-    RefuseAll,
-    CloseAny,
+    RefuseHeavyConnections = 1,
+    RefuseRequests = 3,
+    RefuseConnections = 4,
+    CloseBuffering = 5,
+    RefuseAll = 7,
+    CloseAny = 8,
 }
 
 impl Level {
     pub(super) fn of(self, budget: usize) -> usize {
-        budget.saturating_add(budget / 16 * self as usize)
+        budget.saturating_add(budget.saturating_mul(self as usize) / 32)
     }
 }
 
@@ -176,8 +182,8 @@ mod tests {
             ("a flood of them gets none", 16_001, vec![idle(9), new(1_100, 0), new(1_100, 1)], vec![2, 1]),
             ("an oversized transfer gets none", 16_001, vec![idle(9), moving(3_000)], vec![1]),
             ("oversized after idle", 16_100, vec![served(3_000, 50), idle(9)], vec![1, 0]),
-            ("refusals come first", 18_000, vec![moving(200), served(300, 1)], vec![]),
-            ("buffers stay bounded", 18_001, vec![moving(100), moving(200)], vec![1]),
+            ("refusals come first", 18_500, vec![moving(200), served(300, 1)], vec![]),
+            ("buffers stay bounded", 18_501, vec![moving(100), moving(200)], vec![1]),
             ("quiet streams stay", 20_000, vec![served(60, 1)], vec![]),
             ("memory stays bounded", 20_001, vec![served(60, 1)], vec![0]),
         ];
