@@ -293,8 +293,11 @@ impl StreamingBody {
         self.bytes_max = bytes_max;
     }
 
-    /// Lowers the idle timeout to `limit`, also for a request that claims to be gRPC.
+    /// Lowers the idle timeout to `limit`. A request that claims to be gRPC gets it too, and its silence becomes a stall.
     pub(crate) fn limit_idle_time(&mut self, limit: Duration) {
+        if self.idle_timeout.is_none() && !self.ended {
+            self.upload = overload::Upload::begin(&self.account, false);
+        }
         self.idle_timeout = Some(self.idle_timeout.unwrap_or(limit).min(limit));
     }
 
