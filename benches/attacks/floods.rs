@@ -8,7 +8,7 @@ pub(crate) async fn run(floods: &[Flood], time: Duration) -> anyhow::Result<()> 
     println!("{:22} {:10} {:>16} {:>20} {:>10}", "flood", "gateway", "errors", "ms, p50 / p99", "peak MiB");
     for flood in floods {
         for name in ["meshstore", "nginx"] {
-            let mut target = Target::new().await.map_err(anyhow::Error::msg)?;
+            let mut target = Target::new().map_err(anyhow::Error::msg)?;
             let _mesh = if name == "nginx" {
                 start_nginx(&mut target).await?;
                 None

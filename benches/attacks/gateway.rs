@@ -50,7 +50,7 @@ pub(crate) struct Target {
 
 impl Target {
     /// Fails if this process may not create a cgroup.
-    pub(crate) async fn new() -> Result<Self, String> {
+    pub(crate) fn new() -> Result<Self, String> {
         let cgroup = create_cgroup().map_err(|error| format!("cannot create a cgroup: {error}"))?;
         attackers::raise_file_limit();
         let [http1, http2, stalled, healthy] = std::array::from_fn(|_| free_port());
