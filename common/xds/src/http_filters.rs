@@ -4,7 +4,7 @@
 //!   and also when no route matches.
 //! - A route's `typed_per_filter_config` replaces the listener's configuration of the filter with the same name,
 //!   or disables it. A route may also have filters of its own, which come last: see [`of_route`].
-//! - A filter decides and does no I/O. The [`runner`] enforces the decision.
+//! - A filter decides and does no I/O. The module `filter_runner` enforces the decision.
 //!
 //! To add a filter, write a module that parses its configuration and implements [`HttpFilter`], and add one line to
 //! [`FILTERS`]. `fault.rs` is an example.
@@ -20,7 +20,6 @@ mod jwt_authn;
 mod limits;
 mod of_route;
 mod rbac;
-mod runner;
 mod vary;
 
 use std::{
@@ -60,7 +59,6 @@ pub use jwt_authn::RequestAge;
 pub use of_route::{ClientLimits, LoggedIn, Login, OwnFilters, PasswordCheck, parse_range};
 pub use rbac::AuditedRules;
 pub(crate) use rbac::MatchedRules;
-pub use runner::{Effects, FilterContext, FilterRun, run_filters};
 
 /// Parses the configuration of one filter.
 type Compile = fn(&Any) -> Result<Arc<dyn HttpFilter>, XdsError>;

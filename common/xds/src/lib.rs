@@ -25,6 +25,7 @@ mod edge_tls;
 mod evaluate;
 mod expression;
 mod ext_authz;
+mod filter_runner;
 mod flags;
 mod format;
 pub mod grpc;
@@ -83,15 +84,16 @@ pub use ext_authz::{
     Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheEntries, CacheEntry, CacheKey,
     ConnectionAuthorizer, ResponseCache, apply_response_mutations,
 };
+pub use filter_runner::{Effects, FilterContext, FilterRun, run_filters};
 pub use flags::ResponseFlags;
 pub use format::EXPANDED_BYTES_MAX;
 pub use grpc::is_grpc;
 pub use hosts::without_port;
 pub use htpasswd::{Htpasswd, HtpasswdError};
 pub use http_filters::{
-    AuditedRules, ClientLimits, Compressor, ContentCoding, Decision, Effects, ExtAuthzCheck, FilterContext, FilterRun,
-    GrpcWebCall, HeaderMutation, HttpFilter, LoggedIn, Login, OwnFilters, PasswordCheck, RequestAge, RequestBodyLimit,
-    WebEncoding, is_preflight, parse_range, run_filters,
+    AuditedRules, ClientLimits, Compressor, ContentCoding, Decision, ExtAuthzCheck, GrpcWebCall, HeaderMutation,
+    HttpFilter, LoggedIn, Login, OwnFilters, PasswordCheck, RequestAge, RequestBodyLimit, WebEncoding, is_preflight,
+    parse_range,
 };
 pub use listener::{
     Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, TcpConfig, TerminalFilter,

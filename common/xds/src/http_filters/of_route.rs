@@ -108,7 +108,7 @@ impl OwnFilters {
     }
 
     /// The resource that has configured the filter with this index. `None` if that is the route's resource.
-    pub(super) fn source_at(&self, index: usize) -> Option<&str> {
+    pub(crate) fn source_at(&self, index: usize) -> Option<&str> {
         let filter = self.filters.get(index)?;
         self.sources.iter().find(|(other, _)| Arc::ptr_eq(filter, other)).map(|(_, source)| source.as_str())
     }

@@ -11,8 +11,10 @@ use std::{mem, time::Duration};
 
 use types::rate::Charge;
 
-use super::{ClientLimits, Decision, ExtAuthzCheck, HttpFilter, PasswordCheck};
-use crate::{ApiProducts, FilterRequest, HttpConfig, LocalReply, RateLimits, Route};
+use crate::{
+    ApiProducts, ClientLimits, Decision, ExtAuthzCheck, FilterRequest, HttpConfig, HttpFilter, LocalReply,
+    PasswordCheck, RateLimits, Route,
+};
 
 /// A request with the configuration that has its filters.
 pub struct FilterContext<'a, P> {
@@ -166,7 +168,7 @@ fn next_decision(effects: &mut impl Effects, position: &mut usize) -> Option<Dec
 fn source_of_last_filter(effects: &mut impl Effects, position: usize) -> Option<String> {
     let FilterContext { config, route, .. } = effects.context();
     let route = route?;
-    let index = position.checked_sub(config.filters.filters.len() + 1)?;
+    let index = position.checked_sub(config.filters.of_route(None).count() + 1)?;
     route.filters.own.as_ref()?.source_at(index).or(route.source.as_deref()).map(str::to_owned)
 }
 
