@@ -151,5 +151,5 @@ fn create_cgroup() -> io::Result<PathBuf> {
 }
 
 async fn call(gateway: SocketAddr) -> Option<()> {
-    attackers::call(&mut TcpStream::connect(gateway).await.ok()?, "healthy.test").await
+    attackers::call(&mut TcpStream::connect(gateway).await.ok()?, "healthy.test").await.ok()
 }

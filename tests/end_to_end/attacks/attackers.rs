@@ -224,12 +224,13 @@ async fn respond(mut stream: TcpStream) -> io::Result<()> {
     }
 }
 
-/// One request of a well-behaved client. `None` unless it gets status 200.
-pub(crate) async fn call(stream: &mut TcpStream, host: &str) -> Option<()> {
-    stream.write_all(format!("GET /ok HTTP/1.1\r\nhost: {host}\r\n\r\n").as_bytes()).await.ok()?;
+/// One request of a well-behaved client. It fails unless it gets status 200.
+pub(crate) async fn call(stream: &mut TcpStream, host: &str) -> anyhow::Result<()> {
+    stream.write_all(format!("GET /ok HTTP/1.1\r\nhost: {host}\r\n\r\n").as_bytes()).await?;
     let mut response = Vec::with_capacity(1_024);
     while !response.windows(4).any(|bytes| bytes == b"\r\n\r\n") {
-        stream.read_buf(&mut response).await.ok().filter(|read| *read > 0)?;
+        anyhow::ensure!(stream.read_buf(&mut response).await? > 0, "the connection is closed");
     }
-    response.starts_with(b"HTTP/1.1 200").then_some(())
+    anyhow::ensure!(response.starts_with(b"HTTP/1.1 200"), "{}", response.escape_ascii());
+    Ok(())
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::{
     net::TcpStream,
     task::JoinSet,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::attackers::{Flood, backend, call, raise_file_limit};
@@ -48,16 +48,21 @@ async fn withstands(listener: Listener, flood: Flood) -> bool {
     let proxy = start(&mesh, listener, [port, app, admin]).await;
     let mut client = eventually("the proxy", || async {
         let mut client = TcpStream::connect(port).await.ok()?;
-        call(&mut client, "stalled.test").await?;
+        call(&mut client, "stalled.test").await.ok()?;
         Some(client)
     })
     .await;
 
     let before = memory_mib(&proxy, "RssAnon:");
     let attacker = flood.start(port, FLOOD_TIME);
-    let mut lost = 0;
+    let mut lost = None;
     while !attacker.is_finished() {
-        lost += usize::from(timeout(Duration::from_mins(1), call(&mut client, "stalled.test")).await != Ok(Some(())));
+        let start = Instant::now();
+        if let Err(error) =
+            timeout(Duration::from_mins(1), call(&mut client, "stalled.test")).await.expect("a response")
+        {
+            lost.get_or_insert_with(|| format!("{error} after {:?}", start.elapsed()));
+        }
         sleep(Duration::from_millis(10)).await;
     }
     // The kernel records only the peak of all resident memory, which includes the program's file.
@@ -65,14 +70,14 @@ async fn withstands(listener: Listener, flood: Flood) -> bool {
 
     let metrics = crate::envoy::get(admin, "localhost", "/stats/prometheus").await.unwrap().1;
     let has_shed = metrics.lines().any(|line| line.starts_with("meshstore_proxy_shed_total") && !line.ends_with(" 0"));
-    eprintln!("{listener:?} {flood:?}: grew by {growth} MiB, lost {lost} requests, has shed: {has_shed}");
+    eprintln!("{listener:?} {flood:?}: grew by {growth} MiB, first lost request: {lost:?}, has shed: {has_shed}");
     if has_shed && matches!(flood, Flood::Cookies) {
         eventually("the problem", || async {
             String::from_utf8_lossy(&mesh.mesh_output(&["status"]).await.stdout).contains("overloaded").then_some(())
         })
         .await;
     }
-    growth < GROWTH_MAX_MIB && lost == 0 && has_shed
+    growth < GROWTH_MAX_MIB && lost.is_none() && has_shed
 }
 
 /// Routes `stalled.test` to `app`, in sidecars and on the gateway's `port`.
