@@ -38,6 +38,8 @@ nginx-filters:
       forwardedHeaders: {port: 80}
       bodyBytesMax: 1048576
       keepsPathSpelling: true
+      buffersRequest: true
+      sources: {bodyLimit: ConfigMap default/public}
 server-header:
   responseHeadersToAdd: [{header: {key: server, value: meshstore}, appendAction: ADD_IF_ABSENT}]
 adds-hsts:
