@@ -24,7 +24,7 @@ use tracing::warn;
 use types::host_prefix;
 
 use self::budget::Totals;
-pub use self::budget::{Account, Load, Reservation, Resource, Transfer, Usage};
+pub use self::budget::{Account, Awaits, Load, Reservation, Resource, Transfer, Usage};
 use crate::activity::Activity;
 
 /// Connections that are compared for an eviction.

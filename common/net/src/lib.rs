@@ -29,7 +29,7 @@ pub use accept::accept_with_backoff;
 pub use activity::{ActiveRequestGuard, Activity};
 pub use address::{AddressFilter, is_local_address, source_address};
 pub use connection_table::{
-    Account, ClientKey, ConnectionTable, Evicted, Load, Reservation, Resource, Slot, Transfer, Usage,
+    Account, Awaits, ClientKey, ConnectionTable, Evicted, Load, Reservation, Resource, Slot, Transfer, Usage,
 };
 pub use connector::{ClientStream, Connector, ConnectorError, call_error, connect_error};
 pub use free_ports::FreePorts;

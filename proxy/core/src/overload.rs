@@ -20,7 +20,7 @@ use agent::{Limits, ProblemSource, Problems, Role};
 use bytes::Bytes;
 use http_body::Frame;
 use message::RequestHead;
-use net::{Account, ConnectionTable, Reservation, Resource, Transfer, Usage};
+use net::{Account, Awaits, ConnectionTable, Reservation, Resource, Transfer, Usage};
 use socket2::SockRef;
 use tokio::{
     net::{TcpSocket, TcpStream},
@@ -127,7 +127,7 @@ pub(crate) struct Upload(Option<Transfer>);
 impl Upload {
     /// `may_pause`: the body is a stream, whose silence is no stall.
     pub(crate) fn begin(account: &Account, may_pause: bool) -> Self {
-        Self((!may_pause).then(|| account.begin_transfer(0)))
+        Self((!may_pause).then(|| account.begin_transfer(Awaits::Sender, 0)))
     }
 
     /// Takes the next frame from the client. `None` if the body has ended or failed.
@@ -147,7 +147,7 @@ impl Upload {
 
 /// Counts a chunk of a response until its last byte is sent. `h2` may keep a chunk long after its request has ended.
 pub(crate) fn reserve_response_chunk(account: &Account, chunk: &mut Bytes) {
-    let transfer = account.begin_transfer(FRAME_BYTES + CHUNK_COPIES * chunk.len());
+    let transfer = account.begin_transfer(Awaits::Reader, FRAME_BYTES + CHUNK_COPIES * chunk.len());
     *chunk = with_guard(std::mem::take(chunk), transfer);
 }
 
@@ -156,7 +156,7 @@ pub(crate) fn reserve_response_chunk(account: &Account, chunk: &mut Bytes) {
 /// `h2` does not report that moment. So the value of `date`, which every response has, owns the reservation.
 pub(crate) fn reserve_queued_head(account: &Account, headers: &mut http::HeaderMap, bytes: usize) {
     let Some(date) = headers.get_mut(http::header::DATE) else { return };
-    let guarded = with_guard(Bytes::copy_from_slice(date.as_bytes()), account.begin_transfer(bytes));
+    let guarded = with_guard(Bytes::copy_from_slice(date.as_bytes()), account.begin_transfer(Awaits::Reader, bytes));
     if let Ok(value) = http::HeaderValue::from_maybe_shared(guarded) {
         *date = value;
         // Otherwise HPACK's dynamic table would keep the value.

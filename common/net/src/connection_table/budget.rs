@@ -24,6 +24,8 @@ use super::{
 
 /// A transfer has made progress when it has moved this many bytes. A trickle must not keep a connection safe.
 const PROGRESS_BYTES: usize = 1 << 10;
+/// The time that a reader has for its next part. A part has up to 128 KiB, so this allows about 4 KiB a second.
+const READER_TICKS_MAX: usize = 30;
 /// A client is heavy if it holds more than the budget divided by this.
 const HEAVY_DIVISOR: usize = 64;
 /// The resources that a [`Usage`] has.
@@ -114,6 +116,15 @@ struct AccountState {
 struct Held {
     usage: Usage,
     has_completed_request: bool,
+    /// By [`Awaits`].
+    progress: [Progress; 2],
+    /// The last tick in which a reader took data that had waited since an earlier tick.
+    reader_resumed: Option<usize>,
+}
+
+/// The transfers of one connection that wait for the same kind of peer.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
     transfers: usize,
     /// For the latest even and odd tick: that tick, and the transfers whose last progress was in it. All others are stalled.
     recent: [(usize, usize); 2],
@@ -125,11 +136,21 @@ pub struct Reservation {
     usage: Usage,
 }
 
+/// What a [`Transfer`] waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awaits {
+    /// The client has to send more. The proxy sees each byte that arrives.
+    Sender,
+    /// A peer has to read more. Socket buffers hide its progress until it has read tens of kilobytes, so a reader gets more time.
+    Reader,
+}
+
 /// A reservation for data that waits for a peer: an incomplete head, an upload, or a part of a response.
 ///
-/// The transfer is stalled after a whole tick without progress, which makes its connection the first to be shed.
+/// The transfer is stalled after a whole tick without progress. `shedding` decides what that means for its connection.
 pub struct Transfer {
     reservation: Reservation,
+    awaits: Awaits,
     /// The tick of its start, or of its last progress.
     tick: usize,
     /// The bytes that it has moved since then.
@@ -162,11 +183,18 @@ impl Account {
 
     /// As [`Self::reserve`], for this many bytes of memory that wait for a peer.
     #[inline]
-    pub fn begin_transfer(&self, bytes: usize) -> Transfer {
+    pub fn begin_transfer(&self, awaits: Awaits, bytes: usize) -> Transfer {
         let usage = Usage::bytes(bytes);
         let mut tick = 0;
-        self.update(Usage::default(), usage, |held, totals| tick = held.begin_transfer(totals));
-        Transfer { reservation: Reservation { account: self.clone(), usage }, tick, moved_bytes: 0 }
+        self.update(Usage::default(), usage, |held, totals| tick = held.begin_transfer(awaits, totals));
+        Transfer { reservation: Reservation { account: self.clone(), usage }, awaits, tick, moved_bytes: 0 }
+    }
+
+    /// The number of transfers that wait for a reader.
+    #[inline]
+    pub fn unread_transfers(&self) -> usize {
+        let count = |held: &Held| held.progress[Awaits::Reader as usize].transfers;
+        self.0.as_ref().and_then(|state| state.held.lock().as_ref().map(count)).unwrap_or_default()
     }
 
     /// Records that the connection's own task closes it to save memory.
@@ -258,30 +286,52 @@ impl AccountState {
     /// The fields that the account knows. The table has the others.
     fn candidate(&self) -> Option<Candidate> {
         let guard = self.held.lock();
-        let &Held { usage, has_completed_request, transfers, recent } = guard.as_ref()?;
+        let &Held { usage, has_completed_request, progress: [senders, readers], reader_resumed } = guard.as_ref()?;
         let now = self.table.totals.ticks.load(Relaxed);
-        let moving: usize = recent.iter().filter(|(tick, _)| tick + 1 >= now).map(|(_, count)| count).sum();
-        Some(Candidate { usage, transfers, stalled: transfers - moving, has_completed_request, ..Candidate::default() })
+        let is_recent = |tick: usize| tick + READER_TICKS_MAX >= now;
+        let has_dead_reader =
+            !readers.recent.iter().any(|(tick, _)| is_recent(*tick)) && !reader_resumed.is_some_and(is_recent);
+        Some(Candidate {
+            usage,
+            transfers: senders.transfers + readers.transfers,
+            stalled: senders.stalled(now) + if has_dead_reader { readers.transfers } else { 0 },
+            unread: readers.stalled(now),
+            is_slow_reader: reader_resumed.is_some_and(is_recent),
+            has_completed_request,
+            ..Candidate::default()
+        })
+    }
+}
+
+impl Progress {
+    fn stalled(&self, now: usize) -> usize {
+        self.transfers - self.recent.iter().filter(|(tick, _)| tick + 1 >= now).map(|(_, count)| count).sum::<usize>()
     }
 }
 
 impl Held {
     /// Returns the current tick. It is read under the account's lock, so the ticks in `recent` never go back.
     #[inline]
-    fn begin_transfer(&mut self, totals: &Totals) -> usize {
+    fn begin_transfer(&mut self, awaits: Awaits, totals: &Totals) -> usize {
         let now = totals.ticks.load(Relaxed);
-        let (tick, count) = &mut self.recent[now % 2];
+        let progress = &mut self.progress[awaits as usize];
+        let (tick, count) = &mut progress.recent[now % 2];
         *count = if *tick == now { *count + 1 } else { 1 };
         *tick = now;
-        self.transfers += 1;
+        progress.transfers += 1;
         now
     }
 
     #[inline]
-    fn end_transfer(&mut self, began: usize) {
-        let (tick, count) = &mut self.recent[began % 2];
+    fn end_transfer(&mut self, awaits: Awaits, began: usize, totals: &Totals) {
+        let progress = &mut self.progress[awaits as usize];
+        let (tick, count) = &mut progress.recent[began % 2];
         *count -= usize::from(*tick == began);
-        self.transfers -= 1;
+        progress.transfers -= 1;
+        let now = totals.ticks.load(Relaxed);
+        if awaits == Awaits::Reader && began < now {
+            self.reader_resumed = Some(now);
+        }
     }
 }
 
@@ -323,8 +373,8 @@ impl Transfer {
         if self.moved_bytes >= PROGRESS_BYTES {
             self.moved_bytes = 0;
             self.reservation.account.update(Usage::default(), Usage::default(), |held, totals| {
-                held.end_transfer(self.tick);
-                self.tick = held.begin_transfer(totals);
+                held.end_transfer(self.awaits, self.tick, totals);
+                self.tick = held.begin_transfer(self.awaits, totals);
             });
         }
     }
@@ -334,7 +384,9 @@ impl Drop for Transfer {
     #[inline]
     fn drop(&mut self) {
         let usage = std::mem::take(&mut self.reservation.usage);
-        self.reservation.account.update(usage, Usage::default(), |held, _| held.end_transfer(self.tick));
+        self.reservation
+            .account
+            .update(usage, Usage::default(), |held, totals| held.end_transfer(self.awaits, self.tick, totals));
     }
 }
 
@@ -485,7 +537,8 @@ mod tests {
     async fn a_trickle_is_shed_even_beside_a_lively_stream_and_the_others_yield_until_it_is_closed() {
         let table = table(100);
         let [mut slow, mut fast] = [500, 900].map(|bytes| Client::holding(&table, 1, request(bytes)));
-        let mut transfers = [&slow, &slow, &fast].map(|client| client.slot.account().begin_transfer(10));
+        let mut transfers =
+            [&slow, &slow, &fast].map(|client| client.slot.account().begin_transfer(Awaits::Sender, 10));
         for _ in 0..3 {
             table.tick();
             for (transfer, bytes) in transfers.iter_mut().zip([1, PROGRESS_BYTES, PROGRESS_BYTES]) {
@@ -499,6 +552,21 @@ mod tests {
         drop((slow, transfers));
         assert!(has_turn());
         assert_eq!(table.load(Resource::Memory), Load { used: 1_100, budget: 1_600, shed: 1 });
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_reader_is_shed_only_when_it_has_stopped() {
+        let table = table(100);
+        let mut clients = [1, 2].map(|host| Client::holding(&table, host, request(300)));
+        let [mut slow, _unread] = clients.each_ref().map(|one| one.slot.account().begin_transfer(Awaits::Reader, 0));
+        let mut other = Client::holding(&table, 3, request(1));
+        table.tick();
+        slow.advance(PROGRESS_BYTES);
+        for (ticks, bytes, expected) in [(READER_TICKS_MAX, 1_400, [false, true]), (1, 1_401, [true, true])] {
+            (0..ticks).for_each(|_| table.tick());
+            other.reservation.resize(bytes);
+            assert_eq!(clients.each_mut().map(Client::is_shed), expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -521,7 +589,7 @@ mod tests {
     async fn a_full_table_refuses_connections_until_one_has_stalled() {
         let table = table(2);
         let mut clients = [1, 1].map(|host| Client::holding(&table, host, request(1)));
-        let _upload = clients[1].slot.account().begin_transfer(0);
+        let _upload = clients[1].slot.account().begin_transfer(Awaits::Sender, 0);
         for is_admitted in [false, false, true] {
             assert_eq!(table.admit(IpAddr::from([10, 0, 0, 1])).is_some(), is_admitted);
             table.tick();

@@ -54,6 +54,10 @@ pub(super) struct Candidate {
     pub(super) transfers: usize,
     /// Those of the transfers that make no progress.
     pub(super) stalled: usize,
+    /// The transfers whose reader has shown no progress for a tick. That reader may only be slow.
+    pub(super) unread: usize,
+    /// Whether the reader has lately taken data that had to wait for it.
+    pub(super) is_slow_reader: bool,
     pub(super) has_completed_request: bool,
     pub(super) has_identity: bool,
     /// The time since the connection was accepted.
@@ -89,8 +93,15 @@ impl Candidate {
     }
 
     fn is_stalled(&self) -> bool {
-        (self.stalled > 0 && self.stalled * REQUESTS_PER_STALL_MAX >= self.usage.requests)
-            || (self.is_new() && self.age > HEAD_GRACE)
+        self.is_held_up_by(self.stalled) || (self.is_new() && self.age > HEAD_GRACE)
+    }
+
+    fn is_unread(&self) -> bool {
+        self.is_held_up_by(self.unread) && !self.is_slow_reader
+    }
+
+    fn is_held_up_by(&self, transfers: usize) -> bool {
+        transfers > 0 && transfers * REQUESTS_PER_STALL_MAX >= self.usage.requests
     }
 
     fn is_idle(&self) -> bool {
@@ -122,11 +133,13 @@ pub(super) fn choose(all: &[Candidate], resource: Resource, mut used: usize, bud
 fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Candidate)> {
     let amount = |one: &Candidate| one.usage.of(resource);
     let share = budget.div_ceil(all.iter().filter(|one| one.usage.requests > 0).count().clamp(1, SHARES_MAX));
-    // A busy listener always has a few connections in their handshake, and those are no flood.
-    let has_many_new = all.iter().filter(|one| one.is_new()).map(amount).sum::<usize>() > budget / 8;
+    let sum = |selects: fn(&Candidate) -> bool| all.iter().filter(|one| selects(one)).map(amount).sum::<usize>();
+    // A busy listener always has a few connections in their handshake, and a few slow downloads that have just begun. Those are no flood.
+    let has_many_new = sum(Candidate::is_new) > budget / 8;
+    let has_many_unread = sum(Candidate::is_unread) > budget / 8;
     let classify = |one: &Candidate| {
         let is_oversized = amount(one) > share.saturating_mul(OVERSIZE_FACTOR);
-        if one.is_stalled() {
+        if one.is_stalled() || (has_many_unread && one.is_unread()) {
             Some(Class::Stalled)
         } else if (has_many_new && one.is_new()) || (is_oversized && one.transfers > 0) {
             Some(Class::Flooding)
@@ -166,6 +179,7 @@ mod tests {
     fn connections_that_are_served_are_closed_last() {
         let stalled = |bytes, stalled, requests| Candidate { transfers: stalled, stalled, ..served(bytes, requests) };
         let moving = |bytes| Candidate { transfers: 1, ..served(bytes, 1) };
+        let unread = |bytes, is_slow_reader| Candidate { unread: 1, is_slow_reader, ..moving(bytes) };
         let idle = |seconds| Candidate { idle: Duration::from_secs(seconds), ..served(10, 0) };
         let new = |bytes, seconds| Candidate {
             has_completed_request: false,
@@ -180,6 +194,13 @@ mod tests {
             ("one stalled stream condemns nothing", 16_001, vec![stalled(500, 1, 100)], vec![]),
             ("a few handshakes get time", 16_001, vec![new(10, 0), new(10, 3)], vec![1]),
             ("a flood of them gets none", 16_001, vec![idle(9), new(1_100, 0), new(1_100, 1)], vec![2, 1]),
+            ("a few new downloads get time", 16_001, vec![unread(1_100, false)], vec![]),
+            (
+                "many get none",
+                16_001,
+                vec![unread(1_200, true), unread(1_100, false), unread(1_000, false)],
+                vec![1, 2],
+            ),
             ("an oversized transfer gets none", 16_001, vec![idle(9), moving(3_000)], vec![1]),
             ("oversized after idle", 16_100, vec![served(3_000, 50), idle(9)], vec![1, 0]),
             ("refusals come first", 18_500, vec![moving(200), served(300, 1)], vec![]),

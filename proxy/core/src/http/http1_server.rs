@@ -173,7 +173,7 @@ impl Server {
                     self.timer.set(limit);
                 }
                 if begun {
-                    let reserve = || self.connection.account.begin_transfer(0);
+                    let reserve = || self.connection.account.begin_transfer(net::Awaits::Sender, 0);
                     partial_head.get_or_insert_with(reserve).resize(socket.input.capacity());
                 }
                 match socket.poll_fill(cx)? {
@@ -358,7 +358,9 @@ impl Server {
                 self.outgoing.poll_write(&mut state.socket()?.io, cx)?
             };
             if written.is_pending() {
-                self.unread.get_or_insert_with(|| self.connection.account.begin_transfer(self.head_bytes));
+                self.unread.get_or_insert_with(|| {
+                    self.connection.account.begin_transfer(net::Awaits::Reader, self.head_bytes)
+                });
                 body.poll_progress(cx).map_err(io::Error::other)?;
                 return self.timer.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
             }

@@ -116,7 +116,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
                 flow_control.coalesce();
             }
             if has_partial_head != partial_head.is_some() {
-                partial_head = has_partial_head.then(|| client.account.begin_transfer(0));
+                partial_head = has_partial_head.then(|| client.account.begin_transfer(net::Awaits::Sender, 0));
             }
             buffers.resize(overload::CONNECTION_BYTES + in_h2 + cork.buffered_bytes() + flow_control.buffered_bytes());
             polled

@@ -8,7 +8,7 @@ use std::{
 };
 
 use codecs::{ByteStream, Io};
-use net::{Account, Transfer};
+use net::{Account, Awaits, Transfer};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Sleep, sleep},
@@ -73,7 +73,7 @@ impl<'a, S: ByteStream> RelayedStream<'a, S> {
     }
 
     fn backlogged<T>(&mut self) -> Poll<T> {
-        self.unread.get_or_insert_with(|| self.account.begin_transfer(RELAY_BUFFER_BYTES));
+        self.unread.get_or_insert_with(|| self.account.begin_transfer(Awaits::Reader, RELAY_BUFFER_BYTES));
         if self.backlog.is_none() {
             self.backlog = self.backlogs.map(TaskTracker::token);
         }
