@@ -137,13 +137,15 @@ fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Ca
     // A busy listener always has a few connections in their handshake, and a few slow downloads that have just begun. Those are no flood.
     let has_many_new = sum(Candidate::is_new) > budget / 8;
     let has_many_unread = sum(Candidate::is_unread) > budget / 8;
+    // A few idle connections free almost no memory, and the next request of each may already wait for a busy worker.
+    let closes_idle = resource != Resource::Memory || sum(Candidate::is_idle) > budget / 128;
     let classify = |one: &Candidate| {
         let is_oversized = amount(one) > share.saturating_mul(OVERSIZE_FACTOR);
         if one.is_stalled() || (has_many_unread && one.is_unread()) {
             Some(Class::Stalled)
         } else if (has_many_new && one.is_new()) || (is_oversized && one.transfers > 0) {
             Some(Class::Flooding)
-        } else if one.is_idle() {
+        } else if closes_idle && one.is_idle() {
             Some(Class::Idle)
         } else if is_oversized {
             Some(Class::Oversized)
@@ -180,7 +182,7 @@ mod tests {
         let stalled = |bytes, stalled, requests| Candidate { transfers: stalled, stalled, ..served(bytes, requests) };
         let moving = |bytes| Candidate { transfers: 1, ..served(bytes, 1) };
         let unread = |bytes, is_slow_reader| Candidate { unread: 1, is_slow_reader, ..moving(bytes) };
-        let idle = |seconds| Candidate { idle: Duration::from_secs(seconds), ..served(10, 0) };
+        let idle = |seconds| Candidate { idle: Duration::from_secs(seconds), ..served(130, 0) };
         let new = |bytes, seconds| Candidate {
             has_completed_request: false,
             age: Duration::from_secs(seconds),
@@ -189,6 +191,7 @@ mod tests {
         let cases = [
             ("stalled, then idle", 16_001, vec![idle(9), stalled(20, 1, 1), stalled(30, 1, 0)], vec![2, 1, 0]),
             ("the longest idle first", 16_001, vec![idle(0), idle(3), idle(9)], vec![2, 1]),
+            ("a few idle ones stay", 16_001, vec![Candidate { usage: Usage::bytes(100), ..idle(9) }], vec![]),
             ("an eighth is enough", 16_001, vec![idle(9), stalled(2_001, 1, 1)], vec![1]),
             ("one lively stream hides nothing", 16_001, vec![stalled(500, 99, 100)], vec![0]),
             ("one stalled stream condemns nothing", 16_001, vec![stalled(500, 1, 100)], vec![]),
@@ -202,7 +205,7 @@ mod tests {
                 vec![1, 2],
             ),
             ("an oversized transfer gets none", 16_001, vec![idle(9), moving(3_000)], vec![1]),
-            ("oversized after idle", 16_100, vec![served(3_000, 50), idle(9)], vec![1, 0]),
+            ("oversized after idle", 16_200, vec![served(3_000, 50), idle(9)], vec![1, 0]),
             ("refusals come first", 18_500, vec![moving(200), served(300, 1)], vec![]),
             ("buffers stay bounded", 18_501, vec![moving(100), moving(200)], vec![1]),
             ("quiet streams stay", 20_000, vec![served(60, 1)], vec![]),
