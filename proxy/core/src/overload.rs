@@ -35,7 +35,7 @@ pub(crate) const CONNECTION_BYTES: usize = 24 << 10;
 const REQUEST_BYTES: usize = 24 << 10;
 /// A head exists as it has arrived, as the filters have seen it, and as it is sent. Buffers also grow by doubling.
 const HEAD_COPIES: usize = 5;
-/// While a chunk of a body waits for its receiver, the buffers before and after it fill up, too.
+/// While a chunk of an upload waits for its receiver, the buffers before and after it fill up, too.
 const CHUNK_COPIES: usize = 3;
 /// What `h2` spends on each frame that waits to be sent.
 const FRAME_BYTES: usize = 512;
@@ -147,8 +147,15 @@ impl Upload {
 
 /// Counts a chunk of a response until its last byte is sent. `h2` may keep a chunk long after its request has ended.
 pub(crate) fn reserve_response_chunk(account: &Account, chunk: &mut Bytes) {
-    let transfer = account.begin_transfer(Awaits::Reader, FRAME_BYTES + CHUNK_COPIES * chunk.len());
+    let transfer = account.begin_transfer(Awaits::Reader, FRAME_BYTES + chunk.len());
     *chunk = with_guard(std::mem::take(chunk), transfer);
+}
+
+/// Counts what an endpoint sends ahead of a client that does not read: a flow control window, or a read buffer of about that size.
+///
+/// The buffer grows by doubling. A window that has grown counts in a budget of its own.
+pub(crate) fn reserve_backlog(account: &Account, limits: &Limits) -> Reservation {
+    account.reserve(Usage::bytes(RELAY_BUFFER_BYTES.max(2 * limits.h2_window_bytes as usize)))
 }
 
 /// Counts a response head of this size until `h2` has encoded it, which may be long after its request has ended.

@@ -37,6 +37,11 @@ impl Outgoing {
         Self { stream, waiting: None }
     }
 
+    /// Whether a chunk waits for the peer, so that the body is not read.
+    pub fn is_blocked(&self) -> bool {
+        self.waiting.is_some()
+    }
+
     /// Sends `body` until it has ended.
     pub fn poll_send<B: Body<Data = Bytes> + Unpin>(
         &mut self,

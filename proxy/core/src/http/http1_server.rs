@@ -361,6 +361,7 @@ impl Server {
                 self.unread.get_or_insert_with(|| {
                     self.connection.account.begin_transfer(net::Awaits::Reader, self.head_bytes)
                 });
+                body.count_backlog();
                 body.poll_progress(cx).map_err(io::Error::other)?;
                 return self.timer.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
             }

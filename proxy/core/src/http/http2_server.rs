@@ -265,6 +265,9 @@ async fn send_body(
         if has_data {
             let sent = poll_fn(|cx| {
                 let sent = outgoing.poll_send(cx, body);
+                if outgoing.is_blocked() {
+                    body.count_backlog();
+                }
                 if sent.is_pending() {
                     body.poll_progress(cx).map_err(SendBodyError::Body)?;
                 }

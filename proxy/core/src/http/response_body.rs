@@ -38,6 +38,8 @@ pub(crate) struct ResponseBody {
     compressor: Option<Box<BodyCompressor>>,
     /// They wait for the end of a compressed body.
     trailers: Option<Box<HeaderMap>>,
+    /// See [`Self::count_backlog`].
+    backlog: Option<net::Reservation>,
 }
 
 enum Inner {
@@ -68,6 +70,7 @@ impl ResponseBody {
             encoder: None,
             compressor: None,
             trailers: None,
+            backlog: None,
         }
     }
 
@@ -110,6 +113,14 @@ impl ResponseBody {
         self.inner = Inner::Empty;
         if let Some(mut record) = self.record.take() {
             record.complete();
+        }
+    }
+
+    /// Counts the buffers that the endpoint fills while the client does not read, until the next frame is polled.
+    pub(super) fn count_backlog(&mut self) {
+        if let Some(record) = self.record.as_ref().filter(|_| self.backlog.is_none() && self.is_streaming()) {
+            self.backlog =
+                Some(overload::reserve_backlog(&record.connection.account, &record.connection.shared.limits));
         }
     }
 
@@ -290,6 +301,7 @@ impl Body for ResponseBody {
         {
             return this.time_out();
         }
+        this.backlog = None;
         let polled = this.poll_upstream(cx);
         if let Some(timer) = &mut this.idle_timer {
             let upload = this.record.as_ref().and_then(|record| record.body_stats.as_deref());
@@ -350,5 +362,30 @@ impl Body for ResponseBody {
                 .and_then(PooledConnection::bytes_left)
                 .map_or_else(SizeHint::default, SizeHint::with_exact),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+    use net::{ConnectionTable, Resource, Usage};
+
+    use super::*;
+    use crate::{fuzzing::TestListener, http::connection::HttpConnection};
+
+    #[tokio::test]
+    async fn the_window_of_the_endpoint_counts_while_the_client_is_blocked() {
+        let table = ConnectionTable::with_budget("test", 1, Some(Usage { bytes: 1 << 20, requests: 8 }));
+        let (slot, _evicted) = table.admit(std::net::IpAddr::from([10, 0, 0, 1])).unwrap();
+        let connection = HttpConnection { account: slot.account().clone(), ..TestListener::gateway().connection() };
+        let window = connection.shared.limits.h2_window_bytes as usize;
+        let mut body = ResponseBody::of(Inner::H1);
+        body.record = Some(RequestRecord::begin(connection.into(), &message::RequestHead::default(), None));
+        let used = || table.load(Resource::Memory).used;
+        let before = used();
+        body.count_backlog();
+        assert!(used() > before + window);
+        body.frame().await;
+        assert!(used() <= before);
     }
 }
