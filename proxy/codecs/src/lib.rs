@@ -10,6 +10,7 @@ mod buffered_socket;
 mod copy;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod guarded;
 pub mod http1;
 pub mod http2;
 mod io;
@@ -18,5 +19,6 @@ mod read_buffer;
 
 pub use buffered_socket::BufferedSocket;
 pub use copy::copy_bidirectional;
+pub use guarded::with_guard;
 pub use io::{ByteStream, Io};
 pub use read_ahead::ReadAhead;

@@ -18,6 +18,7 @@ use std::{
 
 use agent::{Limits, ProblemSource, Problems, Role};
 use bytes::Bytes;
+use codecs::with_guard;
 use http_body::Frame;
 use message::RequestHead;
 use net::{Account, Awaits, ConnectionTable, Reservation, Resource, Transfer, Usage};
@@ -38,7 +39,7 @@ const HEAD_COPIES: usize = 5;
 /// While a chunk of an upload waits for its receiver, the buffers before and after it fill up, too.
 const CHUNK_COPIES: usize = 3;
 /// What `h2` spends on each frame that waits to be sent.
-const FRAME_BYTES: usize = 512;
+pub(crate) const FRAME_BYTES: usize = 512;
 /// A request's own reservation covers one chunk or one response head of this size.
 pub(crate) const COVERED_BYTES: usize = 4 << 10;
 /// One direction of a relay under backpressure holds the rest of one read, and as much in the buffer of TLS or HTTP/2.
@@ -169,20 +170,6 @@ pub(crate) fn reserve_queued_head(account: &Account, headers: &mut http::HeaderM
         // Otherwise HPACK's dynamic table would keep the value.
         date.set_sensitive(true);
     }
-}
-
-/// The same bytes, which keep `guard` until their last clone is dropped.
-fn with_guard(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
-    struct Guarded<G> {
-        bytes: Bytes,
-        _guard: G,
-    }
-    impl<G> AsRef<[u8]> for Guarded<G> {
-        fn as_ref(&self) -> &[u8] {
-            &self.bytes
-        }
-    }
-    Bytes::from_owner(Guarded { bytes, _guard: guard })
 }
 
 /// Bounds the socket's unsent bytes. Bytes in flight stay unbounded, so a long path loses no throughput.

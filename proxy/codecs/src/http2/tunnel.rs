@@ -11,20 +11,20 @@ use h2::SendStream;
 use http_body::Body;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{Incoming, outgoing::poll_window};
+use super::{Incoming, Outgoing};
 use crate::{ByteStream, Io};
 
 /// Both halves of a stream. A reset is an error, and dropping it before `END_STREAM` resets it.
 pub struct TunnelStream {
     incoming: Incoming,
     unread: Bytes,
-    outgoing: SendStream<Bytes>,
+    outgoing: Outgoing,
 }
 
 impl TunnelStream {
     /// For a stream whose response has status 200.
     pub fn new(incoming: Incoming, outgoing: SendStream<Bytes>) -> Self {
-        Self { incoming, unread: Bytes::new(), outgoing }
+        Self { incoming, unread: Bytes::new(), outgoing: Outgoing::new(outgoing) }
     }
 }
 
@@ -42,7 +42,7 @@ impl AsyncRead for TunnelStream {
 
 impl AsyncWrite for TunnelStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(poll_window(&mut self.outgoing, cx)).map_err(io::Error::other)?;
+        ready!(self.outgoing.poll_ready(cx)).map_err(io::Error::other)?;
         self.outgoing.send_data(Bytes::copy_from_slice(bytes), false).map_err(io::Error::other)?;
         Poll::Ready(Ok(bytes.len()))
     }

@@ -97,12 +97,15 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let mut streams = JoinSet::new();
     let mut buffers = client.account.reserve(net::Usage::default());
     let mut partial_head = None;
+    // The queue in which `h2` keeps the frames to send never shrinks.
+    let mut send_queue_bytes = 0;
     let mut expansion = overload::HeaderExpansion::default();
     let read_bytes = || cork.with_stream(|socket| socket.meter.read_bytes());
     let mut is_bomb = |head: &RequestHead| client.shared.is_gateway && expansion.is_bomb(head, read_bytes);
     let ended = loop {
         let served = poll_fn(|cx| {
             while streams.try_join_next().is_some() {}
+            send_queue_bytes = send_queue_bytes.max(client.account.unread_transfers() * overload::FRAME_BYTES);
             flow_control.begin_poll(cork.read_bytes(), streams.len(), |connection_window, stream_window| {
                 connection.set_target_window_size(connection_window);
                 stream_window.is_none_or(|bytes| connection.set_initial_window_size(bytes).is_ok())
@@ -118,7 +121,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             if has_partial_head != partial_head.is_some() {
                 partial_head = has_partial_head.then(|| client.account.begin_transfer(net::Awaits::Sender, 0));
             }
-            buffers.resize(overload::CONNECTION_BYTES + in_h2 + cork.buffered_bytes() + flow_control.buffered_bytes());
+            let buffered = in_h2 + send_queue_bytes + cork.buffered_bytes() + flow_control.buffered_bytes();
+            buffers.resize(overload::CONNECTION_BYTES + buffered);
             polled
         });
         tokio::select! {
