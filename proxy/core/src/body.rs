@@ -30,10 +30,14 @@ use std::{
 
 use bytes::Bytes;
 use codecs::{http1::Malformed, http2::Incoming};
+use futures_util::future::OptionFuture;
 use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
 use telemetry::UploadProgress;
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::{
+    sync::broadcast,
+    time::{Instant, Sleep, sleep_until},
+};
 use xds::Sanitizer;
 
 use self::{
@@ -41,6 +45,7 @@ use self::{
     buffer::BodyBuffer,
     client_stream::ClientStream,
     tee::{MirroredBody, Tee},
+    temporary_file::Shed,
 };
 use crate::overload;
 
@@ -354,10 +359,23 @@ impl StreamingBody {
     pub(crate) async fn buffer(&mut self, disk: &Arc<DiskBudget>, client: IpAddr) -> Result<u64, BodyError> {
         let mut whole = BodyBuffer::new(self.account.clone());
         let mut file = None;
-        while let Some(frame) = poll_fn(|cx| Pin::new(&mut *self).poll_frame(cx)).await {
-            whole.append(&frame?);
+        let mut shed = None;
+        loop {
+            tokio::select! {
+                biased;
+                frame = poll_fn(|cx| Pin::new(&mut *self).poll_frame(cx)) => match frame {
+                    Some(frame) => whole.append(&frame?),
+                    None => break,
+                },
+                Some(uploads) = OptionFuture::from(shed.as_mut().map(broadcast::Receiver::recv)) => match uploads {
+                    Ok(Shed::Stalled) if self.upload.is_stalled() => return Err(BodyError::NotStored),
+                    Ok(Shed::OfClient(host)) if host == types::host_prefix(client) => return Err(BodyError::NotStored),
+                    _ => {}
+                },
+            }
             if whole.memory_bytes() > disk.threshold_bytes {
                 file = Some(disk.append(file, client, whole.take_chunks()).await?);
+                shed.get_or_insert_with(|| disk.shed.subscribe());
             }
         }
         if let Some(file) = file {

@@ -131,6 +131,10 @@ impl Upload {
         Self((!may_pause).then(|| account.begin_transfer(Awaits::Sender, 0)))
     }
 
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.0.as_ref().is_some_and(Transfer::is_stalled)
+    }
+
     /// Takes the next frame from the client. `None` if the body has ended or failed.
     pub(crate) fn received(&mut self, account: &Account, frame: Option<&mut Frame<Bytes>>, is_last: bool) {
         let chunk = frame.and_then(Frame::data_mut);

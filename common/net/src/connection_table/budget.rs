@@ -367,6 +367,11 @@ impl Transfer {
         self.reservation.resize(bytes);
     }
 
+    /// Whether a whole tick has passed without progress.
+    pub fn is_stalled(&self) -> bool {
+        self.reservation.account.0.as_ref().is_some_and(|state| self.tick + 1 < state.table.totals.ticks.load(Relaxed))
+    }
+
     /// Records that this many bytes have moved.
     pub fn advance(&mut self, bytes: usize) {
         self.moved_bytes += bytes;

@@ -4,7 +4,8 @@
 //!
 //! - A file has no name, so the kernel frees it even if the proxy crashes.
 //! - A client may hold only as much of the budget as then remains free. So a load balancer that hides the addresses of all
-//!   clients gets half of the budget, and a few clients together cannot take all of it.
+//!   clients gets half of the budget.
+//! - Before a body is refused, other uploads are shed: first those that are stalled, then those of a client that holds far more.
 //! - Bytes count when they are written. A client reserves nothing by announcing a length.
 //! - Blocking threads do the I/O, so that a slow disk delays no other traffic.
 
@@ -24,7 +25,11 @@ use std::{
 use agent::Limits;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::{runtime::Handle, sync::Semaphore};
+use tokio::{
+    runtime::Handle,
+    sync::{Semaphore, broadcast},
+    time::sleep,
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::BodyError;
@@ -37,6 +42,19 @@ const LARGE_FILE_BYTES: u64 = 8 << 20;
 /// Time between two log lines about bodies that could not be stored.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
+/// A client's uploads are shed for another client if they hold this many times as much.
+const OVERSIZE_FACTOR: u64 = 8;
+/// The time that the tasks of shed uploads get to drop their files.
+const SHEDDING_TIME: Duration = Duration::from_millis(200);
+
+/// The unfinished uploads that have to give up their files.
+#[derive(Clone, Copy)]
+pub(super) enum Shed {
+    Stalled,
+    /// All uploads of the client with this host prefix.
+    OfClient(IpAddr),
+}
+
 /// The disk space of all temporary files.
 pub(crate) struct DiskBudget {
     directory: PathBuf,
@@ -47,6 +65,8 @@ pub(crate) struct DiskBudget {
     file_bytes_min: u64,
     operations: Arc<Semaphore>,
     usage: Mutex<DiskUsage>,
+    /// Each upload with a file subscribes. One that lags behind misses the older messages.
+    pub(super) shed: broadcast::Sender<Shed>,
 }
 
 #[derive(Default)]
@@ -90,6 +110,7 @@ impl DiskBudget {
             file_bytes_min: limits.request_buffer_disk_bytes_max / files_max,
             operations: Arc::new(Semaphore::new(OPERATIONS_MAX)),
             usage: Mutex::default(),
+            shed: broadcast::Sender::new(16),
         })
     }
 
@@ -108,6 +129,9 @@ impl DiskBudget {
         client: IpAddr,
         chunks: Vec<Bytes>,
     ) -> Result<TemporaryFile, BodyError> {
+        let (length, reserved) = file.as_ref().map_or((0, 0), |file| (file.length, file.reservation.bytes));
+        let length = length + chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
+        self.make_room(types::host_prefix(client), length.max(self.file_bytes_min) - reserved).await;
         let budget = self.clone();
         let write = move || file.map_or_else(|| TemporaryFile::create(budget, client), Ok)?.append(&chunks);
         run_blocking(self.operations.clone(), write).await.map_err(|error| {
@@ -119,17 +143,51 @@ impl DiskBudget {
             BodyError::NotStored
         })
     }
+
+    /// Sheds other uploads if `client` cannot have this many more bytes.
+    async fn make_room(&self, client: IpAddr, more: u64) {
+        let fits = || self.usage.lock().fits(client, more, self.bytes_max);
+        if fits() {
+            return;
+        }
+        self.shed(Shed::Stalled).await;
+        let oversized = self.usage.lock().oversized_beside(client, more);
+        if let Some(other) = oversized.filter(|_| !fits()) {
+            self.shed(Shed::OfClient(other)).await;
+        }
+    }
+
+    async fn shed(&self, uploads: Shed) {
+        if self.shed.send(uploads).is_ok() {
+            sleep(SHEDDING_TIME).await;
+        }
+    }
+}
+
+impl DiskUsage {
+    fn of(&self, client: IpAddr) -> u64 {
+        self.bytes_by_client.get(&client).copied().unwrap_or_default()
+    }
+
+    fn fits(&self, client: IpAddr, more: u64, bytes_max: u64) -> bool {
+        more == 0 || self.of(client) + more <= bytes_max.saturating_sub(self.bytes + more)
+    }
+
+    /// The largest client, if it holds far more than `client` would with this many more bytes.
+    fn oversized_beside(&self, client: IpAddr, more: u64) -> Option<IpAddr> {
+        let (largest, bytes) = self.bytes_by_client.iter().max_by_key(|(_, bytes)| **bytes)?;
+        (bytes / OVERSIZE_FACTOR > self.of(client) + more).then_some(*largest)
+    }
 }
 
 impl DiskReservation {
     fn grow_to(&mut self, length: u64) -> io::Result<()> {
         let more = length.max(self.budget.file_bytes_min) - self.bytes;
         let mut usage = self.budget.usage.lock();
-        let of_client = usage.bytes_by_client.get(&self.client).copied().unwrap_or_default() + more;
-        if more > 0 && of_client > self.budget.bytes_max.saturating_sub(usage.bytes + more) {
+        if !usage.fits(self.client, more, self.budget.bytes_max) {
             return Err(io::Error::other("the client has used up its share of request-buffer-disk-bytes-max"));
         }
-        usage.bytes_by_client.insert(self.client, of_client);
+        *usage.bytes_by_client.entry(self.client).or_default() += more;
         usage.bytes += more;
         self.bytes += more;
         Ok(())
@@ -247,6 +305,21 @@ mod tests {
         drop(files);
         let usage = budget.usage.lock();
         assert_eq!((usage.bytes, usage.bytes_by_client.len()), (0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_uploads_and_then_the_largest_client_make_room_for_a_small_body() {
+        let budget = budget();
+        let append = |host: u8, bytes| budget.append(None, [10, 0, 0, host].into(), vec![vec![0_u8; bytes].into()]);
+        let largest = append(1, 200).await.unwrap();
+        let _others = [append(2, 100).await.unwrap(), append(3, 50).await.unwrap(), append(4, 25).await.unwrap()];
+        let mut shed = budget.shed.subscribe();
+        let (small, ()) = tokio::join!(append(5, 20), async {
+            assert!(matches!(shed.recv().await, Ok(Shed::Stalled)));
+            assert!(matches!(shed.recv().await, Ok(Shed::OfClient(client)) if client == largest.reservation.client));
+            drop(largest);
+        });
+        assert!(small.is_ok());
     }
 
     #[tokio::test]
