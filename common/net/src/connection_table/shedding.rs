@@ -162,6 +162,8 @@ fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Ca
         all.iter().filter(|one| amount(one) > 0).filter_map(|one| Some((classify(one)?, one))).collect();
     ranked.sort_unstable_by_key(|&(class, one)| match class {
         Class::Idle => (class, one.has_identity, Reverse((0, one.idle))),
+        // In a burst, buffers fill before any reader counts as stalled. Those that have shown that they read go last.
+        Class::Buffering => (class, one.is_slow_reader, Reverse((amount(one), one.age))),
         _ => (class, false, Reverse((amount(one), one.age))),
     });
     ranked
@@ -208,6 +210,7 @@ mod tests {
             ("oversized after idle", 16_200, vec![served(3_000, 50), idle(9)], vec![1, 0]),
             ("refusals come first", 18_500, vec![moving(200), served(300, 1)], vec![]),
             ("buffers stay bounded", 18_501, vec![moving(100), moving(200)], vec![1]),
+            ("a download outlasts a burst", 18_501, vec![unread(200, true), moving(100)], vec![1]),
             ("quiet streams stay", 20_000, vec![served(60, 1)], vec![]),
             ("memory stays bounded", 20_001, vec![served(60, 1)], vec![0]),
         ];
