@@ -62,9 +62,11 @@ impl PhysicalCompactor {
 
     /// Compacts whenever there is something to delete, until it is dropped or the disk fails.
     ///
+    /// A step that has begun outlives this future, and keeps the database open. It keeps `guard` too, so that the caller can wait for it.
+    ///
     /// # Errors
     /// [`StoreError`] if the engine fails.
-    pub async fn run(mut self) -> Result<(), StoreError> {
+    pub async fn run(mut self, mut guard: impl Send + 'static) -> Result<(), StoreError> {
         loop {
             self.use_current_state();
             let shared = Arc::clone(&self.shared);
@@ -72,10 +74,11 @@ impl PhysicalCompactor {
             let mut lease_cleanups = shared.lease_cleanups.subscribe();
             let blocking = shared.engine.execution_mode().run_blocking(move || {
                 let step = self.step();
-                (self, step)
+                (self, step, guard)
             });
-            let Ok((compactor, step)) = blocking.await else { return Ok(()) }; // The runtime is shutting down.
+            let Ok((compactor, step, returned)) = blocking.await else { return Ok(()) }; // The runtime is shutting down.
             self = compactor;
+            guard = returned;
             match step? {
                 PhysicalCompaction::More => tokio::time::sleep(self.shared.limits.compaction_sleep_interval).await,
                 PhysicalCompaction::Done => {

@@ -184,7 +184,7 @@ impl Member {
             self.spawn_restarting("corruption-check", move |core| corruption_check::run(core, interval));
         }
         let new_compactor = compactor.factory();
-        self.background.spawn_restarting("physical-compaction", move || compact_physically(new_compactor()));
+        self.spawn_restarting("physical-compaction", move |core| compact_physically(core, new_compactor()));
         if let Some(security @ PeerSecurity::ClusterCa { .. }) = self.security.clone() {
             self.background.spawn("peer-certificate", security.renew_certificate());
         }
@@ -474,8 +474,8 @@ impl Member {
 }
 
 /// Deletes compacted history. If this fails, the store continues and grows, so the task is only restarted.
-async fn compact_physically(compactor: PhysicalCompactor) {
-    if let Err(error) = compactor.run().await {
+async fn compact_physically(core: Arc<Core>, compactor: PhysicalCompactor) {
+    if let Err(error) = compactor.run(core.tasks.token()).await {
         error!(%error, "cannot delete compacted history");
     }
 }

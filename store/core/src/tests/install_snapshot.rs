@@ -160,7 +160,7 @@ async fn waiters_on_the_old_state_move_to_the_new_one() {
     let mut fixture = Fixture::in_memory();
     let mut other = Fixture::in_memory();
     let view = fixture.view();
-    let compacting = tokio::spawn(fixture.take_compactor().run());
+    let compacting = tokio::spawn(fixture.take_compactor().run(()));
     let cleanup_needed = tokio::spawn({
         let view = view.clone();
         async move { view.lease_cleanup_needed().await }

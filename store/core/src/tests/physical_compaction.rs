@@ -77,7 +77,7 @@ async fn a_running_compactor_follows_compactions() {
         Limits { compaction_batch_limit: 2, compaction_sleep_interval: Duration::from_millis(1), ..Limits::default() };
     let mut fixture = Fixture::with_limits(limits);
     let compactor = fixture.opened().store.compactor();
-    let compacting = tokio::spawn(compactor.run());
+    let compacting = tokio::spawn(compactor.run(()));
     for value in 0..10 {
         fixture.run(put("a", &value.to_string())).expect("a put");
     }
