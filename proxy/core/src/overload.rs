@@ -70,7 +70,7 @@ fn request_bytes(head_bytes: usize) -> usize {
 /// Counts a client's request until it is dropped.
 pub(crate) struct RequestReservation {
     reservation: Reservation,
-    /// Whether the budget has room for the request. A refused request still holds memory until it has its local reply.
+    /// Whether the budget has admitted the request. A refused request still holds memory until it has its local reply.
     pub(crate) is_admitted: bool,
 }
 

@@ -1,6 +1,6 @@
 //! One budget of memory and requests for all connections of a table, and load shedding when they exceed it.
 //!
-//! - New work may be refused, but a reservation for admitted work never fails. `shedding` chooses what is closed to make room.
+//! - New work may be refused, but a reservation for admitted work never fails. `shedding` chooses the connections to close.
 //! - Each transfer has its own progress. So neither a connection's past nor its other streams hide a stalled one.
 //! - A reservation reads no clock. Time is the number of calls of [`ConnectionTable::tick`].
 //! - Only a connection's own task can free its memory. So the other tasks yield until it has: see [`Account::poll_turn`].
@@ -168,7 +168,7 @@ impl Account {
         Self(table.budget.map(state).map(Arc::new))
     }
 
-    /// Whether the connection may begin a request. That may shed connections to make room. A refusal counts in [`Load::shed`].
+    /// Whether the connection may begin a request. Above the budget, this may shed connections. A refusal counts in [`Load::shed`].
     #[inline]
     pub fn admits_request(&self) -> bool {
         self.0.as_ref().is_none_or(|state| !state.is_over_budget() || state.admits_over_budget())
@@ -449,7 +449,7 @@ impl ConnectionTable {
             return used;
         }
         let mut table = self.table.lock();
-        // Another worker may have made room meanwhile.
+        // Another worker may have shed connections meanwhile.
         self.shed(&mut table, resource, self.totals.of(resource))
     }
 

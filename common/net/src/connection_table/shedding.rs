@@ -12,7 +12,8 @@
 //! | [`Level::RefuseAll`] | The requests of well-behaved connections are refused, too. |
 //! | [`Level::CloseAny`] | The largest connections are closed, whatever they do. |
 //!
-//! A client is heavy if its address holds a large part of a budget. Many users may share an address, so that closes no connection.
+//! A client is heavy if its address holds a large part of a budget. A heavy client is refused first, but loses no open
+//! connection for that reason, because many users may share one address.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -22,12 +23,13 @@ use super::{Resource, Usage};
 const OVERSIZE_FACTOR: usize = 8;
 /// The share does not shrink beyond this many connections. Otherwise a flood of small ones would make a browser look oversized.
 const SHARES_MAX: usize = 256;
-/// One stalled transfer among more requests than this does not condemn a connection, which may carry many clients.
+/// A connection is stalled if it has one stalled transfer for this many requests. A single stalled stream is not enough,
+/// because an HTTP/2 connection may carry the requests of many clients.
 const REQUESTS_PER_STALL_MAX: usize = 4;
 /// The time that a client has for its first or its next head. Under overload, that head may have arrived and still wait for a worker.
 const HEAD_GRACE: Duration = Duration::from_secs(2);
 
-/// A level of usage, in thirty-seconds of the budget above the budget.
+/// A level of usage above the budget. The unit of its value is 1/32 of the budget.
 #[derive(Clone, Copy)]
 pub(super) enum Level {
     RefuseHeavyConnections = 1,
@@ -69,12 +71,17 @@ pub(super) struct Candidate {
 /// Connections are closed in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
+    /// A head, an upload or a response of the connection makes no progress.
     Stalled,
     /// The connection looks like a part of a flood that is too recent to have stalled.
     Flooding,
+    /// A keep-alive connection without a request.
     Idle,
+    /// The connection holds far more than an equal share of the budget.
     Oversized,
+    /// The connection is not stalled, but holds data that waits for a peer.
     Buffering,
+    /// Any other connection, such as a quiet tunnel.
     Served,
 }
 

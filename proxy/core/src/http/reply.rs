@@ -46,7 +46,7 @@ pub(crate) enum Failure {
     /// The instance that the client has called is no endpoint any more.
     NoInstance,
     Overflow,
-    /// The proxy's own budget has no room for the request.
+    /// The proxy has exceeded its own budget, and refuses the request.
     Overloaded,
     Connect(Arc<ConnectFailure>),
     /// The connection closed before the request was sent.

@@ -103,7 +103,7 @@ pub(in crate::http) fn begin_trace(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-/// Refuses a request for which the budget has no room. The request is recorded by now, and no filter has worked for it yet.
+/// Refuses a request that the budget has not admitted. The request is recorded by now, and no filter has worked for it yet.
 pub(in crate::http) fn reject_overload(exchange: &mut Exchange) -> Flow<'_> {
     if exchange.record.reserved.is_admitted { Flow::Continue } else { Failure::Overloaded.into() }
 }
