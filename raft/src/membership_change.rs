@@ -387,6 +387,9 @@ fn change_error(error: &ClientWriteError<Types>) -> MembershipChangeError {
                 MembershipChangeError::NotFound(MemberId(missing.node_id))
             }
             ChangeMembershipError::UnsupportedMembershipTransition(_)
+            | ChangeMembershipError::UnprovenReadWriteIntersection(_)
+            | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+            | ChangeMembershipError::UserDefined(_)
             | ChangeMembershipError::NodeMetadataChanged(_) => MembershipChangeError::Invalid(error.to_string()),
         },
     }

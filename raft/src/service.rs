@@ -127,9 +127,15 @@ impl Inner {
         let (authenticated, request) = split_request(request);
         let sender = self.check_caller(authenticated, request.header.as_ref()).await?;
         Self::own_vote(sender, request.vote.as_ref())?;
-        let request = wire::vote_request_from_wire(&request).map_err(invalid)?;
+        let is_transfer = request.leadership_transfer;
+        let mut request = wire::vote_request_from_wire(&request).map_err(invalid)?;
         if request.vote.committed {
             return Err(invalid(InvalidMessage::Inconsistent("vote")));
+        }
+        if is_transfer {
+            // The leader of the previous term has requested this election. The request must not depose any other leader.
+            let term = request.vote.leader_id.term;
+            request.leadership_transfer_from = self.last_vote.vote().filter(|vote| vote.leader_id.term + 1 == term);
         }
         let response = if is_pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         response.map(|response| wire::vote_response_to_wire(&response)).map_err(stopped)

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use engine::ExecutionMode;
 use futures_util::Stream;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
 use proto::peer::{self as pb, peer_client::PeerClient};
 use tokio::{
@@ -237,7 +237,7 @@ impl Peers {
         let request = wire::append_to_wire(Some(self.header(member)), &request);
         let response = self.await_response(member, self.config.election_timeout, client.heartbeat(request)).await?;
         let result = wire::append_result_from_wire(response).map_err(|error| invalid(member, &error))?;
-        Ok(!matches!(result, Err(StreamAppendError::HigherVote(_))))
+        Ok(!matches!(result, Err(AppendError::HigherVote(_))))
     }
 
     /// Requests the read index from the leader. `term` is the term in which this member voted for the leader. `open` is the

@@ -22,8 +22,8 @@ use openraft::{
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-        TransferLeaderRequest, VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, VoteRequest,
+        VoteResponse,
     },
 };
 use parking_lot::Mutex;
@@ -43,8 +43,8 @@ use crate::{
 };
 
 /// The result of an append request, and the boot count of the member that responded.
-type Outcome = (u64, StreamAppendResult<Types>);
-type Outcomes<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type Outcome = (u64, AppendResult<Types>);
+type Outcomes<'s> = BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>;
 
 /// Creates the connections to members.
 pub(crate) struct Network {
@@ -55,16 +55,13 @@ pub(crate) struct Network {
 }
 
 /// What the last request to a member contained.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct RequestState {
     term: u64,
     committed: Option<LogId>,
-}
-
-impl RequestState {
-    fn of(request: &AppendEntriesRequest<Types>) -> Self {
-        Self { term: request.vote.leader_id.term, committed: request.leader_commit }
-    }
+    /// What the member had acknowledged in this term before the call began. A later acknowledgement may overtake the
+    /// response, so a conflict with it proves no loss.
+    acknowledged: Option<LogId>,
 }
 
 /// The last entry that each member has acknowledged, and the term of the leader it responded to.
@@ -82,9 +79,11 @@ impl MatchedLogIds {
         }
     }
 
-    /// Whether the member had acknowledged `conflict` in this term.
-    fn contradicts(&self, member: u64, term: u64, conflict: LogId) -> bool {
-        self.0.lock().get(&member).is_some_and(|(of_term, highest)| *of_term == term && Some(conflict) <= *highest)
+    /// The state of a call to `member` that begins with `request`.
+    fn request_state(&self, member: u64, request: &AppendEntriesRequest<Types>) -> RequestState {
+        let term = request.vote.leader_id.term;
+        let (of_term, highest) = self.0.lock().get(&member).copied().unwrap_or_default();
+        RequestState { term, committed: request.leader_commit, acknowledged: highest.filter(|_| of_term == term) }
     }
 }
 
@@ -142,7 +141,7 @@ impl MemberConnection {
         &self,
         request_state: &RequestState,
         (boot_count, result): Outcome,
-    ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let known_peers = &self.peers.known;
         match &result {
             Ok(matched) => {
@@ -152,9 +151,7 @@ impl MemberConnection {
                         .record_acknowledged(self.target, AcknowledgedEntry { boot_count, log_id: acknowledged });
                 }
             }
-            Err(StreamAppendError::Conflict(at))
-                if self.acknowledged.contradicts(self.target, request_state.term, *at) =>
-            {
+            Err(AppendError::Conflict { log_id: at, .. }) if Some(*at) <= request_state.acknowledged => {
                 known_peers.report_lost_entries(self.target, at);
                 let reason = "it lost entries that it had acknowledged".to_owned();
                 return Err(rpc_error(&CallError::Unreachable { member: MemberId(self.target), reason }));
@@ -169,8 +166,8 @@ impl MemberConnection {
         &self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
-        let request_state = RequestState::of(&request);
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let request_state = self.acknowledged.request_state(self.target, &request);
         let mut client =
             self.peers.client(self.target, Some(&self.node), self.class).map_err(|error| rpc_error(&error))?;
         let request = wire::append_to_wire(Some(self.peers.header(self.target)), &request);
@@ -263,8 +260,8 @@ impl RaftNetworkV2<Types> for MemberConnection {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        self.append_once(request, option).await.map(AppendEntriesResponse::from)
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        self.append_once(request, option).await
     }
 
     fn stream_append<S>(&mut self, input: S, option: RPCOption) -> BoxFuture<'_, Result<Outcomes<'_>, RPCError<Types>>>
@@ -342,22 +339,22 @@ impl RaftNetworkV2<Types> for MemberConnection {
 impl MemberConnection {
     /// A stream whose outcomes are checked against what the member acknowledged in the same term.
     ///
-    /// It is opened with its first request. After a failure openraft delays only requests, not the opening of streams.
+    /// It is opened with its first request, because a stream that gets no first response counts as failed.
     async fn checked_stream<S>(&self, mut input: S) -> Result<Outcomes<'_>, RPCError<Types>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
         let Some(first) = input.next().await else { return Ok(futures_util::stream::empty().boxed()) };
-        let input = futures_util::stream::iter([first]).chain(input);
         // A session belongs to one leader, so all its requests have the same term.
-        let request_state = Arc::new(Mutex::new(RequestState::default()));
+        let request_state = Arc::new(Mutex::new(self.acknowledged.request_state(self.target, &first)));
+        let input = futures_util::stream::iter([first]).chain(input);
         let aborted = CancellationToken::new();
         let tracked = {
             let request_state = Arc::clone(&request_state);
             let purged = self.purged.clone();
             let aborted = aborted.clone();
             input.take_while(move |request| {
-                *request_state.lock() = RequestState::of(request);
+                request_state.lock().committed = request.leader_commit;
                 // A request without entries is at the end of the log, or follows an entry that is purged.
                 let is_purged = request.entries.is_empty() && purged.is_after(request.prev_log_id);
                 if is_purged {

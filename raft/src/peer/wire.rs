@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use proto::peer as pb;
 use tokio::time::Instant;
@@ -110,15 +110,13 @@ pub(crate) fn vote_request_to_wire(header: pb::Header, request: &VoteRequest<Typ
         header: Some(header),
         vote: Some(vote_to_wire(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(log_id_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
 pub(crate) fn vote_request_from_wire(request: &pb::VoteRequest) -> Result<VoteRequest<Types>, InvalidMessage> {
     let last_log_id = request.last_log_id.map(log_id_from_wire).transpose()?;
-    let mut vote_request = VoteRequest::new(vote_from_wire(request.vote)?, last_log_id);
-    vote_request.leadership_transfer = request.leadership_transfer;
-    Ok(vote_request)
+    Ok(VoteRequest::new(vote_from_wire(request.vote)?, last_log_id))
 }
 
 pub(crate) fn vote_response_to_wire(response: &VoteResponse<Types>) -> pb::VoteResponse {
@@ -171,24 +169,23 @@ pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendEntri
 }
 
 /// The result of an append request. `boot_count` is this member's.
-pub(crate) fn append_result_to_wire(result: &StreamAppendResult<Types>, boot_count: u64) -> pb::AppendResponse {
+pub(crate) fn append_result_to_wire(result: &AppendResult<Types>, boot_count: u64) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let outcome = match result {
         Ok(matched) => Outcome::Matched(pb::Matched { log_id: matched.as_ref().map(log_id_to_wire) }),
-        Err(StreamAppendError::Conflict(at)) => Outcome::Conflict(log_id_to_wire(at)),
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_wire(vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Outcome::Conflict(log_id_to_wire(log_id)),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_wire(vote)),
     };
     pb::AppendResponse { outcome: Some(outcome), boot_count }
 }
 
-pub(crate) fn append_result_from_wire(
-    response: pb::AppendResponse,
-) -> Result<StreamAppendResult<Types>, InvalidMessage> {
+pub(crate) fn append_result_from_wire(response: pb::AppendResponse) -> Result<AppendResult<Types>, InvalidMessage> {
     use pb::append_response::Outcome;
     Ok(match response.outcome.ok_or(InvalidMessage::Missing("outcome"))? {
         Outcome::Matched(matched) => Ok(matched.log_id.map(log_id_from_wire).transpose()?),
-        Outcome::Conflict(at) => Err(StreamAppendError::Conflict(log_id_from_wire(at)?)),
-        Outcome::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_wire(Some(vote))?)),
+        // Without a hint, the leader finds the last matching entry by binary search.
+        Outcome::Conflict(at) => Err(AppendError::Conflict { log_id: log_id_from_wire(at)?, hint: None }),
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(Some(vote))?)),
     })
 }
 
