@@ -135,11 +135,6 @@ impl LogStore {
         DiskStall(Arc::downgrade(&self.shared))
     }
 
-    /// Reports which entries are purged.
-    pub(crate) fn purged(&self) -> PurgeState {
-        PurgeState(Arc::downgrade(&self.shared))
-    }
-
     /// Reports this member's last vote.
     pub(crate) fn last_vote(&self) -> LastVote {
         LastVote(Arc::downgrade(&self.shared))
@@ -176,17 +171,6 @@ impl DiskStall {
     pub(crate) fn now(&self) -> Duration {
         let started = self.0.upgrade().and_then(|shared| *shared.writing_since.lock());
         started.map_or(Duration::ZERO, |started| started.elapsed())
-    }
-}
-
-/// Which entries are purged. Does not keep the log open.
-#[derive(Clone, Debug)]
-pub(crate) struct PurgeState(Weak<SharedLog>);
-
-impl PurgeState {
-    /// Whether entries after `before` are purged.
-    pub(crate) fn is_after(&self, before: Option<LogId>) -> bool {
-        self.0.upgrade().is_some_and(|shared| shared.state.lock().purged > before)
     }
 }
 

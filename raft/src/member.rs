@@ -117,7 +117,7 @@ impl<M: StateMachine> Raft<M> {
         let openraft_config = openraft_config(&config)?;
         let fatal = Fatal::new();
         let (components, store) = prepare(config, log, machine, dialer, fatal.clone()).await?;
-        let network = Network::new(Arc::clone(&components.peers), components.apply_handle.clone(), store.purged());
+        let network = Network::new(Arc::clone(&components.peers), components.apply_handle.clone());
         let member = components.config.member;
         let openraft = start_openraft(member, openraft_config, network, store, components.apply_handle.clone()).await;
         let openraft = openraft.map_err(|error| fatal.get().unwrap_or(error))?;

@@ -174,17 +174,13 @@ async fn a_read_that_starts_at_a_purged_entry_returns_nothing() {
     let (mut store, closed) =
         open(Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap(), Fatal::new());
     append(&mut store, (0..20).map(|index| entry(1, index))).await.unwrap();
-    let purged = store.purged();
-    assert!(!purged.is_after(None), "nothing is purged");
     store.purge(log_id(1, 9)).await.unwrap();
     let mut reader = store.get_log_reader().await;
     for (start, indexes) in [(4, 0..0), (9, 0..0), (10, 10..15), (12, 12..15)] {
         let read = reader.limited_get_log_entries(start, 15).await.unwrap();
         assert_eq!(read.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), indexes.collect::<Vec<_>>());
     }
-    assert!(purged.is_after(None) && purged.is_after(Some(log_id(1, 8))));
-    assert!(!purged.is_after(Some(log_id(1, 9))));
-    drop((store, reader, purged));
+    drop((store, reader));
     closed.wait().await;
 }
 

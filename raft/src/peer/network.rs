@@ -2,8 +2,6 @@
 //!
 //! - Entries are sent on one pipelined stream for each session. openraft gets the outcomes in order.
 //! - If a member does not respond for two election timeouts, it is considered unreachable, and a new stream is opened.
-//! - If the next entries of a stream are purged, the stream is closed, and the member gets a snapshot. openraft may
-//!   otherwise wait for a stream that it has already abandoned.
 //! - A member that lost entries which it had acknowledged to the leader of this term is also considered unreachable. It
 //!   cannot be trusted with further entries, and openraft assumes that this never happens.
 
@@ -38,7 +36,6 @@ use crate::{
     ConnectionClass, MemberId, Node,
     apply::ApplyHandle,
     boot_history::AcknowledgedEntry,
-    log::PurgeState,
     types::{LogId, Snapshot, SnapshotContent, Types, Vote},
 };
 
@@ -51,7 +48,6 @@ pub(crate) struct Network {
     peers: Arc<Peers>,
     apply_handle: ApplyHandle,
     acknowledged: Arc<MatchedLogIds>,
-    purged: PurgeState,
 }
 
 /// What the last request to a member contained.
@@ -88,23 +84,15 @@ impl MatchedLogIds {
 }
 
 impl Network {
-    pub(crate) fn new(peers: Arc<Peers>, apply_handle: ApplyHandle, purged: PurgeState) -> Self {
-        Self { peers, apply_handle, acknowledged: Arc::default(), purged }
+    pub(crate) fn new(peers: Arc<Peers>, apply_handle: ApplyHandle) -> Self {
+        Self { peers, apply_handle, acknowledged: Arc::default() }
     }
 
     fn connection(&self, target: u64, node: &Node, class: ConnectionClass) -> MemberConnection {
         let peers = Arc::clone(&self.peers);
         let acknowledged = Arc::clone(&self.acknowledged);
         let snapshot_sender = SnapshotSender::new(self.apply_handle.clone());
-        MemberConnection {
-            peers,
-            acknowledged,
-            purged: self.purged.clone(),
-            target,
-            node: node.clone(),
-            class,
-            snapshot_sender,
-        }
+        MemberConnection { peers, acknowledged, target, node: node.clone(), class, snapshot_sender }
     }
 }
 
@@ -128,7 +116,6 @@ impl RaftNetworkFactory<Types> for Network {
 pub(crate) struct MemberConnection {
     peers: Arc<Peers>,
     acknowledged: Arc<MatchedLogIds>,
-    purged: PurgeState,
     target: u64,
     node: Node,
     class: ConnectionClass,
@@ -348,35 +335,15 @@ impl MemberConnection {
         // A session belongs to one leader, so all its requests have the same term.
         let request_state = Arc::new(Mutex::new(self.acknowledged.request_state(self.target, &first)));
         let input = futures_util::stream::iter([first]).chain(input);
-        let aborted = CancellationToken::new();
         let tracked = {
             let request_state = Arc::clone(&request_state);
-            let purged = self.purged.clone();
-            let aborted = aborted.clone();
-            input.take_while(move |request| {
-                request_state.lock().committed = request.leader_commit;
-                // A request without entries is at the end of the log, or follows an entry that is purged.
-                let is_purged = request.entries.is_empty() && purged.is_after(request.prev_log_id);
-                if is_purged {
-                    aborted.cancel();
-                }
-                std::future::ready(!is_purged)
-            })
+            input.inspect(move |request| request_state.lock().committed = request.leader_commit)
         };
         let outcomes = self.stream(tracked).await?;
-        let end = {
-            let aborted = aborted.clone();
-            let member = MemberId(self.target);
-            futures_util::stream::once(async move {
-                let reason = "the next entries that it needs are purged".to_owned();
-                aborted.is_cancelled().then(|| Err(rpc_error(&CallError::Unreachable { member, reason })))
-            })
-        };
         let checked = outcomes.map(move |outcome| {
             let request_state = *request_state.lock();
             self.check_outcome(&request_state, outcome?)
         });
-        let until_aborted = checked.take_until(aborted.cancelled_owned());
-        Ok(until_aborted.chain(end.filter_map(std::future::ready)).boxed())
+        Ok(checked.boxed())
     }
 }
