@@ -121,6 +121,7 @@ impl<M: StateMachine> Raft<M> {
         let member = components.config.member;
         let openraft = start_openraft(member, openraft_config, network, store, components.apply_handle.clone()).await;
         let openraft = openraft.map_err(|error| fatal.get().unwrap_or(error))?;
+        components.peers.follow_membership(openraft.server_metrics());
         let initial_voters = components.config.initial_voters()?;
         let raft = Self::run(components, openraft);
         if let Err(error) = raft.bootstrap_or_join(initial_voters).await {

@@ -4,7 +4,10 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use engine::ExecutionMode;
-use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
+use openraft::{
+    metrics::RaftServerMetrics,
+    type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf, WatchReceiverOf},
+};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{Node, SnapshotReceiver};
@@ -24,6 +27,7 @@ openraft::declare_raft_types!(
 pub(crate) type Entry = EntryOf<Types>;
 pub(crate) type LogId = LogIdOf<Types>;
 pub(crate) type Membership = openraft::Membership<u64, Node>;
+pub(crate) type ServerMetrics = WatchReceiverOf<Types, RaftServerMetrics<Types>>;
 pub(crate) type Snapshot = SnapshotOf<Types, SnapshotContent>;
 pub(crate) type SnapshotMeta = SnapshotMetaOf<Types>;
 pub(crate) type StoredMembership = StoredMembershipOf<Types>;

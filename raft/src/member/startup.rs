@@ -64,7 +64,7 @@ pub(super) async fn prepare<M: StateMachine>(
         Arc::new(KnownPeers::new(ids, boot_records, releases, store.peer_store(), member_set, fatal.clone()))
     };
     let transport = (dialer, execution_mode);
-    let peers = Arc::new(Peers::new(known_peers, config.clone(), transport, progress.member_set.clone()));
+    let peers = Arc::new(Peers::new(known_peers, config.clone(), transport));
     let stall = store.stall();
     let last_vote = store.last_vote();
     let log_fsync_durations = store.fsync_durations();

@@ -2,18 +2,25 @@
 //!
 //! Owns: the channels, one for each member and connection class.
 //!
+//! - A member's address comes from the latest membership in the log, which is read at each call.
 //! - A channel is dialed when it is first needed, and again when the member's URLs change.
 //! - This member stops if another member's rejection requires it.
 
-use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use engine::ExecutionMode;
 use futures_util::Stream;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
 use proto::peer::{self as pb, peer_client::PeerClient};
 use tokio::{
-    sync::{mpsc, watch},
+    sync::mpsc,
     time::{Instant, timeout},
 };
 use tonic::{Code, Response, Status, Streaming, transport::Channel};
@@ -25,8 +32,7 @@ use super::{
 };
 use crate::{
     Config, ConnectionClass, Dialer, MemberId, MembershipChangeError, Node, ReadError, codec,
-    membership::MemberSet,
-    types::{Proposal, Types, Vote},
+    types::{Proposal, ServerMetrics, Types, Vote},
 };
 
 /// Longest message from another member: a full entry, and one command beyond its limit.
@@ -45,7 +51,8 @@ pub(crate) struct Peers {
     pub(crate) execution_mode: ExecutionMode,
     dialer: Arc<dyn Dialer>,
     channels: Mutex<BTreeMap<(u64, ConnectionClass), DialedChannel>>,
-    member_set: watch::Receiver<Arc<MemberSet>>,
+    /// Has the latest membership. Set once openraft has started.
+    server: OnceLock<ServerMetrics>,
 }
 
 /// A channel, and the URLs that it was dialed with.
@@ -94,24 +101,34 @@ impl Peers {
         known_peers: Arc<KnownPeers>,
         config: Config,
         (dialer, execution_mode): (Arc<dyn Dialer>, ExecutionMode),
-        member_set: watch::Receiver<Arc<MemberSet>>,
     ) -> Self {
-        Self { known: known_peers, config, execution_mode, dialer, channels: Mutex::default(), member_set }
+        Self { known: known_peers, config, execution_mode, dialer, channels: Mutex::default(), server: OnceLock::new() }
     }
 
-    /// A client for `member`. `node` is the member's node as openraft knows it; without it the last applied one is
-    /// used.
-    pub(super) fn client(
-        &self,
-        member: u64,
-        node: Option<&Node>,
-        class: ConnectionClass,
-    ) -> Result<PeerClient<Channel>, CallError> {
-        let unreachable = |reason: String| CallError::Unreachable { member: MemberId(member), reason };
-        let node = match node {
-            Some(node) => node.clone(),
-            None => self.member_set.borrow().membership.get_node(&member).cloned().unwrap_or_default(),
+    /// Takes the addresses of members from `server`. openraft needs its network first, so [`Self::new`] cannot do this.
+    pub(crate) fn follow_membership(&self, server: ServerMetrics) {
+        self.server.get_or_init(|| server);
+    }
+
+    /// The member's record in the latest membership. Waits briefly for an unknown member, because openraft calls a new
+    /// member before it publishes the membership.
+    async fn node(&self, member: u64) -> Option<Node> {
+        let mut server = self.server.get()?.clone();
+        let published = async move {
+            loop {
+                let node = server.borrow_watched().membership_config.get_node(&member).cloned();
+                if node.is_some() || server.changed().await.is_err() {
+                    return node;
+                }
+            }
         };
+        timeout(self.config.heartbeat, published).await.ok()?
+    }
+
+    /// A client for `member` at its current address.
+    pub(super) async fn client(&self, member: u64, class: ConnectionClass) -> Result<PeerClient<Channel>, CallError> {
+        let unreachable = |reason: String| CallError::Unreachable { member: MemberId(member), reason };
+        let node = self.node(member).await.unwrap_or_default();
         let mut channels = self.channels.lock();
         let channel = match channels.get(&(member, class)) {
             Some(DialedChannel { urls, channel }) if *urls == node.peer_urls => channel.clone(),
@@ -161,12 +178,12 @@ impl Peers {
 
     pub(super) async fn vote(
         &self,
-        (member, node): (u64, &Node),
+        member: u64,
         request: &VoteRequest<Types>,
         is_pre_vote: bool,
         deadline: Duration,
     ) -> Result<VoteResponse<Types>, CallError> {
-        let mut client = self.client(member, Some(node), ConnectionClass::Heartbeat)?;
+        let mut client = self.client(member, ConnectionClass::Heartbeat).await?;
         let request = wire::vote_request_to_wire(self.header(member), request);
         let response = if is_pre_vote {
             self.await_response(member, deadline, client.pre_vote(request)).await?
@@ -178,11 +195,11 @@ impl Peers {
 
     pub(super) async fn transfer(
         &self,
-        (member, node): (u64, &Node),
+        member: u64,
         request: &TransferLeaderRequest<Types>,
         deadline: Duration,
     ) -> Result<(), CallError> {
-        let mut client = self.client(member, Some(node), ConnectionClass::Heartbeat)?;
+        let mut client = self.client(member, ConnectionClass::Heartbeat).await?;
         let request = wire::transfer_to_wire(self.header(member), request);
         let response = self.await_response(member, deadline, client.transfer_leader(request)).await?;
         if response.refused.is_empty() {
@@ -194,13 +211,8 @@ impl Peers {
 
     /// Calls `Ping`: both sides exchange their boot histories, and the response has the callee's records of the other
     /// members.
-    pub(super) async fn ping(
-        &self,
-        member: u64,
-        node: Option<&Node>,
-        deadline: Duration,
-    ) -> Result<PingReply, CallError> {
-        let mut client = self.client(member, node, ConnectionClass::Heartbeat)?;
+    pub(super) async fn ping(&self, member: u64, deadline: Duration) -> Result<PingReply, CallError> {
+        let mut client = self.client(member, ConnectionClass::Heartbeat).await?;
         let request = pb::PingRequest { header: Some(self.header(member)) };
         let started = Instant::now();
         let response = self.await_response(member, deadline, client.ping(request)).await?;
@@ -222,7 +234,7 @@ impl Peers {
     /// Whether an earlier boot of a member, identified by its boot ID, is still running at the member's address. The
     /// response is known before the later boot, which must wait for it, times out its ping.
     pub(crate) async fn is_running(&self, member: u64, boot_id: u64) -> bool {
-        let Ok(mut client) = self.client(member, None, ConnectionClass::Heartbeat) else { return false };
+        let Ok(mut client) = self.client(member, ConnectionClass::Heartbeat).await else { return false };
         let response = timeout(self.config.election_timeout * 3 / 4, client.identify(pb::IdentifyRequest {})).await;
         let is_same_boot = |there: pb::IdentifyResponse| {
             (there.cluster, there.member, there.boot_id) == (self.config.cluster.0, member, boot_id)
@@ -232,7 +244,7 @@ impl Peers {
 
     /// Whether `member` follows this leader, and has voted for no later one.
     pub(crate) async fn follows(&self, member: u64, vote: Vote) -> Result<bool, CallError> {
-        let mut client = self.client(member, None, ConnectionClass::Heartbeat)?;
+        let mut client = self.client(member, ConnectionClass::Heartbeat).await?;
         let request = AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
         let request = wire::append_to_wire(Some(self.header(member)), &request);
         let response = self.await_response(member, self.config.election_timeout, client.heartbeat(request)).await?;
@@ -278,7 +290,7 @@ impl Peers {
         leader: MemberId,
         request: pb::ReadIndexRequest,
     ) -> Result<(u64, ReadIndexStream), Status> {
-        let client = self.client(leader.0, None, ConnectionClass::Log);
+        let client = self.client(leader.0, ConnectionClass::Log).await;
         let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
         let (next, queue) = mpsc::channel(1);
         let opening = pb::ReadIndexRequest { header: Some(self.header(leader.0)), ..request };
@@ -296,7 +308,7 @@ impl Peers {
     ) -> Result<u64, MembershipChangeError> {
         use pb::change_response::Outcome;
         let mut client =
-            self.client(leader.0, None, ConnectionClass::Log).map_err(|_| MembershipChangeError::NoLeader)?;
+            self.client(leader.0, ConnectionClass::Log).await.map_err(|_| MembershipChangeError::NoLeader)?;
         let request = pb::ChangeRequest { header: Some(self.header(leader.0)), change: Some(change) };
         match self.await_response(leader.0, deadline, client.change(request)).await.map(|response| response.outcome) {
             Ok(Some(Outcome::Index(index))) => Ok(index),
@@ -312,7 +324,7 @@ impl Peers {
         term: u64,
         entries_max: usize,
     ) -> Result<ProposalStream, CallError> {
-        let mut client = self.client(leader.0, None, ConnectionClass::Log)?;
+        let mut client = self.client(leader.0, ConnectionClass::Log).await?;
         let (proposals, queue) = mpsc::channel(entries_max + 1);
         let opening = pb::ForwardRequest { header: Some(self.header(leader.0)), term, ..pb::ForwardRequest::default() };
         let opened = Instant::now();

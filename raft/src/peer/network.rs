@@ -88,27 +88,27 @@ impl Network {
         Self { peers, apply_handle, acknowledged: Arc::default() }
     }
 
-    fn connection(&self, target: u64, node: &Node, class: ConnectionClass) -> MemberConnection {
+    fn connection(&self, target: u64, class: ConnectionClass) -> MemberConnection {
         let peers = Arc::clone(&self.peers);
         let acknowledged = Arc::clone(&self.acknowledged);
         let snapshot_sender = SnapshotSender::new(self.apply_handle.clone());
-        MemberConnection { peers, acknowledged, target, node: node.clone(), class, snapshot_sender }
+        MemberConnection { peers, acknowledged, target, class, snapshot_sender }
     }
 }
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = MemberConnection;
 
-    async fn new_client(&mut self, target: u64, node: &Node) -> MemberConnection {
-        self.connection(target, node, ConnectionClass::Log)
+    async fn new_client(&mut self, target: u64, _node: &Node) -> MemberConnection {
+        self.connection(target, ConnectionClass::Log)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> MemberConnection {
-        self.connection(target, node, ConnectionClass::Heartbeat)
+    async fn new_heartbeat_client(&mut self, target: u64, _node: &Node) -> MemberConnection {
+        self.connection(target, ConnectionClass::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, node: &Node) -> MemberConnection {
-        self.connection(target, node, ConnectionClass::Snapshots)
+    async fn new_snapshot_client(&mut self, target: u64, _node: &Node) -> MemberConnection {
+        self.connection(target, ConnectionClass::Snapshots)
     }
 }
 
@@ -117,7 +117,6 @@ pub(crate) struct MemberConnection {
     peers: Arc<Peers>,
     acknowledged: Arc<MatchedLogIds>,
     target: u64,
-    node: Node,
     class: ConnectionClass,
     snapshot_sender: SnapshotSender,
 }
@@ -155,8 +154,7 @@ impl MemberConnection {
         option: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let request_state = self.acknowledged.request_state(self.target, &request);
-        let mut client =
-            self.peers.client(self.target, Some(&self.node), self.class).map_err(|error| rpc_error(&error))?;
+        let mut client = self.peers.client(self.target, self.class).await.map_err(|error| rpc_error(&error))?;
         let request = wire::append_to_wire(Some(self.peers.header(self.target)), &request);
         let response = self.peers.await_response(self.target, option.soft_ttl(), client.heartbeat(request)).await;
         let outcome = self.outcome(response.map_err(|error| rpc_error(&error))?)?;
@@ -177,8 +175,7 @@ impl MemberConnection {
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
         let deadline = self.peers.config.election_timeout;
-        let mut client =
-            self.peers.client(self.target, Some(&self.node), self.class).map_err(|error| rpc_error(&error))?;
+        let mut client = self.peers.client(self.target, self.class).await.map_err(|error| rpc_error(&error))?;
         // The index after the last sent entry.
         let sent = Arc::new(AtomicU64::new(0));
         let stop = CancellationToken::new();
@@ -279,8 +276,7 @@ impl RaftNetworkV2<Types> for MemberConnection {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let to = (self.target, &self.node);
-        self.peers.vote(to, &request, false, option.soft_ttl()).await.map_err(|error| rpc_error(&error))
+        self.peers.vote(self.target, &request, false, option.soft_ttl()).await.map_err(|error| rpc_error(&error))
     }
 
     async fn pre_vote(
@@ -288,8 +284,7 @@ impl RaftNetworkV2<Types> for MemberConnection {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let to = (self.target, &self.node);
-        self.peers.vote(to, &request, true, option.soft_ttl()).await.map_err(|error| rpc_error(&error))
+        self.peers.vote(self.target, &request, true, option.soft_ttl()).await.map_err(|error| rpc_error(&error))
     }
 
     async fn full_snapshot(
@@ -299,7 +294,7 @@ impl RaftNetworkV2<Types> for MemberConnection {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let sending = self.snapshot_sender.send(&self.peers, (self.target, &self.node), vote);
+        let sending = self.snapshot_sender.send(&self.peers, self.target, vote);
         tokio::select! {
             closed = cancel => Err(closed.into()),
             sent = sending => match sent {
@@ -317,8 +312,7 @@ impl RaftNetworkV2<Types> for MemberConnection {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<openraft::raft::TransferLeaderResponse<Types>, RPCError<Types>> {
-        let to = (self.target, &self.node);
-        self.peers.transfer(to, &request, option.soft_ttl()).await.map_err(|error| rpc_error(&error))?;
+        self.peers.transfer(self.target, &request, option.soft_ttl()).await.map_err(|error| rpc_error(&error))?;
         Ok(Ok(()))
     }
 }

@@ -6,14 +6,14 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use openraft::{async_runtime::watch::WatchReceiver, metrics::RaftServerMetrics, type_config::alias::WatchReceiverOf};
+use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 use types::DurationHistogram;
 
 use super::client::{Peers, PingReply};
-use crate::{MemberId, Node, types::Types};
+use crate::{MemberId, Node, types::ServerMetrics};
 
 /// Interval between pings to members that respond.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
@@ -53,7 +53,7 @@ impl PingResults {
 /// Pings all members regularly until `stop`.
 pub(crate) async fn ping_peers(
     peers: Arc<Peers>,
-    server: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
+    server: ServerMetrics,
     ping_results: Arc<PingResults>,
     stop: CancellationToken,
 ) {
@@ -84,7 +84,7 @@ pub(crate) async fn ping_peers(
     }
 }
 
-fn others(peers: &Peers, server: &WatchReceiverOf<Types, RaftServerMetrics<Types>>) -> Vec<(u64, Node)> {
+fn others(peers: &Peers, server: &ServerMetrics) -> Vec<(u64, Node)> {
     let membership = Arc::clone(&server.borrow_watched().membership_config);
     let me = peers.config.member.0;
     membership.nodes().filter(|(member, _)| **member != me).map(|(member, node)| (*member, node.clone())).collect()
@@ -98,7 +98,7 @@ async fn ping_all(peers: &Peers, others: &[(u64, Node)], ping_results: &PingResu
         let was_reachable = before.contains_key(member);
         let name = &node.name;
         async move {
-            let replies = peers.ping(*member, Some(node), deadline).await;
+            let replies = peers.ping(*member, deadline).await;
             let id = MemberId(*member);
             match &replies {
                 Ok(_) if was_reachable => {}

@@ -20,7 +20,7 @@ use super::{
     wire,
 };
 use crate::{
-    ConnectionClass, MemberId, Node, StateMachineError,
+    ConnectionClass, MemberId, StateMachineError,
     apply::{ApplyHandle, SharedSnapshot},
     codec,
     types::Vote,
@@ -52,18 +52,13 @@ impl SnapshotSender {
     }
 
     /// Sends the missing parts, and returns the receiver's vote after it has installed the snapshot.
-    pub(super) async fn send(
-        &mut self,
-        peers: &Peers,
-        to: (u64, &Node),
-        vote: Vote,
-    ) -> Result<Vote, SendSnapshotError> {
+    pub(super) async fn send(&mut self, peers: &Peers, member: u64, vote: Vote) -> Result<Vote, SendSnapshotError> {
         let snapshot = match self.snapshot.take().filter(|snapshot| snapshot.is_recent()) {
             Some(snapshot) => snapshot,
             None => self.apply_handle.snapshot().await.map_err(SendSnapshotError::Stopped)?,
         };
         self.snapshot = Some(Arc::clone(&snapshot));
-        let vote = transfer(peers, to, vote, &snapshot).await?;
+        let vote = transfer(peers, member, vote, &snapshot).await?;
         self.snapshot = None;
         Ok(vote)
     }
@@ -71,11 +66,11 @@ impl SnapshotSender {
 
 async fn transfer(
     peers: &Peers,
-    (member, node): (u64, &Node),
+    member: u64,
     vote: Vote,
     snapshot: &Arc<SharedSnapshot>,
 ) -> Result<Vote, SendSnapshotError> {
-    let mut client = peers.client(member, Some(node), ConnectionClass::Snapshots)?;
+    let mut client = peers.client(member, ConnectionClass::Snapshots).await?;
     let (requests, queue) = mpsc::channel(2);
     let offer = pb::SnapshotOffer {
         header: Some(peers.header(member)),

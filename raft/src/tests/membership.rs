@@ -7,7 +7,7 @@ use super::{
     cluster::{Cluster, node, with_timeout},
     command,
 };
-use crate::{InitialClusterState, MemberId, MembershipChangeError, ProposeError, RaftError, Role};
+use crate::{ConnectionClass, InitialClusterState, MemberId, MembershipChangeError, ProposeError, RaftError, Role};
 
 fn roles(cluster: &Cluster, member: u64) -> Vec<(u64, Role)> {
     cluster.raft(member).members().into_iter().map(|member| (member.id.0, member.role)).collect()
@@ -275,5 +275,19 @@ async fn a_voter_that_lost_its_disk_is_rejected() {
         cluster.start(wiped).await;
         with_timeout("read", cluster.raft(wiped).read_barrier()).await.unwrap();
     }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_gets_the_log_at_its_new_address() {
+    let mut cluster = Cluster::with_members(3).await;
+    let leader = cluster.raft(cluster.leader().await);
+    let moved = cluster.follower().await;
+    leader.update(MemberId(moved), node(9)).await.unwrap();
+    cluster.stop(moved).await.unwrap();
+    cluster.net.close_urls(&node(moved), &[ConnectionClass::Log, ConnectionClass::Heartbeat]);
+    cluster.start(moved).await;
+    leader.propose(command(0)).await.unwrap();
+    cluster.wait_for_agreement(&[1, 2, 3], 1).await;
     cluster.shutdown().await;
 }

@@ -33,6 +33,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 struct Faults {
     /// Directions, from member to member, in which nothing gets through.
     partitioned: BTreeSet<(u64, u64)>,
+    /// Peer URLs at which no member listens any more, for one class of connections.
+    closed_urls: BTreeSet<(String, ConnectionClass)>,
     delay: Duration,
     /// Connections that carry snapshots break after this many bytes.
     snapshot_bytes_max: Option<u64>,
@@ -85,6 +87,12 @@ impl Net {
         self.0.faults.send_modify(|faults| faults.partitioned.clear());
     }
 
+    /// Refuses new connections of these classes to the URLs of `node`.
+    pub(super) fn close_urls(&self, node: &Node, classes: &[ConnectionClass]) {
+        let closed = classes.iter().map(|class| (node.peer_urls.concat(), *class));
+        self.0.faults.send_modify(|faults| faults.closed_urls.extend(closed));
+    }
+
     pub(super) fn delay(&self, delay: Duration) {
         self.0.faults.send_modify(|faults| faults.delay = delay);
     }
@@ -119,7 +127,13 @@ impl Net {
         self.0.refused.load(Ordering::Relaxed)
     }
 
-    async fn connect(self, from: u64, to: u64, class: ConnectionClass) -> io::Result<TokioIo<DuplexStream>> {
+    async fn connect(
+        self,
+        from: u64,
+        to: u64,
+        url: String,
+        class: ConnectionClass,
+    ) -> io::Result<TokioIo<DuplexStream>> {
         // Read before the listener, so that a member that stops from now on closes this connection.
         let generation = self.0.faults.borrow().generation((from, to));
         let refused = || {
@@ -129,7 +143,8 @@ impl Net {
         let is_partitioned =
             |faults: &Faults| faults.partitioned.contains(&(from, to)) || faults.partitioned.contains(&(to, from));
         let listener = self.0.listeners.lock().get(&to).cloned().ok_or_else(refused)?;
-        if is_partitioned(&self.0.faults.borrow()) {
+        let is_closed = self.0.faults.borrow().closed_urls.contains(&(url, class));
+        if is_closed || is_partitioned(&self.0.faults.borrow()) {
             return Err(refused());
         }
         let (near, near_end) = duplex(BUFFER_BYTES);
@@ -192,10 +207,11 @@ struct TestDialer {
 }
 
 impl Dialer for TestDialer {
-    fn dial(&self, member: MemberId, _node: &Node, class: ConnectionClass) -> Result<Channel, DialError> {
+    fn dial(&self, member: MemberId, node: &Node, class: ConnectionClass) -> Result<Channel, DialError> {
         let net = self.net.clone();
         let from = self.config.member.0;
-        let connector = tower::service_fn(move |_| net.clone().connect(from, member.0, class));
+        let url = node.peer_urls.concat();
+        let connector = tower::service_fn(move |_| net.clone().connect(from, member.0, url.clone(), class));
         let endpoint = crate::tune_endpoint(Endpoint::from_static("http://member"), &self.config);
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
