@@ -84,7 +84,9 @@ impl<M: StateMachine> Inner<M> {
         // An election begins after one to two timeouts.
         let window = self.election_timeout * 2;
         if leader != self.member.0 {
-            return self.member_state.has_leader_contact(metrics.current_term, window);
+            // A member that gets no entries serves stale data, so its clients must fail over as if it were partitioned.
+            let gets_entries = self.changes.peers.stalls.stalled_at(self.member.0).is_none();
+            return gets_entries && self.member_state.has_leader_contact(metrics.current_term, window);
         }
         let is_sole_voter = metrics.membership_config.voter_ids().all(|voter| voter == leader);
         is_sole_voter || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < window)

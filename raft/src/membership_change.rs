@@ -173,7 +173,7 @@ impl MembershipChanges {
         }
         let metrics = self.metrics();
         let member_set = self.member_set.borrow().clone();
-        let view = ClusterView { metrics: &metrics, member_set: &member_set, config: &self.config };
+        let view = ClusterView { metrics: &metrics, member_set: &member_set, peers: &self.peers };
         match change {
             Change::AddLearner(member, node) => view.check_add(*member, node),
             Change::Promote(member) => view.check_promote(*member),
@@ -242,7 +242,7 @@ impl MembershipChanges {
     pub(crate) async fn transfer_to_any_voter(&self) -> Result<Option<MemberId>, MembershipChangeError> {
         let next = {
             let metrics = self.metrics();
-            ClusterView { metrics: &metrics, member_set: &self.member_set.borrow().clone(), config: &self.config }
+            ClusterView { metrics: &metrics, member_set: &self.member_set.borrow().clone(), peers: &self.peers }
                 .transferee()
         };
         match next {
@@ -271,7 +271,7 @@ impl MembershipChanges {
 struct ClusterView<'a> {
     metrics: &'a RaftMetrics<Types>,
     member_set: &'a MemberSet,
-    config: &'a Config,
+    peers: &'a Peers,
 }
 
 impl ClusterView<'_> {
@@ -283,11 +283,12 @@ impl ClusterView<'_> {
         self.metrics.membership_config.voter_ids().any(|voter| voter == member.0)
     }
 
-    /// Whether it is this member, or a member that has responded recently.
+    /// Whether it is this member, or a member that has responded recently and whose replication is not stalled.
     fn is_active(&self, member: u64) -> bool {
         let last_ack = self.metrics.heartbeat.as_ref().and_then(|acks| acks.get(&member).copied().flatten());
-        member == self.metrics.id
-            || last_ack.is_some_and(|last_ack| last_ack.elapsed() < self.config.election_timeout * 2)
+        let responds = last_ack.is_some_and(|last_ack| last_ack.elapsed() < self.peers.config.election_timeout * 2);
+        let is_stalled = self.peers.stalls.stalled_at(member) == Some(self.match_index(member));
+        member == self.metrics.id || (responds && !is_stalled)
     }
 
     fn match_index(&self, member: u64) -> u64 {

@@ -15,6 +15,7 @@ mod known_peers;
 mod network;
 mod ping;
 mod rejection;
+mod replication_stalls;
 mod snapshot_sender;
 pub(crate) mod wire;
 
@@ -24,4 +25,5 @@ pub(crate) use self::{
     network::Network,
     ping::{PingResults, ping_peers},
     rejection::Rejection,
+    replication_stalls::ReplicationStalls,
 };

@@ -364,6 +364,7 @@ impl Peer for Service {
         if self.0.is_leader_check(&request) {
             return Ok(Response::new(wire::append_result_to_wire(&Ok(None), boot_count)));
         }
+        self.0.peers.stalls.record(self.0.config.member.0, &request);
         let mut outcome = Box::pin(self.0.raft.stream_append(futures_util::stream::once(async { request })));
         match outcome.next().await {
             Some(Ok(result)) => Ok(Response::new(wire::append_result_to_wire(&result, boot_count))),

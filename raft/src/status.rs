@@ -13,7 +13,8 @@ pub struct Status {
     /// This member.
     pub member: MemberId,
     /// The leader, as far as this member knows. `None` after two election timeouts without a message from the leader,
-    /// or, on the leader, without responses from a quorum.
+    /// or, on the leader, without responses from a quorum. Also `None` if this member lacks committed entries, and its
+    /// log has not advanced for five election timeouts.
     pub leader: Option<MemberId>,
     /// The term that this member is in.
     pub term: u64,

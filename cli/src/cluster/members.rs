@@ -79,9 +79,10 @@ pub(super) struct ClusterStatus {
 }
 
 impl ClusterStatus {
-    /// The leader, by the member with the latest term.
+    /// The leader, by the members with the latest term. One of them may have lost contact with it, and report none.
     pub(super) fn leader(&self) -> Option<u64> {
-        let latest = self.members.iter().filter_map(MemberReport::status).max_by_key(|status| status.raft_term)?;
+        let statuses = self.members.iter().filter_map(MemberReport::status);
+        let latest = statuses.max_by_key(|status| (status.raft_term, status.leader))?;
         Some(latest.leader).filter(|leader| *leader != 0)
     }
 

@@ -265,12 +265,15 @@ mod tests {
 
     #[test]
     fn a_member_that_does_not_follow_the_leader_is_not_healthy() {
-        let mut members: Vec<_> = [(1, "a"), (2, "b"), (3, "c")].map(|(id, name)| report(id, name, Some(50))).into();
-        let stale_status = &mut members[2].response.as_mut().unwrap().status;
-        (stale_status.leader, stale_status.raft_term) = (3, 2);
-        let text = printed(&ClusterStatus { id: 0xc, unconfirmed: false, members }, Output::Table);
-        assert!(text.contains("2 of 3 voters are healthy, no more may fail"), "{text}");
-        assert!(text.contains("c      follower   does not follow the leader"), "{text}");
+        for leader_and_term in [(3, 2), (0, 3)] {
+            let mut members: Vec<_> =
+                [(1, "a"), (2, "b"), (3, "c")].map(|(id, name)| report(id, name, Some(50))).into();
+            let stale_status = &mut members[2].response.as_mut().unwrap().status;
+            (stale_status.leader, stale_status.raft_term) = leader_and_term;
+            let text = printed(&ClusterStatus { id: 0xc, unconfirmed: false, members }, Output::Table);
+            assert!(text.contains("2 of 3 voters are healthy, no more may fail"), "{text}");
+            assert!(text.contains("c      follower   does not follow the leader"), "{text}");
+        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ use tokio::{
 use tonic::{Code, Response, Status, Streaming, transport::Channel};
 
 use super::{
-    KnownPeers,
+    KnownPeers, ReplicationStalls,
     rejection::{StopReason, stop_reason},
     wire,
 };
@@ -47,6 +47,7 @@ pub(crate) fn message_bytes_max(config: &Config) -> usize {
 pub(crate) struct Peers {
     pub(crate) known: Arc<KnownPeers>,
     pub(crate) config: Config,
+    pub(crate) stalls: ReplicationStalls,
     /// Where snapshots are read and written.
     pub(crate) execution_mode: ExecutionMode,
     dialer: Arc<dyn Dialer>,
@@ -102,7 +103,16 @@ impl Peers {
         config: Config,
         (dialer, execution_mode): (Arc<dyn Dialer>, ExecutionMode),
     ) -> Self {
-        Self { known: known_peers, config, execution_mode, dialer, channels: Mutex::default(), server: OnceLock::new() }
+        let stalls = ReplicationStalls::new(config.election_timeout);
+        Self {
+            known: known_peers,
+            config,
+            stalls,
+            execution_mode,
+            dialer,
+            channels: Mutex::default(),
+            server: OnceLock::new(),
+        }
     }
 
     /// Takes the addresses of members from `server`. openraft needs its network first, so [`Self::new`] cannot do this.

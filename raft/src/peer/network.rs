@@ -257,6 +257,7 @@ impl RaftNetworkV2<Types> for MemberConnection {
         }
         let connection = &*self;
         let outcomes = input.then(move |request| {
+            connection.peers.stalls.record(connection.target, &request);
             let option = option.clone();
             async move { connection.append_once(request, option).await }
         });

@@ -291,3 +291,23 @@ async fn a_member_gets_the_log_at_its_new_address() {
     cluster.wait_for_agreement(&[1, 2, 3], 1).await;
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_gets_heartbeats_but_no_entries_is_not_healthy() {
+    let mut cluster = Cluster::with_members(3).await;
+    let stalled = cluster.follower().await;
+    let others: Vec<u64> = (1..=3).filter(|member| *member != stalled).collect();
+    cluster.stop(stalled).await.unwrap();
+    cluster.net.close_urls(&node(stalled), &[ConnectionClass::Log]);
+    let raft = cluster.raft(others[0]);
+    raft.propose(command(0)).await.unwrap();
+    cluster.start(stalled).await;
+    let leader_of_stalled = || cluster.raft(stalled).status().leader;
+    cluster.until("heartbeat", leader_of_stalled).await;
+    cluster.until("stall", || leader_of_stalled().is_none().then_some(())).await;
+    assert_eq!(raft.remove(MemberId(others[1])).await, Err(MembershipChangeError::WouldLoseQuorum));
+
+    raft.update(MemberId(stalled), node(9)).await.unwrap();
+    cluster.until("recovery", leader_of_stalled).await;
+    cluster.shutdown().await;
+}
