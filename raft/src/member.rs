@@ -86,7 +86,7 @@ impl<M: StateMachine> Inner<M> {
         if leader != self.member.0 {
             // A member that gets no entries serves stale data, so its clients must fail over as if it were partitioned.
             let gets_entries = self.changes.peers.stalls.stalled_at(self.member.0).is_none();
-            return gets_entries && self.member_state.has_leader_contact(metrics.current_term, window);
+            return gets_entries && metrics.last_leader_contact.is_some_and(|contact| contact.elapsed() < window);
         }
         let is_sole_voter = metrics.membership_config.voter_ids().all(|voter| voter == leader);
         is_sole_voter || metrics.last_quorum_acked.is_some_and(|acked| acked.elapsed() < window)
@@ -207,7 +207,6 @@ impl<M: StateMachine> Raft<M> {
             changes: Arc::clone(&changes),
             leadership: leadership.clone(),
             applied: applied.clone(),
-            member_state: Arc::clone(&member_state),
             snapshot_slot: SnapshotSlot::new(peers.execution_mode),
         });
         let running = Mutex::new(Some(Running { batcher, threads, log }));

@@ -1,18 +1,14 @@
 //! This member's own state in atomics, for checks on every request.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use openraft::{
     ServerState, async_runtime::watch::WatchReceiver, errors::Fatal as OpenraftFatal, metrics::RaftServerMetrics,
 };
-use parking_lot::Mutex;
-use tokio::{sync::watch, time::Instant};
+use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tracing::info;
 
@@ -36,8 +32,6 @@ pub(crate) struct MemberState {
     is_stalled: AtomicBool,
     /// Number of voter changes in progress. Meanwhile `is_sole_leader` is ignored.
     changes: AtomicU64,
-    /// The last time when a leader sent something, and the leader's term.
-    leader_contact: Mutex<Option<(u64, Instant)>>,
 }
 
 /// Marks a voter change in progress until it is dropped.
@@ -56,7 +50,7 @@ impl MemberState {
         let changes = AtomicU64::new(0);
         let is_learner = AtomicBool::new(false);
         let is_stalled = AtomicBool::new(false);
-        Self { member, term, is_sole_leader, is_learner, is_stalled, changes, leader_contact: Mutex::default() }
+        Self { member, term, is_sole_leader, is_learner, is_stalled, changes }
     }
 
     pub(crate) fn member(&self) -> MemberId {
@@ -82,19 +76,6 @@ impl MemberState {
 
     pub(crate) fn set_stalled(&self, is_stalled: bool) {
         self.is_stalled.store(is_stalled, Ordering::Relaxed);
-    }
-
-    /// Records that the leader of `term` has just sent something.
-    pub(crate) fn record_leader_contact(&self, term: u64) {
-        let mut leader_contact = self.leader_contact.lock();
-        if leader_contact.is_none_or(|(latest, _)| latest <= term) {
-            *leader_contact = Some((term, Instant::now()));
-        }
-    }
-
-    /// Whether the leader of `term` has sent something within `window`.
-    pub(crate) fn has_leader_contact(&self, term: u64, window: Duration) -> bool {
-        self.leader_contact.lock().is_some_and(|(of, at)| of == term && at.elapsed() < window)
     }
 
     /// Begins a voter change. Until the guard is dropped, this member does not rely on being the only voter.

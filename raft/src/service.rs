@@ -23,7 +23,6 @@ use crate::{
     apply::{Openraft, WeakApplyHandle},
     codec,
     log::LastVote,
-    member_state::MemberState,
     membership_change::{Change, MembershipChanges},
     peer::{
         Peers, Rejection, message_bytes_max,
@@ -51,7 +50,6 @@ pub(crate) struct Inner {
     pub(crate) changes: Arc<MembershipChanges>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) applied: watch::Receiver<Option<LogId>>,
-    pub(crate) member_state: Arc<MemberState>,
     pub(crate) snapshot_slot: SnapshotSlot,
 }
 
@@ -336,8 +334,6 @@ impl Peer for Service {
         let sender = self.0.check_caller(authenticated, opening.header.as_ref()).await?;
         let (error_sender, error_receiver) = oneshot::channel();
         let requests = append_requests(Arc::clone(&self.0), sender, requests, error_sender);
-        let member_state = Arc::clone(&self.0.member_state);
-        let requests = requests.inspect(move |request| member_state.record_leader_contact(request.vote.leader_id.term));
         let boot_count = self.0.peers.known.own().disk.boot_count;
         let skip_duplicates = opening.skip_duplicates;
         let mut last_sent = None;
@@ -359,7 +355,6 @@ impl Peer for Service {
         let sender = self.0.check_caller(authenticated, request.header.as_ref()).await?;
         Inner::own_vote(sender, request.vote.as_ref())?;
         let request = wire::append_from_wire(request).map_err(|error| self.0.reject_invalid(&error.into()))?;
-        self.0.member_state.record_leader_contact(request.vote.leader_id.term);
         let boot_count = self.0.peers.known.own().disk.boot_count;
         if self.0.is_leader_check(&request) {
             return Ok(Response::new(wire::append_result_to_wire(&Ok(None), boot_count)));
