@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use client::{Client, Password};
+use client::{Password, Snapshot, membership::IssuingCa};
 use server::backup::{self, Bucket, BucketUrl, Header};
 use types::TrustDomain;
 
@@ -32,7 +32,7 @@ use super::{
 
 For a schedule, see --backup-url of 'meshstore server'.")]
 pub(crate) struct BackupArgs {
-    /// File to write, or a directory or bucket (s3://, gs://, az://), in which the file is named by the trust domain and the time
+    /// File to write, or a directory or bucket (s3://, gs://, az://), in which the file is named by the trust domain, the mesh ID and the time
     #[arg(value_name = "FILE|DIR|URL")]
     target: PathBuf,
     /// Afterwards, keep only this many backups of this mesh in the directory or bucket [default: all]
@@ -56,10 +56,12 @@ impl BackupArgs {
         let client = self.admin.client().await?;
         let trust_domain = self.admin.trust_domain()?;
         let passphrase = self.passphrase.read(true).await?;
-        let source = Source { client, trust_domain, passphrase };
+        let url = bucket_url(&self.target)?;
         // After a signal, the dropped future deletes its partial file.
         let saving = async {
-            match bucket_url(&self.target)? {
+            let (keys, snapshot) = client.backup().await.map_err(failed)?;
+            let source = Source { trust_domain, keys, snapshot, passphrase };
+            match url {
                 Some(url) => self.save_in_bucket(source, &url).await,
                 None => self.save_in_file(source).await,
             }
@@ -70,7 +72,7 @@ impl BackupArgs {
 
     async fn save_in_bucket(&self, source: Source, url: &BucketUrl) -> Result<(), Failure> {
         let bucket = Bucket::open(url)?;
-        let name = url.name.clone().unwrap_or_else(|| backup::new_name(&source.trust_domain));
+        let name = url.name.clone().unwrap_or_else(|| backup::new_name(&source.trust_domain, &source.keys));
         let existing = bucket.list().await?;
         if existing.contains(&name) {
             return Err(Failure::bad_args(format!("{url}/{name} already exists")).hint("give a new name, or a prefix"));
@@ -88,7 +90,7 @@ impl BackupArgs {
     }
 
     async fn save_in_file(&self, source: Source) -> Result<(), Failure> {
-        let path = self.path(&source.trust_domain)?;
+        let path = self.path(&source)?;
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let unwritten = |error: io::Error| unwritable(&path, &error);
         let partial = tempfile::NamedTempFile::with_prefix_in(".partial-backup-", directory).map_err(unwritten)?;
@@ -117,7 +119,7 @@ impl BackupArgs {
     }
 
     /// The file to write. Creates a missing directory.
-    fn path(&self, trust_domain: &TrustDomain) -> Result<PathBuf, Failure> {
+    fn path(&self, source: &Source) -> Result<PathBuf, Failure> {
         let target = &self.target;
         if target.exists() && !target.is_dir() {
             let failure = Failure::bad_args(format!("{} already exists", target.display()));
@@ -127,22 +129,22 @@ impl BackupArgs {
             return Ok(target.clone());
         }
         fs::DirBuilder::new().recursive(true).mode(0o700).create(target).map_err(|error| unwritable(target, &error))?;
-        Ok(target.join(backup::new_name(trust_domain)))
+        Ok(target.join(backup::new_name(&source.trust_domain, &source.keys)))
     }
 }
 
 /// The mesh to back up.
 struct Source {
-    client: Client,
     trust_domain: TrustDomain,
+    keys: IssuingCa,
+    snapshot: Snapshot,
     passphrase: Password,
 }
 
 impl Source {
     /// Returns the message for the user.
     async fn save(self, file: &File) -> Result<String, Failure> {
-        let Self { client, trust_domain, passphrase } = self;
-        let (keys, snapshot) = client.backup().await.map_err(failed)?;
+        let Self { trust_domain, keys, snapshot, passphrase } = self;
         let saved = backup::save(file, Header::new(&trust_domain, &keys), snapshot, passphrase, backup::LOG_N).await;
         saved.map_err(|error| error.context("cannot save the backup"))?;
         let bytes = file.metadata()?.len().try_into().unwrap_or_default();

@@ -11,8 +11,9 @@ mod transport;
 
 use std::{fs, io, path::Path, time::SystemTime};
 
+use aws_lc_rs::hmac;
 use chrono::{NaiveDateTime, Utc};
-use client::Password;
+use client::{Password, membership::IssuingCa};
 use types::TrustDomain;
 use zeroize::Zeroizing;
 
@@ -26,23 +27,30 @@ pub use self::{
 
 /// The end of the name of each backup.
 const EXTENSION: &str = ".backup";
-/// What follows the trust domain in the name of a backup. Such names sort by age.
+/// What follows the trust domain and the mesh ID in the name of a backup. Such names sort by age.
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
-/// The name of a backup that is taken now.
-pub fn new_name(trust_domain: &TrustDomain) -> String {
-    format!("{trust_domain}-{}{EXTENSION}", Utc::now().format(TIME_FORMAT))
+/// The name of a backup that is taken now: `TRUST_DOMAIN-MESH_ID-TIME.backup`.
+pub fn new_name(trust_domain: &TrustDomain, keys: &IssuingCa) -> String {
+    format!("{trust_domain}-{:012x}-{}{EXTENSION}", mesh_id(keys), Utc::now().format(TIME_FORMAT))
 }
 
-/// The trust domain and the time in a name of [`new_name`]. `None` for any other name.
+/// 48 bits that distinguish meshes with the same trust domain. They are derived from the members' shared secret, because
+/// a bootstrap generates that secret, and neither a restore nor a CA rotation changes it.
+fn mesh_id(keys: &IssuingCa) -> u64 {
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &keys.shared_secret), b"meshstore mesh ID");
+    tag.as_ref().iter().take(6).fold(0, |id, &byte| id << 8 | u64::from(byte))
+}
+
+/// The mesh, as `TRUST_DOMAIN-MESH_ID`, and the time in a name of [`new_name`]. `None` for any other name.
 pub fn parse_name(name: &str) -> Option<(&str, SystemTime)> {
-    let (trust_domain, time) = name.strip_suffix(EXTENSION)?.rsplit_once('-')?;
-    Some((trust_domain, NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?.and_utc().into()))
+    let (mesh, time) = name.strip_suffix(EXTENSION)?.rsplit_once('-')?;
+    Some((mesh, NaiveDateTime::parse_from_str(time, TIME_FORMAT).ok()?.and_utc().into()))
 }
 
 /// Those of `names` that are backups of the same mesh as `newest`, and older. The newest of them is first.
 pub fn older_than(newest: &str, mut names: Vec<String>) -> Vec<String> {
-    let mesh_of = |name: &str| parse_name(name).map(|(trust_domain, _)| trust_domain.to_owned());
+    let mesh_of = |name: &str| parse_name(name).map(|(mesh, _)| mesh.to_owned());
     names.retain(|name| mesh_of(name).is_some() && mesh_of(name) == mesh_of(newest) && name.as_str() < newest);
     names.sort_by(|one, other| other.cmp(one));
     names
@@ -76,5 +84,16 @@ mod tests {
             "prod-before-upgrade.backup",
         ];
         assert_eq!(older_than(names[2], names.map(str::to_owned).into()), names[..2]);
+    }
+
+    #[test]
+    fn a_mesh_keeps_its_backups_over_a_rotation_and_shares_none_with_its_namesake() {
+        let name = |secret: &'static str, root: &'static str| {
+            let keys = IssuingCa { shared_secret: secret.into(), root: root.into(), ..IssuingCa::default() };
+            new_name(&TrustDomain::parse("prod.example").unwrap(), &keys)
+        };
+        let old = vec![format!("{}-20000101T000000Z.backup", parse_name(&name("lost", "first")).unwrap().0)];
+        assert_eq!(older_than(&name("lost", "rotated"), old.clone()), old);
+        assert!(older_than(&name("new", "first"), old).is_empty());
     }
 }

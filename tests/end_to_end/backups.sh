@@ -47,4 +47,16 @@ prints redacted meshstore mesh get virtualservice kept --credentials credentials
 prints 'was revoked' meshstore mesh status --credentials credentials-revoked
 [ "$(dashboard "$kept_token" https://127.0.0.1:2379 --cacert credentials-kept/ca.crt)" = 200 ]
 [ "$(dashboard "$late_token" https://127.0.0.1:2379 --cacert credentials-kept/ca.crt)" = 401 ]
+
+: "The restored mesh keeps its ID"
+last=$(meshstore backup s3://backups/mesh --credentials credentials-kept)
+[ "${last%-*}" = "s3://backups/mesh/${first%-*}" ]
+kill $! && wait $!
+
+: "A new mesh with the same trust domain neither deletes nor hides those backups"
+mkdir namesake && cp passphrase namesake && cd namesake || exit
+meshstore cluster bootstrap --trust-domain "${first%-*-*}"
+meshstore server 2>../server.log &
+prints Z.backup meshstore backup s3://backups/mesh --keep 1
+prints "several meshes.*${last##*/}" meshstore restore --dry-run s3://backups/mesh
 kill $minio $!

@@ -138,7 +138,7 @@ impl Bucket {
 fn newest(mut names: Vec<String>) -> anyhow::Result<String> {
     names.sort_by(|one, other| other.cmp(one));
     let mut meshes = BTreeSet::new();
-    names.retain(|name| parse_name(name).is_some_and(|(trust_domain, _)| meshes.insert(trust_domain.to_owned())));
+    names.retain(|name| parse_name(name).is_some_and(|(mesh, _)| meshes.insert(mesh.to_owned())));
     ensure!(names.len() <= 1, "it has backups of several meshes. Add one of these to the URL: {}", names.join(", "));
     names.pop().context("there is none")
 }

@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::Context;
 use ca::Issuer;
-use client::{Client, Get};
+use client::{Client, Get, membership::IssuingCa};
 use member::{wire_ca, workload_ca_keys};
 use tokio::{sync::watch, task::spawn_blocking};
 use tracing::info;
@@ -91,7 +91,7 @@ impl Backups {
         self.newest.get_or_insert(started);
         let bucket = Bucket::open(url)?;
         let trust_domain = self.issuer.trust_domain()?;
-        let name = new_name(&trust_domain);
+        let name = new_name(&trust_domain, &self.ca_keys().await?);
         // This also finds a bucket that is down, before a snapshot is made for it.
         if let Some((_, time)) = older_than(&name, bucket.list().await?).first().and_then(|name| parse_name(name)) {
             self.newest = Some(time);
@@ -103,8 +103,7 @@ impl Backups {
         // Without this linearizable read, a member that is cut off would save stale state.
         self.store.get(Get::key("/")).await?;
         // The keys first: if a rotation replaces them meanwhile, the snapshot has the later ones.
-        let key_store = workload_ca_keys(&self.data_dir);
-        let header = Header::new(&trust_domain, &wire_ca(&spawn_blocking(move || key_store.export()).await??));
+        let header = Header::new(&trust_domain, &self.ca_keys().await?);
         let file = tempfile::tempfile_in(&self.data_dir)?;
         save(&file, header, self.store.snapshot().await?, passphrase, LOG_N).await?;
         bucket.upload(&name, file).await?;
@@ -114,6 +113,11 @@ impl Backups {
         self.last = Some((started, name));
         self.needs_pruning = true;
         Ok(())
+    }
+
+    async fn ca_keys(&self) -> anyhow::Result<IssuingCa> {
+        let key_store = workload_ca_keys(&self.data_dir);
+        Ok(wire_ca(&spawn_blocking(move || key_store.export()).await??))
     }
 
     async fn prune(&mut self) -> anyhow::Result<()> {

@@ -222,13 +222,11 @@ async fn a_gateway_reconnects_after_a_restore_in_the_middle_of_a_ca_rotation() {
     testbed
         .succeeds(FIRST, "meshstore identity rotate --follow 0 && meshstore identity rotate --activate-now --follow 0")
         .await;
-    testbed
-        .succeeds(
-            FIRST,
-            "mkdir backups; for day in $(seq 10 29); do touch backups/prod-200001${day}T000000Z.backup; done",
-        )
-        .await;
-    for command in [&passphrase, &backup, &verify, &scheduled] {
+    let old_backups = format!(
+        "first=$({}); for day in $(seq 10 29); do touch ${{first%-*}}-200001${{day}}T000000Z.backup; done",
+        scheduled.trim()
+    );
+    for command in [&passphrase, &backup, &verify, &old_backups, &scheduled] {
         testbed.succeeds(FIRST, command).await;
     }
     assert_eq!(testbed.succeeds(FIRST, "ls -A backups").await.lines().count(), 14);
