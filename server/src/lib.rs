@@ -200,11 +200,14 @@ pub enum ListenerKind {
 pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<()> {
     // Opening a port may write a certificate into the data directory. A directory of another format must fail first.
     member::last_boot(&settings.member.data_dir)?;
+    let has_mesh = workload_ca_keys(&settings.member.data_dir).exists();
+    if !has_mesh {
+        reject_mesh_flags(&settings)?;
+    }
     let ports = open_ports(&settings)?;
     let peer_ports = open_peer_ports(&settings)?;
     let kubernetes = KubernetesCluster::open(&settings).await?;
     let raft_thread = RaftThread::start()?;
-    let has_mesh = workload_ca_keys(&settings.member.data_dir).exists();
     let advertise_mesh_address = has_mesh.then(|| settings.advertise_mesh.clone());
     let config = member::Config { advertise_mesh_address, ..settings.member.clone() };
     let member = raft_thread.runtime.spawn(Member::start(config)).await??;
@@ -241,8 +244,6 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
     }
     if let Some(mesh) = mesh {
         listeners.spawn_fallible("control-plane-port", mesh.serve(dashboard, kubernetes, stop.clone()));
-    } else if kubernetes.is_some() {
-        bail!("--kubernetes needs a mesh, and this server has none: run 'meshstore cluster bootstrap' first");
     } else {
         info!("control plane port is closed: to run a mesh, stop this server and run 'meshstore cluster bootstrap'");
     }
@@ -260,6 +261,22 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
     }
     let stopped = member.shutdown().await;
     outcome.and(stopped.map_err(Into::into))
+}
+
+/// Rejects the flags that a store without a mesh would ignore.
+fn reject_mesh_flags(settings: &Settings) -> anyhow::Result<()> {
+    let flags = [
+        ("--kubernetes", settings.kubernetes.is_some()),
+        ("--backup-url", settings.backups.is_some()),
+        ("--ca-command", settings.upstream_ca.is_some()),
+        ("--listen-dashboard-addr", settings.listen_dashboard.is_some()),
+    ];
+    let Some((flag, _)) = flags.into_iter().find(|(_, is_set)| *is_set) else { return Ok(()) };
+    bail!(
+        "{flag} needs a mesh, and the data directory {} has none. Is its disk mounted? Run 'meshstore cluster bootstrap' \
+         for a new mesh, or remove the flag",
+        settings.member.data_dir.display()
+    )
 }
 
 /// Opens the peer ports, if the member has a certificate for them.

@@ -1,10 +1,17 @@
-//! `cluster bootstrap` on a store that has been used already.
+//! `cluster bootstrap` and `server` on a data directory without a mesh.
 
 use client::{Client, Config, Put};
 use harness::{Server, meshstore};
 
 async fn bootstrap(data: &str, dir: &str) -> (bool, String) {
-    let args = ["cluster", "bootstrap", "--data-dir", data, "--credentials-dir", dir];
+    run(&["cluster", "bootstrap", "--data-dir", data, "--credentials-dir", dir]).await
+}
+
+async fn server(data: &str, flags: &[&str]) -> (bool, String) {
+    run(&[&["server", "--data-dir", data, "--listen-client-urls", "http://127.0.0.1:1"], flags].concat()).await
+}
+
+async fn run(args: &[&str]) -> (bool, String) {
     let output = harness::output(tokio::process::Command::new(meshstore()).args(args)).await;
     (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
@@ -31,4 +38,19 @@ async fn keys_that_no_mesh_api_has_checked_do_not_become_configuration() {
     server.exit_code().await;
     let (succeeded, text) = bootstrap(data, credentials).await;
     assert!(succeeded, "{text}");
+}
+
+#[tokio::test]
+async fn a_store_without_a_mesh_rejects_the_flags_of_a_mesh() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
+    for flags in [
+        &["--backup-url", "s3://backups/mesh", "--backup-passphrase-file", "passphrase"][..],
+        &["--ca-command", "/bin/true"],
+        &["--listen-dashboard-addr", "127.0.0.1:2"],
+    ] {
+        let (succeeded, text) = server(data.to_str().unwrap(), flags).await;
+        assert!(!succeeded && text.contains(&format!("{} needs a mesh", flags[0])), "{text}");
+        assert!(!data.exists());
+    }
 }
