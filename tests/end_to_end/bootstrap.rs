@@ -54,3 +54,15 @@ async fn a_store_without_a_mesh_rejects_the_flags_of_a_mesh() {
         assert!(!data.exists());
     }
 }
+
+#[tokio::test]
+async fn no_member_starts_on_the_data_directory_of_etcd() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, credentials] = ["data", "credentials"].map(|name| format!("{}/{name}", dir.path().display()));
+    std::fs::create_dir_all(format!("{data}/member/snap")).unwrap();
+    std::fs::write(format!("{data}/member/snap/db"), "keys").unwrap();
+    for (succeeded, text) in [server(&data, &[]).await, bootstrap(&data, &credentials).await] {
+        assert!(!succeeded && text.contains("snapshot import"), "{text}");
+    }
+    assert_eq!(std::fs::read_dir(data).unwrap().count(), 1);
+}

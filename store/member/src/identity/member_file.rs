@@ -2,7 +2,8 @@
 //!
 //! - Flags determine the identity only when the file is created.
 //! - The file is written atomically, and before the member contacts a peer.
-//! - The file is read before any database is opened. So a directory in another format is rejected unchanged.
+//! - The file is read before any database is opened. So a directory in another format, or with another program's
+//!   data, is rejected unchanged.
 
 use std::{
     fs, io,
@@ -12,6 +13,7 @@ use std::{
 use raft::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
 
+use super::foreign_data;
 use crate::durable_file::write_durably;
 
 /// The file's name in a data directory.
@@ -37,6 +39,19 @@ pub enum IdentityError {
         path: PathBuf,
         /// What is wrong with it.
         reason: String,
+    },
+    /// The data directory has no member, but other data.
+    #[error(
+        "data directory {} has no {FILE}, but other data, such as {}. Choose an empty --data-dir. To take over the keys of \
+         an etcd, run 'etcdctl snapshot save', and then 'meshstore store snapshot import'. The directory was not changed",
+        .data_dir.display(),
+        .file.display()
+    )]
+    ForeignData {
+        /// The rejected directory.
+        data_dir: PathBuf,
+        /// One of its files.
+        file: PathBuf,
     },
     /// A build with another format has created the data directory.
     #[error(
@@ -100,12 +115,18 @@ impl Identity {
         MemberId(self.member)
     }
 
-    /// Reads the file; `None` if there is none.
+    /// Reads the file; `None` if there is none, and a new member may use the directory.
     pub(crate) fn load(data_dir: &Path) -> Result<Option<Self>, IdentityError> {
         let path = data_dir.join(FILE);
         let text = match fs::read(&path) {
             Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return match foreign_data::find(data_dir) {
+                    Ok(None) => Ok(None),
+                    Ok(Some(file)) => Err(IdentityError::ForeignData { data_dir: data_dir.to_owned(), file }),
+                    Err(source) => Err(IdentityError::Io { path: data_dir.to_owned(), source }),
+                };
+            }
             Err(source) => return Err(IdentityError::Io { path, source }),
         };
         let malformed =
