@@ -101,8 +101,6 @@ impl Extracted {
 
     /// Creates the data directory of the first member of a new cluster.
     pub async fn restore(self, config: member::Config) -> Result<(), member::SnapshotError> {
-        // With new IDs, a member of the old cluster that starts again cannot be mistaken for one of this.
-        let config = member::Config { cluster_token: format!("restored-{:x}", rand::random::<u64>()), ..config };
         let options = member::RestoreOptions {
             snapshot: self.snapshot(),
             config,

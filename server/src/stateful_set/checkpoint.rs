@@ -139,9 +139,7 @@ impl Checkpoint {
             Some(member::KeyValue { key, value, create_revision, mod_revision, version, lease: None })
         };
         let kvs = self.kvs.into_iter().chain([mark]).filter_map(stored).collect();
-        // With new IDs, no member of an earlier cluster can be mistaken for one of this.
-        let member = member::Config { cluster_token: format!("rebuilt-{:x}", rand::random::<u64>()), ..member.clone() };
-        member::restore_checkpoint(member, (self.keys, self.ca_log), kvs, revision).await?;
+        member::restore_checkpoint(member.clone(), (self.keys, self.ca_log), kvs, revision).await?;
         Ok(())
     }
 

@@ -29,13 +29,13 @@ pub(crate) struct Args {
     /// Name of the member [default: default]
     #[arg(long)]
     name: Option<String>,
-    /// URLs where other members reach this one; part of the member's ID [default: <http://localhost:2380>]
+    /// URLs where other members reach this one [default: <http://localhost:2380>]
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     initial_advertise_peer_urls: Option<Vec<String>>,
     /// Accepted as in etcd, but with one member only; others join later
     #[arg(long, value_name = "NAME=URL", value_delimiter = ',')]
     initial_cluster: Option<Vec<String>>,
-    /// Token that makes the IDs unique, if other clusters had the same URLs [default: etcd-cluster]
+    /// Accepted as in etcd, but not needed: each restore creates new IDs
     #[arg(long, value_name = "TOKEN")]
     initial_cluster_token: Option<String>,
     /// Accept a file without a checksum, such as one that was copied from a data directory

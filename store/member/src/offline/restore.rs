@@ -38,8 +38,7 @@ use crate::{
 pub struct RestoreOptions {
     /// The snapshot, from us or from etcd.
     pub snapshot: PathBuf,
-    /// The new member. Its data directory and its log directory must not exist or be empty. Its URLs and the token
-    /// determine its ids.
+    /// The new member. Its data directory and its log directory must not exist or be empty. It gets random IDs.
     pub config: Config,
     /// Do not verify the checksum.
     pub skip_hash_check: bool,
@@ -120,7 +119,9 @@ async fn create_data_dir(
         Ok::<_, SnapshotError>((staging, loaded))
     });
     let (staging, loaded) = blocking.await.map_err(|_| SnapshotError::Interrupted)??;
-    let built = Config { data_dir: staging.dir.clone(), wal_dir: None, ..config.clone() };
+    // With new IDs, a member of the old cluster that starts again cannot be mistaken for one of this.
+    let cluster_token = format!("{}-{:x}", config.cluster_token, rand::random::<u64>());
+    let built = Config { data_dir: staging.dir.clone(), wal_dir: None, cluster_token, ..config.clone() };
     let member = Box::pin(Member::start(built)).await.map_err(member_error)?;
     let revoked = member.revoke_tokens().await.map_err(member_error)?;
     let restored = RestoreSummary {

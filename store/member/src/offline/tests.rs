@@ -280,3 +280,14 @@ async fn restored_users_keep_their_permissions() {
     KvClient::new(member.routes()).range(request).await.expect("a reader");
     member.shutdown().await.expect("stops");
 }
+
+#[tokio::test]
+async fn each_restore_creates_a_new_cluster_id() {
+    let dir = saved().await;
+    let requested = restore_of(dir.path());
+    let first = restore_snapshot(requested.clone(), |_| {}).await.expect("restored");
+    fs::remove_dir_all(&requested.config.data_dir).expect("removed");
+    let second = restore_snapshot(requested, |_| {}).await.expect("restored");
+    assert_ne!(first.cluster, second.cluster);
+    assert_ne!(first.member, second.member);
+}
