@@ -13,12 +13,13 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, LazyLock},
     task::{Context, Poll, ready},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures_util::Stream as AsyncStream;
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use tasks::Backoff;
 use tls::PeerInfo;
@@ -28,7 +29,8 @@ use tokio::{
     time::{Sleep, sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
-use tracing::debug;
+use tracing::{debug, warn};
+use types::RateLimiter;
 
 use crate::{
     accept::{ACCEPT_RETRY, pause_after},
@@ -215,7 +217,7 @@ impl Accepted {
             _ = &mut slot.1 => Err(io::Error::other("too many unauthenticated connections")),
             done = timeout(deadline, TlsAcceptor::from(config).accept(socket)) => done.unwrap_or_else(|elapsed| Err(elapsed.into())),
         };
-        let tls = handshake.inspect_err(|error| debug!(peer = %addr, %error, "TLS handshake failed")).ok()?;
+        let tls = handshake.inspect_err(|error| log_failed_handshake(addr, error)).ok()?;
         let chain = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = if in_mesh { PeerInfo::in_mesh(addr, chain) } else { PeerInfo::outside_mesh(addr, chain) };
         let identity = peer.spiffe_id.as_ref().map(|id| id.to_string().into()).or_else(|| peer.common_name.clone());
@@ -224,6 +226,18 @@ impl Accepted {
             slot = authenticated.admit(identity.map_or_else(|| addr.ip().into(), ClientKey::Identity))?;
         }
         Some(Connection::new(Stream::Right(Box::new(tls)), peer, is_authenticated, slot, counted))
+    }
+}
+
+/// Warns of an X.509 version 1 certificate, because etcd accepts one, and the client sees only a closed connection.
+fn log_failed_handshake(peer: SocketAddr, error: &io::Error) {
+    // Any client can cause the warning, so a process logs it at most once a minute.
+    static WARNINGS: LazyLock<Mutex<RateLimiter<()>>> =
+        LazyLock::new(|| Mutex::new(RateLimiter::new(1, Duration::from_mins(1), 1)));
+    debug!(%peer, %error, "TLS handshake failed");
+    // rustls has no variant for this error of its certificate parser.
+    if error.to_string().contains("UnsupportedCertVersion") && WARNINGS.lock().take(&(), 1, Instant::now()).is_ok() {
+        warn!(%peer, "rejected a client certificate that is not X.509 version 3: issue it with an extension, such as extendedKeyUsage");
     }
 }
 
