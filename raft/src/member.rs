@@ -35,7 +35,7 @@ use crate::{
     membership_change::{Change, MembershipChanges},
     peer::{self, KnownPeers, Network, PingResults},
     propose::{Batcher, ProposalQueue},
-    read::{LeaderCheck, ReadIndexLoop, ReadWaiter},
+    read::{ReadIndexLoop, ReadWaiter},
     service::{self, Service, SnapshotSlot},
     threads::Threads,
     types::{LogId, Types},
@@ -165,7 +165,7 @@ impl<M: StateMachine> Raft<M> {
         let (readers, queue) = mpsc::channel(config.queue_reads_max);
         let read_index_loop = ReadIndexLoop {
             member: config.member,
-            leader_check: LeaderCheck::new(openraft.clone(), config.member, Arc::clone(&peers)),
+            raft: openraft.clone(),
             leadership: leadership.clone(),
             last_vote: last_vote.clone(),
             peers: Arc::clone(&peers),

@@ -5,24 +5,29 @@
 //! Out:  the read index, to each caller.
 //!
 //! - One round requests the read index on behalf of all callers that arrived before it began.
-//! - The leader confirms its leadership with a quorum (see [`leader_check`]). A follower sends the leader a read index
+//! - The leader confirms its leadership by a round of openraft's heartbeats. A follower sends the leader a read index
 //!   request with the term in which it voted for it. The follower thereby counts towards the quorum: in a cluster of
-//!   three, the leader need not contact another voter.
+//!   three, the leader need not contact another voter (see [`follower_vote`]).
 //! - A round that finds no leader is repeated until [`crate::Config::request_timeout`].
 
-mod leader_check;
+mod follower_vote;
 
 use std::{sync::Arc, time::Duration};
 
+use openraft::{
+    ReadPolicy,
+    errors::{LinearizableReadError, RaftError},
+};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep_until, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::leader_check::{LeaderCheck, read_index_with_vote};
+pub(crate) use self::follower_vote::read_index_with_vote;
 use crate::{
     Leadership, MemberId, ReadError,
+    apply::Openraft,
     log::LastVote,
     peer::{Peers, ReadIndexStream},
 };
@@ -33,7 +38,7 @@ pub(crate) type ReadWaiter = oneshot::Sender<Result<u64, ReadError>>;
 /// Runs one round after another for the callers that wait.
 pub(crate) struct ReadIndexLoop {
     pub(crate) member: MemberId,
-    pub(crate) leader_check: LeaderCheck,
+    pub(crate) raft: Openraft,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) last_vote: LastVote,
     pub(crate) peers: Arc<Peers>,
@@ -61,7 +66,7 @@ impl ReadIndexLoop {
         loop {
             let leader = self.leadership.borrow_and_update().leader;
             let index = match leader {
-                Some(leader) if leader == self.member => self.leader_check.read_index().await,
+                Some(leader) if leader == self.member => read_index_as_leader(&self.raft).await,
                 Some(leader) => {
                     let leader = (leader, self.term_voted_for(leader));
                     let deadline = self.deadline();
@@ -96,5 +101,15 @@ impl ReadIndexLoop {
     /// Longer than the leader takes to report that it has no quorum.
     fn deadline(&self) -> Duration {
         self.peers.config.election_timeout
+    }
+}
+
+/// The read index, after a quorum has responded to heartbeats that were sent after this call. No lease is trusted.
+async fn read_index_as_leader(raft: &Openraft) -> Result<u64, ReadError> {
+    match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+        Ok(linearizer) => Ok(linearizer.read_log_id().index()),
+        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ReadError::NoLeader),
+        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(ReadError::NoQuorum),
+        Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
     }
 }

@@ -139,13 +139,6 @@ impl Inner {
         response.map(|response| wire::vote_response_to_wire(&response)).map_err(stopped)
     }
 
-    /// Whether the leader only checks that this member follows it, and it does. openraft would respond only after all
-    /// earlier entries are on disk.
-    fn is_leader_check(&self, request: &AppendEntriesRequest<Types>) -> bool {
-        let is_empty = request.entries.is_empty() && request.prev_log_id.max(request.leader_commit).is_none();
-        is_empty && self.last_vote.vote() == Some(request.vote)
-    }
-
     /// Appends a proposal, unless its deadline has passed.
     async fn append_proposal(
         &self,
@@ -356,9 +349,6 @@ impl Peer for Service {
         Inner::own_vote(sender, request.vote.as_ref())?;
         let request = wire::append_from_wire(request).map_err(|error| self.0.reject_invalid(&error.into()))?;
         let boot_count = self.0.peers.known.own().disk.boot_count;
-        if self.0.is_leader_check(&request) {
-            return Ok(Response::new(wire::append_result_to_wire(&Ok(None), boot_count)));
-        }
         self.0.peers.stalls.record(self.0.config.member.0, &request);
         let mut outcome = Box::pin(self.0.raft.stream_append(futures_util::stream::once(async { request })));
         match outcome.next().await {

@@ -16,7 +16,7 @@ use std::{
 use engine::ExecutionMode;
 use futures_util::Stream;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
 use proto::peer::{self as pb, peer_client::PeerClient};
 use tokio::{
@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     Config, ConnectionClass, Dialer, MemberId, MembershipChangeError, Node, ReadError, codec,
-    types::{Proposal, ServerMetrics, Types, Vote},
+    types::{Proposal, ServerMetrics, Types},
 };
 
 /// Longest message from another member: a full entry, and one command beyond its limit.
@@ -250,16 +250,6 @@ impl Peers {
             (there.cluster, there.member, there.boot_id) == (self.config.cluster.0, member, boot_id)
         };
         response.is_ok_and(|response| response.is_ok_and(|response| is_same_boot(response.into_inner())))
-    }
-
-    /// Whether `member` follows this leader, and has voted for no later one.
-    pub(crate) async fn follows(&self, member: u64, vote: Vote) -> Result<bool, CallError> {
-        let mut client = self.client(member, ConnectionClass::Heartbeat).await?;
-        let request = AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
-        let request = wire::append_to_wire(Some(self.header(member)), &request);
-        let response = self.await_response(member, self.config.election_timeout, client.heartbeat(request)).await?;
-        let result = wire::append_result_from_wire(response).map_err(|error| invalid(member, &error))?;
-        Ok(!matches!(result, Err(AppendError::HigherVote(_))))
     }
 
     /// Requests the read index from the leader. `term` is the term in which this member voted for the leader. `open` is the

@@ -148,15 +148,13 @@ impl MemberConnection {
     }
 
     /// Sends one append request without a stream.
-    async fn append_once(
-        &self,
-        request: AppendEntriesRequest<Types>,
-        option: RPCOption,
-    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+    async fn append_once(&self, request: AppendEntriesRequest<Types>) -> Result<AppendResult<Types>, RPCError<Types>> {
         let request_state = self.acknowledged.request_state(self.target, &request);
         let mut client = self.peers.client(self.target, self.class).await.map_err(|error| rpc_error(&error))?;
         let request = wire::append_to_wire(Some(self.peers.header(self.target)), &request);
-        let response = self.peers.await_response(self.target, option.soft_ttl(), client.heartbeat(request)).await;
+        // Reads wait for heartbeats, so a response must count even if it takes longer than a heartbeat interval.
+        let deadline = self.peers.config.election_timeout;
+        let response = self.peers.await_response(self.target, deadline, client.heartbeat(request)).await;
         let outcome = self.outcome(response.map_err(|error| rpc_error(&error))?)?;
         self.check_outcome(&request_state, outcome)
     }
@@ -243,12 +241,12 @@ impl RaftNetworkV2<Types> for MemberConnection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
-        self.append_once(request, option).await
+        self.append_once(request).await
     }
 
-    fn stream_append<S>(&mut self, input: S, option: RPCOption) -> BoxFuture<'_, Result<Outcomes<'_>, RPCError<Types>>>
+    fn stream_append<S>(&mut self, input: S, _option: RPCOption) -> BoxFuture<'_, Result<Outcomes<'_>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
@@ -258,8 +256,7 @@ impl RaftNetworkV2<Types> for MemberConnection {
         let connection = &*self;
         let outcomes = input.then(move |request| {
             connection.peers.stalls.record(connection.target, &request);
-            let option = option.clone();
-            async move { connection.append_once(request, option).await }
+            connection.append_once(request)
         });
         async move { Ok(outcomes.boxed()) }.boxed()
     }
