@@ -28,6 +28,7 @@ mod release;
 mod revision;
 pub mod secrets;
 pub mod sidecar_protocol;
+pub mod store_grant;
 pub mod virtual_ip;
 
 pub use address_limits::{AddressLimits, effective_address, special_address_kind};

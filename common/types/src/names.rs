@@ -53,6 +53,9 @@ pub const HOSTNAME_KEY: &str = "hostname";
 /// The SNI with which a server calls the servers of a peer. An east-west gateway routes by it, and the control plane port offers such
 /// a client only the services for peers.
 pub const PEERING_SNI: &str = "servers.peer";
+/// The SNI with which a proxy forwards its application's calls to the store. On such a connection, the control plane port serves only
+/// etcd's API, so that the application cannot call xDS or the CA with its proxy's certificate.
+pub const STORE_SNI: &str = "servers.store";
 /// The DNS domain of the Services that span clusters. Source: KEP-1645, the Multi-Cluster Services API.
 pub const CLUSTERSET_DOMAIN: &str = "clusterset.local";
 /// The field of an inbound listener's [`DISCOVERY_METADATA`] with the SPIFFE IDs of the mesh's gateways, separated by commas.
