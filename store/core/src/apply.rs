@@ -10,6 +10,7 @@
 //! - The effects depend only on the log: not on limits, clocks, map order, or the progress of a physical compaction.
 
 mod authorize;
+mod grants;
 mod lease;
 pub(crate) mod lease_cleanup;
 mod open;
@@ -23,7 +24,7 @@ use bytes::Bytes;
 use engine::{Batch, Keyspace};
 use types::Revision;
 
-use self::overlay::Overlay;
+use self::{grants::GrantLedger, overlay::Overlay};
 use crate::{
     AlarmChange, AlarmResponse, Auth, Command, CommandResponse, Compact, CompactResponse, Entry, Failure,
     PhysicalCompactor, Rejection, StoreError, WatchHub, auth,
@@ -50,6 +51,8 @@ pub struct Store {
     /// Whether readers have the current alarms and lease cleanups.
     is_published: bool,
     auth: Arc<Auth>,
+    ledger: GrantLedger,
+    written_bytes: u64,
     overlay: Overlay,
     events: Vec<WatchUpdate>,
 }
@@ -80,20 +83,32 @@ impl Store {
         if let Some(rejection) = self.alarms.rejection(&principal, &command) {
             return Ok(Err(rejection));
         }
-        match self.authorize(&principal, &command).and_then(|()| self.run(batch, command)) {
-            Ok(response) => Ok(Ok(response)),
+        match self.authorize(&principal, &command).and_then(|()| self.run(batch, command, principal.service_account()))
+        {
+            Ok(response) => self.refresh_grants().map(|()| Ok(response)),
             Err(Failure::Rejected(rejection)) => Ok(Err(rejection)),
             Err(Failure::Storage(error)) => Err(error),
         }
     }
 
-    fn run(&mut self, batch: &mut Batch, command: Command) -> Result<CommandResponse, Failure> {
+    /// The approximate size of the history that this writer has added since it was opened. It is no part of the replicated state.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes
+    }
+
+    /// `account`: the service account whose limits apply, if the command is an application's.
+    fn run(
+        &mut self,
+        batch: &mut Batch,
+        command: Command,
+        account: Option<&Arc<str>>,
+    ) -> Result<CommandResponse, Failure> {
         match command {
-            Command::Put(put) => self.put(batch, &put).map(CommandResponse::Put),
+            Command::Put(put) => self.put(batch, &put, account).map(CommandResponse::Put),
             Command::DeleteRange(delete) => self.delete_range(batch, &delete).map(CommandResponse::DeleteRange),
-            Command::Txn(txn) => self.txn(batch, &txn).map(CommandResponse::Txn),
+            Command::Txn(txn) => self.txn(batch, &txn, account).map(CommandResponse::Txn),
             Command::Compact(compact) => self.compact(batch, compact).map(CommandResponse::Compact),
-            Command::LeaseGrant(grant) => self.lease_grant(batch, grant).map(CommandResponse::LeaseGrant),
+            Command::LeaseGrant(grant) => self.lease_grant(batch, grant, account).map(CommandResponse::LeaseGrant),
             Command::LeaseRevoke(revoke) => self.lease_revoke(batch, &revoke).map(CommandResponse::LeaseRevoke),
             Command::LeaseCheckpoint(checkpoint) => {
                 Ok(CommandResponse::LeaseCheckpoint(self.lease_checkpoint(batch, checkpoint)))
@@ -118,6 +133,10 @@ impl Store {
         // Published before the revision: a reader that sees new keys must also see the permissions for them.
         if !Arc::ptr_eq(&self.auth, &self.shared.auth.load()) {
             self.shared.auth.store(Arc::clone(&self.auth));
+            self.shared.auth_changes.send_replace(());
+        }
+        if !std::mem::replace(&mut self.ledger.is_published, true) {
+            self.shared.grants.write().clone_from(&self.ledger.grants);
         }
         let stale = self.overlay.update_row_cache(&self.shared.row_cache);
         {

@@ -9,6 +9,7 @@ mod auth;
 
 use types::{LeaseId, Revision};
 
+use crate::GrantExceeded;
 pub use auth::AuthRejection;
 
 /// Why the store rejected a request. Nothing was written.
@@ -72,6 +73,9 @@ pub enum Rejection {
     /// The user lacks permission, or a change of users and roles is invalid.
     #[error(transparent)]
     Auth(#[from] AuthRejection),
+    /// An application has reached a limit of its grant.
+    #[error(transparent)]
+    Grant(#[from] GrantExceeded),
 }
 
 /// A failure of this member's storage.
@@ -110,6 +114,12 @@ pub enum Failure {
 impl From<AuthRejection> for Failure {
     fn from(rejection: AuthRejection) -> Self {
         Self::Rejected(rejection.into())
+    }
+}
+
+impl From<GrantExceeded> for Failure {
+    fn from(exceeded: GrantExceeded) -> Self {
+        Self::Rejected(exceeded.into())
     }
 }
 

@@ -143,8 +143,9 @@ pub(crate) fn leases(engine: &impl Read) -> Result<BTreeMap<LeaseId, Lease>, Sto
         let id = id.ok_or_else(|| corrupt(LEASES, "malformed lease id"))?;
         let ttl =
             varint::take(&mut value).map(Duration::from_secs).ok_or_else(|| corrupt(LEASES, "a lease has no TTL"))?;
-        let remaining = varint::take(&mut value).map(Duration::from_secs);
-        leases.insert(id, Lease { id, ttl, remaining });
+        let remaining = varint::take(&mut value).map(Duration::from_secs).filter(|remaining| *remaining < ttl);
+        let owner = (!value.is_empty()).then(|| String::from_utf8_lossy(value).into());
+        leases.insert(id, Lease { id, ttl, remaining, owner });
         Ok::<_, StoreError>(())
     })?;
     Ok(leases)
@@ -157,9 +158,8 @@ pub(crate) fn lease_key(id: LeaseId) -> Bytes {
 pub(crate) fn lease_value(lease: &Lease) -> Vec<u8> {
     let mut value = Vec::new();
     varint::put(&mut value, lease.ttl.as_secs());
-    if let Some(remaining) = lease.remaining {
-        varint::put(&mut value, remaining.as_secs());
-    }
+    varint::put(&mut value, lease.remaining.unwrap_or(lease.ttl).as_secs());
+    value.extend(lease.owner.as_deref().unwrap_or_default().as_bytes());
     value
 }
 

@@ -88,7 +88,7 @@ impl Lessor {
     /// lease that is granted meanwhile may also be reported by [`Lessor::granted`].
     pub fn promote(&mut self, now: Duration, leases: impl IntoIterator<Item = Lease>, extension: Duration) {
         let mut deadlines = Deadlines::default();
-        for Lease { id, ttl, remaining } in leases {
+        for Lease { id, ttl, remaining, .. } in leases {
             let persisted = if remaining.is_some() { PersistedTtl::Less } else { PersistedTtl::Full };
             let left = remaining.unwrap_or(ttl).saturating_add(extension);
             let left = if Bug::LeaseShortened.is_injected() { left / 3 } else { left };
@@ -266,7 +266,7 @@ mod tests {
     }
 
     fn granted(id: i64) -> Lease {
-        Lease { id: lease(id), ttl: TTL, remaining: None }
+        Lease { id: lease(id), ttl: TTL, remaining: None, owner: None }
     }
 
     fn leader(leases: &[i64]) -> Lessor {

@@ -16,6 +16,7 @@ mod auth;
 mod codec;
 mod command;
 mod error;
+mod grants;
 mod hash;
 mod indexed_read;
 mod key_index;
@@ -30,6 +31,7 @@ mod physical_compaction;
 mod pinned_revision;
 mod pins;
 mod raised_alarms;
+mod read_cost;
 mod response;
 mod revision_reader;
 mod row_cache;
@@ -49,18 +51,20 @@ mod tests;
 
 pub use alarm::{Alarm, AlarmChange, AlarmKind};
 pub use apply::Store;
-pub use auth::{Access, Auth, Entry, Principal};
+pub use auth::{Access, Application, Auth, AuthVersion, Entry, Principal};
 pub use command::{
     AuthCommand, Bounds, Command, Compact, Compare, CompareResult, CompareTarget, DeleteRange, LeaseCheckpoint,
     LeaseGrant, LeaseRevoke, Op, Order, OrderBy, Projection, Put, PutLease, PutValue, Range, ReadOnlyTxn, TokenDigest,
     Txn,
 };
 pub use error::{AuthRejection, DecodeError, Failure, Rejection, StoreError};
+pub use grants::{GrantExceeded, GrantUsage};
 pub use hash::{CompleteHistory, KeyHash};
 pub use lessor::{Lessor, Renewal};
 pub use limits::{AutoCompaction, LEASE_TTL_MAX, Limits, QueueLimits};
 pub use paged_range::PagedRange;
 pub use physical_compaction::{PhysicalCompaction, PhysicalCompactor};
+pub use read_cost::ReadCost;
 pub use response::{
     AlarmResponse, AuthResponse, CommandResponse, CompactResponse, DeleteRangeResponse, KeyValue, Lease,
     LeaseCheckpointResponse, LeaseCleanupResponse, LeaseGrantResponse, LeaseRevokeResponse, OpResponse, PutResponse,

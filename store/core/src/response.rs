@@ -4,12 +4,12 @@
 //!
 //! - Every response has the store's revision after the request, including the request's own writes.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use types::{LeaseId, Revision};
 
-use crate::Alarm;
+use crate::{Alarm, Principal};
 
 /// One version of one key. Source: etcd v3 `mvccpb.KeyValue`.
 #[derive(Clone, PartialEq, Eq)]
@@ -200,7 +200,7 @@ pub struct AuthResponse {
 }
 
 /// A lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     /// The lease's id.
     pub id: LeaseId,
@@ -208,4 +208,13 @@ pub struct Lease {
     pub ttl: Duration,
     /// The stored remaining TTL; `None` for the full TTL. The next leader continues with it.
     pub remaining: Option<Duration>,
+    /// The service account that was granted the lease, as `NAMESPACE/NAME`; `None` for the lease of any other principal.
+    pub owner: Option<Arc<str>>,
+}
+
+impl Lease {
+    /// Whether the lease exists for this principal. A service account sees only its own leases.
+    pub fn is_visible_to(&self, principal: &Principal) -> bool {
+        principal.service_account().is_none_or(|account| self.owner.as_ref() == Some(account))
+    }
 }

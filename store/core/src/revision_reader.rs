@@ -34,6 +34,7 @@ pub(crate) struct RevisionReader<'a> {
     revision: Revision,
     compacted: CompactedRevision,
     lease_cleanups: LeaseCleanups,
+    visited_rows: u64,
 }
 
 /// A key that a scan found.
@@ -71,7 +72,7 @@ impl<'a> RevisionReader<'a> {
         compacted: CompactedRevision,
         lease_cleanups: LeaseCleanups,
     ) -> Self {
-        Self { rows: MergedRows::new(cursor), revision, compacted, lease_cleanups }
+        Self { rows: MergedRows::new(cursor), revision, compacted, lease_cleanups, visited_rows: 0 }
     }
 
     /// Creates a reader that includes the rows of an unwritten batch.
@@ -82,11 +83,16 @@ impl<'a> RevisionReader<'a> {
         compacted: CompactedRevision,
         lease_cleanups: LeaseCleanups,
     ) -> Self {
-        Self { rows: MergedRows::overlaid(cursor, overlay), revision, compacted, lease_cleanups }
+        Self { rows: MergedRows::overlaid(cursor, overlay), revision, compacted, lease_cleanups, visited_rows: 0 }
     }
 
     pub(crate) fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// The rows that all scans have visited, including old versions and tombstones.
+    pub(crate) fn visited_rows(&self) -> u64 {
+        self.visited_rows
     }
 
     /// The requested revision if it is readable, or the latest one.
@@ -160,6 +166,7 @@ impl<'a> RevisionReader<'a> {
                 break;
             }
             let (prefix, mod_revision) = layout::split_version(key)?;
+            self.visited_rows += 1;
             let older = prefix == decided;
             if !older && mod_revision <= at {
                 steps = 0;

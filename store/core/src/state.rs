@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use types::{LeaseId, Revision};
 
 use crate::{
-    Auth, Lease, Limits, StoreError,
+    Auth, GrantUsage, Lease, Limits, StoreError,
     key_index::{KeyIndex, LatestVersion},
     layout::{self, CompactedRevision},
     lease_cleanup::LeaseCleanups,
@@ -45,6 +45,9 @@ pub(crate) struct StoreState {
     /// Revoked leases whose keys are not all deleted yet.
     pub(crate) lease_cleanups: watch::Sender<LeaseCleanups>,
     pub(crate) auth: ArcSwap<Auth>,
+    /// Wakes the streams that wait for a change of `auth`.
+    pub(crate) auth_changes: watch::Sender<()>,
+    pub(crate) grants: RwLock<Vec<GrantUsage>>,
     /// The compaction up to which the physical compactor has deleted rows.
     pub(crate) finished_compaction: watch::Sender<CompactedRevision>,
     /// Number of rows that physical compactions have deleted since the store was opened, including those of replaced states.
@@ -108,7 +111,7 @@ impl StoreState {
     }
 
     pub(crate) fn lease(&self, id: LeaseId) -> Option<Lease> {
-        self.leases.read().get(&id).copied()
+        self.leases.read().get(&id).cloned()
     }
 
     /// Reads the row of a key's latest version; `None` if it was physically compacted.

@@ -6,6 +6,8 @@ mod alarms;
 mod commands;
 pub(crate) mod differential;
 #[cfg(test)]
+mod grants;
+#[cfg(test)]
 mod install_snapshot;
 #[cfg(test)]
 mod leases;

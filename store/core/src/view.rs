@@ -7,8 +7,8 @@ use bytes::Bytes;
 use types::{KeyRange, LeaseId, Revision};
 
 use crate::{
-    Access, Alarm, Auth, AuthRejection, Failure, Lease, Principal, Range, RangeResponse, ReadOnlyTxn, Rejection,
-    StoreError, TxnResponse, WatchHub, indexed_read,
+    Access, Alarm, Auth, AuthRejection, AuthVersion, Command, Failure, GrantUsage, Lease, Principal, Range,
+    RangeResponse, ReadCost, ReadOnlyTxn, Rejection, StoreError, TxnResponse, WatchHub, indexed_read,
     key_set::KeySet,
     layout,
     response::OpResponse,
@@ -100,7 +100,7 @@ impl View {
 
     /// All leases, sorted by id.
     pub fn leases(&self) -> Vec<Lease> {
-        self.shared().leases.read().values().copied().collect()
+        self.shared().leases.read().values().cloned().collect()
     }
 
     /// A lease by its id.
@@ -188,7 +188,38 @@ impl View {
         self.shared().auth.load().revision()
     }
 
-    /// Reads on behalf of a principal. `authorize` checks the permissions. Fails if users or roles change during the read.
+    /// The version of all permissions, including grants.
+    pub fn auth_version(&self) -> AuthVersion {
+        self.shared().auth.load().version()
+    }
+
+    /// Waits until the version of the permissions is no longer `known`. Cancel-safe.
+    pub async fn auth_changed(&self, known: AuthVersion) {
+        loop {
+            let shared = self.shared_owned();
+            let mut changes = shared.auth_changes.subscribe();
+            tokio::select! {
+                _ = changes.wait_for(|()| shared.auth.load().version() != known) => return,
+                () = shared.replaced() => {}
+            }
+        }
+    }
+
+    /// All grants with their usage, sorted by name.
+    pub fn grants(&self) -> Vec<GrantUsage> {
+        self.shared().grants.read().clone()
+    }
+
+    /// Adds to `cost` what the command of a service account would read at the published revision. Reads the disk.
+    ///
+    /// # Errors
+    /// [`AuthRejection::PermissionDenied`] for a key outside its grants. [`Rejection::Grant`] if a transaction reads too many
+    /// bytes, or more than `rows_max` rows.
+    pub fn measure(&self, command: &Command, account: &str, rows_max: u64, cost: &mut ReadCost) -> Result<(), Failure> {
+        cost.add(command, self.auth().application(account)?, self.shared().reader()?, rows_max)
+    }
+
+    /// Reads on behalf of a principal. `authorize` checks the permissions. A user's read fails if users or roles change meanwhile.
     ///
     /// # Errors
     /// The errors of `authorize`, `read` and [`Auth::access`]; [`AuthRejection::OldRevision`] after a change: retry.
@@ -199,12 +230,13 @@ impl View {
         read: impl FnOnce(&Self) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let auth = self.auth();
-        if !auth.is_enabled() || principal.is_trusted() {
+        if auth.is_unrestricted(principal) {
             return read(self);
         }
         authorize(&auth.access(principal)?)?;
         let response = read(self)?;
-        if self.auth_revision() == auth.revision() { Ok(response) } else { Err(AuthRejection::OldRevision.into()) }
+        let is_current = principal.service_account().is_some() || self.auth_revision() == auth.revision();
+        if is_current { Ok(response) } else { Err(AuthRejection::OldRevision.into()) }
     }
 
     /// Checks whether a principal may revoke or renew a lease. This needs write permission for all keys of the lease.

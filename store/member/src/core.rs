@@ -48,7 +48,7 @@ pub(crate) struct Core {
     pub(crate) space: Arc<SpaceQuota>,
     /// A trust domain exists, so only the mesh API may write `/mesh/`.
     has_mesh: Arc<AtomicBool>,
-    /// The bytes that the control planes of all members have written since this member started.
+    /// The bytes that applications and the control planes of all members have written since this member started.
     pub(crate) mesh_bytes: Arc<AtomicU64>,
     /// This member has the keys of a mesh's CA. A new member has them before it receives the log.
     has_ca_keys: bool,

@@ -29,7 +29,6 @@ use types::{Bug, Release};
 use crate::{
     auth::simple_tokens::{SimpleTokens, TokenChange},
     clock::Clock,
-    command_cost::cost,
     state_machine::command::{ClusterCommand, Command},
     telemetry::Metrics,
 };
@@ -128,7 +127,7 @@ impl StateMachine {
         Arc::clone(&self.has_trust_domain)
     }
 
-    /// The cost of the control plane's commands that were applied since the start. It is no part of the replicated state.
+    /// The bytes of history that the control plane and applications have written since the start. It is no part of the replicated state.
     pub(crate) fn mesh_bytes(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.mesh_bytes)
     }
@@ -165,10 +164,13 @@ impl StateMachine {
     fn run_store(&mut self, batch: &mut Batch, index: u64, entry: Entry) -> Result<ApplyResult, StateMachineError> {
         let is_login = matches!(entry.command, store::Command::Auth(AuthCommand::Authenticate { .. }));
         let token_changes = TokenChange::of(&entry.command, index);
-        if entry.principal.is_trusted() {
-            self.mesh_bytes.fetch_add(cost(&entry.command), Ordering::Relaxed);
-        }
+        // Neither the control plane nor an application compacts, so the member does that for them.
+        let is_of_mesh = entry.principal.is_trusted() || entry.principal.service_account().is_some();
+        let written_before = self.store.written_bytes();
         let outcome = self.store.apply(batch, entry).map_err(StateMachineError::new)?;
+        if is_of_mesh {
+            self.mesh_bytes.fetch_add(self.store.written_bytes() - written_before, Ordering::Relaxed);
+        }
         self.token_changes.extend(token_changes.filter(|_| outcome.is_ok()));
         Ok(if is_login && outcome.is_ok() { ApplyResult::Login { index } } else { ApplyResult::Store(outcome) })
     }

@@ -8,15 +8,26 @@ use engine::Batch;
 use types::LeaseId;
 
 use super::Store;
-use crate::{AuthCommand, AuthResponse, Command, Failure, Principal, auth::AuthApplier, key_set::KeySet, layout};
+use crate::{
+    AuthCommand, AuthResponse, Command, Failure, Principal, ReadCost, Rejection, auth::AuthApplier, key_set::KeySet,
+    layout,
+};
 
 impl Store {
-    /// Rejects a command that its principal may not run, according to the users and roles at this point of the log.
+    /// Rejects a command that its principal may not run, according to the users, roles and grants at this point of the log.
     pub(super) fn authorize(&self, principal: &Principal, command: &Command) -> Result<(), Failure> {
-        if !self.auth.is_enabled() || principal.is_trusted() {
+        if self.auth.is_unrestricted(principal) {
             return Ok(());
         }
-        let within = |id: LeaseId, set: &KeySet| self.lease_within(id, set);
+        let within = |id: LeaseId, set: &KeySet| match self.lease(id) {
+            None => Ok(true),
+            Some(lease) if lease.is_visible_to(principal) => self.lease_within(id, set),
+            Some(_) => Err(Rejection::LeaseNotFound(id).into()),
+        };
+        if let (Some(account), Command::Txn(_)) = (principal.service_account(), command) {
+            // The number of rows differs between members, so only the proposing member has bounded it.
+            ReadCost::default().add(command, self.auth.application(account)?, self.reader(self.revision)?, u64::MAX)?;
+        }
         match command {
             Command::Put(put) => self.auth.access(principal)?.put(put, &within),
             Command::DeleteRange(delete) => self.auth.access(principal)?.delete_range(delete),
@@ -44,9 +55,6 @@ impl Store {
     /// Whether all keys of a lease are in a set, including changes of the current batch. `true` for a lease without
     /// keys.
     fn lease_within(&self, id: LeaseId, set: &KeySet) -> Result<bool, Failure> {
-        if !self.has_lease(id) {
-            return Ok(true);
-        }
         let mut added = self.overlay.attachments(id).filter(|(_, attached)| **attached);
         if !added.all(|(key, _)| set.end_of(key).is_some()) {
             return Ok(false);

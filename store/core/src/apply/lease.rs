@@ -8,6 +8,8 @@
 //! - Deadlines are not stored here: the leader's [`Lessor`](crate::Lessor) has them. Checkpoints store remaining TTLs
 //!   for the next leader.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use engine::Batch;
 use types::{KeyRange, LeaseId};
@@ -20,8 +22,8 @@ use crate::{
 
 impl Store {
     /// A lease, including changes of the current batch.
-    fn lease(&self, id: LeaseId) -> Option<Lease> {
-        self.overlay.lease(id, || self.shared.leases.read().get(&id).copied())
+    pub(super) fn lease(&self, id: LeaseId) -> Option<Lease> {
+        self.overlay.lease(id, || self.shared.lease(id))
     }
 
     /// Whether a lease exists, including changes of the current batch.
@@ -29,7 +31,12 @@ impl Store {
         self.lease(id).is_some()
     }
 
-    pub(super) fn lease_grant(&mut self, batch: &mut Batch, grant: LeaseGrant) -> Result<LeaseGrantResponse, Failure> {
+    pub(super) fn lease_grant(
+        &mut self,
+        batch: &mut Batch,
+        grant: LeaseGrant,
+        owner: Option<&Arc<str>>,
+    ) -> Result<LeaseGrantResponse, Failure> {
         let LeaseGrant { id, ttl } = grant;
         if ttl > LEASE_TTL_MAX {
             return Err(Rejection::LeaseTtlTooLarge.into());
@@ -37,8 +44,11 @@ impl Store {
         if self.has_lease(id) {
             return Err(Rejection::LeaseExists(id).into());
         }
+        if let Some(owner) = owner {
+            self.count_lease(owner)?;
+        }
         self.clean_up_lease(batch, id)?;
-        self.set_lease(batch, Lease { id, ttl, remaining: None });
+        self.set_lease(batch, Lease { id, ttl, remaining: None, owner: owner.cloned() });
         Ok(LeaseGrantResponse { revision: self.revision, id, ttl })
     }
 
@@ -49,12 +59,10 @@ impl Store {
     ) -> LeaseCheckpointResponse {
         let mut persisted = checkpoint.remaining;
         persisted.retain(|&(id, remaining)| {
-            let lease = self.lease(id);
-            if let Some(lease) = lease {
-                let remaining = remaining.filter(|remaining| *remaining < lease.ttl);
-                self.set_lease(batch, Lease { remaining, ..lease });
-            }
-            lease.is_some()
+            let Some(lease) = self.lease(id) else { return false };
+            let remaining = remaining.filter(|remaining| *remaining < lease.ttl);
+            self.set_lease(batch, Lease { remaining, ..lease });
+            true
         });
         LeaseCheckpointResponse { revision: self.revision, remaining: persisted }
     }
@@ -73,15 +81,14 @@ impl Store {
         let mut left = Vec::new();
         let mut budget = KEYS_PER_CLEANUP;
         for &id in &revoke.ids {
-            if !self.has_lease(id) {
-                continue;
-            }
+            let Some(lease) = self.lease(id) else { continue };
             let keys = self.first_keys_of(id, &[], budget + 1)?;
             if keys.len() <= budget {
                 budget -= keys.len();
                 self.delete_all(batch, keys)?;
             } else if revoked.is_empty() {
                 budget = 0;
+                self.recount_prefixes_of(id)?;
                 self.schedule_cleanup(batch, id);
             } else {
                 left.push(id);
@@ -89,6 +96,9 @@ impl Store {
             }
             batch.delete(layout::LEASES, layout::lease_key(id));
             self.overlay.revoke(id);
+            if let Some(count) = lease.owner.and_then(|owner| self.ledger.leases.get_mut(&owner)) {
+                *count -= 1;
+            }
             revoked.push(id);
         }
         match revoke.ids.first() {

@@ -16,9 +16,9 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use types::KeyRange;
 
-use super::{Overlay, Store};
+use super::{GrantLedger, Overlay, Store};
 use crate::{
-    Limits, StoreError, View, WatchHub, auth,
+    GrantUsage, Limits, StoreError, View, WatchHub, auth,
     key_index::{KeyIndex, LatestVersion},
     layout,
     lease_cleanup::LeaseCleanups,
@@ -49,6 +49,8 @@ impl Store {
             lease_cleanups: shared.lease_cleanups.borrow().clone(),
             is_published: true,
             auth: shared.auth.load_full(),
+            ledger: GrantLedger::of(&shared),
+            written_bytes: 0,
             overlay: Overlay::default(),
             events: Vec::new(),
             shared: Arc::clone(&shared),
@@ -75,6 +77,7 @@ impl Store {
         self.lease_cleanups = shared.lease_cleanups.borrow().clone();
         self.is_published = true;
         self.auth = shared.auth.load_full();
+        self.ledger = GrantLedger::of(&shared);
         self.overlay.clear();
         self.events.clear();
         self.shared = Arc::clone(&shared);
@@ -88,10 +91,17 @@ impl Store {
 fn read(engine: Engine, limits: Limits, compacted_rows: Arc<AtomicU64>) -> Result<StoreState, StoreError> {
     let published = PublishedRevisions { revision: layout::revision(&engine)?, compacted: layout::compacted(&engine)? };
     let lease_cleanups = LeaseCleanups::new(layout::lease_cleanups(&engine)?);
-    let key_index = build_key_index(&engine, published, lease_cleanups.clone())?;
+    let cursor = engine.cursor(layout::KEYS)?;
+    let mut reader = RevisionReader::published(cursor, published.revision, published.compacted, lease_cleanups.clone());
+    let grants = GrantUsage::read_all(&mut reader, &[])?;
+    let key_index = build_key_index(reader)?;
+    let mut auth = auth::load(&engine)?;
+    auth.set_grants(&grants, published.revision);
     Ok(StoreState {
         alarms: RwLock::new(Alarms::load(&engine)?),
-        auth: ArcSwap::from_pointee(auth::load(&engine)?),
+        auth: ArcSwap::from_pointee(auth),
+        auth_changes: watch::Sender::new(()),
+        grants: RwLock::new(grants),
         leases: RwLock::new(layout::leases(&engine)?),
         row_cache: RowCache::new(limits.row_cache_bytes_max),
         compacted_rows,
@@ -107,15 +117,9 @@ fn read(engine: Engine, limits: Limits, compacted_rows: Arc<AtomicU64>) -> Resul
 }
 
 /// Builds the index of all current keys.
-fn build_key_index(
-    engine: &Engine,
-    published: PublishedRevisions,
-    lease_cleanups: LeaseCleanups,
-) -> Result<KeyIndex, StoreError> {
+fn build_key_index(mut reader: RevisionReader<'_>) -> Result<KeyIndex, StoreError> {
     let mut index = KeyIndex::default();
-    let cursor = engine.cursor(layout::KEYS)?;
-    let mut reader = RevisionReader::published(cursor, published.revision, published.compacted, lease_cleanups);
-    reader.scan(&KeyRange::FromKey(Bytes::new()), published.revision, |found| {
+    reader.scan(&KeyRange::FromKey(Bytes::new()), reader.revision(), |found| {
         index.insert(found.prefix, LatestVersion { mod_revision: found.mod_revision, meta: found.meta });
         Ok(ControlFlow::Continue(()))
     })?;

@@ -111,7 +111,7 @@ impl Overlay {
 
     /// A lease. `before` finds the one before the batch.
     pub(super) fn lease(&self, id: LeaseId, before: impl FnOnce() -> Option<Lease>) -> Option<Lease> {
-        self.leases.get(&id).copied().unwrap_or_else(before)
+        self.leases.get(&id).cloned().unwrap_or_else(before)
     }
 
     /// Sets a granted or changed lease.
@@ -163,7 +163,7 @@ impl Overlay {
     pub(super) fn publish_leases(&self, leases: &mut BTreeMap<LeaseId, Lease>) {
         for (&id, lease) in &self.leases {
             match lease {
-                Some(lease) => leases.insert(id, *lease),
+                Some(lease) => leases.insert(id, lease.clone()),
                 None => leases.remove(&id),
             };
         }

@@ -5,7 +5,7 @@
 //! - All compares, including nested ones, see the state before the transaction.
 //! - Everything that can be rejected is rejected before the first write.
 
-use std::slice;
+use std::{slice, sync::Arc};
 
 use bytes::Bytes;
 use engine::Batch;
@@ -70,10 +70,18 @@ enum Step<'a> {
 }
 
 impl Store {
-    pub(super) fn txn(&mut self, batch: &mut Batch, txn: &Txn) -> Result<TxnResponse, Failure> {
+    pub(super) fn txn(
+        &mut self,
+        batch: &mut Batch,
+        txn: &Txn,
+        account: Option<&Arc<str>>,
+    ) -> Result<TxnResponse, Failure> {
         validate::no_duplicate_keys(txn)?;
         let plan = TxnPlan::new(txn, &mut StateBeforeTxn { store: self, reader: None })?;
         plan.check(self)?;
+        if let Some(account) = account {
+            self.check_granted_bytes(account, &plan.puts())?;
+        }
         let mut writer = RevisionWriter::new(self, batch);
         let response = plan.run(&mut writer)?;
         writer.finish();
@@ -101,6 +109,16 @@ impl<'a> TxnPlan<'a> {
             })
         };
         Ok(Self { succeeded, steps: ops.iter().map(step).collect::<Result<_, StoreError>>()? })
+    }
+
+    /// The puts of the chosen branches.
+    fn puts(&self) -> Vec<&'a Put> {
+        let puts = |step: &Step<'a>| match step {
+            Step::Put(put) => vec![*put],
+            Step::Txn(plan) => plan.puts(),
+            Step::Range(_) | Step::DeleteRange(_) => Vec::new(),
+        };
+        self.steps.iter().flat_map(puts).collect()
     }
 
     fn check(&self, store: &Store) -> Result<(), Failure> {

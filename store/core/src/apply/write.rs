@@ -5,7 +5,7 @@
 //! - The revision takes effect only after [`RevisionWriter::finish`]. A revision without writes is not consumed.
 //! - All checks come first: a write can only fail if the disk fails.
 
-use std::ops::ControlFlow;
+use std::{ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
 use engine::Batch;
@@ -20,6 +20,9 @@ use crate::{
     revision_reader::ScannedKey,
     watch::{RevisionEvents, WatchUpdate},
 };
+
+/// What the engine adds to the rows of a write, in bytes. Source: etcd `kvOverhead`.
+const WRITE_OVERHEAD_BYTES: usize = 256;
 
 /// A revision that is being written.
 pub(super) struct RevisionWriter<'a> {
@@ -54,8 +57,16 @@ impl CurrentVersion {
 }
 
 impl Store {
-    pub(super) fn put(&mut self, batch: &mut Batch, put: &Put) -> Result<PutResponse, Failure> {
+    pub(super) fn put(
+        &mut self,
+        batch: &mut Batch,
+        put: &Put,
+        account: Option<&Arc<str>>,
+    ) -> Result<PutResponse, Failure> {
         self.check_put(put)?;
+        if let Some(account) = account {
+            self.check_granted_bytes(account, &[put])?;
+        }
         let mut writer = RevisionWriter::new(self, batch);
         let response = writer.put(put)?;
         writer.finish();
@@ -116,6 +127,7 @@ impl Store {
     ) {
         let written = HistoryRow { key, deleted: row == Row::Tombstone, superseded };
         let EncodedWrite { history, version } = EncodedWrite::new(version_key, row, position, written);
+        self.written_bytes += (WRITE_OVERHEAD_BYTES + history.1.len() + version.0.len() + version.1.len()) as u64;
         batch.put(layout::HISTORY, history.0, history.1);
         batch.put(layout::KEYS, version.0.clone(), version.1.clone());
         let prefix = version.0.slice_ref(layout::prefix_of(&version.0));
@@ -145,7 +157,10 @@ impl<'a> RevisionWriter<'a> {
     }
 
     pub(super) fn put(&mut self, put: &Put) -> Result<PutResponse, StoreError> {
-        let wants_prev_kv = put.prev_kv || put.value == PutValue::Keep || self.store.hub.wants_prev_kv();
+        let wants_prev_kv = put.prev_kv
+            || put.value == PutValue::Keep
+            || self.store.hub.wants_prev_kv()
+            || self.store.ledger.counts(&put.key);
         let value_bytes = if let PutValue::Set(value) = &put.value { value.len() } else { 0 };
         let version_key = EncodedWrite::version_key(&put.key, self.main, value_bytes);
         let current = self.store.current_of(layout::prefix_of(&version_key), wants_prev_kv)?;
@@ -162,6 +177,8 @@ impl<'a> RevisionWriter<'a> {
         let meta = Meta { sub_revision: self.sub_revision(), create_revision, version, lease };
         self.attach(&put.key, current.as_ref().and_then(|current| current.meta.lease), lease);
         self.write((&put.key, version_key), Row::Put(meta, &value), current.as_ref().map(CurrentVersion::position));
+        let old_value = current.as_ref().and_then(|current| current.value.as_deref());
+        self.store.ledger.record(&put.key, old_value, Some(&value));
         let change = Change::Put(meta.key_value(put.key.clone(), value, self.main));
         let previous = self.event(change, current);
         Ok(PutResponse { revision: self.main, prev_kv: previous.filter(|_| put.prev_kv) })
@@ -189,6 +206,7 @@ impl<'a> RevisionWriter<'a> {
         let mut keys_found = Vec::new();
         let mut reader = None;
         for keys in ranges {
+            let with_value = with_value || self.store.ledger.counts_any(&keys);
             if let KeyRange::One(key) = keys {
                 keys_found.extend(self.store.current(&key, with_value)?.map(|current| (key, current)));
                 continue;
@@ -208,6 +226,7 @@ impl<'a> RevisionWriter<'a> {
     /// Deletes a key. Returns the deleted key-value if its value was read.
     fn delete_one(&mut self, key: &Bytes, current: CurrentVersion) -> Option<KeyValue> {
         self.attach(key, current.meta.lease, None);
+        self.store.ledger.record(key, current.value.as_deref(), None);
         let version_key = EncodedWrite::version_key(key, self.main, 0);
         self.write((key, version_key), Row::Tombstone, Some(current.position()));
         self.event(Change::Delete { key: key.clone(), revision: self.main }, Some(current))

@@ -12,6 +12,10 @@ pub enum Principal {
     Anonymous,
     /// The member itself, or its control plane, which authenticates its own clients. It is exempt from the alarm NOSPACE.
     Trusted,
+    /// An administrator of the mesh. It has the permissions of the role `root`, and needs no user in the store.
+    Administrator,
+    /// Any other identity of the mesh, as `NAMESPACE/NAME`. It has only the permissions of its grants.
+    ServiceAccount(Arc<str>),
     /// A user who was authenticated by a token or a certificate.
     User {
         /// The user's name. The user may have been deleted since.
@@ -25,6 +29,11 @@ impl Principal {
     /// Whether it is the member or its control plane, which have all permissions.
     pub fn is_trusted(&self) -> bool {
         matches!(self, Self::Trusted)
+    }
+
+    /// `NAMESPACE/NAME`, if grants decide what this principal may do.
+    pub fn service_account(&self) -> Option<&Arc<str>> {
+        if let Self::ServiceAccount(account) = self { Some(account) } else { None }
     }
 }
 

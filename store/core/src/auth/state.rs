@@ -2,11 +2,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use types::Revision;
+
 use super::{
-    Access, Principal,
+    Access, Application, Principal,
     access::{Grants, Scope},
 };
-use crate::{AuthRejection, Role, User, key_set::KeySet};
+use crate::{AuthRejection, GrantUsage, Role, User, key_set::KeySet};
 
 /// The auth revision before the first change. Source: etcd.
 const REVISION_FIRST: u64 = 1;
@@ -18,6 +20,19 @@ pub struct Auth {
     pub(super) revision: u64,
     pub(super) user_entries: BTreeMap<String, Arc<UserEntry>>,
     pub(super) roles: BTreeMap<String, Arc<Role>>,
+    /// By `NAMESPACE/NAME`. They follow from keys of the store, so they have no rows of their own.
+    applications: Arc<BTreeMap<String, Application>>,
+    /// The store's revision at which `applications` were last replaced. The auth revision does not count those changes,
+    /// because each of them would invalidate all JWTs.
+    grants_revision: Option<Revision>,
+}
+
+/// A value that changes whenever the permissions of any principal change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AuthVersion {
+    enabled: bool,
+    revision: u64,
+    grants_revision: Option<Revision>,
 }
 
 /// A user with its effective permissions.
@@ -51,7 +66,14 @@ impl Auth {
     ) -> Self {
         let revision = revision.max(REVISION_FIRST);
         let roles = roles.into_iter().map(|role| (role.name.clone(), Arc::new(role))).collect();
-        let mut auth = Self { enabled, revision, user_entries: BTreeMap::new(), roles };
+        let mut auth = Self {
+            enabled,
+            revision,
+            user_entries: BTreeMap::new(),
+            roles,
+            applications: Arc::default(),
+            grants_revision: None,
+        };
         for user in users {
             auth.put_user_entry(user, revision);
         }
@@ -66,6 +88,31 @@ impl Auth {
     /// The auth revision, which counts changes from 1.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    pub(crate) fn version(&self) -> AuthVersion {
+        AuthVersion { enabled: self.enabled, revision: self.revision, grants_revision: self.grants_revision }
+    }
+
+    /// What the grants give to the service account `NAMESPACE/NAME`.
+    ///
+    /// # Errors
+    /// [`AuthRejection::PermissionDenied`] if no grant names it.
+    pub fn application(&self, account: &str) -> Result<&Application, AuthRejection> {
+        self.applications.get(account).ok_or(AuthRejection::PermissionDenied)
+    }
+
+    pub(crate) fn set_grants(&mut self, grants: &[GrantUsage], revision: Revision) {
+        let applications = Application::all(grants);
+        if *self.applications != applications {
+            self.applications = Arc::new(applications);
+            self.grants_revision = Some(revision);
+        }
+    }
+
+    /// Whether the principal has all permissions without a look at users, roles or grants.
+    pub(crate) fn is_unrestricted(&self, principal: &Principal) -> bool {
+        self.user_to_check(principal) == Ok(None)
     }
 
     /// All users, sorted by name.
@@ -88,12 +135,15 @@ impl Auth {
         self.roles.get(name).map(AsRef::as_ref)
     }
 
-    /// The principal's permissions for keys. All keys if authentication is disabled.
+    /// The principal's permissions for keys. While authentication is disabled, only service accounts are restricted.
     ///
     /// # Errors
     /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::OldRevision`] if users or roles
     /// changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
     pub fn access(&self, principal: &Principal) -> Result<Access<'_>, AuthRejection> {
+        if let Some(account) = principal.service_account() {
+            return self.application(account).map(Application::access);
+        }
         let Some((name, revision)) = self.user_to_check(principal)? else { return Ok(Access(Scope::All)) };
         if revision < self.revision {
             return Err(AuthRejection::OldRevision);
@@ -108,21 +158,27 @@ impl Auth {
     /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::OldRevision`] if the password
     /// changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
     pub fn access_now(&self, principal: &Principal) -> Result<Access<'_>, AuthRejection> {
+        if let Some(account) = principal.service_account() {
+            return self.application(account).map(Application::access);
+        }
         let Some(named) = self.user_to_check(principal)? else { return Ok(Access(Scope::All)) };
         self.authenticated_user(named, AuthRejection::PermissionDenied).map(UserEntry::access)
     }
 
-    /// Requires an existing user. Allows every principal if authentication is disabled.
+    /// Requires an existing user, or a service account with a grant. Allows every other principal if authentication is disabled.
     ///
     /// # Errors
     /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::PermissionDenied`] if the user does
     /// not exist, [`AuthRejection::OldRevision`] if the password changed since.
     pub fn require_user(&self, principal: &Principal) -> Result<(), AuthRejection> {
+        if let Some(account) = principal.service_account() {
+            return self.application(account).map(drop);
+        }
         let Some(named) = self.user_to_check(principal)? else { return Ok(()) };
         self.authenticated_user(named, AuthRejection::PermissionDenied).map(drop)
     }
 
-    /// Requires the role `root`. Allows every principal if authentication is disabled.
+    /// Requires the role `root`, which no service account has. Allows every other principal if authentication is disabled.
     ///
     /// An administrator's token stays valid after changes of users and roles, as in etcd, but not after a change of the
     /// administrator's password.
@@ -141,8 +197,9 @@ impl Auth {
     /// permissions.
     fn user_to_check<'a>(&self, principal: &'a Principal) -> Result<Option<(&'a str, u64)>, AuthRejection> {
         match principal {
+            Principal::ServiceAccount(_) => Err(AuthRejection::PermissionDenied),
             _ if !self.enabled => Ok(None),
-            Principal::Trusted => Ok(None),
+            Principal::Trusted | Principal::Administrator => Ok(None),
             Principal::Anonymous => Err(AuthRejection::UserEmpty),
             Principal::User { name, revision } => Ok(Some((name, *revision))),
         }

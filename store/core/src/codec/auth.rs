@@ -24,6 +24,8 @@ mod auth_tag {
 
     pub(super) const TRUSTED: u8 = 1;
     pub(super) const USER: u8 = 2;
+    pub(super) const ADMINISTRATOR: u8 = 3;
+    pub(super) const SERVICE_ACCOUNT: u8 = 4;
 }
 
 /// Appends a principal. `Anonymous` is expressed by the entry's format instead.
@@ -31,6 +33,8 @@ pub(super) fn put_principal(out: &mut Vec<u8>, principal: &Principal) {
     match principal {
         Principal::Anonymous => {}
         Principal::Trusted => out.push(auth_tag::TRUSTED),
+        Principal::Administrator => out.push(auth_tag::ADMINISTRATOR),
+        Principal::ServiceAccount(account) => out.tagged(auth_tag::SERVICE_ACCOUNT).bytes(account.as_bytes()),
         Principal::User { name, revision } => {
             out.tagged(auth_tag::USER).bytes(name.as_bytes());
             out.varint(*revision);
@@ -94,6 +98,8 @@ impl Reader<'_> {
     pub(super) fn principal(&mut self) -> Result<Principal> {
         match self.byte()? {
             auth_tag::TRUSTED => Ok(Principal::Trusted),
+            auth_tag::ADMINISTRATOR => Ok(Principal::Administrator),
+            auth_tag::SERVICE_ACCOUNT => Ok(Principal::ServiceAccount(self.text()?.into())),
             auth_tag::USER => Ok(Principal::User { name: self.text()?.into(), revision: self.varint()? }),
             _ => Err(DecodeError::Malformed("unknown principal")),
         }

@@ -98,7 +98,10 @@ fn a_lease_is_known_within_its_batch() {
     assert_eq!(rejections, expected);
     assert_eq!(fixture.pairs(KeyRange::all()), Vec::<String>::new());
     fixture.reopen();
-    assert_eq!(fixture.view().leases(), [Lease { id: lease(1), ttl: Duration::from_mins(1), remaining: None }]);
+    assert_eq!(
+        fixture.view().leases(),
+        [Lease { id: lease(1), ttl: Duration::from_mins(1), remaining: None, owner: None }]
+    );
 }
 
 /// A store with a lease that was just revoked and whose keys are not deleted yet.

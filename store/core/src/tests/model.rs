@@ -72,7 +72,7 @@ impl Model {
                 if self.leases.contains_key(id) {
                     return Err(Rejection::LeaseExists(*id));
                 }
-                self.leases.insert(*id, Lease { id: *id, ttl: *ttl, remaining: None });
+                self.leases.insert(*id, Lease { id: *id, ttl: *ttl, remaining: None, owner: None });
                 Ok(CommandResponse::LeaseGrant(LeaseGrantResponse { revision: self.revision(), id: *id, ttl: *ttl }))
             }
             Command::LeaseRevoke(LeaseRevoke { ids }) => self.revoke(ids),

@@ -114,7 +114,7 @@ fn loaded(key_writes: &[KeyWrite], compacted: Option<i64>) -> Result<(Engine, Lo
     let engine = Engine::in_memory(Store::KEYSPACES);
     let mut load = Loader::new(&engine)?;
     let ttl = std::time::Duration::from_secs(9);
-    load.lease(&crate::Lease { id: LeaseId::new(1).expect("not 0"), ttl, remaining: None })?;
+    load.lease(&crate::Lease { id: LeaseId::new(1).expect("not 0"), ttl, remaining: None, owner: None })?;
     key_writes.iter().try_for_each(|key_write| load.key_write(key_write))?;
     let loaded = load.finish(compacted, None)?;
     Ok((engine, loaded))

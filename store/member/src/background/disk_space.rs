@@ -35,7 +35,7 @@ pub(crate) async fn run(core: Arc<Core>) {
         if let Err(error) = core.update_space_alarm().await {
             warn!(error = error.message(), "cannot raise or clear the alarm NOSPACE, will try again");
         }
-        // Only the mesh's own writes count. A client that fills the store with its history gets NOSPACE, as from etcd.
+        // Only the writes of the mesh and of its applications count. Any other client that fills the store with its history gets NOSPACE, as from etcd.
         let mesh_bytes = core.mesh_bytes.load(Ordering::Relaxed);
         let has_written_much = mesh_bytes - mesh_bytes_at_compaction >= space.mesh_history_bytes_max();
         let is_follow_up = follow_up_at.take_if(|at| *at <= core.clock.now()).is_some() && space.is_nearly_full();

@@ -116,7 +116,7 @@ mod tests {
         let key_writes = changes.map(|change| format::entry(KeyWrite { sub_revision: 0, change }));
         let keys = key_writes.map(|(key, value)| entry(0, &key, &value));
         let ttl = std::time::Duration::from_mins(1);
-        let lease = store::Lease { id: LeaseId::new(7).expect("not 0"), ttl, remaining: None };
+        let lease = store::Lease { id: LeaseId::new(7).expect("not 0"), ttl, remaining: None, owner: None };
         let (id, lease) = format::lease_entry(lease);
         let compacted = format::revision_key(2, 0);
         let others = [

@@ -54,7 +54,7 @@ proptest! {
     fn a_lease_round_trips_through_a_snapshot(id in any::<i64>().prop_filter_map("0 is none", LeaseId::new), ttl in 0..9_000_000_000_u64, left in 1..20_u64) {
         let ttl = Duration::from_secs(ttl);
         let left = Duration::from_secs(left);
-        let lease = Lease { id, ttl, remaining: Some(left).filter(|left| *left < ttl) };
+        let lease = Lease { id, ttl, remaining: Some(left).filter(|left| *left < ttl), owner: Some("db/patroni".into()) };
         let (key, value) = lease_entry(lease);
         prop_assert_eq!(read_lease(&key, &value), Some(lease));
     }

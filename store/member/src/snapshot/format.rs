@@ -143,6 +143,9 @@ struct LeaseRecord {
     /// Seconds left at the last checkpoint; 0 means the whole TTL.
     #[prost(int64, tag = "3")]
     remaining: i64,
+    /// Our own field, which etcd ignores: see [`Lease::owner`].
+    #[prost(string, optional, tag = "1000")]
+    owner: Option<String>,
 }
 
 /// A lease as an entry of [`LEASE`].
@@ -151,7 +154,8 @@ pub(crate) fn lease_entry(lease: Lease) -> ([u8; 8], Vec<u8>) {
     let id = lease.id.get();
     let ttl = seconds(lease.ttl);
     let remaining = lease.remaining.map_or(0, seconds);
-    (id.to_be_bytes(), LeaseRecord { id, ttl, remaining }.encode_to_vec())
+    let owner = lease.owner.map(|owner| owner.to_string());
+    (id.to_be_bytes(), LeaseRecord { id, ttl, remaining, owner }.encode_to_vec())
 }
 
 /// Decodes an entry of [`LEASE`].
@@ -164,7 +168,12 @@ pub(crate) fn read_lease(key: &[u8], value: &[u8]) -> Option<Lease> {
     let id = LeaseId::new(record.id)?;
     let ttl = duration(record.ttl)?;
     let remaining = duration(record.remaining)?;
-    Some(Lease { id, ttl, remaining: Some(remaining).filter(|left| !left.is_zero() && *left < ttl) })
+    Some(Lease {
+        id,
+        ttl,
+        remaining: Some(remaining).filter(|left| !left.is_zero() && *left < ttl),
+        owner: record.owner.map(Into::into),
+    })
 }
 
 /// An alarm as a key of [`ALARM`].

@@ -161,7 +161,7 @@ fn replacing_the_state_stops_lease_timers_and_invalidates_tokens() {
     let mut to = Fixture::new();
     let id = LeaseId::new(7).expect("not 0");
     let ttl = Duration::from_mins(1);
-    to.lessor.lock().promote(Duration::ZERO, [store::Lease { id, ttl, remaining: None }], Duration::ZERO);
+    to.lessor.lock().promote(Duration::ZERO, [store::Lease { id, ttl, remaining: None, owner: None }], Duration::ZERO);
     let (prefix, digest) = new_prefix();
     to.tokens.apply(TokenChange::Issued { digest, index: 3, user: "u".into() });
     from.store(&Command::LeaseGrant(LeaseGrant { id, ttl }));

@@ -33,6 +33,7 @@ pub(crate) fn rejected(rejection: &Rejection) -> Status {
         Rejection::LeaseNotFound(_) => Status::not_found("etcdserver: requested lease not found"),
         Rejection::LeaseExists(_) => Status::failed_precondition("etcdserver: lease already exists"),
         Rejection::LeaseTtlTooLarge => Status::out_of_range("etcdserver: too large lease TTL"),
+        Rejection::Grant(exceeded) => Status::resource_exhausted(exceeded.to_string()),
         Rejection::NoSpace => Status::resource_exhausted("etcdserver: mvcc: database space exceeded"),
         Rejection::Corrupt => Status::data_loss("etcdserver: corrupt cluster"),
         Rejection::Auth(rejection) => auth_rejected(*rejection),
