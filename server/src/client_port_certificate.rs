@@ -74,7 +74,7 @@ impl MeshCertificate {
         let tls =
             tls::server_config(credentials, ClientAuth::Optional, ExpectedPeer::OwnTrustDomain, tls::H2_AND_HTTP1);
         let server = HttpServer { security: Security::Mesh(tls), credentials: Some(credentials.clone()), ..server };
-        server.serve(Services { authorize: Some(control::authorize_client_port), ..services }, listener, stop).await
+        server.serve(Services { has_mesh_certificate: true, ..services }, listener, stop).await
     }
 
     /// Runs until it is dropped, or the CA fails permanently.

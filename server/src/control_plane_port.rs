@@ -1,4 +1,4 @@
-//! The control plane port: xDS, the CA and the mesh API.
+//! The control plane port: xDS, the CA, the mesh API, and the store for applications.
 //!
 //! Owns: the listener, the control plane, and the tasks of the mesh.
 //!
@@ -14,9 +14,11 @@ use std::{
 
 use ca::{CaSigner, Issuer, KeyStore, RegistrationPolicy, ServerIdentity};
 use client::Client;
-use control::{Cipher, CipherError, Control, Directory, History, LocalServer, ServerEntry};
+use control::{Cipher, CipherError, Control, Directory, LocalServer, ServerEntry};
 use federation::Federation;
-use member::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MeshAddresses, MetricsCollector, workload_ca_keys};
+use member::{
+    AuditLog, CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MeshAddresses, MetricsCollector, workload_ca_keys,
+};
 use net::{HttpServer, Security};
 use observe::DashboardAccess;
 use tasks::{Supervisor, TaskGroup};
@@ -28,7 +30,7 @@ use tracing::{info, warn};
 use types::Revision;
 
 use super::{
-    ServerLimits, Settings,
+    ServerLimits, Settings, audit_log,
     backup::{Backups, Schedule},
     bind,
     ca_renewal::{CaRenewal, UpstreamCa},
@@ -119,7 +121,6 @@ impl ControlPlanePort {
         let client = Client::in_process(member.control_plane_routes());
         let directory = Arc::default();
         let membership = member.membership(Arc::clone(&identity.issuer), pods, mesh_addresses(Arc::clone(&directory)));
-        let membership = History::new(client.clone()).audited(membership);
         Ok(Some(Self {
             local_server: LocalServer { member: member.id().to_string(), server },
             listener: bind(settings.listen_mesh, "--listen-mesh-addr")?,
@@ -156,6 +157,11 @@ impl ControlPlanePort {
         Arc::clone(&self.identity.issuer)
     }
 
+    /// Records administrative calls, also those of the client port.
+    pub(super) fn audit_log(&self) -> AuditLog {
+        audit_log::in_history(self.client.clone())
+    }
+
     /// The metrics of the control plane.
     pub(super) fn metrics(&self) -> MetricsCollector {
         let metrics = self.metrics.clone();
@@ -170,14 +176,16 @@ impl ControlPlanePort {
         })
     }
 
-    /// Serves until `stop`, then drains the open connections. `site` opens with the port.
+    /// Serves until `stop`, then drains the open connections. `site` opens with the port. `store` is etcd's API, for applications.
     #[expect(clippy::too_many_lines, reason = "it wires each part of the control plane, in the order of their start")]
     pub(super) async fn serve(
         self,
         site: DashboardSite,
+        store: Services,
         kubernetes: Option<KubernetesCluster>,
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
+        let audit_log = self.audit_log();
         let Self { identity, local_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
         let Self { key_store, dashboard, metrics, authz_cache, observed, data_dir, limits, .. } = self;
         let _stop_on_return = tasks.stop_token().clone().drop_guard();
@@ -273,11 +281,10 @@ impl ControlPlanePort {
             stop: stop.clone(),
         });
         let lagging_proxies = federation.with_lagging_peers(lagging_proxies(observe.clone()));
-        let history = History::new(client.clone());
         // `control::authorize` decides which clients may call which method.
-        let routes = with_control_plane(membership, &control, &history, &identity.issuer, pods, &lagging_proxies)
+        let routes = with_control_plane(membership, &control, &identity.issuer, pods, &lagging_proxies)
             .add_service(federation.handshake())
-            .add_service(history.audited(federation.admin_service()))
+            .add_service(federation.admin_service())
             .add_service(rate_limits.server())
             .add_service(rate_limits.envoy_rate_limits())
             .add_service(rate_limits.envoy_checks())
@@ -317,13 +324,13 @@ impl ControlPlanePort {
             listening.spawn_fallible("dashboard-listener", server.serve(services, listener, stop.clone()));
         }
         tasks.spawn("server-certificate", identity.renew(credentials));
-        let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
         let decoded_bytes_max = Some(limits.control.decoded_bytes_max);
         let services = Services {
-            grpc,
+            grpc: Some(GrpcService::uncounted(routes).with_audit_log(Some(audit_log))),
             http: None,
-            federated,
-            authorize: Some(control::authorize),
+            federated: Some(GrpcService::uncounted(federation.routes_for_peers())),
+            store: Some(Arc::new(Services { has_mesh_certificate: true, ca_log: Some(ca_log.clone()), ..store })),
+            has_mesh_certificate: true,
             dashboard: Some(observe.dashboard()),
             ca_log: Some(ca_log),
             decoded_bytes_max,
@@ -354,7 +361,6 @@ async fn resign(client: &Client) {
 fn with_control_plane(
     routes: Routes,
     control: &Control,
-    history: &History,
     issuer: &Arc<Issuer>,
     pods: Option<Arc<dyn ca::PodAttestor>>,
     lagging: &ca::LaggingProxies,
@@ -363,10 +369,10 @@ fn with_control_plane(
     routes
         .add_service(ca::certificate_service(Arc::clone(issuer), policy.clone(), pods))
         .add_service(ca::jwt_svid_service(Arc::clone(issuer), policy))
-        .add_service(history.audited(ca::ca_admin_service(Arc::clone(issuer), Arc::clone(lagging))))
+        .add_service(ca::ca_admin_service(Arc::clone(issuer), Arc::clone(lagging)))
         .add_service(control.ads())
         .add_service(control.mesh())
-        .add_service(history.audited(control.hosts().expect("the control plane has a CA log")))
+        .add_service(control.hosts().expect("the control plane has a CA log"))
         .add_service(control.workloads())
 }
 

@@ -18,10 +18,11 @@ use control::{Caller, SharedCertificateLog};
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::{body::Incoming, service::Service};
-use member::{GrpcService, HttpService, ResponseBody, ResponseFuture};
+use member::{GrpcService, HttpService, ResponseBody, ResponseFuture, ServiceAuthority};
 use net::{ActiveRequestGuard, Activity, BodyKind, Connection, ConnectionBudget, RequestBody, Router};
 use tls::PeerInfo;
-use tonic::{Status, body::Body};
+use tonic::{Code, Status, body::Body};
+use types::names::{PEERING_SNI, STORE_SNI};
 
 use super::dashboard::text;
 
@@ -46,8 +47,10 @@ pub(super) struct Services {
     pub(super) http: Option<HttpService>,
     /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would mistake a server of a federated trust domain for one of our own.
     pub(super) federated: Option<GrpcService>,
-    /// Decides whether a peer may call a method of `grpc`, or request a path of `http` outside the dashboard.
-    pub(super) authorize: Option<AuthorizeFn>,
+    /// For connections with the SNI [`STORE_SNI`], instead of all other services.
+    pub(super) store: Option<Arc<Self>>,
+    /// The listener's clients are identities of the mesh, so [`control::authorize`] checks each request outside the dashboard.
+    pub(super) has_mesh_certificate: bool,
     /// For a listener without `http`. Beside `grpc`, only users get it, so that no operator publishes that port.
     pub(super) dashboard: Option<observe::Dashboard>,
     /// With it, users are checked by [`Caller::authenticate`].
@@ -56,11 +59,18 @@ pub(super) struct Services {
     pub(super) decoded_bytes_max: Option<usize>,
 }
 
-type AuthorizeFn = fn(&str, &PeerInfo) -> Result<(), Status>;
-
 impl Services {
     pub(super) fn new(grpc: Option<GrpcService>, http: Option<HttpService>) -> Self {
-        Self { grpc, http, federated: None, authorize: None, dashboard: None, ca_log: None, decoded_bytes_max: None }
+        Self {
+            grpc,
+            http,
+            federated: None,
+            store: None,
+            has_mesh_certificate: false,
+            dashboard: None,
+            ca_log: None,
+            decoded_bytes_max: None,
+        }
     }
 
     /// `None` for a peer without a certificate of this mesh.
@@ -91,19 +101,21 @@ impl Router for Services {
         let for_federated = || Self {
             grpc: self.federated.clone(),
             http: None,
-            authorize: None,
+            has_mesh_certificate: false,
             dashboard: None,
             ca_log: None,
             ..self.clone()
         };
         // An east-west gateway forwards only this SNI, so its load balancer exposes neither the CA nor the mesh API.
-        let is_for_peers = connection.server_name() == Some(types::names::PEERING_SNI);
-        let services = if is_federated || is_for_peers { for_federated() } else { self.clone() };
+        let is_for_peers = connection.server_name() == Some(PEERING_SNI);
+        let store = self.store.as_deref().filter(|_| connection.server_name() == Some(STORE_SNI));
+        let services = if is_federated || is_for_peers { for_federated() } else { store.unwrap_or(self).clone() };
         Dispatcher {
             caller: services.authenticate(connection.peer()),
             services,
             peer: connection.peer().clone(),
             secure: connection.is_tls(),
+            is_store_service: store.is_some(),
             activity: connection.activity(),
             budget,
         }
@@ -118,6 +130,8 @@ pub(super) struct Dispatcher {
     /// A later revocation closes the connection.
     caller: Result<Option<Caller>, Status>,
     secure: bool,
+    /// The peer is a proxy that forwards its application's calls to the store.
+    is_store_service: bool,
     activity: Arc<Activity>,
     budget: Option<Arc<ConnectionBudget>>,
 }
@@ -133,7 +147,7 @@ impl Dispatcher {
         if let Some(login) = caller.as_ref().filter(|caller| caller.is_login()) {
             request.extensions_mut().insert(login.clone());
         }
-        self.services.authorize.map_or(Ok(()), |authorize| authorize(request.uri().path(), &self.peer))
+        if self.services.has_mesh_certificate { control::authorize(request.uri().path(), &self.peer) } else { Ok(()) }
     }
 
     /// Whether the request's origin is not allowed on this port (CORS). Without an HTTP service, none is.
@@ -150,6 +164,11 @@ impl Service<Request<Incoming>> for Dispatcher {
 
     fn call(&self, mut request: Request<Incoming>) -> DispatchFuture {
         request.extensions_mut().insert(self.peer.clone());
+        if self.is_store_service
+            && let Some(authority) = request.uri().authority().cloned()
+        {
+            request.extensions_mut().insert(ServiceAuthority(authority));
+        }
         let limit = |bytes_max| control::decode_limit(request.uri().path(), bytes_max);
         let decoding = self.services.decoded_bytes_max.map(limit);
         let mut request = RequestBody::wrap(request, self.budget.as_ref(), body_kind, decoding);
@@ -164,7 +183,9 @@ impl Service<Request<Incoming>> for Dispatcher {
                 if !observe::is_dashboard_path(request.uri().path())
                     && let Err(denied) = self.authorize(&mut request) =>
             {
-                let response = text(StatusCode::FORBIDDEN, format!("{}\n", denied.message()));
+                let status =
+                    if denied.code() == Code::Unimplemented { StatusCode::NOT_FOUND } else { StatusCode::FORBIDDEN };
+                let response = text(status, format!("{}\n", denied.message()));
                 ServiceFuture::Http(Box::pin(std::future::ready(response)))
             }
             (_, Some(http)) => {

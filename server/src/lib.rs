@@ -3,9 +3,9 @@
 //! Owns: the listeners, the services behind each of them, and the order of the shutdown.
 //!
 //! - The client port serves etcd's v3 API and the dashboard, in plaintext on loopback or by TLS. With a certificate of the
-//!   mesh's CA, `control::authorize_client_port` decides what each client may request.
-//! - The control plane port serves xDS, the CA and the mesh API, always by mTLS. It opens once the cluster has
-//!   a trust domain.
+//!   mesh's CA, the table in `types::access` decides what each client may request.
+//! - The control plane port serves xDS, the CA and the mesh API, always by mTLS. Proxies also forward the store calls of their
+//!   applications to it. It opens once the cluster has a trust domain.
 //! - The dashboard port is for a gateway that publishes the dashboard. It serves nothing else, and opens with the control plane port.
 //! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes last,
 //!   because the member needs it to transfer its leadership.
@@ -13,6 +13,7 @@
 //! - All ports are opened before the store starts, so that a port in use is reported immediately.
 
 mod admin_credentials;
+mod audit_log;
 pub mod backup;
 pub mod bootstrap;
 mod ca_renewal;
@@ -219,6 +220,7 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
     let services = client_services(&member).await;
     let mesh =
         ControlPlanePort::open(&member, &settings, kubernetes.as_ref().and_then(KubernetesCluster::member_attestor))?;
+    let services = services.with_audit_log(mesh.as_ref().map(ControlPlanePort::audit_log));
     let issuer = mesh.as_ref().map(ControlPlanePort::issuer);
     let metrics = mesh.as_ref().map(ControlPlanePort::metrics);
     let dashboard = DashboardSite::default();
@@ -243,7 +245,8 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
         }
     }
     if let Some(mesh) = mesh {
-        listeners.spawn_fallible("control-plane-port", mesh.serve(dashboard, kubernetes, stop.clone()));
+        let store = services_for(&member, &services, &settings, ListenerKind::Clients);
+        listeners.spawn_fallible("control-plane-port", mesh.serve(dashboard, store, kubernetes, stop.clone()));
     } else {
         info!("control plane port is closed: to run a mesh, stop this server and run 'meshstore cluster bootstrap'");
     }

@@ -4,6 +4,7 @@
 //! - Every value is valid: only `parse` and `new` create one, so that no other code checks it again.
 //! - Nothing here does IO, reads a clock or uses random numbers.
 
+pub mod access;
 mod address_limits;
 mod bug;
 mod date;

@@ -9,13 +9,12 @@
 //!   the store's own history, which compaction removes.
 //! - Endpoints that workloads, Kubernetes or other clusters report are not recorded. They would be nearly all of it.
 
-mod audit;
 mod entry;
 mod retention;
 
 use std::collections::BTreeMap;
 
-use client::{Client, ClientError, Code, Get, KeyValue, WatchOptions};
+use client::{Client, ClientError, Code, Get, KeyValue, Txn, WatchOptions};
 use futures_util::{StreamExt, future::try_join_all};
 use prost::Message;
 use proto::mesh::{self, HistoryEntry, ReplacedVersion, ReplacedVersions, change::Action};
@@ -25,7 +24,6 @@ use types::{KeyRange, Revision};
 use crate::Cipher;
 use entry::{ENTRIES, EntryId};
 
-pub use audit::Audited;
 pub use entry::Attribution;
 pub(crate) use entry::{MESSAGE_BYTES_MAX, OPS_PER_ENTRY, RecordedChange, is_discovery_data};
 
@@ -62,6 +60,11 @@ impl History {
     /// The history in this store.
     pub fn new(client: Client) -> Self {
         Self { client }
+    }
+
+    /// Records an administrative call that changes no resource, such as a new join token or a revocation.
+    pub async fn record_event(&self, author: impl Into<Attribution>, event: String) -> Result<(), ClientError> {
+        self.client.txn(Txn::new().then(author.into().record_event(event))).await.map(drop)
     }
 
     /// Lists the entries, without reading them.

@@ -55,7 +55,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::TrustDomain;
 
-pub use access::{authorize, authorize_client_port};
+pub use access::authorize;
 pub use ads::Ads;
 pub use api::{ConnectedProxies, MeshApi, Preview};
 pub use certificates::{CertificateLog, IssuedCertificate, RevokeTarget, SharedCertificateLog};
@@ -65,7 +65,7 @@ pub use decode_limits::decode_limit;
 pub use default_policy::DefaultPolicy;
 pub use directory::{Directory, LocalServer, ServerEntry};
 use federation::FederationWatch;
-pub use history::{Attribution, Audited, History};
+pub use history::{Attribution, History};
 pub use hosts::Hosts;
 pub use jwks::KEY_PREFIX as JWKS_PREFIX;
 pub use login::{Login, LoginSource, Namespaces};

@@ -97,7 +97,7 @@ impl Caller {
     }
 
     /// The port has added the `Caller` of a login to the request. The certificate says all about any other caller.
-    pub(crate) fn of_request(extensions: &tonic::Extensions) -> Result<Self, Status> {
+    pub fn of_request(extensions: &tonic::Extensions) -> Result<Self, Status> {
         extensions.get().cloned().map_or_else(|| identity(extensions.get()).map(Self::from), Ok)
     }
 }

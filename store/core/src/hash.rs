@@ -82,7 +82,7 @@ impl CompleteHistory {
     pub fn hash_all(&self) -> Result<KeyHash, Failure> {
         let mut keys = self.hash_keys()?;
         keys.hash = crc32c::crc32c_append(keys.hash, etcd::LEASE_BUCKET);
-        let leases: Vec<_> = self.shared.leases.read().values().copied().collect();
+        let leases: Vec<_> = self.shared.leases.read().values().cloned().collect();
         for lease in leases {
             keys.hash = crc32c::crc32c_append(keys.hash, &etcd::lease_key(lease.id));
             keys.hash = crc32c::crc32c_append(keys.hash, &etcd::lease_value(&lease));

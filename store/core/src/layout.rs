@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | keys | escaped user key; revision, descending | metadata and value: see [`Row`] |
 //! | history | revision; sub-revision | the written key and the superseded version: see [`HistoryRow`] |
-//! | leases | lease id | TTL in seconds; remaining TTL at the last checkpoint, if it is less |
+//! | leases | lease id | TTL in seconds; remaining TTL at the last checkpoint; the service account that owns it, if any |
 //! | attached | lease id; user key | – |
 //! | alarms | kind; member | – |
 //! | cleanups | revision; lease id | progress of deleting the keys of a revoked lease: see [`LeaseCleanup`] |

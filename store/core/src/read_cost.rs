@@ -33,20 +33,26 @@ pub struct ReadCost {
 }
 
 impl ReadCost {
-    /// Adds the cost of a command. After an error, it has the cost up to there.
+    /// Measures a command without running it.
     ///
     /// # Errors
     /// `PermissionDenied` for a key outside the application's grants, before that key is read.
     /// [`GrantExceeded::TxnReads`] if a transaction reads too many bytes, or more than `rows_max` rows.
-    pub(crate) fn add(
-        &mut self,
+    pub(crate) fn of(
         command: &Command,
         application: &Application,
         reader: RevisionReader<'_>,
         rows_max: u64,
-    ) -> Result<(), Failure> {
-        let mut meter =
-            Meter { cost: self, application, reader, written: Vec::new(), bytes_max: u64::MAX, rows_max: u64::MAX };
+    ) -> Result<Self, Failure> {
+        let mut cost = Self::default();
+        let mut meter = Meter {
+            cost: &mut cost,
+            application,
+            reader,
+            written: Vec::new(),
+            bytes_max: u64::MAX,
+            rows_max: u64::MAX,
+        };
         match command {
             Command::Put(put) => meter.put(put),
             Command::DeleteRange(delete) => meter.delete(&delete.keys),
@@ -55,7 +61,8 @@ impl ReadCost {
                 Meter { bytes_max, rows_max, ..meter }.txn(txn)
             }
             _ => Ok(()),
-        }
+        }?;
+        Ok(cost)
     }
 }
 

@@ -210,13 +210,13 @@ impl View {
         self.shared().grants.read().clone()
     }
 
-    /// Adds to `cost` what the command of a service account would read at the published revision. Reads the disk.
+    /// Measures what the command of a service account would read at the published revision. Reads the disk.
     ///
     /// # Errors
     /// [`AuthRejection::PermissionDenied`] for a key outside its grants. [`Rejection::Grant`] if a transaction reads too many
     /// bytes, or more than `rows_max` rows.
-    pub fn measure(&self, command: &Command, account: &str, rows_max: u64, cost: &mut ReadCost) -> Result<(), Failure> {
-        cost.add(command, self.auth().application(account)?, self.shared().reader()?, rows_max)
+    pub fn measure(&self, command: &Command, account: &str, rows_max: u64) -> Result<ReadCost, Failure> {
+        ReadCost::of(command, self.auth().application(account)?, self.shared().reader()?, rows_max)
     }
 
     /// Reads on behalf of a principal. `authorize` checks the permissions. A user's read fails if users or roles change meanwhile.

@@ -1,5 +1,6 @@
 //! Shared by all services of a member: proposing commands, linearizable reads, authentication, response headers.
 
+pub(crate) mod applications;
 pub(crate) mod authenticate;
 pub(crate) mod batch_wakeups;
 pub(crate) mod ca_log;
@@ -27,6 +28,7 @@ use tokio::sync::{Semaphore, SetOnce};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::Revision;
 
+use self::applications::Applications;
 use crate::{
     auth::authenticator::Authenticator,
     clock::Clock,
@@ -54,6 +56,7 @@ pub(crate) struct Core {
     has_ca_keys: bool,
     pub(crate) corruption: CorruptionMonitor,
     pub(crate) auth: Authenticator,
+    applications: Applications,
     pub(crate) lessor: Arc<Mutex<Lessor>>,
     pub(crate) clock: Clock,
     pub(crate) config: Config,
@@ -96,6 +99,7 @@ impl Core {
             has_ca_keys,
             corruption: CorruptionMonitor::new(),
             auth,
+            applications: Applications::default(),
             lessor,
             clock,
             config,

@@ -23,13 +23,15 @@ use types::prometheus::Exposition;
 
 use crate::{
     ETCD_API_VERSION,
+    auth::caller::principal_of,
     core::Core,
+    grpc::access_control::mesh_identity,
     http::{allowed_origins::HttpAccess, gateway::Gateway},
     wire::versions::etcd_minor,
 };
 
 /// The response to a request with a client certificate, if common names are user names: the gateway ignores
-/// certificates. The message is etcd's.
+/// common names. The message is etcd's.
 const NO_COMMON_NAMES: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
 
@@ -139,9 +141,12 @@ impl HttpService {
             if self.expects_certificate_login(&request) {
                 return response::text(StatusCode::BAD_REQUEST, NO_COMMON_NAMES);
             }
-            return match &self.gateway {
-                Some(gateway) => gateway.handle(path, request).await,
-                None => response::not_found(),
+            let Some(gateway) = &self.gateway else { return response::not_found() };
+            let principal = mesh_identity(&request).map(principal_of).unwrap_or_default();
+            let response = gateway.handle(path, request).await;
+            return match principal.service_account().and_then(|account| self.core.application(account).ok()) {
+                Some(application) => response.map(|body| application.meter_json(body)),
+                None => response,
             };
         }
         if !is_known(&path) && (path != BUNDLE || self.issuer.is_none()) {

@@ -51,7 +51,10 @@ pub use config::{
     urls::is_advertisable,
 };
 pub use error::{ServerError, discovery::DiscoveryError};
-pub use grpc::server::{GrpcService, ResponseBody, ResponseFuture};
+pub use grpc::{
+    audit::{AuditLog, AuditRecord},
+    server::{GrpcService, ResponseBody, ResponseFuture},
+};
 pub use http::{HttpEndpoints, HttpService, MetricsCollector, WebUi, allowed_origins::HttpAccess};
 pub use identity::member_file::IdentityError;
 pub use join::data_dir::{
@@ -64,6 +67,7 @@ pub use offline::{
     restore::{RestoreOptions, RestoreSummary, restore_checkpoint, restore_snapshot},
     snapshot_status::{SnapshotStatus, snapshot_status},
 };
+pub use services::cluster::ServiceAuthority;
 pub use snapshot::{SnapshotError, load::RestoreProgress};
 pub use storage::{
     ca_keys::{member_ca_keys, workload_ca_keys},

@@ -26,7 +26,7 @@ impl Store {
         };
         if let (Some(account), Command::Txn(_)) = (principal.service_account(), command) {
             // The number of rows differs between members, so only the proposing member has bounded it.
-            ReadCost::default().add(command, self.auth.application(account)?, self.reader(self.revision)?, u64::MAX)?;
+            ReadCost::of(command, self.auth.application(account)?, self.reader(self.revision)?, u64::MAX)?;
         }
         match command {
             Command::Put(put) => self.auth.access(principal)?.put(put, &within),

@@ -45,7 +45,7 @@ pub(crate) fn assert_matches_model(mut fixture: Fixture, steps: Vec<Step>, range
 pub(super) fn assert_same_view(view: &View, model: &Model, ranges: &[Range]) {
     assert_eq!(view.revision(), model.revision());
     assert_eq!(view.compacted(), types::Revision::new(model.compacted));
-    let leases: Vec<_> = model.leases.values().copied().collect();
+    let leases: Vec<_> = model.leases.values().cloned().collect();
     for &Lease { id, .. } in &leases {
         assert_eq!(view.lease_keys(id).expect("it exists"), model.lease_keys(id));
     }

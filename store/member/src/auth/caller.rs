@@ -7,6 +7,7 @@ use http::{HeaderMap, Request as HttpRequest};
 use store::Principal;
 use tls::PeerInfo;
 use tonic::Request;
+use types::SpiffeId;
 
 use crate::wire::deadline::Deadline;
 
@@ -22,7 +23,7 @@ const TOKEN_BYTES_MAX: usize = 8 << 10;
 pub(crate) enum Caller {
     /// This member's own control plane, which has authenticated its callers, or the member itself.
     ControlPlane,
-    /// A client of the client port.
+    /// A client on the network, with or without an identity of the mesh.
     Client {
         /// The authenticated user.
         principal: Principal,
@@ -48,6 +49,14 @@ impl Caller {
         match self {
             Self::ControlPlane => Principal::Trusted,
             Self::Client { principal, .. } => principal.clone(),
+        }
+    }
+
+    /// `NAMESPACE/NAME`, if grants decide what this caller may do.
+    pub(crate) fn service_account(&self) -> Option<&Arc<str>> {
+        match self {
+            Self::ControlPlane => None,
+            Self::Client { principal, .. } => principal.service_account(),
         }
     }
 
@@ -78,7 +87,18 @@ impl Caller {
     }
 }
 
-/// What a client authenticates with.
+/// The principal of an identity that mTLS has verified.
+pub(crate) fn principal_of(id: &SpiffeId) -> Principal {
+    if id.is_administrator() {
+        return Principal::Administrator;
+    }
+    // No grant can name an identity that is not a service account.
+    let account =
+        id.service_account().map_or_else(|| id.to_string(), |(namespace, name)| format!("{namespace}/{name}"));
+    Principal::ServiceAccount(account.into())
+}
+
+/// What a user of the store authenticates with.
 #[derive(Clone, Debug)]
 pub(crate) enum Credential {
     /// The token that a login returned.

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use store::{AuthRejection, Principal};
 use tonic::Status;
-use types::KeyRange;
+use types::{KeyRange, access::StoreRule};
 
 use crate::{
     auth::{
         caller::{Caller, Credential},
-        method_rules::MethodRule,
         tokens::TokenCheck,
     },
     core::Core,
@@ -17,12 +16,22 @@ use crate::{
 };
 
 impl Core {
-    /// Authenticates the caller of a stream again: a stream may outlive its token and its user's permissions.
+    /// Authenticates the caller of a stream again, because a stream may outlive its user's password and permissions.
+    ///
+    /// A stream stays authenticated after its token has expired, since a client cannot send another token on it (etcd-io/etcd#12385).
     pub(crate) async fn reauthenticate(&self, caller: &Caller) -> Result<Principal, Status> {
-        match caller {
-            Caller::ControlPlane => Ok(Principal::Trusted),
-            Caller::Client { credential, .. } => self.authenticate(credential.as_ref()).await,
-        }
+        let Caller::Client { principal, credential: Some(credential), .. } = caller else {
+            return Ok(caller.principal());
+        };
+        self.authenticate(Some(credential)).await.or_else(|invalid| {
+            let auth = self.view.auth();
+            match principal {
+                Principal::User { name, .. } if auth.require_user(principal).is_ok() => {
+                    Ok(Principal::User { name: Arc::clone(name), revision: auth.revision() })
+                }
+                _ => Err(invalid),
+            }
+        })
     }
 
     /// Checks whether the caller of a stream may still read its keys. The expiry of a token does not close a stream, but a
@@ -71,20 +80,22 @@ impl Core {
 
     pub(crate) async fn authorize(
         &self,
-        rule: MethodRule,
+        rule: StoreRule,
         credential: Option<Credential>,
         deadline: Option<Deadline>,
     ) -> Result<Caller, Status> {
         let principal = match rule {
-            MethodRule::Public | MethodRule::KeysOfEachMessage => Principal::Anonymous,
-            MethodRule::User | MethodRule::Keys | MethodRule::Root => self.authenticate(credential.as_ref()).await?,
+            StoreRule::Public => Principal::Anonymous,
+            // As in etcd, the stream opens even with an invalid token. Each of its messages then fails.
+            StoreRule::KeysOfEachMessage => self.authenticate(credential.as_ref()).await.unwrap_or_default(),
+            StoreRule::User | StoreRule::Keys | StoreRule::Root => self.authenticate(credential.as_ref()).await?,
         };
         let auth = self.view.auth();
         let authorized = match rule {
-            MethodRule::Keys if principal == Principal::Anonymous && auth.is_enabled() => Err(AuthRejection::UserEmpty),
-            MethodRule::Public | MethodRule::Keys | MethodRule::KeysOfEachMessage => Ok(()),
-            MethodRule::User => auth.require_user(&principal),
-            MethodRule::Root => auth.require_root(&principal),
+            StoreRule::Keys if principal == Principal::Anonymous && auth.is_enabled() => Err(AuthRejection::UserEmpty),
+            StoreRule::Public | StoreRule::Keys | StoreRule::KeysOfEachMessage => Ok(()),
+            StoreRule::User => auth.require_user(&principal),
+            StoreRule::Root => auth.require_root(&principal),
         };
         authorized.map_err(auth_rejected)?;
         Ok(Caller::Client { principal, credential, deadline })

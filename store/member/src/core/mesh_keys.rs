@@ -2,7 +2,7 @@
 //!
 //! - The client port may be plaintext, where clients are not authenticated. Only the mesh API writes mesh
 //!   configuration, and only a workload's own proxy keeps its registration alive.
-//! - Any client may read and watch these keys.
+//! - Any client except an application may read and watch these keys.
 //! - No client can raise an alarm, which would block policies and revocations. Clients can disarm one.
 
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use store::{Command, Failure, Put, PutLease};
 use tonic::Status;
-use types::{KeyRange, LeaseId};
+use types::{KeyRange, LeaseId, store_grant::MESH_PREFIX};
 
 use crate::{
     auth::caller::Caller,
@@ -44,8 +44,9 @@ impl Core {
         if self.protects_mesh_from(caller) { self.check_lease(id) } else { Ok(()) }
     }
 
+    /// A service account needs no such check: no grant reaches these keys, and it cannot see the leases of others.
     fn protects_mesh_from(&self, caller: &Caller) -> bool {
-        self.has_mesh() && caller.is_client()
+        self.has_mesh() && caller.is_client() && caller.service_account().is_none()
     }
 
     /// Whether the cluster has a trust domain.
@@ -84,11 +85,11 @@ fn check_keys(written: &KeyRange) -> Result<(), Status> {
 }
 
 fn mesh_keys() -> KeyRange {
-    KeyRange::prefix(&b"/mesh/"[..])
+    KeyRange::prefix(MESH_PREFIX)
 }
 
 fn is_mesh_key(key: &Bytes) -> bool {
-    key.starts_with(b"/mesh/")
+    key.starts_with(MESH_PREFIX.as_bytes())
 }
 
 #[cfg(test)]

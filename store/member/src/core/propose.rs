@@ -28,9 +28,6 @@ impl Core {
     ) -> Result<CommandResponse, Status> {
         store::validate(command, limits).map_err(|rejection| rejected(&rejection))?;
         self.check_mesh_keys(command, caller)?;
-        if caller.is_client() {
-            self.check_space(command).await?;
-        }
         let principal = if Bug::AuthorizedBeforeApply.is_injected() {
             self.authorize_early(command, caller)?
         } else {
@@ -38,6 +35,14 @@ impl Core {
         };
         let proposal = Proposal::store(command, &principal);
         limits.size(&proposal.encoded()).map_err(|rejection| rejected(&rejection))?;
+        let application = self.application_of(caller)?;
+        if let Some(application) = &application {
+            // Boxed, so that the future of every other write stays small.
+            Box::pin(application.admit_write(self, command, proposal.encoded().len())).await?;
+        }
+        if caller.is_client() {
+            self.check_space(command).await?;
+        }
         let pending = PendingProposal::new(&self.metrics);
         let deadline = caller.deadline();
         let response = self.with_request_timeout(deadline, self.replicate(proposal, deadline)).await?.map_err(
@@ -48,7 +53,10 @@ impl Core {
         )?;
         pending.complete();
         match response {
-            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|rejection| rejected(&rejection)),
+            state_machine::ApplyResult::Store(outcome) => outcome.map_err(|rejection| match application {
+                Some(application) => application.rejected(&rejection),
+                None => rejected(&rejection),
+            }),
             other => unreachable!("a store command returned {other:?}"),
         }
     }

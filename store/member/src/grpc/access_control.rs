@@ -1,7 +1,8 @@
 //! Authenticates and authorizes every gRPC call.
 //!
 //! - Every service for clients is behind this check, because only [`AccessControl`] makes the list of services.
-//! - While authentication is disabled, the check costs one read of that flag.
+//! - An identity of the mesh is a principal by itself: an administrator is root, and a workload has what its grants give it.
+//! - For other clients, the check costs one read of a flag while authentication is disabled.
 
 use std::{
     convert::Infallible,
@@ -10,7 +11,9 @@ use std::{
 };
 
 use http::{Request, Response};
-use store::Principal;
+use proto::AuditEvent;
+use store::{AuthRejection, Principal};
+use tls::PeerInfo;
 use tonic::{
     Status,
     body::Body,
@@ -18,15 +21,16 @@ use tonic::{
     server::NamedService,
     service::Routes,
 };
+use types::{
+    SpiffeId,
+    access::{self, Callers, StoreRule},
+};
 
 use crate::{
-    auth::{
-        caller::{Caller, Credential},
-        method_rules,
-    },
+    auth::caller::{Caller, Credential, principal_of},
     core::Core,
     grpc::require_leader::{self, LeaderRequired},
-    wire::status::{no_leader, not_for_learners},
+    wire::status::{auth_rejected, no_leader, no_store_grant, not_an_administrator, not_for_learners},
 };
 
 /// Builds the list of services, for clients or for this member's own control plane.
@@ -93,7 +97,7 @@ where
     /// Why this member rejects all requests at the moment, if so.
     fn rejection(&self, request: &Request<Body>) -> Option<Status> {
         let raft = &self.core.raft;
-        if raft.is_learner() && !method_rules::learners_serve(request.uri().path()) {
+        if raft.is_learner() && !learners_serve(request.uri().path()) {
             return Some(not_for_learners());
         }
         (require_leader::is_requested(request) && raft.status().leader.is_none()).then(no_leader)
@@ -105,7 +109,19 @@ where
         request.extensions_mut().remove::<Caller>();
         let credential = Credential::of(&mut request, self.core.auth.client_cert_auth);
         let deadline = request.extensions().get().copied();
-        if !self.core.view.auth_is_enabled() {
+        let auth_is_enabled = self.core.view.auth_is_enabled();
+        // An administrator who has logged in acts as that user of the store, for example to try a role.
+        let has_logged_in = |id: &SpiffeId| auth_is_enabled && credential.is_some() && id.is_administrator();
+        if let Some(id) = mesh_identity(&request).filter(|id| !has_logged_in(id)) {
+            let principal = principal_of(id);
+            let account = principal.service_account().map(|account| (Arc::clone(account), id.clone()));
+            request.extensions_mut().insert(Caller::Client { principal, credential: None, deadline });
+            return match account {
+                Some((account, id)) => self.call_as_service_account(account, id, request),
+                None => self.service.call(request),
+            };
+        }
+        if !auth_is_enabled {
             if credential.is_some() {
                 request.extensions_mut().insert(Caller::Client {
                     principal: Principal::Anonymous,
@@ -115,20 +131,79 @@ where
             }
             return self.service.call(request);
         }
-        // `poll_ready` was called on `self.service`, so that one handles the request.
-        let mut service = self.service.clone();
-        std::mem::swap(&mut service, &mut self.service);
+        let mut service = self.take_ready_service();
         let core = Arc::clone(&self.core);
-        Box::pin(async move {
-            match core.authorize(method_rules::rule_for(request.uri().path()), credential, deadline).await {
-                Ok(caller) => {
-                    request.extensions_mut().insert(caller);
-                    service.call(request).await
-                }
-                Err(status) => Ok(status.into_http()),
+        respond(async move {
+            let caller = core.authorize(rule_for(request.uri().path()), credential, deadline).await?;
+            let principal = caller.principal();
+            request.extensions_mut().insert(caller);
+            let Ok(mut response) = service.call(request).await;
+            if response.extensions().get::<AuditEvent>().is_some() {
+                response.extensions_mut().insert(principal);
             }
+            Ok(response)
         })
     }
+
+    /// Passes on the request of a viewer, an editor or an application, if its rule and the application's limits allow that.
+    fn call_as_service_account(&mut self, account: Arc<str>, id: SpiffeId, request: Request<Body>) -> ResponseFuture {
+        let mut service = self.take_ready_service();
+        let core = Arc::clone(&self.core);
+        respond(async move {
+            let rule = rule_for(request.uri().path());
+            if id.user().is_some() {
+                if !matches!(rule, StoreRule::Public | StoreRule::User) {
+                    return Err(not_an_administrator(&id));
+                }
+                let Ok(response) = service.call(request).await;
+                return Ok(response);
+            }
+            if core.application(&account).is_err() {
+                // The grant may be so new that this member has not applied it yet.
+                core.wait_for_read_index().await?;
+            }
+            let application = core.application(&account).map_err(|_denied| no_store_grant(&account))?;
+            if rule == StoreRule::Root {
+                return Err(auth_rejected(AuthRejection::PermissionDenied));
+            }
+            let permit = application.admit_call(request.uri().path()).await?;
+            let Ok(response) = service.call(request).await;
+            // An application cannot choose a member. So its streams always end without a leader, and its proxy then picks another one.
+            Ok(response.map(|body| application.meter(Body::new(LeaderRequired::new(body, core)), permit)))
+        })
+    }
+
+    /// `poll_ready` was called on `self.service`, so that one has to handle the request.
+    fn take_ready_service(&mut self) -> S {
+        let clone = self.service.clone();
+        std::mem::replace(&mut self.service, clone)
+    }
+}
+
+fn respond(call: impl Future<Output = Result<Response<Body>, Status>> + Send + 'static) -> ResponseFuture {
+    Box::pin(async move { Ok(call.await.unwrap_or_else(Status::into_http)) })
+}
+
+/// The identity in the client's certificate, on a port with a certificate of the mesh.
+pub(crate) fn mesh_identity(request: &Request<Body>) -> Option<&SpiffeId> {
+    request.extensions().get::<PeerInfo>()?.spiffe_id.as_ref()
+}
+
+/// The rule of a method. A method without one needs the role `root`.
+fn rule_for(path: &str) -> StoreRule {
+    if let Some(Callers::Store(rule)) = access::callers(path) { rule } else { StoreRule::Root }
+}
+
+/// Whether a learner serves the method. It serves ranges only from what it has applied. Source: etcd
+/// `server/etcdserver/api/v3rpc/interceptor.go`.
+fn learners_serve(path: &str) -> bool {
+    matches!(
+        path,
+        "/etcdserverpb.KV/Range"
+            | "/etcdserverpb.Maintenance/Status"
+            | "/etcdserverpb.Maintenance/Snapshot"
+            | "/meshstore.upgrade.v1.Upgrade/Versions"
+    )
 }
 
 impl<S: NamedService> NamedService for Authorized<S> {

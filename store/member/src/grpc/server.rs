@@ -17,9 +17,10 @@ use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt;
 use tonic::{body::Body, service::Routes};
 use tower::Service;
+use types::access::is_administrative;
 
 use crate::{
-    grpc::access_control::Authorized,
+    grpc::{access_control::Authorized, audit::AuditLog},
     services::kv::fast_path::{KV_PATHS, KvFastPath},
     telemetry::calls::{Call, CallMetrics, Counters},
     wire::{
@@ -37,17 +38,24 @@ pub struct GrpcService {
     kv: Option<Authorized<KvFastPath>>,
     calls: Arc<CallMetrics>,
     counters: Arc<Counters>,
+    audit_log: Option<AuditLog>,
 }
 
 impl GrpcService {
     pub(crate) fn new(routes: Routes, kv: Option<Authorized<KvFastPath>>, calls: Arc<CallMetrics>) -> Self {
         let counters = calls.add_thread();
-        Self { routes: routes.prepare(), kv, calls, counters }
+        Self { routes: routes.prepare(), kv, calls, counters, audit_log: None }
     }
 
     /// Services of another port than the client port. Their calls appear in no metric.
     pub fn uncounted(routes: Routes) -> Self {
         Self::new(routes, None, Arc::new(CallMetrics::new(false, None)))
+    }
+
+    /// The same services, which record their administrative calls. Only a mesh has an audit log.
+    #[must_use]
+    pub fn with_audit_log(self, audit_log: Option<AuditLog>) -> Self {
+        Self { audit_log, ..self }
     }
 
     /// Handles one call.
@@ -68,7 +76,12 @@ impl GrpcService {
                 return ResponseFuture { response: Either::Right(Box::pin(rejected)), call, timer: None };
             }
         };
-        if let Some(deadline) = deadline {
+        let mut audit = None;
+        if let Some(log) = self.audit_log.as_ref().filter(|_| is_administrative(request.uri().path())) {
+            // An audited call runs to its end, so its handler does not get the client's deadline.
+            audit = Some((log.clone(), request.extensions().clone()));
+            request.extensions_mut().insert(log.clone());
+        } else if let Some(deadline) = deadline {
             request.extensions_mut().insert(deadline);
         }
         let response = match &self.kv {
@@ -76,6 +89,10 @@ impl GrpcService {
                 Either::Right(kv.clone().call(request.map(Body::new)))
             }
             Some(_) | None => Either::Left(self.routes.clone().call(request)),
+        };
+        let response = match audit {
+            Some((log, extensions)) => Either::Right(log.run(extensions, response)),
+            None => response,
         };
         ResponseFuture { response, call, timer: deadline.map(Timer::new) }
     }

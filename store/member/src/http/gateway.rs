@@ -15,9 +15,10 @@ use std::{collections::HashMap, sync::Arc};
 
 use bytes::{BufMut, Bytes};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use http::{HeaderMap, Method, Request, Response, StatusCode, header, uri::PathAndQuery};
+use http::{HeaderMap, Method, Request, Response, StatusCode, header, request::Parts, uri::PathAndQuery};
 use http_body_util::{BodyExt, LengthLimitError, Limited, StreamBody};
 use prost_reflect::{DescriptorPool, MessageDescriptor};
+use tls::PeerInfo;
 use tokio::{
     sync::oneshot,
     task::{spawn_blocking, yield_now},
@@ -163,8 +164,7 @@ impl Gateway {
         let (failed, failure) = oneshot::channel();
         let (head, body) = request.into_parts();
         let messages = messages(body, rpc.input.clone(), self.body_bytes_max, failed);
-        let response =
-            self.services().streaming(grpc_request(&head.headers, messages)?, rpc.path.clone(), RawCodec).await?;
+        let response = self.services().streaming(grpc_request(head, messages)?, rpc.path.clone(), RawCodec).await?;
         Ok(lines(rpc, response, Some(failure)))
     }
 
@@ -183,7 +183,7 @@ impl Gateway {
             }
         })?;
         let message = json::read(&rpc.input, &body.to_bytes()).map_err(|malformed| malformed.in_request())?;
-        grpc_request(&head.headers, message)
+        grpc_request(head, message)
     }
 }
 
@@ -192,10 +192,10 @@ impl Gateway {
 ///
 /// # Errors
 /// If `Grpc-Timeout` is malformed.
-fn grpc_request<T>(headers: &HeaderMap, message: T) -> Result<tonic::Request<T>, Status> {
+fn grpc_request<T>(mut head: Parts, message: T) -> Result<tonic::Request<T>, Status> {
     const PREFIX: &str = "grpc-metadata-";
     let mut metadata = HeaderMap::new();
-    for (name, value) in headers {
+    for (name, value) in &head.headers {
         let stripped = name.as_str().strip_prefix(PREFIX).and_then(|rest| rest.parse::<header::HeaderName>().ok());
         let is_forwarded = *name == header::AUTHORIZATION || *name == deadline::HEADER;
         if let Some(name) = stripped.or_else(|| is_forwarded.then(|| name.clone())) {
@@ -203,7 +203,11 @@ fn grpc_request<T>(headers: &HeaderMap, message: T) -> Result<tonic::Request<T>,
         }
     }
     Deadline::of(&metadata).map_err(|_| status::invalid_timeout(&metadata[deadline::HEADER]))?;
-    Ok(tonic::Request::from_parts(MetadataMap::from_headers(metadata), http::Extensions::default(), message))
+    // The call keeps the client's identity in the mesh. As in etcd, a common name is no user here.
+    if let Some(peer) = head.extensions.get_mut::<PeerInfo>() {
+        peer.common_name = None;
+    }
+    Ok(tonic::Request::from_parts(MetadataMap::from_headers(metadata), head.extensions, message))
 }
 
 /// The messages of a request, one for each JSON object. At an invalid object the stream fails with an error, which

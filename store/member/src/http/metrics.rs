@@ -16,7 +16,7 @@ use types::{DurationHistogram, prometheus::Exposition};
 
 use crate::{
     ETCD_API_VERSION,
-    core::Core,
+    core::{Core, applications},
     peers::traffic::{PeerCounters, PeerTraffic},
     telemetry::process,
     wire::{convert, versions::etcd_minor},
@@ -33,6 +33,7 @@ pub(crate) fn exposition(core: &Core) -> Exposition {
     write_traffic(&core.metrics.traffic, &mut exposition);
     write_disk(core, &mut exposition);
     write_store(core, &mut exposition);
+    applications::write_metrics(core, &mut exposition);
     core.metrics.health.write(&mut exposition);
     core.calls.write(&mut exposition);
     core.supervisor.write_metrics(&mut exposition);

@@ -5,7 +5,10 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use proto::etcdserverpb::{self as pb, auth_server::Auth};
+use proto::{
+    audited,
+    etcdserverpb::{self as pb, auth_server::Auth},
+};
 use store::{AuthCommand, AuthRejection, Command, CommandResponse, PasswordHash, Principal, Rejection};
 use tonic::{Request, Response, Status};
 use types::KeyRange;
@@ -35,48 +38,48 @@ type Header = Option<pb::ResponseHeader>;
 #[tonic::async_trait]
 impl Auth for AuthService {
     async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> RpcResult<pb::AuthEnableResponse> {
-        let header = self.change(request, |_| AuthCommand::Enable).await?;
-        Ok(Response::new(pb::AuthEnableResponse { header }))
+        let (header, event) = self.change(request, |_| AuthCommand::Enable).await?;
+        Ok(audited(pb::AuthEnableResponse { header }, event))
     }
 
     async fn auth_disable(&self, request: Request<pb::AuthDisableRequest>) -> RpcResult<pb::AuthDisableResponse> {
-        let header = self.change(request, |_| AuthCommand::Disable).await?;
-        Ok(Response::new(pb::AuthDisableResponse { header }))
+        let (header, event) = self.change(request, |_| AuthCommand::Disable).await?;
+        Ok(audited(pb::AuthDisableResponse { header }, event))
     }
 
     async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> RpcResult<pb::AuthUserDeleteResponse> {
-        let header = self.change(request, |request| AuthCommand::UserDelete { name: request.name }).await?;
-        Ok(Response::new(pb::AuthUserDeleteResponse { header }))
+        let (header, event) = self.change(request, |request| AuthCommand::UserDelete { name: request.name }).await?;
+        Ok(audited(pb::AuthUserDeleteResponse { header }, event))
     }
 
     async fn user_grant_role(
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
     ) -> RpcResult<pb::AuthUserGrantRoleResponse> {
-        let header = self
+        let (header, event) = self
             .change(request, |request| AuthCommand::UserGrantRole { user: request.user, role: request.role })
             .await?;
-        Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
+        Ok(audited(pb::AuthUserGrantRoleResponse { header }, event))
     }
 
     async fn user_revoke_role(
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
     ) -> RpcResult<pb::AuthUserRevokeRoleResponse> {
-        let header = self
+        let (header, event) = self
             .change(request, |request| AuthCommand::UserRevokeRole { user: request.name, role: request.role })
             .await?;
-        Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
+        Ok(audited(pb::AuthUserRevokeRoleResponse { header }, event))
     }
 
     async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> RpcResult<pb::AuthRoleAddResponse> {
-        let header = self.change(request, |request| AuthCommand::RoleAdd { name: request.name }).await?;
-        Ok(Response::new(pb::AuthRoleAddResponse { header }))
+        let (header, event) = self.change(request, |request| AuthCommand::RoleAdd { name: request.name }).await?;
+        Ok(audited(pb::AuthRoleAddResponse { header }, event))
     }
 
     async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> RpcResult<pb::AuthRoleDeleteResponse> {
-        let header = self.change(request, |request| AuthCommand::RoleDelete { name: request.role }).await?;
-        Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
+        let (header, event) = self.change(request, |request| AuthCommand::RoleDelete { name: request.role }).await?;
+        Ok(audited(pb::AuthRoleDeleteResponse { header }, event))
     }
 
     async fn role_grant_permission(
@@ -87,21 +90,21 @@ impl Auth for AuthService {
         let request = request.into_inner();
         let perm = request.perm.ok_or_else(|| auth_rejected(AuthRejection::PermissionNotGiven))?;
         let command = AuthCommand::RoleGrantPermission { role: request.name, permission: convert::permission(perm)? };
-        let header = self.propose(command, &caller).await?;
-        Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
+        let (header, event) = self.propose(command, &caller).await?;
+        Ok(audited(pb::AuthRoleGrantPermissionResponse { header }, event))
     }
 
     async fn role_revoke_permission(
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> RpcResult<pb::AuthRoleRevokePermissionResponse> {
-        let header = self
+        let (header, event) = self
             .change(request, |request| AuthCommand::RoleRevokePermission {
                 role: request.role,
                 keys: KeyRange::from_wire(request.key, request.range_end),
             })
             .await?;
-        Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header }))
+        Ok(audited(pb::AuthRoleRevokePermissionResponse { header }, event))
     }
 
     async fn user_add(&self, request: Request<pb::AuthUserAddRequest>) -> RpcResult<pb::AuthUserAddResponse> {
@@ -113,8 +116,8 @@ impl Auth for AuthService {
             Some(self.hashed(Zeroizing::new(request.password), &request.hashed_password).await?)
         };
         let command = AuthCommand::UserAdd { name: request.name, password };
-        let header = self.propose(command, &caller).await?;
-        Ok(Response::new(pb::AuthUserAddResponse { header }))
+        let (header, event) = self.propose(command, &caller).await?;
+        Ok(audited(pb::AuthUserAddResponse { header }, event))
     }
 
     async fn user_change_password(
@@ -125,11 +128,15 @@ impl Auth for AuthService {
         let request = request.into_inner();
         let password = self.hashed(Zeroizing::new(request.password), &request.hashed_password).await?;
         let command = AuthCommand::UserChangePassword { name: request.name, password };
-        let header = self.propose(command, &caller).await?;
-        Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
+        let (header, event) = self.propose(command, &caller).await?;
+        Ok(audited(pb::AuthUserChangePasswordResponse { header }, event))
     }
 
     async fn authenticate(&self, request: Request<pb::AuthenticateRequest>) -> RpcResult<pb::AuthenticateResponse> {
+        // A service account needs no password. After this error, etcd's clients go on without a token.
+        if Caller::of(&request).service_account().is_some() {
+            return Err(auth_rejected(AuthRejection::NotEnabled));
+        }
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let token = self.log_in(&name, &Zeroizing::new(password)).await?;
         Ok(Response::new(pb::AuthenticateResponse { header: Some(self.header()), token }))
@@ -190,16 +197,17 @@ impl AuthService {
         self.0.header(self.0.view.revision())
     }
 
-    /// Changes users or roles. Returns the header of the response.
-    async fn change<T>(&self, request: Request<T>, command: fn(T) -> AuthCommand) -> Result<Header, Status> {
+    /// Changes users or roles. Returns the header of the response, and the event for the audit log.
+    async fn change<T>(&self, request: Request<T>, command: fn(T) -> AuthCommand) -> Result<(Header, String), Status> {
         let caller = Caller::of(&request);
         self.propose(command(request.into_inner()), &caller).await
     }
 
-    async fn propose(&self, command: AuthCommand, caller: &Caller) -> Result<Header, Status> {
+    async fn propose(&self, command: AuthCommand, caller: &Caller) -> Result<(Header, String), Status> {
+        let event = audit_event(&command);
         let command = Command::Auth(command);
         match self.0.propose(&command, caller, &self.0.config.store).await? {
-            CommandResponse::Auth(response) => Ok(Some(self.0.header(response.revision))),
+            CommandResponse::Auth(response) => Ok((Some(self.0.header(response.revision)), event)),
             other => Err(unexpected_response(&other)),
         }
     }
@@ -238,6 +246,33 @@ impl AuthService {
             }
         }
         Err(auth_rejected(AuthRejection::OldRevision))
+    }
+}
+
+/// Describes a change without its password. Names are quoted, since they may contain any character.
+fn audit_event(command: &AuthCommand) -> String {
+    let range = |keys: &KeyRange| {
+        let (start, end) = keys.to_wire();
+        let until = if end.is_empty() { String::new() } else { format!(" up to \"{}\"", end.escape_ascii()) };
+        format!("\"{}\"{until}", start.escape_ascii())
+    };
+    match command {
+        AuthCommand::Enable => "enabled the store's authentication".to_owned(),
+        AuthCommand::Disable => "disabled the store's authentication".to_owned(),
+        AuthCommand::UserAdd { name, .. } => format!("added the store's user {name:?}"),
+        AuthCommand::UserDelete { name } => format!("deleted the store's user {name:?}"),
+        AuthCommand::UserChangePassword { name, .. } => format!("changed the password of the store's user {name:?}"),
+        AuthCommand::UserGrantRole { user, role } => format!("granted the role {role:?} to the store's user {user:?}"),
+        AuthCommand::UserRevokeRole { user, role } => format!("revoked the role {role:?} of the store's user {user:?}"),
+        AuthCommand::RoleAdd { name } => format!("added the store's role {name:?}"),
+        AuthCommand::RoleDelete { name } => format!("deleted the store's role {name:?}"),
+        AuthCommand::RoleGrantPermission { role, permission } => {
+            format!("granted {:?} on {} to the store's role {role:?}", permission.kind, range(&permission.keys))
+        }
+        AuthCommand::RoleRevokePermission { role, keys } => {
+            format!("revoked the permission on {} of the store's role {role:?}", range(keys))
+        }
+        AuthCommand::Authenticate { user, .. } => format!("logged in as the store's user {user:?}"),
     }
 }
 

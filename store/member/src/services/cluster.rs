@@ -6,14 +6,20 @@
 
 use std::sync::Arc;
 
-use proto::etcdserverpb::{self as pb, cluster_server::Cluster};
+use http::uri::Authority;
+use proto::{
+    audited,
+    etcdserverpb::{self as pb, cluster_server::Cluster},
+};
 use raft::{Member, MemberId, Node};
 use tonic::{Request, Response, Status};
 
 use crate::{
+    auth::caller::Caller,
     clock::unix_time,
     config::urls::{is_secure, peer_urls},
     core::Core,
+    grpc::audit::AuditLog,
     identity::ids,
     wire::{
         members::{etcd_member, has_any, learners},
@@ -22,6 +28,13 @@ use crate::{
         },
     },
 };
+
+/// The host and port by which an application has called the store through its proxy, as an extension of the request.
+///
+/// `MemberList` returns it as the client URL of each member. Clients that discover members, such as Patroni, would otherwise dial the
+/// client ports, for which they have no certificate.
+#[derive(Clone, Debug)]
+pub struct ServiceAuthority(pub Authority);
 
 /// The service.
 #[derive(Clone, Debug)]
@@ -33,10 +46,16 @@ impl Cluster for ClusterService {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
-        if request.into_inner().linearizable {
+        if request.get_ref().linearizable {
             self.0.wait_for_read_index().await?;
         }
-        Ok(Response::new(pb::MemberListResponse { header: Some(self.header()), members: self.members() }))
+        let mut members = self.members();
+        if let Some(ServiceAuthority(authority)) = request.extensions().get() {
+            for member in &mut members {
+                member.client_ur_ls = vec![format!("http://{authority}")];
+            }
+        }
+        Ok(Response::new(pb::MemberListResponse { header: Some(self.header()), members }))
     }
 
     async fn member_add(
@@ -47,16 +66,29 @@ impl Cluster for ClusterService {
         let added = add(&self.0, &peer_ur_ls, is_learner).await?;
         let members = self.members();
         let member = members.iter().find(|member| member.id == added.0).cloned();
-        Ok(Response::new(pb::MemberAddResponse { header: Some(self.header()), member, members }))
+        let event = format!("added the member {added} at {}", peer_ur_ls.join(", "));
+        Ok(audited(pb::MemberAddResponse { header: Some(self.header()), member, members }, event))
     }
 
     async fn member_remove(
         &self,
         request: Request<pb::MemberRemoveRequest>,
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
-        let id = MemberId(request.into_inner().id);
+        let id = MemberId(request.get_ref().id);
+        // A member cannot write to the log after its own removal.
+        if id == self.0.member
+            && let Some(log) = request.extensions().get::<AuditLog>()
+        {
+            let event = format!("requested the removal of the member {id}");
+            log.record(request.extensions().clone(), Some(Caller::of(&request).principal()), event).await;
+        }
         self.0.raft.remove(id).await.map_err(|error| not_changed(&error))?;
-        Ok(Response::new(pb::MemberRemoveResponse { header: Some(self.header()), members: self.members() }))
+        let response = pb::MemberRemoveResponse { header: Some(self.header()), members: self.members() };
+        Ok(if id == self.0.member {
+            Response::new(response)
+        } else {
+            audited(response, format!("removed the member {id}"))
+        })
     }
 
     async fn member_update(
@@ -65,7 +97,8 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberUpdateResponse>, Status> {
         let pb::MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
         update(&self.0, MemberId(id), &peer_ur_ls).await?;
-        Ok(Response::new(pb::MemberUpdateResponse { header: Some(self.header()), members: self.members() }))
+        let event = format!("moved the member {} to {}", MemberId(id), peer_ur_ls.join(", "));
+        Ok(audited(pb::MemberUpdateResponse { header: Some(self.header()), members: self.members() }, event))
     }
 
     async fn member_promote(
@@ -74,7 +107,8 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         let id = MemberId(request.into_inner().id);
         self.0.raft.promote(id).await.map_err(|error| not_changed(&error))?;
-        Ok(Response::new(pb::MemberPromoteResponse { header: Some(self.header()), members: self.members() }))
+        let event = format!("promoted the member {id}");
+        Ok(audited(pb::MemberPromoteResponse { header: Some(self.header()), members: self.members() }, event))
     }
 }
 

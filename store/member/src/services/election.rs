@@ -206,7 +206,6 @@ impl Observer {
             let mut changes = self.session.watch(KeyRange::prefix(self.prefix.clone()), from);
             while let Some(change) = changes.next().await? {
                 if let Change::Put(kv) = change {
-                    self.session.check_still_readable(&kv.key)?;
                     return Ok(self.at_its_revision(convert::key_value(kv)));
                 }
             }
@@ -220,7 +219,6 @@ impl Observer {
         let mut changes = self.session.watch(KeyRange::One(key), from);
         self.notify(leader).await?;
         while let Some(Change::Put(kv)) = changes.next().await? {
-            self.session.check_still_readable(&kv.key)?;
             self.notify(self.at_its_revision(convert::key_value(kv))).await?;
         }
         Ok(())

@@ -85,6 +85,10 @@ impl Kv for KvService {
                 if !serializable {
                     self.core.wait_for_read_index_with_deadline(caller.deadline()).await?;
                 }
+                let _permit = match self.core.application_of(&caller)? {
+                    Some(application) => Some(application.admit_reads(&self.core, Command::Txn(txn)).await?),
+                    None => None,
+                };
                 let principal = caller.principal();
                 let read = self.core.read(true, move |view| {
                     view.read_as(&principal, |access| Ok(access.read_only(&reads)?), |view| view.txn_read_only(&reads))
@@ -111,7 +115,8 @@ impl Kv for KvService {
                 if request.physical {
                     self.core.view.finished_compaction().await;
                 }
-                Ok(Response::new(pb::CompactionResponse { header: Some(self.core.header(response.revision)) }))
+                let response = pb::CompactionResponse { header: Some(self.core.header(response.revision)) };
+                Ok(proto::audited(response, format!("compacted the store up to revision {}", request.revision)))
             }
             other => Err(unexpected_response(&other)),
         }

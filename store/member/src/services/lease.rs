@@ -85,7 +85,7 @@ impl Lease for LeaseService {
         self.core.wait_for_read_index().await?;
         let header = Some(self.core.header(self.core.view.revision()));
         let unknown = pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() };
-        let Some(lease) = LeaseId::new(request.id).and_then(|id| self.core.view.lease(id)) else {
+        let Some(lease) = visible_lease(&self.core, &principal, request.id) else {
             return Ok(Response::new(unknown));
         };
         self.core.check_mesh_lease(lease.id, &caller)?;
@@ -116,8 +116,12 @@ impl Lease for LeaseService {
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let principal = Caller::of(&request).principal();
         self.core.wait_for_read_index().await?;
-        let ids = renewal::remaining(&self.core, None).await?.into_iter().map(|(id, _)| id).collect();
-        let ids = if self.core.view.auth_is_enabled() { self.visible_leases(principal, ids).await? } else { ids };
+        let mut ids: Vec<_> = renewal::remaining(&self.core, None).await?.into_iter().map(|(id, _)| id).collect();
+        if principal.service_account().is_some() {
+            ids.retain(|id| visible_lease(&self.core, &principal, id.get()).is_some());
+        } else if self.core.view.auth_is_enabled() {
+            ids = self.readable_leases(principal, ids).await?;
+        }
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: Some(self.core.header(self.core.view.revision())),
             leases: ids.into_iter().map(|id| pb::LeaseStatus { id: id.get() }).collect(),
@@ -131,7 +135,7 @@ impl LeaseService {
     }
 
     /// Returns `ids` if the caller may read the keys of all of these leases.
-    async fn visible_leases(&self, principal: Principal, ids: Vec<LeaseId>) -> Result<Vec<LeaseId>, Status> {
+    async fn readable_leases(&self, principal: Principal, ids: Vec<LeaseId>) -> Result<Vec<LeaseId>, Status> {
         let read = self.core.read(true, move |view| {
             let authorize_all = |access: &Access<'_>| ids.iter().try_for_each(|&id| view.check_lease_read(access, id));
             view.read_as(&principal, authorize_all, |_| Ok(()))?;
@@ -160,7 +164,7 @@ async fn serve_renewals(
             }
         }
         let (ids, rejected) = renewable(&core, &caller, ids).await;
-        for response in keep_alive(&core, ids).await? {
+        for response in keep_alive(&core, &caller, ids).await? {
             if sender.send(Ok(response)).await.is_err() {
                 return Ok(());
             }
@@ -173,8 +177,8 @@ async fn serve_renewals(
 }
 
 /// Renews leases at the leader. An unknown lease gets a TTL of 0. The header has the revision before the renewal.
-async fn keep_alive(core: &Core, ids: Vec<i64>) -> Result<Vec<pb::LeaseKeepAliveResponse>, Status> {
-    let renewed = renewal::renew(core, ids.clone()).await?;
+async fn keep_alive(core: &Core, caller: &Caller, ids: Vec<i64>) -> Result<Vec<pb::LeaseKeepAliveResponse>, Status> {
+    let renewed = renewal::renew(core, ids.iter().map(|&id| id_as_seen_by(core, caller, id)).collect()).await?;
     let header = Some(pb::ResponseHeader { revision: renewed.revision, ..core.header_without_revision() });
     let response = |(id, ttl)| pb::LeaseKeepAliveResponse { header, id, ttl };
     Ok(ids.into_iter().zip(renewed.ttls).map(response).collect())
@@ -183,7 +187,9 @@ async fn keep_alive(core: &Core, ids: Vec<i64>) -> Result<Vec<pb::LeaseKeepAlive
 /// The leases that the caller may renew, up to the first one that is rejected. Renewing a lease needs write permission
 /// for all of its keys.
 async fn renewable(core: &Core, caller: &Caller, mut ids: Vec<i64>) -> (Vec<i64>, Option<Status>) {
-    let principal = if core.view.auth_is_enabled() {
+    // The owner of a new lease is known only once this member has applied its grant.
+    let may_be_behind = ids.iter().any(|&id| id_as_seen_by(core, caller, id) != id);
+    let principal = if core.view.auth_is_enabled() || may_be_behind {
         let authenticated = async {
             core.wait_for_read_index().await?;
             core.reauthenticate(caller).await
@@ -195,7 +201,7 @@ async fn renewable(core: &Core, caller: &Caller, mut ids: Vec<i64>) -> (Vec<i64>
     } else {
         caller.principal()
     };
-    let may_renew = |id| match LeaseId::new(id) {
+    let may_renew = |id| match LeaseId::new(id_as_seen_by(core, caller, id)) {
         None => core.view.auth().access(&principal).map(drop).map_err(auth_rejected),
         Some(id) => {
             core.check_mesh_lease(id, caller)?;
@@ -206,6 +212,15 @@ async fn renewable(core: &Core, caller: &Caller, mut ids: Vec<i64>) -> (Vec<i64>
     let Some((at, status)) = rejected else { return (ids, None) };
     ids.truncate(at);
     (ids, Some(status))
+}
+
+fn visible_lease(core: &Core, principal: &Principal, id: i64) -> Option<store::Lease> {
+    core.view.lease(LeaseId::new(id)?).filter(|lease| lease.is_visible_to(principal))
+}
+
+/// Replaces the ID of a lease that an application does not own by 0, which no lease has.
+fn id_as_seen_by(core: &Core, caller: &Caller, id: i64) -> i64 {
+    if caller.service_account().is_none() || visible_lease(core, &caller.principal(), id).is_some() { id } else { 0 }
 }
 
 fn lease_id(id: i64) -> Result<LeaseId, Status> {

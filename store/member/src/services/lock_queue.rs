@@ -120,19 +120,14 @@ impl Session {
         }
     }
 
-    /// Checks whether the client may still read a key that it watches.
-    pub(crate) fn check_still_readable(&self, key: &Bytes) -> Result<(), Status> {
-        let Some(caller) = self.extensions.get::<Caller>() else { return Ok(()) };
-        self.core().check_still_readable(caller, &KeyRange::One(key.clone()))
-    }
-
     /// Watches keys from a revision on.
-    pub(crate) fn watch(&self, keys: KeyRange, from: i64) -> Changes {
+    pub(crate) fn watch(&self, keys: KeyRange, from: i64) -> Changes<'_> {
         let mut stream = self.core().view.watches().stream();
         let start = Revision::new(from).map_or(WatchStart::Next, WatchStart::At);
-        let request = WatchRequest { id: WatchId(0), keys, start, filter: Filter::default(), prev_kv: false };
+        let request =
+            WatchRequest { id: WatchId(0), keys: keys.clone(), start, filter: Filter::default(), prev_kv: false };
         stream.watch(request).expect("it is the stream's only watch");
-        Changes { stream, waiting: VecDeque::new() }
+        Changes { session: self, keys, stream, waiting: VecDeque::new() }
     }
 
     /// A request with the client's current permissions, which may have changed while it waited.
@@ -147,19 +142,30 @@ impl Session {
 }
 
 /// Changes of watched keys.
-pub(crate) struct Changes {
+pub(crate) struct Changes<'a> {
+    session: &'a Session,
+    keys: KeyRange,
     stream: WatchStream,
     waiting: VecDeque<Change>,
 }
 
-impl Changes {
-    /// The next change. `None` if it was compacted first: read the keys again.
+impl Changes<'_> {
+    /// The next change. `None` if it was compacted first: read the keys again. Fails as soon as the client may no longer read them.
     pub(crate) async fn next(&mut self) -> Result<Option<Change>, Status> {
+        let core = self.session.core();
         loop {
+            let permissions = core.view.auth_version();
+            if let Some(caller) = self.session.extensions.get() {
+                core.check_still_readable(caller, &self.keys).map_err(|status| without_code(&status))?;
+            }
             if let Some(change) = self.waiting.pop_front() {
                 return Ok(Some(change));
             }
-            match self.stream.next().await.map_err(|error| failed(&error.into()))? {
+            let response = tokio::select! {
+                response = self.stream.next() => response,
+                () = core.view.auth_changed(permissions) => continue,
+            };
+            match response.map_err(|error| failed(&error.into()))? {
                 Some(store::WatchResponse::Events(events)) => {
                     self.waiting.extend(events.iter().map(|(change, _)| change.clone()));
                 }

@@ -82,7 +82,9 @@ impl Maintenance for MaintenanceService {
         let Some(kind) = kind else { return Ok(self.alarm_response(self.core.view.revision(), [])) };
         let change = AlarmChange { alarm: Alarm { kind, member: request.member_id }, raised };
         let AlarmResponse { revision, alarm } = self.core.change_alarm(change, &caller).await?;
-        Ok(self.alarm_response(revision, alarm))
+        let event =
+            format!("{} the alarm {}", if raised { "raised" } else { "disarmed" }, alarm_type(kind).as_str_name());
+        Ok(proto::audited(self.alarm_response(revision, alarm).into_inner(), event))
     }
 
     /// Space is reclaimed automatically. This call only starts it now.
@@ -94,7 +96,7 @@ impl Maintenance for MaintenanceService {
         // What is left is reclaimed later.
         let _elapsed = timeout(COMPACTION_WAIT, core.view.finished_compaction()).await.is_err();
         core.space.reclaim_compacted(&core.view).await;
-        Ok(Response::new(pb::DefragmentResponse::default()))
+        Ok(proto::audited(pb::DefragmentResponse::default(), format!("defragmented the member {}", core.member)))
     }
 
     async fn hash(&self, _request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
@@ -133,7 +135,7 @@ impl Maintenance for MaintenanceService {
                 error => not_changed(&error),
             })?;
         }
-        Ok(Response::new(pb::MoveLeaderResponse::default()))
+        Ok(proto::audited(pb::MoveLeaderResponse::default(), format!("moved the leadership to the member {target}")))
     }
 
     async fn downgrade(
@@ -160,7 +162,8 @@ impl Maintenance for MaintenanceService {
     type SnapshotStream = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
 
     async fn snapshot(&self, _request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        Ok(Response::new(snapshot::stream::stream(&self.core, self.state.clone(), &self.snapshots)))
+        let stream = snapshot::stream::stream(&self.core, self.state.clone(), &self.snapshots);
+        Ok(proto::audited(stream, "took a snapshot of the store".to_owned()))
     }
 }
 

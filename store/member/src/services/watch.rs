@@ -5,6 +5,7 @@
 //! - All events of a revision are in one response, or in consecutive fragments if the client requested these. A slow
 //!   client gets several revisions in one response.
 //! - A watch is canceled when its user loses the permission to read its keys, before it sends another event.
+//!   An application's watch is canceled at once, even if no event follows.
 //! - A client that does not read fills only its own queue. Its watches fall behind, and the store reads their events
 //!   from history later.
 
@@ -19,14 +20,18 @@ use proto::{
     etcdserverpb::{self as pb, WatchResponse, watch_create_request::FilterType, watch_request::RequestUnion},
     mvccpb,
 };
-use store::{Events, Filter, WatchId, WatchRequest, WatchStart, WatchStream};
+use store::{AuthVersion, Events, Filter, WatchId, WatchRequest, WatchStart, WatchStream};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::{Request, Status, Streaming};
 use types::{KeyRange, Revision};
 
 use crate::{
     auth::caller::Caller,
-    core::{Core, response_stream},
+    core::{
+        Core,
+        applications::{ApplicationLimiter, Reservation},
+        response_stream,
+    },
     services::watch::encode::{WatchMessage, WatchMessages},
     wire::status::{COMPACTED, auth_rejected, go_error_string, server_stopped},
 };
@@ -47,18 +52,20 @@ impl WatchService {
     /// Starts a client's stream.
     pub(crate) fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> WatchMessages {
         let caller = Caller::of(&request);
+        // An application may open hundreds of streams and read none of them.
+        let batches_max = if caller.service_account().is_some() { 1 } else { BATCHES_MAX };
         let watch_stream = |messages| ServerWatchStream {
             core: Arc::clone(&self.0),
             caller,
             stream: self.0.view.watches().stream(),
             watches: BTreeMap::new(),
             next_id: 0,
-            checked_at: None,
+            checked_at: self.0.view.auth_version(),
             progress_requested: ProgressRequested::default(),
             messages,
         };
         let run = |messages| watch_stream(messages).run(request.into_inner());
-        let batches = response_stream::start(&self.0, BATCHES_MAX, run);
+        let batches = response_stream::start(&self.0, batches_max, run);
         Box::pin(batches.map_ok(|batch| stream::iter(batch.into_iter().map(Ok))).try_flatten())
     }
 }
@@ -70,8 +77,8 @@ struct ServerWatchStream {
     stream: WatchStream,
     watches: BTreeMap<WatchId, WatchOptions>,
     next_id: i64,
-    /// The auth revision at which the permissions of all watches were checked; `None` while authentication is disabled.
-    checked_at: Option<u64>,
+    /// The version of the permissions at which all watches were checked.
+    checked_at: AuthVersion,
     progress_requested: ProgressRequested,
     messages: response_stream::ResponseSender<Vec<WatchMessage>>,
 }
@@ -83,6 +90,8 @@ struct WatchOptions {
     progress_notify: bool,
     /// Nothing was sent since the last progress notification was due.
     idle: bool,
+    /// Counts the watch against its application's limit.
+    _reservation: Option<Reservation>,
 }
 
 /// Why a progress notification was requested from the store.
@@ -112,6 +121,11 @@ impl ServerWatchStream {
                     Ok(None) => return Err(server_stopped()),
                     Err(error) => return Err(self.core.failed(&error.into())),
                 },
+                () = self.core.view.auth_changed(self.checked_at), if self.caller.service_account().is_some() => {
+                    let mut batch = Vec::new();
+                    self.cancel_forbidden(&mut batch);
+                    self.send_all(batch).await
+                }
                 _ = progress.tick() => { self.progress_is_due(); Ok(()) }
             };
             if outcome.is_err() {
@@ -138,9 +152,10 @@ impl ServerWatchStream {
         if request.start_revision < 0 {
             return self.reject(COMPACTED).await;
         }
-        if let Err(rejected) = self.check_permission(&keys).await {
-            return self.reject(&go_error_string(&rejected)).await;
-        }
+        let reservation = match self.admit(&keys).await {
+            Ok(reservation) => reservation,
+            Err(rejected) => return self.reject(&go_error_string(&rejected)).await,
+        };
         if keys.is_empty() {
             return self.reject("mvcc: watcher range is empty").await;
         }
@@ -161,29 +176,26 @@ impl ServerWatchStream {
         let published = started.expect("the id is free: `watches` holds all that the stream has");
         let fragment = request.fragment;
         let progress_notify = request.progress_notify;
-        self.watches.insert(id, WatchOptions { keys, fragment, progress_notify, idle: true });
+        self.watches
+            .insert(id, WatchOptions { keys, fragment, progress_notify, idle: true, _reservation: reservation });
         let header = Some(self.core.header(published));
         self.send(WatchResponse { header, watch_id: id.0, created: true, ..Default::default() }).await
     }
 
-    /// Requires read permission. Checked for each watch, because permissions may change during a stream.
-    async fn check_permission(&mut self, keys: &KeyRange) -> Result<(), Status> {
-        if !self.core.view.auth_is_enabled() {
-            return Ok(());
-        }
+    /// Requires read permission, which may change during a stream. Counts the watch if it is an application's.
+    async fn admit(&mut self, keys: &KeyRange) -> Result<Option<Reservation>, Status> {
         let principal = self.core.reauthenticate(&self.caller).await?;
         let auth = self.core.view.auth();
         auth.access(&principal).and_then(|access| access.read(keys)).map_err(auth_rejected)?;
         self.caller.set_user(principal);
-        Ok(())
+        self.core.application_of(&self.caller)?.as_ref().map(ApplicationLimiter::reserve_watch).transpose()
     }
 
-    /// Cancels the watches that the user may not read any more. Events are published after the changes of users and roles
+    /// Cancels the watches that the user may not read any more. Events are published after the changes of permissions
     /// before them.
     fn cancel_forbidden(&mut self, batch: &mut Vec<WatchMessage>) {
-        let view = &self.core.view;
-        let revision = view.auth_is_enabled().then(|| view.auth_revision());
-        if std::mem::replace(&mut self.checked_at, revision) == revision || revision.is_none() {
+        let version = self.core.view.auth_version();
+        if std::mem::replace(&mut self.checked_at, version) == version {
             return;
         }
         let rejected = |(id, options): (&WatchId, &WatchOptions)| {

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use raft::{MemberId, MembershipChangeError, ProposeError, ReadError};
-use store::{AuthRejection, CommandResponse, Failure, Rejection};
+use store::{AuthRejection, CommandResponse, Failure, GrantExceeded, Rejection};
 use tonic::Status;
 use tracing::error;
-use types::LeaseId;
+use types::{LeaseId, SpiffeId};
 
 /// The store rejected a request.
 pub(crate) fn rejected(rejection: &Rejection) -> Status {
@@ -33,6 +33,8 @@ pub(crate) fn rejected(rejection: &Rejection) -> Status {
         Rejection::LeaseNotFound(_) => Status::not_found("etcdserver: requested lease not found"),
         Rejection::LeaseExists(_) => Status::failed_precondition("etcdserver: lease already exists"),
         Rejection::LeaseTtlTooLarge => Status::out_of_range("etcdserver: too large lease TTL"),
+        // etcd's clients resume a watch after this code.
+        Rejection::Grant(GrantExceeded::UnreadResponses) => Status::unavailable(rejection.to_string()),
         Rejection::Grant(exceeded) => Status::resource_exhausted(exceeded.to_string()),
         Rejection::NoSpace => Status::resource_exhausted("etcdserver: mvcc: database space exceeded"),
         Rejection::Corrupt => Status::data_loss("etcdserver: corrupt cluster"),
@@ -153,6 +155,18 @@ pub(crate) fn not_changed(error: &MembershipChangeError) -> Status {
 /// Another member has the name already. etcd has no such error, since it allows the same name twice.
 pub(crate) fn name_taken(name: &str, by: MemberId) -> Status {
     Status::already_exists(MembershipChangeError::NameTaken { name: name.to_owned(), by }.to_string())
+}
+
+/// A viewer or an editor has called a method for keys, or for `root`.
+pub(crate) fn not_an_administrator(id: &SpiffeId) -> Status {
+    Status::permission_denied(format!("{id} is not an administrator of the cluster"))
+}
+
+/// No grant names the caller's service account.
+pub(crate) fn no_store_grant(account: &str) -> Status {
+    Status::permission_denied(format!(
+        "the service account {account} has no StoreGrant: an administrator has to name it in spec.readers or spec.writers of one"
+    ))
 }
 
 /// This member knows of no leader.

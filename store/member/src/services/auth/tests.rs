@@ -1,5 +1,6 @@
 //! Authentication and access control through the gRPC API.
 
+mod applications;
 mod table;
 
 use std::time::Duration;
@@ -19,6 +20,7 @@ use tls::PeerInfo;
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Code, Request, Status, Streaming, service::Routes};
+use types::{SpiffeId, store_grant::GrantLimits};
 
 use crate::{
     config::{
@@ -48,6 +50,8 @@ enum TestCredential {
     Anonymous,
     Token(String),
     Certificate(&'static str),
+    /// The certificate of a namespace's service account.
+    Mesh(&'static str, &'static str),
 }
 
 impl TestCredential {
@@ -57,6 +61,13 @@ impl TestCredential {
             Self::Anonymous => {}
             Self::Token(token) => {
                 request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));
+            }
+            Self::Mesh(namespace, name) => {
+                let addr = ([127, 0, 0, 1], 1).into();
+                let id = SpiffeId::parse(&format!("spiffe://test/ns/{namespace}/sa/{name}")).expect("an ID");
+                request
+                    .extensions_mut()
+                    .insert(PeerInfo { spiffe_id: Some(id), ..PeerInfo::without_certificate(addr) });
             }
             Self::Certificate(name) => {
                 let addr = ([127, 0, 0, 1], 1).into();
@@ -438,6 +449,22 @@ async fn a_stream_authenticates_its_caller_for_each_watch() {
     server.auth().user_change_password(root.with(change)).await.expect("there");
     requests.send(create("b", "c")).await.expect("open");
     assert_eq!(next(&mut responses).await.cancel_reason, reason(INVALID_TOKEN));
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_stream_takes_new_watches_after_its_token_has_expired() {
+    let token_ttl = Duration::from_mins(1);
+    let server = Server::with(AuthConfig { token_ttl, ..AuthConfig::default() }).await;
+    server.enable().await;
+    let user = server.as_user("user").await;
+    let (requests, mut responses) = watch(&server, &user).await;
+    tokio::time::pause();
+    tokio::time::advance(2 * token_ttl).await;
+    tokio::time::resume();
+    assert_rejected(server.get(&user, "b").await, INVALID_TOKEN);
+    requests.send(create("b", "c")).await.expect("open");
+    assert!(!next(&mut responses).await.canceled);
     server.stop().await;
 }
 

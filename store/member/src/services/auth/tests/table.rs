@@ -11,10 +11,21 @@ use tonic::{
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
     codegen::http::uri::PathAndQuery,
 };
+use types::access::{Callers, METHODS, StoreRule, callers};
 
 use super::*;
 
-use crate::auth::method_rules::{MethodRule, RULES};
+/// The paths of the store's methods, with their rules.
+fn rules() -> Vec<(String, StoreRule)> {
+    let mut rules = Vec::new();
+    for (service, methods, callers) in METHODS.iter().filter(|(service, ..)| !service.starts_with("grpc.")) {
+        if let Callers::Store(rule) = callers {
+            rules.extend(methods.iter().map(|method| (format!("/{service}/{method}"), *rule)));
+        }
+    }
+    rules.sort_by(|one, other| one.0.cmp(&other.0));
+    rules
+}
 
 /// A codec that does not decode messages.
 #[derive(Clone, Copy, Default)]
@@ -55,17 +66,13 @@ impl Decoder for RawCodec {
 }
 
 /// The first response to a call. A call that takes longer was accepted.
-async fn call(
-    server: &Server,
-    credential: &TestCredential,
-    path: &'static str,
-    message: Bytes,
-) -> Result<Bytes, Status> {
+async fn call(server: &Server, credential: &TestCredential, path: &str, message: Bytes) -> Result<Bytes, Status> {
     let mut client = Grpc::new(server.member.routes());
     client.ready().await.expect("in process");
     let request = credential.with(tokio_stream::iter([message]));
     let response = async {
-        let mut responses = client.streaming(request, PathAndQuery::from_static(path), RawCodec).await?.into_inner();
+        let mut responses =
+            client.streaming(request, PathAndQuery::try_from(path).expect("a path"), RawCodec).await?.into_inner();
         match responses.next().await {
             Some(response) => response,
             // As in etcd, the stream of an observer without permission closes without a status.
@@ -132,7 +139,7 @@ async fn every_method_enforces_its_rule() {
     let user = server.as_user("user").await;
     let bad = TestCredential::Token("bad.1".into());
     let denied_with = |known: (Code, &'static str)| Some(known.1);
-    for (path, rule) in RULES.iter().filter(|(path, _)| !path.ends_with("/AuthDisable")) {
+    for (path, rule) in rules().iter().filter(|(path, _)| !path.ends_with("/AuthDisable")) {
         if matches!(call(&server, &root, path, Bytes::new()).await, Err(status) if status.code() == Code::Unimplemented)
         {
             continue; // there is nothing behind the rule yet
@@ -145,16 +152,16 @@ async fn every_method_enforces_its_rule() {
         }
         let foreign = match rule {
             // An empty user name causes the same error as a missing login.
-            MethodRule::Root if path.ends_with("/UserAdd") => {
+            StoreRule::Root if path.ends_with("/UserAdd") => {
                 pb::AuthUserAddRequest { name: "new".into(), ..Default::default() }.encode_to_vec().into()
             }
-            MethodRule::Public | MethodRule::User | MethodRule::Root => Bytes::new(),
-            MethodRule::Keys | MethodRule::KeysOfEachMessage => request_for(path, FOREIGN.0, FOREIGN.1),
+            StoreRule::Public | StoreRule::User | StoreRule::Root => Bytes::new(),
+            StoreRule::Keys | StoreRule::KeysOfEachMessage => request_for(path, FOREIGN.0, FOREIGN.1),
         };
         let as_credential = async |credential: &TestCredential, message: Bytes| {
             denial(path, &call(&server, credential, path, message).await)
         };
-        let public = *rule == MethodRule::Public;
+        let public = *rule == StoreRule::Public;
         let expected = |known| if public { None } else { denied_with(known) };
         assert_eq!(
             as_credential(&TestCredential::Anonymous, foreign.clone()).await,
@@ -165,12 +172,12 @@ async fn every_method_enforces_its_rule() {
         // Users can read only their own user and roles. An empty name belongs to another user.
         let others = path.ends_with("/UserGet") || path.ends_with("/RoleGet");
         let for_user = match rule {
-            MethodRule::Public => None,
-            MethodRule::User => denied_with(DENIED).filter(|_| others),
-            MethodRule::Keys | MethodRule::KeysOfEachMessage | MethodRule::Root => denied_with(DENIED),
+            StoreRule::Public => None,
+            StoreRule::User => denied_with(DENIED).filter(|_| others),
+            StoreRule::Keys | StoreRule::KeysOfEachMessage | StoreRule::Root => denied_with(DENIED),
         };
         assert_eq!(as_credential(&user, foreign.clone()).await, for_user, "{path} as a user");
-        if matches!(rule, MethodRule::Keys | MethodRule::KeysOfEachMessage) && !path.ends_with("/LeaseLeases") {
+        if matches!(rule, StoreRule::Keys | StoreRule::KeysOfEachMessage) && !path.ends_with("/LeaseLeases") {
             let own = request_for(path, OWN.0, OWN.1);
             assert_eq!(as_credential(&user, own).await, None, "{path} as a user with the permission");
         }
@@ -188,12 +195,70 @@ async fn every_method_enforces_its_rule() {
 
 #[test]
 fn maintenance_and_membership_are_never_public() {
-    let public: Vec<_> = RULES.iter().filter(|(_, rule)| *rule == MethodRule::Public).map(|(path, _)| *path).collect();
+    let public: Vec<_> =
+        rules().into_iter().filter(|(_, rule)| *rule == StoreRule::Public).map(|(path, _)| path).collect();
     assert_eq!(public, ["/etcdserverpb.Auth/AuthStatus", "/etcdserverpb.Auth/Authenticate"]);
     let users =
         ["/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Maintenance/Alarm", "/etcdserverpb.Maintenance/Status"];
-    for (path, rule) in RULES {
+    for (path, rule) in &rules() {
         let guarded = path.contains(".Maintenance/") || path.contains(".Cluster/");
-        assert!(!guarded || *rule == MethodRule::Root || (*rule == MethodRule::User && users.contains(path)), "{path}");
+        assert!(
+            !guarded || *rule == StoreRule::Root || (*rule == StoreRule::User && users.contains(&path.as_str())),
+            "{path}"
+        );
+    }
+}
+
+#[test]
+fn every_method_of_etcd_has_a_rule() {
+    for service in prost_reflect::DescriptorPool::decode(proto::ETCD_DESCRIPTORS).unwrap().services() {
+        for method in service.methods() {
+            let path = format!("/{}/{}", service.full_name(), method.name());
+            assert!(matches!(callers(&path), Some(Callers::Store(_))), "{path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn identities_of_the_mesh_have_the_same_access_with_and_without_authentication() {
+    use super::applications::{ADMIN, APP};
+    for is_enabled in [false, true] {
+        let server = Server::with(AuthConfig::default()).await;
+        if is_enabled {
+            server.enable().await;
+        }
+        server.store_grant("b", "ns/app", GrantLimits::default()).await;
+        server.grant(&APP, 1).await;
+        for (path, rule) in &rules() {
+            let error_of = async |credential: TestCredential, message: Bytes| {
+                call(&server, &credential, path, message)
+                    .await
+                    .err()
+                    .map(|status| status.message().to_owned())
+                    .unwrap_or_default()
+            };
+            let without_grant = error_of(TestCredential::Mesh("ns", "other"), Bytes::new()).await;
+            assert!(without_grant.contains("ns/other has no StoreGrant"), "{path}: {without_grant}");
+            if matches!(rule, StoreRule::Public | StoreRule::User) {
+                continue;
+            }
+            let as_viewer = error_of(TestCredential::Mesh("meshstore-system", "viewer-vera"), Bytes::new()).await;
+            assert!(as_viewer.contains("is not an administrator"), "{path}: {as_viewer}");
+            let denial_of = async |credential: TestCredential, message: Bytes| {
+                denial(path, &call(&server, &credential, path, message).await)
+            };
+            if *rule == StoreRule::Root {
+                assert_eq!(denial_of(APP, Bytes::new()).await, Some(DENIED.1), "{path}");
+                // The first two would change the setting under test. An empty user name causes the same error as a missing login.
+                if !["/AuthEnable", "/AuthDisable", "/UserAdd"].iter().any(|method| path.ends_with(method)) {
+                    assert_eq!(denial_of(ADMIN, Bytes::new()).await, None, "{path}");
+                }
+            } else if !path.contains(".Lease/") {
+                assert_eq!(denial_of(APP, request_for(path, "/mesh/key", 1)).await, Some(DENIED.1), "{path}");
+                assert_eq!(denial_of(APP, request_for(path, "b1", 1)).await, None, "{path}");
+                assert_eq!(denial_of(ADMIN, request_for(path, "b2", 1)).await, None, "{path}");
+            }
+        }
+        server.stop().await;
     }
 }

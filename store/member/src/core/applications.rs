@@ -1,0 +1,317 @@
+//! The limits of applications that each member enforces by itself.
+//!
+//! Owns: for each service account, its rate of writes, its watches, its running reads and its unread responses.
+//!
+//! - The limits that need replicated state are decided at apply: the prefix, the live bytes and the leases.
+//! - At a limit, only the calls of that service account wait or fail.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http_body::{Body as _, Frame};
+use http_body_util::{BodyExt, BodyStream, StreamBody};
+use parking_lot::Mutex;
+use store::{AuthRejection, Command, Failure, GrantExceeded, ReadCost, Rejection};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tonic::{Status, body::Body};
+use types::{prometheus::Exposition, store_grant::GrantLimits};
+
+use crate::{
+    auth::caller::Caller,
+    core::Core,
+    wire::status::{auth_rejected, rejected, trailers},
+};
+
+/// The writes of this much time may come at once.
+const BURST: Duration = Duration::from_secs(1);
+/// A command counts as one more write for this many bytes that it writes. So the rate also bounds the growth of the history.
+const WRITTEN_BYTES_PER_WRITE: u64 = 16 << 10;
+/// A command counts as one more write for this many bytes or rows that it reads. Each takes the apply thread about a millisecond.
+const READ_BYTES_PER_WRITE: u64 = 256 << 10;
+const ROWS_PER_WRITE: u64 = 4096;
+/// The rows that one transaction may visit.
+const TXN_ROWS_MAX: u64 = 1000 * ROWS_PER_WRITE;
+/// The concurrent reads of one service account. More reads wait.
+const READS_MAX: usize = 8;
+/// The bytes that may wait for the clients of one service account. Beyond them, each response with a large frame fails.
+const UNREAD_BYTES_MAX: usize = 32 << 20;
+/// A smaller frame always passes, so that a lease is still renewed while another client of the service account does not read.
+const LARGE_FRAME_BYTES: usize = 16 << 10;
+
+/// The usage of each service account that has called this member while it had a grant.
+#[derive(Debug, Default)]
+pub(crate) struct Applications(Mutex<BTreeMap<Arc<str>, Arc<Usage>>>);
+
+#[derive(Debug)]
+struct Usage {
+    /// The time on the member's clock at which the rate has paid for all writes so far, as in the generic cell rate algorithm.
+    writes_paid_at: Mutex<Duration>,
+    watches: Gauge,
+    streams: Gauge,
+    unread_bytes: Gauge,
+    reads: Arc<Semaphore>,
+    /// By [`GrantExceeded::limit`].
+    rejections: Mutex<BTreeMap<&'static str, u64>>,
+}
+
+impl Default for Usage {
+    fn default() -> Self {
+        Self {
+            writes_paid_at: Mutex::default(),
+            watches: Gauge::default(),
+            streams: Gauge::default(),
+            unread_bytes: Gauge::default(),
+            reads: Arc::new(Semaphore::new(READS_MAX)),
+            rejections: Mutex::default(),
+        }
+    }
+}
+
+/// An amount in use. Unlike with a semaphore, its limit may change at any time.
+#[derive(Clone, Debug, Default)]
+struct Gauge(Arc<AtomicUsize>);
+
+/// A part of a limit, which is free again when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    gauge: Gauge,
+    amount: usize,
+}
+
+impl Gauge {
+    /// `None` if `max` is in use already.
+    fn reserve(&self, amount: usize, max: usize) -> Option<Reservation> {
+        let add = |used| (used < max).then_some(used + amount);
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(Reservation { gauge: self.clone(), amount })
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.gauge.0.fetch_sub(self.amount, Ordering::Relaxed);
+    }
+}
+
+/// What a call holds until its response has ended.
+#[derive(Default)]
+pub(crate) struct CallPermit {
+    read: Option<OwnedSemaphorePermit>,
+    stream: Option<Reservation>,
+}
+
+/// Data that counts as unread until the connection has sent it.
+struct UnreadData {
+    data: Bytes,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for UnreadData {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+/// One service account, with its current limits.
+pub(crate) struct ApplicationLimiter {
+    account: Arc<str>,
+    limits: GrantLimits,
+    usage: Arc<Usage>,
+}
+
+impl Core {
+    /// Fails with `PermissionDenied` if the service account has no grant.
+    pub(crate) fn application(&self, account: &Arc<str>) -> Result<ApplicationLimiter, Status> {
+        let limits = self.view.auth().application(account).map_err(auth_rejected)?.limits;
+        let usage = Arc::clone(self.applications.0.lock().entry(Arc::clone(account)).or_default());
+        Ok(ApplicationLimiter { account: Arc::clone(account), limits, usage })
+    }
+
+    /// `None` for a caller that grants do not limit.
+    pub(crate) fn application_of(&self, caller: &Caller) -> Result<Option<ApplicationLimiter>, Status> {
+        caller.service_account().map(|account| self.application(account)).transpose()
+    }
+}
+
+impl ApplicationLimiter {
+    /// Counts a call of the gRPC method `path`, or waits until it may read.
+    ///
+    /// A call with a large request must not wait here: its unread body would fill the flow-control window of its connection.
+    pub(crate) async fn admit_call(&self, path: &str) -> Result<CallPermit, Status> {
+        let mut permit = CallPermit::default();
+        match path.rsplit('/').next().unwrap_or_default() {
+            "Range" | "RangeStream" | "Leader" | "LeaseLeases" | "LeaseTimeToLive" => {
+                permit.read = Some(self.begin_read().await)
+            }
+            "Lock" | "Campaign" | "Observe" => permit.stream = Some(self.reserve_watch()?),
+            "Watch" | "LeaseKeepAlive" => {
+                // Some clients open a stream for each watch, and for each lease.
+                let max = self.limits.watches.saturating_add(self.limits.leases);
+                permit.stream = Some(self.reserve(&self.usage.streams, max)?);
+            }
+            _ => {}
+        }
+        Ok(permit)
+    }
+
+    pub(crate) fn reserve_watch(&self) -> Result<Reservation, Status> {
+        self.reserve(&self.usage.watches, self.limits.watches)
+    }
+
+    fn reserve(&self, gauge: &Gauge, max: u32) -> Result<Reservation, Status> {
+        gauge.reserve(1, max as usize).ok_or_else(|| self.rejected(&GrantExceeded::Watches(max).into()))
+    }
+
+    async fn begin_read(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.usage.reads).acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// Bounds what a read-only transaction reads. The caller holds the permit while it reads.
+    pub(crate) async fn admit_reads(&self, core: &Core, txn: Command) -> Result<OwnedSemaphorePermit, Status> {
+        let permit = self.begin_read().await;
+        self.measure(core, txn).await.map(|_| permit)
+    }
+
+    /// Charges a command of `encoded_bytes` to the rate of writes, or rejects it.
+    pub(crate) async fn admit_write(&self, core: &Core, command: &Command, encoded_bytes: usize) -> Result<(), Status> {
+        // A client that retries in a tight loop is rejected before its command is measured.
+        self.charge(0, core.clock.now())?;
+        let _permit = self.begin_read().await;
+        let cost = self.measure(core, command.clone()).await?;
+        let for_bytes = (encoded_bytes as u64 + cost.rewritten_bytes) / WRITTEN_BYTES_PER_WRITE;
+        let for_reads = cost.read_bytes / READ_BYTES_PER_WRITE + cost.rows / ROWS_PER_WRITE;
+        self.charge(cost.writes.max(1) + for_bytes + for_reads, core.clock.now())?;
+        // Old versions and tombstones make commands expensive, and an application cannot compact them.
+        // So visiting them brings the early compaction nearer, as fast as writing at the same rate would.
+        core.mesh_bytes.fetch_add(cost.rows / ROWS_PER_WRITE * WRITTEN_BYTES_PER_WRITE, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// A command that costs more than the burst passes, too. The following commands then fail until the rate has paid for it.
+    fn charge(&self, writes: u64, now: Duration) -> Result<(), Status> {
+        let rate = self.limits.writes_per_second;
+        // A service account that may only read has no rate.
+        let cost = Duration::from_secs(writes)
+            .checked_div(rate)
+            .ok_or_else(|| auth_rejected(AuthRejection::PermissionDenied))?;
+        let mut paid_at = self.usage.writes_paid_at.lock();
+        if *paid_at >= now + BURST {
+            return Err(self.rejected(&GrantExceeded::WritesPerSecond(rate).into()));
+        }
+        *paid_at = now.max(*paid_at) + cost;
+        Ok(())
+    }
+
+    async fn measure(&self, core: &Core, command: Command) -> Result<ReadCost, Status> {
+        let account = Arc::clone(&self.account);
+        let measured = core.read(true, move |view| Ok(view.measure(&command, &account, TXN_ROWS_MAX))).await?;
+        measured.map_err(|failure| match failure {
+            Failure::Rejected(rejection) => self.rejected(&rejection),
+            Failure::Storage(_) => core.failed(&failure),
+        })
+    }
+
+    /// Counts the data of a response until it is sent, and holds `permit` until the response has ended.
+    /// At [`UNREAD_BYTES_MAX`], the response ends with `Unavailable`.
+    pub(crate) fn meter(self, body: Body, permit: CallPermit) -> Body {
+        if body.is_end_stream() {
+            return body;
+        }
+        let frames = stream::try_unfold((self, body, permit), |(limiter, mut body, permit)| async move {
+            let Some(frame) = body.frame().await.transpose()? else { return Ok(None) };
+            Ok::<_, Status>(Some(match limiter.count_unread(frame) {
+                Ok(frame) => (frame, (limiter, body, permit)),
+                Err(status) => (trailers(&status)?, (limiter, Body::empty(), CallPermit::default())),
+            }))
+        });
+        Body::new(StreamBody::new(frames))
+    }
+
+    /// Like [`Self::meter`], for the JSON that the gateway makes of a response. JSON has no trailers, so the stream is reset instead.
+    pub(crate) fn meter_json(self, body: Body) -> Body {
+        if body.size_hint().exact().is_some_and(|bytes| bytes < LARGE_FRAME_BYTES as u64) {
+            return body;
+        }
+        Body::new(StreamBody::new(BodyStream::new(body).map(move |frame| self.count_unread(frame?))))
+    }
+
+    fn count_unread(&self, frame: Frame<Bytes>) -> Result<Frame<Bytes>, Status> {
+        let Some(bytes) = frame.data_ref().map(Bytes::len).filter(|bytes| *bytes >= LARGE_FRAME_BYTES) else {
+            return Ok(frame);
+        };
+        let reservation = self.usage.unread_bytes.reserve(bytes, UNREAD_BYTES_MAX);
+        let reservation = reservation.ok_or_else(|| self.rejected(&GrantExceeded::UnreadResponses.into()))?;
+        Ok(frame.map_data(|data| Bytes::from_owner(UnreadData { data, _reservation: reservation })))
+    }
+
+    /// The status of a rejection. Counts the rejection if a limit has caused it.
+    pub(crate) fn rejected(&self, rejection: &Rejection) -> Status {
+        if let Rejection::Grant(exceeded) = rejection {
+            *self.usage.rejections.lock().entry(exceeded.limit()).or_default() += 1;
+        }
+        rejected(rejection)
+    }
+}
+
+/// Writes the usage of each grant, and the rejections of each service account.
+pub(crate) fn write_metrics(core: &Core, exposition: &mut Exposition) {
+    let grants = core.view.grants();
+    let mut used = exposition.gauge("meshstore_store_grant_bytes", "Live bytes with the prefix of a StoreGrant.");
+    for usage in &grants {
+        used.with(&[("grant", &usage.name)], usage.bytes);
+    }
+    let mut limits = exposition.gauge("meshstore_store_grant_bytes_limit", "The limit of a StoreGrant's live bytes.");
+    for usage in &grants {
+        limits.with(&[("grant", &usage.name)], usage.grant.limits.bytes);
+    }
+    let mut rejections = exposition.counter(
+        "meshstore_store_grant_rejections_total",
+        "Calls of applications that this member rejected at a limit.",
+    );
+    for (account, usage) in &*core.applications.0.lock() {
+        for (limit, count) in &*usage.rejections.lock() {
+            rejections.with(&[("service_account", account), ("limit", limit)], count);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::Full;
+
+    use super::*;
+
+    fn limiter(usage: &Arc<Usage>) -> ApplicationLimiter {
+        ApplicationLimiter { account: "ns/app".into(), limits: GrantLimits::default(), usage: Arc::clone(usage) }
+    }
+
+    #[test]
+    fn writes_pass_at_their_rate_and_a_large_one_is_paid_afterwards() {
+        let limiter = limiter(&Arc::default());
+        let passing = |cost, ms| (0..1000).filter(|_| limiter.charge(cost, Duration::from_millis(ms)).is_ok()).count();
+        assert_eq!([passing(1, 0), passing(1, 500), passing(1, 60_000)], [100, 50, 100]);
+        assert_eq!([passing(500, 70_000), passing(1, 74_000), passing(1, 75_000)], [1, 0, 100]);
+    }
+
+    #[tokio::test]
+    async fn large_responses_fail_while_too_many_bytes_are_unread() {
+        let usage = Arc::default();
+        let respond = async |bytes| {
+            let body = Body::new(Full::new(Bytes::from(vec![0; bytes])));
+            limiter(&usage).meter(body, CallPermit::default()).frame().await.unwrap().unwrap()
+        };
+        let unread = respond(UNREAD_BYTES_MAX).await;
+        assert!(respond(LARGE_FRAME_BYTES).await.is_trailers());
+        assert!(respond(100).await.is_data());
+        drop(unread);
+        assert!(respond(LARGE_FRAME_BYTES).await.is_data());
+    }
+}
