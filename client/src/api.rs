@@ -1,4 +1,4 @@
-//! The usage of API products. The messages are documented in `meshstore/ratelimit.proto`.
+//! The usage of API products. The messages are documented in `meshstore/internal/ratelimit.proto`.
 
 use proto::ratelimit::rate_limits_client::RateLimitsClient;
 pub use proto::ratelimit::{GetUsageRequest, Usage};

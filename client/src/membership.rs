@@ -1,7 +1,7 @@
 //! Creates member tokens, and joins a cluster with one. To create a token, the client needs the administrator's
 //! certificate.
 //!
-//! The messages are documented in `meshstore/member.proto`.
+//! The messages are documented in `meshstore/internal/member.proto`.
 
 use std::time::Duration;
 

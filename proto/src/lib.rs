@@ -3,6 +3,7 @@
 //! Owns: the `.proto` files in `proto/`, and the code that `tests/generated.rs` generates from them. Envoy's types come from
 //! the `envoy-types` crate.
 //!
+//! - The files in `meshstore/` are the public API. Only meshstore itself uses those in `meshstore/internal/`.
 //! - `src/gen` is never edited by hand. A test compares it with the `.proto` files.
 //! - Handlers convert these types immediately. The rest of the code uses `types`.
 //! - Only logic that client and server share has methods here: which requests a tap selects, which are one call, the

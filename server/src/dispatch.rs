@@ -325,8 +325,8 @@ mod tests {
     fn the_list_of_streams_is_that_of_the_protocols() {
         const PROTOS: [&str; 3] = [
             include_str!("../../proto/proto/etcd/rpc.proto"),
-            include_str!("../../proto/proto/meshstore/mesh.proto"),
-            include_str!("../../proto/proto/meshstore/observe.proto"),
+            include_str!("../../proto/proto/meshstore/internal/workloads.proto"),
+            include_str!("../../proto/proto/meshstore/internal/observe.proto"),
         ];
         let methods = PROTOS.iter().flat_map(|proto| proto.lines()).filter_map(|line| {
             let (name, argument) = line.trim_start().strip_prefix("rpc ")?.split_once('(')?;

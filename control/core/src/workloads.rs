@@ -75,7 +75,7 @@ const SERIAL: &str = "meshstore.io/certificate";
 const PROXIES_INTERVAL: Duration = Duration::from_millis(10);
 const PROXIES_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The service that registers workloads. Source: `proto/meshstore/mesh.proto`.
+/// The service that registers workloads. Source: `proto/meshstore/internal/workloads.proto`.
 #[derive(Clone, Debug)]
 pub struct Workloads(Arc<WorkloadsState>);
 

@@ -7,6 +7,7 @@ pub struct IstioCertificateRequest {
     /// Seconds asked for; the authority may grant less.
     #[prost(int64, tag = "3")]
     pub validity_duration: i64,
+    /// Optional parameters, which proxies use. Other callers leave it empty.
     #[prost(message, optional, tag = "4")]
     pub metadata: ::core::option::Option<::prost_types::Struct>,
 }
@@ -27,6 +28,7 @@ pub mod istio_certificate_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Istio's CSR API, by which a workload obtains and renews its own certificate.
     #[derive(Debug, Clone)]
     pub struct IstioCertificateServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -98,6 +100,7 @@ pub mod istio_certificate_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Signs a CSR. The caller sends a join token as `authorization: Bearer TOKEN`, or presents the certificate to renew.
         pub async fn create_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::IstioCertificateRequest>,
@@ -142,6 +145,7 @@ pub mod istio_certificate_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with IstioCertificateServiceServer.
     #[async_trait]
     pub trait IstioCertificateService: std::marker::Send + std::marker::Sync + 'static {
+        /// Signs a CSR. The caller sends a join token as `authorization: Bearer TOKEN`, or presents the certificate to renew.
         async fn create_certificate(
             &self,
             request: tonic::Request<super::IstioCertificateRequest>,
@@ -150,6 +154,7 @@ pub mod istio_certificate_service_server {
             tonic::Status,
         >;
     }
+    /// Istio's CSR API, by which a workload obtains and renews its own certificate.
     #[derive(Debug)]
     pub struct IstioCertificateServiceServer<T> {
         inner: Arc<T>,

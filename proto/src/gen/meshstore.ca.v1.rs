@@ -27,9 +27,10 @@ pub struct GetBundleResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateJoinTokenRequest {
-    /// Namespace and service account of the workload. Both are required.
+    /// The workload's namespace. Required.
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
+    /// The workload's service account. Required.
     #[prost(string, tag = "2")]
     pub service_account: ::prost::alloc::string::String,
     /// Seconds until the token expires; 0 means one hour.
@@ -48,6 +49,7 @@ pub struct CreateJoinTokenResponse {
     /// Secret. The CA keeps only a hash of it.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
+    /// The identity that the token gives.
     #[prost(string, tag = "2")]
     pub spiffe_id: ::prost::alloc::string::String,
     /// Unix seconds.
@@ -65,6 +67,7 @@ pub struct JoinTokenInfo {
     /// Identifies the token, and does not reveal it: the first half of its SHA-256, lower-case hexadecimal.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
+    /// The identity that the token gives.
     #[prost(string, tag = "2")]
     pub spiffe_id: ::prost::alloc::string::String,
     /// Labels that a workload with the token must have.
@@ -79,6 +82,7 @@ pub struct JoinTokenInfo {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListJoinTokensResponse {
+    /// One page of tokens.
     #[prost(message, repeated, tag = "1")]
     pub tokens: ::prost::alloc::vec::Vec<JoinTokenInfo>,
     /// Where the next page starts; empty after the last one.
@@ -87,11 +91,13 @@ pub struct ListJoinTokensResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteJoinTokenRequest {
+    /// The token's ID, from ListJoinTokens.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteJoinTokenResponse {
+    /// The identity that the token would have given.
     #[prost(string, tag = "1")]
     pub spiffe_id: ::prost::alloc::string::String,
 }
@@ -115,6 +121,7 @@ pub struct CreateCredentialResponse {
     /// One PEM block for each certificate: the leaf first, the root last.
     #[prost(string, repeated, tag = "1")]
     pub cert_chain: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The identity in the certificate.
     #[prost(string, tag = "2")]
     pub spiffe_id: ::prost::alloc::string::String,
     /// Unix seconds.
@@ -123,8 +130,10 @@ pub struct CreateCredentialResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssueCertificateRequest {
+    /// The workload's namespace. Required.
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
+    /// The workload's service account. Required.
     #[prost(string, tag = "2")]
     pub service_account: ::prost::alloc::string::String,
     /// PKCS#10 certificate signing request, PEM. Only its public key is used.
@@ -139,6 +148,7 @@ pub struct IssueCertificateResponse {
     /// One PEM block for each certificate: the leaf first, the root last.
     #[prost(string, repeated, tag = "1")]
     pub cert_chain: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The identity in the certificate.
     #[prost(string, tag = "2")]
     pub spiffe_id: ::prost::alloc::string::String,
     /// Unix seconds.
@@ -189,9 +199,10 @@ pub struct ListIssuedRequest {
     /// `next_page_token` of the previous page; 0 starts with the newest certificate.
     #[prost(uint64, tag = "2")]
     pub page_token: u64,
-    /// Only certificates of this namespace, and of this service account; empty means all.
+    /// Only certificates of this namespace; empty means all.
     #[prost(string, tag = "3")]
     pub namespace: ::prost::alloc::string::String,
+    /// Only certificates of this service account; empty means all.
     #[prost(string, tag = "4")]
     pub service_account: ::prost::alloc::string::String,
     /// Only the certificate with this serial number, even if it has expired a short time ago.
@@ -236,6 +247,7 @@ pub struct IssuedCertificate {
     /// Lower-case hexadecimal.
     #[prost(string, tag = "1")]
     pub serial: ::prost::alloc::string::String,
+    /// The identity in the certificate.
     #[prost(string, tag = "2")]
     pub spiffe_id: ::prost::alloc::string::String,
     /// The index of the log entry that recorded the certificate before it was signed.
@@ -244,11 +256,13 @@ pub struct IssuedCertificate {
     /// Unix seconds.
     #[prost(int64, tag = "4")]
     pub not_before: i64,
+    /// When the certificate expires, in Unix seconds.
     #[prost(int64, tag = "5")]
     pub not_after: i64,
     /// Its leaf index in the CA log.
     #[prost(uint64, tag = "6")]
     pub leaf_index: u64,
+    /// How the certificate's holder proved its identity.
     #[prost(message, optional, tag = "7")]
     pub attestation: ::core::option::Option<Attestation>,
     /// Labels that a workload with this certificate must have.
@@ -257,9 +271,10 @@ pub struct IssuedCertificate {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// SHA-256 of the public key (`SubjectPublicKeyInfo`), and the certificate's authority key identifier, lower-case hexadecimal.
+    /// SHA-256 of the public key (`SubjectPublicKeyInfo`), lower-case hexadecimal.
     #[prost(string, tag = "9")]
     pub key_hash: ::prost::alloc::string::String,
+    /// The certificate's authority key identifier, lower-case hexadecimal.
     #[prost(string, tag = "10")]
     pub authority_key_id: ::prost::alloc::string::String,
     /// The administrator who revoked it, and the reason. Empty if it is valid.
@@ -271,6 +286,7 @@ pub struct IssuedCertificate {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListIssuedResponse {
+    /// One page of certificates, newest first.
     #[prost(message, repeated, tag = "1")]
     pub certificates: ::prost::alloc::vec::Vec<IssuedCertificate>,
     /// Where the next page starts; 0 after the last one.
@@ -279,6 +295,7 @@ pub struct ListIssuedResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateCaRequest {
+    /// The step to take.
     #[prost(enumeration = "rotate_ca_request::Step", tag = "1")]
     pub step: i32,
     /// Lets PREPARE replace a plugged-in CA with a self-signed one.
@@ -346,6 +363,7 @@ pub struct PlugInCaRequest {
     /// The CA's certificate, then any intermediates above it.
     #[prost(bytes = "bytes", tag = "1")]
     pub cert_chain: ::prost::bytes::Bytes,
+    /// The root of the chain.
     #[prost(bytes = "bytes", tag = "2")]
     pub root_cert: ::prost::bytes::Bytes,
     /// Secret. Empty for the key of CreateCaCsr.
@@ -361,16 +379,19 @@ pub struct TrustedCa {
     /// The subject key identifier of the issuing certificate, lower-case hexadecimal.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
+    /// The CA's place in a rotation.
     #[prost(enumeration = "trusted_ca::Phase", tag = "2")]
     pub phase: i32,
-    /// Unix seconds: when the phase began, and when the issuing certificate expires.
+    /// When the phase began, in Unix seconds.
     #[prost(int64, tag = "3")]
     pub since: i64,
+    /// When the issuing certificate expires, in Unix seconds.
     #[prost(int64, tag = "4")]
     pub not_after: i64,
     /// The first 20 proxies that have not acknowledged its root, or identities that still use its certificates.
     #[prost(string, repeated, tag = "5")]
     pub waits_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of all such proxies or identities.
     #[prost(int64, tag = "6")]
     pub waits_for_total: i64,
     /// The subject of a plugged-in CA's root. Empty for a self-signed CA.
@@ -443,11 +464,13 @@ pub struct ProveRequest {
 /// The names are those of RFC 6962, section 4; the hashes are SHA-256.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProveResponse {
+    /// The number of entries in the CA log.
     #[prost(uint64, tag = "1")]
     pub tree_size: u64,
     /// Unix milliseconds.
     #[prost(uint64, tag = "2")]
     pub timestamp: u64,
+    /// The root hash of the Merkle tree.
     #[prost(bytes = "bytes", tag = "3")]
     pub sha256_root_hash: ::prost::bytes::Bytes,
     /// As in RFC 6962, section 3.5.
@@ -456,11 +479,13 @@ pub struct ProveResponse {
     /// The certificate of the key that signed the tree head, DER.
     #[prost(bytes = "bytes", tag = "5")]
     pub issuing_certificate: ::prost::bytes::Bytes,
-    /// The inclusion proof: the certificate's CA log entry, its leaf index, and its audit path.
+    /// The certificate's CA log entry.
     #[prost(bytes = "bytes", tag = "6")]
     pub leaf_input: ::prost::bytes::Bytes,
+    /// The index of the certificate's entry in the CA log.
     #[prost(uint64, tag = "7")]
     pub leaf_index: u64,
+    /// The inclusion proof: the hashes from that entry up to the root.
     #[prost(bytes = "bytes", repeated, tag = "8")]
     pub audit_path: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// The consistency proof that the earlier tree is a prefix of this one.
@@ -478,6 +503,7 @@ pub mod certificate_authority_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// Join tokens, certificates and the CA itself. Callers need an administrator's certificate.
     #[derive(Debug, Clone)]
     pub struct CertificateAuthorityClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -986,6 +1012,7 @@ pub mod certificate_authority_server {
             request: tonic::Request<super::ProveRequest>,
         ) -> std::result::Result<tonic::Response<super::ProveResponse>, tonic::Status>;
     }
+    /// Join tokens, certificates and the CA itself. Callers need an administrator's certificate.
     #[derive(Debug)]
     pub struct CertificateAuthorityServer<T> {
         inner: Arc<T>,

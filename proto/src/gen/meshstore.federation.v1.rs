@@ -14,8 +14,10 @@ pub struct GeneratePeeringTokenRequest {
     /// What this cluster will call the other one: a DNS label.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Seconds until the token expires.
     #[prost(uint32, tag = "2")]
     pub ttl_seconds: u32,
+    /// The addresses at which the other cluster reaches this one.
     #[prost(message, optional, tag = "3")]
     pub own: ::core::option::Option<Addresses>,
 }
@@ -26,108 +28,47 @@ pub struct GeneratePeeringTokenResponse {
     pub token: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeeringToken {
-    #[prost(string, repeated, tag = "1")]
-    pub servers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(string, tag = "2")]
-    pub trust_domain: ::prost::alloc::string::String,
-    /// SHA-256 of the certificate that has issued those of the servers, hexadecimal.
-    #[prost(string, tag = "3")]
-    pub ca_cert_hash: ::prost::alloc::string::String,
-    #[prost(bytes = "bytes", tag = "4")]
-    pub secret: ::prost::bytes::Bytes,
-    /// As in PeerClusterInfo.
-    #[prost(string, tag = "5")]
-    pub name: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
+    /// The other cluster's peering token.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
     /// What this cluster will call the other one. Empty means the name that the other one gives itself.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    /// The addresses at which the other cluster reaches this one.
     #[prost(message, optional, tag = "3")]
     pub own: ::core::option::Option<Addresses>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinResponse {
+    /// This cluster's name for the peer.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// The peer's trust domain.
     #[prost(string, tag = "2")]
     pub trust_domain: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeClusterRequest {
+    /// The addresses at which the other cluster reaches this one.
     #[prost(message, optional, tag = "1")]
     pub own: ::core::option::Option<Addresses>,
 }
 /// What a cluster sends a new peer about itself.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerClusterInfo {
+    /// The cluster's trust domain.
     #[prost(string, tag = "1")]
     pub trust_domain: ::prost::alloc::string::String,
     /// PEM.
     #[prost(string, tag = "2")]
     pub roots: ::prost::alloc::string::String,
+    /// The addresses at which peers reach the cluster.
     #[prost(message, optional, tag = "3")]
     pub addresses: ::core::option::Option<Addresses>,
     /// What it calls itself.
     #[prost(string, tag = "4")]
     pub name: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AcceptRequest {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub secret: ::prost::bytes::Bytes,
-    #[prost(message, optional, tag = "2")]
-    pub cluster_info: ::core::option::Option<PeerClusterInfo>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct WatchUpdatesRequest {
-    /// The digests of what the caller has. Services are named NAMESPACE/NAME.
-    #[prost(string, tag = "1")]
-    pub trust_bundle: ::prost::alloc::string::String,
-    #[prost(map = "string, string", tag = "2")]
-    pub services: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-}
-/// A missing part has not changed. After each update, the receiver has all that the sender had when it wrote the update.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Update {
-    #[prost(message, optional, tag = "1")]
-    pub trust_bundle: ::core::option::Option<PeerTrustBundle>,
-    #[prost(message, optional, tag = "2")]
-    pub topology: ::core::option::Option<Topology>,
-    #[prost(message, repeated, tag = "3")]
-    pub services: ::prost::alloc::vec::Vec<ExportedService>,
-    /// NAMESPACE/NAME of the services that are not exported any more.
-    #[prost(string, repeated, tag = "4")]
-    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The number of entries in the sender's CA log.
-    #[prost(uint64, tag = "5")]
-    pub ca_log_size: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerTrustBundle {
-    /// Equal for equal content. Only the sender computes digests, so clusters of different releases agree on them.
-    #[prost(string, tag = "1")]
-    pub digest: ::prost::alloc::string::String,
-    /// Both PEM.
-    #[prost(string, tag = "2")]
-    pub roots: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub crls: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Topology {
-    /// The control plane ports of the members, HOST:PORT.
-    #[prost(string, repeated, tag = "1")]
-    pub servers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(message, repeated, tag = "2")]
-    pub gateways: ::prost::alloc::vec::Vec<Gateway>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Gateway {
@@ -141,93 +82,11 @@ pub struct Gateway {
     #[prost(bool, tag = "3")]
     pub unreachable: bool,
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ExportedService {
-    #[prost(string, tag = "1")]
-    pub namespace: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// As in PeerTrustBundle.
-    #[prost(string, tag = "3")]
-    pub digest: ::prost::alloc::string::String,
-    /// Those of its workloads.
-    #[prost(string, repeated, tag = "4")]
-    pub service_accounts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(message, repeated, tag = "5")]
-    pub ports: ::prost::alloc::vec::Vec<ExportedPort>,
-    /// The healthy workloads. Of a very large service, a sample.
-    #[prost(message, repeated, tag = "6")]
-    pub instances: ::prost::alloc::vec::Vec<ExportedInstance>,
-    #[prost(bool, tag = "7")]
-    pub headless: bool,
-    /// Whether the Service has `sessionAffinity: ClientIP`.
-    #[prost(bool, tag = "8")]
-    pub client_ip_affinity: bool,
-}
-/// A workload behind the gateways. With NAME as the SNI of all workloads of a port, the gateways route ID.only.NAME to this
-/// one alone, and ID.any.NAME to another one once it no longer exists.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ExportedInstance {
-    /// A DNS label that does not reveal the address. It changes with the labels.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    #[prost(btree_map = "string, string", tag = "2")]
-    pub labels: ::prost::alloc::collections::BTreeMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// REGION/ZONE/SUBZONE.
-    #[prost(string, tag = "3")]
-    pub locality: ::prost::alloc::string::String,
-    /// 0 means 1.
-    #[prost(uint32, tag = "4")]
-    pub weight: u32,
-    /// The numbers of the service's ports that it serves.
-    #[prost(uint32, repeated, tag = "5")]
-    pub ports: ::prost::alloc::vec::Vec<u32>,
-    /// The first label of its DNS name. Empty unless the service is headless.
-    #[prost(string, tag = "6")]
-    pub hostname: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ExportedPort {
-    #[prost(uint32, tag = "1")]
-    pub number: u32,
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// http, http2, grpc or tcp. Anything else is an undeclared protocol.
-    #[prost(string, tag = "3")]
-    pub protocol: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "4")]
-    pub subsets: ::prost::alloc::vec::Vec<ExportedSubset>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ExportedSubset {
-    /// Empty for all workloads.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The SNI by which the gateways route to these workloads.
-    #[prost(string, tag = "2")]
-    pub server_name: ::prost::alloc::string::String,
-    /// The number of healthy workloads.
-    #[prost(uint32, tag = "3")]
-    pub endpoints: u32,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ConfirmTrustBundleRequest {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ConfirmTrustBundleResponse {
-    /// The digest of the stored PeerTrustBundle.
-    #[prost(string, tag = "1")]
-    pub digest: ::prost::alloc::string::String,
-    /// Whether all connected proxies have acknowledged it.
-    #[prost(bool, tag = "2")]
-    pub acknowledged: bool,
-}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPeersRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListPeersResponse {
+    /// One entry for each ClusterPeer.
     #[prost(message, repeated, tag = "1")]
     pub peers: ::prost::alloc::vec::Vec<PeerStatus>,
     /// This cluster's own east-west gateways.
@@ -236,10 +95,13 @@ pub struct ListPeersResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerStatus {
+    /// This cluster's name for the peer.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// The peer's trust domain.
     #[prost(string, tag = "2")]
     pub trust_domain: ::prost::alloc::string::String,
+    /// Whether the peering stream is open.
     #[prost(bool, tag = "3")]
     pub connected: bool,
     /// The error of the step in `reason`.
@@ -248,6 +110,7 @@ pub struct PeerStatus {
     /// The replication lag behind the peer: 0 while its heartbeats arrive. Missing if it has never responded.
     #[prost(uint64, optional, tag = "5")]
     pub lag_seconds: ::core::option::Option<u64>,
+    /// The peer's east-west gateways.
     #[prost(message, repeated, tag = "6")]
     pub gateways: ::prost::alloc::vec::Vec<Gateway>,
     /// The hosts that the peer exports to this cluster.
@@ -273,13 +136,16 @@ pub struct PeerStatus {
 pub struct ListLaggingRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListLaggingResponse {
+    /// The peers that have not confirmed the current trust bundle and CRLs.
     #[prost(message, repeated, tag = "1")]
     pub lagging: ::prost::alloc::vec::Vec<LaggingPeer>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LaggingPeer {
+    /// This cluster's name for the peer.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Why the peer has not confirmed them.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
@@ -291,12 +157,16 @@ pub struct VerifyRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyResponse {
+    /// The name of the peer that issued the certificate.
     #[prost(string, tag = "1")]
     pub peer: ::prost::alloc::string::String,
+    /// The identity in the certificate.
     #[prost(string, tag = "2")]
     pub spiffe_id: ::prost::alloc::string::String,
+    /// The index of the certificate's entry in the CA log.
     #[prost(uint64, tag = "3")]
     pub leaf_index: u64,
+    /// The number of entries in the peer's CA log.
     #[prost(uint64, tag = "4")]
     pub ca_log_size: u64,
 }
@@ -977,6 +847,157 @@ pub mod federation_server {
     impl<T> tonic::server::NamedService for FederationServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeeringToken {
+    #[prost(string, repeated, tag = "1")]
+    pub servers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub trust_domain: ::prost::alloc::string::String,
+    /// SHA-256 of the certificate that has issued those of the servers, hexadecimal.
+    #[prost(string, tag = "3")]
+    pub ca_cert_hash: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub secret: ::prost::bytes::Bytes,
+    /// As in PeerClusterInfo.
+    #[prost(string, tag = "5")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub secret: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub cluster_info: ::core::option::Option<PeerClusterInfo>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchUpdatesRequest {
+    /// The digests of what the caller has. Services are named NAMESPACE/NAME.
+    #[prost(string, tag = "1")]
+    pub trust_bundle: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "2")]
+    pub services: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+/// A missing part has not changed. After each update, the receiver has all that the sender had when it wrote the update.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Update {
+    #[prost(message, optional, tag = "1")]
+    pub trust_bundle: ::core::option::Option<PeerTrustBundle>,
+    #[prost(message, optional, tag = "2")]
+    pub topology: ::core::option::Option<Topology>,
+    #[prost(message, repeated, tag = "3")]
+    pub services: ::prost::alloc::vec::Vec<ExportedService>,
+    /// NAMESPACE/NAME of the services that are not exported any more.
+    #[prost(string, repeated, tag = "4")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of entries in the sender's CA log.
+    #[prost(uint64, tag = "5")]
+    pub ca_log_size: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerTrustBundle {
+    /// Equal for equal content. Only the sender computes digests, so clusters of different releases agree on them.
+    #[prost(string, tag = "1")]
+    pub digest: ::prost::alloc::string::String,
+    /// Both PEM.
+    #[prost(string, tag = "2")]
+    pub roots: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub crls: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Topology {
+    /// The control plane ports of the members, HOST:PORT.
+    #[prost(string, repeated, tag = "1")]
+    pub servers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "2")]
+    pub gateways: ::prost::alloc::vec::Vec<Gateway>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportedService {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// As in PeerTrustBundle.
+    #[prost(string, tag = "3")]
+    pub digest: ::prost::alloc::string::String,
+    /// Those of its workloads.
+    #[prost(string, repeated, tag = "4")]
+    pub service_accounts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "5")]
+    pub ports: ::prost::alloc::vec::Vec<ExportedPort>,
+    /// The healthy workloads. Of a very large service, a sample.
+    #[prost(message, repeated, tag = "6")]
+    pub instances: ::prost::alloc::vec::Vec<ExportedInstance>,
+    #[prost(bool, tag = "7")]
+    pub headless: bool,
+    /// Whether the Service has `sessionAffinity: ClientIP`.
+    #[prost(bool, tag = "8")]
+    pub client_ip_affinity: bool,
+}
+/// A workload behind the gateways. With NAME as the SNI of all workloads of a port, the gateways route ID.only.NAME to this
+/// one alone, and ID.any.NAME to another one once it no longer exists.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportedInstance {
+    /// A DNS label that does not reveal the address. It changes with the labels.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// REGION/ZONE/SUBZONE.
+    #[prost(string, tag = "3")]
+    pub locality: ::prost::alloc::string::String,
+    /// 0 means 1.
+    #[prost(uint32, tag = "4")]
+    pub weight: u32,
+    /// The numbers of the service's ports that it serves.
+    #[prost(uint32, repeated, tag = "5")]
+    pub ports: ::prost::alloc::vec::Vec<u32>,
+    /// The first label of its DNS name. Empty unless the service is headless.
+    #[prost(string, tag = "6")]
+    pub hostname: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportedPort {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// http, http2, grpc or tcp. Anything else is an undeclared protocol.
+    #[prost(string, tag = "3")]
+    pub protocol: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub subsets: ::prost::alloc::vec::Vec<ExportedSubset>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportedSubset {
+    /// Empty for all workloads.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The SNI by which the gateways route to these workloads.
+    #[prost(string, tag = "2")]
+    pub server_name: ::prost::alloc::string::String,
+    /// The number of healthy workloads.
+    #[prost(uint32, tag = "3")]
+    pub endpoints: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmTrustBundleRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmTrustBundleResponse {
+    /// The digest of the stored PeerTrustBundle.
+    #[prost(string, tag = "1")]
+    pub digest: ::prost::alloc::string::String,
+    /// Whether all connected proxies have acknowledged it.
+    #[prost(bool, tag = "2")]
+    pub acknowledged: bool,
 }
 /// Generated client implementations.
 pub mod peering_tokens_client {

@@ -5,11 +5,13 @@ pub struct Source {
     /// The name of the file in error messages.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// The content of the file.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplyRequest {
+    /// The files with the resources.
     #[prost(message, repeated, tag = "1")]
     pub sources: ::prost::alloc::vec::Vec<Source>,
     /// Only validates, and stores nothing.
@@ -31,24 +33,29 @@ pub struct Resource {
     /// The API group, for example "networking.istio.io"; empty for the core group.
     #[prost(string, tag = "1")]
     pub group: ::prost::alloc::string::String,
+    /// For example "VirtualService".
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
+    /// Empty for a kind without namespaces.
     #[prost(string, tag = "3")]
     pub namespace: ::prost::alloc::string::String,
+    /// The resource's `metadata.name`.
     #[prost(string, tag = "4")]
     pub name: ::prost::alloc::string::String,
     /// The whole resource as JSON, with `metadata.generation` and a `status`: its owner, its last author and, unless an earlier
     /// revision is read, its conditions.
     #[prost(string, tag = "5")]
     pub json: ::prost::alloc::string::String,
-    /// The store revisions that created and last changed the resource.
+    /// The store revision that created the resource.
     #[prost(int64, tag = "6")]
     pub create_revision: i64,
+    /// The store revision that last changed the resource.
     #[prost(int64, tag = "7")]
     pub mod_revision: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Change {
+    /// What happened to the resource.
     #[prost(enumeration = "change::Action", tag = "1")]
     pub action: i32,
     /// The field `json` is empty.
@@ -103,6 +110,7 @@ pub mod change {
 /// How a resource differs between two versions. Confidential values are redacted.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResourceDiff {
+    /// The resource, and what happened to it.
     #[prost(message, optional, tag = "1")]
     pub change: ::core::option::Option<Change>,
     /// Empty for an update of redacted values only.
@@ -114,15 +122,17 @@ pub struct FieldChange {
     /// For example "spec.http\[name=canary\].route\[0\].weight".
     #[prost(string, tag = "1")]
     pub field: ::prost::alloc::string::String,
-    /// Compact JSON; empty if the field is absent.
+    /// The old value as compact JSON; empty if the field was absent.
     #[prost(string, tag = "2")]
     pub before: ::prost::alloc::string::String,
+    /// The new value as compact JSON; empty if the field is absent.
     #[prost(string, tag = "3")]
     pub after: ::prost::alloc::string::String,
 }
 /// A validation error or warning of a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Diagnostic {
+    /// The name of the file; empty for a stored resource.
     #[prost(string, tag = "1")]
     pub source: ::prost::alloc::string::String,
     /// From 1; 0 if unknown.
@@ -131,6 +141,7 @@ pub struct Diagnostic {
     /// Path inside the resource, for example "spec.http\[0\].route\[1\].destination.subset".
     #[prost(string, tag = "3")]
     pub field: ::prost::alloc::string::String,
+    /// What is wrong.
     #[prost(string, tag = "4")]
     pub message: ::prost::alloc::string::String,
     /// What to do; may be empty.
@@ -143,6 +154,7 @@ pub struct Diagnostic {
 /// One transaction of the configuration, or one audit event.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryEntry {
+    /// The store revision of the entry.
     #[prost(int64, tag = "1")]
     pub revision: i64,
     /// Unix time in microseconds, by the clock of the member that made the change.
@@ -166,27 +178,6 @@ pub struct HistoryEntry {
     /// What was done that changes no resource, for example "revoked the certificates of default/web".
     #[prost(string, tag = "8")]
     pub event: ::prost::alloc::string::String,
-}
-/// The values that a transaction has replaced, as the store had them. It is stored encrypted, and never sent.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ReplacedVersions {
-    #[prost(message, repeated, tag = "1")]
-    pub versions: ::prost::alloc::vec::Vec<ReplacedVersion>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReplacedVersion {
-    /// The key in the store.
-    #[prost(string, tag = "1")]
-    pub key: ::prost::alloc::string::String,
-    /// Empty if it was too large to keep.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub value: ::prost::bytes::Bytes,
-    #[prost(int64, tag = "3")]
-    pub create_revision: i64,
-    #[prost(int64, tag = "4")]
-    pub mod_revision: i64,
-    #[prost(int64, tag = "5")]
-    pub version: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HistoryRequest {
@@ -217,6 +208,7 @@ pub struct HistoryResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiffRequest {
+    /// The earlier revision.
     #[prost(int64, tag = "1")]
     pub from: i64,
     /// 0 means the latest revision.
@@ -228,6 +220,7 @@ pub struct DiffRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DiffResponse {
+    /// One entry for each resource that differs.
     #[prost(message, repeated, tag = "1")]
     pub diffs: ::prost::alloc::vec::Vec<ResourceDiff>,
 }
@@ -257,6 +250,7 @@ pub struct RollbackResponse {
     /// Its warnings name the resources that are not rolled back: credentials, grants, and those of controllers.
     #[prost(message, optional, tag = "1")]
     pub result: ::core::option::Option<ApplyResponse>,
+    /// One entry for each resource that differs.
     #[prost(message, repeated, tag = "2")]
     pub diffs: ::prost::alloc::vec::Vec<ResourceDiff>,
     /// The revision that the diffs start from: the `unchanged_since` that confirms a dry run.
@@ -268,6 +262,7 @@ pub struct ApplyResponse {
     /// The new store revision; 0 if nothing was stored.
     #[prost(int64, tag = "1")]
     pub revision: i64,
+    /// What happened to each resource, or would happen without the dry run.
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<Change>,
     /// If there are any, nothing was stored.
@@ -295,8 +290,10 @@ pub struct GetRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetResponse {
+    /// The store revision that was read.
     #[prost(int64, tag = "1")]
     pub revision: i64,
+    /// The resources that the caller may read. Confidential values are redacted.
     #[prost(message, repeated, tag = "2")]
     pub resources: ::prost::alloc::vec::Vec<Resource>,
     /// The stored resources of the whole mesh that the responding member cannot read; at most 100.
@@ -308,20 +305,25 @@ pub struct GetResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResourceName {
+    /// A kind, its plural or its short name.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
+    /// The resource's `metadata.namespace`.
     #[prost(string, tag = "2")]
     pub namespace: ::prost::alloc::string::String,
+    /// The resource's `metadata.name`.
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteRequest {
+    /// The resources to delete.
     #[prost(message, repeated, tag = "1")]
     pub names: ::prost::alloc::vec::Vec<ResourceName>,
     /// Also deletes the resources in these documents.
     #[prost(message, repeated, tag = "2")]
     pub sources: ::prost::alloc::vec::Vec<Source>,
+    /// The namespace of resources without one; empty means "default".
     #[prost(string, tag = "3")]
     pub default_namespace: ::prost::alloc::string::String,
     /// Only validates, and deletes nothing.
@@ -339,289 +341,19 @@ pub struct DeleteRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteResponse {
+    /// The new store revision; 0 if nothing was deleted.
     #[prost(int64, tag = "1")]
     pub revision: i64,
+    /// What happened to each resource, or would happen without the dry run.
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<Change>,
+    /// If there are any, nothing was stored.
     #[prost(message, repeated, tag = "3")]
     pub errors: ::prost::alloc::vec::Vec<Diagnostic>,
     /// The references of other resources that the deletion breaks.
     #[prost(message, repeated, tag = "4")]
     pub warnings: ::prost::alloc::vec::Vec<Diagnostic>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TypeStatus {
-    #[prost(string, tag = "1")]
-    pub type_url: ::prost::alloc::string::String,
-    /// Store revisions; 0 means none.
-    #[prost(int64, tag = "2")]
-    pub sent: i64,
-    #[prost(int64, tag = "3")]
-    pub acknowledged: i64,
-    #[prost(int64, tag = "4")]
-    pub rejected: i64,
-    #[prost(string, tag = "5")]
-    pub reject_reason: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ProxyState {
-    /// The ID of the xDS node.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub spiffe_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub client_version: ::prost::alloc::string::String,
-    /// "delta" or "sotw".
-    #[prost(string, tag = "4")]
-    pub protocol: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "5")]
-    pub types: ::prost::alloc::vec::Vec<TypeStatus>,
-    /// The version of the mesh's trust bundle and CRLs that the proxy has acknowledged: the number of CA log entries that
-    /// they contain at least. 0: the proxy does not get them here.
-    #[prost(int64, tag = "6")]
-    pub trust_bundle_version: i64,
-    /// The revisions that have changed the proxy's configuration since the last one that it has acknowledged in full. They may
-    /// include others.
-    #[prost(message, repeated, tag = "7")]
-    pub pending: ::prost::alloc::vec::Vec<RevisionRange>,
-    /// The revision up to which `pending` is complete: the newest that the proxy's member has compiled. 0 if it is unknown which
-    /// changes concern the proxy.
-    #[prost(int64, tag = "8")]
-    pub pending_until: i64,
-    /// The first few resources that have routes which are closed only because this proxy cannot enforce one of their policies.
-    #[prost(string, repeated, tag = "9")]
-    pub unenforced: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevisionRange {
-    /// Both are included.
-    #[prost(int64, tag = "1")]
-    pub first: i64,
-    #[prost(int64, tag = "2")]
-    pub last: i64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RegisterRequest {
-    #[prost(oneof = "register_request::Request", tags = "1, 2, 3")]
-    pub request: ::core::option::Option<register_request::Request>,
-}
-/// Nested message and enum types in `RegisterRequest`.
-pub mod register_request {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Request {
-        #[prost(message, tag = "1")]
-        Workload(super::Workload),
-        /// Renews the registration.
-        #[prost(message, tag = "2")]
-        KeepAlive(super::KeepAlive),
-        /// Deregisters the workload. The response comes when the workload is removed.
-        #[prost(message, tag = "3")]
-        Deregister(super::Deregister),
-    }
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct KeepAlive {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Deregister {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Workload {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub namespace: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub service_account: ::prost::alloc::string::String,
-    /// Services and subsets select the workload by these labels.
-    #[prost(map = "string, string", tag = "4")]
-    pub labels: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// The IP address at which other proxies reach the workload.
-    #[prost(string, tag = "5")]
-    pub address: ::prost::alloc::string::String,
-    /// The ports of the workload's proxy, by name.
-    #[prost(map = "string, uint32", tag = "6")]
-    pub ports: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
-    /// A random ID that the proxy keeps on disk. Of two workloads with the same name, the registered one keeps it.
-    #[prost(string, tag = "7")]
-    pub instance: ::prost::alloc::string::String,
-    /// Whether the workload has the same name after a restart. It then gets an InstanceName in each of its Services.
-    #[prost(bool, tag = "8")]
-    pub has_stable_name: bool,
-    /// Whether the workload is stopping. It then gets no calls of its Services, but their other instances can still call it.
-    #[prost(bool, tag = "10")]
-    pub is_terminating: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RegisterResponse {
-    /// The workload stays registered for this many seconds without a message; 0 after it has deregistered.
-    #[prost(int64, tag = "1")]
-    pub ttl_seconds: i64,
-    /// The store revision at which this request has registered or deregistered the workload; 0 if it has changed nothing.
-    #[prost(int64, tag = "2")]
-    pub revision: i64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StandbyRequest {
-    /// The ID of the sidecar's xDS node.
-    #[prost(string, tag = "1")]
-    pub node: ::prost::alloc::string::String,
-    /// The last `digest` that the sidecar has received, from any member; 0 means none.
-    #[prost(fixed64, tag = "2")]
-    pub digest: u64,
-}
-/// A change of the standby configuration.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct StandbyResponse {
-    /// If it is set, the sidecar drops all its entries first. It is the preset dictionary of all entries from now on.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub dictionary: ::prost::bytes::Bytes,
-    /// They replace the entries with the same names.
-    #[prost(message, repeated, tag = "2")]
-    pub entries: ::prost::alloc::vec::Vec<StandbyEntry>,
-    /// The names of the entries that are removed.
-    #[prost(string, repeated, tag = "3")]
-    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Identifies the entries that the sidecar has after this response.
-    #[prost(fixed64, tag = "4")]
-    pub digest: u64,
-}
-/// What on-demand xDS would send for one host or address.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StandbyEntry {
-    /// The FQDN of the host, or the address.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The other names and addresses of the host, separated by spaces.
-    #[prost(string, tag = "2")]
-    pub aliases: ::prost::alloc::string::String,
-    /// A StandbyContent, compressed by raw DEFLATE with the dictionary.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub content: ::prost::bytes::Bytes,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StandbyContent {
-    /// An encoded envoy.config.route.v3.RouteConfiguration, without a name.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub table: ::prost::bytes::Bytes,
-    /// The names of the other entries whose clusters the table refers to.
-    #[prost(string, repeated, tag = "2")]
-    pub references: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Each is an encoded envoy.config.cluster.v3.Cluster.
-    #[prost(bytes = "bytes", repeated, tag = "3")]
-    pub clusters: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Each is an encoded envoy.config.endpoint.v3.ClusterLoadAssignment.
-    #[prost(bytes = "bytes", repeated, tag = "4")]
-    pub endpoints: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ServersRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ServersResponse {
-    /// The members that were alive within the last minute.
-    #[prost(message, repeated, tag = "1")]
-    pub servers: ::prost::alloc::vec::Vec<Server>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RegistrationEntriesRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RegistrationEntriesResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub entries: ::prost::alloc::vec::Vec<RegistrationEntry>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RegistrationEntry {
-    /// NAMESPACE/NAME.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The identity of the workloads.
-    #[prost(string, tag = "2")]
-    pub spiffe_id: ::prost::alloc::string::String,
-    /// A workload needs all of them, for example "unix:uid:70".
-    #[prost(string, repeated, tag = "3")]
-    pub selectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ProbesRequest {
-    /// As in the workload's registration.
-    #[prost(map = "string, string", tag = "1")]
-    pub labels: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ProbesResponse {
-    /// Unset if the workload has no probe.
-    #[prost(message, optional, tag = "1")]
-    pub probe: ::core::option::Option<Probe>,
-}
-/// The readiness probe of a workload. The control plane has filled in all defaults.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Probe {
-    #[prost(uint32, tag = "1")]
-    pub initial_delay_seconds: u32,
-    #[prost(uint32, tag = "2")]
-    pub timeout_seconds: u32,
-    #[prost(uint32, tag = "3")]
-    pub period_seconds: u32,
-    #[prost(uint32, tag = "4")]
-    pub success_threshold: u32,
-    #[prost(uint32, tag = "5")]
-    pub failure_threshold: u32,
-    /// IP:PORT, in the workload's network namespace.
-    #[prost(string, tag = "6")]
-    pub address: ::prost::alloc::string::String,
-    /// Without a request, it is a TCP probe.
-    #[prost(oneof = "probe::Request", tags = "7, 8")]
-    pub request: ::core::option::Option<probe::Request>,
-}
-/// Nested message and enum types in `Probe`.
-pub mod probe {
-    /// Without a request, it is a TCP probe.
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Request {
-        #[prost(message, tag = "7")]
-        Http(super::HttpProbe),
-        /// The service name for the gRPC health check.
-        #[prost(string, tag = "8")]
-        GrpcService(::prost::alloc::string::String),
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct HttpProbe {
-    #[prost(string, tag = "1")]
-    pub path: ::prost::alloc::string::String,
-    #[prost(map = "string, string", tag = "2")]
-    pub headers: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// HTTPS. The certificate is not checked.
-    #[prost(bool, tag = "3")]
-    pub tls: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Server {
-    /// The name of the member.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// HOST:PORT of its control plane port.
-    #[prost(string, tag = "2")]
-    pub address: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AwaitProxiesRequest {
-    /// A store revision.
-    #[prost(int64, tag = "1")]
-    pub revision: i64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AwaitTerminationRequest {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AwaitProxiesResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListHostsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -632,11 +364,13 @@ pub struct ListHostsResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinedHost {
+    /// The host's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// What it may run: `NAMESPACE/SERVICE_ACCOUNT` or `NAMESPACE/*`.
     #[prost(string, repeated, tag = "2")]
     pub service_accounts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether DrainHost keeps its workloads from registering.
     #[prost(bool, tag = "3")]
     pub drained: bool,
     /// When its own certificate expires, in Unix seconds; 0 if it has no valid one.
@@ -651,6 +385,7 @@ pub struct JoinedHost {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainHostRequest {
+    /// The host's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// Lets its workloads register again.
@@ -665,6 +400,7 @@ pub struct DrainHostResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveHostRequest {
+    /// The host's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The reason. The CA log records it, with the administrator's name.
@@ -691,6 +427,7 @@ pub struct UpdateRolloutRequest {
     /// The name of the rollout, which is that of its Service.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    /// What to do with the rollout. Required.
     #[prost(enumeration = "update_rollout_request::Action", tag = "3")]
     pub action: i32,
     /// Why, for the history.
@@ -768,7 +505,7 @@ pub mod mesh_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Callers need the client certificate of the cluster's administrator.
+    /// The configuration of the mesh. Callers need a user's certificate: the role viewer to read, and editor to write.
     #[derive(Debug, Clone)]
     pub struct MeshClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1058,7 +795,7 @@ pub mod mesh_server {
             tonic::Status,
         >;
     }
-    /// Callers need the client certificate of the cluster's administrator.
+    /// The configuration of the mesh. Callers need a user's certificate: the role viewer to read, and editor to write.
     #[derive(Debug)]
     pub struct MeshServer<T> {
         inner: Arc<T>,
@@ -1478,6 +1215,1570 @@ pub mod mesh_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Generated client implementations.
+pub mod hosts_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The hosts that have joined the mesh. Callers need an administrator's certificate.
+    #[derive(Debug, Clone)]
+    pub struct HostsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> HostsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> HostsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            HostsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Lists the hosts that have a HostGrant or a valid certificate.
+        pub async fn list_hosts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListHostsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListHostsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Hosts/ListHosts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Hosts", "ListHosts"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deregisters the workloads of a host, or lets them register again.
+        pub async fn drain_host(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DrainHostRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DrainHostResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Hosts/DrainHost",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Hosts", "DrainHost"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Revokes the certificate of a host and all that descend from it, and deletes its grants and registrations.
+        pub async fn remove_host(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveHostRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveHostResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Hosts/RemoveHost",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Hosts", "RemoveHost"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod hosts_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with HostsServer.
+    #[async_trait]
+    pub trait Hosts: std::marker::Send + std::marker::Sync + 'static {
+        /// Lists the hosts that have a HostGrant or a valid certificate.
+        async fn list_hosts(
+            &self,
+            request: tonic::Request<super::ListHostsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListHostsResponse>,
+            tonic::Status,
+        >;
+        /// Deregisters the workloads of a host, or lets them register again.
+        async fn drain_host(
+            &self,
+            request: tonic::Request<super::DrainHostRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DrainHostResponse>,
+            tonic::Status,
+        >;
+        /// Revokes the certificate of a host and all that descend from it, and deletes its grants and registrations.
+        async fn remove_host(
+            &self,
+            request: tonic::Request<super::RemoveHostRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveHostResponse>,
+            tonic::Status,
+        >;
+    }
+    /// The hosts that have joined the mesh. Callers need an administrator's certificate.
+    #[derive(Debug)]
+    pub struct HostsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> HostsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for HostsServer<T>
+    where
+        T: Hosts,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/meshstore.mesh.v1.Hosts/ListHosts" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListHostsSvc<T: Hosts>(pub Arc<T>);
+                    impl<T: Hosts> tonic::server::UnaryService<super::ListHostsRequest>
+                    for ListHostsSvc<T> {
+                        type Response = super::ListHostsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListHostsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Hosts>::list_hosts(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListHostsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Hosts/DrainHost" => {
+                    #[allow(non_camel_case_types)]
+                    struct DrainHostSvc<T: Hosts>(pub Arc<T>);
+                    impl<T: Hosts> tonic::server::UnaryService<super::DrainHostRequest>
+                    for DrainHostSvc<T> {
+                        type Response = super::DrainHostResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DrainHostRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Hosts>::drain_host(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DrainHostSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Hosts/RemoveHost" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveHostSvc<T: Hosts>(pub Arc<T>);
+                    impl<T: Hosts> tonic::server::UnaryService<super::RemoveHostRequest>
+                    for RemoveHostSvc<T> {
+                        type Response = super::RemoveHostResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveHostRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Hosts>::remove_host(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveHostSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for HostsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "meshstore.mesh.v1.Hosts";
+    impl<T> tonic::server::NamedService for HostsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExplainRequest {
+    /// A workload, Service, service account or gateway, as NAME or NAMESPACE/NAME. Empty for a caller outside the mesh.
+    #[prost(string, tag = "1")]
+    pub from: ::prost::alloc::string::String,
+    /// HOST or HOST:PORT; or a Service or gateway as NAMESPACE/NAME.
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+    /// Empty for a TCP connection, or for "GET /" if the port is declared as HTTP.
+    #[prost(string, tag = "3")]
+    pub method: ::prost::alloc::string::String,
+    /// With the query.
+    #[prost(string, tag = "4")]
+    pub path: ::prost::alloc::string::String,
+    /// Each is "NAME: VALUE".
+    #[prost(string, repeated, tag = "5")]
+    pub headers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The caller's IP address; empty for that of its workload.
+    #[prost(string, tag = "6")]
+    pub address: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExplainResponse {
+    /// The decisions, in the order in which the call meets them.
+    #[prost(message, repeated, tag = "1")]
+    pub steps: ::prost::alloc::vec::Vec<ExplainStep>,
+}
+/// One decision on the path of a call.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExplainStep {
+    /// What this step decides.
+    #[prost(enumeration = "explain_step::Stage", tag = "1")]
+    pub stage: i32,
+    /// Whether the call passes this step.
+    #[prost(enumeration = "explain_step::Outcome", tag = "2")]
+    pub outcome: i32,
+    /// The decision, in words.
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+    /// The resources that decided, for example "VirtualService default/reviews"; may be empty.
+    #[prost(string, tag = "4")]
+    pub resource: ::prost::alloc::string::String,
+    /// What to do about a failure.
+    #[prost(string, tag = "5")]
+    pub fix: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `ExplainStep`.
+pub mod explain_step {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Stage {
+        Name = 0,
+        Route = 1,
+        Destination = 2,
+        Endpoints = 3,
+        Tls = 4,
+        Authentication = 5,
+        Authorization = 6,
+        Limits = 7,
+    }
+    impl Stage {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Name => "NAME",
+                Self::Route => "ROUTE",
+                Self::Destination => "DESTINATION",
+                Self::Endpoints => "ENDPOINTS",
+                Self::Tls => "TLS",
+                Self::Authentication => "AUTHENTICATION",
+                Self::Authorization => "AUTHORIZATION",
+                Self::Limits => "LIMITS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NAME" => Some(Self::Name),
+                "ROUTE" => Some(Self::Route),
+                "DESTINATION" => Some(Self::Destination),
+                "ENDPOINTS" => Some(Self::Endpoints),
+                "TLS" => Some(Self::Tls),
+                "AUTHENTICATION" => Some(Self::Authentication),
+                "AUTHORIZATION" => Some(Self::Authorization),
+                "LIMITS" => Some(Self::Limits),
+                _ => None,
+            }
+        }
+    }
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Outcome {
+        Ok = 0,
+        /// The call succeeds, but something needs attention.
+        Warning = 1,
+        /// It depends on what the control plane cannot know, such as the response of an ext_authz provider.
+        Indeterminate = 2,
+        Failed = 3,
+    }
+    impl Outcome {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Ok => "OK",
+                Self::Warning => "WARNING",
+                Self::Indeterminate => "INDETERMINATE",
+                Self::Failed => "FAILED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "OK" => Some(Self::Ok),
+                "WARNING" => Some(Self::Warning),
+                "INDETERMINATE" => Some(Self::Indeterminate),
+                "FAILED" => Some(Self::Failed),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanRequest {
+    /// The files with the resources.
+    #[prost(message, repeated, tag = "1")]
+    pub sources: ::prost::alloc::vec::Vec<Source>,
+    /// The namespace of resources without one; empty means "default".
+    #[prost(string, tag = "2")]
+    pub default_namespace: ::prost::alloc::string::String,
+    /// Plans the deletion of these resources.
+    #[prost(bool, tag = "3")]
+    pub delete: bool,
+    /// Replays the calls of this many seconds before now.
+    #[prost(uint32, tag = "4")]
+    pub seconds: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanResponse {
+    /// The result of the dry run. With errors, all other fields are empty.
+    #[prost(message, optional, tag = "1")]
+    pub result: ::core::option::Option<ApplyResponse>,
+    /// One entry for each resource that differs.
+    #[prost(message, repeated, tag = "2")]
+    pub diffs: ::prost::alloc::vec::Vec<ResourceDiff>,
+    /// The node IDs of the connected proxies whose xDS would change.
+    #[prost(string, repeated, tag = "3")]
+    pub changed_proxies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of connected proxies.
+    #[prost(uint32, tag = "4")]
+    pub proxies: u32,
+    /// The affected calls, the worst first.
+    #[prost(message, repeated, tag = "5")]
+    pub calls: ::prost::alloc::vec::Vec<AffectedCall>,
+    /// The distinct calls that were replayed. Both proxies of a call report it.
+    #[prost(uint32, tag = "6")]
+    pub replayed: u32,
+    /// Why observed calls may be missing, for example because a member does not respond.
+    #[prost(string, repeated, tag = "7")]
+    pub gaps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Observed calls that a change affects, or may affect.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AffectedCall {
+    /// What would happen to the calls.
+    #[prost(enumeration = "affected_call::Effect", tag = "1")]
+    pub effect: i32,
+    /// The caller.
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
+    /// The callee.
+    #[prost(string, tag = "3")]
+    pub to: ::prost::alloc::string::String,
+    /// For example "GET /orders/7", "TCP", or "HTTP" without a recorded path.
+    #[prost(string, tag = "4")]
+    pub request: ::prost::alloc::string::String,
+    /// Requests or connections.
+    #[prost(uint64, tag = "5")]
+    pub count: u64,
+    /// Why the change has this effect.
+    #[prost(string, tag = "6")]
+    pub reason: ::prost::alloc::string::String,
+    /// The resources that decide; may be empty.
+    #[prost(string, tag = "7")]
+    pub resource: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `AffectedCall`.
+pub mod affected_call {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Effect {
+        Denied = 0,
+        /// They lose their route, their endpoints or their transport.
+        Fails = 1,
+        Rerouted = 2,
+        NotEvaluated = 3,
+    }
+    impl Effect {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Denied => "DENIED",
+                Self::Fails => "FAILS",
+                Self::Rerouted => "REROUTED",
+                Self::NotEvaluated => "NOT_EVALUATED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "DENIED" => Some(Self::Denied),
+                "FAILS" => Some(Self::Fails),
+                "REROUTED" => Some(Self::Rerouted),
+                "NOT_EVALUATED" => Some(Self::NotEvaluated),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SuggestRequest {
+    /// Only for the workloads of this namespace; empty means all.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Only for the Service with this name in `namespace`.
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    /// Uses the calls of this many seconds before now.
+    #[prost(uint32, tag = "3")]
+    pub seconds: u32,
+    /// Also restricts methods and paths.
+    #[prost(bool, tag = "4")]
+    pub paths: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SuggestResponse {
+    /// YAML documents with comments.
+    #[prost(string, tag = "1")]
+    pub yaml: ::prost::alloc::string::String,
+}
+/// Generated client implementations.
+pub mod explain_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Evaluates calls against the configuration, without sending them.
+    #[derive(Debug, Clone)]
+    pub struct ExplainClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> ExplainClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ExplainClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ExplainClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Follows one call from name resolution to the callee's policies. Callers need the role viewer.
+        pub async fn explain(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExplainRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Explain/Explain",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Explain", "Explain"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Validates a change as a dry run does, and replays the observed calls against it. Callers need the role editor.
+        pub async fn plan(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanRequest>,
+        ) -> std::result::Result<tonic::Response<super::PlanResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Explain/Plan",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Explain", "Plan"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Writes AuthorizationPolicies that allow the observed calls. Callers need the role viewer.
+        pub async fn suggest_policies(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SuggestRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SuggestResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Explain/SuggestPolicies",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Explain", "SuggestPolicies"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod explain_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ExplainServer.
+    #[async_trait]
+    pub trait Explain: std::marker::Send + std::marker::Sync + 'static {
+        /// Follows one call from name resolution to the callee's policies. Callers need the role viewer.
+        async fn explain(
+            &self,
+            request: tonic::Request<super::ExplainRequest>,
+        ) -> std::result::Result<tonic::Response<super::ExplainResponse>, tonic::Status>;
+        /// Validates a change as a dry run does, and replays the observed calls against it. Callers need the role editor.
+        async fn plan(
+            &self,
+            request: tonic::Request<super::PlanRequest>,
+        ) -> std::result::Result<tonic::Response<super::PlanResponse>, tonic::Status>;
+        /// Writes AuthorizationPolicies that allow the observed calls. Callers need the role viewer.
+        async fn suggest_policies(
+            &self,
+            request: tonic::Request<super::SuggestRequest>,
+        ) -> std::result::Result<tonic::Response<super::SuggestResponse>, tonic::Status>;
+    }
+    /// Evaluates calls against the configuration, without sending them.
+    #[derive(Debug)]
+    pub struct ExplainServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ExplainServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ExplainServer<T>
+    where
+        T: Explain,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/meshstore.mesh.v1.Explain/Explain" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExplainSvc<T: Explain>(pub Arc<T>);
+                    impl<T: Explain> tonic::server::UnaryService<super::ExplainRequest>
+                    for ExplainSvc<T> {
+                        type Response = super::ExplainResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExplainRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Explain>::explain(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExplainSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Explain/Plan" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanSvc<T: Explain>(pub Arc<T>);
+                    impl<T: Explain> tonic::server::UnaryService<super::PlanRequest>
+                    for PlanSvc<T> {
+                        type Response = super::PlanResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlanRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Explain>::plan(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Explain/SuggestPolicies" => {
+                    #[allow(non_camel_case_types)]
+                    struct SuggestPoliciesSvc<T: Explain>(pub Arc<T>);
+                    impl<T: Explain> tonic::server::UnaryService<super::SuggestRequest>
+                    for SuggestPoliciesSvc<T> {
+                        type Response = super::SuggestResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SuggestRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Explain>::suggest_policies(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SuggestPoliciesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ExplainServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "meshstore.mesh.v1.Explain";
+    impl<T> tonic::server::NamedService for ExplainServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Requests or connections that one proxy has seen, and that differ only in the IDs in their paths.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedCall {
+    /// The proxy's workload was called. Otherwise the proxy is the caller's sidecar, or a gateway.
+    #[prost(bool, tag = "1")]
+    pub inbound: bool,
+    /// The client's SPIFFE ID, by mutual TLS; empty without one.
+    #[prost(string, tag = "2")]
+    pub principal: ::prost::alloc::string::String,
+    /// The port of the listener; 0 if unknown.
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+    /// The proxy terminated TLS.
+    #[prost(bool, tag = "4")]
+    pub tls: bool,
+    #[prost(string, tag = "5")]
+    pub server_name: ::prost::alloc::string::String,
+    /// The xDS cluster that the proxy chose; may be empty.
+    #[prost(string, tag = "6")]
+    pub cluster: ::prost::alloc::string::String,
+    /// HOST:PORT of a captured connection's original destination.
+    #[prost(string, tag = "7")]
+    pub destination: ::prost::alloc::string::String,
+    /// The rest of a request. An HTTP call without a method represents the requests beyond the limit of its edge.
+    #[prost(bool, tag = "8")]
+    pub http: bool,
+    #[prost(string, tag = "9")]
+    pub method: ::prost::alloc::string::String,
+    #[prost(string, tag = "10")]
+    pub authority: ::prost::alloc::string::String,
+    /// One real example, without the query.
+    #[prost(string, tag = "11")]
+    pub path: ::prost::alloc::string::String,
+    /// The proxy denied it, or had no route.
+    #[prost(bool, tag = "12")]
+    pub rejected: bool,
+    /// The calls that began since the last report. 0: an earlier one is still open.
+    #[prost(uint64, tag = "13")]
+    pub count: u64,
+    /// Where the request of a known API client had its keys, and their digests.
+    #[prost(string, tag = "14")]
+    pub api_keys: ::prost::alloc::string::String,
+    /// The duration of the slowest one that has completed without a server error; 0 if none has.
+    #[prost(uint64, tag = "15")]
+    pub slowest_micros: u64,
+    /// Not in reports: the times between which `count` was counted, in seconds of Unix time.
+    #[prost(uint64, tag = "16")]
+    pub first_seen: u64,
+    #[prost(uint64, tag = "17")]
+    pub last_seen: u64,
+}
+/// The calls of a time range.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CallsResponse {
+    /// The connected proxies, and those that have reported calls.
+    #[prost(message, repeated, tag = "1")]
+    pub proxies: ::prost::alloc::vec::Vec<ProxyCalls>,
+    /// Calls that were not recorded, because there were too many distinct ones.
+    #[prost(uint64, tag = "2")]
+    pub dropped: u64,
+    /// How long the member has been recording, in seconds.
+    #[prost(uint64, tag = "3")]
+    pub recorded_seconds: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyCalls {
+    #[prost(message, optional, tag = "1")]
+    pub proxy: ::core::option::Option<ProxyProperties>,
+    #[prost(bool, tag = "2")]
+    pub connected: bool,
+    /// Also those of other replicas of its workload.
+    #[prost(message, repeated, tag = "3")]
+    pub calls: ::prost::alloc::vec::Vec<ReportedCall>,
+}
+/// What the configuration of a proxy depends on, as its member has verified it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyProperties {
+    /// The ID of the xDS node.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub gateway: bool,
+    #[prost(bool, tag = "3")]
+    pub envoy: bool,
+    #[prost(bool, tag = "4")]
+    pub pod: bool,
+    #[prost(string, tag = "5")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub service_account: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "7")]
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The named ports of its pod.
+    #[prost(map = "string, uint32", tag = "8")]
+    pub pod_ports: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
+    /// 0 without an HTTP proxy.
+    #[prost(uint32, tag = "9")]
+    pub http_proxy_port: u32,
+    #[prost(message, repeated, tag = "10")]
+    pub inbound: ::prost::alloc::vec::Vec<ProxyPort>,
+    #[prost(message, repeated, tag = "11")]
+    pub tcp_outbound: ::prost::alloc::vec::Vec<ProxyPort>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyPort {
+    /// The name of an inbound port, or the host of an outbound one.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub protocol: ::prost::alloc::string::String,
+    /// The port of the listener.
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+    /// The port of the application, or of the service.
+    #[prost(uint32, tag = "4")]
+    pub target_port: u32,
+}
+/// The values that a transaction has replaced, as the store had them. It is stored encrypted, and never sent.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplacedVersions {
+    #[prost(message, repeated, tag = "1")]
+    pub versions: ::prost::alloc::vec::Vec<ReplacedVersion>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplacedVersion {
+    /// The key in the store.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// Empty if it was too large to keep.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
+    pub create_revision: i64,
+    #[prost(int64, tag = "4")]
+    pub mod_revision: i64,
+    #[prost(int64, tag = "5")]
+    pub version: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TypeStatus {
+    #[prost(string, tag = "1")]
+    pub type_url: ::prost::alloc::string::String,
+    /// Store revisions; 0 means none.
+    #[prost(int64, tag = "2")]
+    pub sent: i64,
+    #[prost(int64, tag = "3")]
+    pub acknowledged: i64,
+    #[prost(int64, tag = "4")]
+    pub rejected: i64,
+    #[prost(string, tag = "5")]
+    pub reject_reason: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyState {
+    /// The ID of the xDS node.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub spiffe_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub client_version: ::prost::alloc::string::String,
+    /// "delta" or "sotw".
+    #[prost(string, tag = "4")]
+    pub protocol: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "5")]
+    pub types: ::prost::alloc::vec::Vec<TypeStatus>,
+    /// The version of the mesh's trust bundle and CRLs that the proxy has acknowledged: the number of CA log entries that
+    /// they contain at least. 0: the proxy does not get them here.
+    #[prost(int64, tag = "6")]
+    pub trust_bundle_version: i64,
+    /// The revisions that have changed the proxy's configuration since the last one that it has acknowledged in full. They may
+    /// include others.
+    #[prost(message, repeated, tag = "7")]
+    pub pending: ::prost::alloc::vec::Vec<RevisionRange>,
+    /// The revision up to which `pending` is complete: the newest that the proxy's member has compiled. 0 if it is unknown which
+    /// changes concern the proxy.
+    #[prost(int64, tag = "8")]
+    pub pending_until: i64,
+    /// The first few resources that have routes which are closed only because this proxy cannot enforce one of their policies.
+    #[prost(string, repeated, tag = "9")]
+    pub unenforced: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionRange {
+    /// Both are included.
+    #[prost(int64, tag = "1")]
+    pub first: i64,
+    #[prost(int64, tag = "2")]
+    pub last: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RegisterRequest {
+    #[prost(oneof = "register_request::Request", tags = "1, 2, 3")]
+    pub request: ::core::option::Option<register_request::Request>,
+}
+/// Nested message and enum types in `RegisterRequest`.
+pub mod register_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Request {
+        #[prost(message, tag = "1")]
+        Workload(super::Workload),
+        /// Renews the registration.
+        #[prost(message, tag = "2")]
+        KeepAlive(super::KeepAlive),
+        /// Deregisters the workload. The response comes when the workload is removed.
+        #[prost(message, tag = "3")]
+        Deregister(super::Deregister),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepAlive {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Deregister {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Workload {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub service_account: ::prost::alloc::string::String,
+    /// Services and subsets select the workload by these labels.
+    #[prost(map = "string, string", tag = "4")]
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The IP address at which other proxies reach the workload.
+    #[prost(string, tag = "5")]
+    pub address: ::prost::alloc::string::String,
+    /// The ports of the workload's proxy, by name.
+    #[prost(map = "string, uint32", tag = "6")]
+    pub ports: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
+    /// A random ID that the proxy keeps on disk. Of two workloads with the same name, the registered one keeps it.
+    #[prost(string, tag = "7")]
+    pub instance: ::prost::alloc::string::String,
+    /// Whether the workload has the same name after a restart. It then gets an InstanceName in each of its Services.
+    #[prost(bool, tag = "8")]
+    pub has_stable_name: bool,
+    /// Whether the workload is stopping. It then gets no calls of its Services, but their other instances can still call it.
+    #[prost(bool, tag = "10")]
+    pub is_terminating: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RegisterResponse {
+    /// The workload stays registered for this many seconds without a message; 0 after it has deregistered.
+    #[prost(int64, tag = "1")]
+    pub ttl_seconds: i64,
+    /// The store revision at which this request has registered or deregistered the workload; 0 if it has changed nothing.
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StandbyRequest {
+    /// The ID of the sidecar's xDS node.
+    #[prost(string, tag = "1")]
+    pub node: ::prost::alloc::string::String,
+    /// The last `digest` that the sidecar has received, from any member; 0 means none.
+    #[prost(fixed64, tag = "2")]
+    pub digest: u64,
+}
+/// A change of the standby configuration.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StandbyResponse {
+    /// If it is set, the sidecar drops all its entries first. It is the preset dictionary of all entries from now on.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub dictionary: ::prost::bytes::Bytes,
+    /// They replace the entries with the same names.
+    #[prost(message, repeated, tag = "2")]
+    pub entries: ::prost::alloc::vec::Vec<StandbyEntry>,
+    /// The names of the entries that are removed.
+    #[prost(string, repeated, tag = "3")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Identifies the entries that the sidecar has after this response.
+    #[prost(fixed64, tag = "4")]
+    pub digest: u64,
+}
+/// What on-demand xDS would send for one host or address.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StandbyEntry {
+    /// The FQDN of the host, or the address.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The other names and addresses of the host, separated by spaces.
+    #[prost(string, tag = "2")]
+    pub aliases: ::prost::alloc::string::String,
+    /// A StandbyContent, compressed by raw DEFLATE with the dictionary.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub content: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StandbyContent {
+    /// An encoded envoy.config.route.v3.RouteConfiguration, without a name.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub table: ::prost::bytes::Bytes,
+    /// The names of the other entries whose clusters the table refers to.
+    #[prost(string, repeated, tag = "2")]
+    pub references: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Each is an encoded envoy.config.cluster.v3.Cluster.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub clusters: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Each is an encoded envoy.config.endpoint.v3.ClusterLoadAssignment.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub endpoints: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServersRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ServersResponse {
+    /// The members that were alive within the last minute.
+    #[prost(message, repeated, tag = "1")]
+    pub servers: ::prost::alloc::vec::Vec<Server>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RegistrationEntriesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RegistrationEntriesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<RegistrationEntry>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RegistrationEntry {
+    /// NAMESPACE/NAME.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The identity of the workloads.
+    #[prost(string, tag = "2")]
+    pub spiffe_id: ::prost::alloc::string::String,
+    /// A workload needs all of them, for example "unix:uid:70".
+    #[prost(string, repeated, tag = "3")]
+    pub selectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProbesRequest {
+    /// As in the workload's registration.
+    #[prost(map = "string, string", tag = "1")]
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProbesResponse {
+    /// Unset if the workload has no probe.
+    #[prost(message, optional, tag = "1")]
+    pub probe: ::core::option::Option<Probe>,
+}
+/// The readiness probe of a workload. The control plane has filled in all defaults.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Probe {
+    #[prost(uint32, tag = "1")]
+    pub initial_delay_seconds: u32,
+    #[prost(uint32, tag = "2")]
+    pub timeout_seconds: u32,
+    #[prost(uint32, tag = "3")]
+    pub period_seconds: u32,
+    #[prost(uint32, tag = "4")]
+    pub success_threshold: u32,
+    #[prost(uint32, tag = "5")]
+    pub failure_threshold: u32,
+    /// IP:PORT, in the workload's network namespace.
+    #[prost(string, tag = "6")]
+    pub address: ::prost::alloc::string::String,
+    /// Without a request, it is a TCP probe.
+    #[prost(oneof = "probe::Request", tags = "7, 8")]
+    pub request: ::core::option::Option<probe::Request>,
+}
+/// Nested message and enum types in `Probe`.
+pub mod probe {
+    /// Without a request, it is a TCP probe.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Request {
+        #[prost(message, tag = "7")]
+        Http(super::HttpProbe),
+        /// The service name for the gRPC health check.
+        #[prost(string, tag = "8")]
+        GrpcService(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HttpProbe {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "2")]
+    pub headers: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// HTTPS. The certificate is not checked.
+    #[prost(bool, tag = "3")]
+    pub tls: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Server {
+    /// The name of the member.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// HOST:PORT of its control plane port.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitProxiesRequest {
+    /// A store revision.
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitTerminationRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitProxiesResponse {}
 /// Generated client implementations.
 pub mod workloads_client {
     #![allow(
@@ -2273,1263 +3574,6 @@ pub mod workloads_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "meshstore.mesh.v1.Workloads";
     impl<T> tonic::server::NamedService for WorkloadsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated client implementations.
-pub mod hosts_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// The hosts that have joined the mesh. Callers need an administrator's certificate.
-    #[derive(Debug, Clone)]
-    pub struct HostsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> HostsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> HostsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            HostsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Lists the hosts that have a HostGrant or a valid certificate.
-        pub async fn list_hosts(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListHostsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListHostsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.mesh.v1.Hosts/ListHosts",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.mesh.v1.Hosts", "ListHosts"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deregisters the workloads of a host, or lets them register again.
-        pub async fn drain_host(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DrainHostRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DrainHostResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.mesh.v1.Hosts/DrainHost",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.mesh.v1.Hosts", "DrainHost"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Revokes the certificate of a host and all that descend from it, and deletes its grants and registrations.
-        pub async fn remove_host(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RemoveHostRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveHostResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.mesh.v1.Hosts/RemoveHost",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.mesh.v1.Hosts", "RemoveHost"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod hosts_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with HostsServer.
-    #[async_trait]
-    pub trait Hosts: std::marker::Send + std::marker::Sync + 'static {
-        /// Lists the hosts that have a HostGrant or a valid certificate.
-        async fn list_hosts(
-            &self,
-            request: tonic::Request<super::ListHostsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListHostsResponse>,
-            tonic::Status,
-        >;
-        /// Deregisters the workloads of a host, or lets them register again.
-        async fn drain_host(
-            &self,
-            request: tonic::Request<super::DrainHostRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DrainHostResponse>,
-            tonic::Status,
-        >;
-        /// Revokes the certificate of a host and all that descend from it, and deletes its grants and registrations.
-        async fn remove_host(
-            &self,
-            request: tonic::Request<super::RemoveHostRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveHostResponse>,
-            tonic::Status,
-        >;
-    }
-    /// The hosts that have joined the mesh. Callers need an administrator's certificate.
-    #[derive(Debug)]
-    pub struct HostsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> HostsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for HostsServer<T>
-    where
-        T: Hosts,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/meshstore.mesh.v1.Hosts/ListHosts" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListHostsSvc<T: Hosts>(pub Arc<T>);
-                    impl<T: Hosts> tonic::server::UnaryService<super::ListHostsRequest>
-                    for ListHostsSvc<T> {
-                        type Response = super::ListHostsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListHostsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Hosts>::list_hosts(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListHostsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/meshstore.mesh.v1.Hosts/DrainHost" => {
-                    #[allow(non_camel_case_types)]
-                    struct DrainHostSvc<T: Hosts>(pub Arc<T>);
-                    impl<T: Hosts> tonic::server::UnaryService<super::DrainHostRequest>
-                    for DrainHostSvc<T> {
-                        type Response = super::DrainHostResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DrainHostRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Hosts>::drain_host(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DrainHostSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/meshstore.mesh.v1.Hosts/RemoveHost" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveHostSvc<T: Hosts>(pub Arc<T>);
-                    impl<T: Hosts> tonic::server::UnaryService<super::RemoveHostRequest>
-                    for RemoveHostSvc<T> {
-                        type Response = super::RemoveHostResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveHostRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Hosts>::remove_host(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveHostSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for HostsServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "meshstore.mesh.v1.Hosts";
-    impl<T> tonic::server::NamedService for HostsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ExplainRequest {
-    /// A workload, Service, service account or gateway, as NAME or NAMESPACE/NAME. Empty for a caller outside the mesh.
-    #[prost(string, tag = "1")]
-    pub from: ::prost::alloc::string::String,
-    /// HOST or HOST:PORT; or a Service or gateway as NAMESPACE/NAME.
-    #[prost(string, tag = "2")]
-    pub to: ::prost::alloc::string::String,
-    /// Empty for a TCP connection, or for "GET /" if the port is declared as HTTP.
-    #[prost(string, tag = "3")]
-    pub method: ::prost::alloc::string::String,
-    /// With the query.
-    #[prost(string, tag = "4")]
-    pub path: ::prost::alloc::string::String,
-    /// Each is "NAME: VALUE".
-    #[prost(string, repeated, tag = "5")]
-    pub headers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The caller's IP address; empty for that of its workload.
-    #[prost(string, tag = "6")]
-    pub address: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ExplainResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub steps: ::prost::alloc::vec::Vec<ExplainStep>,
-}
-/// One decision on the path of a call.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ExplainStep {
-    #[prost(enumeration = "explain_step::Stage", tag = "1")]
-    pub stage: i32,
-    #[prost(enumeration = "explain_step::Outcome", tag = "2")]
-    pub outcome: i32,
-    #[prost(string, tag = "3")]
-    pub text: ::prost::alloc::string::String,
-    /// The resources that decided, for example "VirtualService default/reviews"; may be empty.
-    #[prost(string, tag = "4")]
-    pub resource: ::prost::alloc::string::String,
-    /// What to do about a failure.
-    #[prost(string, tag = "5")]
-    pub fix: ::prost::alloc::string::String,
-}
-/// Nested message and enum types in `ExplainStep`.
-pub mod explain_step {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum Stage {
-        Name = 0,
-        Route = 1,
-        Destination = 2,
-        Endpoints = 3,
-        Tls = 4,
-        Authentication = 5,
-        Authorization = 6,
-        Limits = 7,
-    }
-    impl Stage {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::Name => "NAME",
-                Self::Route => "ROUTE",
-                Self::Destination => "DESTINATION",
-                Self::Endpoints => "ENDPOINTS",
-                Self::Tls => "TLS",
-                Self::Authentication => "AUTHENTICATION",
-                Self::Authorization => "AUTHORIZATION",
-                Self::Limits => "LIMITS",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "NAME" => Some(Self::Name),
-                "ROUTE" => Some(Self::Route),
-                "DESTINATION" => Some(Self::Destination),
-                "ENDPOINTS" => Some(Self::Endpoints),
-                "TLS" => Some(Self::Tls),
-                "AUTHENTICATION" => Some(Self::Authentication),
-                "AUTHORIZATION" => Some(Self::Authorization),
-                "LIMITS" => Some(Self::Limits),
-                _ => None,
-            }
-        }
-    }
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum Outcome {
-        Ok = 0,
-        /// The call succeeds, but something needs attention.
-        Warning = 1,
-        /// It depends on what the control plane cannot know, such as the response of an ext_authz provider.
-        Indeterminate = 2,
-        Failed = 3,
-    }
-    impl Outcome {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::Ok => "OK",
-                Self::Warning => "WARNING",
-                Self::Indeterminate => "INDETERMINATE",
-                Self::Failed => "FAILED",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "OK" => Some(Self::Ok),
-                "WARNING" => Some(Self::Warning),
-                "INDETERMINATE" => Some(Self::Indeterminate),
-                "FAILED" => Some(Self::Failed),
-                _ => None,
-            }
-        }
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PlanRequest {
-    #[prost(message, repeated, tag = "1")]
-    pub sources: ::prost::alloc::vec::Vec<Source>,
-    /// The namespace of resources without one; empty means "default".
-    #[prost(string, tag = "2")]
-    pub default_namespace: ::prost::alloc::string::String,
-    /// Plans the deletion of these resources.
-    #[prost(bool, tag = "3")]
-    pub delete: bool,
-    /// Replays the calls of this many seconds before now.
-    #[prost(uint32, tag = "4")]
-    pub seconds: u32,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PlanResponse {
-    /// The result of the dry run. With errors, all other fields are empty.
-    #[prost(message, optional, tag = "1")]
-    pub result: ::core::option::Option<ApplyResponse>,
-    #[prost(message, repeated, tag = "2")]
-    pub diffs: ::prost::alloc::vec::Vec<ResourceDiff>,
-    /// The node IDs of the connected proxies whose xDS would change.
-    #[prost(string, repeated, tag = "3")]
-    pub changed_proxies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The number of connected proxies.
-    #[prost(uint32, tag = "4")]
-    pub proxies: u32,
-    #[prost(message, repeated, tag = "5")]
-    pub calls: ::prost::alloc::vec::Vec<AffectedCall>,
-    /// The distinct calls that were replayed. Both proxies of a call report it.
-    #[prost(uint32, tag = "6")]
-    pub replayed: u32,
-    /// Why observed calls may be missing, for example because a member does not respond.
-    #[prost(string, repeated, tag = "7")]
-    pub gaps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-/// Observed calls that a change affects, or may affect.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AffectedCall {
-    #[prost(enumeration = "affected_call::Effect", tag = "1")]
-    pub effect: i32,
-    #[prost(string, tag = "2")]
-    pub from: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub to: ::prost::alloc::string::String,
-    /// For example "GET /orders/7", "TCP", or "HTTP" without a recorded path.
-    #[prost(string, tag = "4")]
-    pub request: ::prost::alloc::string::String,
-    /// Requests or connections.
-    #[prost(uint64, tag = "5")]
-    pub count: u64,
-    #[prost(string, tag = "6")]
-    pub reason: ::prost::alloc::string::String,
-    /// The resources that decide; may be empty.
-    #[prost(string, tag = "7")]
-    pub resource: ::prost::alloc::string::String,
-}
-/// Nested message and enum types in `AffectedCall`.
-pub mod affected_call {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum Effect {
-        Denied = 0,
-        /// They lose their route, their endpoints or their transport.
-        Fails = 1,
-        Rerouted = 2,
-        NotEvaluated = 3,
-    }
-    impl Effect {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::Denied => "DENIED",
-                Self::Fails => "FAILS",
-                Self::Rerouted => "REROUTED",
-                Self::NotEvaluated => "NOT_EVALUATED",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "DENIED" => Some(Self::Denied),
-                "FAILS" => Some(Self::Fails),
-                "REROUTED" => Some(Self::Rerouted),
-                "NOT_EVALUATED" => Some(Self::NotEvaluated),
-                _ => None,
-            }
-        }
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SuggestRequest {
-    /// Only for the workloads of this namespace; empty means all.
-    #[prost(string, tag = "1")]
-    pub namespace: ::prost::alloc::string::String,
-    /// Only for the Service with this name in `namespace`.
-    #[prost(string, tag = "2")]
-    pub service: ::prost::alloc::string::String,
-    /// Uses the calls of this many seconds before now.
-    #[prost(uint32, tag = "3")]
-    pub seconds: u32,
-    /// Also restricts methods and paths.
-    #[prost(bool, tag = "4")]
-    pub paths: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SuggestResponse {
-    /// YAML documents with comments.
-    #[prost(string, tag = "1")]
-    pub yaml: ::prost::alloc::string::String,
-}
-/// Requests or connections that one proxy has seen, and that differ only in the IDs in their paths.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReportedCall {
-    /// The proxy's workload was called. Otherwise the proxy is the caller's sidecar, or a gateway.
-    #[prost(bool, tag = "1")]
-    pub inbound: bool,
-    /// The client's SPIFFE ID, by mutual TLS; empty without one.
-    #[prost(string, tag = "2")]
-    pub principal: ::prost::alloc::string::String,
-    /// The port of the listener; 0 if unknown.
-    #[prost(uint32, tag = "3")]
-    pub port: u32,
-    /// The proxy terminated TLS.
-    #[prost(bool, tag = "4")]
-    pub tls: bool,
-    #[prost(string, tag = "5")]
-    pub server_name: ::prost::alloc::string::String,
-    /// The xDS cluster that the proxy chose; may be empty.
-    #[prost(string, tag = "6")]
-    pub cluster: ::prost::alloc::string::String,
-    /// HOST:PORT of a captured connection's original destination.
-    #[prost(string, tag = "7")]
-    pub destination: ::prost::alloc::string::String,
-    /// The rest of a request. An HTTP call without a method represents the requests beyond the limit of its edge.
-    #[prost(bool, tag = "8")]
-    pub http: bool,
-    #[prost(string, tag = "9")]
-    pub method: ::prost::alloc::string::String,
-    #[prost(string, tag = "10")]
-    pub authority: ::prost::alloc::string::String,
-    /// One real example, without the query.
-    #[prost(string, tag = "11")]
-    pub path: ::prost::alloc::string::String,
-    /// The proxy denied it, or had no route.
-    #[prost(bool, tag = "12")]
-    pub rejected: bool,
-    /// The calls that began since the last report. 0: an earlier one is still open.
-    #[prost(uint64, tag = "13")]
-    pub count: u64,
-    /// Where the request of a known API client had its keys, and their digests.
-    #[prost(string, tag = "14")]
-    pub api_keys: ::prost::alloc::string::String,
-    /// The duration of the slowest one that has completed without a server error; 0 if none has.
-    #[prost(uint64, tag = "15")]
-    pub slowest_micros: u64,
-    /// Not in reports: the times between which `count` was counted, in seconds of Unix time.
-    #[prost(uint64, tag = "16")]
-    pub first_seen: u64,
-    #[prost(uint64, tag = "17")]
-    pub last_seen: u64,
-}
-/// The calls of a time range.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CallsResponse {
-    /// The connected proxies, and those that have reported calls.
-    #[prost(message, repeated, tag = "1")]
-    pub proxies: ::prost::alloc::vec::Vec<ProxyCalls>,
-    /// Calls that were not recorded, because there were too many distinct ones.
-    #[prost(uint64, tag = "2")]
-    pub dropped: u64,
-    /// How long the member has been recording, in seconds.
-    #[prost(uint64, tag = "3")]
-    pub recorded_seconds: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ProxyCalls {
-    #[prost(message, optional, tag = "1")]
-    pub proxy: ::core::option::Option<ProxyProperties>,
-    #[prost(bool, tag = "2")]
-    pub connected: bool,
-    /// Also those of other replicas of its workload.
-    #[prost(message, repeated, tag = "3")]
-    pub calls: ::prost::alloc::vec::Vec<ReportedCall>,
-}
-/// What the configuration of a proxy depends on, as its member has verified it.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ProxyProperties {
-    /// The ID of the xDS node.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    #[prost(bool, tag = "2")]
-    pub gateway: bool,
-    #[prost(bool, tag = "3")]
-    pub envoy: bool,
-    #[prost(bool, tag = "4")]
-    pub pod: bool,
-    #[prost(string, tag = "5")]
-    pub namespace: ::prost::alloc::string::String,
-    #[prost(string, tag = "6")]
-    pub service_account: ::prost::alloc::string::String,
-    #[prost(map = "string, string", tag = "7")]
-    pub labels: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// The named ports of its pod.
-    #[prost(map = "string, uint32", tag = "8")]
-    pub pod_ports: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
-    /// 0 without an HTTP proxy.
-    #[prost(uint32, tag = "9")]
-    pub http_proxy_port: u32,
-    #[prost(message, repeated, tag = "10")]
-    pub inbound: ::prost::alloc::vec::Vec<ProxyPort>,
-    #[prost(message, repeated, tag = "11")]
-    pub tcp_outbound: ::prost::alloc::vec::Vec<ProxyPort>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ProxyPort {
-    /// The name of an inbound port, or the host of an outbound one.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub protocol: ::prost::alloc::string::String,
-    /// The port of the listener.
-    #[prost(uint32, tag = "3")]
-    pub port: u32,
-    /// The port of the application, or of the service.
-    #[prost(uint32, tag = "4")]
-    pub target_port: u32,
-}
-/// Generated client implementations.
-pub mod explain_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    #[derive(Debug, Clone)]
-    pub struct ExplainClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> ExplainClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ExplainClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ExplainClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Follows one call from name resolution to the callee's policies. Callers need the role viewer.
-        pub async fn explain(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ExplainRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExplainResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.mesh.v1.Explain/Explain",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.mesh.v1.Explain", "Explain"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Validates a change as a dry run does, and replays the observed calls against it. Callers need the role editor.
-        pub async fn plan(
-            &mut self,
-            request: impl tonic::IntoRequest<super::PlanRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.mesh.v1.Explain/Plan",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.mesh.v1.Explain", "Plan"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Writes AuthorizationPolicies that allow the observed calls. Callers need the role viewer.
-        pub async fn suggest_policies(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SuggestRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SuggestResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.mesh.v1.Explain/SuggestPolicies",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.mesh.v1.Explain", "SuggestPolicies"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod explain_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ExplainServer.
-    #[async_trait]
-    pub trait Explain: std::marker::Send + std::marker::Sync + 'static {
-        /// Follows one call from name resolution to the callee's policies. Callers need the role viewer.
-        async fn explain(
-            &self,
-            request: tonic::Request<super::ExplainRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExplainResponse>, tonic::Status>;
-        /// Validates a change as a dry run does, and replays the observed calls against it. Callers need the role editor.
-        async fn plan(
-            &self,
-            request: tonic::Request<super::PlanRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanResponse>, tonic::Status>;
-        /// Writes AuthorizationPolicies that allow the observed calls. Callers need the role viewer.
-        async fn suggest_policies(
-            &self,
-            request: tonic::Request<super::SuggestRequest>,
-        ) -> std::result::Result<tonic::Response<super::SuggestResponse>, tonic::Status>;
-    }
-    #[derive(Debug)]
-    pub struct ExplainServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> ExplainServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ExplainServer<T>
-    where
-        T: Explain,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/meshstore.mesh.v1.Explain/Explain" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExplainSvc<T: Explain>(pub Arc<T>);
-                    impl<T: Explain> tonic::server::UnaryService<super::ExplainRequest>
-                    for ExplainSvc<T> {
-                        type Response = super::ExplainResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExplainRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Explain>::explain(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExplainSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/meshstore.mesh.v1.Explain/Plan" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanSvc<T: Explain>(pub Arc<T>);
-                    impl<T: Explain> tonic::server::UnaryService<super::PlanRequest>
-                    for PlanSvc<T> {
-                        type Response = super::PlanResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PlanRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Explain>::plan(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/meshstore.mesh.v1.Explain/SuggestPolicies" => {
-                    #[allow(non_camel_case_types)]
-                    struct SuggestPoliciesSvc<T: Explain>(pub Arc<T>);
-                    impl<T: Explain> tonic::server::UnaryService<super::SuggestRequest>
-                    for SuggestPoliciesSvc<T> {
-                        type Response = super::SuggestResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SuggestRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Explain>::suggest_policies(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SuggestPoliciesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for ExplainServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "meshstore.mesh.v1.Explain";
-    impl<T> tonic::server::NamedService for ExplainServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

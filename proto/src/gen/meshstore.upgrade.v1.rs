@@ -18,8 +18,10 @@ pub struct VersionsResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberVersion {
+    /// The member's ID, as in etcd's MemberList.
     #[prost(uint64, tag = "1")]
     pub id: u64,
+    /// The member's name.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     /// The member's release, as MAJOR.MINOR; empty if unknown.
@@ -48,6 +50,7 @@ pub mod upgrade_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// The state of an upgrade. Unlike the other services, it is on the client port.
     #[derive(Debug, Clone)]
     pub struct UpgradeClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -195,6 +198,7 @@ pub mod upgrade_server {
             request: tonic::Request<super::ProbeRequest>,
         ) -> std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status>;
     }
+    /// The state of an upgrade. Unlike the other services, it is on the client port.
     #[derive(Debug)]
     pub struct UpgradeServer<T> {
         inner: Arc<T>,

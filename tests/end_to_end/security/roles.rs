@@ -111,7 +111,9 @@ fn methods() -> impl Iterator<Item = (String, &'static str)> {
 #[test]
 fn every_method_and_path_has_a_row() {
     let listed: BTreeSet<_> = methods().map(|(path, _)| path).collect();
-    for file in ["authz", "ca", "explain", "federation", "member", "mesh", "observe", "ratelimit"] {
+    let public = ["ca", "explain", "federation", "mesh"].map(str::to_owned);
+    let internal = ["authz", "member", "observe", "peering", "proofs", "ratelimit", "workloads"];
+    for file in public.into_iter().chain(internal.map(|name| format!("internal/{name}"))) {
         let text = fs::read_to_string(repository().join(format!("proto/proto/meshstore/{file}.proto"))).unwrap();
         let mut package = "";
         let mut service = "";

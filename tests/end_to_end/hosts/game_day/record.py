@@ -46,7 +46,7 @@ SKIPPED = {"request_bytes", "response_bytes", "duration_micros", "closed_connect
 
 
 def protoc(flag, data):
-    command = ["protoc", flag, "meshstore/observe.proto"]
+    command = ["protoc", flag, "meshstore/internal/observe.proto"]
     return subprocess.check_output(command, input=data, cwd=REPOSITORY / "proto/proto")
 
 

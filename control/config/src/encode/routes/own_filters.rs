@@ -1,4 +1,4 @@
-//! Encodes the policies that Envoy's routes cannot express, as the messages of `meshstore/route.proto`.
+//! Encodes the policies that Envoy's routes cannot express, as the messages of `meshstore/internal/route.proto`.
 
 use model::{
     AuthProtocol, ClientCertificate, ClientLimits, Endpoints, ExternalAuth, ForwardedHeaders, Login,
