@@ -6,7 +6,7 @@
 
 use std::{
     io,
-    net::{IpAddr, TcpListener},
+    net::TcpListener,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 use zeroize::Zeroizing;
 
-use super::{Settings, certificate_hosts, dispatch::Services};
+use super::{Settings, certificate_names::server_identity, dispatch::Services};
 
 /// The file with the chain and the key, in the data directory.
 const FILE: &str = "client-port.pem";
@@ -45,10 +45,7 @@ impl MeshCertificate {
         let issuer = issuer.context(
             "the client port needs a certificate, and this server has no CA: run 'meshstore cluster bootstrap'",
         )?;
-        let mut names = certificate_hosts(settings);
-        let addresses = names.iter().filter_map(|host| host.parse().ok()).collect();
-        names.retain(|host| host.parse::<IpAddr>().is_err());
-        let identity = ServerIdentity { issuer, addresses, names, ttl: TTL };
+        let identity = server_identity(settings, issuer, TTL);
         let certificate = Self::default();
         let stop = tasks.stop_token().clone();
         let renewing = certificate.clone().renew(

@@ -35,6 +35,7 @@ use super::{
     bind,
     ca_renewal::{CaRenewal, UpstreamCa},
     certificate_log,
+    certificate_names::server_identity,
     dashboard::DashboardSite,
     dispatch::Services,
     job,
@@ -104,13 +105,7 @@ impl ControlPlanePort {
         let issuer =
             Issuer::new(member.ca_proposer(), member.ca_log(), Arc::clone(&signer), settings.limits.issuing.clone());
         let server = ServerEntry { name: settings.member.name.clone(), address: settings.advertise_mesh.clone() };
-        let name = settings.kubernetes.as_ref().map(|flags| kubernetes::server_host(&flags.controllers.namespace));
-        let identity = ServerIdentity {
-            issuer: Arc::new(issuer),
-            addresses: Some(settings.listen_mesh.ip()).into_iter().filter(|ip| !ip.is_unspecified()).collect(),
-            names: ["localhost".to_owned()].into_iter().chain(name).collect(),
-            ttl: CERTIFICATE_TTL,
-        };
+        let identity = server_identity(settings, Arc::new(issuer), CERTIFICATE_TTL);
         let tasks = member.supervisor().group(CancellationToken::new());
         // After a long downtime of the cluster, nothing is issued until the CA log's time has caught up.
         member.keep_ca_log_time(&tasks);

@@ -18,6 +18,7 @@ pub mod backup;
 pub mod bootstrap;
 mod ca_renewal;
 mod certificate_log;
+mod certificate_names;
 mod client_port_certificate;
 mod control_plane_port;
 mod dashboard;
@@ -31,7 +32,6 @@ mod raft_thread;
 pub mod stateful_set;
 
 use std::{
-    collections::BTreeSet,
     io,
     net::{SocketAddr, TcpListener},
     sync::Arc,
@@ -340,18 +340,6 @@ fn services_for(member: &Member, services: &GrpcService, settings: &Settings, ki
     }
 }
 
-/// SANs of a certificate that the member issues itself: all addresses of TLS listeners and of advertised URLs.
-fn certificate_hosts(settings: &Settings) -> Vec<String> {
-    let secure = settings.listeners.iter().filter(|listener| listener.secure).map(|listener| listener.address.ip());
-    let addresses: Vec<_> = secure.collect();
-    let is_local = addresses.iter().any(|address| address.is_loopback() || address.is_unspecified());
-    let loopback = is_local.then(|| ["localhost", "127.0.0.1", "::1"].map(str::to_owned)).into_iter().flatten();
-    let urls = settings.member.advertise_client_urls.iter().filter_map(|url| url.parse::<http::Uri>().ok());
-    let advertised = urls.filter_map(|url| Some(url.host()?.trim_matches(['[', ']']).to_ascii_lowercase()));
-    let listened = addresses.iter().filter(|address| !address.is_unspecified()).map(ToString::to_string);
-    loopback.chain(listened).chain(advertised).collect::<BTreeSet<_>>().into_iter().collect()
-}
-
 /// Opens all addresses of the client port. A [`MeshCertificate`] adds its TLS later.
 fn open_ports(settings: &Settings) -> anyhow::Result<Vec<(TcpListener, Security, Listener)>> {
     let tls = settings.client_tls.as_ref().map(|(certificate, policy)| {
@@ -359,7 +347,7 @@ fn open_ports(settings: &Settings) -> anyhow::Result<Vec<(TcpListener, Security,
             ClientPortCertificate::Files(files) => files.clone(),
             ClientPortCertificate::SelfSigned { validity } => tls::web::self_signed(
                 &settings.member.data_dir.join(SELF_SIGNED),
-                &certificate_hosts(settings),
+                &certificate_names::hosts(settings),
                 *validity,
             )?,
             ClientPortCertificate::MeshCa => return Ok(None),
