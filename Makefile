@@ -22,7 +22,7 @@ PREFIX ?= /usr/local
 TOOLS := $(HOME)/.cache/meshstore/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help demo build install image dist test test-all test-slow test-long test-kubernetes test-production test-upgrade bench fuzz fmt lint deny doc docs ci
+.PHONY: help demo build install image dist test test-all test-slow test-long test-kubernetes test-production test-upgrade bench fuzz fmt lint deny doc docs package ci
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -152,6 +152,9 @@ docs: setup-docs ## Builds the book into target/book; open target/book/index.htm
 doc: setup-lint $(dashboard) ## Builds the documentation of the crates and tests its examples; warnings are errors
 	RUSTDOCFLAGS="-D warnings" cargo doc --no-deps $(CARGO_FLAGS)
 	cargo test --doc $(CARGO_FLAGS)
+
+package: ## Packages the Rust client and the crates that it needs, and builds them as a user would
+	cargo package -p meshstore-types -p meshstore-dial -p meshstore-proto -p meshstore-client
 
 ci: ## What CI runs
 	@.ci/run

@@ -141,7 +141,7 @@ fn cause(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut link = status.source();
     while let Some(error) = link {
-        if let Some(reason) = tls::handshake_error(error) {
+        if let Some(reason) = dial::handshake_error(error) {
             return reason;
         }
         text = error.to_string();

@@ -6,8 +6,8 @@
 //! - A process that stops calls [`Client::resign_all`], so that its successors do not wait for a TTL.
 
 use crate::{Client, ClientError, Code, Comparison, Op, Txn};
+use dial::Backoff;
 use std::time::Duration;
-use tasks::Backoff;
 use tokio::time::Instant;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, warn};

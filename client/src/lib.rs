@@ -44,7 +44,6 @@ mod login;
 mod maintenance;
 pub mod membership;
 pub mod mesh;
-mod metrics;
 mod mirror;
 mod session;
 mod snapshot;
@@ -75,6 +74,7 @@ pub use session::Session;
 pub use snapshot::Snapshot;
 pub use tonic::Code;
 pub use txn::{Compare, CompareTarget, Comparison, Op, OpResponse, Txn, TxnResponse};
+pub use types::{KeyRange, LeaseId, Namespace, Revision, ServiceAccount, SpiffeId, UserRole};
 pub use versions::Versions;
 pub use watch::{Event, EventFilter, ProgressRequester, Watch, WatchBatch, WatchOptions};
 

@@ -11,9 +11,11 @@ use crate::{
     error::FailureKind,
     login::{self, Login, SentLogin},
 };
+use dial::Backoff;
 use futures_util::TryFutureExt;
-use net::{Connector, HttpClient};
+use hyper_util::rt::TokioIo;
 use proto::etcdserverpb::auth_client::AuthClient;
+use rustls::pki_types::ServerName;
 use std::{
     fmt,
     future::Future,
@@ -25,8 +27,12 @@ use std::{
     task::{Context, Poll},
     time::Duration,
 };
-use tasks::Backoff;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, sleep_until, timeout, timeout_at},
+};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_util::either::Either;
 use tonic::{
     Status,
     body::Body,
@@ -34,7 +40,7 @@ use tonic::{
     service::Routes,
     transport::{Channel, Endpoint as Dialer},
 };
-use tower::{Service, ServiceExt};
+use tower::Service;
 
 /// The backoff between attempts to reach a member.
 pub(crate) const RETRY: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(1));
@@ -87,8 +93,6 @@ struct Endpoint {
     name: String,
     calls: AuthChannel,
     watches: AuthChannel,
-    /// A client for the server's metrics, and their URL.
-    metrics: Option<(HttpClient, String)>,
 }
 
 impl Transport {
@@ -109,20 +113,14 @@ impl Transport {
         }
         let login = config.user.clone().map(|user| Arc::new(Login::new(user)));
         let channel = |name: &str| AuthChannel { channel: InnerChannel::Network(dial(name)), login: login.clone() };
-        let endpoint = |name: &String| Endpoint {
-            name: name.clone(),
-            calls: channel(name),
-            watches: channel(name),
-            metrics: None,
-        };
+        let endpoint = |name: &String| Endpoint { name: name.clone(), calls: channel(name), watches: channel(name) };
         let endpoints = config.endpoints.iter().map(endpoint).collect();
         Ok(Self::new(endpoints, config.request_timeout, login))
     }
 
     pub(crate) fn in_process(routes: Routes) -> Self {
         let channel = AuthChannel { channel: InnerChannel::InProcess(routes), login: None };
-        let endpoint =
-            Endpoint { name: "in-process".to_owned(), calls: channel.clone(), watches: channel, metrics: None };
+        let endpoint = Endpoint { name: "in-process".to_owned(), calls: channel.clone(), watches: channel };
         Self::new(vec![endpoint], Config::default().request_timeout, None)
     }
 
@@ -154,11 +152,6 @@ impl Transport {
             }
             _ => false,
         }
-    }
-
-    /// The metrics of the first endpoint. `None` for an in-process client.
-    pub(crate) fn metrics_source(&self) -> Option<&(HttpClient, String)> {
-        self.shared.endpoints.first().and_then(|endpoint| endpoint.metrics.as_ref())
     }
 
     /// Timeout of a call.
@@ -297,17 +290,17 @@ impl PreferredEndpoint<'_> {
 impl Endpoint {
     fn network(name: &str, config: &Config, login: Option<&Arc<Login>>) -> Result<Self, ClientError> {
         let uri = parse_endpoint(name, config.tls.is_some())?;
-        let tls = config.tls.clone().filter(|_| uri.scheme_str() == Some("https"));
-        let connector = tls.map_or_else(Connector::plain, Connector::tls);
-        let dialer = Dialer::from(uri.clone())
+        let tls = config.tls.clone().filter(|_| uri.scheme_str() == Some("https")).map(TlsConnector::from);
+        let connect_timeout = config.connect_timeout;
+        let connector = tower::service_fn(move |uri: Uri| open_connection(uri, tls.clone(), connect_timeout));
+        let dialer = Dialer::from(uri)
             .http2_keep_alive_interval(config.keepalive_interval)
             .keep_alive_timeout(config.keepalive_timeout)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let channel = || dialer.connect_with_connector_lazy(with_connect_timeout(&connector, config.connect_timeout));
+        let channel = || dialer.connect_with_connector_lazy(connector.clone());
         let connect = || AuthChannel { channel: InnerChannel::Network(channel()), login: login.cloned() };
-        let metrics = (HttpClient::new(connector.clone()), format!("{uri}metrics"));
-        Ok(Self { name: name.to_owned(), calls: connect(), watches: connect(), metrics: Some(metrics) })
+        Ok(Self { name: name.to_owned(), calls: connect(), watches: connect() })
     }
 }
 
@@ -329,22 +322,21 @@ fn parse_endpoint(name: &str, tls: bool) -> Result<Uri, ClientError> {
     }
 }
 
-/// Adds a connect timeout. tonic's own timeout does not show that no request was sent.
-fn with_connect_timeout(
-    connector: &Connector,
-    limit: Duration,
-) -> impl Service<Uri, Response = <Connector as Service<Uri>>::Response, Error = BoxError, Future: Send>
-+ Send
-+ 'static
-+ use<> {
-    let connector = connector.clone();
-    tower::service_fn(move |uri: Uri| {
-        let connecting = connector.clone().oneshot(uri);
-        async move {
-            let connected = timeout(limit, connecting).await;
-            Ok::<_, BoxError>(connected.map_err(|_| format!("no connection within {limit:?}"))??)
-        }
-    })
+type Connection = TokioIo<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
+
+/// Connects within `limit`. tonic has a connect timeout too, but its error does not show that no request was sent.
+async fn open_connection(uri: Uri, tls: Option<TlsConnector>, limit: Duration) -> Result<Connection, BoxError> {
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+    let port = uri.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
+    let connecting = async {
+        let tcp = TcpStream::connect((host.as_str(), port)).await?;
+        tcp.set_nodelay(true)?;
+        let Some(tls) = tls else { return Ok(Either::Left(tcp)) };
+        let name = ServerName::try_from(host)?;
+        Ok::<_, BoxError>(Either::Right(Box::new(tls.connect(name, tcp).await?)))
+    };
+    let connected = timeout(limit, connecting).await.map_err(|_| format!("no connection within {limit:?}"))?;
+    connected.map(TokioIo::new)
 }
 
 /// A channel to a server that adds the login token, for tonic's generated clients.

@@ -15,6 +15,7 @@ use crate::{
 };
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use dial::Backoff;
 use futures_util::{Stream, StreamExt, stream};
 use proto::{
     etcdserverpb::{
@@ -30,7 +31,6 @@ use std::{
     },
     task::{Context, Poll},
 };
-use tasks::Backoff;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},

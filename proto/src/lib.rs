@@ -12,20 +12,26 @@
 mod audit;
 mod change;
 mod proxy_state;
+#[cfg(feature = "full")]
 mod traffic;
 
+#[cfg(feature = "full")]
 pub use traffic::{add_latency, is_denial, latency_bucket, method_exists};
 mod type_names;
 
 pub use audit::{AuditEvent, audited};
 
 /// Envoy's API v3, as published: `envoy::config::route::v3::RouteConfiguration` and the like.
+#[cfg(feature = "full")]
 pub use envoy_types::pb::envoy;
 /// Google's well-known types and `google.rpc.Status`, as Envoy's messages use them.
+#[cfg(feature = "full")]
 pub use envoy_types::pb::google;
 /// The types that Envoy shares with other xDS clients, such as the generic matcher.
+#[cfg(feature = "full")]
 pub use envoy_types::pb::xds;
 /// OTLP, as published: spans, metrics and logs, and the services that take them.
+#[cfg(feature = "full")]
 pub use opentelemetry_proto::tonic as opentelemetry;
 
 /// The `FileDescriptorSet` of etcd's services and messages. The JSON gateway finds them by name.

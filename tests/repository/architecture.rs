@@ -40,6 +40,21 @@ fn pure_crates_have_no_runtime_and_no_client() {
 }
 
 #[test]
+fn the_client_brings_few_packages() {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--offline", "--package", "meshstore-client", "--edges", "normal,build", "--prefix", "none"])
+        .args(["--color", "never"])
+        .current_dir(ROOT)
+        .output()
+        .expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8(output.stdout).unwrap();
+    let packages: BTreeSet<_> = tree.lines().map(|line| line.trim_end_matches(" (*)")).collect();
+    assert!(packages.len() <= 120, "{} packages: {packages:#?}", packages.len());
+    assert!(!tree.contains("envoy-types") && !tree.contains("opentelemetry"), "{packages:#?}");
+}
+
+#[test]
 fn no_folder_is_both_a_crate_and_a_group() {
     let crates = product_crates();
     for outer in crates.iter().filter(|one| !one.dir.is_empty()) {

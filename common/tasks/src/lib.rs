@@ -7,14 +7,13 @@
 //! - A task that panics or returns early is restarted, or makes the process exit. It never just disappears.
 //! - Tasks of one connection or one request are not supervised: their owner closes what they served.
 
-mod backoff;
 mod children;
 pub mod exit_with_parent;
 mod supervisor;
 pub mod systemd;
 mod tick;
 
-pub use backoff::Backoff;
 pub use children::propagate_failure;
+pub use dial::Backoff;
 pub use supervisor::{Supervisor, TaskFailure, TaskGroup};
 pub use tick::next_tick;

@@ -22,7 +22,6 @@ mod chain;
 mod config;
 mod credentials;
 mod error;
-mod handshake_error;
 mod peer;
 mod pem;
 mod pinned;
@@ -38,11 +37,11 @@ pub mod web;
 pub use bundle::{TrustBundle, TrustBundles};
 pub use config::{H2, H2_AND_HTTP1, client_config, server_config};
 pub use credentials::{Credentials, Rotations};
-pub use error::CredentialsError;
-pub use handshake_error::{
+pub use dial::{
     CERTIFICATE_REQUIRED, PLAINTEXT_SERVER, UNKNOWN_CA, handshake_error, is_rejected_as_revoked,
     is_rejected_as_untrusted, mentions_revocation, mentions_untrusted,
 };
+pub use error::CredentialsError;
 pub use peer::{ISSUING_CA_NAME, PeerError, PeerInfo, PeerSvid, RootId, not_after, peer_id, subject_key_identifier};
 pub use pem::{
     certificate_pem, certificate_request_pem, certificates, certificates_in_file, private_key, private_key_pem,

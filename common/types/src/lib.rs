@@ -7,6 +7,7 @@
 pub mod access;
 mod address_limits;
 mod bug;
+#[cfg(feature = "full")]
 mod date;
 mod duration;
 mod error_chain;
@@ -22,18 +23,22 @@ mod network;
 pub mod pod;
 mod printable;
 pub mod prometheus;
+#[cfg(feature = "full")]
 pub mod rate;
 mod rate_limiter;
+#[cfg(feature = "full")]
 mod re2;
 mod release;
 mod revision;
 pub mod secrets;
 pub mod sidecar_protocol;
 pub mod store_grant;
+#[cfg(feature = "full")]
 pub mod virtual_ip;
 
 pub use address_limits::{AddressLimits, effective_address, special_address_kind};
 pub use bug::Bug;
+#[cfg(feature = "full")]
 pub use date::rfc3339;
 pub use duration::{DurationError, format_duration, parse_duration, rounded_duration};
 pub use error_chain::error_chain;
@@ -47,6 +52,7 @@ pub use limits::{Limit, LimitError, LimitValue, Limits, limit_name};
 pub use network::host_prefix;
 pub use printable::printable;
 pub use rate_limiter::RateLimiter;
+#[cfg(feature = "full")]
 pub use re2::{
     RegexError, Substitution, SubstitutionError, full_match_regex, is_anchored_regex, regex_bytes, submatch_steps,
 };

@@ -111,7 +111,7 @@ impl Mesh {
     }
 
     async fn metric(&self, member: usize, name: &str) -> usize {
-        let metrics = self.cluster.client_of(member).metrics().await.unwrap();
+        let metrics = self.cluster.metrics_of(member).await;
         metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap()
     }
 

@@ -333,6 +333,14 @@ impl Cluster {
         Client::connect(&Config::new([self.members[at].etcd.to_string()])).unwrap()
     }
 
+    /// The metrics of one member, in Prometheus' text format.
+    pub async fn metrics_of(&self, at: usize) -> String {
+        let url = format!("http://{}/metrics", self.members[at].etcd);
+        outcome(Command::new("curl").args(["--silent", "--show-error", "--fail", "--noproxy", "*", &url]))
+            .await
+            .unwrap()
+    }
+
     /// A client of one member's mesh API, with the administrator's certificate.
     pub fn administrator(&self, at: usize) -> Client {
         super::mesh::administrator(self.dir.path(), self.members[at].mesh)
