@@ -153,7 +153,10 @@ impl From<ClientError> for Failure {
             ClientError::Rejected { text, .. } if text == NO_SPACE => {
                 Some("delete keys, run 'meshstore store compaction', then 'meshstore store alarm disarm'")
             }
-            ClientError::Rejected { .. } | ClientError::Protocol(_) | ClientError::Config(_) => None,
+            ClientError::Rejected { .. }
+            | ClientError::InvalidChange { .. }
+            | ClientError::Protocol(_)
+            | ClientError::Config(_) => None,
         };
         let text = error.to_string();
         let exit = if text == LOGIN_FAILED { Exit::BadConnection } else { Exit::Error };

@@ -553,7 +553,8 @@ pub(crate) async fn apply_one(
     resource: &serde_json::Value,
 ) -> Result<Vec<Diagnostic>, Failure> {
     let sources = vec![Source { name: name.to_owned(), text: resource.to_string() }];
-    let applied = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
+    let response = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await;
+    let applied = ChangeResult::of_apply(response, false)?;
     let Some(diagnostic) = applied.errors.into_iter().next() else { return Ok(applied.warnings) };
     Err(Failure::error(format!("cannot create {name}: {}", diagnostic.message)).hint(diagnostic.suggestion))
 }
@@ -593,8 +594,8 @@ impl ApplyArgs {
             strict: self.strict,
             message: self.message.unwrap_or_default(),
         };
-        let response = client.mesh_apply(request).await.map_err(failed)?;
-        ChangeResult::of_apply(response, self.dry_run).await_and_print(&client, &self.wait, self.output).await
+        let response = client.mesh_apply(request).await;
+        ChangeResult::of_apply(response, self.dry_run)?.await_and_print(&client, &self.wait, self.output).await
     }
 }
 
@@ -614,9 +615,13 @@ impl DeleteArgs {
             ignore_not_found: self.ignore_not_found,
             message: self.message.unwrap_or_default(),
         };
-        let response = client.mesh_delete(request).await.map_err(failed)?;
-        let DeleteResponse { changes, errors, warnings, revision } = response;
-        let applied = ChangeResult::of_apply(ApplyResponse { revision, changes, errors, warnings }, dry_run);
+        let as_apply = |DeleteResponse { revision, changes, errors, warnings }| ApplyResponse {
+            revision,
+            changes,
+            errors,
+            warnings,
+        };
+        let applied = ChangeResult::of_apply(client.mesh_delete(request).await.map(as_apply), dry_run)?;
         let result = ChangeResult { verb: ["delete", "deleted"], may_be_empty: self.ignore_not_found, ..applied };
         result.await_and_print(&client, &self.wait, self.output).await
     }
@@ -696,8 +701,8 @@ pub(super) async fn overview(client: &Client) -> Result<GetResponse, Failure> {
 /// Applies a resource that another command has made, and prints the result.
 pub(super) async fn apply_and_print(client: &Client, resource: &serde_json::Value) -> Result<(), Failure> {
     let sources = vec![Source { name: String::new(), text: resource.to_string() }];
-    let response = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
-    ChangeResult::of_apply(response, false).print(Output::Table)
+    let response = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await;
+    ChangeResult::of_apply(response, false)?.print(Output::Table)
 }
 
 /// Deletes a resource for another command, and prints the result.

@@ -1,5 +1,6 @@
 //! The errors of the client, by what the caller can do about them.
 
+use proto::mesh::Rejection;
 use std::error::Error;
 use tonic::{Code, Status};
 use types::Revision;
@@ -50,6 +51,14 @@ pub enum ClientError {
         /// The server's message.
         text: String,
     },
+    /// A change of the mesh's configuration has errors. Nothing was stored.
+    #[error("{text}")]
+    InvalidChange {
+        /// The errors, with their files, lines and fields.
+        rejection: Box<Rejection>,
+        /// The server's message, which has the first error.
+        text: String,
+    },
     /// The server's response is invalid.
     #[error("invalid response from the server: {0}")]
     Protocol(&'static str),
@@ -71,6 +80,7 @@ impl ClientError {
     pub fn code(&self) -> Option<Code> {
         match self {
             Self::Compacted { .. } => Some(Code::OutOfRange),
+            Self::InvalidChange { .. } => Some(Code::InvalidArgument),
             Self::Busy { .. } => Some(Code::ResourceExhausted),
             Self::Denied { code, .. } | Self::Rejected { code, .. } => Some(*code),
             Self::Unavailable { .. } | Self::Uncertain { .. } | Self::Protocol(_) | Self::Config(_) => None,
@@ -89,6 +99,9 @@ impl ClientError {
             Code::OutOfRange if text == COMPACTED => Self::Compacted { oldest: None, text },
             Code::ResourceExhausted if text == TOO_MANY_REQUESTS => Self::Busy { text },
             code @ (Code::PermissionDenied | Code::Unauthenticated) => Self::Denied { code, text },
+            Code::InvalidArgument if let Some(rejection) = Rejection::from_status(status) => {
+                Self::InvalidChange { rejection: Box::new(rejection), text }
+            }
             code => Self::Rejected { code, text },
         }
     }

@@ -26,7 +26,7 @@ impl Client {
     /// What a change would do to the proxies and to the observed calls. It stores nothing.
     ///
     /// # Errors
-    /// See [`ClientError`]. Invalid documents are no error: they are in the `result` of the response.
+    /// [`ClientError::InvalidChange`] if a document is invalid.
     pub async fn mesh_plan(&self, request: PlanRequest) -> Result<PlanResponse, ClientError> {
         rpc!(self, Retry::Always, ExplainClient::plan(request))
     }

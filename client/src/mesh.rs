@@ -10,10 +10,10 @@ pub use proto::mesh::{
     AccessLogEntries, AccessLogEntry, AlertsResponse, ApplyRequest, ApplyResponse, Change, CreateSilenceRequest,
     DeleteRequest, DeleteResponse, Diagnostic, DiffRequest, Edge, FieldChange, GetRequest, GetResponse, HistoryEntry,
     HistoryRequest, HistoryResponse, Incident, ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, Problem,
-    ProxiesResponse, ProxyState, RecordedRequestsRequest, Resource, ResourceDiff, ResourceName, RollbackRequest,
-    RollbackResponse, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState, ServicesResponse,
-    SignInRequest, SignInResponse, Silence, Source, TapFilter, TapRequest, TraceSpan, Traffic, TrafficPeer,
-    TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, change::Action,
+    ProxiesResponse, ProxyState, RecordedRequestsRequest, Rejection, Resource, ResourceDiff, ResourceName,
+    RollbackRequest, RollbackResponse, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState,
+    ServicesResponse, SignInRequest, SignInResponse, Silence, Source, TapFilter, TapRequest, TraceSpan, Traffic,
+    TrafficPeer, TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, change::Action,
     update_rollout_request::Action as RolloutAction,
 };
 use proto::mesh::{
@@ -26,8 +26,7 @@ impl Client {
     /// Validates all documents, and stores them in one transaction. A dry run only validates them.
     ///
     /// # Errors
-    /// See [`ClientError`]. Invalid documents are no error: they are in `errors` of the response, and nothing is
-    /// stored.
+    /// [`ClientError::InvalidChange`] if a document is invalid.
     pub async fn mesh_apply(&self, request: ApplyRequest) -> Result<ApplyResponse, ClientError> {
         let retry = if request.dry_run { Retry::Always } else { Retry::IfUnsent };
         rpc!(self, retry, MeshClient::apply(request))
@@ -44,7 +43,7 @@ impl Client {
     /// Deletes resources in one transaction.
     ///
     /// # Errors
-    /// See [`ClientError`]. Missing resources are in `errors` of the response, and nothing is deleted.
+    /// [`ClientError::InvalidChange`] if a resource is missing.
     pub async fn mesh_delete(&self, request: DeleteRequest) -> Result<DeleteResponse, ClientError> {
         rpc!(self, Retry::IfUnsent, MeshClient::delete(request))
     }
@@ -69,7 +68,7 @@ impl Client {
     /// Restores resources as they were at a revision, by a new change.
     ///
     /// # Errors
-    /// As for [`Client::mesh_diff`]. A rejected change is no error: it is in `errors` of the result, and nothing is stored.
+    /// As for [`Client::mesh_diff`], and [`ClientError::InvalidChange`] if the change is rejected.
     pub async fn mesh_rollback(&self, request: RollbackRequest) -> Result<RollbackResponse, ClientError> {
         let retry = if request.dry_run { Retry::Always } else { Retry::IfUnsent };
         rpc!(self, retry, MeshClient::rollback(request))

@@ -7,11 +7,12 @@
 //! - `src/gen` is never edited by hand. A test compares it with the `.proto` files.
 //! - Handlers convert these types immediately. The rest of the code uses `types`.
 //! - Only logic that client and server share has methods here: which requests a tap selects, which are one call, the
-//!   classes of responses, and the display format of a change.
+//!   classes of responses, the status of a rejection, and the display format of a change.
 
 mod audit;
 mod change;
 mod proxy_state;
+mod rejection;
 #[cfg(feature = "full")]
 mod traffic;
 

@@ -2,6 +2,7 @@
 
 use crate::{
     authz::CachingExtAuthz,
+    mesh::Rejection,
     ratelimit::{ApiProductsFilter, RateLimitFilter},
     route::{AddressLimits, RouteFilters, SessionPersistence},
 };
@@ -20,5 +21,6 @@ macro_rules! named {
 }
 
 named!("meshstore.authz.v1": CachingExtAuthz);
+named!("meshstore.mesh.v1": Rejection);
 named!("meshstore.ratelimit.v1": ApiProductsFilter, RateLimitFilter);
 named!("meshstore.route.v1": AddressLimits, RouteFilters, SessionPersistence);

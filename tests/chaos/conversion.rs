@@ -28,7 +28,7 @@ pub(crate) async fn send(client: &Client, request: &Request) -> Outcome {
 fn failure(error: &ClientError) -> Outcome {
     match error {
         ClientError::Uncertain { .. } => Outcome::Unknown(error.to_string()),
-        ClientError::Protocol(_) | ClientError::Config(_) => panic!("{error}"),
+        ClientError::InvalidChange { .. } | ClientError::Protocol(_) | ClientError::Config(_) => panic!("{error}"),
         ClientError::Unavailable { .. }
         | ClientError::Compacted { .. }
         | ClientError::Busy { .. }

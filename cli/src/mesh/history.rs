@@ -217,15 +217,16 @@ impl RollbackArgs {
         };
         let is_filtered = request.filter.as_ref().is_some_and(|filter| !filter.name.is_empty());
         let client = self.admin.client().await?;
-        let response = client.mesh_rollback(request).await.map_err(failed)?;
-        let applied = ChangeResult::of_apply(response.result.unwrap_or_default(), self.dry_run);
+        let response = client.mesh_rollback(request).await;
+        let diffs = response.as_ref().map(|response| response.diffs.clone()).unwrap_or_default();
+        let applied =
+            ChangeResult::of_apply(response.map(|response| response.result.unwrap_or_default()), self.dry_run)?;
         if applied.changes.is_empty() && applied.errors.is_empty() {
             let selected =
                 if is_filtered { " among the selected resources: check their names and namespace" } else { "" };
             writeln!(io::stderr(), "Nothing to roll back to revision {}{selected}", self.to)?;
         }
-        let result =
-            ChangeResult { verb: ["roll back", "rolled back"], may_be_empty: true, diffs: response.diffs, ..applied };
+        let result = ChangeResult { verb: ["roll back", "rolled back"], may_be_empty: true, diffs, ..applied };
         result.await_and_print(&client, &self.wait, self.output).await
     }
 }

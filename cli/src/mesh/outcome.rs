@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 
 use client::{
-    Client,
-    mesh::{ApplyResponse, Change, Diagnostic, ResourceDiff},
+    Client, ClientError,
+    mesh::{ApplyResponse, Change, Diagnostic, Rejection, ResourceDiff},
 };
 use serde_json::{Value, json};
 
@@ -25,6 +25,8 @@ pub(super) struct ChangeResult {
     /// If there are any, they are printed instead of the changes.
     pub(super) diffs: Vec<ResourceDiff>,
     pub(super) errors: Vec<Diagnostic>,
+    /// The number of further errors, which the server has not sent.
+    pub(super) omitted_errors: u32,
     pub(super) warnings: Vec<Diagnostic>,
     pub(super) revision: i64,
     pub(super) dry_run: bool,
@@ -33,18 +35,36 @@ pub(super) struct ChangeResult {
 }
 
 impl ChangeResult {
-    pub(super) fn of_apply(response: ApplyResponse, dry_run: bool) -> Self {
-        let ApplyResponse { changes, errors, warnings, revision } = response;
-        Self {
+    /// The result of an accepted or a rejected change. Any other error of the call is a failure.
+    pub(super) fn of_apply(result: Result<ApplyResponse, ClientError>, dry_run: bool) -> Result<Self, Failure> {
+        let (ApplyResponse { changes, errors, warnings, revision }, omitted_errors) = match result {
+            Ok(response) => (response, 0),
+            Err(ClientError::InvalidChange { rejection, .. }) => {
+                let Rejection { errors, mut warnings, omitted_errors, omitted_warnings } = *rejection;
+                if omitted_errors > 0 || omitted_warnings > 0 {
+                    warnings.push(Diagnostic {
+                        message: format!(
+                            "{omitted_errors} more problems and {omitted_warnings} more warnings are not shown"
+                        ),
+                        suggestion: "fix the listed problems, and run the command again".to_owned(),
+                        ..Diagnostic::default()
+                    });
+                }
+                (ApplyResponse { errors, warnings, ..ApplyResponse::default() }, omitted_errors)
+            }
+            Err(error) => return Err(super::failed(error)),
+        };
+        Ok(Self {
             verb: ["apply", "applied"],
             changes,
             diffs: Vec::new(),
             errors,
+            omitted_errors,
             warnings,
             revision,
             dry_run,
             may_be_empty: false,
-        }
+        })
     }
 
     /// Prints the result together with the proxies' response to it. Fails also if `--wait` does.
@@ -80,7 +100,7 @@ impl ChangeResult {
     pub(super) fn print(self, output: Output) -> Result<(), Failure> {
         let [verb, done] = self.verb;
         output.print(&self.document(), &mut io::stdout().lock(), |out| self.print_lines(out))?;
-        match self.errors.len() {
+        match self.errors.len() + self.omitted_errors as usize {
             0 if self.changes.is_empty() && self.warnings.is_empty() && !self.may_be_empty => {
                 // Empty input is an error: probably the command that should have written it failed.
                 Err(Failure::new(Exit::InvalidInput, format!("-f: the files have no resources to {verb}")))
@@ -153,6 +173,7 @@ mod tests {
             diffs: Vec::new(),
             errors: vec![diagnostic.clone()],
             warnings: vec![diagnostic],
+            omitted_errors: 0,
             revision: 0,
             dry_run: true,
             may_be_empty: false,

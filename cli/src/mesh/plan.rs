@@ -11,7 +11,7 @@ use observe::ProxyNode;
 use serde_json::{Value, json};
 use types::printable;
 
-use super::{AdminFlags, default_namespace, diff, failed, files, outcome::ChangeResult, print_warnings, render};
+use super::{AdminFlags, default_namespace, diff, files, outcome::ChangeResult, print_warnings, render};
 use crate::{
     document::Output,
     duration,
@@ -69,11 +69,11 @@ impl PlanArgs {
         let mut admin = self.admin.with_timeout_for(&sources);
         admin.extra_time += REPLAY_TIME;
         let request = PlanRequest { sources, default_namespace, delete: self.delete, seconds: seconds(self.since) };
-        let mut plan = admin.reader().await?.mesh_plan(request).await.map_err(failed)?;
-        let result = plan.result.take().unwrap_or_default();
+        let response = admin.reader().await?.mesh_plan(request).await;
+        let plan = response.clone().unwrap_or_default();
+        let result = ChangeResult::of_apply(response.map(|plan| plan.result.unwrap_or_default()), true)?;
         if !result.errors.is_empty() || result.changes.is_empty() {
-            return ChangeResult { verb: ["plan", "planned"], ..ChangeResult::of_apply(result, true) }
-                .print(self.output);
+            return ChangeResult { verb: ["plan", "planned"], ..result }.print(self.output);
         }
         print_warnings(&result.warnings)?;
         let mut document = document(&plan);

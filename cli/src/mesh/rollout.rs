@@ -128,7 +128,7 @@ impl StartArgs {
             strict: true,
             ..ApplyRequest::default()
         };
-        let mut result = ChangeResult::of_apply(client.mesh_apply(request).await.map_err(failed)?, false);
+        let mut result = ChangeResult::of_apply(client.mesh_apply(request).await, false)?;
         // The user has written no file.
         for diagnostic in result.errors.iter_mut().chain(&mut result.warnings) {
             diagnostic.source.clear();

@@ -1,6 +1,7 @@
 //! The mesh API: users read and change the configuration.
 //!
 //! - Each change is one all-or-nothing commit of the [`ConfigStore`].
+//! - Over gRPC, a rejected change is an error status. Callers in this process get all its errors in the response instead.
 
 mod admission;
 mod connected;
@@ -15,7 +16,7 @@ mod wire;
 use client::{Client, Get};
 use proto::mesh::{
     ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, DiffRequest, DiffResponse, GetRequest, GetResponse,
-    HistoryRequest, HistoryResponse, ResourceName, RollbackRequest, RollbackResponse, UpdateRolloutRequest,
+    HistoryRequest, HistoryResponse, Rejection, ResourceName, RollbackRequest, RollbackResponse, UpdateRolloutRequest,
     UpdateRolloutResponse, mesh_server::Mesh,
 };
 use resources::{Diagnostic, Documents, Id, Key, Kind, KindFilter};
@@ -63,7 +64,9 @@ impl Mesh for MeshApi {
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         let author = peer::require_role(&request, UserRole::Editor)?;
         let call = Box::pin(self.clone().apply_as(author.clone(), request.into_inner()));
-        self.admission.run(&author, call).await.map(Response::new)
+        let response = self.admission.run(&author, call).await?;
+        response.check()?;
+        Ok(Response::new(response))
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
@@ -79,7 +82,9 @@ impl Mesh for MeshApi {
     }
 
     async fn rollback(&self, request: Request<RollbackRequest>) -> Result<Response<RollbackResponse>, Status> {
-        self.roll_back_as(&peer::caller(&request)?, request.into_inner()).await.map(Response::new)
+        let response = self.roll_back_as(&peer::caller(&request)?, request.into_inner()).await?;
+        response.result.iter().try_for_each(ApplyResponse::check)?;
+        Ok(Response::new(response))
     }
 
     async fn update_rollout(
@@ -94,7 +99,9 @@ impl Mesh for MeshApi {
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
         let author = peer::require_role(&request, UserRole::Editor)?;
         let call = Box::pin(self.clone().delete_as(author.clone(), request.into_inner()));
-        self.admission.run(&author, call).await.map(Response::new)
+        let response = self.admission.run(&author, call).await?;
+        Rejection::check(&response.errors, &response.warnings)?;
+        Ok(Response::new(response))
     }
 }
 

@@ -11,7 +11,10 @@ pub fn status(error: &ClientError) -> Status {
         ClientError::Compacted { .. } => Code::OutOfRange,
         ClientError::Busy { .. } => Code::ResourceExhausted,
         // The store denied the control plane's own request, not the caller's.
-        ClientError::Denied { .. } | ClientError::Protocol(_) | ClientError::Config(_) => Code::Internal,
+        ClientError::Denied { .. }
+        | ClientError::InvalidChange { .. }
+        | ClientError::Protocol(_)
+        | ClientError::Config(_) => Code::Internal,
         ClientError::Rejected { code, .. } => *code,
     };
     Status::new(code, error.to_string())

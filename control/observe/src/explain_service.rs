@@ -13,8 +13,8 @@ use std::{
 use config::{CompiledMesh, Proxy};
 use control::{Caller, MeshApi, Preview};
 use proto::mesh::{
-    CallsResponse, Edge, ExplainRequest, ExplainResponse, ObserveRequest, PlanRequest, PlanResponse, ProxyCalls,
-    ReportedCall, SuggestRequest, SuggestResponse,
+    ApplyResponse, CallsResponse, Edge, ExplainRequest, ExplainResponse, ObserveRequest, PlanRequest, PlanResponse,
+    ProxyCalls, ReportedCall, SuggestRequest, SuggestResponse,
     explain_server::{Explain, ExplainServer},
     observe_client::ObserveClient,
 };
@@ -52,7 +52,9 @@ impl Explain for ExplainService {
     async fn plan(&self, request: Request<PlanRequest>) -> Result<Response<PlanResponse>, Status> {
         let author = control::require_role(&request, UserRole::Editor)?;
         let call = Box::pin(self.clone().plan_as(author.clone(), request.into_inner()));
-        self.api.admit(&author, call).await.map(Response::new)
+        let response = self.api.admit(&author, call).await?;
+        response.result.iter().try_for_each(ApplyResponse::check)?;
+        Ok(Response::new(response))
     }
 
     async fn suggest_policies(&self, request: Request<SuggestRequest>) -> Result<Response<SuggestResponse>, Status> {

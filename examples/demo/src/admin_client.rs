@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::Path};
 
 use anyhow::{Context, bail};
 use client::{
-    Client, Config,
+    Client, ClientError, Config,
     mesh::{ApplyRequest, Diagnostic, GetRequest, Source},
 };
 use tls::{Credentials, ExpectedPeer, H2};
@@ -41,12 +41,12 @@ impl AdminClient {
         let source = Source { name: name.to_owned(), text };
         let request =
             ApplyRequest { sources: vec![source], default_namespace: NAMESPACE.to_owned(), ..ApplyRequest::default() };
-        let response = self.client.mesh_apply(request).await.with_context(|| format!("cannot apply {name}"))?;
-        if !response.errors.is_empty() {
-            let errors: Vec<_> = response.errors.iter().map(describe).collect();
+        let result = self.client.mesh_apply(request).await;
+        if let Err(ClientError::InvalidChange { rejection, .. }) = &result {
+            let errors: Vec<_> = rejection.errors.iter().map(describe).collect();
             bail!("nothing was applied:\n{}", errors.join("\n"));
         }
-        Ok(())
+        result.map(drop).with_context(|| format!("cannot apply {name}"))
     }
 }
 

@@ -151,6 +151,24 @@ pub struct Diagnostic {
     #[prost(string, tag = "6")]
     pub resource: ::prost::alloc::string::String,
 }
+/// Why a change was rejected: a detail of the status `INVALID_ARGUMENT` of Apply, Delete, Rollback and Plan. Nothing was stored.
+/// Clients limit the size of a status, so long lists and long texts are cut.
+#[derive(Eq)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Rejection {
+    /// The first errors, in the order of files and lines. There is at least one.
+    #[prost(message, repeated, tag = "1")]
+    pub errors: ::prost::alloc::vec::Vec<Diagnostic>,
+    /// The first warnings.
+    #[prost(message, repeated, tag = "2")]
+    pub warnings: ::prost::alloc::vec::Vec<Diagnostic>,
+    /// The number of errors that were left out.
+    #[prost(uint32, tag = "3")]
+    pub omitted_errors: u32,
+    /// The number of warnings that were left out.
+    #[prost(uint32, tag = "4")]
+    pub omitted_warnings: u32,
+}
 /// One transaction of the configuration, or one audit event.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryEntry {
@@ -265,7 +283,7 @@ pub struct ApplyResponse {
     /// What happened to each resource, or would happen without the dry run.
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<Change>,
-    /// If there are any, nothing was stored.
+    /// Empty: a rejected change has an error status with a Rejection. Only servers of earlier releases report errors here.
     #[prost(message, repeated, tag = "3")]
     pub errors: ::prost::alloc::vec::Vec<Diagnostic>,
     /// Settings that are stored, but have no effect or an unexpected one.
@@ -347,7 +365,7 @@ pub struct DeleteResponse {
     /// What happened to each resource, or would happen without the dry run.
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<Change>,
-    /// If there are any, nothing was stored.
+    /// Empty: a rejected change has an error status with a Rejection. Only servers of earlier releases report errors here.
     #[prost(message, repeated, tag = "3")]
     pub errors: ::prost::alloc::vec::Vec<Diagnostic>,
     /// The references of other resources that the deletion breaks.
@@ -1821,7 +1839,7 @@ pub struct PlanRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PlanResponse {
-    /// The result of the dry run. With errors, all other fields are empty.
+    /// The result of the dry run.
     #[prost(message, optional, tag = "1")]
     pub result: ::core::option::Option<ApplyResponse>,
     /// One entry for each resource that differs.

@@ -23,6 +23,10 @@ fn by<T>(caller: &str, message: T) -> Request<T> {
     request
 }
 
+fn admin() -> Caller {
+    SpiffeId::parse(ADMIN).expect("valid").into()
+}
+
 fn sources(text: &str) -> Vec<Source> {
     vec![Source { name: "mesh.yaml".to_owned(), text: text.to_owned() }]
 }
@@ -51,19 +55,19 @@ impl Fixture {
 
     async fn apply(&self, text: &str, dry_run: bool) -> ApplyResponse {
         let request = ApplyRequest { sources: sources(text), dry_run, ..Default::default() };
-        self.api.apply(by(ADMIN, request)).await.expect("a response").into_inner()
+        Box::pin(self.api.clone().apply_as(admin(), request)).await.expect("a response")
     }
 
     async fn delete(&self, kind: &str, name: &str) -> DeleteResponse {
         let name = ResourceName { kind: kind.to_owned(), name: name.to_owned(), ..Default::default() };
         let request = DeleteRequest { names: vec![name], ..Default::default() };
-        self.api.delete(by(ADMIN, request)).await.expect("a response").into_inner()
+        Box::pin(self.api.clone().delete_as(admin(), request)).await.expect("a response")
     }
 
     async fn delete_strictly(&self, kind: &str, name: &str) -> DeleteResponse {
         let name = ResourceName { kind: kind.to_owned(), name: name.to_owned(), ..Default::default() };
         let request = DeleteRequest { names: vec![name], strict: true, ..Default::default() };
-        self.api.delete(by(ADMIN, request)).await.expect("a response").into_inner()
+        Box::pin(self.api.clone().delete_as(admin(), request)).await.expect("a response")
     }
 
     /// Writes a value directly to the store, as another release or a corrupt backup would, and waits until it is
@@ -285,8 +289,9 @@ async fn a_missing_subset_is_a_warning_and_a_condition_until_it_exists() {
     let fixture = Fixture::new();
     let dangling = BOOKINFO.replace("subset: v2", "subset: v9");
     let strict = ApplyRequest { sources: sources(&dangling), strict: true, ..Default::default() };
-    let rejected = fixture.api.apply(by(ADMIN, strict)).await.expect("a response").into_inner();
-    assert_eq!((rejected.revision, rejected.errors.len()), (0, 1), "{rejected:?}");
+    let status = fixture.api.apply(by(ADMIN, strict)).await.expect_err("rejected");
+    let rejected = Rejection::from_status(&status).expect("details");
+    assert_eq!(rejected.errors.len(), 1, "{rejected:?}");
     assert!(fixture.apply(&dangling, false).await.warnings.contains(&rejected.errors[0]));
     let route = fixture.documents("vs", "reviews").await.remove(0);
     let resolved = &route["status"]["conditions"][1];
