@@ -6,6 +6,7 @@ mod conditions;
 mod diff;
 mod explain;
 mod files;
+mod get_watch;
 mod graph;
 mod history;
 mod kubeconfig;
@@ -390,6 +391,7 @@ pub(crate) enum Mesh {
   meshstore mesh get services,virtualservices
   meshstore mesh get vs reviews -o yaml
   meshstore mesh get vs -l team=shop -o name
+  meshstore mesh get workloadentries --watch
   meshstore mesh get all -A -o wide")]
     Get(GetArgs),
     /// Deletes resources, all of them or none
@@ -467,6 +469,9 @@ pub(crate) struct GetArgs {
     /// Only resources with these labels
     #[arg(short = 'l', long, value_name = "NAME=VALUE,…", value_delimiter = ',', value_parser = labels::parse)]
     selector: Vec<Label>,
+    /// Keep running, and print each change
+    #[arg(short, long, conflicts_with = "rev")]
+    watch: bool,
     /// Output format
     #[arg(short, long, default_value = "table", value_parser = Output::one_of(&GET_FORMATS))]
     output: Output,
@@ -666,6 +671,10 @@ impl GetArgs {
             name: self.name.unwrap_or_default(),
             revision: self.rev,
         };
+        if self.watch {
+            let client = self.admin.reader().await?;
+            return Box::pin(get_watch::run(&client, request, &self.selector, self.output)).await;
+        }
         let name = request.name.clone();
         let scope = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
         let mut response = self.admin.reader().await?.mesh_get(request).await.map_err(failed)?;

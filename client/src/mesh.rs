@@ -2,6 +2,10 @@
 //!
 //! The messages are documented in `meshstore/mesh.proto`.
 
+mod watch;
+
+pub use watch::ResourceWatch;
+
 use crate::{
     Client, ClientError,
     transport::{Retry, rpc},
@@ -13,8 +17,8 @@ pub use proto::mesh::{
     ProxiesResponse, ProxyState, RecordedRequestsRequest, Rejection, Resource, ResourceDiff, ResourceName,
     RollbackRequest, RollbackResponse, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState,
     ServicesResponse, SignInRequest, SignInResponse, Silence, Source, TapFilter, TapRequest, TraceSpan, Traffic,
-    TrafficPeer, TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, change::Action,
-    update_rollout_request::Action as RolloutAction,
+    TrafficPeer, TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, WatchRequest, WatchResponse,
+    change::Action, update_rollout_request::Action as RolloutAction,
 };
 use proto::mesh::{
     AlertsRequest, DeleteSilenceRequest, ObjectivesRequest, TraceRequest, mesh_client::MeshClient,

@@ -45,7 +45,7 @@ pub(super) fn change_document(change: &Change) -> Value {
     json!({"action": change.action().past_participle(), "kind": resource.kind, "namespace": resource.namespace, "name": resource.name})
 }
 
-fn name(resource: &Resource) -> String {
+pub(super) fn name(resource: &Resource) -> String {
     format!("{}/{}", resource.kind.to_lowercase(), resource.name)
 }
 
@@ -75,10 +75,7 @@ pub(super) fn resources(
         Output::Name => Ok(resources.iter().try_for_each(|resource| writeln!(out, "{}", name(resource)))?),
         _ if resources.is_empty() => Ok(()),
         _ => {
-            let mut header = vec!["NAMESPACE", "NAME", "HOSTS", "REVISION"];
-            if output == Output::Wide {
-                header.extend(["GROUP", "CREATE REVISION"]);
-            }
+            let mut header = header(output);
             let mut rows: Vec<_> =
                 resources.iter().map(|resource| row(resource, cluster_domain, header.len())).collect();
             let statuses: Vec<_> = resources.iter().map(|resource| conditions::summary(&resource.json)).collect();
@@ -99,7 +96,16 @@ pub(super) fn resources(
     }
 }
 
-fn row(resource: &Resource, cluster_domain: &str, columns: usize) -> Vec<String> {
+/// The titles of the cells of a [`row`].
+pub(super) fn header(output: Output) -> Vec<&'static str> {
+    let mut titles = vec!["NAMESPACE", "NAME", "HOSTS", "REVISION"];
+    if output == Output::Wide {
+        titles.extend(["GROUP", "CREATE REVISION"]);
+    }
+    titles
+}
+
+pub(super) fn row(resource: &Resource, cluster_domain: &str, columns: usize) -> Vec<String> {
     let group = if resource.group.is_empty() { "core" } else { &resource.group };
     let cells = [
         if resource.namespace.is_empty() { "-".to_owned() } else { resource.namespace.clone() },

@@ -94,12 +94,35 @@ pub(crate) fn bordered(header: &[&str], rows: &[Vec<String>], out: &mut dyn Writ
 
 /// Prints columns without borders, for `-o table`.
 pub(crate) fn columns(header: &[&str], rows: &[Vec<String>], out: &mut dyn Write) -> Result<()> {
-    let rows = &escaped(rows);
-    let widths = widths(header, rows);
-    let mut line = |cells: &mut dyn Iterator<Item = &str>| {
-        let padded: Vec<_> = cells.zip(&widths).map(|(cell, &width)| format!("{cell:<width$}")).collect();
-        writeln!(out, "{}", padded.join("   ").trim_end())
-    };
-    line(&mut header.iter().copied())?;
-    rows.iter().try_for_each(|row| line(&mut row.iter().map(String::as_str)))
+    GrowingTable::new(header).print(rows, out)
+}
+
+/// A table as [`columns`] prints it, whose rows arrive over time. A column widens when a later row needs it.
+pub(crate) struct GrowingTable<'a> {
+    header: &'a [&'a str],
+    /// Empty until the header is printed.
+    widths: Vec<usize>,
+}
+
+impl<'a> GrowingTable<'a> {
+    pub(crate) fn new(header: &'a [&'a str]) -> Self {
+        Self { header, widths: Vec::new() }
+    }
+
+    /// Prints more rows. The first call prints the header before them.
+    pub(crate) fn print(&mut self, rows: &[Vec<String>], out: &mut dyn Write) -> Result<()> {
+        let rows = &escaped(rows);
+        let earlier = std::mem::replace(&mut self.widths, widths(self.header, rows));
+        for (width, earlier) in self.widths.iter_mut().zip(&earlier) {
+            *width = usize::max(*width, *earlier);
+        }
+        let mut line = |cells: &mut dyn Iterator<Item = &str>| {
+            let padded: Vec<_> = cells.zip(&self.widths).map(|(cell, &width)| format!("{cell:<width$}")).collect();
+            writeln!(out, "{}", padded.join("   ").trim_end())
+        };
+        if earlier.is_empty() {
+            line(&mut self.header.iter().copied())?;
+        }
+        rows.iter().try_for_each(|row| line(&mut row.iter().map(String::as_str)))
+    }
 }

@@ -11,13 +11,14 @@ mod preview;
 mod revisions;
 mod rollouts;
 mod scope;
+mod watch;
 mod wire;
 
 use client::{Client, Get};
 use proto::mesh::{
     ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, DiffRequest, DiffResponse, GetRequest, GetResponse,
     HistoryRequest, HistoryResponse, Rejection, ResourceName, RollbackRequest, RollbackResponse, UpdateRolloutRequest,
-    UpdateRolloutResponse, mesh_server::Mesh,
+    UpdateRolloutResponse, WatchRequest, mesh_server::Mesh,
 };
 use resources::{Diagnostic, Documents, Id, Key, Kind, KindFilter};
 use std::collections::HashSet;
@@ -27,10 +28,12 @@ use types::{Revision, UserRole};
 use crate::{
     cipher::Cipher,
     config_store::{Change, ConfigStore, Mode, Outcome, blocking},
+    directory::Directory,
     history::{Attribution, History, MESSAGE_BYTES_MAX},
     metrics::Metrics,
     peer::{self, Caller},
     status::status,
+    stream_limiter::StreamLimiter,
 };
 
 pub(crate) use admission::Admission;
@@ -57,10 +60,16 @@ pub struct MeshApi {
     pub(crate) admission: Admission,
     /// For reads of the history, which may be long and must not delay changes.
     pub(crate) history_admission: Admission,
+    /// Counts the streams of `Watch`.
+    pub(crate) watches: StreamLimiter,
+    /// Knows whether this member has a leader.
+    pub(crate) directory: Directory,
 }
 
 #[tonic::async_trait]
 impl Mesh for MeshApi {
+    type WatchStream = watch::Responses;
+
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         let author = peer::require_role(&request, UserRole::Editor)?;
         let call = Box::pin(self.clone().apply_as(author.clone(), request.into_inner()));
@@ -71,6 +80,10 @@ impl Mesh for MeshApi {
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
         self.get_for(&peer::caller(&request)?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        Box::pin(watch::watch(self, request)).await.map(Response::new)
     }
 
     async fn history(&self, request: Request<HistoryRequest>) -> Result<Response<HistoryResponse>, Status> {

@@ -271,6 +271,8 @@ impl Control {
                 decoded_bytes_max: limits.decoded_bytes_max,
                 admission: api::Admission::default(),
                 history_admission: api::Admission::default(),
+                watches: StreamLimiter::new(&limits, &stop),
+                directory: directory.clone(),
             },
             workloads: Workloads::new(workloads::Config {
                 client,

@@ -58,7 +58,7 @@ pub struct Change {
     /// What happened to the resource.
     #[prost(enumeration = "change::Action", tag = "1")]
     pub action: i32,
-    /// The field `json` is empty.
+    /// Its field `json` is set only by Watch, and not for a deletion.
     #[prost(message, optional, tag = "2")]
     pub resource: ::core::option::Option<Resource>,
 }
@@ -319,6 +319,34 @@ pub struct GetResponse {
     pub unreadable: ::prost::alloc::vec::Vec<Diagnostic>,
     /// The DNS domain of Services, by default "cluster.local".
     #[prost(string, tag = "4")]
+    pub cluster_domain: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchRequest {
+    /// Kinds, as in GetRequest. Empty means every kind.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// Empty means all namespaces.
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Empty means all names.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// Sends the changes after this revision. With 0, the first response has all current resources, as CREATED.
+    #[prost(int64, tag = "4")]
+    pub revision: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchResponse {
+    /// All changes up to this store revision have been sent.
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    /// The changes of whole revisions. A response without changes only advances `revision`. Resources have no conditions here,
+    /// since those can change without a new version of the resource.
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<Change>,
+    /// The DNS domain of Services, by default "cluster.local".
+    #[prost(string, tag = "3")]
     pub cluster_domain: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -637,6 +665,32 @@ pub mod mesh_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "Get"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sends the resources that Get would return, and then their changes, in order and without gaps. After `UNAVAILABLE`, resume
+        /// on any member from the last revision. After `OUT_OF_RANGE`, that revision is compacted: start again without one.
+        pub async fn watch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Mesh/Watch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "Watch"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Deletes resources in one transaction.
         pub async fn delete(
             &mut self,
@@ -781,6 +835,18 @@ pub mod mesh_server {
             &self,
             request: tonic::Request<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status>;
+        /// Server streaming response type for the Watch method.
+        type WatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WatchResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Sends the resources that Get would return, and then their changes, in order and without gaps. After `UNAVAILABLE`, resume
+        /// on any member from the last revision. After `OUT_OF_RANGE`, that revision is compacted: start again without one.
+        async fn watch(
+            &self,
+            request: tonic::Request<super::WatchRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
         /// Deletes resources in one transaction.
         async fn delete(
             &self,
@@ -972,6 +1038,52 @@ pub mod mesh_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Mesh/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: Mesh>(pub Arc<T>);
+                    impl<
+                        T: Mesh,
+                    > tonic::server::ServerStreamingService<super::WatchRequest>
+                    for WatchSvc<T> {
+                        type Response = super::WatchResponse;
+                        type ResponseStream = T::WatchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mesh>::watch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

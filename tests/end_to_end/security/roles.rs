@@ -52,7 +52,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.mesh.v1.Explain", "Plan", "ea"),
     ("meshstore.mesh.v1.Hosts", "ListHosts DrainHost RemoveHost", "a"),
     ("meshstore.mesh.v1.Mesh", "Apply Delete Rollback UpdateRollout", "ea"),
-    ("meshstore.mesh.v1.Mesh", "Get History Diff", "vea"),
+    ("meshstore.mesh.v1.Mesh", "Get Watch History Diff", "vea"),
     ("meshstore.mesh.v1.Observe", "Calls ListSegments GetSegment CreateSilence DeleteSilence", "a"),
     ("meshstore.mesh.v1.Observe", "Report LogRequests", "wa"),
     (

@@ -11,32 +11,57 @@ use tonic::Status;
 use types::{KeyRange, Revision};
 
 use super::{MeshApi, wire};
-use crate::{config_store::blocking, history::is_discovery_data, login::Namespaces, status::status};
+use crate::{cipher::Cipher, config_store::blocking, history::is_discovery_data, login::Namespaces, status::status};
 
 /// Maximum number of unreadable resources that one response reports.
 const UNREADABLE_MAX: usize = 100;
 
-pub(super) async fn get(api: &MeshApi, request: GetRequest, visible: Namespaces) -> Result<GetResponse, Status> {
-    if !request.namespace.is_empty() {
-        visible.require(&request.namespace)?;
+/// The resources that a request names and its caller may read. `Get` and `Watch` share it, so that both show the same.
+pub(super) struct Selection {
+    pub(super) ranges: Vec<KeyRange>,
+    /// Empty for all names.
+    name: String,
+    visible: Namespaces,
+}
+
+impl Selection {
+    pub(super) fn new(request: &GetRequest, visible: Namespaces, compiled: &CompiledMesh) -> Result<Self, Status> {
+        if !request.namespace.is_empty() {
+            visible.require(&request.namespace)?;
+        }
+        Ok(Self { ranges: ranges(request, compiled)?, name: request.name.clone(), visible })
     }
+
+    /// Whether this key of the store is that of a selected resource.
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        let is_selected =
+            |key: Key| (self.name.is_empty() || key.name == self.name) && self.visible.contains(&key.namespace);
+        self.ranges.iter().any(|range| range.contains(key)) && Key::parse(key).is_some_and(is_selected)
+    }
+
+    /// Decodes the selected values, in the order in which lists show them.
+    pub(super) fn records(&self, values: &[KeyValue], cipher: &Cipher) -> Vec<Record> {
+        let mut records: Vec<_> =
+            values.iter().filter(|kv| self.contains(&kv.key)).filter_map(|kv| cipher.read(kv)).collect();
+        records.sort_by_cached_key(|record| (record.key.id(), record.key.clone()));
+        records.dedup_by(|left, right| left.key == right.key);
+        records
+    }
+}
+
+pub(super) async fn get(api: &MeshApi, request: GetRequest, visible: Namespaces) -> Result<GetResponse, Status> {
     let compiled = api.config_store.newest().await.map_err(|error| status(&error))?;
-    let ranges = ranges(&request, &compiled)?;
+    let selection = Selection::new(&request, visible, &compiled)?;
     let wanted = Revision::new(request.revision);
-    let found = match (read(api, &ranges, wanted).await, wanted) {
-        (Err(ClientError::Compacted { .. }), Some(wanted)) => read_from_history(api, &ranges, wanted).await,
+    let found = match (read(api, &selection.ranges, wanted).await, wanted) {
+        (Err(ClientError::Compacted { .. }), Some(wanted)) => read_from_history(api, &selection.ranges, wanted).await,
         (found, _) => found,
     };
     let (revision, values) = found.map_err(|error| status(&error))?;
     let cipher = api.cipher.clone();
     let respond = move || {
-        let has_name =
-            |kv: &&KeyValue| request.name.is_empty() || Key::parse(&kv.key).is_some_and(|key| key.name == request.name);
-        let mut records: Vec<_> = values.iter().filter(has_name).filter_map(|kv| cipher.read(kv)).collect();
-        records.retain(|record| visible.contains(&record.key.namespace));
-        let unreadable = compiled.snapshot.unreadable().filter(|_| visible == Namespaces::All);
-        records.sort_by_cached_key(|record| (record.key.id(), record.key.clone()));
-        records.dedup_by(|left, right| left.key == right.key);
+        let records = selection.records(&values, &cipher);
+        let unreadable = compiled.snapshot.unreadable().filter(|_| selection.visible == Namespaces::All);
         // Conditions are about the current configuration.
         let conditions = (request.revision == 0).then(|| Conditions::new(&compiled));
         GetResponse {
@@ -50,7 +75,7 @@ pub(super) async fn get(api: &MeshApi, request: GetRequest, visible: Namespaces)
 }
 
 /// The values in some ranges at one revision, by default the latest, and that revision.
-async fn read(
+pub(super) async fn read(
     api: &MeshApi,
     ranges: &[KeyRange],
     mut revision: Option<Revision>,
@@ -121,7 +146,7 @@ fn ranges(
 }
 
 /// A resource with its status, and with confidential values redacted.
-fn resource(record: &Record, conditions: Option<&Conditions<'_>>) -> mesh::Resource {
+pub(super) fn resource(record: &Record, conditions: Option<&Conditions<'_>>) -> mesh::Resource {
     let mut status = conditions.map_or_else(|| json!({}), |conditions| conditions.status(record));
     status["owner"] = record.owner().to_string().into();
     if let Some(author) = &record.status.author {

@@ -1,5 +1,7 @@
 //! The mesh API against an in-memory store.
 
+mod watches;
+
 use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::testing::cipher;
