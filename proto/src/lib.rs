@@ -1,6 +1,6 @@
 //! Generated types of all protobuf messages and gRPC services.
 //!
-//! Owns: the `.proto` files in `proto/`, and the code that `tests/generated.rs` generates from them. Envoy's types come from
+//! Owns: the `.proto` files in `proto/`, and the code that `tests/generated/` generates from them. Envoy's types come from
 //! the `envoy-types` crate.
 //!
 //! - The files in `meshstore/` are the public API. Only meshstore itself uses those in `meshstore/internal/`.
@@ -37,6 +37,8 @@ pub use opentelemetry_proto::tonic as opentelemetry;
 
 /// The `FileDescriptorSet` of etcd's services and messages. The JSON gateway finds them by name.
 pub const ETCD_DESCRIPTORS: &[u8] = include_bytes!("gen/etcd.binpb");
+/// The `FileDescriptorSet` of the other public services, for gRPC reflection.
+pub const API_DESCRIPTORS: &[u8] = include_bytes!("gen/api.binpb");
 
 #[expect(
     missing_docs,

@@ -41,7 +41,7 @@ use super::{
     job,
     kubernetes_cluster::KubernetesCluster,
     lagging_proxies::{all_proxies, lagging_proxies},
-    logins,
+    logins, reflection,
 };
 
 /// Lifetime of the port's certificate.
@@ -352,7 +352,7 @@ async fn resign(client: &Client) {
     }
 }
 
-/// Adds the services of the CA and the control plane.
+/// Adds the services of the CA and the control plane, and reflection.
 fn with_control_plane(
     routes: Routes,
     control: &Control,
@@ -361,7 +361,7 @@ fn with_control_plane(
     lagging: &ca::LaggingProxies,
 ) -> Routes {
     let policy = registration_policy(control.registrations.clone());
-    routes
+    reflection::add(routes, reflection::CONTROL_PLANE_PORT)
         .add_service(ca::certificate_service(Arc::clone(issuer), policy.clone(), pods))
         .add_service(ca::jwt_svid_service(Arc::clone(issuer), policy))
         .add_service(ca::ca_admin_service(Arc::clone(issuer), Arc::clone(lagging)))

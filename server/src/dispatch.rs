@@ -27,12 +27,14 @@ use types::names::{PEERING_SNI, STORE_SNI};
 use super::dashboard::text;
 
 /// Client-streaming and bidirectional gRPC methods.
-const STREAMS: [&str; 8] = [
+const STREAMS: [&str; 10] = [
     "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs",
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources",
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources",
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/etcdserverpb.Watch/Watch",
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
     "/meshstore.mesh.v1.Observe/LogRequests",
     "/meshstore.mesh.v1.Observe/Report",
     "/meshstore.mesh.v1.Workloads/Register",
@@ -333,7 +335,7 @@ mod tests {
             argument.starts_with("stream ").then_some(name)
         });
         let mut declared: Vec<_> = methods.collect();
-        let is_ours = |path: &&&str| !path.starts_with("/envoy.");
+        let is_ours = |path: &&&str| !path.starts_with("/envoy.") && !path.starts_with("/grpc.");
         let mut listed: Vec<_> = STREAMS.iter().filter(is_ours).filter_map(|path| path.rsplit('/').next()).collect();
         declared.sort_unstable();
         listed.sort_unstable();

@@ -29,6 +29,7 @@ mod kubernetes_cluster;
 mod lagging_proxies;
 mod logins;
 mod raft_thread;
+mod reflection;
 pub mod stateful_set;
 
 use std::{
@@ -314,11 +315,11 @@ fn serve_peers(member: &Member, ports: Vec<TcpListener>, raft_thread: &RaftThrea
     Ok(())
 }
 
-/// etcd's services and gRPC's own health service.
+/// etcd's services, and gRPC's own health and reflection services.
 async fn client_services(member: &Member) -> GrpcService {
     let (health, service) = tonic_health::server::health_reporter();
     health.set_service_status("", tonic_health::ServingStatus::Serving).await;
-    member.grpc(member.routes().add_service(service))
+    member.grpc(reflection::add(member.routes().add_service(service), reflection::CLIENT_PORT))
 }
 
 /// The services of a listener of this kind.

@@ -1,6 +1,8 @@
 //! Compares the checked-in code with what the `.proto` files generate. `UPDATE_PROTO=1 cargo test -p meshstore-proto`
 //! rewrites it. Both need `protoc`.
 
+mod reference;
+
 use std::{collections::BTreeMap, error::Error, fs, path::Path, process::Command};
 
 use prost::Message;
@@ -36,6 +38,16 @@ const FILES: [&str; 23] = [
 const ETCD_FILES: [&str; 5] =
     ["etcd/auth.proto", "etcd/election.proto", "etcd/kv.proto", "etcd/lock.proto", "etcd/rpc.proto"];
 
+/// The files in [`proto::API_DESCRIPTORS`], in the order of the book's reference.
+const API_FILES: [&str; 6] = [
+    "meshstore/mesh.proto",
+    "meshstore/explain.proto",
+    "meshstore/ca.proto",
+    "istio/ca.proto",
+    "meshstore/federation.proto",
+    "meshstore/upgrade.proto",
+];
+
 #[test]
 fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -60,6 +72,7 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let builder = builder.type_attribute(".meshstore.mesh.v1.Rejection", "#[derive(Eq)]");
     builder.bytes(".").boxed(offer).out_dir(generated.path()).compile_fds(descriptors)?;
     fs::write(generated.path().join("etcd.binpb"), protoc(&ETCD_FILES, &[])?)?;
+    fs::write(generated.path().join("api.binpb"), protoc(&API_FILES, &["--include_imports"])?)?;
 
     if std::env::var_os("UPDATE_PROTO").is_some() {
         fs::remove_dir_all(&checked_in)?;
