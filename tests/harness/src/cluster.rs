@@ -336,7 +336,7 @@ impl Cluster {
     /// The metrics of one member, in Prometheus' text format.
     pub async fn metrics_of(&self, at: usize) -> String {
         let url = format!("http://{}/metrics", self.members[at].etcd);
-        outcome(Command::new("curl").args(["--silent", "--show-error", "--fail", "--noproxy", "*", &url]))
+        super::outcome(Command::new("curl").args(["--silent", "--show-error", "--fail", "--noproxy", "*", &url]))
             .await
             .unwrap()
     }

@@ -196,7 +196,7 @@ async fn private_keys_are_neither_stored_in_plaintext_nor_shown() {
 
     let without_key = api(&fixture.store, Cipher::default(), 128);
     let request = ApplyRequest { sources: sources(&secret("other", "shop.example")), ..Default::default() };
-    let rejected = without_key.apply(by(ADMIN, request)).await.expect("a response").into_inner();
+    let rejected = Box::pin(without_key.apply_as(admin(), request)).await.expect("a response");
     assert_eq!((rejected.revision, rejected.errors.len()), (0, 1));
 }
 
