@@ -13,6 +13,7 @@
 
 mod acme;
 mod any_order;
+mod api;
 mod attacks;
 mod backups;
 mod book;

@@ -38,6 +38,15 @@ fn every_task_with_the_sample_application_has_a_test() {
     }
 }
 
+/// This task starts its own server. It runs as root, because grpcurl is installed in the home directory.
+#[tokio::test(flavor = "multi_thread")]
+async fn grpc_api() {
+    let Some(host) = Host::new(User::Root) else { return };
+    let task = page("tasks/grpc-api.md");
+    let script = format!("PATH=$PATH:{}\n{}", harness::tools().display(), text_of(&task, "sh"));
+    check_output(&task, &run_script(&host, &script).await);
+}
+
 async fn follow(task: &str) {
     let Some(host) = Host::new(User::Nobody) else { return };
     for (info, text) in blocks(task) {
@@ -46,6 +55,11 @@ async fn follow(task: &str) {
         }
     }
     let output = run_with_sample(&host, &text_of(task, "sh")).await;
+    check_output(task, &output);
+}
+
+/// The lines of the task's `text` blocks are in the output, in their order.
+fn check_output(task: &str, output: &str) {
     let mut printed = output.lines();
     for line in text_of(task, "text").lines() {
         assert!(
@@ -58,7 +72,11 @@ async fn follow(task: &str) {
 /// Starts the sample application, and runs `commands` in the same shell. Returns their output.
 pub(super) async fn run_with_sample(host: &Host, commands: &str) -> String {
     let sample = text_of(&page("tasks/setup.md"), "sh");
-    host.write("task.sh", &format!("{{\n{sample}}} > /dev/null\n{commands}"));
+    run_script(host, &format!("{{\n{sample}}} > /dev/null\n{commands}")).await
+}
+
+async fn run_script(host: &Host, script: &str) -> String {
+    host.write("task.sh", script);
     // Background processes would keep a pipe open.
     let run = "timeout 240 sh -ex task.sh > output 2> errors && cat output || ! tail -n 30 output errors *.log >&2";
     host.run(run).await.unwrap_or_else(|logs| panic!("{logs}"))

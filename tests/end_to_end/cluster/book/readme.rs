@@ -8,6 +8,9 @@ const MAKEFILE: &str = include_str!("../../../../Makefile");
 pub(super) fn follow(readme: &mut Commands) {
     make::<2>(readme);
     mesh(readme);
+    for command in ["meshstore put greeting hello", "meshstore get greeting", "meshstore watch greeting"] {
+        assert_eq!(readme.next(command), command);
+    }
     make::<3>(readme);
 }
 
