@@ -64,6 +64,7 @@ pub mod service_export;
 pub mod service_import;
 pub mod sidecar;
 pub mod single_sign_on;
+pub mod store_grant;
 mod strings;
 mod table;
 pub mod telemetry;
@@ -173,6 +174,7 @@ table::kinds! {
     registration_entry::RegistrationEntry
     host_grant::HostGrant
     editor_grant::EditorGrant
+    store_grant::StoreGrant
     single_sign_on::SingleSignOn
     rate_limit::RateLimit
     api::ApiProduct

@@ -27,7 +27,7 @@ use proto::{
     etcdserverpb::{RangeResponse, ResponseHeader},
     mvccpb::KeyValue,
 };
-use resources::{Kind, StoredResource};
+use resources::{Kind, StoredResource, kinds::store_grant::StoreGrant};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -224,8 +224,12 @@ async fn read_kvs(store: &Client, compiled: &CompiledMesh, known: &[KeyValue]) -
         lease: 0,
     };
     let known: BTreeMap<_, _> = known.iter().map(|kv| ((&kv.key[..], kv.mod_revision), kv)).collect();
-    let saved = compiled.snapshot.iter().filter(|one| is_saved(one));
-    let wanted: Vec<_> = saved.map(|one| (rank(one), one.id().key(), one.modified)).collect();
+    let mut wanted = Vec::new();
+    for stored in compiled.snapshot.iter().filter(|one| is_saved(one)) {
+        // The enforced form of a grant sorts after its resource, so a full Secret never keeps access that no resource shows.
+        let keys = [stored.id().key()].into_iter().chain(StoreGrant::enforced_key(stored.id()));
+        wanted.extend(keys.enumerate().map(|(position, key)| ((rank(stored), position), key, stored.modified)));
+    }
     let mut ranked = Vec::new();
     for (rank, key, modified) in wanted {
         let kv = match known.get(&(key.as_bytes(), modified.get())).copied().cloned() {

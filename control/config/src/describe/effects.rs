@@ -107,6 +107,7 @@ impl<'a> DescribedService<'a> {
             | Spec::PeerState(_)
             | Spec::RegistrationEntry(_)
             | Spec::HostGrant(_)
+            | Spec::StoreGrant(_)
             | Spec::ApiProduct(_)
             | Spec::ApiClient(_)
             | Spec::ApiKey(_)

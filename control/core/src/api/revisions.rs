@@ -33,8 +33,8 @@ const ENTRIES: usize = 20;
 const ENTRIES_MAX: usize = 1000;
 /// The resources of one entry that a response names.
 const CHANGES_MAX: usize = 100;
-/// The kinds that give an identity access to the mesh or to an API.
-const ACCESS_KINDS: [Kind; 8] = [
+/// The kinds that give an identity access to the mesh, to the store or to an API.
+const ACCESS_KINDS: [Kind; 9] = [
     Kind::ApiClient,
     Kind::ApiKey,
     Kind::ClusterPeer,
@@ -42,6 +42,7 @@ const ACCESS_KINDS: [Kind; 8] = [
     Kind::HostGrant,
     Kind::RegistrationEntry,
     Kind::SingleSignOn,
+    Kind::StoreGrant,
     Kind::WorkloadGroup,
 ];
 

@@ -16,7 +16,7 @@ use types::Revision;
 
 use super::{
     Change, Outcome,
-    transactions::{TXN_BYTES_MAX, Write},
+    transactions::{GrantWrite, TXN_BYTES_MAX, Write},
 };
 use crate::{
     cipher::Cipher,
@@ -251,8 +251,9 @@ impl Planner {
         let value = value.map_err(|CipherError(message)| change.diagnostic("", message, ""))?;
         let replaces = current.map(|record| record.version.modified);
         let is_recorded = self.attribution.records(&change.key);
+        let grant = GrantWrite::of(&change.key, resource.filter(|_| !status.never_valid));
         let write =
-            Write { key: change.key.clone(), value, lease: change.lease, replaces, is_recorded, replaced: None };
+            Write { key: change.key.clone(), value, lease: change.lease, replaces, is_recorded, replaced: None, grant };
         if write.bytes() > TXN_BYTES_MAX {
             let message = format!("it takes {} bytes in the store, and the limit is {TXN_BYTES_MAX}", write.bytes());
             return Err(change.diagnostic("", message, "").into());

@@ -278,3 +278,43 @@ async fn a_claim_to_a_host_is_as_old_as_its_first_use_in_the_namespace() {
         assert_eq!(write("bank", "renamed", "bank.test, other.test").await, first);
     }
 }
+
+fn store_grant(namespace: &str, name: &str, writer: &str) -> Resource {
+    let text = format!(
+        "{{apiVersion: meshstore.io/v1, kind: StoreGrant, metadata: {{name: {name}, namespace: {namespace}}}, \
+         spec: {{prefix: /a/, writers: [{writer}]}}}}"
+    );
+    read(&text).remove(0).resource
+}
+
+#[tokio::test]
+async fn the_store_enforces_the_last_valid_version_of_a_grant_in_the_root_namespace() {
+    let (store, config_store) = start();
+    let write = |namespace, writer| Change::put(store_grant(namespace, "a", writer));
+    let delete = |namespace| Change::delete(&store_grant(namespace, "a", "db/a").id);
+    for (change, expected) in [
+        (write("istio-system", "invalid"), None),
+        (write("istio-system", "db/a"), Some("db/a")),
+        (write("istio-system", "invalid"), Some("db/a")),
+        (write("other", "other/a"), Some("db/a")),
+        (delete("other"), Some("db/a")),
+        (write("istio-system", "db/b"), Some("db/b")),
+        (delete("istio-system"), None),
+    ] {
+        let before = store.revision();
+        config_store.commit(vec![change.clone()], controller(), Mode::PER_OBJECT).await.unwrap();
+        assert!(store.revision() <= before + 1, "a change is one transaction");
+        let grant = store.bytes("/mesh/store-grants/a").map(|value| types::store_grant::Grant::decode(&value).unwrap());
+        assert_eq!(grant.and_then(|mut grant| grant.writers.pop_first()).as_deref(), expected, "{change:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_grant_counts_as_two_operations_of_a_transaction() {
+    let (store, config_store) = start();
+    let before = store.revision();
+    let grants = (0..70).map(|index| Change::put(store_grant("istio-system", &format!("g{index}"), "db/a")));
+    config_store.commit(grants.collect(), administrator(), Mode::ALL_OR_NOTHING).await.unwrap();
+    assert_eq!(store.revision(), before + 2);
+    assert!(store.bytes("/mesh/store-grants/g69").is_some());
+}

@@ -3,9 +3,10 @@
 //! - Every transaction of an all-or-nothing commit also writes the key [`LAST_CHANGE_KEY`], and fails if another commit has written it
 //!   since the validation. So one comparison covers all resources that the change was validated against.
 //! - A change is one transaction, unless it exceeds the store's limits for one.
+//! - A `StoreGrant` changes in the same transaction as the key from which the store enforces it.
 
 use client::{Client, ClientError, Compare, CompareResult, Comparison, Get, KeyValue, Op, Put, Txn};
-use resources::Key;
+use resources::{Key, Resource, Typed, kinds::store_grant::StoreGrant};
 use types::{LeaseId, Revision};
 
 use crate::{
@@ -37,6 +38,32 @@ pub(super) struct Write {
     pub(super) is_recorded: bool,
     /// The value that it replaces, if it is recorded.
     pub(super) replaced: Option<KeyValue>,
+    pub(super) grant: Option<GrantWrite>,
+}
+
+/// The new state of the key from which the store enforces a `StoreGrant`.
+#[derive(Debug)]
+pub(super) struct GrantWrite {
+    key: String,
+    /// `None` deletes the key.
+    value: Option<String>,
+}
+
+impl GrantWrite {
+    /// `None` unless `key` names a grant. `valid`: the version of the resource that takes effect, if there is one.
+    pub(super) fn of(key: &Key, valid: Option<&Resource>) -> Option<Self> {
+        let key = StoreGrant::enforced_key(&key.id()?)?;
+        let grant = valid.and_then(|resource| StoreGrant::of(&resource.spec));
+        Some(Self { key, value: grant.map(|grant| grant.enforced().encode()) })
+    }
+
+    fn bytes(&self) -> usize {
+        self.key.len() + self.value.as_ref().map_or(0, String::len)
+    }
+
+    fn op(&self) -> Op {
+        self.value.clone().map_or_else(|| Op::delete(self.key.clone()), |value| Op::put(self.key.clone(), value))
+    }
 }
 
 impl Write {
@@ -45,7 +72,8 @@ impl Write {
         // The key is compared and written. The history names it twice more.
         let keys = if self.is_recorded { 4 } else { 2 };
         let replaced = self.replaced.as_ref().map_or(0, |kv| kv.value.len());
-        keys * self.key.path().len() + self.value.as_ref().map_or(0, Vec::len) + replaced
+        let grant = self.grant.as_ref().map_or(0, GrantWrite::bytes);
+        keys * self.key.path().len() + self.value.as_ref().map_or(0, Vec::len) + replaced + grant
     }
 
     fn recorded(&self) -> Option<RecordedChange<'_>> {
@@ -55,13 +83,15 @@ impl Write {
 }
 
 /// Splits writes into as few transactions as possible, and keeps their order.
-pub(super) fn batches(mut writes: &[Write], writes_max: usize) -> Vec<&[Write]> {
+pub(super) fn batches(mut writes: &[Write], ops_max: usize) -> Vec<&[Write]> {
     let mut batches = Vec::new();
     while !writes.is_empty() {
         let mut bytes = 0;
-        let fitting = writes.iter().take(writes_max).take_while(|write| {
+        let mut ops = 0;
+        let fitting = writes.iter().take_while(|write| {
             bytes += write.bytes();
-            bytes <= TXN_BYTES_MAX
+            ops += 1 + usize::from(write.grant.is_some());
+            bytes <= TXN_BYTES_MAX && ops <= ops_max
         });
         let (batch, rest) = writes.split_at(fitting.count().max(1));
         batches.push(batch);
@@ -142,6 +172,7 @@ fn transaction(writes: &[Write], guard: Guard<'_>, previous: Option<Revision>, i
         let op = value.clone().map_or_else(|| Op::delete(key.path()), put);
         txn.when(Compare::mod_revision(key.path()).equal(replaces.map_or(0, Revision::get))).then(op)
     });
+    let txn = writes.iter().filter_map(|write| write.grant.as_ref()).map(GrantWrite::op).fold(txn, Txn::then);
     match guard {
         Guard::Fence(fence) => fence.iter().cloned().fold(txn, Txn::when),
         Guard::AllOrNothing { predecessor, id } => {

@@ -137,7 +137,8 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::SingleSignOn
         | Kind::ClusterPeer => Access::Custom,
         // They make the control plane, or the proxies of all namespaces, connect to an address of their choice.
-        Kind::AcmeIssuer | Kind::HealthCheck | Kind::TelemetryBackend => Access::RootNamespace,
+        // A `StoreGrant` can name the keys of any application.
+        Kind::AcmeIssuer | Kind::HealthCheck | Kind::TelemetryBackend | Kind::StoreGrant => Access::RootNamespace,
         // They grant identities or roles, or have another writer. Kubernetes copies
         // `Endpoints` into slices.
         Kind::RegistrationEntry

@@ -24,6 +24,7 @@ kinds:
 - {group: security.istio.io, plural: authorizationpolicies, crd: istio, kind: AuthorizationPolicy, versions: [v1, v1beta1], shortNames: [ap]}
 - {group: networking.istio.io, plural: sidecars, crd: istio, kind: Sidecar, versions: [v1, v1beta1, v1alpha3], shortNames: []}
 - {group: meshstore.io, plural: proxysettings, crd: meshstore, kind: ProxySettings, versions: [v1], shortNames: []}
+- {group: meshstore.io, plural: storegrants, crd: meshstore, kind: StoreGrant, versions: [v1], shortNames: []}
 - {group: meshstore.io, plural: singlesignons, scope: Cluster, crd: meshstore, kind: SingleSignOn, versions: [v1], shortNames: [sso]}
 - {group: meshstore.io, plural: ratelimits, crd: meshstore, kind: RateLimit, versions: [v1], shortNames: [rl]}
 - {group: meshstore.io, plural: apiproducts, crd: meshstore, kind: ApiProduct, versions: [v1], shortNames: []}

@@ -381,6 +381,7 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         Kind::WorkloadGroup | Kind::RegistrationEntry | Kind::HostGrant | Kind::EditorGrant | Kind::SingleSignOn => {
             Some("it grants identities, labels or roles")
         }
+        Kind::StoreGrant => Some("it grants access to the store"),
         Kind::AcmeIssuer | Kind::AcmeCertificate => Some("it makes the control plane connect to a CA"),
         Kind::HealthCheck => Some("it makes the proxies of all namespaces open connections and send its bytes"),
         Kind::IngressClass | Kind::GatewayClass | Kind::Namespace | Kind::NodeAddresses | Kind::TelemetryBackend => {
