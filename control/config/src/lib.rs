@@ -57,7 +57,7 @@ pub use mesh::{
     gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served},
     grant_of, host_grant_name, ingress, namespace_trust,
     policies::jwks_urls,
-    probe_of, recording, referenced_objects, registration_entries_for,
+    probe_of, recording, referenced_objects, registration_entries_for, store_service,
     telemetry::TelemetrySettings,
 };
 pub use model::{Client, Feature};

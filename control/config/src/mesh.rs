@@ -34,6 +34,7 @@ pub(crate) mod route_quota;
 mod service_registry;
 pub(crate) mod sidecars;
 mod snapshot;
+pub mod store_service;
 pub(crate) mod telemetry;
 mod tenant_addresses;
 pub(crate) mod virtual_services;

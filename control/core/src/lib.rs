@@ -37,6 +37,7 @@ mod registry;
 mod schemas;
 mod source;
 mod status;
+mod store_endpoint;
 mod sync_admission;
 mod telemetry;
 mod tenant_quota;
@@ -228,6 +229,9 @@ impl Control {
             tasks.spawn_restarting("eviction", move || hosts.clone().watch(compiled.clone(), trust_bundle.clone()));
         }
         tasks.spawn_restarting("config-watch", move || source.clone().watch());
+        if let Some(local) = &local_server {
+            store_endpoint::start(local, &client, &config_store, &compiled, &tasks);
+        }
         let directory = directory::watch(client.clone(), local_server, &tasks);
         tasks.spawn_restarting("jwks-refresh", {
             let client = client.clone();

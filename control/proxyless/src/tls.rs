@@ -12,7 +12,7 @@ use proto::{
     },
     google::protobuf::BoolValue,
 };
-use types::names::ROOTS_SECRET;
+use types::names::{ROOTS_SECRET, STORE_SNI};
 use xds::{proxyless::CERTIFICATE_PROVIDER, unpack};
 
 const SOCKET_NAME: &str = "envoy.transport_sockets.tls";
@@ -21,6 +21,8 @@ const SOCKET_NAME: &str = "envoy.transport_sockets.tls";
 pub(crate) fn accepted_peers(socket: &TransportSocket) -> Option<Vec<StringMatcher>> {
     let ConfigType::TypedConfig(context) = socket.config_type.as_ref()?;
     let common = match unpack::<UpstreamTlsContext>(context) {
+        // gRPC cannot send the SNI by which a member serves etcd's API.
+        Ok(upstream) if upstream.sni == STORE_SNI => return None,
         Ok(upstream) => upstream.common_tls_context?,
         Err(_) => unpack::<DownstreamTlsContext>(context).ok()?.common_tls_context?,
     };

@@ -15,7 +15,9 @@ mod table;
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
-use model::{Action, Backend, Destination, Endpoints, HttpRoute, Routes, Source, StringMatch};
+use model::{
+    Action, Backend, Destination, Endpoints, HttpRoute, Policy, PolicyKind, Retry, Routes, Source, StringMatch,
+};
 use resources::{
     Kind, MESH, Protocol, Resolution, StoredResource, Subnet, covers,
     kinds::{
@@ -296,7 +298,12 @@ impl<'a> Router<'a> {
 
     /// The routes of `name` on a port. Traffic that no virtual service routes goes to `host`.
     fn port_routes(&self, name: &str, host: &Host, port: &Port) -> Vec<HttpRoute> {
-        let [all_requests, all_tunnels] = default_routes(Destination::new(Source::default(), &host.name, port.number));
+        let [mut all_requests, all_tunnels] =
+            default_routes(Destination::new(Source::default(), &host.name, port.number));
+        if host.is_store() {
+            // The mesh's own default may retry a write that the store has applied.
+            all_requests.policies.push(Policy::new(Source::default(), PolicyKind::Retry(Retry::default())));
+        }
         let of_services = || {
             let services = self.service(name, port.number).into_iter().chain(self.exact_services(name, port.number));
             self.first_routes(services, name, port.number)

@@ -2,6 +2,7 @@
 
 mod clusterset;
 mod istio_parity;
+mod store_service;
 
 use std::net::Ipv4Addr;
 

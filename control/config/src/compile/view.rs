@@ -34,6 +34,7 @@ use crate::{
         namespace_trust::is_confined_in,
         recording,
         rollouts::state_of_host,
+        store_service,
     },
     proxy::Proxy,
 };
@@ -300,6 +301,8 @@ fn compile(
     inputs: &CompiledMesh,
 ) -> (Vec<Arc<EncodedResource>>, Vec<Arc<EncodedResource>>) {
     let (snapshot, trust_domain) = (&inputs.snapshot, inputs.trust_domain());
+    let store = host.is_store().then(|| store_service::with_resolution(host));
+    let host = store.as_ref().unwrap_or(host);
     let [destination_rules, now, before] = rules;
     let peer_authentications = &[now.clone(), before.clone()];
     let merged = MergedRules(destination_rules);
@@ -318,7 +321,11 @@ fn compile(
             let mut policy = merged.policy(host, port, subset);
             policy.is_refused = is_refused;
             let port = &mut port.clone();
-            apply_backend_settings(snapshot, caller, host, port, &mut policy);
+            if host.is_store() {
+                policy = store_service::policy(trust_domain);
+            } else {
+                apply_backend_settings(snapshot, caller, host, port, &mut policy);
+            }
             let destination = ClusterTarget {
                 host,
                 port,

@@ -3,6 +3,7 @@
 //! - The client's namespace is searched first, then that of the host's Service, then the root namespace. The first one
 //!   with a matching rule wins, and in it the rules with the most specific host.
 //! - Of these, the rules whose `workloadSelector` selects the client replace those without one.
+//! - Nothing applies to the store's Service, which has a [fixed policy](super::store_service::policy).
 
 mod caller;
 mod policy;
@@ -21,9 +22,11 @@ use resources::{
         health_check::HealthCheck,
         ingress::CLASS_LABEL,
         service::Service,
+        store_grant::STORE_SERVICE,
     },
     more_specific, selects, visible,
 };
+use types::{SYSTEM_NAMESPACE, names::service_of_host};
 
 use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
 use crate::proxy::{NodeType, Proxy};
@@ -165,6 +168,9 @@ impl RulesByHost {
         applies: impl Fn(&StoredResource) -> bool,
     ) -> Vec<Arc<StoredResource>> {
         record_read(|| Read::Host(host.to_owned()));
+        if owner == SYSTEM_NAMESPACE && service_of_host(host) == Some((STORE_SERVICE, SYSTEM_NAMESPACE)) {
+            return Vec::new();
+        }
         let applies = |stored: &StoredResource| is_visible(stored, client) && applies(stored);
         // What the root namespace exports is a default for the mesh. It comes last for the gateways there, too.
         let is_own = |stored: &StoredResource| client != ROOT_NAMESPACE || !is_visible(stored, owner);

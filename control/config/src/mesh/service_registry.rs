@@ -14,6 +14,7 @@ use resources::{
         service::{Service, Topology},
         service_entry::ServiceEntry,
         service_import::ServiceImport,
+        store_grant::is_store_service,
         workload_entry::{WorkloadEntry, app_ports},
     },
     selects, visible,
@@ -161,6 +162,11 @@ impl Host {
         self.stored.id().kind == Kind::Service
     }
 
+    /// Whether it is the host of [`super::store_service`].
+    pub(crate) fn is_store(&self) -> bool {
+        is_store_service(self.stored.id())
+    }
+
     /// Its virtual IPs (VIPs) and CIDR ranges.
     pub(crate) fn addresses(&self) -> Vec<Subnet> {
         let of_service = self.stored.spec::<Service>().into_iter().flat_map(Service::cluster_ips);
@@ -240,6 +246,7 @@ impl Host {
         self.workloads
             .iter()
             .chain(&self.listed)
+            .filter(move |stored| stored.is_by_workload || !self.is_store())
             .filter_map(|stored| Some((stored.id(), stored.spec::<WorkloadEntry>()?)))
     }
 }

@@ -10,6 +10,7 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Get};
+use resources::{Id, Kind};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
@@ -56,6 +57,10 @@ pub(super) async fn run(shared: Arc<WorkloadsState>, admission: SyncAdmission) {
 
 async fn renew_all(client: &Client) -> Result<(), ClientError> {
     let entries = Get { keys_only: true, serializable: true, ..Get::prefix(resources::KEY_PREFIX) };
-    let leases: Vec<_> = client.get(entries).await?.kvs.iter().filter_map(|kv| kv.lease).collect();
+    // The entry of a late member has to expire, so that applications stop calling that member.
+    let members = Id::new(Kind::WorkloadEntry, types::SYSTEM_NAMESPACE, "").key();
+    let mut kvs = client.get(entries).await?.kvs;
+    kvs.retain(|kv| !kv.key.starts_with(members.as_bytes()));
+    let leases: Vec<_> = kvs.iter().filter_map(|kv| kv.lease).collect();
     client.lease_keep_alive_all(&leases).await.map(drop)
 }

@@ -12,6 +12,7 @@ use super::{
     ConfigKind, KindNames,
     check::{ResourceCheck, is_dns_label},
     destination_rule::LOCALITY_LABELS,
+    store_grant::is_store_service,
 };
 use crate::{
     document::{
@@ -176,6 +177,13 @@ impl ConfigKind for Service {
     ];
 
     fn validate(&self, check: &mut ResourceCheck) {
+        if is_store_service(check.id()) {
+            check.error(
+                "metadata.name",
+                "the mesh provides this Service while a StoreGrant exists",
+                "use another name",
+            );
+        }
         // The name alone is a host of the Service, so `pay.bank` would hijack the traffic of another namespace.
         let name = check.id().name.clone();
         if is_dns_subdomain(&name) && !is_dns_name(&name) {

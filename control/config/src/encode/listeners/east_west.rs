@@ -107,7 +107,7 @@ fn domain(peer: &Peer) -> String {
 fn exported_hosts(context: &MeshContext) -> impl Iterator<Item = (&Host, &ServiceExport)> {
     context.snapshot.all::<ServiceExport>().filter_map(|(stored, export)| {
         let host = context.registry.first(&stored.fqdn(&stored.id().name))?;
-        (host.is_service() && host.external_name().is_none()).then_some((&**host, export))
+        (host.is_service() && !host.is_store() && host.external_name().is_none()).then_some((&**host, export))
     })
 }
 
