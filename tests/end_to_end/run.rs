@@ -18,6 +18,7 @@ mod protocols;
 mod proxyless;
 mod reload;
 mod sidecar_scope;
+mod store;
 mod system;
 mod transparency;
 mod zero_downtime;

@@ -33,7 +33,7 @@ async fn every_sample_applies() {
     let sidecar = free_port();
     start_proxy(&mut mesh, "sidecar", "client", None, &[format!("--http-outbound={}", sidecar.port())]).await;
     let mut sent = 0;
-    for dir in ["egress", "external-services", "jwt", "tasks", "websockets"] {
+    for dir in ["egress", "external-services", "jwt", "store", "tasks", "websockets"] {
         for path in fs::read_dir(Path::new(EXAMPLES).join(dir)).unwrap().map(|entry| entry.unwrap().path()) {
             let file = path.to_str().unwrap();
             mesh.mesh(&["apply", "-f", file]).await.unwrap();

@@ -48,6 +48,12 @@ start_cluster() { # DIR FLAG...
   cluster load "$KUBE_DIR/state/image.tar"
   case $SUITE in
     conformance) conformance images ;;
+    smoke)
+      if command -v etcdctl >/dev/null; then
+        export ETCDCTL_IMAGE=etcdctl:local
+        cluster image $ETCDCTL_IMAGE "$(command -v etcdctl)"
+      fi
+      ;;
     node-agent)
       export TOOLS_IMAGE=tools:local MESHSTORE_NEXT_IMAGE=meshstore:next
       conformance tools $TOOLS_IMAGE

@@ -53,6 +53,22 @@ k wait --timeout "${TIMEOUT}s" --for condition=Programmed gateways.gateway.netwo
 expect "$GATEWAY_ADDRESS" k get gateways.gateway.networking.k8s.io/edge -o jsonpath='{.status.addresses[*].value}'
 expect /ns/meshstore-smoke/sa/edge-meshstore get plain "http://$GATEWAY_ADDRESS/cgi-bin/caller"
 
+step "etcdctl in a pod puts and watches under its prefix, and is denied outside it"
+if [ "${ETCDCTL_IMAGE:-}" ]; then
+  kubectl get namespace istio-system || create_namespace istio-system
+  grant="{apiVersion: meshstore.io/v1, kind: StoreGrant, metadata: {name: smoke}, spec: {prefix: /smoke/, writers: [$NAMESPACE/default]}}"
+  kubectl -n istio-system apply -f - <<<"$grant"
+  k run etcdctl --image "$ETCDCTL_IMAGE" --command -- sleep 1d
+  wait_for Ready pod/etcdctl
+  store() { k exec etcdctl -c etcdctl -- timeout 3 etcdctl --endpoints store.meshstore-system:2379 "$@"; }
+  expect OK store put /smoke/color blue
+  expect blue store watch --rev 1 /smoke/color
+  expect 'permission denied' store put /other/color blue
+  kubectl -n istio-system delete storegrant smoke
+else
+  echo "skipped: install etcdctl, or set ETCDCTL_IMAGE"
+fi
+
 step "uninstalling leaves the applications and the CRDs"
 removed=$("$MESHSTORE" uninstall)
 [[ $removed == *meshstore-smoke/web* && $removed != *meshstore-smoke/plain* ]] || fail "it names other pods: $removed"

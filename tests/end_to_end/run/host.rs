@@ -71,9 +71,14 @@ impl Host {
         Self { user, processes: BTreeMap::new(), dir, network, index, environment }
     }
 
+    /// Sets an environment variable for all later commands.
+    pub(crate) fn set_variable(&mut self, name: &str, value: &str) {
+        self.environment.push(format!("{name}={value}"));
+    }
+
     /// Runs the command that `host add` printed. The host's identity stays in the user's directory.
     pub(crate) async fn join(&mut self, command: &str) {
-        self.environment.push("MESHSTORE_HOST_DIR=host".to_owned());
+        self.set_variable("MESHSTORE_HOST_DIR", "host");
         self.run(command).await.unwrap();
     }
 
