@@ -101,11 +101,10 @@ mod tests {
     use rustls::OtherError;
 
     use super::*;
-    use crate::PeerError;
 
     #[test]
     fn messages_contain_no_library_type_names() {
-        let other = CertificateError::Other(OtherError(Arc::new(PeerError::Missing)));
+        let other = CertificateError::Other(OtherError(Arc::new(io::Error::other("no certificate"))));
         let cases = [
             (Error::InvalidMessage(InvalidMessage::InvalidContentType), PLAINTEXT_SERVER),
             (Error::AlertReceived(AlertDescription::CertificateRequired), CERTIFICATE_REQUIRED),
