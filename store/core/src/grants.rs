@@ -79,7 +79,8 @@ pub enum GrantExceeded {
     Leases(u32),
     /// The service account writes faster than this rate.
     #[error(
-        "this service account exceeds {0} writes per second: retry later, or raise spec.limits.writesPerSecond of its StoreGrant"
+        "this service account exceeds {0} writes per second, where a large request counts as several: \
+         retry later, or raise spec.limits.writesPerSecond of its StoreGrant"
     )]
     WritesPerSecond(u32),
     /// The service account has this many watches, or streams, at the member already.

@@ -105,7 +105,8 @@ impl Meter<'_, '_> {
 
     fn read(&mut self, keys: &KeyRange, revision: Option<Revision>) -> Result<(), Failure> {
         self.application.access().read(keys)?;
-        // A read at a compacted or future revision is rejected if its branch is chosen.
+        // A future revision may exist by the time that the command is applied. A compacted revision is never read.
+        let revision = revision.filter(|revision| *revision <= self.reader.revision());
         let Ok(revision) = self.reader.at(revision) else { return Ok(()) };
         let written = self.written.iter().filter(|(key, _)| keys.contains(key));
         self.cost.read_bytes += written.map(|(_, bytes)| bytes).sum::<u64>();

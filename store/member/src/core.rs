@@ -52,6 +52,8 @@ pub(crate) struct Core {
     has_mesh: Arc<AtomicBool>,
     /// The bytes that applications and the control planes of all members have written since this member started.
     pub(crate) mesh_bytes: Arc<AtomicU64>,
+    /// The rows that the commands of applications have visited, since this member last compacted because of them.
+    pub(crate) rows_scanned_by_applications: AtomicU64,
     /// This member has the keys of a mesh's CA. A new member has them before it receives the log.
     has_ca_keys: bool,
     pub(crate) corruption: CorruptionMonitor,
@@ -73,7 +75,7 @@ pub(crate) struct Core {
     pub(crate) name_rejected: SetOnce<MembershipChangeError>,
     /// Connections to the other members.
     pub(crate) connections: Connections,
-    range_scans: Semaphore,
+    range_scans: Arc<Semaphore>,
 }
 
 impl Core {
@@ -86,7 +88,7 @@ impl Core {
         config: Config,
         (cluster, member, connections): (ClusterId, MemberId, Connections),
     ) -> Self {
-        let range_scans = Semaphore::new(RANGE_SCANS_MAX);
+        let range_scans = Arc::new(Semaphore::new(RANGE_SCANS_MAX));
         let has_ca_keys = workload_ca_keys(&config.data_dir).exists();
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
@@ -96,6 +98,7 @@ impl Core {
             space,
             has_mesh,
             mesh_bytes,
+            rows_scanned_by_applications: AtomicU64::new(0),
             has_ca_keys,
             corruption: CorruptionMonitor::new(),
             auth,

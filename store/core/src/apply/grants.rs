@@ -1,4 +1,4 @@
-//! Keeps the usage of grants up to date while commands are applied, and holds applications to their bytes and leases.
+//! Keeps the usage of grants up to date while commands are applied, and enforces their limits of bytes and leases.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -63,7 +63,7 @@ async fn compare(core: &Core) -> Result<(), Status> {
 /// Hashes this member's data up to a revision.
 pub(crate) async fn hash_local(core: &Core, at: Option<Revision>) -> Result<HashResponse, Status> {
     let history = core.view.complete_history(at).await;
-    let hash = core.read(true, move |_| history.hash_keys()).await?;
+    let hash = core.scan_as(&store::Principal::Trusted, move |_| history.hash_keys()).await?;
     Ok(HashResponse { compact_revision: hash.compacted, hash: hash.hash })
 }
 

@@ -16,6 +16,9 @@ const TICK: Duration = Duration::from_secs(1);
 /// After many writes, the control plane deletes the oldest part of its change history. That frees space only with a compaction.
 /// So if the store is still nearly full this long after an early compaction, one more follows.
 const FOLLOW_UP_DELAY: Duration = Duration::from_secs(10);
+/// Each use of a lock leaves a tombstone, which all later transactions on that lock visit. An application cannot compact its
+/// tombstones. So a member does that after its applications' commands have visited this many rows, which takes about two CPU minutes.
+const SCANNED_ROWS_MAX: u64 = 500_000_000;
 
 /// Runs until it is dropped.
 pub(crate) async fn run(core: Arc<Core>) {
@@ -47,6 +50,10 @@ pub(crate) async fn run(core: Arc<Core>) {
             }
             mesh_bytes_at_compaction = earlier_mesh_bytes;
             is_reclaim_due = true;
+        }
+        let scanned_rows = &core.rows_scanned_by_applications;
+        if scanned_rows.load(Ordering::Relaxed) >= SCANNED_ROWS_MAX && compact(&core, earlier_revision.get()).await {
+            scanned_rows.store(0, Ordering::Relaxed);
         }
         if (is_reclaim_due && space.can_reclaim(view)) || space.is_worth_reclaiming(view) {
             view.finished_compaction().await;

@@ -19,13 +19,14 @@ use futures_util::{StreamExt, stream};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use parking_lot::Mutex;
-use store::{AuthRejection, Command, Failure, GrantExceeded, ReadCost, Rejection};
+use store::{AuthRejection, Command, Failure, GrantExceeded, Principal, ReadCost, Rejection};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Status, body::Body};
 use types::{prometheus::Exposition, store_grant::GrantLimits};
 
 use crate::{
     auth::caller::Caller,
+    command_cost,
     core::Core,
     wire::status::{auth_rejected, rejected, trailers},
 };
@@ -39,8 +40,10 @@ const READ_BYTES_PER_WRITE: u64 = 256 << 10;
 const ROWS_PER_WRITE: u64 = 4096;
 /// The rows that one transaction may visit.
 const TXN_ROWS_MAX: u64 = 1000 * ROWS_PER_WRITE;
-/// The concurrent reads of one service account. More reads wait.
-const READS_MAX: usize = 8;
+/// The reads of one service account whose responses are not sent yet. More reads wait.
+const READS_MAX: usize = 16;
+/// The threads of the blocking pool that scan for one service account. More scans wait.
+const SCANS_MAX: usize = 2;
 /// The bytes that may wait for the clients of one service account. Beyond them, each response with a large frame fails.
 const UNREAD_BYTES_MAX: usize = 32 << 20;
 /// A smaller frame always passes, so that a lease is still renewed while another client of the service account does not read.
@@ -52,12 +55,13 @@ pub(crate) struct Applications(Mutex<BTreeMap<Arc<str>, Arc<Usage>>>);
 
 #[derive(Debug)]
 struct Usage {
-    /// The time on the member's clock at which the rate has paid for all writes so far, as in the generic cell rate algorithm.
-    writes_paid_at: Mutex<Duration>,
+    /// The theoretical arrival time of the next write on the member's clock, as in the generic cell rate algorithm (GCRA).
+    next_write_at: Mutex<Duration>,
     watches: Gauge,
     streams: Gauge,
     unread_bytes: Gauge,
     reads: Arc<Semaphore>,
+    scans: Arc<Semaphore>,
     /// By [`GrantExceeded::limit`].
     rejections: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -65,11 +69,12 @@ struct Usage {
 impl Default for Usage {
     fn default() -> Self {
         Self {
-            writes_paid_at: Mutex::default(),
+            next_write_at: Mutex::default(),
             watches: Gauge::default(),
             streams: Gauge::default(),
             unread_bytes: Gauge::default(),
             reads: Arc::new(Semaphore::new(READS_MAX)),
+            scans: Arc::new(Semaphore::new(SCANS_MAX)),
             rejections: Mutex::default(),
         }
     }
@@ -149,7 +154,7 @@ impl ApplicationLimiter {
         let mut permit = CallPermit::default();
         match path.rsplit('/').next().unwrap_or_default() {
             "Range" | "RangeStream" | "Leader" | "LeaseLeases" | "LeaseTimeToLive" => {
-                permit.read = Some(self.begin_read().await)
+                permit.read = Arc::clone(&self.usage.reads).acquire_owned().await.ok();
             }
             "Lock" | "Campaign" | "Observe" => permit.stream = Some(self.reserve_watch()?),
             "Watch" | "LeaseKeepAlive" => {
@@ -170,49 +175,48 @@ impl ApplicationLimiter {
         gauge.reserve(1, max as usize).ok_or_else(|| self.rejected(&GrantExceeded::Watches(max).into()))
     }
 
-    async fn begin_read(&self) -> OwnedSemaphorePermit {
-        Arc::clone(&self.usage.reads).acquire_owned().await.expect("the semaphore is never closed")
-    }
-
-    /// Bounds what a read-only transaction reads. The caller holds the permit while it reads.
-    pub(crate) async fn admit_reads(&self, core: &Core, txn: Command) -> Result<OwnedSemaphorePermit, Status> {
-        let permit = self.begin_read().await;
-        self.measure(core, txn).await.map(|_| permit)
+    /// Waits until the service account may use another thread of the blocking pool.
+    pub(super) async fn begin_scan(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.usage.scans).acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Charges a command of `encoded_bytes` to the rate of writes, or rejects it.
     pub(crate) async fn admit_write(&self, core: &Core, command: &Command, encoded_bytes: usize) -> Result<(), Status> {
+        // A command that only deletes has a reserve, so that a client at its limit can still release a lock or a lease.
+        let burst = if command_cost::cost(command) == 0 { 2 * BURST } else { BURST };
         // A client that retries in a tight loop is rejected before its command is measured.
-        self.charge(0, core.clock.now())?;
-        let _permit = self.begin_read().await;
+        self.charge(0, burst, core.clock.now())?;
         let cost = self.measure(core, command.clone()).await?;
         let for_bytes = (encoded_bytes as u64 + cost.rewritten_bytes) / WRITTEN_BYTES_PER_WRITE;
         let for_reads = cost.read_bytes / READ_BYTES_PER_WRITE + cost.rows / ROWS_PER_WRITE;
-        self.charge(cost.writes.max(1) + for_bytes + for_reads, core.clock.now())?;
-        // Old versions and tombstones make commands expensive, and an application cannot compact them.
-        // So visiting them brings the early compaction nearer, as fast as writing at the same rate would.
-        core.mesh_bytes.fetch_add(cost.rows / ROWS_PER_WRITE * WRITTEN_BYTES_PER_WRITE, Ordering::Relaxed);
+        self.charge(cost.writes.max(1) + for_bytes + for_reads, burst, core.clock.now())?;
+        core.rows_scanned_by_applications.fetch_add(cost.rows, Ordering::Relaxed);
         Ok(())
     }
 
-    /// A command that costs more than the burst passes, too. The following commands then fail until the rate has paid for it.
-    fn charge(&self, writes: u64, now: Duration) -> Result<(), Status> {
+    /// A command that costs more than the burst passes, too. The following commands then fail until the average is within the rate again.
+    fn charge(&self, writes: u64, burst: Duration, now: Duration) -> Result<(), Status> {
         let rate = self.limits.writes_per_second;
         // A service account that may only read has no rate.
         let cost = Duration::from_secs(writes)
             .checked_div(rate)
             .ok_or_else(|| auth_rejected(AuthRejection::PermissionDenied))?;
-        let mut paid_at = self.usage.writes_paid_at.lock();
-        if *paid_at >= now + BURST {
+        let mut next_at = self.usage.next_write_at.lock();
+        if *next_at >= now + burst {
             return Err(self.rejected(&GrantExceeded::WritesPerSecond(rate).into()));
         }
-        *paid_at = now.max(*paid_at) + cost;
+        *next_at = now.max(*next_at) + cost;
         Ok(())
     }
 
-    async fn measure(&self, core: &Core, command: Command) -> Result<ReadCost, Status> {
+    /// Rejects a command that reads outside the grants, and a transaction that reads too much.
+    pub(crate) async fn measure(&self, core: &Core, command: Command) -> Result<ReadCost, Status> {
         let account = Arc::clone(&self.account);
-        let measured = core.read(true, move |view| Ok(view.measure(&command, &account, TXN_ROWS_MAX))).await?;
+        let measured = core
+            .scan_as(&Principal::ServiceAccount(Arc::clone(&account)), move |view| {
+                Ok(view.measure(&command, &account, TXN_ROWS_MAX))
+            })
+            .await?;
         measured.map_err(|failure| match failure {
             Failure::Rejected(rejection) => self.rejected(&rejection),
             Failure::Storage(_) => core.failed(&failure),
@@ -296,7 +300,8 @@ mod tests {
     #[test]
     fn writes_pass_at_their_rate_and_a_large_one_is_paid_afterwards() {
         let limiter = limiter(&Arc::default());
-        let passing = |cost, ms| (0..1000).filter(|_| limiter.charge(cost, Duration::from_millis(ms)).is_ok()).count();
+        let passing =
+            |cost, ms| (0..1000).filter(|_| limiter.charge(cost, BURST, Duration::from_millis(ms)).is_ok()).count();
         assert_eq!([passing(1, 0), passing(1, 500), passing(1, 60_000)], [100, 50, 100]);
         assert_eq!([passing(500, 70_000), passing(1, 74_000), passing(1, 75_000)], [1, 0, 100]);
     }

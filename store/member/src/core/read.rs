@@ -1,5 +1,7 @@
 //! Reading what this member has applied.
 
+use std::sync::Arc;
+
 use store::{Access, Failure, Principal, Range, RangeResponse, View};
 use tonic::Status;
 use types::KeyRange;
@@ -28,18 +30,29 @@ impl Core {
         self.with_request_timeout(deadline, self.raft.read_barrier()).await?.map_err(|error| not_confirmed(&error))
     }
 
-    /// Reads the applied state. `is_scan`: the read visits many keys, and runs on the blocking pool.
-    pub(crate) async fn read<T, F>(&self, is_scan: bool, read: F) -> Result<T, Status>
+    /// Reads a few keys of the applied state.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&View) -> Result<T, Failure>) -> Result<T, Status> {
+        read(&self.view).map_err(|failure| self.failed(&failure))
+    }
+
+    /// Runs a read that visits many keys on the blocking pool, within the share of `principal` if that is an application.
+    pub(crate) async fn scan_as<T, F>(&self, principal: &Principal, read: F) -> Result<T, Status>
     where
         T: Send + 'static,
         F: FnOnce(&View) -> Result<T, Failure> + Send + 'static,
     {
-        if !is_scan {
-            return read(&self.view).map_err(|failure| self.failed(&failure));
-        }
-        let _slot = self.range_scans.acquire().await.map_err(|_closed| timed_out())?;
+        let share = match principal.service_account() {
+            Some(account) => Some(self.application(account)?.begin_scan().await),
+            None => None,
+        };
+        let slot = Arc::clone(&self.range_scans).acquire_owned().await.map_err(|_closed| timed_out())?;
         let view = self.view.clone();
-        let outcome = self.space.execution_mode().run_blocking(move || read(&view)).await;
+        let scan = move || {
+            // The scan goes on if its call is cancelled, so the scan holds the permits.
+            let _permits = (share, slot);
+            read(&view)
+        };
+        let outcome = self.space.execution_mode().run_blocking(scan).await;
         outcome.map_err(|error| Status::unknown(error.to_string()))?.map_err(|failure| self.failed(&failure))
     }
 
@@ -58,21 +71,21 @@ impl Core {
         range: &Range,
         bytes_max: usize,
     ) -> Result<Option<RangeResponse>, Status> {
-        let is_scan = !matches!(range.keys, KeyRange::One(_));
-        if is_scan {
-            let authorize_read = |access: &Access<'_>| Ok(access.read(&range.keys)?);
-            let from_memory = self
-                .view
-                .read_as(principal, authorize_read, |view| view.range_from_memory(range, KEYS_FROM_MEMORY_MAX));
-            if let Some(response) = from_memory.map_err(|failure| failed(&failure))? {
-                return Ok(Some(response));
-            }
+        let authorize_read = |access: &Access<'_>| Ok(access.read(&range.keys)?);
+        if matches!(range.keys, KeyRange::One(_)) {
+            return self
+                .read(|view| view.read_as(principal, authorize_read, |view| view.range_within(range, bytes_max)));
         }
-        let principal = principal.clone();
+        let from_memory =
+            self.view.read_as(principal, authorize_read, |view| view.range_from_memory(range, KEYS_FROM_MEMORY_MAX));
+        if let Some(response) = from_memory.map_err(|failure| failed(&failure))? {
+            return Ok(Some(response));
+        }
+        let reader = principal.clone();
         let range = range.clone();
-        self.read(is_scan, move |view| {
+        self.scan_as(principal, move |view| {
             let authorize_read = |access: &Access<'_>| Ok(access.read(&range.keys)?);
-            view.read_as(&principal, authorize_read, |view| view.range_within(&range, bytes_max))
+            view.read_as(&reader, authorize_read, |view| view.range_within(&range, bytes_max))
         })
         .await
     }

@@ -144,7 +144,7 @@ async fn read(core: &Core, serializable: bool) -> Result<(), Status> {
         core.wait_for_read_index().await?;
     }
     let range = convert::range(pb::RangeRequest { key: "health".into(), keys_only: true, ..Default::default() })?;
-    core.read(false, move |view| view.range(&range)).await.map(drop)
+    core.read(|view| view.range(&range)).map(drop)
 }
 
 /// The checks to leave out: `exclude=NAME`, any number of times.

@@ -55,7 +55,7 @@ proptest! {
         let ttl = Duration::from_secs(ttl);
         let left = Duration::from_secs(left);
         let lease = Lease { id, ttl, remaining: Some(left).filter(|left| *left < ttl), owner: Some("db/patroni".into()) };
-        let (key, value) = lease_entry(lease);
+        let (key, value) = lease_entry(lease.clone());
         prop_assert_eq!(read_lease(&key, &value), Some(lease));
     }
 

@@ -85,13 +85,16 @@ impl Kv for KvService {
                 if !serializable {
                     self.core.wait_for_read_index_with_deadline(caller.deadline()).await?;
                 }
-                let _permit = match self.core.application_of(&caller)? {
-                    Some(application) => Some(application.admit_reads(&self.core, Command::Txn(txn)).await?),
-                    None => None,
-                };
+                if let Some(application) = self.core.application_of(&caller)? {
+                    application.measure(&self.core, Command::Txn(txn)).await?;
+                }
                 let principal = caller.principal();
-                let read = self.core.read(true, move |view| {
-                    view.read_as(&principal, |access| Ok(access.read_only(&reads)?), |view| view.txn_read_only(&reads))
+                let read = self.core.scan_as(&principal, move |view| {
+                    view.read_as(
+                        &caller.principal(),
+                        |access| Ok(access.read_only(&reads)?),
+                        |view| view.txn_read_only(&reads),
+                    )
                 });
                 read.await?
             }

@@ -91,9 +91,9 @@ impl Lease for LeaseService {
         self.core.check_mesh_lease(lease.id, &caller)?;
         let remaining = renewal::remaining(&self.core, Some(lease.id)).await?.first().map(|&(_, remaining)| remaining);
         let keys = if request.keys {
-            let read = self.core.read(true, move |view| {
+            let read = self.core.scan_as(&principal, move |view| {
                 view.read_as(
-                    &principal,
+                    &caller.principal(),
                     |access| view.check_lease_read(access, lease.id),
                     |view| view.lease_keys(lease.id),
                 )
@@ -136,9 +136,10 @@ impl LeaseService {
 
     /// Returns `ids` if the caller may read the keys of all of these leases.
     async fn readable_leases(&self, principal: Principal, ids: Vec<LeaseId>) -> Result<Vec<LeaseId>, Status> {
-        let read = self.core.read(true, move |view| {
+        let reader = principal.clone();
+        let read = self.core.scan_as(&principal, move |view| {
             let authorize_all = |access: &Access<'_>| ids.iter().try_for_each(|&id| view.check_lease_read(access, id));
-            view.read_as(&principal, authorize_all, |_| Ok(()))?;
+            view.read_as(&reader, authorize_all, |_| Ok(()))?;
             Ok(ids)
         });
         read.await
@@ -187,7 +188,7 @@ async fn keep_alive(core: &Core, caller: &Caller, ids: Vec<i64>) -> Result<Vec<p
 /// The leases that the caller may renew, up to the first one that is rejected. Renewing a lease needs write permission
 /// for all of its keys.
 async fn renewable(core: &Core, caller: &Caller, mut ids: Vec<i64>) -> (Vec<i64>, Option<Status>) {
-    // The owner of a new lease is known only once this member has applied its grant.
+    // The owner of a new lease is known only once this member has applied its `LeaseGrant`.
     let may_be_behind = ids.iter().any(|&id| id_as_seen_by(core, caller, id) != id);
     let principal = if core.view.auth_is_enabled() || may_be_behind {
         let authenticated = async {

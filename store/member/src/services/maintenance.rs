@@ -101,7 +101,7 @@ impl Maintenance for MaintenanceService {
 
     async fn hash(&self, _request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
         let history = self.core.view.complete_history(None).await;
-        let hash = self.core.read(true, move |_| history.hash_all()).await?;
+        let hash = self.core.scan_as(&store::Principal::Trusted, move |_| history.hash_all()).await?;
         let header = Some(self.core.header(hash.revision));
         Ok(Response::new(pb::HashResponse { header, hash: hash.hash }))
     }
@@ -109,7 +109,7 @@ impl Maintenance for MaintenanceService {
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
         let at = Revision::new(request.into_inner().revision);
         let history = self.core.view.complete_history(at).await;
-        let hash = self.core.read(true, move |_| history.hash_keys()).await?;
+        let hash = self.core.scan_as(&store::Principal::Trusted, move |_| history.hash_keys()).await?;
         Ok(Response::new(pb::HashKvResponse {
             header: Some(self.core.header(hash.revision)),
             hash: hash.hash,

@@ -35,18 +35,18 @@ type Frames = response_stream::ResponseSender<Frame<Bytes>>;
 pub(crate) async fn handle(core: &Arc<Core>, principal: Principal, range: Range) -> Result<Response<Body>, Status> {
     // The length does not depend on the order, and reading in key order takes one pass.
     let order = if range.limit.is_none() { Order::default() } else { range.order };
-    let mut measured = range_pages::begin(core, principal, Range { order, ..range.clone() }).await?;
+    let mut measured = range_pages::begin(core, &principal, Range { order, ..range.clone() })?;
     let unread = measured.at_same_revision(range);
     let mut length = 0;
     while !measured.is_finished() {
         let part;
-        (measured, part) = next(core, measured).await?;
+        (measured, part) = next(core, &principal, measured).await?;
         length += part.encoded_len();
     }
     let first = pb::RangeResponse {
         header: Some(core.header(measured.revision())),
         more: measured.has_more(),
-        count: range_pages::count(core, measured).await?,
+        count: range_pages::count(core, &principal, measured).await?,
         kvs: Vec::new(),
     };
     let mut begin = BytesMut::new();
@@ -54,18 +54,28 @@ pub(crate) async fn handle(core: &Arc<Core>, principal: Principal, range: Range)
     first.encode(&mut begin).expect("the buffer grows");
 
     let core_for_task = Arc::clone(core);
-    let send = |frames| async move { send(&core_for_task, begin.freeze(), unread, length, &frames).await };
+    let send = |frames| async move {
+        let sending = send(&core_for_task, &principal, begin.freeze(), unread, length, &frames);
+        range_pages::within_time_limit(&principal, sending).await
+    };
     let frames = response_stream::start(core, QUEUE_MAX, send);
     let frames = frames.map(|frame| Ok::<_, Infallible>(frame.unwrap_or_else(|status| trailers(&status))));
     Ok(frame::response(Body::new(StreamBody::new(frames))))
 }
 
-async fn send(core: &Core, begin: Bytes, mut unread: PagedRange, length: usize, frames: &Frames) -> Result<(), Status> {
+async fn send(
+    core: &Core,
+    principal: &Principal,
+    begin: Bytes,
+    mut unread: PagedRange,
+    length: usize,
+    frames: &Frames,
+) -> Result<(), Status> {
     send_to_client(frames, Frame::data(begin)).await?;
     let mut sent = 0;
     while !unread.is_finished() {
         let part;
-        (unread, part) = next(core, unread).await?;
+        (unread, part) = next(core, principal, unread).await?;
         let mut data = BytesMut::with_capacity(part.encoded_len());
         part.encode(&mut data).expect("the buffer grows");
         sent += data.len();
@@ -81,8 +91,12 @@ async fn send(core: &Core, begin: Bytes, mut unread: PagedRange, length: usize, 
 }
 
 /// Reads the next keys as a partial response.
-async fn next(core: &Core, pages: PagedRange) -> Result<(PagedRange, pb::RangeResponse), Status> {
-    let (pages, kvs) = range_pages::next(core, pages, usize::MAX).await?;
+async fn next(
+    core: &Core,
+    principal: &Principal,
+    pages: PagedRange,
+) -> Result<(PagedRange, pb::RangeResponse), Status> {
+    let (pages, kvs) = range_pages::next(core, principal, pages, usize::MAX).await?;
     Ok((pages, pb::RangeResponse { kvs: kvs.into_iter().map(convert::key_value).collect(), ..Default::default() }))
 }
 

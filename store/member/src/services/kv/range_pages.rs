@@ -4,29 +4,47 @@
 //!   compacted, unless the client takes several minutes.
 //! - Permissions are checked at the beginning only, as in etcd.
 
+use std::time::Duration;
+
 use store::{Access, KeyValue, PagedRange, Principal, Range};
+use tokio::time::timeout;
 use tonic::Status;
 
-use crate::core::Core;
+use crate::{core::Core, wire::status::timed_out};
+
+/// How long an application may take to receive all pages.
+const APPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs the sending of pages. An application gets a time limit, because no history is deleted while a read pins its revision.
+pub(crate) async fn within_time_limit(
+    principal: &Principal,
+    sending: impl Future<Output = Result<(), Status>>,
+) -> Result<(), Status> {
+    if principal.service_account().is_none() {
+        return sending.await;
+    }
+    timeout(APPLICATION_TIMEOUT, sending).await.map_err(|_elapsed| timed_out())?
+}
 
 /// Starts to read a range as `principal`.
-pub(crate) async fn begin(core: &Core, principal: Principal, range: Range) -> Result<PagedRange, Status> {
+pub(crate) fn begin(core: &Core, principal: &Principal, range: Range) -> Result<PagedRange, Status> {
     let begin = move |view: &store::View| {
         let keys = range.keys.clone();
         let authorize_read = |access: &Access<'_>| Ok(access.read(&keys)?);
-        view.read_as(&principal, authorize_read, |view| Ok(view.paged_range(range)?))
+        view.read_as(principal, authorize_read, |view| Ok(view.paged_range(range)?))
     };
-    core.read(false, begin).await
+    core.read(begin)
 }
 
 /// The next page with at most `keys_max` keys; empty at the end.
 pub(crate) async fn next(
     core: &Core,
+    principal: &Principal,
     mut pages: PagedRange,
     keys_max: usize,
 ) -> Result<(PagedRange, Vec<KeyValue>), Status> {
     let bytes_max = core.config.store.request_bytes_max;
-    let read = core.read(true, move |_| {
+    let read = core.scan_as(principal, move |_| {
         let kvs = pages.next_page(keys_max, bytes_max)?;
         Ok((pages, kvs))
     });
@@ -34,6 +52,6 @@ pub(crate) async fn next(
 }
 
 /// The number of keys in the whole range.
-pub(crate) async fn count(core: &Core, pages: PagedRange) -> Result<i64, Status> {
-    core.read(true, move |_| Ok(pages.count()?.cast_signed())).await
+pub(crate) async fn count(core: &Core, principal: &Principal, pages: PagedRange) -> Result<i64, Status> {
+    core.scan_as(principal, move |_| Ok(pages.count()?.cast_signed())).await
 }

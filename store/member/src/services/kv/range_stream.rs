@@ -49,23 +49,25 @@ pub(crate) fn check(range: Range) -> Result<Range, Status> {
 /// Starts the stream.
 pub(crate) fn start(core: &Arc<Core>, principal: Principal, range: Range) -> Pages {
     let core_for_task = Arc::clone(core);
-    let response = |stream| async move { send(&core_for_task, principal, range, &stream).await };
+    let response = |stream| async move {
+        range_pages::within_time_limit(&principal, send(&core_for_task, &principal, range, &stream)).await
+    };
     response_stream::start(core, QUEUE_MAX, response)
 }
 
-async fn send(core: &Core, principal: Principal, range: Range, stream: &Stream) -> Result<(), Status> {
-    let mut pages = range_pages::begin(core, principal, range).await?;
+async fn send(core: &Core, principal: &Principal, range: Range, stream: &Stream) -> Result<(), Status> {
+    let mut pages = range_pages::begin(core, principal, range)?;
     let mut keys_max = FIRST_KEYS;
     loop {
         let kvs;
-        (pages, kvs) = range_pages::next(core, pages, keys_max).await?;
+        (pages, kvs) = range_pages::next(core, principal, pages, keys_max).await?;
         keys_max = usize::MAX;
         let mut page =
             pb::RangeResponse { kvs: kvs.into_iter().map(convert::key_value).collect(), ..Default::default() };
         if pages.is_finished() {
             page.more = pages.has_more();
             page.header = Some(core.header(pages.revision()));
-            page.count = range_pages::count(core, pages).await?;
+            page.count = range_pages::count(core, principal, pages).await?;
             return send_to_client(stream, page).await;
         }
         send_to_client(stream, page).await?;
