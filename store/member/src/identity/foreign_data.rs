@@ -7,9 +7,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Names, up to their first dot, that a new file system has, or that a member may write before its identity file. The empty
+/// Names, up to their first dot, that a new file system has, or that a member or a restore writes before its identity file. The empty
 /// name stands for hidden files.
-const OWN_NAMES: [&str; 7] = ["", "lost+found", "addresses", "ca", "fixtures", "joining", "members"];
+const OWN_NAMES: [&str; 8] = ["", "lost+found", "addresses", "ca", "fixtures", "joining", "members", "state"];
 /// The extensions of certificates, settings and process files, which operators put beside the data.
 const OPERATOR_EXTENSIONS: [&str; 16] = [
     "cnf", "conf", "crl", "crt", "csr", "env", "json", "key", "log", "pem", "pid", "pub", "srl", "token", "yaml", "yml",
@@ -50,7 +50,7 @@ mod tests {
             ("member/snap/db", true),
             ("default.etcd/member/wal/0-0.wal", true),
             ("PG_VERSION", true),
-            ("server/state/CURRENT", true),
+            ("server/log/0.wal", true),
             ("lost+found/#12", false),
             (".bashrc", false),
             ("pki/peer.crt", false),
