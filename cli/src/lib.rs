@@ -351,7 +351,7 @@ mod tests {
             ("mesh describe vs reviews", "'mesh get -o yaml'"),
             ("mesh rollout undo reviews", "'mesh rollback'"),
             ("mesh diff -f a.yaml", "'meshstore mesh plan -f FILE'"),
-            ("mesh get vs -w", "--help"),
+            ("mesh get vs -R", "--help"),
         ] {
             let error = parse(["meshstore"].into_iter().chain(line.split(' '))).unwrap_err().to_string();
             assert!(error.contains(hint) && !error.contains("'-- -"), "{line}: {error}");
