@@ -6,11 +6,12 @@
 //! - A [`StoreError`] concerns only this member. If apply returns one, the member must stop.
 
 mod auth;
+mod grant;
 
 use types::{LeaseId, Revision};
 
-use crate::GrantExceeded;
 pub use auth::AuthRejection;
+pub use grant::GrantExceeded;
 
 /// Why the store rejected a request. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -57,8 +57,8 @@ pub use command::{
     LeaseGrant, LeaseRevoke, Op, Order, OrderBy, Projection, Put, PutLease, PutValue, Range, ReadOnlyTxn, TokenDigest,
     Txn,
 };
-pub use error::{AuthRejection, DecodeError, Failure, Rejection, StoreError};
-pub use grants::{GrantExceeded, GrantUsage};
+pub use error::{AuthRejection, DecodeError, Failure, GrantExceeded, Rejection, StoreError};
+pub use grants::GrantUsage;
 pub use hash::{CompleteHistory, KeyHash};
 pub use lessor::{Lessor, Renewal};
 pub use limits::{AutoCompaction, LEASE_TTL_MAX, Limits, QueueLimits};

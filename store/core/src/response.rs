@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use types::{LeaseId, Revision};
 
-use crate::{Alarm, Principal};
+use crate::Alarm;
 
 /// One version of one key. Source: etcd v3 `mvccpb.KeyValue`.
 #[derive(Clone, PartialEq, Eq)]
@@ -210,11 +210,4 @@ pub struct Lease {
     pub remaining: Option<Duration>,
     /// The service account that was granted the lease, as `NAMESPACE/NAME`; `None` for the lease of any other principal.
     pub owner: Option<Arc<str>>,
-}
-
-impl Lease {
-    /// Whether the lease exists for this principal. A service account sees only its own leases.
-    pub fn is_visible_to(&self, principal: &Principal) -> bool {
-        principal.service_account().is_none_or(|account| self.owner.as_ref() == Some(account))
-    }
 }

@@ -16,6 +16,7 @@
 //! - `leases`, `background`, `snapshot`, `services`, `grpc`, `http`, `join`: what a running member does and serves.
 //! - `startup`, `member`, `offline`: starting a member, the member itself, commands for a stopped one.
 
+mod audit;
 mod auth;
 mod background;
 mod clock;
@@ -43,6 +44,7 @@ mod telemetry;
 mod wire;
 
 pub use self::core::batch_wakeups::batch_wakeups;
+pub use audit::{AuditLog, AuditRecord};
 pub use auth::jwt::KeyError;
 pub use config::{
     Config, DnsDiscovery, InitialCluster, InitialMember, PeerFiles,
@@ -51,10 +53,7 @@ pub use config::{
     urls::is_advertisable,
 };
 pub use error::{ServerError, discovery::DiscoveryError};
-pub use grpc::{
-    audit::{AuditLog, AuditRecord},
-    server::{GrpcService, ResponseBody, ResponseFuture},
-};
+pub use grpc::server::{GrpcService, ResponseBody, ResponseFuture};
 pub use http::{HttpEndpoints, HttpService, MetricsCollector, WebUi, allowed_origins::HttpAccess};
 pub use identity::member_file::IdentityError;
 pub use join::data_dir::{

@@ -21,7 +21,7 @@ impl Store {
         }
         let within = |id: LeaseId, set: &KeySet| match self.lease(id) {
             None => Ok(true),
-            Some(lease) if lease.is_visible_to(principal) => self.lease_within(id, set),
+            Some(lease) if principal.sees(&lease) => self.lease_within(id, set),
             Some(_) => Err(Rejection::LeaseNotFound(id).into()),
         };
         if let (Some(account), Command::Txn(_)) = (principal.service_account(), command) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::Command;
+use crate::{Command, Lease};
 
 /// The origin of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,6 +34,11 @@ impl Principal {
     /// `NAMESPACE/NAME`, if grants decide what this principal may do.
     pub fn service_account(&self) -> Option<&Arc<str>> {
         if let Self::ServiceAccount(account) = self { Some(account) } else { None }
+    }
+
+    /// Whether the lease exists for this principal. A service account sees only its own leases.
+    pub fn sees(&self, lease: &Lease) -> bool {
+        self.service_account().is_none_or(|account| lease.owner.as_ref() == Some(account))
     }
 }
 

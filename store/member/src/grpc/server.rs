@@ -20,7 +20,8 @@ use tower::Service;
 use types::access::is_administrative;
 
 use crate::{
-    grpc::{access_control::Authorized, audit::AuditLog},
+    audit::AuditLog,
+    grpc::access_control::Authorized,
     services::kv::fast_path::{KV_PATHS, KvFastPath},
     telemetry::calls::{Call, CallMetrics, Counters},
     wire::{

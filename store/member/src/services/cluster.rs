@@ -15,11 +15,11 @@ use raft::{Member, MemberId, Node};
 use tonic::{Request, Response, Status};
 
 use crate::{
+    audit::AuditLog,
     auth::caller::Caller,
     clock::unix_time,
     config::urls::{is_secure, peer_urls},
     core::Core,
-    grpc::audit::AuditLog,
     identity::ids,
     wire::{
         members::{etcd_member, has_any, learners},

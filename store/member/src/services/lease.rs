@@ -216,7 +216,7 @@ async fn renewable(core: &Core, caller: &Caller, mut ids: Vec<i64>) -> (Vec<i64>
 }
 
 fn visible_lease(core: &Core, principal: &Principal, id: i64) -> Option<store::Lease> {
-    core.view.lease(LeaseId::new(id)?).filter(|lease| lease.is_visible_to(principal))
+    core.view.lease(LeaseId::new(id)?).filter(|lease| principal.sees(lease))
 }
 
 /// Replaces the ID of a lease that an application does not own by 0, which no lease has.

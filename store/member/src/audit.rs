@@ -49,7 +49,7 @@ impl AuditLog {
     }
 
     /// Runs a call in a task of its own, so that its caller cannot avoid the record by cancelling the call.
-    pub(super) fn run(
+    pub(crate) fn run(
         self,
         request: Extensions,
         call: impl Future<Output = Result<Response<Body>, Infallible>> + Send + 'static,
