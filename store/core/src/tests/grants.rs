@@ -105,6 +105,35 @@ fn a_transaction_cannot_multiply_what_it_reads() {
     assert_eq!(fixture.run_as(&account("a"), txn(reads(9))), Err(GrantExceeded::TxnReads.into()));
 }
 
+#[tokio::test(start_paused = true)]
+async fn streams_that_share_a_permit_read_history_one_after_the_other() {
+    let fixture = with_grants();
+    let permits = std::sync::Arc::new(tokio::sync::Semaphore::new(1));
+    // After a restart, all revisions are in the history.
+    let restarted = Fixture::on(fixture.copy_engine());
+    let [mut first, mut second] = [(); 2].map(|()| {
+        let mut stream = restarted.view().watches().stream();
+        stream.share_history_reads(permits.clone());
+        let start = WatchStart::At(revision(2));
+        stream
+            .watch(WatchRequest {
+                id: WatchId(1),
+                keys: KeyRange::all(),
+                start,
+                filter: Filter::default(),
+                prev_kv: false,
+            })
+            .unwrap();
+        stream
+    });
+    let has_events =
+        async |stream: &mut WatchStream| tokio::time::timeout(Duration::from_secs(1), stream.next()).await.is_ok();
+    assert!(has_events(&mut first).await);
+    assert!(!has_events(&mut second).await);
+    assert!(!has_events(&mut first).await);
+    assert!(has_events(&mut second).await);
+}
+
 proptest! {
     /// Otherwise a member that has restarted would reject other writes than the rest of the cluster.
     #[test]

@@ -86,6 +86,11 @@ impl Events {
         events.map(|event| (event.change(), event.previous().filter(|_| self.batch.prev_kv)))
     }
 
+    /// The size of the keys and values, including the previous ones.
+    pub fn bytes(&self) -> usize {
+        self.iter().map(|(change, previous)| change.bytes() + previous.map_or(0, KeyValue::bytes)).sum()
+    }
+
     /// The encoded events. `encode` runs once for all watchers that share the batch, so callers must always pass the
     /// same function.
     pub fn encoded(&self, encode: impl FnOnce(&Self) -> Bytes) -> Bytes {

@@ -48,7 +48,7 @@ impl Change {
         }
     }
 
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Put(kv) => kv.key.len() + kv.value.len(),
             Self::Delete { key, .. } => key.len(),

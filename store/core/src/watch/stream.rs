@@ -12,6 +12,7 @@ use std::{
     sync::Arc,
 };
 
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::{Bug, KeyRange, Revision};
 
 use super::{
@@ -42,6 +43,10 @@ pub struct WatchStream {
     ready: VecDeque<WatchResponse>,
     /// The published revision when progress was requested.
     progress_requested: Option<Revision>,
+    /// See [`WatchStream::share_history_reads`].
+    history_reads: Option<Arc<Semaphore>>,
+    /// Held while `ready` has events from history.
+    history_read: Option<OwnedSemaphorePermit>,
 }
 
 /// Identifies a group on its stream.
@@ -106,7 +111,16 @@ impl WatchStream {
             unsynced: BTreeSet::new(),
             ready: VecDeque::new(),
             progress_requested: None,
+            history_reads: None,
+            history_read: None,
         }
+    }
+
+    /// Makes the stream hold one of these permits from reading a chunk of history until that chunk is delivered.
+    ///
+    /// Streams share new events, but each reads its own copy of old ones. So the permits bound the memory of many streams that catch up.
+    pub fn share_history_reads(&mut self, permits: Arc<Semaphore>) {
+        self.history_reads = Some(permits);
     }
 
     /// Starts a watcher. Returns the currently published revision.
@@ -184,6 +198,7 @@ impl WatchStream {
             if let Some(response) = self.ready() {
                 return Ok(Some(response));
             }
+            self.history_read = None;
             match self.queue.take() {
                 Dequeued::Revisions(revisions) => self.offer(&revisions, EventSource::Queue)?,
                 Dequeued::Missed => self.resync(),
@@ -195,6 +210,9 @@ impl WatchStream {
                 },
             }
             if self.ready.is_empty() && !self.unsynced.is_empty() {
+                if let Some(permits) = self.history_reads.clone() {
+                    self.history_read = permits.acquire_owned().await.ok();
+                }
                 self.catch_up()?;
                 self.hub.history(self.missing()).await;
             }

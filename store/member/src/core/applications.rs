@@ -7,10 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -20,7 +17,10 @@ use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use parking_lot::Mutex;
 use store::{AuthRejection, Command, Failure, GrantExceeded, Principal, ReadCost, Rejection};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    time::timeout,
+};
 use tonic::{Status, body::Body};
 use types::{prometheus::Exposition, store_grant::GrantLimits};
 
@@ -45,7 +45,13 @@ const READS_MAX: usize = 16;
 /// The threads of the blocking pool that scan for one service account. More scans wait.
 const SCANS_MAX: usize = 2;
 /// The bytes that may wait for the clients of one service account. Beyond them, each response with a large frame fails.
-const UNREAD_BYTES_MAX: usize = 32 << 20;
+const UNREAD_BYTES_MAX: usize = 64 << 20;
+/// From this many unread bytes on, watches wait with their large events. So clients that do read stay below [`UNREAD_BYTES_MAX`].
+const UNREAD_EVENT_BYTES_MAX: usize = UNREAD_BYTES_MAX / 4;
+/// The watch streams of one service account that hold a chunk of history at the same time.
+const HISTORY_READS_MAX: usize = 4;
+/// How long a response may wait for an application to receive it.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A smaller frame always passes, so that a lease is still renewed while another client of the service account does not read.
 const LARGE_FRAME_BYTES: usize = 16 << 10;
 
@@ -62,6 +68,7 @@ struct Usage {
     unread_bytes: Gauge,
     reads: Arc<Semaphore>,
     scans: Arc<Semaphore>,
+    history_reads: Arc<Semaphore>,
     /// By [`GrantExceeded::limit`].
     rejections: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -75,6 +82,7 @@ impl Default for Usage {
             unread_bytes: Gauge::default(),
             reads: Arc::new(Semaphore::new(READS_MAX)),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
+            history_reads: Arc::new(Semaphore::new(HISTORY_READS_MAX)),
             rejections: Mutex::default(),
         }
     }
@@ -82,7 +90,7 @@ impl Default for Usage {
 
 /// An amount in use. Unlike with a semaphore, its limit may change at any time.
 #[derive(Clone, Debug, Default)]
-struct Gauge(Arc<AtomicUsize>);
+struct Gauge(watch::Sender<usize>);
 
 /// A part of a limit, which is free again when this is dropped.
 #[derive(Debug)]
@@ -94,15 +102,33 @@ pub(crate) struct Reservation {
 impl Gauge {
     /// `None` if `max` is in use already.
     fn reserve(&self, amount: usize, max: usize) -> Option<Reservation> {
-        let add = |used| (used < max).then_some(used + amount);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
-        Some(Reservation { gauge: self.clone(), amount })
+        let mut is_reserved = false;
+        self.0.send_if_modified(|used| {
+            is_reserved = *used < max;
+            if is_reserved {
+                *used += amount;
+            }
+            // No waiter needs to know that more is in use.
+            false
+        });
+        is_reserved.then(|| Reservation { gauge: self.clone(), amount })
+    }
+
+    /// Waits until less than `max` is in use.
+    async fn reserve_when_free(&self, amount: usize, max: usize) -> Reservation {
+        let mut releases = self.0.subscribe();
+        loop {
+            if let Some(reservation) = self.reserve(amount, max) {
+                return reservation;
+            }
+            releases.changed().await.expect("the gauge holds the sender");
+        }
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.gauge.0.fetch_sub(self.amount, Ordering::Relaxed);
+        self.gauge.0.send_modify(|used| *used -= self.amount);
     }
 }
 
@@ -169,6 +195,28 @@ impl ApplicationLimiter {
 
     pub(crate) fn reserve_watch(&self) -> Result<Reservation, Status> {
         self.reserve(&self.usage.watches, self.limits.watches)
+    }
+
+    /// The permits for [`store::WatchStream::share_history_reads`].
+    pub(crate) fn history_reads(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.usage.history_reads)
+    }
+
+    /// Waits until events of this size may be encoded, and counts them as unread. Small events neither wait nor count.
+    pub(crate) async fn reserve_events(&self, bytes: usize) -> Result<Option<Reservation>, Status> {
+        if bytes < LARGE_FRAME_BYTES {
+            return Ok(None);
+        }
+        let reserving =
+            self.usage.unread_bytes.reserve_when_free(bytes.min(UNREAD_EVENT_BYTES_MAX), UNREAD_EVENT_BYTES_MAX);
+        self.deliver_in_time(reserving).await.map(Some)
+    }
+
+    /// Runs work that waits for the application to read. Fails after [`DELIVERY_TIMEOUT`], which frees what the work holds.
+    pub(crate) async fn deliver_in_time<T>(&self, delivery: impl Future<Output = T>) -> Result<T, Status> {
+        timeout(DELIVERY_TIMEOUT, delivery)
+            .await
+            .map_err(|_elapsed| self.rejected(&GrantExceeded::UnreadResponses.into()))
     }
 
     fn reserve(&self, gauge: &Gauge, max: u32) -> Result<Reservation, Status> {
@@ -304,6 +352,15 @@ mod tests {
             |cost, ms| (0..1000).filter(|_| limiter.charge(cost, BURST, Duration::from_millis(ms)).is_ok()).count();
         assert_eq!([passing(1, 0), passing(1, 500), passing(1, 60_000)], [100, 50, 100]);
         assert_eq!([passing(500, 70_000), passing(1, 74_000), passing(1, 75_000)], [1, 0, 100]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_events_wait_until_earlier_ones_are_read() {
+        let limiter = limiter(&Arc::default());
+        let unread = limiter.reserve_events(usize::MAX).await.unwrap();
+        assert!(limiter.reserve_events(100).await.is_ok());
+        assert_eq!(limiter.reserve_events(1 << 20).await.unwrap_err().code(), tonic::Code::Unavailable);
+        assert!(tokio::join!(limiter.reserve_events(1 << 20), async { drop(unread) }).0.is_ok());
     }
 
     #[tokio::test]

@@ -7,12 +7,12 @@
 //! - A watch is canceled when its user loses the permission to read its keys, before it sends another event.
 //!   An application's watch is canceled at once, even if no event follows.
 //! - A client that does not read fills only its own queue. Its watches fall behind, and the store reads their events
-//!   from history later.
+//!   from history later. An application's stream ends instead, if it stays blocked.
 
 mod encode;
 pub(crate) mod server;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration, vec};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
@@ -50,14 +50,20 @@ pub(crate) struct WatchService(pub(crate) Arc<Core>);
 
 impl WatchService {
     /// Starts a client's stream.
-    pub(crate) fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> WatchMessages {
+    pub(crate) fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<WatchMessages, Status> {
         let caller = Caller::of(&request);
+        let application = self.0.application_of(&caller)?;
+        let mut stream = self.0.view.watches().stream();
+        if let Some(application) = &application {
+            stream.share_history_reads(application.history_reads());
+        }
         // An application may open hundreds of streams and read none of them.
-        let batches_max = if caller.service_account().is_some() { 1 } else { BATCHES_MAX };
+        let batches_max = if application.is_some() { 1 } else { BATCHES_MAX };
         let watch_stream = |messages| ServerWatchStream {
             core: Arc::clone(&self.0),
             caller,
-            stream: self.0.view.watches().stream(),
+            application,
+            stream,
             watches: BTreeMap::new(),
             next_id: 0,
             checked_at: self.0.view.auth_version(),
@@ -66,7 +72,7 @@ impl WatchService {
         };
         let run = |messages| watch_stream(messages).run(request.into_inner());
         let batches = response_stream::start(&self.0, batches_max, run);
-        Box::pin(batches.map_ok(|batch| stream::iter(batch.into_iter().map(Ok))).try_flatten())
+        Ok(Box::pin(batches.map_ok(|batch: Batch| stream::iter(batch.map(Ok))).try_flatten()))
     }
 }
 
@@ -74,13 +80,15 @@ impl WatchService {
 struct ServerWatchStream {
     core: Arc<Core>,
     caller: Caller,
+    /// Bounds the memory of an application's streams.
+    application: Option<ApplicationLimiter>,
     stream: WatchStream,
     watches: BTreeMap<WatchId, WatchOptions>,
     next_id: i64,
     /// The version of the permissions at which all watches were checked.
     checked_at: AuthVersion,
     progress_requested: ProgressRequested,
-    messages: response_stream::ResponseSender<Vec<WatchMessage>>,
+    messages: response_stream::ResponseSender<Batch>,
 }
 
 /// The stream's state for one watch.
@@ -101,15 +109,27 @@ struct ProgressRequested {
     by_interval: bool,
 }
 
-/// The client has disconnected.
-struct Disconnected;
+/// Messages in the queue of a client.
+struct Batch {
+    messages: vec::IntoIter<WatchMessage>,
+    /// Counts an application's large events until the last message is sent.
+    _unread: Option<Reservation>,
+}
+
+impl Iterator for Batch {
+    type Item = WatchMessage;
+
+    fn next(&mut self) -> Option<WatchMessage> {
+        self.messages.next()
+    }
+}
 
 impl ServerWatchStream {
     async fn run(mut self, mut requests: Streaming<pb::WatchRequest>) -> Result<(), Status> {
         let mut progress = progress_interval(self.core.config.watch_progress_interval);
         let mut half_closed = false;
         loop {
-            let outcome = tokio::select! {
+            tokio::select! {
                 request = requests.next(), if !half_closed => match request {
                     Some(Ok(request)) => self.handle(request).await,
                     Some(Err(malformed)) => return Err(malformed),
@@ -121,20 +141,17 @@ impl ServerWatchStream {
                     Ok(None) => return Err(server_stopped()),
                     Err(error) => return Err(self.core.failed(&error.into())),
                 },
-                () = self.core.view.auth_changed(self.checked_at), if self.caller.service_account().is_some() => {
+                () = self.core.view.auth_changed(self.checked_at), if self.application.is_some() => {
                     let mut batch = Vec::new();
                     self.cancel_forbidden(&mut batch);
-                    self.send_all(batch).await
+                    self.send_all(batch, None).await
                 }
                 _ = progress.tick() => { self.progress_is_due(); Ok(()) }
-            };
-            if outcome.is_err() {
-                return Ok(());
-            }
+            }?;
         }
     }
 
-    async fn handle(&mut self, request: pb::WatchRequest) -> Result<(), Disconnected> {
+    async fn handle(&mut self, request: pb::WatchRequest) -> Result<(), Status> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id).await,
@@ -147,7 +164,7 @@ impl ServerWatchStream {
         }
     }
 
-    async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<(), Disconnected> {
+    async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<(), Status> {
         let keys = watched_keys(&request);
         if request.start_revision < 0 {
             return self.reject(COMPACTED).await;
@@ -226,7 +243,7 @@ impl ServerWatchStream {
         Some(WatchId(self.next_id - 1))
     }
 
-    async fn reject(&mut self, reason: &str) -> Result<(), Disconnected> {
+    async fn reject(&mut self, reason: &str) -> Result<(), Status> {
         let header = Some(self.core.header(self.core.view.revision()));
         self.send(WatchResponse {
             header,
@@ -239,7 +256,7 @@ impl ServerWatchStream {
         .await
     }
 
-    async fn cancel(&mut self, id: i64) -> Result<(), Disconnected> {
+    async fn cancel(&mut self, id: i64) -> Result<(), Status> {
         if self.watches.remove(&WatchId(id)).is_none() {
             return Ok(());
         }
@@ -248,8 +265,14 @@ impl ServerWatchStream {
         self.send(WatchResponse { header, watch_id: id, canceled: true, ..Default::default() }).await
     }
 
-    /// Sends a response, together with others that are ready.
-    async fn deliver(&mut self, first: store::WatchResponse) -> Result<(), Disconnected> {
+    /// Sends a response, together with others that are ready. An application's responses are counted, and sent, one by one.
+    async fn deliver(&mut self, first: store::WatchResponse) -> Result<(), Status> {
+        let unread = match (&self.application, &first) {
+            (Some(application), store::WatchResponse::Events(events)) => {
+                application.reserve_events(events.bytes()).await?
+            }
+            _ => None,
+        };
         let mut batch = Vec::new();
         let mut next = Some(first);
         while let Some(response) = next {
@@ -270,9 +293,10 @@ impl ServerWatchStream {
                     self.progress(revision, all_started, &mut batch);
                 }
             }
-            next = if batch.len() < BATCH_DELIVERIES_MAX { self.stream.ready() } else { None };
+            let takes_more = self.application.is_none() && batch.len() < BATCH_DELIVERIES_MAX;
+            next = if takes_more { self.stream.ready() } else { None };
         }
-        self.send_all(batch).await
+        self.send_all(batch, unread).await
     }
 
     fn events(&mut self, events: &Events, batch: &mut Vec<WatchMessage>) {
@@ -325,12 +349,17 @@ impl ServerWatchStream {
         batch.extend(ids.into_iter().map(|watch_id| WatchMessage::Whole(response(watch_id))));
     }
 
-    async fn send(&mut self, response: WatchResponse) -> Result<(), Disconnected> {
-        self.send_all(vec![WatchMessage::Whole(response)]).await
+    async fn send(&mut self, response: WatchResponse) -> Result<(), Status> {
+        self.send_all(vec![WatchMessage::Whole(response)], None).await
     }
 
-    async fn send_all(&mut self, batch: Vec<WatchMessage>) -> Result<(), Disconnected> {
-        self.messages.send(Ok(batch)).await.map_err(|_closed| Disconnected)
+    async fn send_all(&mut self, messages: Vec<WatchMessage>, unread: Option<Reservation>) -> Result<(), Status> {
+        let sending = self.messages.send(Ok(Batch { messages: messages.into_iter(), _unread: unread }));
+        let sent = match &self.application {
+            Some(application) => application.deliver_in_time(sending).await?,
+            None => sending.await,
+        };
+        sent.map_err(|_disconnected| server_stopped())
     }
 }
 

@@ -56,7 +56,7 @@ pub(crate) async fn handle(core: &Arc<Core>, principal: Principal, range: Range)
     let core_for_task = Arc::clone(core);
     let send = |frames| async move {
         let sending = send(&core_for_task, &principal, begin.freeze(), unread, length, &frames);
-        range_pages::within_time_limit(&principal, sending).await
+        range_pages::within_time_limit(&core_for_task, &principal, sending).await
     };
     let frames = response_stream::start(core, QUEUE_MAX, send);
     let frames = frames.map(|frame| Ok::<_, Infallible>(frame.unwrap_or_else(|status| trailers(&status))));

@@ -4,26 +4,21 @@
 //!   compacted, unless the client takes several minutes.
 //! - Permissions are checked at the beginning only, as in etcd.
 
-use std::time::Duration;
-
 use store::{Access, KeyValue, PagedRange, Principal, Range};
-use tokio::time::timeout;
 use tonic::Status;
 
-use crate::{core::Core, wire::status::timed_out};
-
-/// How long an application may take to receive all pages.
-const APPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::core::Core;
 
 /// Runs the sending of pages. An application gets a time limit, because no history is deleted while a read pins its revision.
 pub(crate) async fn within_time_limit(
+    core: &Core,
     principal: &Principal,
     sending: impl Future<Output = Result<(), Status>>,
 ) -> Result<(), Status> {
-    if principal.service_account().is_none() {
-        return sending.await;
+    match principal.service_account() {
+        Some(account) => core.application(account)?.deliver_in_time(sending).await?,
+        None => sending.await,
     }
-    timeout(APPLICATION_TIMEOUT, sending).await.map_err(|_elapsed| timed_out())?
 }
 
 /// Starts to read a range as `principal`.

@@ -50,7 +50,8 @@ pub(crate) fn check(range: Range) -> Result<Range, Status> {
 pub(crate) fn start(core: &Arc<Core>, principal: Principal, range: Range) -> Pages {
     let core_for_task = Arc::clone(core);
     let response = |stream| async move {
-        range_pages::within_time_limit(&principal, send(&core_for_task, &principal, range, &stream)).await
+        range_pages::within_time_limit(&core_for_task, &principal, send(&core_for_task, &principal, range, &stream))
+            .await
     };
     response_stream::start(core, QUEUE_MAX, response)
 }

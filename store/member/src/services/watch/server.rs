@@ -59,6 +59,6 @@ impl StreamingService<WatchRequest> for WatchService {
 
     fn call(&mut self, request: tonic::Request<Streaming<WatchRequest>>) -> Self::Future {
         let messages = self.watch(request);
-        Box::pin(async move { Ok(Response::new(messages)) })
+        Box::pin(async move { messages.map(Response::new) })
     }
 }
