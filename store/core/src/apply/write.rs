@@ -226,6 +226,10 @@ impl<'a> RevisionWriter<'a> {
     /// Deletes a key. Returns the deleted key-value if its value was read.
     fn delete_one(&mut self, key: &Bytes, current: CurrentVersion) -> Option<KeyValue> {
         self.attach(key, current.meta.lease, None);
+        if self.store.ledger.counts(key) {
+            // The deleted value is now history, which an application cannot compact by itself.
+            self.store.written_bytes += current.value.as_ref().map_or(0, Bytes::len) as u64;
+        }
         self.store.ledger.record(key, current.value.as_deref(), None);
         let version_key = EncodedWrite::version_key(key, self.main, 0);
         self.write((key, version_key), Row::Tombstone, Some(current.position()));

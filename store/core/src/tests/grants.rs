@@ -78,6 +78,15 @@ fn a_full_prefix_takes_only_writes_that_do_not_grow_it() {
 }
 
 #[test]
+fn a_deleted_value_of_an_application_counts_as_history() {
+    let mut fixture = with_grants();
+    fixture.run(put("a1", &"x".repeat(10_000))).unwrap();
+    let before = fixture.opened().store.written_bytes();
+    fixture.run_as(&account("a"), delete(one("a1"))).unwrap();
+    assert!(fixture.opened().store.written_bytes() - before > 10_000);
+}
+
+#[test]
 fn leases_keep_their_owner_and_count_over_a_restart() {
     let mut fixture = with_grants();
     fixture.apply_as(vec![(account("a"), grant(1)), (account("a"), grant(2)), (Principal::Trusted, grant(3))]);

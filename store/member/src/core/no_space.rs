@@ -102,7 +102,9 @@ impl Core {
             return Ok(());
         }
         let quota_bytes = self.space.quota_bytes();
-        let is_filled_by_mesh = quota_bytes.is_some_and(|quota| self.mesh_bytes.load(Ordering::Relaxed) > quota / 2);
+        let granted_bytes: u64 = self.view.grants().iter().map(|usage| usage.bytes).sum();
+        let mesh_bytes = self.mesh_bytes.load(Ordering::Relaxed).max(granted_bytes);
+        let is_filled_by_mesh = quota_bytes.is_some_and(|quota| mesh_bytes > quota / 2);
         let clears_itself = shortage == Shortage::Disk || is_filled_by_mesh;
         let why = if shortage == Shortage::Disk { "the disk is full" } else { "the space quota is exceeded" };
         warn!(quota_bytes, clears_itself, "{why}");
