@@ -124,9 +124,8 @@ async fn flip(admin: &Client, proxies: &[SocketAddr], number: usize) -> anyhow::
     let source = Source { name: "flip.yaml".to_owned(), text: route(&response) };
     let request = ApplyRequest { sources: vec![source], ..ApplyRequest::default() };
     let sent = Instant::now();
-    let applied = admin.mesh_apply(request).await?;
+    admin.mesh_apply(request).await?;
     let returned = Instant::now();
-    anyhow::ensure!(applied.errors.is_empty(), "{:?}", applied.errors);
     let mut samples = Vec::new();
     for watcher in watchers {
         let changed = tokio::time::timeout(DEADLINE, watcher).await.context("the traffic did not change")???;

@@ -6,7 +6,6 @@ pub(crate) mod usage;
 
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
 use client::Client;
 use proto::mesh::{ApplyRequest, Source};
 
@@ -14,8 +13,7 @@ use proto::mesh::{ApplyRequest, Source};
 pub(crate) async fn apply(admin: &Client, text: String) -> anyhow::Result<Duration> {
     let request = ApplyRequest { sources: vec![Source { name: "mesh.yaml".to_owned(), text }], ..Default::default() };
     let sent = Instant::now();
-    let applied = admin.mesh_apply(request).await?;
-    ensure!(applied.errors.is_empty(), "{:?}", applied.errors.first());
+    admin.mesh_apply(request).await?;
     Ok(sent.elapsed())
 }
 

@@ -28,9 +28,9 @@ async fn each_change_of_a_burst_on_three_members_is_stored_with_its_own_history(
     let written = join_all((0..WRITERS).map(async |writer| {
         let mut messages = Vec::new();
         for port in 0..=CHANGES {
-            let applied = admins[writer % 3].mesh_apply(change(writer, port)).await.unwrap();
-            assert_eq!(applied.errors.is_empty(), port != 0, "{applied:?}");
-            messages.extend((port != 0).then(|| (applied.revision, change(writer, port).message)));
+            let applied = admins[writer % 3].mesh_apply(change(writer, port)).await;
+            assert_eq!(applied.is_ok(), port != 0, "{applied:?}");
+            messages.extend(applied.map(|applied| (applied.revision, change(writer, port).message)));
         }
         messages
     }));
