@@ -28,7 +28,10 @@ async fn seven_members_tolerate_three_failures_and_shrink_to_five() {
         cluster.wait_for_exit(at).await;
         cluster.wait_for_voters(voters).await;
     }
-    assert_eq!(keys(&cluster.client()).await, before);
+    let after = keys(&cluster.client()).await;
+    assert!(after.is_superset(&before));
+    let audit_events = after.difference(&before).filter(|key| key.starts_with(b"/mesh/history/entries/"));
+    assert_eq!(audit_events.count(), 2);
 }
 
 /// Kills the leader and others at once. Returns their indexes.
