@@ -32,6 +32,7 @@ use crate::{
     config::Config,
     core::{
         Core,
+        applications::STREAM_REQUEST_BYTES_MAX,
         ca_log::{self, RaftProposer},
     },
     error::ServerError,
@@ -295,10 +296,12 @@ impl Member {
         let snapshots = self.snapshots.clone();
         let maintenance = MaintenanceService { core: Arc::clone(core), state: self.state.clone(), snapshots };
         let sessions = Sessions { core: Arc::clone(core), kv: kv.clone(), lease: lease.clone() };
+        // A request about a lease has only numbers, so this limit suits every client.
+        let lease = LeaseServer::new(lease).max_decoding_message_size(STREAM_REQUEST_BYTES_MAX);
         AccessControl::new(Arc::clone(core), caller_kind)
             .add_service(service)
             .add_service(WatchServer(WatchService(Arc::clone(core))))
-            .add_service(LeaseServer::new(lease).max_encoding_message_size(usize::MAX).accept_compressed(Gzip))
+            .add_service(lease.max_encoding_message_size(usize::MAX).accept_compressed(Gzip))
             .add_service(ClusterServer::new(ClusterService(Arc::clone(core))).accept_compressed(Gzip))
             .add_service(MaintenanceServer::new(maintenance).accept_compressed(Gzip))
             .add_service(AuthServer::new(AuthService(Arc::clone(core))).accept_compressed(Gzip))

@@ -30,8 +30,8 @@ pub enum GrantExceeded {
     /// See [`ReadCost`](crate::ReadCost).
     #[error("the transaction reads too much for an application: split it, or read outside of a transaction")]
     TxnReads,
-    /// The service account's clients leave too many responses unread.
-    #[error("the clients of this service account do not read their responses fast enough: retry later")]
+    /// The service account's clients leave too many responses unread, or have too many streams with large responses.
+    #[error("the responses for this service account take too much memory, or a client does not read them: retry later")]
     UnreadResponses,
 }
 

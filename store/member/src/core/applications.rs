@@ -48,6 +48,11 @@ const SCANS_MAX: usize = 2;
 const UNREAD_BYTES_MAX: usize = 64 << 20;
 /// From this many unread bytes on, watches wait with their large events. So clients that do read stay below [`UNREAD_BYTES_MAX`].
 const UNREAD_EVENT_BYTES_MAX: usize = UNREAD_BYTES_MAX / 4;
+/// The buffers of one service account's open streams. tonic never shrinks a stream's buffer, so each is as large as the stream's largest
+/// frame. Beyond this total, a stream ends after such a frame, and its client resumes on a new stream.
+const STREAM_BUFFER_BYTES_MAX: usize = 256 << 20;
+/// The longest message that an application sends on a stream. tonic does not shrink the buffer of a stream's requests either.
+pub(crate) const STREAM_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The watch streams of one service account that hold a chunk of history at the same time.
 const HISTORY_READS_MAX: usize = 4;
 /// How long a response may wait for an application to receive it.
@@ -66,6 +71,7 @@ struct Usage {
     watches: Gauge,
     streams: Gauge,
     unread_bytes: Gauge,
+    stream_buffer_bytes: Gauge,
     reads: Arc<Semaphore>,
     scans: Arc<Semaphore>,
     history_reads: Arc<Semaphore>,
@@ -80,6 +86,7 @@ impl Default for Usage {
             watches: Gauge::default(),
             streams: Gauge::default(),
             unread_bytes: Gauge::default(),
+            stream_buffer_bytes: Gauge::default(),
             reads: Arc::new(Semaphore::new(READS_MAX)),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
             history_reads: Arc::new(Semaphore::new(HISTORY_READS_MAX)),
@@ -137,6 +144,7 @@ impl Drop for Reservation {
 pub(crate) struct CallPermit {
     read: Option<OwnedSemaphorePermit>,
     stream: Option<Reservation>,
+    stream_buffer: Option<Reservation>,
 }
 
 /// Data that counts as unread until the connection has sent it.
@@ -272,13 +280,16 @@ impl ApplicationLimiter {
     }
 
     /// Counts the data of a response until it is sent, and holds `permit` until the response has ended.
-    /// At [`UNREAD_BYTES_MAX`], the response ends with `Unavailable`.
+    /// At [`UNREAD_BYTES_MAX`] and [`STREAM_BUFFER_BYTES_MAX`], the response ends with `Unavailable`.
     pub(crate) fn meter(self, body: Body, permit: CallPermit) -> Body {
         if body.is_end_stream() {
             return body;
         }
-        let frames = stream::try_unfold((self, body, permit), |(limiter, mut body, permit)| async move {
+        let frames = stream::try_unfold((self, body, permit), |(limiter, mut body, mut permit)| async move {
             let Some(frame) = body.frame().await.transpose()? else { return Ok(None) };
+            if let Err(status) = limiter.count_stream_buffer(&frame, &mut permit) {
+                body = Body::new(StreamBody::new(stream::iter([trailers(&status)])));
+            }
             Ok::<_, Status>(Some(match limiter.count_unread(frame) {
                 Ok(frame) => (frame, (limiter, body, permit)),
                 Err(status) => (trailers(&status)?, (limiter, Body::empty(), CallPermit::default())),
@@ -293,6 +304,16 @@ impl ApplicationLimiter {
             return body;
         }
         Body::new(StreamBody::new(BodyStream::new(body).map(move |frame| self.count_unread(frame?))))
+    }
+
+    fn count_stream_buffer(&self, frame: &Frame<Bytes>, permit: &mut CallPermit) -> Result<(), Status> {
+        let bytes = frame.data_ref().map_or(0, Bytes::len);
+        let counted = permit.stream_buffer.as_ref().map_or(LARGE_FRAME_BYTES, |buffer| buffer.amount);
+        if permit.stream.is_some() && bytes > counted {
+            let buffer = self.usage.stream_buffer_bytes.reserve(bytes, STREAM_BUFFER_BYTES_MAX);
+            permit.stream_buffer = Some(buffer.ok_or_else(|| self.rejected(&GrantExceeded::UnreadResponses.into()))?);
+        }
+        Ok(())
     }
 
     fn count_unread(&self, frame: Frame<Bytes>) -> Result<Frame<Bytes>, Status> {
@@ -361,6 +382,23 @@ mod tests {
         assert!(limiter.reserve_events(100).await.is_ok());
         assert_eq!(limiter.reserve_events(1 << 20).await.unwrap_err().code(), tonic::Code::Unavailable);
         assert!(tokio::join!(limiter.reserve_events(1 << 20), async { drop(unread) }).0.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_stream_ends_after_a_large_frame_while_others_hold_too_many_buffers() {
+        let usage = Arc::default();
+        let stream_after_frame_of = async |bytes| {
+            let frames = [bytes, 1].map(|bytes| Ok::<_, Status>(Frame::data(Bytes::from(vec![0; bytes]))));
+            let permit = limiter(&usage).admit_call("/etcdserverpb.Watch/Watch").await.unwrap();
+            let mut body = limiter(&usage).meter(Body::new(StreamBody::new(stream::iter(frames))), permit);
+            assert!(body.frame().await.unwrap().unwrap().is_data());
+            body.frame().await.unwrap().unwrap().is_data().then_some(body)
+        };
+        let open = stream_after_frame_of(STREAM_BUFFER_BYTES_MAX).await.unwrap();
+        assert!(stream_after_frame_of(1 << 20).await.is_none());
+        assert!(stream_after_frame_of(100).await.is_some());
+        drop(open);
+        assert!(stream_after_frame_of(1 << 20).await.is_some());
     }
 
     #[tokio::test]

@@ -36,7 +36,8 @@ use self::{
     raw_codec::RawCodec,
 };
 use crate::{
-    grpc::server::GrpcService,
+    core::applications::STREAM_REQUEST_BYTES_MAX,
+    grpc::{access_control::mesh_identity, server::GrpcService},
     http::response,
     services::kv::range_stream::AnyRange,
     wire::{
@@ -161,9 +162,11 @@ impl Gateway {
     }
 
     async fn bidi_streaming(&self, rpc: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let is_application = mesh_identity(&request).is_some_and(|id| !id.is_administrator());
+        let bytes_max = if is_application { JSON_PER_MESSAGE * STREAM_REQUEST_BYTES_MAX } else { self.body_bytes_max };
         let (failed, failure) = oneshot::channel();
         let (head, body) = request.into_parts();
-        let messages = messages(body, rpc.input.clone(), self.body_bytes_max, failed);
+        let messages = messages(body, rpc.input.clone(), bytes_max, failed);
         let response = self.services().streaming(grpc_request(head, messages)?, rpc.path.clone(), RawCodec).await?;
         Ok(lines(rpc, response, Some(failure)))
     }

@@ -16,9 +16,13 @@ use tonic::{
 };
 use tower::Service;
 
-use crate::services::watch::{
-    WatchService,
-    encode::{WatchCodec, WatchMessage, WatchMessages},
+use crate::{
+    auth::caller::Caller,
+    core::applications::STREAM_REQUEST_BYTES_MAX,
+    services::watch::{
+        WatchService,
+        encode::{WatchCodec, WatchMessage, WatchMessages},
+    },
 };
 
 /// The watch service, with its own encoding.
@@ -45,7 +49,9 @@ impl Service<Request<Body>> for WatchServer {
             if !is_watch {
                 return Ok(Status::unimplemented("").into_http());
             }
-            let grpc = Grpc::new(WatchCodec).max_encoding_message_size(usize::MAX);
+            let account = request.extensions().get().and_then(Caller::service_account);
+            let request_bytes_max = account.map(|_| STREAM_REQUEST_BYTES_MAX);
+            let grpc = Grpc::new(WatchCodec).apply_max_message_size_config(request_bytes_max, Some(usize::MAX));
             let mut grpc = grpc.accept_compressed(CompressionEncoding::Gzip);
             Ok(grpc.streaming(service, request).await)
         })
