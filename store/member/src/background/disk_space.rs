@@ -17,7 +17,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// So if the store is still nearly full this long after an early compaction, one more follows.
 const FOLLOW_UP_DELAY: Duration = Duration::from_secs(10);
 /// Each use of a lock leaves a tombstone, which all later transactions on that lock visit. An application cannot compact its
-/// tombstones. So a member does that after its applications' commands have visited this many rows, which takes about two CPU minutes.
+/// tombstones. So a member does that after its applications' commands have visited this many rows.
 const SCANNED_ROWS_MAX: u64 = 500_000_000;
 
 /// Runs until it is dropped.

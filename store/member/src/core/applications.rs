@@ -35,7 +35,7 @@ use crate::{
 const BURST: Duration = Duration::from_secs(1);
 /// A command counts as one more write for this many bytes that it writes. So the rate also bounds the growth of the history.
 const WRITTEN_BYTES_PER_WRITE: u64 = 16 << 10;
-/// A command counts as one more write for this many bytes or rows that it reads. Each takes the apply thread about a millisecond.
+/// A command counts as one more write for this many bytes or rows that it reads. So the rate also bounds the work of the apply thread.
 const READ_BYTES_PER_WRITE: u64 = 256 << 10;
 const ROWS_PER_WRITE: u64 = 4096;
 /// The rows that one transaction may visit.
