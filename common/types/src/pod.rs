@@ -1,7 +1,8 @@
 //! What the proxy in a Kubernetes pod, the control plane and the injected pod spec agree on.
 
 use std::{
-    net::{Ipv4Addr, SocketAddrV4},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddrV4},
+    ops::RangeInclusive,
     time::Duration,
 };
 
@@ -9,6 +10,14 @@ use crate::names::INBOUND_SOURCE;
 
 /// The user and group of the proxy in a pod. Its connections are not redirected. Source: Istio.
 pub const PROXY_UID: u32 = 1337;
+/// The users of the proxies that the node agent runs. Each proxy has its own user, so that it can neither signal nor trace another proxy.
+/// systemd leaves this range unused, and it is above the ranges that the kubelet gives to user namespaces.
+pub const NODE_PROXY_UIDS: RangeInclusive<u32> = 0x7800_0000..=0x78ff_ffff;
+/// The source address that an application sees on its proxy's IPv6 connections. Source: Istio.
+/// The proxy connects from `::1`, which many databases trust, and the pod's nftables rules replace that address by this one.
+pub const INBOUND_SOURCE_V6: Ipv6Addr = Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6);
+/// The first 96 bits of the virtual IPs in a pod without IPv4. The other 32 bits are the IPv4 virtual IP. Istio uses the same range.
+pub const VIRTUAL_IPV6_PREFIX: Ipv6Addr = Ipv6Addr::new(0x2001, 2, 0, 0, 0, 0, 0, 0);
 /// The port to which the application's outbound connections are redirected.
 pub const OUTBOUND_PORT: u16 = 15_001;
 /// The port to which inbound connections are redirected.
