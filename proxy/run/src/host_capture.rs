@@ -23,8 +23,9 @@ use tokio::{io::Interest, net::unix::pipe};
 pub use self::fail_closed::FailClosedRules;
 use crate::{
     host_network::uid_of,
+    nftables,
     reserved_port::{default_port, reserve_privileged_name},
-    subprocess::{SYSTEM_PATH, nft},
+    subprocess::SYSTEM_PATH,
 };
 
 /// The proxy listens at this offset from a captured port, unless that is in use or `--inbound` names another port.
@@ -78,7 +79,7 @@ impl RedirectRules {
         chains.extend(outbound.map(|Outbound { uid, dns_udp, .. }| dns_zone_chain(&uid.to_string(), dns_udp)));
         let table = format!("inet meshstore-{}", std::process::id());
         let command = format!("table {table} {{ flags owner; {chains} }}\n");
-        nft(&["--check", "-f", "-"], &command).context(REQUIREMENTS)?;
+        nftables::check(&command).context(REQUIREMENTS)?;
         Ok(Self { table, command })
     }
 
@@ -209,7 +210,7 @@ pub(crate) fn open_sockets(config: &mut Config, dns_port: u16) -> anyhow::Result
 pub(crate) fn dns_zone_chain(users: &str, zone: u16) -> String {
     let rule = format!("meta skuid {users} meta nfproto ipv4 udp dport 53 ct original zone set {zone};");
     let chain = format!("chain dns_zone {{ type filter hook output priority raw; {rule} }};");
-    let is_supported = nft(&["--check", "-f", "-"], &format!("table inet meshstore-check {{ {chain} }}\n")).is_ok();
+    let is_supported = nftables::check(&format!("table inet meshstore-check {{ {chain} }}\n")).is_ok();
     if is_supported { chain } else { String::new() }
 }
 

@@ -18,6 +18,7 @@ mod host_capture;
 mod host_network;
 mod hot_restart;
 pub mod huge_pages;
+mod nftables;
 pub mod open_files;
 pub mod pod;
 mod reserved_port;

@@ -28,7 +28,7 @@ use types::{
 use crate::{
     host_capture::{dns_zone_chain, open_sockets},
     host_network::host_upstream,
-    subprocess::nft,
+    nftables,
 };
 
 /// The virtual IPs that the sidecar's DNS proxy gives to names of the mesh.
@@ -101,7 +101,7 @@ impl Redirect {
         let script = self.script(uid, &name_servers(resolv_conf));
         let of_node_proxy = node_proxy.map(|proxy| self.node_proxy_script(proxy)).unwrap_or_default();
         let dns_zone = dns_zone_chain(&format!("!= {uid}"), DNS_PORT);
-        nft(&["-f", "-"], &format!("{script}\n{of_node_proxy}\ntable inet meshstore {{ {dns_zone} }}\n"))
+        nftables::apply(&format!("{script}\n{of_node_proxy}\ntable inet meshstore {{ {dns_zone} }}\n"))
             .context("cannot redirect the pod's connections, which needs nftables and CAP_NET_ADMIN")
     }
 
@@ -253,13 +253,13 @@ impl Redirect {
 
 /// Whether this thread's network namespace has the rules.
 pub fn has_rules() -> bool {
-    nft(&["list", "chain", "inet", "meshstore", "inbound"], "").is_ok()
+    nftables::nft(&["list", "chain", "inet", "meshstore", "inbound"], "").is_ok()
 }
 
 /// Removes the rules from this thread's network namespace, if it has them.
 pub fn remove_rules() -> anyhow::Result<()> {
     fs::write(INHERIT_MARKS, "0").context(INHERIT_MARKS)?;
-    nft(&["-f", "-"], "add table inet meshstore\ndelete table inet meshstore\n")
+    nftables::apply("add table inet meshstore\ndelete table inet meshstore\n")
 }
 
 /// Waits without any privilege until the rules exist. It must run before the sidecar, because it listens on the status port.

@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use types::Namespace;
 
 use super::MARK;
-use crate::subprocess::{SYSTEM_PATH, nft};
+use crate::{nftables, subprocess::SYSTEM_PATH};
 
 const PREFIX: &str = "meshstore-guard.";
 
@@ -36,7 +36,7 @@ impl FailClosedRules {
     /// Blocks `ports`, and the egress of the user `uid`. Replaces an earlier table in the same transaction.
     pub(super) fn install(&self, ports: &[u16], uid: Option<u32>) -> anyhow::Result<()> {
         let script = format!("{}table inet {} {{\n{}}}\n", self.deletion(), self.table, rules(ports, uid));
-        nft(&["-f", "-"], &script)
+        nftables::apply(&script)
     }
 
     /// Unblocks the service's ports and its user's egress.
@@ -44,7 +44,7 @@ impl FailClosedRules {
     /// # Errors
     /// `nft` has failed.
     pub fn remove(&self) -> anyhow::Result<()> {
-        nft(&["-f", "-"], &self.deletion())
+        nftables::apply(&self.deletion())
     }
 
     /// As [`remove`](Self::remove), for a sidecar that no longer runs.

@@ -36,8 +36,7 @@ use super::{
 };
 use crate::{
     fd_passing::{parent_socket, receive, send, send_named},
-    open_files,
-    subprocess::{NftMissing, nft},
+    nftables, open_files,
 };
 
 /// The names of the file descriptors that the holder opens. Those with one for each address family have IPv4 first.
@@ -53,7 +52,6 @@ pub(super) mod fd {
 
 /// Sockets that the proxy gets at a time, for connections to the application.
 const SOCKETS: usize = 16;
-const KERNEL_MODULES: &str = "capture needs the kernel modules nft_tproxy, nft_socket, nft_limit, nft_log and nfnetlink_log: load them with modprobe";
 /// The first message of a holder that has succeeded, without and with IPv6 in its namespace.
 pub(super) const READY: &str = "ready";
 pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
@@ -213,8 +211,7 @@ async fn prepare(args: &Args) -> anyhow::Result<(&'static str, NamedFds, Vec<Ipv
     }
     let name_servers = mounts.name_servers.clone();
     thread::Builder::new().name("mounts".to_owned()).spawn(move || mounts.maintain())?;
-    load_rules(args, &args.addresses, &name_servers)
-        .map_err(|error| if error.is::<NftMissing>() { error } else { error.context(KERNEL_MODULES) })?;
+    load_rules(args, &args.addresses, &name_servers)?;
     // Only this application sees the socket, so no other gets its identity.
     mount("tmpfs", &args.api_directory, "tmpfs", MountFlags::NOSUID, c"mode=0755").context("cannot mount a tmpfs")?;
     Ok((if has_ipv6 { READY_WITH_IPV6 } else { READY }, open_descriptors(args)?, name_servers))
@@ -228,7 +225,7 @@ fn load_rules(args: &Args, addresses: &HostAddresses, name_servers: &[Ipv4Addr])
         name_servers,
         host_loopback_ports: &args.host_loopback_ports,
     };
-    nft(&["-f", "-"], &table.rules())
+    nftables::apply(&table.rules())
 }
 
 fn open_descriptors(args: &Args) -> anyhow::Result<NamedFds> {
@@ -236,7 +233,13 @@ fn open_descriptors(args: &Args) -> anyhow::Result<NamedFds> {
     let mut add = |name: &str, more: Vec<OwnedFd>| files.entry(name.to_owned()).or_default().extend(more);
     add(fd::STATE_DIRECTORY, vec![directory().context("cannot mount a tmpfs, which needs Linux 5.2")?]);
     add(fd::API_DIRECTORY, vec![fs::File::open(&args.api_directory)?.into()]);
-    add(fd::NFLOG, vec![handshakes::open_nflog().context("cannot open the NFLOG socket").context(KERNEL_MODULES)?]);
+    add(
+        fd::NFLOG,
+        vec![
+            handshakes::open_nflog()
+                .context("cannot open the NFLOG socket, which needs the kernel module nfnetlink_log")?,
+        ],
+    );
     add(fd::DNS, listeners((Ipv4Addr::LOCALHOST, DNS_LISTENER_PORT).into(), 1)?);
     let ipv6 = (!args.addresses.ipv6.is_empty()).then_some((IpAddr::from(Ipv6Addr::LOCALHOST), 1));
     for (loopback, count) in [(Ipv4Addr::LOCALHOST.into(), args.listeners)].into_iter().chain(ipv6) {
