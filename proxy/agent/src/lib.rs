@@ -11,6 +11,7 @@ mod agent;
 mod authority_rewriter;
 mod counters;
 mod error;
+pub mod fd_passing;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod health;

@@ -60,8 +60,8 @@ pub use agent::{
     AccessLogTarget, Application, Capture, Config, GRPC_BOOTSTRAP_FILE, HealthCheck, HotRestart, IdentityError,
     InboundPort, InboundUpstream, InboundUpstreamV6, InvalidHealthCheck, InvalidServerAddress, JoinToken, Limits,
     NamedFds, OutboundUser, PORTS_UNPROTECTED, PodProbe, ProxyError, Role, ServerAddress, ServersUnreachable,
-    SocketRequest, StateDir, TcpOutbound, TokenSource, host_credentials, is_own_user, keep_host_renewed, node_agent,
-    outbound_sockets, renew_host, saved_servers, sock_diag, trusted_directory,
+    SocketRequest, StateDir, TcpOutbound, TokenSource, fd_passing, host_credentials, is_own_user, keep_host_renewed,
+    node_agent, outbound_sockets, renew_host, saved_servers, sock_diag, trusted_directory,
 };
 pub use capture::{ConnectDecision, Egress, Unreachable};
 pub use listener::listen;

@@ -13,7 +13,10 @@ pub(crate) mod reload;
 use std::{env, ffi::OsString, io, os::fd::OwnedFd, path::PathBuf, time::Duration};
 
 use anyhow::{Context, anyhow, bail};
-use proxy::{Egress, HotRestart, NamedFds};
+use proxy::{
+    Egress, HotRestart, NamedFds,
+    fd_passing::{into_async, pair, parent_socket, receive, receive_named, send, send_named},
+};
 use rustix::{
     io::ioctl_fionbio,
     net::{RecvFlags, recv},
@@ -29,7 +32,6 @@ use self::{
     launcher::NewProcess,
     reload::{ReloadListener, ReloadRequest, ReloadSummary},
 };
-use crate::fd_passing::{into_async, pair, parent_socket, receive, receive_named, send, send_named};
 
 /// With this variable, standard input is a socket to the parent process. Its value is the parent's version.
 pub(crate) const VARIABLE: &str = "MESHSTORE_UPGRADE";

@@ -12,7 +12,6 @@
 //! - Helper processes re-execute the calling binary. It has to run [`HelperProcess`] for [`HELPER_COMMAND`], before it starts a thread.
 
 mod abstract_socket;
-mod fd_passing;
 mod helper_process;
 mod host_capture;
 mod host_network;

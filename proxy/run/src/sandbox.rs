@@ -22,6 +22,7 @@ use nix::{
     sched::{CloneFlags, setns, unshare},
     unistd::{Gid, Uid, setgid, setgroups, setuid},
 };
+use proxy::fd_passing::{into_async, pair};
 use rustix::{
     mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change, mount_remount, unmount},
     process::{pivot_root, setsid},
@@ -31,7 +32,6 @@ use serde::{Deserialize, Serialize};
 use tokio::process::Child;
 
 use crate::{
-    fd_passing::{into_async, pair},
     hot_restart::{HotRestarter, VARIABLE, VERSION, node_proxy::NODE_SOCKETS, pass_files},
     subprocess,
 };

@@ -11,15 +11,13 @@ use std::{
 };
 
 use anyhow::anyhow;
+use proxy::fd_passing::{into_async, pair, receive, send};
 use rustix::process::{Pid, Signal, kill_process};
 use tasks::exit_with_parent;
 use tokio::{net::UnixDatagram, process::Child};
 
 use super::{VARIABLE, VERSION};
-use crate::{
-    fd_passing::{into_async, pair, receive, send},
-    subprocess,
-};
+use crate::subprocess;
 
 /// The arguments of the launcher.
 #[derive(Debug, clap::Args)]

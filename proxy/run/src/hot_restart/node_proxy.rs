@@ -11,12 +11,15 @@ use std::{
 };
 
 use anyhow::Context;
-use proxy::{Config, Egress, HotRestart, NamedFds, node_agent::NodeAgent};
+use proxy::{
+    Config, Egress, HotRestart, NamedFds,
+    fd_passing::{into_async, parent_socket, receive_named, send},
+    node_agent::NodeAgent,
+};
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::{UnixDatagram, UnixListener};
 
 use super::{READY, finish_taking_over, hand_over, pass_files};
-use crate::fd_passing::{into_async, parent_socket, receive_named, send};
 
 /// The name of the file descriptor for [`NodeAgent::new`].
 pub(crate) const NODE_SOCKETS: &str = "node sockets";

@@ -17,7 +17,11 @@ use std::{
 
 use anyhow::Context;
 use nix::libc::IPPROTO_RAW;
-use proxy::{NamedFds, sock_diag};
+use proxy::{
+    NamedFds,
+    fd_passing::{parent_socket, receive, send, send_named},
+    sock_diag,
+};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags, fsconfig_create, fsmount, fsopen, mount,
     unmount,
@@ -34,10 +38,7 @@ use super::{
     rules::{self, DNS_LISTENER_PORT, INJECTED_MARK, PROXY_PORT},
     signals::HolderSignals,
 };
-use crate::{
-    fd_passing::{parent_socket, receive, send, send_named},
-    nftables, open_files,
-};
+use crate::{nftables, open_files};
 
 /// The names of the file descriptors that the holder opens. Those with one for each address family have IPv4 first.
 pub(super) mod fd {

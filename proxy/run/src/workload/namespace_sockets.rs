@@ -13,7 +13,9 @@ use std::{
 
 use anyhow::Context;
 use proxy::{
-    Capture, Egress, HotRestart, InboundUpstream, InboundUpstreamV6, SocketRequest, sock_diag::ListeningSockets,
+    Capture, Egress, HotRestart, InboundUpstream, InboundUpstreamV6, SocketRequest,
+    fd_passing::{into_async, pair, receive, send},
+    sock_diag::ListeningSockets,
 };
 use serde::{Deserialize, Serialize};
 use tasks::TaskGroup;
@@ -28,7 +30,6 @@ use super::{
     published::PublishedPort,
     rules::INBOUND_MARK,
 };
-use crate::fd_passing::{into_async, pair, receive, send};
 
 /// The names of the [`NamespaceLayout`], and of the socket to the namespace holder.
 pub(super) const LAYOUT: &str = "namespace layout";

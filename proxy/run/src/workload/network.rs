@@ -6,7 +6,10 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use proxy::HotRestart;
+use proxy::{
+    HotRestart,
+    fd_passing::{into_async, pair, receive, receive_named, send, try_receive},
+};
 use rustix::{
     net::{Shutdown, shutdown},
     process::{Pid, Signal},
@@ -23,10 +26,7 @@ use super::{
     orphans::Orphans,
     processes,
 };
-use crate::{
-    fd_passing::{into_async, pair, receive, receive_named, send, try_receive},
-    subprocess,
-};
+use crate::subprocess;
 
 /// Timeout for creating a network namespace.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);

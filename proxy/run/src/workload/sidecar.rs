@@ -9,15 +9,15 @@
 use std::{convert::Infallible, future::pending, io, os::fd::OwnedFd, sync::Arc};
 
 use anyhow::{Context, bail};
-use proxy::{Application, Config, HotRestart};
+use proxy::{
+    Application, Config, HotRestart,
+    fd_passing::{into_async, pair, receive, send},
+};
 use tokio::{io::AsyncReadExt, net::unix::pipe, sync::oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::{NamespaceSockets, signals::Signals};
-use crate::{
-    fd_passing::{into_async, pair, receive, send},
-    hot_restart::HotRestarter,
-};
+use crate::hot_restart::HotRestarter;
 
 /// The names of the pipes and of the socket. A hot restart passes them between releases, so they cannot change.
 const STOP_PIPE: &str = "program stop";

@@ -6,7 +6,6 @@ use std::{
     os::fd::{AsFd, BorrowedFd, OwnedFd},
 };
 
-use proxy::NamedFds;
 use rustix::{
     io::{ioctl_fionbio, retry_on_intr},
     net::{
@@ -16,6 +15,8 @@ use rustix::{
 };
 use tokio::{io::Interest, net::UnixDatagram};
 
+use crate::hot_restart::NamedFds;
+
 /// Maximum number of file descriptors in a message. Linux allows 253.
 const FDS_MAX: usize = 128;
 /// Bytes of a message; longer ones are truncated.
@@ -24,18 +25,18 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 const END: &str = "end";
 
 /// Two connected, blocking sockets that keep the boundaries of messages.
-pub(crate) fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
+pub fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?)
 }
 
 /// Makes one of them asynchronous. Tokio has no type for `SOCK_SEQPACKET`, whose messages are read as datagrams are.
-pub(crate) fn into_async(socket: OwnedFd) -> io::Result<UnixDatagram> {
+pub fn into_async(socket: OwnedFd) -> io::Result<UnixDatagram> {
     ioctl_fionbio(&socket, true)?;
     UnixDatagram::from_std(socket.into())
 }
 
 /// Sends file descriptors with their names.
-pub(crate) async fn send_named(socket: &UnixDatagram, all: &NamedFds) -> io::Result<()> {
+pub async fn send_named(socket: &UnixDatagram, all: &NamedFds) -> io::Result<()> {
     for (name, files) in all {
         for chunk in files.chunks(FDS_MAX) {
             let chunk: Vec<_> = chunk.iter().map(AsFd::as_fd).collect();
@@ -46,7 +47,7 @@ pub(crate) async fn send_named(socket: &UnixDatagram, all: &NamedFds) -> io::Res
 }
 
 /// Receives what [`send_named`] has sent.
-pub(crate) async fn receive_named(socket: &UnixDatagram) -> io::Result<NamedFds> {
+pub async fn receive_named(socket: &UnixDatagram) -> io::Result<NamedFds> {
     let mut all = NamedFds::new();
     loop {
         match receive(socket).await? {
@@ -58,7 +59,7 @@ pub(crate) async fn receive_named(socket: &UnixDatagram) -> io::Result<NamedFds>
 }
 
 /// Sends a non-empty message and file descriptors.
-pub(crate) fn send(socket: impl AsFd, payload: &str, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
+pub fn send(socket: impl AsFd, payload: &str, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !fds.is_empty() && !control.push(SendAncillaryMessage::ScmRights(fds)) {
@@ -70,7 +71,7 @@ pub(crate) fn send(socket: impl AsFd, payload: &str, fds: &[BorrowedFd<'_>]) -> 
 }
 
 /// Receives a message and file descriptors. The message is empty when the other process has exited.
-pub(crate) async fn receive(socket: &UnixDatagram) -> io::Result<(String, Vec<OwnedFd>)> {
+pub async fn receive(socket: &UnixDatagram) -> io::Result<(String, Vec<OwnedFd>)> {
     loop {
         match socket.async_io(Interest::READABLE, || try_receive(socket)).await {
             // The other process has exited with unread messages. The kernel reports that once, before its last messages.
@@ -81,11 +82,12 @@ pub(crate) async fn receive(socket: &UnixDatagram) -> io::Result<(String, Vec<Ow
 }
 
 /// The socket that a parent process has passed as standard input.
-pub(crate) fn parent_socket() -> io::Result<UnixDatagram> {
+pub fn parent_socket() -> io::Result<UnixDatagram> {
     into_async(io::stdin().as_fd().try_clone_to_owned()?)
 }
 
-pub(crate) fn try_receive(socket: impl AsFd) -> io::Result<(String, Vec<OwnedFd>)> {
+/// As [`receive`], with one system call. It blocks only if the socket does.
+pub fn try_receive(socket: impl AsFd) -> io::Result<(String, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut payload = vec![0; MESSAGE_BYTES_MAX];
