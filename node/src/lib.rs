@@ -16,6 +16,7 @@ mod pod_network;
 mod pod_task;
 mod proxy;
 mod release;
+mod server_socket;
 mod services;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

@@ -21,6 +21,7 @@ use nix::{
 };
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use tokio::task::block_in_place;
+use types::pod::NODE_PROXY_UIDS;
 
 const RESOLV_CONF_BYTES_MAX: u64 = 16 << 10;
 const UID_LENGTH: usize = 36;
@@ -65,6 +66,11 @@ impl PodNetwork {
         Ok((self.namespace.metadata()?.ino(), self.address))
     }
 
+    /// The user of the proxy in this namespace.
+    pub(crate) fn proxy_uid(&self) -> u32 {
+        NODE_PROXY_UIDS.start() | self.address.to_bits() & 0x00ff_ffff
+    }
+
     /// A link by which a child process can enter it.
     pub(crate) fn path(&self) -> PathBuf {
         format!("/proc/{}/fd/{}", process::id(), self.namespace.as_raw_fd()).into()
@@ -81,9 +87,9 @@ impl PodNetwork {
     }
 }
 
-/// As [`PodNetwork::sockets`], for the node's own network namespace.
-pub(crate) fn node_sockets() -> io::Result<OwnedFd> {
-    enter(&File::open("/proc/1/ns/net")?, sock_diag::open)?
+/// As [`PodNetwork::enter`], for the node's own network namespace.
+pub(crate) fn enter_node<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
+    enter(&File::open("/proc/1/ns/net")?, work)
 }
 
 /// Uses a new thread, so that no thread of the runtime can be left in a pod.

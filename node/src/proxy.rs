@@ -40,13 +40,10 @@ use crate::{
     context::Context,
     files,
     plaintext::EarlierConnections,
-    pod_network::{PodNetwork, node_sockets},
+    pod_network::{PodNetwork, enter_node},
     services,
 };
 
-/// Each proxy has its own user, so that it can neither signal nor trace another. The low 24 bits are those of the pod's address.
-/// systemd leaves this range unused, and it is above the ranges that the kubelet gives to user namespaces.
-const FIRST_UID: u32 = 0x7800_0000;
 /// It is shorter than the time for which a running proxy waits for its successor.
 const START_TIMEOUT: Duration = Duration::from_secs(25);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,7 +80,7 @@ impl Proxy {
         if files::load(&network_file) != Some(network_id) {
             remove(&context, &pod.uid).await?;
         }
-        let uid = FIRST_UID | network.address.to_bits() & 0x00ff_ffff;
+        let uid = network.proxy_uid();
         let shared = files::shared_dir(&pod.uid);
         fs::create_dir_all(shared.join("state"))?;
         files::save(&network_file, &network_id)?;
@@ -93,7 +90,7 @@ impl Proxy {
         chown(shared.join(SOCKET), Some(uid), Some(uid))?;
         let mut services = JoinSet::new();
         services.spawn(services::heartbeat(pod.uid.clone()));
-        services.spawn(services::serve(requests, context.clone(), pod.clone(), network.clone()));
+        services.spawn(services::RequestHandler::new(context.clone(), pod.clone(), network.clone()).serve(requests));
         let mut proxy =
             Self { context, network, pod_uid: pod.uid.clone(), uid, cgroup, process: None, rules: None, services };
         let log = pipe::Receiver::from_file(proxy.open_log()?)?;
@@ -146,7 +143,7 @@ impl Proxy {
             },
             None => None,
         };
-        let (mut child, ready) = self.sandbox(flags)?.spawn(self.open_log()?, node_sockets()?)?;
+        let (mut child, ready) = self.sandbox(flags)?.spawn(self.open_log()?, enter_node(sock_diag::open)??)?;
         let ready = timeout(START_TIMEOUT, ready).await;
         if let Err(error) = ready
             .unwrap_or_else(|_| Err(anyhow!("it is not ready after {START_TIMEOUT:?}: see 'meshstore proxy logs'")))

@@ -18,6 +18,7 @@ use hyper_util::{
     },
     rt::TokioIo,
 };
+use parking_lot::Mutex;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tls::{
     Credentials, CredentialsError, ExpectedPeer, H2, Svid, UNKNOWN_CA, handshake_error, is_rejected_as_revoked,
@@ -131,12 +132,21 @@ pub struct Connector {
     credentials: Option<Credentials>,
     filter: AddressFilter,
     proxies: Option<Arc<Matcher>>,
+    /// The socket of the first connection, if the caller has connected it.
+    socket: Option<Arc<Mutex<Option<TcpStream>>>>,
 }
 
 impl Connector {
     /// Without TLS.
     pub fn plain() -> Self {
-        Self { tls: None, server_name: None, credentials: None, filter: AddressFilter::Any, proxies: None }
+        Self {
+            tls: None,
+            server_name: None,
+            credentials: None,
+            filter: AddressFilter::Any,
+            proxies: None,
+            socket: None,
+        }
     }
 
     /// With TLS. `config` decides which servers are accepted. The URI's host is sent as SNI.
@@ -170,6 +180,12 @@ impl Connector {
     #[must_use]
     pub fn filtered(self, filter: AddressFilter) -> Self {
         Self { filter, ..self }
+    }
+
+    /// Makes its first connection over this socket, and dials only for later ones.
+    #[must_use]
+    pub fn with_socket(self, socket: TcpStream) -> Self {
+        Self { socket: Some(Arc::new(Mutex::new(Some(socket)))), ..self }
     }
 
     /// Connects through the forward proxy that `proxies` selects.
@@ -212,6 +228,9 @@ impl Connector {
 
     /// The name is resolved once, which prevents DNS rebinding between the check and the connection.
     async fn connect_tcp(&self, host: &str, port: u16, endpoint: &str) -> Result<TcpStream, ConnectorError> {
+        if let Some(socket) = self.socket.as_ref().and_then(|socket| socket.lock().take()) {
+            return Ok(socket);
+        }
         let failed = |source| ConnectorError::Connect { endpoint: endpoint.to_owned(), source };
         let found = lookup_host((host, port)).await.map_err(failed)?;
         let (allowed, forbidden): (Vec<_>, Vec<_>) = found.partition(|address| self.filter.allows(*address));

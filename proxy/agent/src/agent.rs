@@ -68,7 +68,7 @@ impl Agent {
         stop: &CancellationToken,
     ) -> Result<Self, ProxyError> {
         let credentials = identity.credentials();
-        let servers = Servers::load(&config.servers, &credentials, dir.clone(), config.host_dir.clone())
+        let servers = Servers::load(&config.servers, &credentials, dir.clone(), Some(config))
             .map_err(cannot("read the known servers"))?;
         let workload_api = WorkloadApiTasks::open(config, &credentials, &servers, dir, counters.clone(), exclusive)?;
         tokio::select! {

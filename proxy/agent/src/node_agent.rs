@@ -16,12 +16,12 @@ use std::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::UnixStream,
+    io::{AsyncWriteExt, Interest},
+    net::{TcpStream, UnixStream},
     time::timeout,
 };
 
-use crate::sock_diag;
+use crate::{fd_passing::try_receive, sock_diag};
 
 /// The agent's socket. A connection carries one [`Request`], and then one `Result` with a message as its error. Both are JSON.
 pub const SOCKET: &str = "agent.sock";
@@ -34,6 +34,8 @@ pub const PLAINTEXT_FILE: &str = "plaintext.json";
 pub const HEARTBEAT_FILE: &str = "heartbeat.json";
 /// The timeout of a request, on both sides.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
+/// The timeout of [`Request::Connect`], on both sides. After this time, the proxy dials by itself.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a proxy cannot do without privileges.
 #[derive(Debug, Deserialize, Serialize)]
@@ -42,6 +44,8 @@ pub enum Request {
     Certificate(String),
     /// Resets the [`PlaintextConnections`] to a port.
     ClosePlaintext(u16),
+    /// Connects to the server at `HOST:PORT`, from the node's network namespace. The response carries the socket.
+    Connect(String),
 }
 
 /// The inbound connections that the application has accepted before its pod joined the mesh. They do not pass the proxy.
@@ -94,14 +98,29 @@ impl NodeAgent {
     /// # Errors
     /// The agent is down, or the request has failed there.
     pub async fn call<T: DeserializeOwned>(&self, request: &Request) -> io::Result<T> {
-        let exchange = async {
-            let mut stream = UnixStream::connect(self.dir.join(SOCKET)).await?;
-            stream.write_all(&serde_json::to_vec(request)?).await?;
-            stream.shutdown().await?;
-            let mut response = Vec::new();
-            stream.read_to_end(&mut response).await?;
-            serde_json::from_slice::<Result<T, String>>(&response)?.map_err(io::Error::other)
-        };
-        timeout(TIMEOUT, exchange).await?
+        Ok(timeout(TIMEOUT, self.exchange(request)).await??.0)
+    }
+
+    /// A connection to a server that needs neither the pod's egress nor its DNS. It outlives the agent.
+    pub(crate) async fn connect(&self, server: String) -> io::Result<TcpStream> {
+        let ((), socket) = timeout(CONNECT_TIMEOUT, self.exchange(&Request::Connect(server))).await??;
+        TcpStream::from_std(socket.ok_or(io::ErrorKind::InvalidData)?.into())
+    }
+
+    async fn exchange<T: DeserializeOwned>(&self, request: &Request) -> io::Result<(T, Option<OwnedFd>)> {
+        let mut stream = UnixStream::connect(self.dir.join(SOCKET)).await?;
+        stream.write_all(&serde_json::to_vec(request)?).await?;
+        stream.shutdown().await?;
+        let mut response = String::new();
+        let mut socket = None;
+        loop {
+            let (part, mut files) = stream.async_io(Interest::READABLE, || try_receive(&stream)).await?;
+            if part.is_empty() {
+                let value = serde_json::from_str::<Result<T, String>>(&response)?.map_err(io::Error::other)?;
+                return Ok((value, socket));
+            }
+            response.push_str(&part);
+            socket = socket.or(files.pop());
+        }
     }
 }

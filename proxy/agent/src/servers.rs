@@ -8,6 +8,7 @@
 //! - If a member does not respond quickly, the next one is tried in parallel (Happy Eyeballs). The first to respond is used.
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
+//! - A proxy of the node agent gets its sockets from that agent. If that fails, the proxy dials by itself.
 
 mod connection;
 
@@ -32,7 +33,12 @@ use tonic::{
 };
 use types::SpiffeId;
 
-use crate::{settings::ServerAddress, state_dir::StateDir, trusted_directory};
+use crate::{
+    node_agent::NodeAgent,
+    settings::{Config, ServerAddress},
+    state_dir::StateDir,
+    trusted_directory,
+};
 
 pub use connection::{ServerConnection, ServerConnections, keep_connected};
 
@@ -62,9 +68,11 @@ enum ConnectError {
     #[error("{0}: the name has no address")]
     NoAddress(ServerAddress),
     #[error("{}", net::connect_error(.0))]
-    Transport(tonic::transport::Error),
+    Transport(#[from] tonic::transport::Error),
     #[error("{0} does not respond")]
     Timeout(SocketAddr),
+    #[error("{direct}, and the node agent cannot connect either: {by_agent}")]
+    NodeAgent { by_agent: io::Error, direct: Box<Self> },
 }
 
 /// The known servers. Clones share them.
@@ -74,6 +82,7 @@ pub struct Servers(Arc<Inner>);
 struct Inner {
     configured: Vec<ServerAddress>,
     host_dir: Option<PathBuf>,
+    node_agent: Option<Arc<NodeAgent>>,
     known: Mutex<KnownServers>,
     credentials: Credentials,
     connector: Connector,
@@ -118,18 +127,19 @@ fn parse_saved(saved: &[u8]) -> Vec<ServerAddress> {
 }
 
 impl Servers {
-    /// The configured servers, and those that an earlier run discovered. `host_dir`: that of the joined host, if any.
+    /// The configured servers, and those that an earlier run discovered. `proxy`: the settings of the proxy, if its streams will use these servers.
     pub fn load(
         configured: &[ServerAddress],
         credentials: &Credentials,
         dir: StateDir,
-        host_dir: Option<PathBuf>,
+        proxy: Option<&Config>,
     ) -> io::Result<Self> {
         let discovered = parse_saved(&dir.read(FILE)?.unwrap_or_default());
         let expect = ExpectedPeer::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
         Ok(Self(Arc::new(Inner {
             configured: configured.to_vec(),
-            host_dir,
+            host_dir: proxy.and_then(|config| config.host_dir.clone()),
+            node_agent: proxy.and_then(|config| config.node_agent.clone()),
             known: Mutex::new(KnownServers { discovered, failed: None }),
             credentials: credentials.clone(),
             connector: Connector::mesh(credentials, expect),
@@ -165,6 +175,16 @@ impl Servers {
     }
 
     async fn try_server(&self, server: ServerAddress) -> Result<Connection, ConnectError> {
+        let Some(agent) = &self.0.node_agent else { return self.dial(server).await };
+        match agent.connect(server.to_string()).await.and_then(|socket| Ok((socket.peer_addr()?, socket))) {
+            Ok((address, socket)) => self.open(server, address, self.0.connector.clone().with_socket(socket)).await,
+            Err(by_agent) => {
+                self.dial(server).await.map_err(|direct| ConnectError::NodeAgent { by_agent, direct: direct.into() })
+            }
+        }
+    }
+
+    async fn dial(&self, server: ServerAddress) -> Result<Connection, ConnectError> {
         let found = timeout(STEP_TIMEOUT, tokio::net::lookup_host((server.host.as_str(), server.port))).await;
         let found = found.map_err(|_| ConnectError::DnsTimeout(server.clone()))?;
         let mut addresses: Vec<_> =
@@ -172,22 +192,28 @@ impl Servers {
         addresses.shuffle(&mut rand::rng());
         let mut failure = ConnectError::NoAddress(server.clone());
         for address in addresses {
-            let expires = self.0.credentials.svid().map(|svid| svid.validity().not_after);
-            match timeout(STEP_TIMEOUT, self.open(address)).await {
-                Ok(Ok(channel)) => return Ok(Connection { channel, server, address, expires }),
-                Ok(Err(error)) => failure = ConnectError::Transport(error),
-                Err(_) => failure = ConnectError::Timeout(address),
+            match self.open(server.clone(), address, self.0.connector.clone()).await {
+                Ok(connection) => return Ok(connection),
+                Err(error) => failure = error,
             }
         }
         Err(failure)
     }
 
-    async fn open(&self, address: SocketAddr) -> Result<Channel, tonic::transport::Error> {
+    async fn open(
+        &self,
+        server: ServerAddress,
+        address: SocketAddr,
+        connector: Connector,
+    ) -> Result<Connection, ConnectError> {
+        let expires = self.0.credentials.svid().map(|svid| svid.validity().not_after);
         let endpoint = Endpoint::from_shared(format!("https://{address}"))?
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
-        endpoint.connect_with_connector(self.0.connector.clone()).await
+        let opened = timeout(STEP_TIMEOUT, endpoint.connect_with_connector(connector)).await;
+        let channel = opened.map_err(|_| ConnectError::Timeout(address))??;
+        Ok(Connection { channel, server, address, expires })
     }
 
     /// Waits until the proxies of all members have the endpoints of this revision. Members that do not respond are
