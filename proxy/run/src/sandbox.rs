@@ -1,8 +1,10 @@
 //! Starts the proxy of a pod for the node agent, and confines it much as a container would.
 //!
-//! - The proxy shares only the network namespace with its pod. It has a user of its own, and no capabilities.
+//! - The proxy shares only the network namespace with its pod. It has a user of its own, no capabilities, and a seccomp filter.
 //! - It sees the files of its release, one directory, and its own processes.
 //! - It has left the agent's cgroups and mounts, so it outlives the agent's container and image.
+
+mod seccomp;
 
 use std::{
     convert::Infallible,
@@ -115,6 +117,7 @@ impl Sandbox {
         setgroups(&[])?;
         setgid(Gid::from_raw(self.uid))?;
         setuid(Uid::from_raw(self.uid))?;
+        seccomp::install().context("cannot install the seccomp filter")?;
         Err(Command::new(binary).args(&self.arguments).exec()).context("cannot execute the proxy")
     }
 
