@@ -12,13 +12,11 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 
 const PARENT: &str = "meshstore";
-/// The hierarchies of cgroup v1 in which a proxy has its own cgroup. `unified` is systemd's mount of cgroup v2 beside them.
-const V1_HIERARCHIES: [&str; 5] = ["memory", "cpu", "pids", "net_cls", "unified"];
+/// The hierarchies of cgroup v1 in which a proxy has its own cgroup.
+const V1_HIERARCHIES: [&str; 3] = ["memory", "cpu", "pids"];
 const CPU_PERIOD_MICROSECONDS: u64 = 100_000;
 /// Enough for the threads of a proxy and of the processes that it has replaced.
 const THREADS_MAX: u32 = 1_024;
-/// How deep the node's own cgroup may be, if the node is a container as in kind.
-const LEVELS_MAX: usize = 10;
 
 /// One path in all hierarchies.
 pub(crate) struct Cgroup {
@@ -72,18 +70,6 @@ impl Cgroup {
         Ok(roots.filter(|root| !self.is_v2() && root.join("cgroup.procs").exists()).chain(self.dirs()).collect())
     }
 
-    /// Expressions of nftables, one of which matches the sockets of this cgroup. A node without any mount of cgroup v2 needs a `class_id`.
-    pub(crate) fn socket_matches(&self, class_id: u32) -> io::Result<Vec<String>> {
-        let has_v2 = |hierarchy: &&str| self.mount.join(hierarchy).join("cgroup.controllers").exists();
-        let Some(hierarchy) = ["", "unified"].into_iter().find(has_v2) else {
-            self.write("net_cls", "net_cls.classid", &class_id.to_string())?;
-            return Ok(vec![format!("meta cgroup {class_id}")]);
-        };
-        // Before Linux 6.12, a level counts from the machine's root cgroup, which a cgroup namespace hides. Only the true level can match.
-        let path = Path::new(hierarchy).join(&self.path);
-        Ok((2..=LEVELS_MAX).map(|level| format!("socket cgroupv2 level {level} \"{}\"", path.display())).collect())
-    }
-
     pub(crate) fn processes(&self) -> Vec<Pid> {
         let listed = self.dirs().next().and_then(|dir| fs::read_to_string(dir.join("cgroup.procs")).ok());
         listed.unwrap_or_default().lines().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
@@ -135,7 +121,6 @@ mod tests {
             ["+cpu +memory +pids", "50000 100000", "max"]
         );
         assert_eq!(cgroup.to_join().unwrap(), [mount.path().join("meshstore/a")]);
-        assert_eq!(cgroup.socket_matches(7).unwrap()[0], r#"socket cgroupv2 level 2 "meshstore/a""#);
     }
 
     #[test]
@@ -152,6 +137,5 @@ mod tests {
         };
         assert_eq!(last("freezer"), mount.path().join("freezer"));
         assert_eq!(fs::read_to_string(last("memory").join("memory.limit_in_bytes")).unwrap(), "1048576");
-        assert_eq!(cgroup.socket_matches(7).unwrap(), ["meta cgroup 7"]);
     }
 }

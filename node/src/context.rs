@@ -42,6 +42,7 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn new(api: NodeApi, settings: Settings) -> anyhow::Result<Self> {
+        run::pod::check_support().context("no pod of this node can join the mesh")?;
         let state = StateDir::open(Path::new(files::STATE_DIR), &HotRestart::default())
             .context("cannot lock the agent's directory")?;
         Ok(Self {

@@ -269,7 +269,7 @@ impl PodTask {
             }
             return Ok(Some(condition(false, "Leaving", "The pod's callers change to plaintext.")));
         }
-        proxy.redirect(&Redirect::nothing(network.address), &[]).context("cannot stop redirecting")?;
+        proxy.redirect(&Redirect::nothing(vec![network.address.into()]), &[]).context("cannot stop redirecting")?;
         // A client may keep an HTTP connection forever, so the proxy asks all of them to reconnect.
         let _tried_again = network.enter(call_pre_stop_hook);
         let is_overdue = is_uninstalling && self.changed.elapsed() >= TRANSITION + UNINSTALL_DRAIN;

@@ -167,11 +167,7 @@ impl Proxy {
     /// Installs these rules, unless they are in effect.
     pub(crate) fn redirect(&mut self, rules: &Redirect, probe_ports: &[u16]) -> anyhow::Result<()> {
         if self.rules.as_ref() != Some(rules) {
-            let proxy = NodeProxy {
-                uid: self.uid,
-                cgroup_matches: self.cgroup.socket_matches(self.uid)?,
-                probe_ports: probe_ports.to_vec(),
-            };
+            let proxy = NodeProxy { uid: self.uid, probe_ports: probe_ports.to_vec() };
             let network = &*self.network;
             network.enter(|| rules.install(&network.resolv_conf, Some(&proxy)))??;
             let deadline = SystemTime::now() + self.context.settings.plaintext_timeout;

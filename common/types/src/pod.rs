@@ -48,6 +48,15 @@ pub fn encode_caller(caller: Ipv4Addr) -> [Ipv4Addr; 2] {
     [Ipv4Addr::new(127, 7, 0, first), Ipv4Addr::new(127, second, third, fourth)]
 }
 
+/// Where a proxy of the node agent sends an empty datagram, to tell the pod's nftables rules whether the application listens on a port.
+///
+/// The rules then refuse connections to a closed port, so that the kubelet's TCP probe fails. A process without privileges cannot
+/// change the rules, but a rule can update a set when it matches a packet.
+pub fn port_state_address(port: u16, is_open: bool) -> SocketAddrV4 {
+    let [high, low] = port.to_be_bytes();
+    SocketAddrV4::new(Ipv4Addr::new(127, if is_open { 9 } else { 8 }, high, low), OUTBOUND_PORT)
+}
+
 /// The audience of the service account token with which a pod gets its certificate.
 pub const TOKEN_AUDIENCE: &str = "meshstore.io";
 /// A header of a CSR that a node agent relays. It names the pod that gets the certificate, as `NAMESPACE/NAME/UID`.

@@ -22,6 +22,7 @@ mod node;
 pub mod node_agent;
 pub mod outbound_sockets;
 pub mod parent_processes;
+pub mod pod_rules;
 pub mod probe;
 mod problems;
 mod proxyless;

@@ -76,7 +76,9 @@ impl RedirectRules {
         let inbound = inbound.collect::<anyhow::Result<Vec<_>>>()?;
         let outbound = uid.map(|uid| open_outbound(config, uid)).transpose()?;
         let mut chains = chains(&inbound, outbound.as_ref());
-        chains.extend(outbound.map(|Outbound { uid, dns_udp, .. }| dns_zone_chain(&uid.to_string(), dns_udp)));
+        chains.extend(outbound.map(|Outbound { uid, dns_udp, .. }| {
+            dns_zone_chain(&format!("meta skuid {uid} meta nfproto ipv4"), dns_udp)
+        }));
         let table = format!("inet meshstore-{}", std::process::id());
         let command = format!("table {table} {{ flags owner; {chains} }}\n");
         nftables::check(&command).context(REQUIREMENTS)?;
@@ -204,11 +206,11 @@ pub(crate) fn open_sockets(config: &mut Config, dns_port: u16) -> anyhow::Result
     Ok((port, capture))
 }
 
-/// A chain that puts the DNS queries of `users` into a conntrack zone. Empty if the kernel has no zones.
+/// A chain that puts the DNS queries that match `captured` into a conntrack zone. Empty if the kernel has no zones.
 ///
 /// Otherwise a query with the source port of an earlier query of the proxy matches that entry, and is not redirected (istio/istio#33469).
-pub(crate) fn dns_zone_chain(users: &str, zone: u16) -> String {
-    let rule = format!("meta skuid {users} meta nfproto ipv4 udp dport 53 ct original zone set {zone};");
+pub(crate) fn dns_zone_chain(captured: &str, zone: u16) -> String {
+    let rule = format!("{captured} udp dport 53 ct original zone set {zone};");
     let chain = format!("chain dns_zone {{ type filter hook output priority raw; {rule} }};");
     let is_supported = nftables::check(&format!("table inet meshstore-check {{ {chain} }}\n")).is_ok();
     if is_supported { chain } else { String::new() }

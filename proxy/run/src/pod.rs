@@ -1,20 +1,26 @@
 //! Captures the traffic of a Kubernetes pod: the rules that `proxy redirect` or the node agent installs, and `proxy sidecar --pod`.
 //!
 //! - The rules belong to the pod's network namespace. While no proxy runs, the redirected connections are refused.
-//! - They cover IPv4 and IPv6. The sidecar accepts inbound connections only by IPv4, so the others are refused.
+//! - They always cover IPv4 and IPv6, because a pod may have addresses that Kubernetes does not list (istio/istio#45335).
+//! - They use only NAT and conntrack besides the core of nftables. The kernels of GKE, Azure Linux and WSL lack `fib` or `socket`.
 //! - The proxy has no capabilities, and sets no marks. The rules recognize it by its user, and its connections to the application by
 //!   their source address, as Istio's do. Its other connections to the pod's own address are inbound ones, with mTLS and policies.
 //! - The application sees its caller's address, which the rules decode from the sidecar's loopback addresses: see [`encode_caller`].
 
 use std::{
-    fs,
+    fs, io,
     net::{IpAddr, Ipv4Addr},
     num::ParseIntError,
+    thread,
     time::Duration,
 };
 
 use anyhow::{Context, bail};
 use ipnet::IpNet;
+use nix::{
+    ifaddrs::{InterfaceAddress, getifaddrs},
+    sched::{CloneFlags, unshare},
+};
 use proxy::{Config, InboundUpstream};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -22,7 +28,10 @@ use tokio::{
 };
 use types::{
     names::INBOUND_SOURCE,
-    pod::{DNS_PORT, INBOUND_PORT, OUTBOUND_PORT, PROXY_UID, REDIRECT_PROBE_ADDRESS, STATUS_PORT, encode_caller},
+    pod::{
+        DNS_PORT, INBOUND_PORT, INBOUND_SOURCE_V6, OUTBOUND_PORT, PROXY_UID, REDIRECT_PROBE_ADDRESS, STATUS_PORT,
+        VIRTUAL_IPV6_PREFIX, encode_caller, port_state_address,
+    },
 };
 
 use crate::{
@@ -33,15 +42,20 @@ use crate::{
 
 /// The virtual IPs that the sidecar's DNS proxy gives to names of the mesh.
 const VIRTUAL_IPS: &str = "240.0.0.0/4";
+/// Matches the first packet of a TCP connection.
+const SYN: &str = "tcp flags & (syn|ack) == syn";
 /// The sysctl by which an accepted socket gets the mark of its SYN.
 const INHERIT_MARKS: &str = "/proc/sys/net/ipv4/tcp_fwmark_accept";
 
 /// Which connections of a pod go through its sidecar.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Parser)]
 pub struct Redirect {
-    /// Address of the pod, which a sidecar with --original-source needs
-    #[arg(long, value_name = "IP")]
-    address: Option<Ipv4Addr>,
+    /// Addresses of the pod, which a sidecar with --original-source needs
+    #[arg(long = "address", value_name = "IP,…", value_delimiter = ',')]
+    addresses: Vec<IpAddr>,
+    /// User ID of the sidecar, whose connections are not redirected [default: 1337]
+    #[arg(long, value_name = "UID")]
+    proxy_uid: Option<u32>,
     /// Inbound ports that are redirected; empty for none [default: all]
     #[arg(long, value_name = "PORT,…", value_parser = ports)]
     include_inbound_ports: Option<List<u16>>,
@@ -60,13 +74,10 @@ pub struct Redirect {
 }
 
 /// What the rules need to know of a proxy that the node agent runs.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeProxy {
     /// The proxy's user.
     pub uid: u32,
-    /// Expressions of nftables, one of which matches the sockets of the proxy's cgroup. An application that runs as root can become any
-    /// user, but it cannot leave its cgroup.
-    pub cgroup_matches: Vec<String>,
     /// The ports of the pod's probes.
     pub probe_ports: Vec<u16>,
 }
@@ -97,18 +108,21 @@ impl Redirect {
         if node_proxy.is_some() {
             fs::write(INHERIT_MARKS, "1").context(INHERIT_MARKS)?;
         }
-        let uid = node_proxy.map_or(PROXY_UID, |proxy| proxy.uid);
-        let script = self.script(uid, &name_servers(resolv_conf));
-        let of_node_proxy = node_proxy.map(|proxy| self.node_proxy_script(proxy)).unwrap_or_default();
-        let dns_zone = dns_zone_chain(&format!("!= {uid}"), DNS_PORT);
-        nftables::apply(&format!("{script}\n{of_node_proxy}\ntable inet meshstore {{ {dns_zone} }}\n"))
+        let uid = node_proxy.map(|proxy| proxy.uid).or(self.proxy_uid).unwrap_or(PROXY_UID);
+        let mut script = vec![self.script(uid, &name_servers(resolv_conf))];
+        script.extend(node_proxy.map(|proxy| self.node_proxy_script(proxy)));
+        let dns_zone = dns_zone_chain(&format!("meta skuid != {uid}"), DNS_PORT);
+        script.push(format!("table inet meshstore {{ {dns_zone} }}\n"));
+        let add_local = |ip| format!("add element inet meshstore local_{} {{ {ip} }}\n", family(ip));
+        script.extend(interface_addresses()?.into_iter().map(add_local));
+        nftables::apply(&script.concat())
             .context("cannot redirect the pod's connections, which needs nftables and CAP_NET_ADMIN")
     }
 
     /// Rules that redirect no new connection. The open ones need some rules, because the kernel stops translating addresses without any.
-    pub fn nothing(address: Ipv4Addr) -> Self {
+    pub fn nothing(addresses: Vec<IpAddr>) -> Self {
         Self {
-            address: Some(address),
+            addresses,
             include_inbound_ports: Some([].into()),
             include_outbound_cidrs: Some([].into()),
             ..Self::default()
@@ -133,96 +147,109 @@ impl Redirect {
     }
 
     /// What a pod needs besides [`Self::script`] if it may be running already.
-    fn node_proxy_script(&self, NodeProxy { uid, cgroup_matches, probe_ports }: &NodeProxy) -> String {
-        const SYN: &str = "tcp flags & (syn|ack) == syn";
+    fn node_proxy_script(&self, NodeProxy { uid, probe_ports }: &NodeProxy) -> String {
         const NO_SYN: &str = "tcp flags & (syn|ack) != syn";
-        let in_cgroup: Vec<_> = cgroup_matches.iter().map(|matches| format!("{matches} return")).collect();
-        let in_cgroup = in_cgroup.join("\n");
         let probed: Vec<_> = probe_ports.iter().copied().filter(|port| self.captures_inbound(*port)).collect();
+        let follow_port = |port: &u16| {
+            [(false, "add"), (true, "delete")].map(|(is_open, change)| {
+                let state = port_state_address(*port, is_open);
+                format!("ip daddr {} {change} @closed_ports {{ {port} }}\n", state.ip())
+            })
+        };
+        let follow_ports: String = probed.iter().flat_map(follow_port).collect();
         let probed = by_port(Some(&probed), "goto probed_port").join("\n");
         // The proxy recognizes the kubelet by its source port, which a redirect changes if it is taken. So the socket gets the original as
         // its mark. nftables 1.0 cannot assign a port to a mark, except bit by bit.
         let bits = (0..u16::BITS).map(|bit| format!("tcp sport & {0} != 0 meta mark set meta mark | {0}", 1 << bit));
         let mark_source_port = bits.collect::<Vec<_>>().join("\n");
-        let drop_captured = self.inbound_rules("drop");
         format!(
             "table inet meshstore {{
-               chain proxy_user {{
-                 {in_cgroup}
-                 reject
-               }}
-               chain check_user {{
-                 type filter hook output priority 0
-                 meta skuid {uid} {SYN} goto proxy_user
-                 meta skuid {uid} udp dport 53 goto proxy_user
+               set closed_ports {{ type inet_service; flags dynamic; size 65535; }}
+               chain port_states {{
+                 {follow_ports}
                }}
                chain probed_port {{
                  {mark_source_port}
                  # A TCP probe must fail while the application does not listen. The outbound port refuses, since it is bound to loopback.
-                 socket wildcard {{ 0, 1 }} return
-                 meta l4proto tcp redirect to :{OUTBOUND_PORT}
+                 tcp dport @closed_ports redirect to :{OUTBOUND_PORT}
                }}
                chain probes {{
                  {probed}
                }}
-               chain not_redirected {{
-                 {drop_captured}
+               chain output_filter {{
+                 type filter hook output priority 0
+                 udp dport {OUTBOUND_PORT} meta skuid {uid} goto port_states
+                 # If an invalid FIN belongs to a redirected connection, it finds no socket. The kernel's reply would reset the client.
+                 oif != lo tcp flags == rst ct state invalid drop
                }}
              }}
-             insert rule inet meshstore prerouting fib daddr type local jump probes
+             insert rule inet meshstore to_pod jump probes
              # To conntrack, an earlier connection is new with its next packet. A redirect would reset it (istio/istio#48876).
              insert rule inet meshstore prerouting {NO_SYN} return
              insert rule inet meshstore output {NO_SYN} return
              # If that next packet closes the connection, conntrack finds it invalid.
-             insert rule inet meshstore input ct state invalid tcp flags & (fin|rst) != 0 socket wildcard 0 accept
-             # A client could send a bare ACK first, so that conntrack takes its SYN for a packet of an earlier connection.
-             add rule inet meshstore input iif != lo {SYN} ct status & dnat == 0 goto not_redirected
+             insert rule inet meshstore input ct state invalid tcp flags & (fin|rst) != 0 tcp flags & syn == 0 accept
             "
         )
     }
 
-    /// The input of `nft`. A redirect loses the destination of a datagram, so only queries to the pod's own DNS servers are captured.
-    fn script(&self, uid: u32, name_servers: &[Ipv4Addr]) -> String {
+    /// The rules of the chain that redirects the application's connections and DNS queries. A redirect loses the destination of a
+    /// datagram, so only queries to the pod's own DNS servers are captured.
+    fn outbound_rules(&self, name_servers: &[IpAddr]) -> String {
         let by_range = |ranges: Option<&[IpNet]>, verdict: &str| -> Vec<String> {
-            let rule = |range: &IpNet| {
-                let family = if range.addr().is_ipv4() { "ip" } else { "ip6" };
-                format!("{family} daddr {range} {verdict}")
-            };
+            let rule = |range: &IpNet| format!("{} daddr {range} {verdict}", family(range.addr()));
             ranges.into_iter().flatten().map(rule).collect()
         };
-        let inbound = self.inbound_rules(&format!("meta l4proto tcp redirect to :{INBOUND_PORT}"));
-
         let to_outbound = format!("meta l4proto tcp redirect to :{OUTBOUND_PORT}");
         let included = self.include_outbound_cidrs.as_deref();
         let mut outbound = by_port(self.exclude_outbound_ports.as_deref(), "return");
         outbound.extend(by_range(self.exclude_outbound_cidrs.as_deref(), "return"));
         if included.is_none_or(|ranges| !ranges.is_empty()) {
-            let dns =
-                |server| format!("ip daddr {server} meta l4proto {{ tcp, udp }} th dport 53 redirect to :{DNS_PORT}");
+            let dns = |server: &IpAddr| {
+                let family = family(*server);
+                format!("{family} daddr {server} meta l4proto {{ tcp, udp }} th dport 53 redirect to :{DNS_PORT}")
+            };
             outbound.extend(name_servers.iter().map(dns));
             outbound.extend(by_range(included, &to_outbound));
             outbound.push(if included.is_some() {
-                format!("ip daddr {VIRTUAL_IPS} {to_outbound}")
+                format!("ip daddr {VIRTUAL_IPS} {to_outbound}\nip6 daddr {VIRTUAL_IPV6_PREFIX}/96 {to_outbound}")
             } else {
                 to_outbound
             });
         }
-        let outbound = outbound.join("\n");
-        let [to_application, from_caller] = self.address.map(|pod| original_source_rules(uid, pod)).unwrap_or_default();
-        // NAT skips a packet that conntrack finds invalid. It would reach the application's port.
+        outbound.join("\n")
+    }
+
+    /// The input of `nft`.
+    ///
+    /// Only connections to the pod's own addresses are inbound ones, because a pod may also forward packets, as with Docker in Docker or
+    /// a VPN. The sets `local_ip` and `local_ip6` have those addresses. If the pod gets another address later, the first SYN to that address
+    /// reaches the input hook without a redirect. The rules then learn the address and drop the SYN, and its retransmission is redirected.
+    fn script(&self, uid: u32, name_servers: &[IpAddr]) -> String {
+        let inbound = self.inbound_rules(&format!("meta l4proto tcp redirect to :{INBOUND_PORT}"));
+        let not_redirected = self.inbound_rules("goto learn_address");
+        let outbound = self.outbound_rules(name_servers);
+        let ipv4 = self.addresses.iter().find(|address| address.is_ipv4());
+        let [to_application, from_caller] = ipv4.map(|pod| original_source_rules(uid, *pod)).unwrap_or_default();
         format!(
             "add table inet meshstore
              delete table inet meshstore
              table inet meshstore {{
+               set local_ip {{ type ipv4_addr; flags dynamic; size 4096; }}
+               set local_ip6 {{ type ipv6_addr; flags dynamic; size 4096; }}
                chain inbound {{
                  {inbound}
                }}
                chain outbound {{
                  {outbound}
                }}
+               chain to_pod {{
+                 goto inbound
+               }}
                chain prerouting {{
                  type nat hook prerouting priority -100
-                 fib daddr type local goto inbound
+                 ip daddr @local_ip goto to_pod
+                 ip6 daddr @local_ip6 goto to_pod
                }}
                chain output {{
                  type nat hook output priority -100
@@ -230,18 +257,31 @@ impl Redirect {
                  ip daddr {} tcp dport {} redirect to :{STATUS_PORT}
                  ip daddr 127.0.0.0/8 return
                  ip6 daddr ::1 return
-                 meta skuid {uid} ip saddr != {INBOUND_SOURCE} fib daddr type local goto inbound
+                 meta skuid {uid} ip saddr != {INBOUND_SOURCE} oif lo goto inbound
+                 meta skuid {uid} ip6 saddr != ::1 oif lo goto inbound
                  meta skuid {uid} return
-                 fib daddr type local return
+                 oif lo return
                  goto outbound
                }}
                chain postrouting {{
                  type nat hook postrouting priority 100
+                 meta skuid {uid} ip6 saddr ::1 ip6 daddr != ::1 snat ip6 to {INBOUND_SOURCE_V6}
                  {from_caller}
+               }}
+               chain learn_address {{
+                 add @local_ip {{ ip daddr }}
+                 add @local_ip6 {{ ip6 daddr }}
+                 drop
+               }}
+               chain not_redirected {{
+                 {not_redirected}
                }}
                chain input {{
                  type filter hook input priority 0
+                 # NAT skips a packet that conntrack finds invalid. That packet would reach the application's port.
                  iif != lo meta l4proto tcp ct state invalid drop
+                 # This also stops a client that sends a bare ACK first, so that conntrack takes its SYN for part of an earlier connection.
+                 iif != lo {SYN} ct status & dnat == 0 goto not_redirected
                }}
              }}
             ",
@@ -254,6 +294,29 @@ impl Redirect {
 /// Whether this thread's network namespace has the rules.
 pub fn has_rules() -> bool {
     nftables::nft(&["list", "chain", "inet", "meshstore", "inbound"], "").is_ok()
+}
+
+/// Tries the rules in a new network namespace.
+///
+/// # Errors
+/// The kernel lacks a module, which the message names, or the process lacks a capability.
+pub fn check_support() -> anyhow::Result<()> {
+    let tried = thread::Builder::new().spawn(|| {
+        unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
+        let rules = Redirect { addresses: vec![INBOUND_SOURCE.into()], ..Redirect::default() };
+        rules.install("", Some(&NodeProxy { uid: PROXY_UID, probe_ports: vec![80] }))
+    })?;
+    tried.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// The IP addresses in this thread's network namespace.
+pub fn interface_addresses() -> io::Result<Vec<IpAddr>> {
+    let ip = |entry: InterfaceAddress| {
+        let address = entry.address?;
+        let ipv4 = address.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
+        ipv4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+    };
+    Ok(getifaddrs()?.filter_map(ip).collect())
 }
 
 /// Removes the rules from this thread's network namespace, if it has them.
@@ -272,13 +335,18 @@ pub async fn wait_for_rules() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The name of an address's family in nftables.
+fn family(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "ip" } else { "ip6" }
+}
+
 fn by_port(ports: Option<&[u16]>, verdict: &str) -> Vec<String> {
     let rule = |port| format!("meta l4proto {{ tcp, udp }} th dport {port} {verdict}");
     ports.into_iter().flatten().map(rule).collect()
 }
 
 /// The rules that undo [`encode_caller`]: for the destination, and for the source.
-fn original_source_rules(uid: u32, pod: Ipv4Addr) -> [String; 2] {
+fn original_source_rules(uid: u32, pod: IpAddr) -> [String; 2] {
     let [sources, _] = encode_caller(Ipv4Addr::UNSPECIFIED);
     // Before Linux 6.13, nftables combines an address only with a constant. So each first octet has a rule.
     let decode = |octet| {
@@ -293,9 +361,9 @@ fn original_source_rules(uid: u32, pod: Ipv4Addr) -> [String; 2] {
     ]
 }
 
-/// The IPv4 servers of a resolv.conf.
-fn name_servers(resolv_conf: &str) -> Vec<Ipv4Addr> {
-    let server = |line: &str| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse::<Ipv4Addr>().ok();
+/// The servers of a resolv.conf.
+fn name_servers(resolv_conf: &str) -> Vec<IpAddr> {
+    let server = |line: &str| line.strip_prefix("nameserver")?.split_whitespace().next()?.parse::<IpAddr>().ok();
     resolv_conf.lines().filter_map(server).collect()
 }
 
@@ -327,9 +395,9 @@ mod tests {
             include_outbound_cidrs: ranges(outbound).ok(),
             ..Redirect::default()
         };
-        assert_eq!(redirects(Redirect::default()), [1, 1, 1]);
+        assert_eq!(redirects(Redirect::default()), [1, 1, 2]);
         assert_eq!(redirects(including("", "")), [0, 0, 0]);
-        assert_eq!(redirects(including("80, 81", "10.0.0.1/8,fd00::1")), [2, 3, 1]);
+        assert_eq!(redirects(including("80, 81", "10.0.0.1/8,fd00::1")), [2, 4, 2]);
         assert!(ranges("10.0.0.0/8; flush ruleset").is_err());
     }
 }

@@ -180,8 +180,7 @@ fn proxy_spec(pod: &Value, namespace: &Value, settings: &Settings) -> ProxySpec 
     let probes = containers(pod).flat_map(|container| PROBE_KINDS.map(|kind| Probe::of(container, kind))).flatten();
     let probes: Vec<_> = probes.collect();
     let probe_ports = probes.iter().map(|probe| probe.port).collect();
-    // The rules alone serve a TCP probe.
-    flags.extend(probes.into_iter().filter(|probe| probe.handler != "tcpSocket").map(|probe| probe.flag));
+    flags.extend(probes.into_iter().map(|probe| probe.flag));
     ProxySpec { flags, redirect_flags: annotations.redirect_flags, probe_ports, millicores, memory_bytes, ignored }
 }
 

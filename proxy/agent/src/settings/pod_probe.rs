@@ -49,6 +49,11 @@ impl PodProbe {
         self.is_https || matches!(self.action, Action::Grpc(_))
     }
 
+    /// Whether it passes as soon as its connection is accepted.
+    pub fn is_tcp(&self) -> bool {
+        matches!(self.action, Action::Tcp)
+    }
+
     /// If `head` is the kubelet's request for this probe: the length of its method and its path.
     pub fn match_request(&self, head: &[u8]) -> Option<usize> {
         let Action::Http(path, headers) = &self.action else { return None };

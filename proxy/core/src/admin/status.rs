@@ -13,7 +13,7 @@ use std::{
 };
 
 use agent::{
-    Config, PodProbe, Role, Servers, WorkloadNetwork,
+    Config, PodProbe, Role, Servers, WorkloadNetwork, pod_rules,
     probe::{self, ProbeFailure},
 };
 use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header::USER_AGENT, uri::Authority};
@@ -86,6 +86,11 @@ impl StatusPort {
         let port = Arc::new(Self { telemetry, ..Self::new(config, address, ready.clone()) });
         if let Some(app_stopping) = shared.and_then(|shared| shared.app_stopping.clone()) {
             tasks.spawn("pod-termination", port.clone().drain_after_hook(app_stopping));
+        }
+        let tcp_probes: Vec<_> =
+            config.pod_probes.iter().filter(|probe| probe.is_tcp()).map(|probe| probe.port).collect();
+        if config.node_agent.is_some() && !tcp_probes.is_empty() {
+            tasks.spawn("port-states", pod_rules::announce_port_states(tcp_probes)?);
         }
         let reply = move |request: Request<Incoming>, _: SocketAddr| port.clone().reply(request.map(drop));
         tasks.spawn_graceful("status-port", serve(listener, "status port", reply, tasks.stop_token().clone()));

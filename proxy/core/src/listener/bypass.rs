@@ -67,7 +67,7 @@ impl Bypass {
         Some(Self {
             agent: config.node_agent.clone()?,
             app: WorkloadNetwork::new(config),
-            probes: config.pod_probes.clone(),
+            probes: config.pod_probes.iter().filter(|probe| !probe.is_tcp()).cloned().collect(),
             transitional: TaskTracker::new(),
         })
     }

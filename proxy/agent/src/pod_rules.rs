@@ -1,0 +1,40 @@
+//! What a pod's proxy does for the pod's nftables rules, which it can neither read nor change.
+
+use std::{
+    io,
+    net::{Ipv4Addr, UdpSocket},
+    time::Duration,
+};
+
+use tokio::time::sleep;
+use types::pod::port_state_address;
+
+use crate::sock_diag::{self, ListeningSockets};
+
+/// For up to this time after the application has opened a port, the rules still refuse its callers.
+const CLOSED_PORT_INTERVAL: Duration = Duration::from_millis(100);
+/// For up to this time after the application has closed a port, its TCP probe still passes. The kubelet's shortest period is a second.
+const OPEN_PORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns the task that tells the rules on which of these ports the application listens: see [`port_state_address`].
+/// The task repeats each state, because the node agent may have replaced the rules.
+pub fn announce_port_states(ports: Vec<u16>) -> io::Result<impl Future<Output = ()>> {
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+    socket.set_nonblocking(true)?;
+    let listeners = ListeningSockets::new(sock_diag::open().ok(), std::process::id());
+    Ok(async move {
+        loop {
+            // An unknown state counts as open, so that a failure here stops no traffic.
+            let listening = listeners.read().ok();
+            let is_open = |port: &u16| {
+                listening
+                    .as_ref()
+                    .is_none_or(|all| all.iter().any(|bound| bound.port() == *port && !bound.ip().is_loopback()))
+            };
+            for port in &ports {
+                let _sent_again = socket.send_to(&[], port_state_address(*port, is_open(port)));
+            }
+            sleep(if ports.iter().all(is_open) { OPEN_PORT_INTERVAL } else { CLOSED_PORT_INTERVAL }).await;
+        }
+    })
+}
