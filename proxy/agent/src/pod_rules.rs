@@ -6,15 +6,41 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::sleep;
-use types::pod::port_state_address;
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+use types::pod::{REDIRECT_PROBE_ADDRESS, port_state_address};
 
-use crate::sock_diag::{self, ListeningSockets};
+use crate::{
+    problems::{ProblemSource, Problems},
+    sock_diag::{self, ListeningSockets},
+};
 
+const TEST_TIMEOUT: Duration = Duration::from_millis(500);
+const TEST_INTERVAL: Duration = Duration::from_secs(5);
+const MISSING: &str = "the pod's nftables rules are missing, so its traffic bypasses mTLS and all policies: \
+                       recreate the pod, and let no container flush the ruleset";
 /// For up to this time after the application has opened a port, the rules still refuse its callers.
 const CLOSED_PORT_INTERVAL: Duration = Duration::from_millis(100);
 /// For up to this time after the application has closed a port, its TCP probe still passes. The kubelet's shortest period is a second.
 const OPEN_PORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Opens a connection that reaches the status port only if the rules redirect it.
+pub async fn test() -> io::Result<()> {
+    timeout(TEST_TIMEOUT, TcpStream::connect(REDIRECT_PROBE_ADDRESS)).await?.map(drop)
+}
+
+/// Reports that the rules are missing. The test has to fail twice in a row, which gives a node agent the time to install the rules.
+pub async fn report_missing(problems: Problems) {
+    let mut were_missing = false;
+    loop {
+        tasks::next_tick(TEST_INTERVAL).await;
+        let are_missing = test().await.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
+        problems.set(ProblemSource::Capture, (are_missing && were_missing).then(|| MISSING.to_owned()));
+        were_missing = are_missing;
+    }
+}
 
 /// Returns the task that tells the rules on which of these ports the application listens: see [`port_state_address`].
 /// The task repeats each state, because the node agent may have replaced the rules.

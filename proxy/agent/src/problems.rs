@@ -7,6 +7,8 @@ use parking_lot::Mutex;
 /// The components of the proxy that report problems, in the order in which they are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemSource {
+    /// A pod's traffic does not reach its proxy.
+    Capture,
     /// A port cannot be bound.
     Listeners,
     /// The proxy sheds load.

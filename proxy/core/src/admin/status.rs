@@ -8,7 +8,7 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -25,9 +25,7 @@ use tokio::{
     sync::{Mutex, Notify},
     time::{sleep, timeout},
 };
-use types::pod::{
-    METRICS_PATH, PRE_STOP_DELAY, PRE_STOP_PATH, PROBE_PATH, READY_PATH, REDIRECT_PROBE_ADDRESS, STATUS_PORT,
-};
+use types::pod::{METRICS_PATH, PRE_STOP_DELAY, PRE_STOP_PATH, PROBE_PATH, READY_PATH, STATUS_PORT};
 
 use super::{Reply, app_metrics::AppMetrics, metrics, serve, text};
 use crate::worker::ProxyShared;
@@ -47,7 +45,6 @@ const CALL_INTERVAL: Duration = Duration::from_millis(500);
 const RESULT_TTL: Duration = Duration::from_millis(250);
 /// Source: the kubelet.
 const PROBE_REQUESTS_MAX: usize = 10;
-const REDIRECT_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// When a probe has last finished, and whether it has passed.
 type LastResult = Mutex<Option<(Instant, bool)>>;
@@ -58,8 +55,6 @@ pub(crate) struct StatusPort {
     address: IpAddr,
     ready: Arc<SharedFlag>,
     needs_redirect_rules: bool,
-    /// Set once the pod's redirect rules have captured a connection. They last as long as its network namespace.
-    has_redirect_rules: OnceLock<()>,
     app: WorkloadNetwork,
     probes: Vec<(PodProbe, LastResult)>,
     hook_called: Notify,
@@ -87,6 +82,9 @@ impl StatusPort {
         if let Some(app_stopping) = shared.and_then(|shared| shared.app_stopping.clone()) {
             tasks.spawn("pod-termination", port.clone().drain_after_hook(app_stopping));
         }
+        if let Some(shared) = shared.filter(|_| port.needs_redirect_rules) {
+            tasks.spawn("redirect-test", pod_rules::report_missing(shared.telemetry.problems.clone()));
+        }
         let tcp_probes: Vec<_> =
             config.pod_probes.iter().filter(|probe| probe.is_tcp()).map(|probe| probe.port).collect();
         if config.node_agent.is_some() && !tcp_probes.is_empty() {
@@ -102,7 +100,6 @@ impl StatusPort {
             address,
             ready,
             needs_redirect_rules: config.role == Role::Sidecar && config.proxyless.is_none(),
-            has_redirect_rules: OnceLock::new(),
             app: WorkloadNetwork::new(config),
             probes: config.pod_probes.iter().map(|probe| (probe.clone(), Mutex::default())).collect(),
             hook_called: Notify::new(),
@@ -137,11 +134,8 @@ impl StatusPort {
 
     /// Why the proxy is not ready.
     async fn unready(&self) -> Option<&'static str> {
-        if self.needs_redirect_rules && self.has_redirect_rules.get().is_none() {
-            if !matches!(timeout(REDIRECT_PROBE_TIMEOUT, TcpStream::connect(REDIRECT_PROBE_ADDRESS)).await, Ok(Ok(_))) {
-                return Some("the pod's connections are not redirected: 'meshstore proxy redirect' has not run\n");
-            }
-            self.has_redirect_rules.get_or_init(|| ());
+        if self.needs_redirect_rules && pod_rules::test().await.is_err() {
+            return Some("the pod's connections are not redirected: 'meshstore proxy redirect' has not run\n");
         }
         (!self.ready.get()).then_some("the proxy has no configuration yet, or is stopping\n")
     }
