@@ -1,8 +1,14 @@
 //! `proxy wait`: delays the start of a pod's application.
 
-use std::io::{self, Write};
+use std::{
+    fs::File,
+    io::{self, Write},
+};
 
 use crate::{failure::Failure, signals};
+
+/// The kubelet shows this file in the pod's status once the container has stopped. It does not show the output of a hook.
+const TERMINATION_LOG: &str = "/dev/termination-log";
 
 /// Waits until the proxy of this Kubernetes pod is ready, for at most a minute
 #[derive(Debug, clap::Args)]
@@ -26,7 +32,11 @@ enum Awaited {
 impl Args {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let Some(awaited) = self.node_agent else {
-            return Box::pin(proxy::wait_until_ready()).await.map_err(Failure::from_text);
+            let Err(reason) = Box::pin(proxy::wait_until_ready()).await else { return Ok(()) };
+            if let Ok(mut log) = File::options().write(true).open(TERMINATION_LOG) {
+                log.write_all(reason.as_bytes())?;
+            }
+            return Err(Failure::from_text(reason));
         };
         writeln!(
             io::stderr(),

@@ -30,6 +30,8 @@ pub const STATUS_PORT: u16 = 15_021;
 pub const REDIRECT_PROBE_ADDRESS: SocketAddrV4 = SocketAddrV4::new(INBOUND_SOURCE, OUTBOUND_PORT);
 /// On the [`STATUS_PORT`]: 200 once the proxy has its configuration, and a sidecar has seen the pod's redirection work.
 pub const READY_PATH: &str = "/ready";
+/// On the [`STATUS_PORT`], for clients on loopback: why the proxy gets no certificate or reaches no server. The body is empty otherwise.
+pub const LAST_ERROR_PATH: &str = "/last-error";
 /// On the [`STATUS_PORT`], followed by a name: runs that probe of the application.
 pub const PROBE_PATH: &str = "/probes/";
 /// On the [`STATUS_PORT`]: tells a sidecar that its pod is terminating.

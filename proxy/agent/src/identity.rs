@@ -392,6 +392,7 @@ impl Identity {
                 return Err(error);
             }
             tracing::warn!(%error, "no certificate, trying again");
+            *self.config.last_error.lock() = Some(format!("no certificate: {error}"));
             backoff.sleep().await;
         }
     }

@@ -233,6 +233,8 @@ pub struct Config {
     pub pod_token: Option<PathBuf>,
     /// In a Kubernetes pod: the node agent that has started the proxy, and that attests it in place of a token. Default none.
     pub node_agent: Option<Arc<crate::node_agent::NodeAgent>>,
+    /// Why the last attempt to get a certificate or to reach a server has failed. A pod shows it while its proxy is not ready.
+    pub last_error: Arc<parking_lot::Mutex<Option<String>>>,
     /// Workload name. Default `proxy`.
     pub name: String,
     /// Whether the workload has the same name after a restart, so that its DNS name is worth keeping while it is stopped. Default false.
@@ -317,6 +319,7 @@ impl Default for Config {
             token_source: None,
             pod_token: None,
             node_agent: None,
+            last_error: Arc::default(),
             name: "proxy".to_owned(),
             has_stable_name: false,
             namespace: Namespace::parse("default").expect("a valid namespace"),

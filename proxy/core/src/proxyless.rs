@@ -17,6 +17,8 @@ pub(crate) async fn run(config: Config, grpc_dir: &Path, stop: CancellationToken
     let trust_store = identity.trust_store();
     let tasks = config.supervisor.group(CancellationToken::new());
     let _stopped = tasks.stop_token().clone().drop_guard();
+    let ready = Arc::new(SharedFlag::default());
+    StatusPort::start(&config, &ready, None, &tasks).map_err(cannot("open the status port"))?;
     let mut agent = Agent::start(&config, &dir, identity, Arc::default(), &tasks, &tasks, &stop).await?;
     let open = tokio::select! {
         biased;
@@ -25,9 +27,7 @@ pub(crate) async fn run(config: Config, grpc_dir: &Path, stop: CancellationToken
         open = serve_proxyless(&config, grpc_dir, credentials, trust_store, agent.connections.clone(), &tasks) => open?,
     };
     agent.register(open, Problems::default(), Arc::default())?;
-    let ready = Arc::new(SharedFlag::default());
     ready.set(true);
-    StatusPort::start(&config, &ready, None, &tasks).map_err(cannot("open the status port"))?;
     config.ready.cancel();
     let outcome = stop.run_until_cancelled(agent.failure()).await.map_or(Ok(()), Err);
     if config.has_inbound() && matches!(outcome, Ok(()) | Err(ProxyError::Task(_))) {

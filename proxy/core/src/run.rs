@@ -82,11 +82,11 @@ pub async fn run_captured(
         client.restore(&dir);
     }
     let telemetry = &shared.telemetry;
+    StatusPort::start(&config, &ready, Some(&shared), &exclusive).map_err(cannot("open the status port"))?;
     let mut agent =
         Agent::start(&config, &dir, identity, telemetry.proxy_stats.issuance.clone(), &tasks, &exclusive, &stop)
             .await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
-    StatusPort::start(&config, &ready, Some(&shared), &exclusive).map_err(cannot("open the status port"))?;
     rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);
     if config.role != Role::Sidecar {
         rate_limits::spawn_saved_usage(shared.clone(), usage_dir.clone(), agent.connections.clone(), &exclusive);

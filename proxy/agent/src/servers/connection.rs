@@ -92,7 +92,9 @@ async fn reconnect(servers: &Servers, publish: &watch::Sender<Option<ServerConne
             backoff.sleep().await;
         }
         let started = Instant::now();
-        match servers.connect().await {
+        let connected = servers.connect().await;
+        *servers.0.last_error.lock() = connected.as_ref().err().map(ToString::to_string);
+        match connected {
             Ok(mut connection) => {
                 reported = None;
                 while let Some(next) = use_connection(servers, publish, connection).await {

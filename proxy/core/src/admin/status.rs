@@ -25,7 +25,7 @@ use tokio::{
     sync::{Mutex, Notify},
     time::{sleep, timeout},
 };
-use types::pod::{METRICS_PATH, PRE_STOP_DELAY, PRE_STOP_PATH, PROBE_PATH, READY_PATH, STATUS_PORT};
+use types::pod::{LAST_ERROR_PATH, METRICS_PATH, PRE_STOP_DELAY, PRE_STOP_PATH, PROBE_PATH, READY_PATH, STATUS_PORT};
 
 use super::{Reply, app_metrics::AppMetrics, metrics, serve, text};
 use crate::worker::ProxyShared;
@@ -55,6 +55,7 @@ pub(crate) struct StatusPort {
     address: IpAddr,
     ready: Arc<SharedFlag>,
     needs_redirect_rules: bool,
+    last_error: Arc<parking_lot::Mutex<Option<String>>>,
     app: WorkloadNetwork,
     probes: Vec<(PodProbe, LastResult)>,
     hook_called: Notify,
@@ -90,7 +91,8 @@ impl StatusPort {
         if config.node_agent.is_some() && !tcp_probes.is_empty() {
             tasks.spawn("port-states", pod_rules::announce_port_states(tcp_probes)?);
         }
-        let reply = move |request: Request<Incoming>, _: SocketAddr| port.clone().reply(request.map(drop));
+        let reply =
+            move |request: Request<Incoming>, client: SocketAddr| port.clone().reply(request.map(drop), client.ip());
         tasks.spawn_graceful("status-port", serve(listener, "status port", reply, tasks.stop_token().clone()));
         Ok(())
     }
@@ -100,6 +102,7 @@ impl StatusPort {
             address,
             ready,
             needs_redirect_rules: config.role == Role::Sidecar && config.proxyless.is_none(),
+            last_error: config.last_error.clone(),
             app: WorkloadNetwork::new(config),
             probes: config.pod_probes.iter().map(|probe| (probe.clone(), Mutex::default())).collect(),
             hook_called: Notify::new(),
@@ -108,7 +111,7 @@ impl StatusPort {
         }
     }
 
-    async fn reply(self: Arc<Self>, request: Request<()>) -> Reply {
+    async fn reply(self: Arc<Self>, request: Request<()>, client: IpAddr) -> Reply {
         let path = request.uri().path();
         if let (METRICS_PATH, Some(telemetry)) = (path, &self.telemetry) {
             return match &self.app_metrics {
@@ -119,6 +122,9 @@ impl StatusPort {
         let probe = self.probes.iter().find(|(probe, _)| path.strip_prefix(PROBE_PATH) == Some(probe.name.as_str()));
         let failure = match (path, probe) {
             (READY_PATH, _) => self.unready().await,
+            (LAST_ERROR_PATH, _) if client.is_loopback() => {
+                return text(StatusCode::OK, "text/plain", self.last_error.lock().clone().unwrap_or_default());
+            }
             (PRE_STOP_PATH, _) => {
                 self.hook_called.notify_one();
                 None
@@ -213,14 +219,14 @@ pub(crate) async fn await_gateway_removal(servers: &Servers) {
 /// # Errors
 /// Why it is not ready after a minute.
 pub async fn wait_until_ready() -> Result<(), String> {
-    let fetch = || async {
+    let fetch = |path| async move {
         let tcp = TcpStream::connect((Ipv4Addr::LOCALHOST, STATUS_PORT)).await?;
-        probe::fetch_from_workload(&Uri::from_static(READY_PATH), HeaderMap::new(), tcp, 1 << 10).await
+        probe::fetch_from_workload(&Uri::from_static(path), HeaderMap::new(), tcp, 4 << 10).await
     };
     let mut reason = String::new();
     let ready = async {
         loop {
-            reason = match fetch().await {
+            reason = match fetch(READY_PATH).await {
                 Ok(response) if response.status() == StatusCode::OK => return,
                 Ok(response) => String::from_utf8_lossy(response.body().trim_ascii()).into_owned(),
                 Err(failure) => format!("its status port {failure}"),
@@ -228,7 +234,15 @@ pub async fn wait_until_ready() -> Result<(), String> {
             sleep(READY_INTERVAL).await;
         }
     };
-    timeout(READY_TIMEOUT, ready).await.map_err(|_| format!("the proxy is not ready after {READY_TIMEOUT:?}: {reason}"))
+    if timeout(READY_TIMEOUT, ready).await.is_ok() {
+        return Ok(());
+    }
+    if let Ok(Ok(response)) = timeout(CALL_INTERVAL, fetch(LAST_ERROR_PATH)).await
+        && !response.body().is_empty()
+    {
+        reason = String::from_utf8_lossy(response.body()).into_owned();
+    }
+    Err(format!("the proxy is not ready after {READY_TIMEOUT:?}: {reason}"))
 }
 
 /// Whether a `User-Agent` is `kube-probe/1.34`, of any version. No other text of a client reaches the application.
@@ -255,7 +269,8 @@ mod tests {
         for (path, expected) in
             [("/probes/a/liveness", 200), ("/probes/b/liveness", 503), ("/probes/c/liveness", 404), (READY_PATH, 503)]
         {
-            let response = port.clone().reply(Request::get(path).body(()).expect("valid")).await;
+            let response =
+                port.clone().reply(Request::get(path).body(()).expect("valid"), Ipv4Addr::LOCALHOST.into()).await;
             assert_eq!(response.status().as_u16(), expected, "{path}");
         }
     }
