@@ -70,6 +70,13 @@ impl Cgroup {
         Ok(roots.filter(|root| !self.is_v2() && root.join("cgroup.procs").exists()).chain(self.dirs()).collect())
     }
 
+    /// How many of its processes the kernel has killed for lack of memory.
+    pub(crate) fn oom_kills(&self) -> u64 {
+        let file = if self.is_v2() { "memory.events" } else { "memory.oom_control" };
+        let counters = self.dirs().find_map(|dir| fs::read_to_string(dir.join(file)).ok()).unwrap_or_default();
+        counters.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok()).unwrap_or_default()
+    }
+
     pub(crate) fn processes(&self) -> Vec<Pid> {
         let listed = self.dirs().next().and_then(|dir| fs::read_to_string(dir.join("cgroup.procs")).ok());
         listed.unwrap_or_default().lines().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
@@ -121,6 +128,8 @@ mod tests {
             ["+cpu +memory +pids", "50000 100000", "max"]
         );
         assert_eq!(cgroup.to_join().unwrap(), [mount.path().join("meshstore/a")]);
+        fs::write(mount.path().join("meshstore/a/memory.events"), "oom 3\noom_kill 2\noom_group_kill 0\n").unwrap();
+        assert_eq!(cgroup.oom_kills(), 2);
     }
 
     #[test]

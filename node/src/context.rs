@@ -13,7 +13,7 @@ use tls::{Credentials, TrustBundle};
 use tokio::sync::Semaphore;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{cgroup::Cgroup, files, release};
+use crate::{cgroup::Cgroup, files, processes::PodProcesses, release};
 
 /// The flags of the agent that the servers do not have.
 #[derive(Debug)]
@@ -31,6 +31,7 @@ pub(crate) struct Context {
     pub(crate) release: PathBuf,
     /// The parent of the proxies' cgroups.
     pub(crate) cgroups: Cgroup,
+    pub(crate) processes: PodProcesses,
     /// A hot restart doubles the memory of a proxy for a while, so one runs at a time.
     pub(crate) hot_restarts: Semaphore,
     /// The pods that have a proxy, or whose condition still says so.
@@ -48,6 +49,7 @@ impl Context {
         Ok(Self {
             release: release::install(&api.settings.image).context("cannot copy the binary to the node")?,
             cgroups: Cgroup::parent(Path::new("/sys/fs/cgroup")).context("cannot create the cgroup of the proxies")?,
+            processes: PodProcesses::default(),
             hot_restarts: Semaphore::new(1),
             with_proxy: TaskTracker::new(),
             uninstalling: CancellationToken::new(),

@@ -2,7 +2,7 @@
 //!
 //! Owns: those rules and proxies, the proxies' cgroups, and two directories of the node.
 //! In:   the pods of the node, and the CSRs and logs of their proxies.
-//! Out:  a condition of each pod that has a proxy.
+//! Out:  a condition of each pod that has a proxy, and Events.
 //!
 //! - The agent is not on the path of any traffic. Proxies outlive it, and the next agent adopts them from their directories.
 //! - It changes nothing in the node's own network namespace, and is no CNI plugin. An init container makes a new pod wait for it.
@@ -11,9 +11,13 @@
 mod cgroup;
 mod context;
 mod files;
+mod incidents;
 mod plaintext;
 mod pod_network;
+mod pod_rules;
+mod pod_sandbox;
 mod pod_task;
+mod processes;
 mod proxy;
 mod release;
 mod server_socket;
@@ -36,7 +40,7 @@ const UNINSTALL_TIMEOUT: Duration = Duration::from_secs(50);
 /// Runs the agent until `stop`. The proxies keep running, unless the mesh is being uninstalled.
 ///
 /// # Errors
-/// The agent lacks a privilege or a volume, another agent runs on the node, or a task has panicked.
+/// The agent lacks a privilege, a volume or a kernel module, another agent runs on the node, or a task has panicked.
 pub async fn run(api: NodeApi, settings: Settings, stop: CancellationToken) -> anyhow::Result<()> {
     let context = Arc::new(Context::new(api, settings)?);
     info!(node = context.api.node, release = %context.release.display(), "started");

@@ -16,7 +16,7 @@ use agent::{
 };
 use run::pod::Redirect;
 use serde::{Deserialize, Serialize};
-use types::pod::{INBOUND_PORT, OUTBOUND_PORT, encode_caller};
+use types::pod::{INBOUND_PORT, INBOUND_SOURCE_V6, OUTBOUND_PORT, encode_caller};
 
 use crate::{files, pod_network::PodNetwork};
 
@@ -34,26 +34,26 @@ pub(crate) struct EarlierConnections {
 }
 
 impl EarlierConnections {
-    /// Records them. Call it right after the rules are installed. `proxy_uid`: the user of the pod's proxy.
+    /// Whether the connections from before these rules are known.
+    pub(crate) fn are_recorded(pod_uid: &str, rules: &Redirect) -> bool {
+        Self::load(pod_uid).is_some_and(|earlier| earlier.rules == format!("{rules:?}"))
+    }
+
+    /// Records them. Call it right after the rules are installed.
     pub(crate) fn record(
         pod_uid: &str,
         network: &PodNetwork,
         rules: &Redirect,
-        proxy_uid: u32,
         deadline: SystemTime,
     ) -> io::Result<()> {
-        // Installing the same rules again, as each new agent does, must not extend the deadline.
-        let description = format!("{rules:?}");
-        if Self::load(pod_uid).is_some_and(|earlier| earlier.rules == description) {
-            return Ok(());
-        }
         let kernel = network.sockets()?;
         let listening: HashSet<_> = sock_diag::listeners(&kernel)?.iter().map(SocketAddr::port).collect();
-        let mut earlier = Self { rules: description, deadline, inbound: BTreeMap::new(), outbound: HashSet::new() };
+        let mut earlier =
+            Self { rules: format!("{rules:?}"), deadline, inbound: BTreeMap::new(), outbound: HashSet::new() };
         for SocketId { local, peer, cookie } in direct(&sock_diag::connections(&kernel)?) {
             if !listening.contains(&local.port()) {
                 let owner = sock_diag::find_in(&kernel, local, peer).ok().flatten();
-                earlier.outbound.extend(owner.filter(|owner| owner.uid != proxy_uid).map(|_| cookie));
+                earlier.outbound.extend(owner.filter(|owner| owner.uid != network.proxy_uid()).map(|_| cookie));
             } else if rules.captures_inbound(local.port()) {
                 earlier.inbound.insert(cookie, local.port());
             }
@@ -107,7 +107,10 @@ fn direct(all: &[SocketId]) -> Vec<SocketId> {
     let outbound_clients: HashSet<_> =
         all.iter().filter(|socket| socket.local.port() == OUTBOUND_PORT).map(|socket| socket.peer).collect();
     // The rules give the proxy's connection to the application the caller's address, and keep its source port.
-    let is_from_proxy = |peer: SocketAddr| matches!(peer.ip(), IpAddr::V4(caller) if locals.contains(&(encode_caller(caller)[0], peer.port()).into()));
+    let is_from_proxy = |peer: SocketAddr| match peer.ip() {
+        IpAddr::V4(caller) => locals.contains(&(encode_caller(caller)[0], peer.port()).into()),
+        IpAddr::V6(source) => source == INBOUND_SOURCE_V6,
+    };
     let is_internal = |socket: &SocketId| {
         socket.local.ip().is_loopback() || locals.contains(&socket.peer) || is_from_proxy(socket.peer)
     };
@@ -129,6 +132,7 @@ mod tests {
             ("10.0.0.1:15006", "10.0.0.2:1001", false),
             ("127.7.0.10:3000", "127.0.0.2:80", false),
             ("10.0.0.1:80", "10.0.0.2:3000", false),
+            ("[fd00::1]:80", "[::6]:3001", false),
             // Outbound, through the proxy.
             ("10.0.0.1:2001", "10.96.0.1:80", false),
             ("127.0.0.1:15001", "10.0.0.1:2001", false),

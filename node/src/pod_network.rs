@@ -1,74 +1,87 @@
-//! Finds the network namespace of a pod by the pod's processes, and runs code in it.
-//!
-//! A namespace counts only if it has the pod's address. Otherwise a pod could get the identity of another (istio/istio#55139).
+//! The network namespace of a pod, and running code in it.
 
 use std::{
     fs::{self, File},
     io::{self, Read},
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     os::{
         fd::{AsRawFd, OwnedFd},
         unix::fs::MetadataExt,
     },
-    path::{Path, PathBuf},
+    path::PathBuf,
     process, thread,
+    time::Duration,
 };
 
-use agent::sock_diag;
+use agent::{probe, sock_diag};
+use http::{HeaderMap, Uri};
 use nix::{
     ifaddrs::getifaddrs,
     sched::{CloneFlags, setns},
 };
+use run::pod::interface_addresses;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
-use tokio::task::block_in_place;
-use types::pod::NODE_PROXY_UIDS;
+use tokio::{net::TcpSocket, task::block_in_place, time::timeout};
+use types::pod::{NODE_PROXY_UIDS, STATUS_PORT};
+
+use crate::processes::Process;
 
 const RESOLV_CONF_BYTES_MAX: u64 = 16 << 10;
-const UID_LENGTH: usize = 36;
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const STATUS_BYTES_MAX: usize = 4 << 10;
 
 /// The network namespace of a pod. A pod gets a new one with each sandbox, as after a reboot.
 pub(crate) struct PodNetwork {
     namespace: File,
-    pub(crate) address: Ipv4Addr,
+    /// The namespace's inode. The kernel reuses it only after the last proxy in the namespace has exited.
+    pub(crate) id: u32,
+    /// At least one, and at most one of each family.
+    pub(crate) addresses: Vec<IpAddr>,
     pub(crate) resolv_conf: String,
 }
 
 impl PodNetwork {
-    /// `None` if no process of the pod has this address.
-    pub(crate) fn find(uid: &str, address: Ipv4Addr) -> io::Result<Option<Self>> {
-        let is_of_pod = |process: &PathBuf| {
-            fs::read_to_string(process.join("cgroup")).is_ok_and(|cgroups| pod_uid(&cgroups).as_deref() == Some(uid))
+    /// The namespace of a pod's process. It gets the `reported` addresses if it has them, and else those of its first interface.
+    /// `None` if the namespace has no address, or if the process is in no container, like `conmon` or a `runc` that has just started.
+    pub(crate) fn of(process: &Process, reported: &[IpAddr]) -> Option<Self> {
+        let open_own = |name: &str| {
+            let file = File::open(process.file(name)).ok()?;
+            let own = file.metadata().ok()?;
+            let of_node = fs::metadata(format!("/proc/1/{name}")).ok()?;
+            (own.dev() != of_node.dev() || own.ino() != of_node.ino()).then_some(file)
         };
-        let all = fs::read_dir("/proc")?.flatten().map(|entry| entry.path());
-        let mut processes: Vec<_> = block_in_place(|| all.filter(is_of_pod).collect());
-        // An application could create a namespace with the same address as a decoy. The sandbox's own process is older.
-        processes.sort_by_cached_key(|process| start_time(process));
-        Ok(processes.iter().find_map(|process| {
-            let network = Self {
-                namespace: File::open(process.join("ns/net")).ok()?,
-                address,
-                resolv_conf: resolv_conf(process).ok()?,
-            };
-            network.has_address().ok()?.then_some(network)
-        }))
+        let namespace = open_own("ns/net")?;
+        let resolv_conf = resolv_conf(&open_own("root")?).ok()?;
+        let id = namespace.metadata().ok()?.ino().try_into().ok()?;
+        let addresses = choose_addresses(&enter(&namespace, assigned_addresses).ok()?.ok()?, reported);
+        (!addresses.is_empty()).then_some(Self { namespace, id, addresses, resolv_conf })
     }
 
-    /// `false` once the container runtime has stopped the sandbox. Also `false` if the address belongs to a virtual machine behind a TAP
-    /// device, as with Kata Containers, whose packets bypass nftables.
+    /// `false` once the container runtime has stopped the sandbox.
     pub(crate) fn has_address(&self) -> io::Result<bool> {
-        let links: Vec<_> = self.enter(|| getifaddrs().map(Iterator::collect))??;
-        let mut addresses = links.iter().filter_map(|link| Some(link.address?.as_sockaddr_in()?.ip()));
-        Ok(addresses.any(|ip| ip == self.address) && !links.iter().any(|link| link.interface_name.ends_with("_kata")))
+        Ok(self.enter(assigned_addresses)??.iter().any(|address| self.addresses.contains(address)))
     }
 
-    /// Distinguishes it from the pod's other namespaces. The kernel reuses the inode only after the last proxy in a namespace has exited.
-    pub(crate) fn id(&self) -> io::Result<(u64, Ipv4Addr)> {
-        Ok((self.namespace.metadata()?.ino(), self.address))
+    /// The flag by which `proxy sidecar` and `proxy redirect` get the addresses.
+    pub(crate) fn address_flag(&self) -> String {
+        format!("--address={}", self.addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(","))
     }
 
-    /// The user of the proxy in this namespace.
+    /// The user of the proxy in this namespace. The kernel gives a namespace the lowest free inode of a range, so the low bits are unique.
     pub(crate) fn proxy_uid(&self) -> u32 {
-        NODE_PROXY_UIDS.start() | self.address.to_bits() & 0x00ff_ffff
+        NODE_PROXY_UIDS.start() | self.id & 0x00ff_ffff
+    }
+
+    /// Requests a path of the proxy's status port, and returns the body. `None` if the request fails or the body is empty.
+    pub(crate) async fn call_status_port(&self, path: &'static str) -> Option<String> {
+        let socket = self.enter(TcpSocket::new_v4).ok()?.ok()?;
+        let call = async {
+            let stream = socket.connect((Ipv4Addr::LOCALHOST, STATUS_PORT).into()).await?;
+            probe::fetch_from_workload(&Uri::from_static(path), HeaderMap::new(), stream, STATUS_BYTES_MAX).await
+        };
+        let response = timeout(STATUS_TIMEOUT, call).await.ok()?.ok()?;
+        let body = String::from_utf8_lossy(response.body());
+        (response.status().is_success() && !body.is_empty()).then(|| types::printable(&body).to_string())
     }
 
     /// A link by which a child process can enter it.
@@ -105,24 +118,28 @@ fn enter<T: Send>(namespace: &File, work: impl FnOnce() -> T + Send) -> io::Resu
     })
 }
 
-/// The UID in the content of `/proc/PID/cgroup`. Only the outermost counts, because a container may be able to name the cgroups below its own.
-/// The kubelet's systemd driver writes underscores in place of dashes.
-fn pod_uid(cgroups: &str) -> Option<String> {
-    cgroups.split(['/', '\n']).find_map(|part| {
-        let (_, uid) = part.trim_end_matches(".slice").rsplit_once("pod")?;
-        (uid.len() == UID_LENGTH).then(|| uid.replace('_', "-"))
-    })
+/// The addresses in this thread's namespace. With Kata Containers there are none: they belong to a virtual machine behind a TAP device,
+/// whose packets bypass nftables.
+fn assigned_addresses() -> io::Result<Vec<IpAddr>> {
+    let is_kata = getifaddrs()?.any(|link| link.interface_name.ends_with("_kata"));
+    if is_kata { Ok(Vec::new()) } else { interface_addresses() }
 }
 
-/// In clock ticks since the boot. Source: `proc_pid_stat(5)`.
-fn start_time(process: &Path) -> Option<u64> {
-    fs::read_to_string(process.join("stat")).ok()?.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()
+fn choose_addresses(assigned: &[IpAddr], reported: &[IpAddr]) -> Vec<IpAddr> {
+    if reported.first().is_some_and(|primary| assigned.contains(primary)) {
+        return reported.to_vec();
+    }
+    let first = |is_ipv6: bool| {
+        assigned.iter().copied().find(|ip| ip.is_ipv6() == is_ipv6 && types::special_address_kind(*ip).is_none())
+    };
+    // A new sandbox has the same primary family as the previous one.
+    let prefers_ipv6 = reported.first().is_some_and(IpAddr::is_ipv6);
+    [prefers_ipv6, !prefers_ipv6].into_iter().filter_map(first).collect()
 }
 
 /// The pod controls this path. So a link must not lead out of its container, and a FIFO must not block the agent.
-fn resolv_conf(process: &Path) -> io::Result<String> {
+fn resolv_conf(root: &File) -> io::Result<String> {
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let root = File::open(process.join("root"))?;
     let file = File::from(openat2(root, "etc/resolv.conf", flags, Mode::empty(), ResolveFlags::IN_ROOT)?);
     if !file.metadata()?.is_file() {
         return Err(io::ErrorKind::InvalidData.into());
@@ -135,17 +152,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_is_recognized_with_each_cgroup_driver() {
-        const UID: &str = "0f6c2b1e-93a4-4d57-8c10-5e2f7a9b3d64";
-        let slice = format!("kubepods-burstable-pod{}.slice", UID.replace('-', "_"));
-        for cgroups in [
-            format!("4:memory:/kubepods/besteffort/pod{UID}/1a2b\n0::/\n"),
-            format!("0::/kubepods.slice/kubepods-burstable.slice/{slice}/cri-containerd-1a2b.scope\n"),
-            format!("0::/../../{slice}/crio-1a2b.scope/container\n"),
-            format!("0::/kubepods/pod{UID}/1a2b/pod{}\n", "1".repeat(UID_LENGTH)),
+    fn a_sandbox_has_the_reported_addresses_or_else_its_first_routable_ones() {
+        let list = |text: &str| -> Vec<IpAddr> { text.split_whitespace().map(|ip| ip.parse().unwrap()).collect() };
+        for (assigned, reported, expected) in [
+            ("127.0.0.1 172.17.0.1 10.0.0.2", "10.0.0.2", "10.0.0.2"),
+            ("127.0.0.1 10.0.0.3 ::1 fe80::1 fd00::3", "fd00::2 10.0.0.2", "fd00::3 10.0.0.3"),
+            ("169.254.172.2 fd00::3", "", "fd00::3"),
+            ("127.0.0.1 ::1", "10.0.0.2", ""),
         ] {
-            assert_eq!(pod_uid(&cgroups).as_deref(), Some(UID), "{cgroups}");
+            assert_eq!(choose_addresses(&list(assigned), &list(reported)), list(expected), "{assigned}");
         }
-        assert_eq!(pod_uid(&format!("0::/meshstore/{UID}\n")), None);
     }
 }

@@ -8,31 +8,33 @@
 //! ```
 //!
 //! A pod that counts as in the mesh already has no transition, and is redirected first. So it is closed until its proxy runs.
+//!
+//! A step can wait long for a proxy or for the API server. The pod's rules and its sandbox are therefore watched beside the steps.
 
-use std::{
-    io::Write,
-    net::{IpAddr, Ipv4Addr, TcpStream},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Parser;
-use kubernetes::node::{Condition, Mode, NodePod, ProxySpec};
-use run::pod::{Redirect, has_rules, remove_rules};
+use kubernetes::node::{Condition, Mode, NodePod, ProxySpec, WriteError};
+use run::pod::{NodeProxy, Redirect};
+use rustix::process::Signal;
 use tasks::Backoff;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until},
 };
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{Instrument, info, info_span, warn};
-use types::pod::{PRE_STOP_PATH, STATUS_PORT};
+use types::pod::{LAST_ERROR_PATH, PRE_STOP_PATH};
 
 use crate::{
     context::Context,
     files,
+    incidents::{Cause, Incidents},
     plaintext::EarlierConnections,
     pod_network::PodNetwork,
+    pod_rules::{PodRules, Rules},
+    pod_sandbox::PodSandbox,
     proxy::{self, Proxy},
 };
 
@@ -45,8 +47,12 @@ const JOINING_MAX: Duration = Duration::from_mins(2);
 const LEAVING_MAX: Duration = Duration::from_hours(10 * 365 * 24);
 /// When the mesh is uninstalled, open connections get this long after the transition.
 const UNINSTALL_DRAIN: Duration = Duration::from_secs(10);
-/// How often the agent checks what no event reports: the pod's sandbox, its connections, and the end of a transition.
+/// How often the agent checks what no event reports: the pod's addresses, its connections, and the end of a transition.
 const INTERVAL: Duration = Duration::from_secs(3);
+/// How often the agent looks for a new sandbox that would be open.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
+/// The reason of the condition and of the Event if the agent cannot serve a pod.
+const FAILED: &str = "Failed";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(15));
 /// A proxy that crashes repeatedly is restarted at most this often.
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,9 +66,12 @@ pub(crate) async fn run(context: Arc<Context>, mut updates: watch::Receiver<Node
         context: context.clone(),
         pod,
         changed: Instant::now(),
-        network: None,
+        sandbox: PodSandbox::default(),
         proxy: None,
-        has_sidecar_rules: false,
+        incidents: Incidents::load(&uid),
+        backoff: RETRY,
+        next_restart: Instant::now(),
+        with_proxy: None,
     };
     task.run(updates).instrument(span).await;
     clean_up(context, uid).await;
@@ -83,104 +92,167 @@ struct PodTask {
     pod: NodePod,
     /// Since when the control plane could tell the callers of the current `pod.is_in_mesh`.
     changed: Instant,
-    network: Option<Arc<PodNetwork>>,
+    sandbox: PodSandbox,
     proxy: Option<Proxy>,
-    /// Whether `network` is known to have the rules for a sidecar.
-    has_sidecar_rules: bool,
+    incidents: Incidents,
+    backoff: Backoff,
+    /// The earliest time for the next restart of the proxy.
+    next_restart: Instant,
+    /// Makes an uninstallation wait for this pod.
+    with_proxy: Option<TaskTrackerToken>,
 }
 
 impl PodTask {
     async fn run(mut self, mut updates: watch::Receiver<NodePod>) {
-        let mut backoff = RETRY;
-        let mut next_restart = Instant::now();
-        let mut with_proxy = None;
-        loop {
-            with_proxy.get_or_insert_with(|| self.context.with_proxy.token());
-            let delay = if self.reconcile_and_report().await {
-                with_proxy.take_if(|_| self.proxy.is_none());
-                backoff.reset();
-                INTERVAL
-            } else {
-                backoff.next_delay()
-            };
-            tokio::select! {
-                changed = updates.changed() => match changed {
-                    Ok(()) => {
-                        let pod = updates.borrow_and_update().clone();
-                        self.update(pod);
-                    }
-                    Err(_) => return,
-                },
-                Some(error) = async { Some(self.proxy.as_mut()?.failure().await) } => {
-                    warn!(%error, "restarting the proxy");
-                    sleep_until(next_restart).await;
-                    next_restart = Instant::now() + RESTART_INTERVAL;
-                    self.proxy = None;
-                }
-                () = sleep(delay) => {}
+        while updates.has_changed().is_ok() {
+            let pod = updates.borrow_and_update().clone();
+            self.update(pod).await;
+            let found = self.find_sandbox();
+            if found.is_ok() && self.mode() == Mode::Node && self.sandbox.is_awaited(&self.pod) {
+                sleep(SEARCH_INTERVAL).await;
+                continue;
             }
+            let sandbox = self.sandbox.clone();
+            let step = async {
+                let delay = self.reconcile_and_report(found).await;
+                self.wait(&mut updates, delay).await;
+            };
+            // Each step continues what an earlier one has left half done, so a step may be cancelled.
+            tokio::select! {
+                () = step => {}
+                () = sandbox.watch() => self.sandbox.forget_process(),
+            }
+        }
+        // Nothing would ever correct the condition of a pod that has finished.
+        if self.has_failed() {
+            let _pod_is_deleted = self.context.api.set_condition(&self.pod, self.outside().as_ref()).await;
         }
     }
 
-    fn update(&mut self, pod: NodePod) {
+    /// Waits until the pod changes or its proxy fails, for at most `delay`.
+    async fn wait(&mut self, updates: &mut watch::Receiver<NodePod>, delay: Duration) {
+        tokio::select! {
+            _ = updates.changed() => {}
+            Some(error) = async { Some(self.proxy.as_mut()?.failure().await) } => {
+                warn!(%error, "restarting the proxy");
+                self.proxy = None;
+                sleep_until(self.next_restart).await;
+                self.next_restart = Instant::now() + RESTART_INTERVAL;
+            }
+            () = sleep(delay) => {}
+        }
+    }
+
+    async fn update(&mut self, pod: NodePod) {
         if pod.is_in_mesh != self.pod.is_in_mesh {
             self.changed = Instant::now();
         }
         if pod.is_terminating
             && !self.pod.is_terminating
             && self.proxy.is_some()
-            && let Some(network) = &self.network
+            && let Some(rules) = &self.sandbox.rules
         {
-            // If this fails, plaintext callers keep their connections until the application exits, as without the mesh.
-            let _best_effort = network.enter(call_pre_stop_hook);
+            // The kubelet does the same for a sidecar. If this fails, plaintext callers keep their connections until the application exits.
+            rules.network.call_status_port(PRE_STOP_PATH).await;
         }
         self.pod = pod;
     }
 
-    /// Returns whether both have succeeded.
-    async fn reconcile_and_report(&mut self) -> bool {
-        let reconciled = self.reconcile().await;
+    fn mode(&self) -> Mode {
+        if self.context.uninstalling.is_cancelled() { Mode::Unmanaged } else { self.pod.mode }
+    }
+
+    /// Whether the pod needs nothing of the agent, and has nothing left of it.
+    fn is_outside(&self) -> bool {
+        self.mode() == Mode::Unmanaged && !files::pod_dir(&self.pod.uid).exists()
+    }
+
+    fn has_failed(&self) -> bool {
+        self.pod.condition.as_ref().is_some_and(|condition| condition.reason == FAILED)
+    }
+
+    fn find_sandbox(&mut self) -> anyhow::Result<()> {
+        if self.is_outside() {
+            self.sandbox = PodSandbox::default();
+        } else if self.sandbox.refresh(&self.context, &self.pod)? {
+            self.proxy = None;
+            if self.sandbox.rules.is_none() {
+                proxy::signal(&self.context, &self.pod.uid, Signal::TERM)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `found`: the result of the search for the sandbox. Returns the time until the next step.
+    async fn reconcile_and_report(&mut self, found: anyhow::Result<()>) -> Duration {
+        self.with_proxy.get_or_insert_with(|| self.context.with_proxy.token());
+        let reconciled = match found.and_then(|()| self.sandbox.check()) {
+            Ok(()) => self.reconcile().await,
+            Err(error) => Err(error),
+        };
         let has_succeeded = reconciled.is_ok();
         let condition = reconciled.unwrap_or_else(|error| {
             let message = format!("{error:#}");
             warn!(error = message, "cannot serve the pod, will try again");
+            if !self.has_failed() {
+                self.incidents.events.push((FAILED, message.clone()));
+            }
             // The condition of a pod with a sidecar is only there to show this message.
-            Some(Condition { is_in_mesh: self.pod.is_in_mesh, reason: "Failed".to_owned(), message })
+            Some(Condition { is_in_mesh: self.pod.is_in_mesh, reason: FAILED.to_owned(), message })
         });
-        if condition == self.pod.condition {
-            return has_succeeded;
+        let reported = self.report(condition).await;
+        if reported.inspect_err(|error| warn!(%error, "cannot report the state of the pod")).is_err() || !has_succeeded
+        {
+            return self.backoff.next_delay();
         }
-        let reported = self.context.api.set_condition(&self.pod, condition.as_ref()).await;
-        reported.inspect_err(|error| warn!(%error, "cannot set the condition of the pod, will try again")).is_ok()
-            && has_succeeded
+        self.with_proxy.take_if(|_| self.proxy.is_none());
+        self.backoff.reset();
+        INTERVAL
+    }
+
+    /// The next step repeats the condition after a failure. It repeats no Event.
+    async fn report(&mut self, condition: Option<Condition>) -> Result<(), WriteError> {
+        let events = std::mem::take(&mut self.incidents.events);
+        if condition != self.pod.condition {
+            self.context.api.set_condition(&self.pod, condition.as_ref()).await?;
+        }
+        for (reason, note) in events {
+            self.context.api.warn(&self.pod, reason, &note).await?;
+        }
+        Ok(())
     }
 
     /// Takes the steps that are due. Returns the pod's condition.
     async fn reconcile(&mut self) -> anyhow::Result<Option<Condition>> {
-        let mode = if self.context.uninstalling.is_cancelled() { Mode::Unmanaged } else { self.pod.mode };
-        if mode == Mode::Unmanaged && !files::pod_dir(&self.pod.uid).exists() {
-            self.network = None;
+        if self.is_outside() {
             return Ok(self.outside());
         }
-        let Some(network) = self.network().await? else { return Ok(self.pod.condition.clone()) };
-        if mode == Mode::Sidecar {
-            // A sidecar keeps the rules of its own release.
-            if !self.has_sidecar_rules && !network.enter(has_rules)? {
-                let rules = rules(&self.pod.proxy, network.address)?;
-                network.enter(|| rules.install(&network.resolv_conf, None))??;
-                info!("installed the rules for the sidecar");
+        let mode = self.mode();
+        let Some(rules) = self.sandbox.rules.clone() else {
+            if mode != Mode::Unmanaged {
+                return Ok(self.pod.condition.clone());
             }
-            self.has_sidecar_rules = true;
-            return Ok(None);
+            proxy::remove(&self.context, &self.pod.uid).await?;
+            return Ok(self.outside());
+        };
+        if rules.take_changed() {
+            self.incidents.record(Cause::RulesChanged);
+        }
+        if mode == Mode::Sidecar {
+            return self.serve_sidecar(&rules).await.map(|()| None);
         }
         let mut proxy = match self.proxy.take() {
             Some(proxy) => proxy,
-            None => Proxy::open(self.context.clone(), &self.pod, network.clone()).await?,
+            None => Proxy::open(self.context.clone(), &self.pod, rules.network.clone()).await?,
         };
+        if let Some(crash) = proxy.take_crash() {
+            self.incidents.record(crash);
+        }
+        self.incidents.publish()?;
         let condition = if mode == Mode::Node {
-            self.join(&mut proxy, &network).await.map(Some)
+            self.join(&mut proxy, &rules).await.map(Some)
         } else {
-            self.leave(&mut proxy, &network).await
+            self.leave(&proxy, &rules).await
         };
         if let Some(condition) = condition.transpose() {
             self.proxy = Some(proxy);
@@ -188,38 +260,23 @@ impl PodTask {
         }
         // The last packets of the proxy's connections still need the rules. The directory tells a later agent that something is left.
         proxy::stop(&self.context, &self.pod.uid).await?;
-        network.enter(remove_rules)??;
+        rules.remove()?;
         files::remove(&files::pod_dir(&self.pod.uid))?;
         info!("the pod has left the mesh");
         Ok(self.outside())
     }
 
-    /// The network namespace of the pod's current sandbox. `None` before the pod has started, and after it has stopped.
-    async fn network(&mut self) -> anyhow::Result<Option<Arc<PodNetwork>>> {
-        if let Some(known) = &self.network {
-            if known.has_address()? && self.pod.address.is_none_or(|address| address == known.address) {
-                return Ok(self.network.clone());
-            }
-            self.network = None;
-            self.proxy = None;
-            self.has_sidecar_rules = false;
-            proxy::remove(&self.context, &self.pod.uid).await?;
+    async fn serve_sidecar(&self, rules: &PodRules) -> anyhow::Result<()> {
+        rules.apply(&Rules { redirect: redirect(&self.pod.proxy, &rules.network)?, node_proxy: None }, false)?;
+        if self.pod.is_pending
+            && let Some(error) = rules.network.call_status_port(LAST_ERROR_PATH).await
+        {
+            bail!("the sidecar reports: {error}");
         }
-        let address = match self.pod.address {
-            Some(IpAddr::V4(address)) => address,
-            Some(IpAddr::V6(_)) => bail!("the mesh needs IPv4 as the primary address of a pod"),
-            None => return Ok(None),
-        };
-        self.network = PodNetwork::find(&self.pod.uid, address)?.map(Arc::new);
-        if self.network.is_none() && !self.pod.is_terminating {
-            bail!(
-                "no process of the pod has its address {address}: the pod is restarting, or its runtime is sandboxed"
-            );
-        }
-        Ok(self.network.clone())
+        Ok(())
     }
 
-    async fn join(&self, proxy: &mut Proxy, network: &PodNetwork) -> anyhow::Result<Condition> {
+    async fn join(&self, proxy: &mut Proxy, rules: &PodRules) -> anyhow::Result<Condition> {
         ensure!(
             !self.pod.has_user_namespace,
             "nftables cannot recognize the proxy in a pod with hostUsers: false: use a sidecar"
@@ -227,13 +284,15 @@ impl PodTask {
         let remaining = proxy.transition().map(|remaining| remaining.min(TRANSITION));
         proxy.set_transition(if self.pod.is_in_mesh { remaining } else { Some(JOINING_MAX) })?;
         let spec = &self.pod.proxy;
-        let rules = rules(spec, network.address)?;
-        proxy.set_limits(spec)?;
+        let network = &*rules.network;
+        let node_proxy = NodeProxy { uid: network.proxy_uid(), probe_ports: spec.probe_ports.clone() };
+        let wanted = Rules { redirect: redirect(spec, network)?, node_proxy: Some(node_proxy) };
         if self.pod.is_in_mesh {
-            proxy.redirect(&rules, &spec.probe_ports)?;
+            rules.apply(&wanted, true)?;
         }
+        proxy.set_limits(spec)?;
         proxy.start(&spec.flags).await?;
-        proxy.redirect(&rules, &spec.probe_ports)?;
+        rules.apply(&wanted, self.pod.is_in_mesh)?;
         if proxy.transition().is_some() {
             return Ok(condition(
                 true,
@@ -241,7 +300,8 @@ impl PodTask {
                 "Plaintext still bypasses the pod's policies, while its callers change to mTLS.",
             ));
         }
-        let mut message = vec!["The node agent runs the pod's proxy.".to_owned()];
+        let mut message = vec!["The node agent runs the pod's proxy, and verifies its rules.".to_owned()];
+        message.extend(self.incidents.recent().map(|incident| format!("Recently, {incident}.")));
         message.extend(spec.ignored.iter().map(|invalid| format!("Annotations are ignored, because {invalid}.")));
         let [inbound, outbound] = EarlierConnections::refresh(&self.pod.uid, network)?;
         if inbound + outbound > 0 {
@@ -256,7 +316,7 @@ impl PodTask {
     }
 
     /// `None` once nothing needs the proxy any more.
-    async fn leave(&mut self, proxy: &mut Proxy, network: &PodNetwork) -> anyhow::Result<Option<Condition>> {
+    async fn leave(&mut self, proxy: &Proxy, rules: &PodRules) -> anyhow::Result<Option<Condition>> {
         if !proxy.has_processes() {
             return Ok(None);
         }
@@ -269,9 +329,11 @@ impl PodTask {
             }
             return Ok(Some(condition(false, "Leaving", "The pod's callers change to plaintext.")));
         }
-        proxy.redirect(&Redirect::nothing(vec![network.address.into()]), &[]).context("cannot stop redirecting")?;
+        let node_proxy = Some(NodeProxy { uid: rules.network.proxy_uid(), probe_ports: Vec::new() });
+        let nothing = Rules { redirect: Redirect::nothing(rules.network.addresses.clone()), node_proxy };
+        rules.apply(&nothing, false).context("cannot stop redirecting")?;
         // A client may keep an HTTP connection forever, so the proxy asks all of them to reconnect.
-        let _tried_again = network.enter(call_pre_stop_hook);
+        rules.network.call_status_port(PRE_STOP_PATH).await;
         let is_overdue = is_uninstalling && self.changed.elapsed() >= TRANSITION + UNINSTALL_DRAIN;
         let is_draining = proxy.connections()? > 0 && !is_overdue;
         Ok(is_draining.then(|| condition(false, "Draining", "The proxy runs until its open connections have closed.")))
@@ -287,15 +349,6 @@ fn condition(is_in_mesh: bool, reason: &str, message: &str) -> Condition {
     Condition { is_in_mesh, reason: reason.to_owned(), message: message.to_owned() }
 }
 
-fn rules(spec: &ProxySpec, address: Ipv4Addr) -> Result<Redirect, clap::Error> {
-    Redirect::try_parse_from(["redirect".to_owned(), format!("--address={address}")].iter().chain(&spec.redirect_flags))
-}
-
-/// Does what the kubelet does for a sidecar.
-fn call_pre_stop_hook() -> std::io::Result<()> {
-    const TIMEOUT: Duration = Duration::from_secs(1);
-    let mut stream = TcpStream::connect_timeout(&(Ipv4Addr::LOCALHOST, STATUS_PORT).into(), TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    write!(stream, "GET {PRE_STOP_PATH} HTTP/1.0\r\n\r\n")?;
-    stream.peek(&mut [0]).map(drop)
+fn redirect(spec: &ProxySpec, network: &PodNetwork) -> Result<Redirect, clap::Error> {
+    Redirect::try_parse_from(["redirect".to_owned(), network.address_flag()].iter().chain(&spec.redirect_flags))
 }

@@ -1,4 +1,4 @@
-//! The proxy of one pod: its process, its rules and its directory.
+//! The proxy of one pod: its process and its directory.
 //!
 //! Each method is idempotent, and continues what an earlier agent has left half done.
 
@@ -18,13 +18,10 @@ use agent::{
 };
 use anyhow::{Context as _, anyhow};
 use kubernetes::node::{NodePod, ProxySpec};
-use run::{
-    pod::{NodeProxy, Redirect},
-    sandbox::{SHARED_DIR, Sandbox},
-};
+use run::sandbox::{SHARED_DIR, Sandbox};
 use rustix::{
     fs::{CWD, Mode, OFlags, mkfifoat},
-    process::{Pid, PidfdFlags, Signal, pidfd_open},
+    process::{Pid, Signal},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -33,40 +30,38 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tracing::info;
-use types::pod::{INBOUND_PORT, OUTBOUND_PORT, log_prefix};
+use types::pod::{INBOUND_PORT, LAST_ERROR_PATH, OUTBOUND_PORT, log_prefix};
 
 use crate::{
     cgroup::Cgroup,
     context::Context,
     files,
-    plaintext::EarlierConnections,
+    incidents::Cause,
     pod_network::{PodNetwork, enter_node},
+    processes::Process,
     services,
 };
 
 /// It is shorter than the time for which a running proxy waits for its successor.
 const START_TIMEOUT: Duration = Duration::from_secs(25);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-const PROCESS_FILE: &str = "process.json";
 
-/// The process that has become ready last.
+/// The process that has become ready last. The record is removed before the agent stops that process.
 #[derive(Deserialize, Serialize)]
-struct Process {
+struct ProcessRecord {
     pid: i32,
     release: PathBuf,
     flags: Vec<String>,
+    /// The counter of the cgroup when the process started.
+    oom_kills: u64,
 }
 
 pub(crate) struct Proxy {
     context: Arc<Context>,
     network: Arc<PodNetwork>,
     pod_uid: String,
-    uid: u32,
     cgroup: Cgroup,
-    /// With a pidfd, which becomes readable when the process exits. An adopted process is no child of this agent.
-    process: Option<(Process, pipe::Receiver)>,
-    /// The rules that this agent has installed.
-    rules: Option<Redirect>,
+    process: Option<(ProcessRecord, Process)>,
     services: JoinSet<io::Result<Infallible>>,
 }
 
@@ -76,14 +71,15 @@ impl Proxy {
         let cgroup = context.cgroups.child(&pod.uid);
         // The directory may belong to an earlier sandbox of the pod.
         let network_file = files::pod_dir(&pod.uid).join("network.json");
-        let network_id = network.id()?;
-        if files::load(&network_file) != Some(network_id) {
+        if files::load(&network_file) != Some(network.id) {
+            // The new sandbox may be open until this returns, and a proxy in the earlier one has nothing left to drain.
+            cgroup.signal(Signal::KILL);
             remove(&context, &pod.uid).await?;
         }
         let uid = network.proxy_uid();
         let shared = files::shared_dir(&pod.uid);
         fs::create_dir_all(shared.join("state"))?;
-        files::save(&network_file, &network_id)?;
+        files::save(&network_file, &network.id)?;
         chown(shared.join("state"), Some(uid), Some(uid))?;
         files::remove(&shared.join(SOCKET))?;
         let requests = UnixListener::bind(shared.join(SOCKET))?;
@@ -91,8 +87,7 @@ impl Proxy {
         let mut services = JoinSet::new();
         services.spawn(services::heartbeat(pod.uid.clone()));
         services.spawn(services::RequestHandler::new(context.clone(), pod.clone(), network.clone()).serve(requests));
-        let mut proxy =
-            Self { context, network, pod_uid: pod.uid.clone(), uid, cgroup, process: None, rules: None, services };
+        let mut proxy = Self { context, network, pod_uid: pod.uid.clone(), cgroup, process: None, services };
         let log = pipe::Receiver::from_file(proxy.open_log()?)?;
         proxy.services.spawn(services::relay_log(log, log_prefix(&pod.namespace, &pod.name)));
         proxy.adopt();
@@ -111,7 +106,7 @@ impl Proxy {
     /// Waits until the process has exited, or the agent can no longer serve it. After that, [`Self::open`] has to replace this value.
     pub(crate) async fn failure(&mut self) -> anyhow::Error {
         tokio::select! {
-            Some(_) = async { Some(self.process.as_ref()?.1.readable().await) } => anyhow!("the proxy has exited"),
+            Some(()) = async { self.process.as_ref()?.1.exited().await; Some(()) } => anyhow!("the proxy has exited"),
             failed = self.services.join_next() => anyhow!("cannot serve the proxy: {failed:?}"),
         }
     }
@@ -134,20 +129,28 @@ impl Proxy {
     /// Starts the proxy unless it runs with this release and these flags. A running proxy is hot-restarted.
     pub(crate) async fn start(&mut self, flags: &[String]) -> anyhow::Result<()> {
         let context = self.context.clone();
+        let flags = [flags, &[self.network.address_flag()]].concat();
         let _turn = match &self.process {
             Some((running, _)) if running.release == context.release && running.flags == flags => return Ok(()),
             // A proxy that crashes does not wait for its turn.
-            Some((_, exit)) => tokio::select! {
+            Some((_, process)) => tokio::select! {
                 turn = context.hot_restarts.acquire() => turn.ok(),
-                _ = exit.readable() => None,
+                () = process.exited() => None,
             },
             None => None,
         };
-        let (mut child, ready) = self.sandbox(flags)?.spawn(self.open_log()?, enter_node(sock_diag::open)??)?;
-        let ready = timeout(START_TIMEOUT, ready).await;
-        if let Err(error) = ready
-            .unwrap_or_else(|_| Err(anyhow!("it is not ready after {START_TIMEOUT:?}: see 'meshstore proxy logs'")))
-        {
+        let oom_kills = self.cgroup.oom_kills();
+        let (mut child, ready) = self.sandbox(&flags)?.spawn(self.open_log()?, enter_node(sock_diag::open)??)?;
+        let ready = match timeout(START_TIMEOUT, ready).await {
+            Ok(Err(_)) if self.cgroup.oom_kills() > oom_kills => Err(anyhow!(Cause::ProxyOomKilled.message())),
+            Ok(ready) => ready,
+            Err(_) => {
+                let last_error = self.network.call_status_port(LAST_ERROR_PATH).await;
+                let reason = last_error.as_deref().unwrap_or("see 'meshstore proxy logs'");
+                Err(anyhow!("it is not ready after {START_TIMEOUT:?}: {reason}"))
+            }
+        };
+        if let Err(error) = ready {
             child.kill().await?;
             if self.is_running() {
                 return Err(error.context("the hot restart has failed, and the previous proxy keeps serving"));
@@ -158,23 +161,20 @@ impl Proxy {
         }
         let pid = child.id().context("the proxy has exited")?.cast_signed();
         info!(pid, is_hot_restart = self.is_running(), "started the proxy");
-        let process = Process { pid, release: context.release.clone(), flags: flags.to_vec() };
-        files::save(&files::pod_dir(&self.pod_uid).join(PROCESS_FILE), &process)?;
+        let process = ProcessRecord { pid, release: context.release.clone(), flags, oom_kills };
+        files::save(&process_file(&self.pod_uid), &process)?;
         self.adopt();
         Ok(())
     }
 
-    /// Installs these rules, unless they are in effect.
-    pub(crate) fn redirect(&mut self, rules: &Redirect, probe_ports: &[u16]) -> anyhow::Result<()> {
-        if self.rules.as_ref() != Some(rules) {
-            let proxy = NodeProxy { uid: self.uid, probe_ports: probe_ports.to_vec() };
-            let network = &*self.network;
-            network.enter(|| rules.install(&network.resolv_conf, Some(&proxy)))??;
-            let deadline = SystemTime::now() + self.context.settings.plaintext_timeout;
-            EarlierConnections::record(&self.pod_uid, network, rules, self.uid, deadline)?;
-            self.rules = Some(rules.clone());
+    /// Why the recorded process has exited, also if no agent ran at that time. Each exit is returned once.
+    pub(crate) fn take_crash(&self) -> Option<Cause> {
+        if self.is_running() {
+            return None;
         }
-        Ok(())
+        let record: ProcessRecord = files::load(&process_file(&self.pod_uid))?;
+        files::remove(&process_file(&self.pod_uid)).ok()?;
+        Some(if self.cgroup.oom_kills() > record.oom_kills { Cause::ProxyOomKilled } else { Cause::ProxyCrashed })
     }
 
     /// How many redirected connections the proxy has.
@@ -184,12 +184,11 @@ impl Proxy {
     }
 
     fn adopt(&mut self) {
-        self.process = files::load::<Process>(&files::pod_dir(&self.pod_uid).join(PROCESS_FILE)).and_then(|process| {
-            let pid = Pid::from_raw(process.pid)?;
-            // Tokio has no type for a pidfd, and `AsyncFd` is unsafe. A pipe waits for the same event.
-            let exit = pipe::Receiver::from_owned_fd_unchecked(pidfd_open(pid, PidfdFlags::empty()).ok()?).ok()?;
+        self.process = files::load::<ProcessRecord>(&process_file(&self.pod_uid)).and_then(|record| {
+            let pid = Pid::from_raw(record.pid)?;
+            let process = Process::open(pid)?;
             // The kernel may have given the PID to another process.
-            self.cgroup.processes().contains(&pid).then_some((process, exit))
+            self.cgroup.processes().contains(&pid).then_some((record, process))
         });
     }
 
@@ -201,7 +200,6 @@ impl Proxy {
             "proxy".to_owned(),
             "sidecar".to_owned(),
             "--pod".to_owned(),
-            format!("--address={}", self.network.address),
             format!("--node-agent={SHARED_DIR}"),
             format!("--trust-bundle={SHARED_DIR}/ca.crt"),
             format!("--state-dir={SHARED_DIR}/state/proxy"),
@@ -209,7 +207,7 @@ impl Proxy {
         Ok(Sandbox {
             network_namespace: self.network.path(),
             cgroups: self.cgroup.to_join()?,
-            uid: self.uid,
+            uid: self.network.proxy_uid(),
             release: self.context.release.clone(),
             shared_dir,
             arguments: [&own, flags].concat(),
@@ -227,6 +225,17 @@ impl Proxy {
     }
 }
 
+fn process_file(pod_uid: &str) -> PathBuf {
+    files::pod_dir(pod_uid).join("process.json")
+}
+
+/// Tells the proxy of a pod to exit, and does not wait for it.
+pub(crate) fn signal(context: &Context, pod_uid: &str, signal: Signal) -> io::Result<()> {
+    files::remove(&process_file(pod_uid))?;
+    context.cgroups.child(pod_uid).signal(signal);
+    Ok(())
+}
+
 /// Stops the proxy of a pod, and removes its cgroup and its directory. The rules stay, so the pod is closed.
 pub(crate) async fn remove(context: &Context, pod_uid: &str) -> io::Result<()> {
     stop(context, pod_uid).await?;
@@ -236,8 +245,8 @@ pub(crate) async fn remove(context: &Context, pod_uid: &str) -> io::Result<()> {
 /// Stops the proxy of a pod, and removes its cgroup.
 pub(crate) async fn stop(context: &Context, pod_uid: &str) -> io::Result<()> {
     let cgroup = context.cgroups.child(pod_uid);
-    for signal in [Signal::TERM, Signal::KILL] {
-        cgroup.signal(signal);
+    for next in [Signal::TERM, Signal::KILL] {
+        signal(context, pod_uid, next)?;
         let deadline = Instant::now() + STOP_TIMEOUT;
         while !cgroup.processes().is_empty() && Instant::now() < deadline {
             sleep(STOP_TIMEOUT / 100).await;

@@ -1,4 +1,4 @@
-//! The API server, as the node agent uses it: the pods of one node, and their condition `meshstore.io/InMesh`.
+//! The API server, as the node agent uses it: the pods of one node, their Events, and their condition `meshstore.io/InMesh`.
 //!
 //! That condition is how a proxy outside the pod's spec becomes known. The syncer reads it, and callers send mTLS while it is true.
 
@@ -8,12 +8,16 @@ use std::{convert::Infallible, sync::Arc};
 
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
-    core::v1::{Namespace, Pod},
+    core::v1::{Namespace, ObjectReference, Pod},
 };
 use kube::{
     Api,
     api::{Patch, PatchParams},
-    runtime::{reflector::ObjectRef, watcher},
+    runtime::{
+        events::{Event, EventType, Recorder, Reporter},
+        reflector::ObjectRef,
+        watcher,
+    },
 };
 use serde_json::json;
 use tokio::sync::{Notify, watch::Sender};
@@ -24,7 +28,7 @@ pub use crate::watched::WriteError;
 use crate::{
     names::NODE_AGENT,
     settings::Settings,
-    watched::{call, watch},
+    watched::{call, truncated, watch},
 };
 
 /// The annotation of a pod in the mesh by which Prometheus finds its proxy. Prometheus does not see conditions.
@@ -75,6 +79,27 @@ impl NodeApi {
         let patch = Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [written]}}));
         let pods = Api::<Pod>::namespaced(self.api.clone(), &pod.namespace);
         call(pods.patch_status(&pod.name, &PatchParams::default(), &patch)).await.map(drop)
+    }
+
+    /// Creates an Event of type `Warning` for a pod. `reason` is one word.
+    pub async fn warn(&self, pod: &NodePod, reason: &str, note: &str) -> Result<(), WriteError> {
+        let regarding = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Pod".to_owned()),
+            namespace: Some(pod.namespace.clone()),
+            name: Some(pod.name.clone()),
+            uid: Some(pod.uid.clone()),
+            ..ObjectReference::default()
+        };
+        let event = Event {
+            type_: EventType::Warning,
+            reason: reason.to_owned(),
+            note: Some(truncated(note).to_owned()),
+            action: "Reconcile".to_owned(),
+            secondary: None,
+        };
+        let reporter = Reporter { controller: "meshstore.io/node-agent".to_owned(), instance: Some(self.node.clone()) };
+        call(Recorder::new(self.api.clone(), reporter).publish(&event, &regarding)).await
     }
 
     /// Whether the agents' `DaemonSet` is being deleted in the foreground, as by `meshstore uninstall` or when Argo CD prunes it. A `DaemonSet` that is just missing

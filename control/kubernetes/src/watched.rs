@@ -29,6 +29,12 @@ pub enum WriteError {
     Timeout,
 }
 
+/// As much of a message as the API server accepts in an Event.
+pub(crate) fn truncated(message: &str) -> &str {
+    const NOTE_BYTES_MAX: usize = 1024;
+    &message[..message.floor_char_boundary(NOTE_BYTES_MAX)]
+}
+
 /// For a response of the API server, only its message.
 pub(crate) fn describe(error: &kube::Error) -> String {
     if let kube::Error::Api(status) = error { status.message.clone() } else { types::error_chain(error) }

@@ -32,6 +32,10 @@ pub const TRANSITION_FILE: &str = "transition.json";
 pub const PLAINTEXT_FILE: &str = "plaintext.json";
 /// The file with the `SystemTime` at which the agent has last looked after the pod, as JSON.
 pub const HEARTBEAT_FILE: &str = "heartbeat.json";
+/// The file with the pod's [`Incident`]s, as a JSON object by the reason of their Events.
+pub const INCIDENTS_FILE: &str = "incidents.json";
+/// For how long an [`Incident`] is reported. Source: the time after which the kubelet forgets a container's crashes.
+const INCIDENT_TTL: Duration = Duration::from_mins(10);
 /// The timeout of a request, on both sides.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout of [`Request::Connect`], on both sides. After this time, the proxy dials by itself.
@@ -55,6 +59,25 @@ pub struct PlaintextConnections {
     pub deadline: SystemTime,
     /// How many are open, by the application's port.
     pub by_port: BTreeMap<u16, usize>,
+}
+
+/// A failure that the agent has repaired, such as a crash of the proxy.
+#[derive(Clone, Debug, Deserialize, Serialize, derive_more::Display)]
+#[display("{message} (count {count}, last at {})", types::rfc3339(*last))]
+pub struct Incident {
+    /// What has happened, and what to do about it.
+    pub message: String,
+    /// How often it has happened without a pause of ten minutes.
+    pub count: u64,
+    /// When the agent has last noticed it.
+    pub last: SystemTime,
+}
+
+impl Incident {
+    /// Whether it has happened in the last ten minutes.
+    pub fn is_recent(&self) -> bool {
+        self.last.elapsed().unwrap_or_default() < INCIDENT_TTL
+    }
 }
 
 /// The node agent, as a proxy sees it.
@@ -83,6 +106,14 @@ impl NodeAgent {
     /// `None` until the agent has captured the pod.
     pub fn plaintext_connections(&self) -> Option<PlaintextConnections> {
         self.load(PLAINTEXT_FILE)
+    }
+
+    /// The recent incidents of the pod. The proxy reports them, because the agent has no connection to the control plane.
+    pub fn incidents(&self) -> impl Iterator<Item = Incident> {
+        self.load::<BTreeMap<String, Incident>>(INCIDENTS_FILE)
+            .unwrap_or_default()
+            .into_values()
+            .filter(Incident::is_recent)
     }
 
     fn load<T: DeserializeOwned>(&self, file: &str) -> Option<T> {

@@ -13,7 +13,7 @@ pub enum ProblemSource {
     Listeners,
     /// The proxy sheds load.
     Overload,
-    /// The node agent is down, or connections from before a pod joined the mesh bypass its policies.
+    /// The node agent is down or has repaired the pod, or connections from before a pod joined the mesh bypass its policies.
     NodeAgent,
     /// The application's ports or health checks.
     Application,

@@ -291,9 +291,9 @@ impl Redirect {
     }
 }
 
-/// Whether this thread's network namespace has the rules.
-pub fn has_rules() -> bool {
-    nftables::nft(&["list", "chain", "inet", "meshstore", "inbound"], "").is_ok()
+/// The rules in this thread's network namespace, without the elements of their sets, which change. Fails if there are no rules.
+pub fn list_rules() -> anyhow::Result<String> {
+    nftables::nft(&["--terse", "list", "table", "inet", "meshstore"], "")
 }
 
 /// Tries the rules in a new network namespace.

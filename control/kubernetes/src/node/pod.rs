@@ -25,8 +25,12 @@ pub struct NodePod {
     pub name: String,
     /// Its `metadata.uid`.
     pub uid: String,
-    /// `None` until the kubelet has reported it.
-    pub address: Option<IpAddr>,
+    /// Its `status.podIPs`. The kubelet reports the addresses of a sandbox only after it has started containers there.
+    pub addresses: Vec<IpAddr>,
+    /// Whether the kubelet reports any container as running.
+    pub has_running_container: bool,
+    /// Whether its phase is `Pending`, as until its init containers have finished.
+    pub is_pending: bool,
     /// What it needs from the agent.
     pub mode: Mode,
     /// Whether its callers are told that it has a proxy of the agent.
@@ -86,11 +90,14 @@ impl NodePod {
     /// `namespace`: the `metadata` of the pod's namespace, or null if that is not known yet.
     pub(super) fn new(pod: &Value, namespace: &Value, settings: &Settings) -> Option<Self> {
         let metadata = &pod["metadata"];
+        let statuses = ["initContainerStatuses", "containerStatuses"].map(|list| items(&pod["status"][list]));
         is_eligible(pod, &settings.namespace).then(|| Self {
             namespace: text(&metadata["namespace"]).to_owned(),
             name: text(&metadata["name"]).to_owned(),
             uid: text(&metadata["uid"]).to_owned(),
-            address: text(&pod["status"]["podIP"]).parse().ok(),
+            addresses: items(&pod["status"]["podIPs"]).iter().filter_map(|one| text(&one["ip"]).parse().ok()).collect(),
+            has_running_container: statuses.into_iter().flatten().any(|status| status["state"]["running"].is_object()),
+            is_pending: pod["status"]["phase"] == "Pending",
             mode: mode(pod, namespace, settings.proxies.node_agent.istio_ambient),
             is_in_mesh: is_in_mesh(pod),
             has_gate: has_container(pod, PROXY_GATE),

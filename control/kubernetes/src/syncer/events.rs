@@ -12,10 +12,8 @@ use kube::{
 use serde_json::{Value, json};
 
 use super::{kinds::api_resource, object::ObjectKey, state::Entry};
-use crate::names::FIELD_MANAGER;
+use crate::{names::FIELD_MANAGER, watched::truncated};
 
-/// The longest note that the API server accepts.
-const NOTE_BYTES_MAX: usize = 1024;
 const ADOPTED: &str = "the mesh had a resource of this name, which this object has replaced and now owns";
 
 /// An Event of type `Warning`.
@@ -77,9 +75,4 @@ impl Event {
             other => other.map(drop),
         }
     }
-}
-
-/// As much of a message as an Event holds.
-pub(super) fn truncated(message: &str) -> &str {
-    &message[..message.floor_char_boundary(NOTE_BYTES_MAX)]
 }

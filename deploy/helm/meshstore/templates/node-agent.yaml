@@ -47,6 +47,7 @@ metadata:
 rules:
 - {apiGroups: [""], resources: [namespaces, pods], verbs: [list, watch]}
 - {apiGroups: [""], resources: [pods/status], verbs: [patch]}
+- {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
 - {apiGroups: [apps], resources: [daemonsets], resourceNames: [meshstore-node-agent], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -134,13 +134,14 @@ impl Bypass {
         Ok(())
     }
 
-    /// Reports a missing agent, and the plaintext connections that outlast a transition. Has the agent close those that do not pass the proxy.
+    /// Reports a missing agent, the pod's incidents, and the plaintext connections that outlast a transition.
+    /// Has the agent close the plaintext connections that do not pass the proxy.
     pub(super) async fn supervise(self: Arc<Self>, listener: Arc<ArcSwap<ListenerGeneration>>, problems: Problems) {
         loop {
             tasks::next_tick(CHECK_INTERVAL).await;
             let by_port = self.agent.plaintext_connections().map(|earlier| earlier.by_port).unwrap_or_default();
             let open = by_port.values().sum::<usize>() + self.transitional.len();
-            let mut found = Vec::new();
+            let mut found: Vec<_> = self.agent.incidents().map(|incident| incident.to_string()).collect();
             if open > 0 && !self.agent.is_in_transition() {
                 found.push(format!(
                     "plaintext connections from before the pod joined the mesh bypass its policies: {open}"

@@ -15,11 +15,12 @@ use super::{
 use crate::{
     json::{items, text},
     syncer::{
-        events::{Event, truncated},
+        events::Event,
         kinds::Source,
         object::{CustomResourceDetails, GENERATION_ANNOTATION, ObjectDetails, ObjectKey},
         state::{Entry, StatusView},
     },
+    watched::truncated,
 };
 
 const ACCEPTED: &str = "Accepted";

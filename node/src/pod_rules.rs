@@ -1,0 +1,142 @@
+//! Keeps the nftables rules of one network namespace as they should be.
+//!
+//! - The rules are verified after each change of the namespace's ruleset, and periodically.
+//! - Verifying compares the listing of our table with its listing from right after the installation. Other tables are left alone.
+
+use std::{
+    convert::Infallible,
+    io,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use parking_lot::Mutex;
+use run::pod::{NodeProxy, Redirect, list_rules, remove_rules};
+use rustix::net::{
+    AddressFamily, RecvFlags, SocketFlags, SocketType, bind,
+    netlink::{NETFILTER, SocketAddrNetlink},
+    recv, socket_with,
+};
+use tokio::{
+    net::UnixDatagram,
+    time::{Instant, sleep_until, timeout_at},
+};
+use tracing::{info, warn};
+
+use crate::{plaintext::EarlierConnections, pod_network::PodNetwork};
+
+/// This bounds the work for a pod that keeps changing a firewall of its own.
+const VERIFY_INTERVAL_MIN: Duration = Duration::from_millis(500);
+const VERIFY_INTERVAL_MAX: Duration = Duration::from_mins(1);
+/// The bit of the multicast group `NFNLGRP_NFTABLES`. Source: `linux/netfilter/nfnetlink.h`.
+const NFTABLES_GROUP: u32 = 1 << 6;
+/// More messages than the buffer of a socket holds.
+const EVENTS_MAX: usize = 4_096;
+
+/// The rules that a namespace should have.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Rules {
+    pub(crate) redirect: Redirect,
+    /// `None` for a sidecar.
+    pub(crate) node_proxy: Option<NodeProxy>,
+}
+
+pub(crate) struct PodRules {
+    pub(crate) network: Arc<PodNetwork>,
+    pod_uid: String,
+    /// See [`crate::Settings::plaintext_timeout`].
+    plaintext_timeout: Duration,
+    /// Tokio has no type for a netlink socket, whose messages are read as datagrams are.
+    events: UnixDatagram,
+    state: Mutex<State>,
+}
+
+struct State {
+    wanted: Option<Rules>,
+    /// The listing of the wanted rules. `None` if their installation has failed.
+    listing: Option<String>,
+    verified: Instant,
+    were_changed: bool,
+}
+
+impl PodRules {
+    pub(crate) fn new(network: PodNetwork, pod_uid: String, plaintext_timeout: Duration) -> io::Result<Self> {
+        let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+        let events =
+            network.enter(|| socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(NETFILTER)))??;
+        bind(&events, &SocketAddrNetlink::new(0, NFTABLES_GROUP))?;
+        let events = UnixDatagram::from_std(events.into())?;
+        let state = State { wanted: None, listing: None, verified: Instant::now(), were_changed: false };
+        Ok(Self { network: network.into(), pod_uid, plaintext_timeout, events, state: state.into() })
+    }
+
+    /// Installs these rules, unless they are in effect. A pod that `is_in_mesh` should have had rules all along.
+    pub(crate) fn apply(&self, rules: &Rules, is_in_mesh: bool) -> anyhow::Result<()> {
+        let mut state = self.state.lock();
+        if state.wanted.as_ref() == Some(rules) && state.listing.is_some() {
+            return Ok(());
+        }
+        let was_open = is_in_mesh && self.network.enter(list_rules)?.is_err();
+        state.wanted = Some(rules.clone());
+        state.listing = None;
+        state.listing = Some(self.install(rules, was_open)?);
+        Ok(())
+    }
+
+    pub(crate) fn remove(&self) -> anyhow::Result<()> {
+        self.state.lock().wanted = None;
+        self.network.enter(remove_rules)?
+    }
+
+    /// Whether another process has changed the rules since the last call.
+    pub(crate) fn take_changed(&self) -> bool {
+        std::mem::take(&mut self.state.lock().were_changed)
+    }
+
+    /// Restores the rules whenever they differ. It is cancel-safe.
+    pub(crate) async fn enforce(&self) -> Infallible {
+        loop {
+            let verified = self.state.lock().verified;
+            sleep_until(verified + VERIFY_INTERVAL_MIN).await;
+            // An error means that the kernel has dropped events.
+            let _any_outcome = timeout_at(verified + VERIFY_INTERVAL_MAX, self.events.recv(&mut [0])).await;
+            self.verify();
+        }
+    }
+
+    fn verify(&self) {
+        let mut state = self.state.lock();
+        let listing = self.list().ok();
+        if let Some(rules) = state.wanted.clone().filter(|_| listing.is_none() || listing != state.listing) {
+            state.were_changed |= state.listing.is_some();
+            // After a failure, the next `apply` tries again, and its error reaches the pod's condition.
+            state.listing =
+                self.install(&rules, true).inspect_err(|error| warn!(%error, "cannot restore the rules")).ok();
+        }
+        state.verified = Instant::now();
+    }
+
+    /// Returns the listing. If the pod `was_open` by mistake, a STRICT port does not keep the plaintext connections of that time.
+    fn install(&self, Rules { redirect, node_proxy }: &Rules, was_open: bool) -> anyhow::Result<String> {
+        let network = &*self.network;
+        network.enter(|| redirect.install(&network.resolv_conf, node_proxy.as_ref()))??;
+        let listing = self.list()?;
+        info!("installed the rules");
+        // Installing the same rules again, as each new agent does, must not extend the deadline.
+        if node_proxy.is_some() && (was_open || !EarlierConnections::are_recorded(&self.pod_uid, redirect)) {
+            let grace = if was_open { Duration::ZERO } else { self.plaintext_timeout };
+            EarlierConnections::record(&self.pod_uid, network, redirect, SystemTime::now() + grace)?;
+        }
+        Ok(listing)
+    }
+
+    /// The listing reflects all earlier events, so they are discarded.
+    fn list(&self) -> anyhow::Result<String> {
+        for _ in 0..EVENTS_MAX {
+            if recv(&self.events, &mut [0], RecvFlags::empty()) == Err(rustix::io::Errno::AGAIN) {
+                break;
+            }
+        }
+        self.network.enter(list_rules)?
+    }
+}
