@@ -48,6 +48,7 @@ mod leader;
 mod memory;
 mod observe;
 mod plan;
+mod pod_rules;
 mod rate_limits;
 mod rollouts;
 mod run;
