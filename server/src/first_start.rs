@@ -3,7 +3,7 @@
 //! - Every other server stays as it is: one with data, one that clients reach at another address, or one of a cluster.
 //! - Without a mesh, the server is only a store. It logs the reason.
 
-use std::{fs, io, net::TcpListener, path::Path};
+use std::{fs, io, path::Path};
 
 use member::InitialCluster;
 use tracing::info;
@@ -63,7 +63,7 @@ fn skip_reason(settings: &Settings, credentials: &Path) -> Option<String> {
         ));
     }
     let address = settings.listen_mesh;
-    if let Err(error) = TcpListener::bind(address) {
+    if let Err(error) = net::bind(address, false) {
         return Some(format!("cannot listen on {address}: {}", net::listen_error(&error)));
     }
     // A service manager starts processes there.

@@ -48,7 +48,12 @@ impl KubernetesCluster {
         let api = ApiClient::try_default().await.context("--kubernetes: this is no pod, and there is no kubeconfig")?;
         let webhooks = bind(*listen_webhooks, "--listen-webhook-addr")?;
         let own = pod.as_ref().map(|pod| Arc::new(StatefulSetPod::new(api.clone(), &settings.member, pod)));
-        Ok(Some(Self { api, webhooks, settings: controllers.clone(), own, control_plane: settings.listen_mesh }))
+        let mut control_plane = settings.listen_mesh;
+        // Both wildcards accept IPv4, but a connection to `[::]` fails in a pod that has IPv6 disabled.
+        if control_plane.ip().is_unspecified() {
+            control_plane.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
+        }
+        Ok(Some(Self { api, webhooks, settings: controllers.clone(), own, control_plane }))
     }
 
     /// The API server, and the namespace of the servers.

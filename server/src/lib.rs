@@ -393,11 +393,7 @@ fn check_plaintext(address: SocketAddr, is_allowed: bool) -> anyhow::Result<()> 
 fn bind(address: SocketAddr, flag: &str) -> anyhow::Result<TcpListener> {
     // The standard library's backlog is 128. When thousands of clients fail over, the kernel would drop their SYNs.
     const BACKLOG: i32 = 4096;
-    let with_backlog = |listener: TcpListener| {
-        socket2::SockRef::from(&listener).listen(BACKLOG)?;
-        Ok(listener)
-    };
-    TcpListener::bind(address).and_then(with_backlog).map_err(|error| anyhow!(bind_error(address, flag, &error)))
+    net::listen(address, BACKLOG).map_err(|error| anyhow!(bind_error(address, flag, &error)))
 }
 
 fn bind_error(address: SocketAddr, flag: &str, error: &io::Error) -> String {

@@ -1,7 +1,7 @@
 //! The flags for Kubernetes.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    net::{Ipv6Addr, SocketAddr},
     path::PathBuf,
 };
 
@@ -38,7 +38,7 @@ pub(super) struct KubernetesFlags {
     /// Service account token of a pod of 'meshstore install'. With an empty data directory, the server joins the other pods with it
     #[arg(long, value_name = "FILE", env = variable("kubernetes-token-file"), requires = "kubernetes")]
     kubernetes_token_file: Option<PathBuf>,
-    /// Address of the admission webhooks [default: 0.0.0.0:15017]
+    /// Address of the admission webhooks [default: port 15017 of all IPv4 and IPv6 addresses]
     #[arg(long, value_name = "IP:PORT", env = variable("listen-webhook-addr"), requires = "kubernetes")]
     listen_webhook_addr: Option<SocketAddr>,
 }
@@ -73,7 +73,7 @@ impl KubernetesFlags {
             }),
             listen_webhooks: self
                 .listen_webhook_addr
-                .unwrap_or((Ipv4Addr::UNSPECIFIED, kubernetes::WEBHOOK_PORT).into()),
+                .unwrap_or((Ipv6Addr::UNSPECIFIED, kubernetes::WEBHOOK_PORT).into()),
         }))
     }
 }

@@ -1,7 +1,7 @@
 //! The flags of the client port and the control plane port.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     time::Duration,
 };
 
@@ -217,13 +217,13 @@ pub(super) fn check_peer_url(url: &str) -> Result<(), Failure> {
     }
 }
 
-/// The address to listen on for a peer URL. For a host name, it is the wildcard address. That is safe, because
+/// The address to listen on for a peer URL. For a host name, it is the wildcard address of both families. That is safe, because
 /// the peer port requires certificates.
 pub(super) fn peer_address(url: &str) -> Result<SocketAddr, Failure> {
     let wildcard = || {
         let (host, port) = url.strip_prefix("https://")?.trim_end_matches('/').rsplit_once(':')?;
         let is_name = !host.is_empty() && !host.contains([':', '[', ']', '/']);
-        is_name.then_some(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port.parse().ok()?)))
+        is_name.then_some(SocketAddr::from((Ipv6Addr::UNSPECIFIED, port.parse().ok()?)))
     };
     listener(ListenerKind::Grpc, url, true)
         .map(|listener| listener.address)

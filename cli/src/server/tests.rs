@@ -197,7 +197,7 @@ fn clusters_are_created_and_joined_as_in_etcd() {
 fn the_peer_port_listens_on_the_advertised_urls() {
     let listens = |flags: &[&str]| resolved(flags).map(|settings| settings.listen_peers).ok();
     let by_name = ["--initial-advertise-peer-urls", "https://a.example:2380"];
-    assert_eq!(listens(&by_name), Some(vec!["0.0.0.0:2380".parse().unwrap()]));
+    assert_eq!(listens(&by_name), Some(vec!["[::]:2380".parse().unwrap()]));
     let explicit = [&by_name[..], &["--listen-peer-urls", "https://10.0.0.1:1,https://127.0.0.1:2"]].concat();
     assert_eq!(listens(&explicit).map(|all| all.len()), Some(2));
     assert_eq!(listens(&["--listen-peer-urls", "http://localhost:2380"]), Some(vec![]));

@@ -36,6 +36,7 @@ use crate::{
     accept::{ACCEPT_RETRY, pause_after},
     balance::{AcceptThread, CountedConnection},
     connection_table::{ClientKey, ConnectionTable, Evicted, Slot},
+    listen::canonical,
     stream::{Connection, Stream},
 };
 
@@ -145,7 +146,7 @@ impl Incoming {
                         debug!(peer = %addr, %error, "cannot set TCP_NODELAY");
                     }
                     let counted = self.thread.as_ref().map(AcceptThread::count);
-                    return Poll::Ready(Accepted { socket, addr, counted });
+                    return Poll::Ready(Accepted { socket, addr: canonical(addr), counted });
                 }
                 Err(error) => self.pause = pause_after(&error, &mut self.backoff).map(|pause| Box::pin(sleep(pause))),
             }

@@ -49,6 +49,7 @@ spec:
     relabelings:
     - {action: keep, sourceLabels: [__meta_kubernetes_pod_annotation_meshstore_io_proxy], regex: node}
     - {action: replace, targetLabel: __address__, sourceLabels: [__meta_kubernetes_pod_ip], replacement: "$1:15021"}
+    - {action: replace, targetLabel: __address__, sourceLabels: [__meta_kubernetes_pod_ip], regex: "(.*:.*)", replacement: "[$1]:15021"}
     - {action: labeldrop, regex: container}
     - {action: replace, targetLabel: job, replacement: meshstore-proxy}
     - {action: replace, targetLabel: workload, sourceLabels: [__meta_kubernetes_pod_name]}

@@ -6,6 +6,7 @@ apiVersion: v1
 kind: Service
 metadata: {{- template "meshstore.metadata" . }}
 spec:
+  ipFamilyPolicy: PreferDualStack
   selector: {{ template "meshstore.selector" }}
   ports:
   - {name: tls-mesh, port: 15012, targetPort: 15012, protocol: TCP}
@@ -18,6 +19,7 @@ metadata:
   namespace: {{ toJson .Release.Namespace }}
   {{- template "meshstore.common" . }}
 spec:
+  ipFamilyPolicy: PreferDualStack
   selector: {{ template "meshstore.selector" }}
   ports:
   - {name: http, port: 15016, targetPort: 15016, protocol: TCP}
@@ -104,11 +106,11 @@ spec:
         - --name=$(POD_NAME)
         - --data-dir=data
         - --mtls={{ .Values.mtls }}
-        - --listen-mesh-addr=0.0.0.0:15012
+        - --listen-mesh-addr=[::]:15012
         # The control plane port is advertised at this host, too.
         - --initial-advertise-peer-urls=https://$(POD_NAME).meshstore-peers.{{ .Release.Namespace }}.svc:2380
-        - --listen-dashboard-addr=0.0.0.0:15016
-        - --listen-metrics-urls=http://0.0.0.0:2381
+        - --listen-dashboard-addr=[::]:15016
+        - --listen-metrics-urls=http://[::]:2381
         - --kubernetes
         - {{ print "--kubernetes-image=" $image | toJson }}
         - --kubernetes-namespace={{ .Release.Namespace }}
