@@ -42,7 +42,7 @@ message! {
         unit: Unit,
         /// Local rate limiting in each proxy, or global rate limiting across all of them.
         scope: LimitScope,
-        /// Each combination of these attributes has a bucket of its own: `source.principal`, `remote.ip` (for IPv6 its /64),
+        /// Each combination of these attributes has a bucket of its own: `source.principal`, `remote.ip` (for public IPv6 its /64),
         /// `request.host`, `request.headers[NAME]`, `request.auth.claims[NAME]`, `route.name` and `api.client`. Requests that lack an attribute
         /// share a bucket. Default: one bucket for all.
         by: Vec<String>,
