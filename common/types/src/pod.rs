@@ -72,6 +72,9 @@ pub const UID_LABEL: &str = "meshstore.io/pod-uid";
 pub const NAME_LABEL: &str = "meshstore.io/pod-name";
 /// The label of a pod's `WorkloadEntry` and of its certificates that has its node.
 pub const NODE_LABEL: &str = "meshstore.io/pod-node";
+/// The label of a dual-stack pod's `WorkloadEntry` that has its address of the other family. A label cannot have colons, so dashes
+/// replace them. The metadata of the pod's endpoints has the unchanged address under the same key.
+pub const SECOND_ADDRESS_LABEL: &str = "meshstore.io/pod-second-address";
 /// The label of the `WorkloadEntry` of a pod that is not ready: [`UNREADY`], [`TERMINATING`] or [`TERMINATING_UNREADY`].
 pub const STATE_LABEL: &str = "meshstore.io/pod-state";
 /// See [`STATE_LABEL`].

@@ -11,7 +11,7 @@ use std::{
     borrow::Cow,
     collections::BTreeMap,
     mem,
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -149,6 +149,8 @@ pub struct Keepalive {
 pub struct EndpointConfig<A = SocketAddr> {
     /// Where the proxy connects.
     pub address: A,
+    /// The other address of a dual-stack pod, by which an application may call it too.
+    pub second_ip: Option<IpAddr>,
     /// At least 1.
     pub weight: u32,
     /// Its locality in the load assignment.
@@ -453,6 +455,7 @@ fn endpoint_config<A>(
     let mut discovery = metadata_strings(metadata, DISCOVERY_METADATA);
     Ok(EndpointConfig {
         address: parse_address(endpoint.address)?,
+        second_ip: discovery.get(types::pod::SECOND_ADDRESS_LABEL).and_then(|ip| ip.parse().ok()),
         weight: number(wire.load_balancing_weight).unwrap_or(1).max(1),
         locality,
         healthy: matches!(health, HealthStatus::Unknown | HealthStatus::Healthy | HealthStatus::Degraded),
@@ -516,6 +519,7 @@ impl<A> EndpointConfig<A> {
             transport_labels: self.transport_labels.clone(),
             workload: self.workload.clone(),
             app_port: self.app_port,
+            second_ip: self.second_ip,
             is_address_unverified: self.is_address_unverified,
             is_terminating: self.is_terminating,
             sni: self.sni.clone(),

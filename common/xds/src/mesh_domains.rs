@@ -3,6 +3,7 @@
 use std::{collections::HashSet, net::Ipv4Addr};
 
 use proto::{envoy::config::core::v3::Metadata, google::protobuf::value::Kind};
+use types::{ip_of_host, on_demand_range};
 
 use super::wire::XdsError;
 
@@ -14,6 +15,7 @@ const NAME_BYTES_MAX: usize = 253;
 /// The domains of the mesh.
 #[derive(Debug, Default)]
 pub struct MeshDomains {
+    /// Names, single addresses, and IPv6 ranges as [`on_demand_range`] writes them.
     exact: HashSet<Box<str>>,
     /// `*.PARENT` without the `*.`. The wildcard matches one label.
     parents: HashSet<Box<str>>,
@@ -54,6 +56,9 @@ impl MeshDomains {
                 let is_in_range = || host.match_indices('.').any(|(dot, _)| self.ranges.contains(&host[..dot]));
                 self.parents.contains(parent) || (host.parse::<Ipv4Addr>().is_ok() && is_in_range())
             }
+            None if host.starts_with('[') => {
+                ip_of_host(host).is_some_and(|ip| self.exact.contains(on_demand_range(ip).as_str()))
+            }
             None => !host.is_empty() && !host.contains(':'),
         };
         host.len() <= NAME_BYTES_MAX && (may_be_service || self.exact.contains(host))
@@ -71,6 +76,7 @@ mod tests {
         domains.add("10.96.*");
         domains.add("10.0.3.*");
         domains.add("240.*");
+        domains.add("fd00:244::/56");
         domains.add("api.example.com");
         for (host, expected) in [
             ("reviews", true),
@@ -84,6 +90,8 @@ mod tests {
             ("240.1.2.3", true),
             ("240.example.com", false),
             ("[::1]", false),
+            ("[fd00:244:0:ff::7]", true),
+            ("[fd00:244:0:100::7]", false),
             ("", false),
             (&"a".repeat(300), false),
         ] {

@@ -145,10 +145,13 @@ impl CompiledMesh {
     /// The hosts and addresses that get an entry. If there are too many, the namespaces with most of them lose some.
     fn standby_names(&self) -> BTreeSet<Arc<str>> {
         let frontends: Vec<_> = self.cluster_addresses.frontends().collect();
+        let mut workloads = Vec::new();
+        for (stored, entry) in self.snapshot.all::<WorkloadEntry>() {
+            let ips = entry.ips().filter(|ip| ip.is_ipv4() || entry.is_pod());
+            workloads.extend(ips.map(|ip| (stored.id().namespace.as_str(), types::host_of_ip(ip))));
+        }
         let hosts = self.host_names.with_namespaces().filter(|(_, host)| !host.starts_with('*'));
-        let workloads =
-            self.snapshot.all::<WorkloadEntry>().map(|(stored, entry)| (&*stored.id().namespace, &*entry.address));
-        let addresses = workloads.filter(|(_, address)| is_address(address));
+        let addresses = workloads.iter().map(|(namespace, address)| (*namespace, address.as_str()));
         let shared =
             self.host_names.shared_addresses().chain(frontends.iter().map(String::as_str)).map(|address| ("", address));
         let mut counts = HashMap::<_, usize>::new();
@@ -226,5 +229,5 @@ fn large_bytes(entry: &Entry) -> usize {
 }
 
 fn is_address(name: &str) -> bool {
-    name.parse::<std::net::Ipv4Addr>().is_ok()
+    types::ip_of_host(name).is_some()
 }

@@ -28,7 +28,7 @@ use resources::{
 use types::{
     TrustDomain,
     names::{DISCOVERY_METADATA, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
-    pod::{STATE_LABEL, TERMINATING},
+    pod::{SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING},
 };
 
 use super::{
@@ -175,6 +175,11 @@ fn by_address<'a>(destination: &ClusterTarget<'a>) -> BTreeMap<String, (&'a Work
         destination.names_instances().then(|| cluster_name(destination.snapshot, destination.trust_domain));
     for (id, workload, number) in workloads {
         let mut endpoint = workload_endpoint(policies, port, id, workload, number);
+        // A pod without a proxy may listen only on the family of its Service. A proxy tries both families by itself.
+        if let Some(ip) = workload.second_ip().filter(|ip| !supports_mtls(workload) && host.has_primary_family_of(*ip))
+        {
+            endpoint.host_identifier = plain(socket(ip.to_string(), number), workload.weight).host_identifier;
+        }
         if let Some(cluster) = &own_cluster {
             set_hostname(&mut endpoint, &hostname(id, workload), cluster);
         }
@@ -240,6 +245,7 @@ fn workload_endpoint(
     let app_port = workload.app_port(number).filter(|app_port| *app_port != number);
     let discovery = [
         ("app_port", app_port.map(|port| port.to_string())),
+        (SECOND_ADDRESS_LABEL, workload.second_ip().map(|ip| ip.to_string())),
         (UNVERIFIED_ADDRESS_LABEL, workload.labels.get(UNVERIFIED_ADDRESS_LABEL).cloned()),
     ];
     if discovery.iter().any(|(_, value)| value.is_some()) {

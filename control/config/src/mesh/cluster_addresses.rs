@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use resources::{Id, Spec, StoredResource, Subnet};
+use types::{host_of_ip, ip_of_host};
 
 use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
 
@@ -27,9 +28,9 @@ pub(crate) struct ClusterAddresses {
     owners: OrderedMap<(IpAddr, Option<(AddressRole, Id)>), usize>,
     /// The first three octets of all IPv4 addresses but external IPs. They change far less often than the addresses.
     blocks: OrderedMap<[u8; 3], usize>,
-    nodes: OrderedMap<Ipv4Addr, usize>,
+    nodes: OrderedMap<IpAddr, usize>,
     /// The addresses of load balancers, and external IPs.
-    external: OrderedMap<Ipv4Addr, usize>,
+    external: OrderedMap<IpAddr, usize>,
     with_node_ports: OrderedMap<Id, usize>,
     pod_subnets: OrderedMap<IpNet, usize>,
     node_subnets: OrderedMap<IpNet, usize>,
@@ -52,7 +53,6 @@ impl ClusterAddresses {
                 history.change(Read::Frontends);
             }
             for (role, address) in addresses_of(stored) {
-                let Ok(address) = address.parse::<IpAddr>() else { continue };
                 if self.owners.count((address, Some((role, stored.id().clone()))), delta) {
                     history.change(Read::AddressOwners(address));
                     cluster_ips_changed |= role == AddressRole::ClusterIp && self.cluster_ips.count(address, delta);
@@ -60,8 +60,10 @@ impl ClusterAddresses {
                         history.change(Read::AddressRanges);
                     }
                 }
-                let IpAddr::V4(address) = address else { continue };
-                if role != AddressRole::ExternalIp && self.blocks.count(block(address), delta) {
+                if let IpAddr::V4(address) = address
+                    && role != AddressRole::ExternalIp
+                    && self.blocks.count(block(address), delta)
+                {
                     history.change(Read::AddressBlocks);
                 }
                 let frontends = match role {
@@ -93,15 +95,15 @@ impl ClusterAddresses {
         subnets.count(subnet, delta) || self.node_subnets.contains_key(&subnet)
     }
 
-    /// The owners of an address, ordered by role. Empty for a host name.
+    /// The owners of an address with or without brackets, ordered by role. Empty for a host name.
     pub(crate) fn owners(&self, address: &str) -> Vec<&(AddressRole, Id)> {
-        let Ok(address) = address.parse() else { return Vec::new() };
+        let Some(address) = ip_of_host(address).map(|ip| ip.to_canonical()) else { return Vec::new() };
         record_read(|| Read::AddressOwners(address));
         let at_address = self.owners.from(&(address, None)).take_while(|((known, _), _)| *known == address);
         at_address.filter_map(|((_, owner), _)| owner.as_ref()).collect()
     }
 
-    /// Whether a range overlaps a /24 in which the cluster has an address.
+    /// Whether a range overlaps a /24 in which the cluster has an address. A [`Subnet`] is never a range of IPv6.
     pub(crate) fn overlaps(&self, range: Subnet) -> bool {
         let [IpAddr::V4(first), IpAddr::V4(last)] = range.bounds() else { return false };
         record_read(|| Read::AddressBlocks);
@@ -129,11 +131,11 @@ impl ClusterAddresses {
         self.pod_subnets.contains_key(&subnet(address)) && !self.node_subnets.contains_key(&subnet(address))
     }
 
-    /// The addresses at which kube-proxy serves Services, besides their cluster IPs.
+    /// The addresses at which kube-proxy serves Services, besides their cluster IPs. They are written as the hosts of URLs.
     pub(crate) fn frontends(&self) -> impl Iterator<Item = String> {
         record_read(|| Read::Frontends);
         let nodes = self.nodes.keys().filter(|_| self.with_node_ports.len() > 0);
-        self.external.keys().chain(nodes).map(ToString::to_string)
+        self.external.keys().chain(nodes).copied().map(host_of_ip)
     }
 
     /// The Services that have node ports.
@@ -163,15 +165,15 @@ fn block(address: Ipv4Addr) -> [u8; 3] {
     [first, second, third]
 }
 
-fn addresses_of(stored: &StoredResource) -> Vec<(AddressRole, &String)> {
-    let with = |role| move |address| (role, address);
+fn addresses_of(stored: &StoredResource) -> Vec<(AddressRole, IpAddr)> {
+    let with = |role: AddressRole| move |address: &String| Some((role, address.parse::<IpAddr>().ok()?));
     match &stored.resource.spec {
-        Spec::WorkloadEntry(entry) if entry.is_pod() => vec![(AddressRole::Pod, &entry.address)],
-        Spec::NodeAddresses(node) => node.addresses.iter().map(with(AddressRole::Node)).collect(),
+        Spec::WorkloadEntry(entry) if entry.is_pod() => entry.ips().map(|ip| (AddressRole::Pod, ip)).collect(),
+        Spec::NodeAddresses(node) => node.addresses.iter().filter_map(with(AddressRole::Node)).collect(),
         Spec::Service(service) if stored.resource.is_from_kubernetes() => {
-            let balanced = service.kube_proxy.load_balancer_ips.iter().map(with(AddressRole::LoadBalancer));
-            let external = service.kube_proxy.external_ips.iter().map(with(AddressRole::ExternalIp));
-            service.cluster_ips().map(with(AddressRole::ClusterIp)).chain(balanced).chain(external).collect()
+            let balanced = service.kube_proxy.load_balancer_ips.iter().filter_map(with(AddressRole::LoadBalancer));
+            let external = service.kube_proxy.external_ips.iter().filter_map(with(AddressRole::ExternalIp));
+            service.cluster_ips().filter_map(with(AddressRole::ClusterIp)).chain(balanced).chain(external).collect()
         }
         _ => Vec::new(),
     }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     sync::Arc,
 };
 
@@ -46,16 +47,17 @@ pub(crate) fn listing_service<'a>(snapshot: &'a Snapshot, list: &StoredResource)
 /// The Services whose listed workloads a change may affect.
 pub(super) fn affected_services(snapshot: &Snapshot, changed: &[ChangedResource]) -> BTreeSet<Id> {
     let mut affected = BTreeSet::new();
-    let mut pods = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut pods = BTreeMap::<_, BTreeSet<IpAddr>>::new();
     for stored in changed.iter().flat_map(|change| change.before.iter().chain(&change.after)) {
         affected.extend(service_of(stored));
         if let Some(pod) = stored.spec::<WorkloadEntry>().filter(|entry| entry.is_pod()) {
-            pods.entry(&stored.id().namespace).or_default().insert(&pod.address);
+            pods.entry(&stored.id().namespace).or_default().extend(pod.ips());
         }
     }
     for (namespace, addresses) in pods {
         let lists = snapshot.all_in::<EndpointSlice>(namespace).chain(snapshot.all_in::<Endpoints>(namespace));
-        let with_pod = lists.filter(|list| ready(list).any(|(address, ..)| addresses.contains(address)));
+        let is_changed = |address: &str| address.parse::<IpAddr>().is_ok_and(|ip| addresses.contains(&ip));
+        let with_pod = lists.filter(|list| listed_addresses(list).any(is_changed));
         affected.extend(with_pod.filter_map(|list| service_of(list)));
     }
     affected
@@ -72,12 +74,18 @@ pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id, addresses: &Cluster
         pods.filter_map(|(_, pod)| snapshot.get(pod)).max_by(|left, right| left.age().cmp(&right.age()))
     };
     let mut workloads = Vec::new();
+    let mut listed_pods = BTreeSet::new();
     for list in slices.chain(snapshot.get(&Id { kind: Kind::Endpoints, ..id.clone() })) {
         let Some(service) = listing_service(snapshot, list) else { continue };
         for (address, ports, node) in ready(list) {
             let pod = pod_at(address);
             let name = pod.map_or_else(|| format!("{}-{}", id.name, workloads.len()), |pod| pod.id().name.clone());
             let mut entry = entry(service, address, ports, pod.and_then(|pod| pod.spec()));
+            // A dual-stack Service has a slice for each family, and both list the same pods. Pods on their node's network share
+            // their addresses, so the ports count too.
+            if pod.is_some() && !listed_pods.insert((name.clone(), entry.ports.clone())) {
+                continue;
+            }
             entry.labels.extend((!node.is_empty()).then(|| (NODE_LABEL.to_owned(), node.to_owned())));
             let mut resource =
                 Resource::new(Id::new(Kind::WorkloadEntry, &id.namespace, &name), Spec::WorkloadEntry(entry));
@@ -179,5 +187,23 @@ mod tests {
                 host.endpoints().iter().filter_map(|(_, workload)| host.ports[0].at(workload)).collect();
             assert_eq!(ports, expected, "{change}");
         }
+    }
+
+    #[test]
+    fn the_slices_of_both_families_list_a_pod_once() {
+        let service = "{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {ports: [{port: 1}]}}";
+        let slice = |name: &str, address: &str| {
+            format!(
+                "{{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {{name: {name}, labels: {{kubernetes.io/service-name: db}}}}, \
+                 ports: [{{port: 2}}], endpoints: [{{addresses: ['{address}']}}]}}"
+            )
+        };
+        let pod = "{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {name: a}, spec: {address: 10.0.0.1, \
+                   labels: {meshstore.io/pod-uid: u, meshstore.io/pod-second-address: fd00--1}}}";
+        let before = Mesh::new(with(&with(&mesh(service), &slice("a", "10.0.0.1")), &slice("b", "fd00::1")), None);
+        let after = Mesh::new(with(&before.snapshot, pod), Some(&before));
+        let count =
+            |now: &Mesh| now.registry.first("db.default.svc.cluster.local").expect("declared").endpoints().len();
+        assert_eq!([count(&before), count(&after)], [2, 1]);
     }
 }

@@ -1,15 +1,15 @@
 //! Indexes the names by which workloads call the hosts of the mesh. On-demand xDS subscriptions use these names.
 
-use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use resources::{
     StoredResource, covers,
     kinds::{instance_name::InstanceName, virtual_service::VirtualService},
 };
 use types::{
-    ClusterDomain,
+    ClusterDomain, ip_of_host,
     names::{clusterset_host, is_in_clusterset},
-    virtual_ip,
+    on_demand_range, virtual_ip,
 };
 
 use super::{ChangedResource, Changes, Host, OrderedMap, Read, hosts::declared_hosts, record_read};
@@ -175,10 +175,7 @@ fn domains_of(host: String, domain: &ClusterDomain) -> Vec<String> {
 
 /// The cluster IPs of Services come from one service CIDR, in which there is nothing else.
 fn domain_of_address(address: String, host: &Host) -> String {
-    match address.parse::<Ipv4Addr>().map(|address| address.octets()) {
-        Ok([first, second, ..]) if host.is_service() => format!("{first}.{second}.*"),
-        _ => address,
-    }
+    ip_of_host(&address).filter(|_| host.is_service()).map_or(address, on_demand_range)
 }
 
 #[cfg(test)]

@@ -55,21 +55,20 @@ impl<'a> TenantAddresses<'a> {
         let endpoints = host.endpoints().into_iter().map(|(_, endpoint)| endpoint.address.as_str());
         let mut named = BTreeSet::new();
         for name in endpoints.chain(host.external_name()) {
-            named.insert(name);
+            named.insert(name.to_owned());
             // The name of an instance has one label more than that of its headless Service.
             let service = Resolver::of(mesh)
                 .service_in_url(name)
                 .or_else(|| Resolver::of(mesh).service_in_url(name.split_once('.')?.1));
             let Some(service) = service else { continue };
-            named.extend(
-                service.stored.spec::<Service>().into_iter().flat_map(Service::cluster_ips).map(String::as_str),
-            );
+            named.extend(service.stored.spec::<Service>().into_iter().flat_map(Service::cluster_ips).cloned());
             if service.is_headless() {
-                named.extend(service.endpoints().into_iter().map(|(_, endpoint)| endpoint.address.as_str()));
+                let ips = service.endpoints().into_iter().flat_map(|(_, endpoint)| endpoint.ips());
+                named.extend(ips.map(|ip| ip.to_string()));
             }
         }
         named.retain(|name| name.parse::<IpAddr>().is_ok() && mesh.address_refusal(host.stored.id(), name).is_none());
-        let allowed = named.into_iter().map(str::to_owned).collect();
+        let allowed = named.into_iter().collect();
         AddressLimits { is_public_only: false, refused: mesh.cluster_addresses.ranges(), allowed }
     }
 }
@@ -111,18 +110,21 @@ mod tests {
     #[test]
     fn a_pod_of_another_namespace_needs_a_grant_for_its_service() {
         let pod = "{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {name: web, namespace: bank}, \
-                   spec: {address: 10.244.1.5, labels: {app: web, meshstore.io/pod-uid: u}}}";
+                   spec: {address: 10.244.1.5, labels: {app: web, meshstore.io/pod-uid: u, meshstore.io/pod-second-address: fd00-1--5}}}";
         let service = "{apiVersion: v1, kind: Service, metadata: {name: web, namespace: bank}, spec: {selector: {app: web}, ports: [{port: 80}]}}";
         let grant = "{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, metadata: {name: a, namespace: bank}, \
                      spec: {from: [{group: '', kind: Service, namespace: friend}], to: [{group: '', kind: Service}]}}";
         let now = Mesh::new(with(&with(&mesh(pod), service), grant), None);
-        assert_eq!(now.cluster_addresses.ranges(), ["10.244.1.0/24"]);
+        assert_eq!(now.cluster_addresses.ranges(), ["10.244.1.0/24", "fd00:1::/64"]);
         for (namespace, address, is_refused) in [
             ("bank", "10.244.1.5", false),
             ("friend", "10.244.1.5", false),
             ("shop", "10.244.1.5", true),
             ("shop", "::ffff:10.244.1.5", true),
             ("bank", "10.244.1.1", true),
+            ("friend", "fd00:1::5", false),
+            ("shop", "fd00:1:0::5", true),
+            ("bank", "fd00:1::1", true),
             ("shop", "169.254.169.254", true),
             ("shop", "localhost", true),
             ("shop", "10.200.0.50", false),

@@ -1,9 +1,12 @@
-//! Indexes the workloads with a sidecar by their addresses.
+//! Indexes the workloads with a sidecar by their addresses, which are written as the hosts of URLs.
 //!
 //! A workload may claim any unverified address. So those count only in its own namespace, whose sidecars alone get their ranges.
 //! The same holds for the address of an `InstanceName`.
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use resources::{
     Id, Kind, StoredResource,
@@ -12,6 +15,7 @@ use resources::{
         workload_entry::{TLS_MODE_LABEL, WorkloadEntry},
     },
 };
+use types::{host_of_ip, on_demand_range};
 
 use super::{ChangedResource, Changes, OrderedMap, Read, Snapshot, record_read};
 
@@ -41,25 +45,26 @@ impl WorkloadAddresses {
                 self.count_instance_name(stored.id(), address, delta, history);
             }
             let Some(entry) = stored.spec::<WorkloadEntry>() else { continue };
-            if let Some(address) = address_of(entry) {
+            for address in addresses_of(entry) {
                 self.count(stored.id(), entry, address, delta, history);
             }
         }
     }
 
-    fn count(&mut self, id: &Id, entry: &WorkloadEntry, address: Ipv4Addr, delta: isize, history: &mut Changes) {
-        let text = address.to_string();
+    fn count(&mut self, id: &Id, entry: &WorkloadEntry, address: IpAddr, delta: isize, history: &mut Changes) {
+        let text = host_of_ip(address);
         if self.entries.count((text.clone(), id.namespace.clone(), id.name.clone()), delta) {
-            history.change(Read::WorkloadsAt(text.clone()));
+            history.change(Read::WorkloadsAt(text));
         }
-        let [first, second, ..] = address.octets();
-        let (is_changed, read) = if !entry.is_verified_at(&text) {
-            let key = (id.namespace.clone(), host_range(address));
-            (self.unverified_ranges.count(key, delta), Read::UnverifiedRanges(id.namespace.clone()))
-        } else if entry.is_pod() {
-            (self.pod_ranges.count(format!("{first}.{second}.*"), delta), Read::PodRanges)
-        } else {
-            (self.host_ranges.count(host_range(address), delta), Read::HostRanges)
+        let (is_changed, read) = match address {
+            IpAddr::V4(address) if !entry.is_verified() => {
+                let key = (id.namespace.clone(), host_range(address));
+                (self.unverified_ranges.count(key, delta), Read::UnverifiedRanges(id.namespace.clone()))
+            }
+            IpAddr::V4(address) if !entry.is_pod() => {
+                (self.host_ranges.count(host_range(address), delta), Read::HostRanges)
+            }
+            _ => (self.pod_ranges.count(on_demand_range(address), delta), Read::PodRanges),
         };
         if is_changed {
             history.change(read);
@@ -104,7 +109,7 @@ impl WorkloadAddresses {
     /// The workloads with this address, for a client in `namespace`.
     pub(crate) fn at<'a>(&self, address: &str, namespace: &str, snapshot: &'a Snapshot) -> Vec<Workload<'a>> {
         let mut all = self.claimants(address, snapshot);
-        all.retain(|(stored, entry)| entry.is_verified_at(address) || stored.id().namespace == namespace);
+        all.retain(|(stored, entry)| entry.is_verified() || stored.id().namespace == namespace);
         all
     }
 
@@ -131,9 +136,8 @@ fn host_range(address: Ipv4Addr) -> String {
     format!("{first}.{second}.{third}.*")
 }
 
-/// The IPv4 address of a workload, if it has a sidecar.
-fn address_of(entry: &WorkloadEntry) -> Option<Ipv4Addr> {
+/// The addresses of a workload, if it has a sidecar. Only a pod's IPv6 address counts, because an instance on an IPv6 host has a virtual IP.
+fn addresses_of(entry: &WorkloadEntry) -> impl Iterator<Item = IpAddr> {
     let has_sidecar = entry.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == "istio");
-    let own = entry.address.parse().ok().filter(|address: &Ipv4Addr| entry.is_pod() || !address.is_loopback());
-    own.filter(|_| has_sidecar)
+    entry.ips().filter(move |ip| has_sidecar && (entry.is_pod() || (ip.is_ipv4() && !ip.is_loopback())))
 }

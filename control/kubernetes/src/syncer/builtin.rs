@@ -18,8 +18,8 @@ use resources::{
 };
 use serde_json::{Value, json};
 use types::pod::{
-    CONTAINER, NODE_LABEL, OUTBOUND_ONLY_LABEL, STATE_LABEL, TERMINATING, TERMINATING_UNREADY, UID_LABEL, UNREADY,
-    entry_name,
+    CONTAINER, NODE_LABEL, OUTBOUND_ONLY_LABEL, SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING, TERMINATING_UNREADY,
+    UID_LABEL, UNREADY, entry_name,
 };
 
 use super::object::{ObjectDetails, id};
@@ -175,7 +175,10 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
     let tls_mode = tls_mode(pod);
     let state = state(pod);
     let is_outbound_only = metadata["annotations"]["traffic.sidecar.istio.io/includeInboundPorts"] == "";
+    // Kubernetes gives a pod at most one address of each family, and the first is `podIP`.
+    let second_address = pod["status"]["podIPs"][1]["ip"].as_str().map(|ip| ip.replace(':', "-"));
     let added = [
+        (SECOND_ADDRESS_LABEL, second_address.as_deref()),
         (UID_LABEL, Some(text(&metadata["uid"]))),
         (TLS_MODE_LABEL, tls_mode),
         (STATE_LABEL, state),
@@ -250,4 +253,22 @@ fn named_ports(spec: &Value) -> BTreeMap<String, u32> {
         }
     }
     named
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_its_status_gives_a_pod_a_second_address() {
+        for ips in [&["10.244.0.7"][..], &["10.244.0.7", "fd00::7"], &["fd00::7", "10.244.0.7"]] {
+            let listed: Vec<_> = ips.iter().map(|ip| json!({"ip": ip})).collect();
+            let metadata =
+                json!({"name": "a", "namespace": "b", "uid": "u", "labels": {SECOND_ADDRESS_LABEL: "fd00--9"}});
+            let (resource, _) =
+                pod(&json!({"metadata": metadata, "status": {"podIP": ips[0], "podIPs": listed}})).unwrap();
+            let Spec::WorkloadEntry(entry) = &resource.spec else { panic!("not a WorkloadEntry") };
+            assert_eq!(entry.ips().map(|ip| ip.to_string()).collect::<Vec<_>>(), ips);
+        }
+    }
 }

@@ -35,10 +35,7 @@ impl FromStr for Subnet {
 impl Subnet {
     /// The address as the host of a URL. `None` for a range.
     pub fn host(self) -> Option<String> {
-        (self.0.prefix_len() == self.0.max_prefix_len()).then(|| match self.0.addr() {
-            IpAddr::V4(address) => address.to_string(),
-            IpAddr::V6(address) => format!("[{address}]"),
-        })
+        (self.0.prefix_len() == self.0.max_prefix_len()).then(|| types::host_of_ip(self.0.addr()))
     }
 
     /// Whether all addresses of `other` are in this range.

@@ -73,7 +73,8 @@ pub fn is_internal_label(key: &str) -> bool {
 }
 
 /// The labels that only the control plane gives to a pod.
-const POD_LABELS: [&str; 4] = [pod::UID_LABEL, pod::STATE_LABEL, pod::NAME_LABEL, pod::NODE_LABEL];
+const POD_LABELS: [&str; 5] =
+    [pod::UID_LABEL, pod::STATE_LABEL, pod::NAME_LABEL, pod::NODE_LABEL, pod::SECOND_ADDRESS_LABEL];
 
 /// A label by which a `WorkloadEntry` claims to be that of a pod.
 pub fn pod_label(resource: &Resource) -> Option<&'static str> {
@@ -111,6 +112,16 @@ impl WorkloadEntry {
         self.address.parse::<IpAddr>().is_ok()
     }
 
+    /// Its IP addresses, the primary one first. Empty if its address is a DNS name.
+    pub fn ips(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        self.address.parse::<IpAddr>().ok().into_iter().chain(self.second_ip())
+    }
+
+    /// The address of the other family, which only a dual-stack pod has.
+    pub fn second_ip(&self) -> Option<IpAddr> {
+        self.labels.get(pod::SECOND_ADDRESS_LABEL).filter(|_| self.is_pod())?.replace('-', ":").parse().ok()
+    }
+
     /// Whether it is the entry of a Kubernetes pod.
     pub fn is_pod(&self) -> bool {
         self.labels.contains_key(pod::UID_LABEL)
@@ -121,9 +132,9 @@ impl WorkloadEntry {
         self.labels.contains_key(TERMINATING_LABEL)
     }
 
-    /// Whether `ip` is its address, and the control plane has verified that or an administrator has declared it.
-    pub fn is_verified_at(&self, ip: &str) -> bool {
-        self.address == ip && !self.labels.contains_key(UNVERIFIED_ADDRESS_LABEL)
+    /// Whether the control plane has verified its address, or an administrator has declared it.
+    pub fn is_verified(&self) -> bool {
+        !self.labels.contains_key(UNVERIFIED_ADDRESS_LABEL)
     }
 
     /// The port of its proxy in front of the application's port `number`.

@@ -266,7 +266,7 @@ async fn forward(
         for address in addresses {
             egress.state.record_resolved(&name, address);
             if !egress.state.is_in_pod {
-                egress.state.used.record(&address.to_string());
+                egress.state.used.record(&types::host_of_ip(address));
             }
         }
     }

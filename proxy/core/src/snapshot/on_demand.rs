@@ -12,7 +12,6 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    net::Ipv4Addr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -166,7 +165,7 @@ impl AwaitedHosts {
 /// plane fails, and a pooled connection makes no new call that would load them.
 pub(crate) struct UsedHosts {
     names: Cache<Box<str>, ()>,
-    /// Most IPv4 addresses are outside the mesh, and must not evict the names.
+    /// Most addresses are outside the mesh, and must not evict the names.
     addresses: Cache<Box<str>, ()>,
 }
 
@@ -176,8 +175,8 @@ impl UsedHosts {
     }
 
     pub(crate) fn record(&self, host: &str) {
-        let used = if host.parse::<Ipv4Addr>().is_ok() { &self.addresses } else { &self.names };
-        if !host.contains(':') && used.get(host).is_none() {
+        let used = if types::ip_of_host(host).is_some() { &self.addresses } else { &self.names };
+        if used.get(host).is_none() {
             used.insert(host.into(), ());
         }
     }
@@ -256,7 +255,7 @@ impl SubscribedHosts {
     pub(crate) fn evict(&mut self, hosts_max: usize, snapshot: &Snapshot) {
         let table = |host: &str| snapshot.loaded.as_ref()?.hosts.get(host);
         let is_unknown = |host: &str| table(host).is_some_and(|(table, _)| table.is_empty());
-        let is_address = |host: &str| host.parse::<Ipv4Addr>().is_ok();
+        let is_address = |host: &str| types::ip_of_host(host).is_some();
         self.truncate(UNKNOWN_NAMES_MAX, |host| is_unknown(host) && !is_address(host));
         self.truncate(UNKNOWN_ADDRESSES_MAX, |host| is_unknown(host) && is_address(host));
         self.truncate(hosts_max, |_| true);

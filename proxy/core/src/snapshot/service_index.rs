@@ -55,8 +55,9 @@ impl ServiceIndex {
                 let endpoints = port.cluster.endpoints.iter().enumerate();
                 for (at, endpoint) in endpoints.filter(|(_, one)| one.is_proxy() && !one.workload.name.is_empty()) {
                     let Some(number) = port_of(endpoint) else { continue };
-                    let address = SocketAddr::new(endpoint.address.ip(), number);
-                    instances.entry(address).or_default().push((port.clone(), at));
+                    for ip in [endpoint.address.ip()].into_iter().chain(endpoint.second_ip) {
+                        instances.entry(SocketAddr::new(ip, number)).or_default().push((port.clone(), at));
+                    }
                 }
             }
         }

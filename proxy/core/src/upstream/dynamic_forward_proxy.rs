@@ -205,6 +205,7 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
         transport_labels: std::collections::BTreeMap::new(),
         workload: Workload::default(),
         app_port: None,
+        second_ip: None,
         is_address_unverified: false,
         is_terminating: false,
         sni: None,

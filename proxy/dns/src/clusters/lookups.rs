@@ -195,6 +195,7 @@ mod tests {
             transport_labels: Map::new(),
             workload: Workload::default(),
             app_port: None,
+            second_ip: None,
             is_address_unverified: false,
             is_terminating: false,
             sni: None,

@@ -99,6 +99,8 @@ pub(crate) struct DestinationPod<'a> {
     context: &'a MeshContext,
     namespace: &'a str,
     entry: &'a WorkloadEntry,
+    /// The address that is called, as the host of a URL.
+    address: String,
     /// The services that select it.
     hosts: Vec<&'a Host>,
 }
@@ -119,12 +121,12 @@ impl<'a> DestinationPod<'a> {
         let serving = context.registry.serving(namespace, &entry.labels).into_iter();
         let hosts: Vec<_> = serving.map(|host| &**host).filter(is_imported).collect();
         let is_allowed = scope.mode != OutboundTrafficMode::RegistryOnly || !hosts.is_empty();
-        is_allowed.then_some(Self { context, namespace, entry, hosts })
+        is_allowed.then(|| Self { context, namespace, entry, address: address.to_owned(), hosts })
     }
 
     /// The table `http_proxy/ADDRESS`.
     pub(crate) fn table(&self, retry: &model::Retry) -> RouteConfiguration {
-        let address = &self.entry.address;
+        let address = &self.address;
         // The sidecar prefers the cluster of a headless Service, and gets it by this read.
         for host in self.hosts.iter().filter(|host| host.is_headless()) {
             record_read(|| Read::Clusters(host.name.clone()));
@@ -149,7 +151,7 @@ impl<'a> DestinationPod<'a> {
 
     /// The cluster for its ports with mutual TLS.
     pub(crate) fn cluster(&self) -> Cluster {
-        let Self { context, namespace, entry, hosts } = self;
+        let Self { context, namespace, entry, hosts, .. } = self;
         let identity = format!("spiffe://{}/ns/{namespace}/sa/{}", context.trust_domain, entry.service_account);
         let server_name = format!("{MESH_SNI_PREFIX}pod");
         let mutual_tls = tls::upstream(&SanPolicy::OneOf(vec![identity]), server_name, resources::Protocol::Tcp);
@@ -162,7 +164,7 @@ impl<'a> DestinationPod<'a> {
     }
 
     fn cluster_name(&self) -> String {
-        outbound_cluster(ANY_PORT, "", &self.entry.address)
+        outbound_cluster(ANY_PORT, "", &self.address)
     }
 }
 

@@ -37,6 +37,7 @@ fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Clus
         transport_labels: BTreeMap::new(),
         workload: Workload::default(),
         app_port: None,
+        second_ip: None,
         is_address_unverified: false,
         is_terminating: false,
         sni: None,

@@ -92,6 +92,29 @@ fn an_address_has_the_identity_of_its_newest_pod() {
     assert!(last.resources(ResourceType::Cluster).get("outbound|80||db.default.svc.cluster.local").is_some());
 }
 
+#[test]
+fn both_addresses_of_a_pod_have_its_identity() {
+    for (primary, second) in [("10.244.0.7", "fd00--7"), ("fd00::7", "10.244.0.7")] {
+        let labels = format!(
+            "meshstore.io/pod-uid: a, security.istio.io/tlsMode: istio, meshstore.io/pod-second-address: {second}"
+        );
+        let entry =
+            istio("WorkloadEntry", "p", &format!("address: '{primary}', serviceAccount: web, labels: {{{labels}}}"));
+        let compiled = CompiledMesh::new(mesh(&entry), &trust_domain(), None);
+        for host in ["10.244.0.7", "[fd00::7]"] {
+            let on_demand = OnDemandState { hosts: [host.into()].into(), ..OnDemandState::new(50) };
+            let config = compiled.for_proxy(&Proxy { on_demand: Some(on_demand), ..pod() }, None);
+            let table =
+                |name: &str| xds::RouteTable::compile(get(&config, ResourceType::Route, name).unwrap(), None).unwrap();
+            assert!(table("http_proxy").on_demand.as_ref().unwrap().contains(host), "{host}");
+            assert!(table(&format!("http_proxy/{host}")).has_virtual_host(&format!("{host}:7000")), "{host}");
+            let cluster: Cluster = get(&config, ResourceType::Cluster, &format!("outbound|0||{host}")).unwrap();
+            assert!(String::from_utf8_lossy(&cluster.encode_to_vec()).contains("/ns/default/sa/web"));
+            assert!(xds::ClusterConfig::compile(cluster).unwrap().is_for_any_port());
+        }
+    }
+}
+
 /// A resource of the Kubernetes namespace `evil`.
 fn synced(kind: &str, spec: &str) -> String {
     let metadata = "{name: a, namespace: evil, annotations: {meshstore.io/uid: u}}";
@@ -101,7 +124,8 @@ fn synced(kind: &str, spec: &str) -> String {
 #[test]
 fn only_a_trusted_namespace_can_hijack_the_traffic_of_another() {
     let own = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {clusterIP: 10.96.0.9, ports: [{name: http, port: 80}]}}\n";
-    let labels = "{meshstore.io/pod-uid: a, security.istio.io/tlsMode: istio}";
+    let labels =
+        "{meshstore.io/pod-uid: a, security.istio.io/tlsMode: istio, meshstore.io/pod-second-address: fd00--7}";
     let own = format!("{own}---\n{}", istio("WorkloadEntry", "p", &format!("address: 10.244.0.7, labels: {labels}")));
     let entry = |host, address| {
         let rest =
@@ -120,6 +144,7 @@ fn only_a_trusted_namespace_can_hijack_the_traffic_of_another() {
         (entry("a.evil.example", "10.244.0.7"), "10.244.0.7"),
         (route("web.default.svc.cluster.local"), "10.96.0.9"),
         (route("*.local"), "10.96.0.9"),
+        (entry("a.evil.example", "fd00::7"), "[fd00::7]"),
     ] {
         let on_demand = OnDemandState { hosts: [address.into()].into(), ..OnDemandState::new(0) };
         let caller = Proxy { on_demand: Some(on_demand), ..pod() };
