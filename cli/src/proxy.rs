@@ -204,9 +204,9 @@ pub(crate) struct ProxyArgs {
     /// Labels of the workload, for selectors and subsets
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
-    /// IP address where other proxies reach this one [default: this host's address on the route to the control plane]
-    #[arg(long, value_name = "IP")]
-    address: Option<IpAddr>,
+    /// IP address where other proxies reach this one; a dual-stack pod gives both, as IP,IP [default: this host's address on the route to the control plane]
+    #[arg(long, value_name = "IP", value_delimiter = ',')]
+    address: Vec<IpAddr>,
     /// Unix socket where workloads of this host get certificates, by the SPIFFE Workload API or Envoy's SDS
     #[arg(long, value_name = "FILE")]
     workload_api: Option<PathBuf>,
@@ -461,6 +461,11 @@ impl ProxyArgs {
 
     /// Overrides these settings with the flags.
     fn resolve(self, default: Config) -> Result<Config, Failure> {
+        let addresses_max = if self.pod { 2 } else { 1 };
+        if self.address.len() > addresses_max {
+            return Err(Failure::bad_args("--address has too many addresses")
+                .hint("give one, or with --pod one of each family"));
+        }
         let mut limits = default.limits.clone();
         change_limits(&self.limits, &mut [&mut limits])?;
         limits.body_timeout = self.body_timeout.unwrap_or(limits.body_timeout);
@@ -481,7 +486,8 @@ impl ProxyArgs {
             namespace: self.namespace.unwrap_or(default.namespace),
             cluster_domain: self.cluster_domain,
             labels: BTreeMap::from_iter(self.labels),
-            address: self.address,
+            address: self.address.first().copied(),
+            second_address: self.address.get(1).copied(),
             state_dir,
             name,
             has_stable_name,

@@ -37,7 +37,7 @@ pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String], r
         ("POD_NAME", "metadata.name"),
         ("POD_NAMESPACE", "metadata.namespace"),
         ("SERVICE_ACCOUNT", "spec.serviceAccountName"),
-        ("POD_IP", "status.podIP"),
+        ("POD_IP", "status.podIPs"),
     ];
     let env = env.map(|(name, path)| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}));
     json!({

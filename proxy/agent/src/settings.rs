@@ -165,6 +165,8 @@ pub struct Capture {
     pub dns_udp: Option<StdUdpSocket>,
     /// Receives those over TCP.
     pub dns_tcp: StdListener,
+    /// Receive the queries to IPv6 name servers, in a pod with an IPv6 address.
+    pub dns_ipv6: Option<(StdUdpSocket, StdListener)>,
     /// Provides sockets for connections to an application that has its own network namespace.
     pub sockets: Option<mpsc::Sender<SocketRequest>>,
     /// The ports of the host's 127.0.0.1 that such an application may reach.
@@ -195,7 +197,7 @@ pub struct InboundUpstream {
 /// The addresses of an [`InboundUpstream`] over IPv6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InboundUpstreamV6 {
-    /// The address that the application sees as its caller's.
+    /// The address that the application sees as its caller's, unless a pod's rules replace it.
     pub source: Ipv6Addr,
     /// An address of the application's network namespace, other than `::1`.
     pub destination: Ipv6Addr,
@@ -250,6 +252,8 @@ pub struct Config {
     /// Address at which other proxies reach this one. `None` takes that of an inbound listener, or this host's address on
     /// the route to the control plane. Default none.
     pub address: Option<IpAddr>,
+    /// In a dual-stack pod: its address of the other family. Default none.
+    pub second_address: Option<IpAddr>,
     /// Inbound listeners. Default none.
     pub inbound: Vec<InboundPort>,
     /// Ports of the workload that it opens only at times, so that its health does not depend on them. Default none.
@@ -327,6 +331,7 @@ impl Default for Config {
             service_account: ServiceAccount::parse("default").expect("a valid service account"),
             labels: BTreeMap::new(),
             address: None,
+            second_address: None,
             inbound: Vec::new(),
             dynamic_ports: Vec::new(),
             health: HealthCheck::Tcp { port: None },
@@ -403,6 +408,26 @@ impl Config {
     /// that of the proxy's user. An application with `no_proxy` names it only if it relays the `Host` of its own client.
     pub fn passes_through_to_loopback(&self) -> bool {
         self.capture.is_none() && self.outbound_users.is_empty() && self.application.is_none()
+    }
+
+    /// The addresses of the proxy's pod, the primary one first. Empty outside Kubernetes.
+    pub fn pod_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.address.into_iter().chain(self.second_address).filter(move |_| self.is_in_pod())
+    }
+
+    /// The IPv6 address of the proxy's pod.
+    pub fn pod_ipv6(&self) -> Option<Ipv6Addr> {
+        self.pod_addresses().find_map(|ip| if let IpAddr::V6(ip) = ip { Some(ip) } else { None })
+    }
+
+    /// Whether the proxy is in a pod without an IPv4 address.
+    pub fn is_ipv6_only(&self) -> bool {
+        self.pod_ipv6().is_some() && self.pod_addresses().all(|ip| ip.is_ipv6())
+    }
+
+    /// The address that a listener for `0.0.0.0` binds. In a pod, it covers the families of all the pod's addresses.
+    pub fn wildcard_address(&self) -> IpAddr {
+        if self.pod_ipv6().is_some() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
     }
 
     /// The listener of the workload's outgoing requests.

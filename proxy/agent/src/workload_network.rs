@@ -1,7 +1,7 @@
 //! Connections to the workload's own ports.
 //!
 //! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace and in a pod, an application sees
-//!   the original source address of its caller.
+//!   the original source address of an IPv4 caller.
 //! - In its own network namespace, a caller outside the mesh reaches only a listener for its original destination, or a wildcard one.
 //!   A caller in the mesh reaches the workload on any of its addresses.
 //! - With an [`InboundUpstream`], a port that the application has bound to loopback is refused, unless it is published.
@@ -98,6 +98,13 @@ impl WorkloadNetwork {
     pub fn original_addresses(&self, caller: IpAddr, local: IpAddr, is_in_mesh: bool) -> Option<OriginalAddresses> {
         let workload = self.0.as_ref()?;
         let upstream = workload.upstream.as_ref().filter(|one| one.encodes_caller || workload.sockets.is_some())?;
+        // A pod's rules cannot restore an IPv6 caller's address, so only the address family is preserved.
+        if upstream.encodes_caller && caller.to_canonical().is_ipv6() {
+            return Some(OriginalAddresses {
+                source: upstream.source,
+                destination: Some(upstream.ipv6?.destination.into()),
+            });
+        }
         let source = match caller.to_canonical() {
             caller if caller.is_loopback() => upstream.destination,
             IpAddr::V4(caller) => caller,
@@ -153,7 +160,9 @@ impl Workload {
             }
         };
         let mut original = original;
-        if let Some(caller) = original.take_if(|_| upstream.encodes_caller) {
+        if let Some(caller) =
+            original.take_if(|one| upstream.encodes_caller && one.destination.is_none_or(|ip| ip.is_ipv4()))
+        {
             let [source, destination] = encode_caller(caller.source);
             // After a failure, the attempts below find out whether the port is bound to loopback.
             if let Ok(connected) = self.connect_to_any(upstream, source, &[destination.into()], port).await {
@@ -166,9 +175,7 @@ impl Workload {
         let original_dst = original.and_then(|original| original.destination);
         let public: Vec<IpAddr> = match original_dst {
             Some(original_dst) => self.addresses_for(upstream, original_dst).await?,
-            None => {
-                [upstream.destination.into()].into_iter().chain(upstream.ipv6.map(|v6| v6.destination.into())).collect()
-            }
+            None => own_addresses(upstream),
         };
         let may_try_more = original_dst.is_none() || upstream.publishes_loopback;
         match connect_to(&public).await {
@@ -194,7 +201,9 @@ impl Workload {
         // No application binds it, so only a wildcard listener accepts there.
         let wildcard = IpAddr::from(INBOUND_SOURCE);
         if original_dst.is_ipv6() {
-            return Ok(vec![original_dst, wildcard]);
+            // Both addresses of a pod are equally public. Those of a host may be on different networks.
+            let ipv4 = if upstream.encodes_caller { upstream.destination.into() } else { wildcard };
+            return Ok(vec![original_dst, ipv4]);
         }
         let is_assigned = original_dst == upstream.destination || self.is_assigned(original_dst).await?;
         let ipv4 = if is_assigned { original_dst } else { wildcard };
@@ -252,6 +261,14 @@ impl Workload {
         socket.bind((source, 0).into())?;
         Ok(socket)
     }
+}
+
+/// The workload's address of each family. In a pod without IPv4, a loopback address reaches a listener on `0.0.0.0`, and comes last.
+fn own_addresses(upstream: &InboundUpstream) -> Vec<IpAddr> {
+    let mut addresses = vec![IpAddr::V4(upstream.destination)];
+    addresses.extend(upstream.ipv6.map(|v6| IpAddr::V6(v6.destination)));
+    addresses.sort_by_key(IpAddr::is_loopback);
+    addresses
 }
 
 /// The addresses with a listener on this port, other than the wildcard, loopback and IPv6 link-local ones.

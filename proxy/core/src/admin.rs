@@ -42,6 +42,8 @@ pub use self::status::wait_until_ready;
 pub(crate) use self::status::{StatusPort, await_gateway_removal};
 
 const CONNECTIONS_MAX: usize = 64;
+/// The listen backlog of a port.
+const BACKLOG: i32 = 128;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Timeout for a request's head to arrive, also for the next one on a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,7 +65,7 @@ impl AdminState {
         {
             let Some(address) = address else { continue };
             let bind = || {
-                let listener = config.hot_restart.open(port, || std::net::TcpListener::bind(address))?;
+                let listener = config.hot_restart.open(port, || net::listen(address, BACKLOG))?;
                 listener.set_nonblocking(true)?;
                 io::Result::Ok((listener.local_addr()?, TcpListener::from_std(listener)?))
             };

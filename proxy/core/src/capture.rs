@@ -55,10 +55,10 @@ const PRECONNECTED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The destination that a connection had before the kernel's NAT redirected it. `None` if it was not redirected.
 pub(crate) fn redirected_from(stream: &TcpStream) -> Option<SocketAddr> {
-    let local = stream.local_addr().ok()?;
+    let local = net::canonical(stream.local_addr().ok()?);
     let socket = SockRef::from(stream);
     let original = if local.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
-    original.ok()?.as_socket().filter(|original| *original != local)
+    original.ok()?.as_socket().map(net::canonical).filter(|original| *original != local)
 }
 
 /// What the proxy knows of an application's outbound connections.
@@ -67,6 +67,8 @@ pub(crate) struct ApplicationState {
     sockets: Option<Arc<Capture>>,
     hot_restart: HotRestart,
     is_in_pod: bool,
+    /// Whether the application gets its virtual IPs in their IPv6 form.
+    is_ipv6_only: bool,
     /// Only for a server that this process has started.
     application: Option<Application>,
     network: WorkloadNetwork,
@@ -104,6 +106,7 @@ impl ApplicationState {
             sockets: config.capture.clone(),
             hot_restart: config.hot_restart.clone(),
             is_in_pod: config.is_in_pod(),
+            is_ipv6_only: config.is_ipv6_only(),
             names: MeshNames::new(config),
             searches: EndedSearches::new(&config.namespace, &config.cluster_domain),
             resolver: resolver.clone(),
@@ -141,7 +144,12 @@ impl ApplicationState {
     pub(crate) fn original_dst(&self, stream: &TcpStream) -> Option<SocketAddr> {
         self.sockets.as_ref()?;
         // There the kernel redirects connections by TPROXY, which keeps their address.
-        if self.has_network_namespace() { stream.local_addr().ok() } else { redirected_from(stream) }
+        let mut original =
+            if self.has_network_namespace() { stream.local_addr().ok() } else { redirected_from(stream) }?;
+        if self.is_in_pod {
+            original.set_ip(types::virtual_ip::canonical(original.ip()));
+        }
+        Some(original)
     }
 
     /// What an address maps to: a mesh hostname, an instance, or itself.

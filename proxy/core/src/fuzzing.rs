@@ -102,7 +102,7 @@ pub(crate) fn cluster_builder() -> ClusterBuilder {
 }
 
 fn resolver() -> Resolver {
-    Resolver::new(Some(([127, 0, 0, 1], 53).into())).expect("a resolver needs only an address")
+    Resolver::new(Some(([127, 0, 0, 1], 53).into()), false).expect("a resolver needs only an address")
 }
 
 fn builder() -> SnapshotBuilder {

@@ -26,7 +26,7 @@ mod tls_acceptor;
 use std::{
     collections::{BTreeSet, HashMap},
     io,
-    net::{SocketAddr, TcpListener as StdListener},
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener as StdListener},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -34,7 +34,6 @@ use std::{
 use agent::{Config, HotRestart, LocalUsers, ProblemSource, Role};
 use arc_swap::ArcSwap;
 use futures_util::future::OptionFuture;
-use socket2::{Domain, Socket, Type};
 use tasks::Backoff;
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -170,6 +169,8 @@ pub(crate) struct Listeners {
     hot_restart: HotRestart,
     /// The listener of the workload's outgoing connections.
     outbound: Option<SocketAddr>,
+    /// See [`Config::wildcard_address`].
+    wildcard: IpAddr,
     has_application: bool,
     /// Inbound listeners wait for this.
     application_listening: Option<CancellationToken>,
@@ -190,6 +191,7 @@ impl Listeners {
             application,
             hot_restart: config.hot_restart.clone(),
             outbound: config.outbound_listener(),
+            wildcard: config.wildcard_address(),
             has_application: config.application.is_some(),
             application_listening: config.application.as_ref().map(|application| application.listening.clone()),
             users: (config.role == Role::Sidecar).then(|| LocalUsers::named(config)),
@@ -296,11 +298,15 @@ impl Listeners {
         let outlives_drain = is_outbound && self.has_application;
         let state = self.application.as_ref().filter(|_| is_outbound);
         let captured = state.filter(|state| state.is_captured());
+        let mut bound = config.address;
+        if bound.ip() == Ipv4Addr::UNSPECIFIED {
+            bound.set_ip(self.wildcard);
+        }
         let sockets = match captured {
             Some(captured) => captured.listeners()?,
-            None => self
-                .hot_restart
-                .open_all(&hot_restart_name(config.address), || listen(config.address, workers.all.len()))?,
+            None => {
+                self.hot_restart.open_all(&hot_restart_name(config.address), || listen(bound, workers.all.len()))?
+            }
         };
         // All workers listen before the proxy reports that it is ready.
         let sockets = workers.all.iter().enumerate().cycle().zip(sockets).map(|((index, worker), socket)| {
@@ -412,14 +418,12 @@ fn hot_restart_name(address: SocketAddr) -> String {
 /// The port is in use, or needs privileges.
 pub fn listen(address: SocketAddr, count: usize) -> io::Result<Vec<StdListener>> {
     // The kernel would also let another process of the same user share the port. Binding it alone first detects that conflict.
-    drop(StdListener::bind(address)?);
+    drop(net::bind(address, false)?);
     let one = |_| {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
-        socket.set_reuse_address(true)?;
-        socket.set_reuse_port(true)?;
+        let socket = net::bind(address, true)?;
+        socket.set_nonblocking(true)?;
         // Accepted connections inherit it.
         keep_alive(&socket, &SLOW_KEEPALIVE)?;
-        socket.bind(&address.into())?;
         socket.listen(BACKLOG)?;
         Ok(socket.into())
     };

@@ -210,7 +210,9 @@ impl DataPlane {
         let principal = config.spiffe_id(&credentials.trust_domain()).to_string();
         let own = LocalWorkload { workload: own_workload(config), principal };
         let telemetry = Arc::new(Telemetry::new(own, config).map_err(cannot("open the access log"))?);
-        let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
+        let resolver = Resolver::new(config.dns_resolver, config.is_ipv6_only())
+            .map_err(io::Error::other)
+            .map_err(cannot("set up DNS"))?;
         let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone(), config.role)
             .with_app(WorkloadNetwork::new(config));
         let dns_clusters = DnsClusters::new(

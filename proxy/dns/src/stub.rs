@@ -45,6 +45,7 @@ struct Inner {
     /// The DNS servers at the start.
     initial_servers: Vec<SocketAddr>,
     slots: Semaphore,
+    is_ipv6_only: bool,
 }
 
 struct LoadedConfig {
@@ -90,11 +91,11 @@ pub enum LookupFailure {
 type Lookup = Result<DnsResponse, LookupFailure>;
 
 impl Resolver {
-    /// Uses `server`, or the servers of the system's resolv.conf.
+    /// Uses `server`, or the servers of the system's resolv.conf. With `is_ipv6_only`, a lookup that prefers IPv4 prefers IPv6.
     ///
     /// # Errors
     /// The resolver cannot be created.
-    pub fn new(server: Option<SocketAddr>) -> Result<Self, NetError> {
+    pub fn new(server: Option<SocketAddr>, is_ipv6_only: bool) -> Result<Self, NetError> {
         let (config, options) = match server {
             Some(server) => (only(server), ResolverOpts::default()),
             None => read_system_conf().unwrap_or_else(|error| {
@@ -108,6 +109,7 @@ impl Resolver {
             initial_servers: stub.servers.clone(),
             current: Mutex::new(LoadedConfig { stub, text: Vec::new(), read_at: Instant::now() }),
             is_system: server.is_none(),
+            is_ipv6_only,
             slots: Semaphore::new(LOOKUPS_MAX),
         })))
     }
@@ -157,6 +159,10 @@ impl Resolver {
     /// # Errors
     /// It is not known whether the name has addresses.
     pub async fn lookup(&self, host: &str, family: LookupFamily) -> Lookup {
+        let family = match family {
+            LookupFamily::V4Preferred if self.0.is_ipv6_only => LookupFamily::V6Preferred,
+            other => other,
+        };
         let _slot = self.0.slots.acquire().await;
         timeout(LOOKUP_TIMEOUT, self.stub().search(host, family)).await.map_err(|_| LookupFailure::Timeout)?
     }

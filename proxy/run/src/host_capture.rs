@@ -190,15 +190,21 @@ pub(crate) fn open_sockets(config: &mut Config, dns_port: u16) -> anyhow::Result
     let connections = config.hot_restart.open_all("captured connections", listen);
     let connections =
         connections.with_context(|| format!("cannot listen on port {port}, give another --http-outbound"))?;
-    let dns = SocketAddr::from((Ipv4Addr::LOCALHOST, dns_port));
-    let udp = config.hot_restart.open("captured DNS by UDP", || UdpSocket::bind(dns))?;
-    let tcp = config.hot_restart.open("captured DNS by TCP", || TcpListener::bind(dns))?;
-    udp.set_nonblocking(true)?;
-    tcp.set_nonblocking(true)?;
+    let open_dns = |name: &str, loopback: IpAddr| {
+        let dns = SocketAddr::new(loopback, dns_port);
+        let udp = config.hot_restart.open(&format!("{name} by UDP"), || UdpSocket::bind(dns))?;
+        let tcp = config.hot_restart.open(&format!("{name} by TCP"), || TcpListener::bind(dns))?;
+        udp.set_nonblocking(true)?;
+        tcp.set_nonblocking(true)?;
+        io::Result::Ok((udp, tcp))
+    };
+    let (udp, tcp) = open_dns("captured DNS", Ipv4Addr::LOCALHOST.into())?;
+    let dns_ipv6 = config.pod_ipv6().map(|_| open_dns("captured IPv6 DNS", Ipv6Addr::LOCALHOST.into())).transpose()?;
     let capture = Arc::new(Capture {
         connections,
         dns_udp: Some(udp),
         dns_tcp: tcp,
+        dns_ipv6,
         sockets: None,
         host_loopback_ports: Vec::new(),
     });

@@ -9,7 +9,7 @@
 
 use std::{
     fs, io,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     num::ParseIntError,
     thread,
     time::Duration,
@@ -21,7 +21,7 @@ use nix::{
     ifaddrs::{InterfaceAddress, getifaddrs},
     sched::{CloneFlags, unshare},
 };
-use proxy::{Config, InboundUpstream};
+use proxy::{Config, InboundUpstream, InboundUpstreamV6};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::sleep,
@@ -370,12 +370,14 @@ fn name_servers(resolv_conf: &str) -> Vec<IpAddr> {
 /// Prepares the sidecar of a pod for the connections that the rules redirect. With `original_source`, the application sees
 /// its caller's address, and the rules need the address of the pod.
 pub fn prepare(config: &mut Config, original_source: bool) -> anyhow::Result<()> {
-    let upstream = host_upstream(config.address, false);
-    if config.address != Some(IpAddr::V4(upstream.destination)) {
-        bail!("--address is not an IPv4 address of this pod: give its status.podIP");
+    let upstream = host_upstream(config.pod_addresses(), false);
+    // An IPv6 address is not checked, because it cannot be bound until duplicate address detection has finished.
+    if !config.is_ipv6_only() && !config.pod_addresses().any(|ip| ip == IpAddr::V4(upstream.destination)) {
+        bail!("--address is not an address of this pod: give its status.podIPs");
     }
-    config.inbound_upstream =
-        Some(InboundUpstream { source: INBOUND_SOURCE, encodes_caller: original_source, ..upstream });
+    let ipv6 = config.pod_ipv6().map(|destination| InboundUpstreamV6 { source: Ipv6Addr::LOCALHOST, destination });
+    let encodes_caller = original_source && !config.is_ipv6_only();
+    config.inbound_upstream = Some(InboundUpstream { source: INBOUND_SOURCE, ipv6, encodes_caller, ..upstream });
     config.http_outbound = Some(OUTBOUND_PORT);
     open_sockets(config, DNS_PORT).map(drop)
 }

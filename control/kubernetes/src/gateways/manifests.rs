@@ -154,6 +154,8 @@ impl Manifests {
             "type": "LoadBalancer",
             "selector": selector,
             "ports": deployed.ports.iter().map(port).collect::<Vec<_>>(),
+            // A requested address has one family, and some load balancers refuse it for a dual-stack Service.
+            "ipFamilyPolicy": spec.addresses.is_empty().then_some("PreferDualStack"),
             "loadBalancerIP": spec.addresses.iter().find_map(GatewayAddress::ip),
         }});
 

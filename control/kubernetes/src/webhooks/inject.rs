@@ -223,7 +223,7 @@ impl Injector<'_> {
             "image": self.settings.image,
             "args": arguments,
             "imagePullPolicy": sidecar["imagePullPolicy"],
-            "env": [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}],
+            "env": [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIPs"}}}],
             // A ResourceQuota requires them of every container. Equal ones add nothing to the pod's.
             "resources": sidecar["resources"],
             "securityContext": {

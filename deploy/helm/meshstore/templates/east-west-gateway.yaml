@@ -106,7 +106,7 @@ spec:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: SERVICE_ACCOUNT, valueFrom: {fieldRef: {fieldPath: spec.serviceAccountName}}}
-        - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+        - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIPs}}}
         ports:
         - {name: meshstore-stats, containerPort: 15021, protocol: TCP}
         {{- with $gateway.resources }}

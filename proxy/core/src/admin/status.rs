@@ -75,7 +75,7 @@ impl StatusPort {
         let Some(address) = config.address.filter(|_| config.is_in_pod()) else { return Ok(()) };
         let listener = config
             .hot_restart
-            .open("status port", || std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, STATUS_PORT)))?;
+            .open("status port", || net::listen((config.wildcard_address(), STATUS_PORT).into(), super::BACKLOG))?;
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
         let telemetry = shared.map(|shared| shared.telemetry.clone());
@@ -177,7 +177,10 @@ impl StatusPort {
 
     async fn run_once(&self, probe: &PodProbe, headers: &HeaderMap) -> Result<Option<HeaderValue>, ProbeFailure> {
         let (tcp, authority) = match &probe.host {
-            Some(host) => (TcpStream::connect((host.as_str(), probe.port)).await?, format!("{host}:{}", probe.port)),
+            Some(host) => {
+                let url_host = host.parse().map_or_else(|_| host.clone(), types::host_of_ip);
+                (TcpStream::connect((host.as_str(), probe.port)).await?, format!("{url_host}:{}", probe.port))
+            }
             None => (
                 self.app.connect((Ipv4Addr::LOCALHOST, probe.port).into(), None).await?,
                 SocketAddr::new(self.address, probe.port).to_string(),

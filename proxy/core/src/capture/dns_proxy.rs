@@ -59,8 +59,20 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A socket cannot be used.
 pub(crate) async fn serve_dns(egress: Egress) -> io::Result<()> {
     let Some(sockets) = egress.state.sockets.clone() else { return Ok(()) };
-    let udp = sockets.dns_udp.as_ref().map(|udp| UdpSocket::from_std(udp.try_clone()?)).transpose()?.map(Arc::new);
-    let tcp = TcpListener::from_std(sockets.dns_tcp.try_clone()?)?;
+    let mut families = vec![(sockets.dns_udp.as_ref(), &sockets.dns_tcp)];
+    families.extend(sockets.dns_ipv6.as_ref().map(|(udp, tcp)| (Some(udp), tcp)));
+    let servers: Vec<_> = families.into_iter().map(|(udp, tcp)| serve_family(&egress, udp, tcp)).collect();
+    try_join_all(servers).await.map(drop)
+}
+
+/// Serves the sockets of one address family.
+async fn serve_family(
+    egress: &Egress,
+    udp: Option<&std::net::UdpSocket>,
+    tcp: &std::net::TcpListener,
+) -> io::Result<()> {
+    let udp = udp.map(|udp| UdpSocket::from_std(udp.try_clone()?)).transpose()?.map(Arc::new);
+    let tcp = TcpListener::from_std(tcp.try_clone()?)?;
     let mut tasks = JoinSet::new();
     let mut query = vec![0; MESSAGE_BYTES_MAX];
     loop {

@@ -123,6 +123,7 @@ impl AcceptLoop {
         let mut has_warned = false;
         let accept = || net::accept_with_backoff(|| listener.accept());
         while let Some((stream, address)) = self.stop_accepting.run_until_cancelled(accept()).await {
+            let address = net::canonical(address);
             // Before anything else, since the client may close its socket soon.
             if let Err(error) = self.check_user(&stream, address) {
                 if std::mem::replace(&mut has_warned, true) {
@@ -162,7 +163,7 @@ impl AcceptLoop {
         if self.application.as_ref().is_some_and(|state| state.original_dst(stream).is_some()) {
             return Ok(());
         }
-        users.check(client, stream.local_addr()?)
+        users.check(client, net::canonical(stream.local_addr()?))
     }
 
     async fn serve(
@@ -177,7 +178,7 @@ impl AcceptLoop {
             overload::limit_unsent(&stream)?;
         }
         let _reserved = slot.account().reserve(net::Usage::bytes(overload::CONNECTION_BYTES));
-        let mut local = stream.local_addr()?;
+        let mut local = net::canonical(stream.local_addr()?);
         let generation = self.current.load_full();
         if generation.config.use_original_dst {
             // The listener's own port is no port of the workload, and would be a loop.
@@ -196,7 +197,7 @@ impl AcceptLoop {
         let limit = self.shared.limits.protocol_detection_timeout;
         if config.proxy_protocol {
             let client = timeout(limit, proxy_protocol::read_client(&mut stream)).await.map_err(io::Error::from)??;
-            address = client.unwrap_or(address);
+            address = client.map_or(address, net::canonical);
         }
         let mut inspected = match self.inspect(&stream, config).await {
             // Load balancers check a port by an empty connection.
@@ -208,7 +209,7 @@ impl AcceptLoop {
             && chain.is_none_or(|chain| chain.tls.is_some())
             && has_mtls(config)
         {
-            let rejection = CloseReason::PlainText(address.ip().to_canonical());
+            let rejection = CloseReason::PlainText(address.ip());
             let client = self.downstream((address, local), &Io::Plain(stream), None, None);
             self.rejections.report(&self.shared, self.worker, config, &client, rejection.to_string());
             return Err(rejection);
@@ -438,7 +439,11 @@ impl AcceptLoop {
         let info = ConnectionInfo {
             peer_address: addresses.0,
             load_balancer: has_proxy_protocol.then(|| {
-                io.socket().peer_addr().ok().and_then(|peer| peer.as_socket()).map_or([0; 4].into(), |peer| peer.ip())
+                io.socket()
+                    .peer_addr()
+                    .ok()
+                    .and_then(|peer| peer.as_socket())
+                    .map_or([0; 4].into(), |peer| peer.ip().to_canonical())
             }),
             local_address: addresses.1,
             peer_identity: identity.map(|identity| identity.to_string().into()),

@@ -122,6 +122,7 @@ impl NamespaceSockets {
             connections: self.hot_restart.get(fd::CONNECTIONS)?,
             dns_udp: None,
             dns_tcp: self.hot_restart.require(fd::DNS)?,
+            dns_ipv6: None,
             sockets: Some(sockets),
             host_loopback_ports: self.layout.host_loopback_ports.clone(),
         }))

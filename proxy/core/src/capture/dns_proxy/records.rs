@@ -11,6 +11,7 @@ use hickory_resolver::proto::{
     },
 };
 use rand::seq::SliceRandom;
+use types::virtual_ip;
 
 use super::names::{MeshName, MeshNames};
 use crate::{
@@ -33,6 +34,7 @@ pub(super) enum MeshRecords {
 pub(super) fn find(state: &ApplicationState, snapshot: &Snapshot, query: &Query) -> MeshRecords {
     let (names, services) = (&state.names, snapshot.services());
     let text = name_of(query);
+    let address_type = if state.is_ipv6_only { RecordType::AAAA } else { RecordType::A };
     let data = match (query.query_type(), names.find(snapshot, &text)) {
         (RecordType::PTR, None) => ptr_record(names, snapshot, query.name()).map(|data| vec![data]),
         (RecordType::SRV, found) if found.as_ref().is_none_or(|name| !name.is_service) => {
@@ -45,22 +47,29 @@ pub(super) fn find(state: &ApplicationState, snapshot: &Snapshot, query: &Query)
         }
         (_, None) => None,
         (RecordType::SRV, Some(name)) => Some(srv_records(services, &name, None)),
-        (RecordType::A, Some(name)) => {
-            let targets = MeshNames::targets(&name, services.ports(&name.host));
-            // Instances on different ports share the address of their host.
-            let addresses: BTreeSet<_> = targets.iter().map(|target| state.address_of(snapshot, target)).collect();
-            let mut records: Vec<_> = addresses.into_iter().map(|address| RData::A(address.into())).collect();
-            // Most clients use the first. Source: the `loadbalance` plugin of `CoreDNS`.
-            records.shuffle(&mut rand::rng());
-            Some(records)
-        }
-        // A real AAAA or CNAME record would bypass the mesh.
-        (RecordType::AAAA | RecordType::CNAME, Some(_)) => Some(Vec::new()),
+        (kind, Some(name)) if kind == address_type => Some(address_records(state, snapshot, &name)),
+        // A real address of the other family, or a CNAME record, would bypass the mesh.
+        (RecordType::A | RecordType::AAAA | RecordType::CNAME, Some(_)) => Some(Vec::new()),
         (_, Some(name)) if name.is_service => Some(Vec::new()),
         (_, Some(_)) => return MeshRecords::NameOnly,
     };
     let record = |data| Record::from_rdata(query.name().clone(), TTL_SECONDS, data);
     data.map_or(MeshRecords::Unknown, |data: Vec<_>| MeshRecords::Complete(data.into_iter().map(record).collect()))
+}
+
+/// The A records of a name, or in a pod without IPv4 its AAAA records.
+fn address_records(state: &ApplicationState, snapshot: &Snapshot, name: &MeshName) -> Vec<RData> {
+    let targets = MeshNames::targets(name, snapshot.services().ports(&name.host));
+    let mut records: Vec<_> = if state.is_ipv6_only {
+        targets.iter().map(|target| RData::AAAA(virtual_ip::to_ipv6(state.names.virtual_ip(target)).into())).collect()
+    } else {
+        // Instances on different ports share the address of their host.
+        let addresses: BTreeSet<_> = targets.iter().map(|target| state.address_of(snapshot, target)).collect();
+        addresses.into_iter().map(|address| RData::A(address.into())).collect()
+    };
+    // Most clients use the first. Source: the `loadbalance` plugin of `CoreDNS`.
+    records.shuffle(&mut rand::rng());
+    records
 }
 
 /// The SRV records of a Service's port with this name, or of all its ports.
@@ -76,7 +85,7 @@ fn srv_records(services: &ServiceIndex, name: &MeshName, port_name: Option<&str>
 
 /// The PTR record of a virtual IP.
 fn ptr_record(names: &MeshNames, snapshot: &Snapshot, name: &Name) -> Option<RData> {
-    let std::net::IpAddr::V4(address) = name.parse_arpa_name().ok()?.addr() else { return None };
+    let std::net::IpAddr::V4(address) = virtual_ip::canonical(name.parse_arpa_name().ok()?.addr()) else { return None };
     Some(RData::PTR(PTR(dns_name(&names.at(snapshot, address)?)?)))
 }
 
