@@ -4,6 +4,8 @@ set -euo pipefail
 HERE=$(dirname "$(realpath "$0")")
 BINARY=$(realpath "${1:?usage: run.sh BINARY [SUITE]}") SUITE=${2:-smoke}
 [[ -x $HERE/$SUITE.sh && $SUITE != @(run|cluster) ]] || { echo "run.sh: there is no suite $SUITE: $HERE/README.md lists them" >&2; exit 2; }
+case $SUITE in dual-stack) IP_FAMILY=dual ;; ipv6) IP_FAMILY=ipv6 ;; *) IP_FAMILY=${IP_FAMILY:-ipv4} ;; esac
+[ "$IP_FAMILY" != ipv6 ] || : "${GATEWAY_ADDRESS:=fd00:97::1:1}"
 export GATEWAY_ADDRESS=${GATEWAY_ADDRESS:-10.97.255.1}
 cluster() { "$HERE/cluster.sh" "$@"; }
 conformance() { "$HERE/conformance.sh" "$@"; }
@@ -43,11 +45,12 @@ start_cluster() { # DIR FLAG...
     export MINIO=${KUBE_TOOLS:-/opt/kubernetes}/minio/bin/minio
     [ -x "$MINIO" ] || micromamba create -y -q -p "${MINIO%/bin/minio}" -c conda-forge minio-server
   fi
-  cluster up "$KUBE_DIR" --nodes 2 "${@:2}"
+  cluster up "$KUBE_DIR" --nodes 2 --ip-family "$IP_FAMILY" "${@:2}"
   "$HERE/../../scripts/image.sh" archive "$BINARY" "$KUBE_DIR/state/image.tar" $MESHSTORE_IMAGE
   cluster load "$KUBE_DIR/state/image.tar"
   case $SUITE in
     conformance) conformance images ;;
+    dual-stack | ipv6) export TOOLS_IMAGE=tools:local; conformance tools $TOOLS_IMAGE ;;
     smoke)
       if command -v etcdctl >/dev/null; then
         export ETCDCTL_IMAGE=etcdctl:local
@@ -88,7 +91,7 @@ run_conformance() { # REPORT FLAG...
 
 [[ $SUITE != @(conformance|node-agent) ]] || conformance build
 if [ "${KUBECONFIG:-}" ]; then
-  [[ $SUITE != @(chart|company|multi-cluster|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
+  [[ $SUITE != @(chart|company|dual-stack|ipv6|multi-cluster|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
   on_cluster() { "$@"; }
   : "${MESHSTORE_IMAGE:?name an image of the binary that the cluster can pull}"
   # The tests end with `uninstall --purge`.
@@ -110,6 +113,12 @@ if [ "$SUITE" = node-agent ]; then
   on_cluster "$HERE/$SUITE.sh" "$BINARY"
   on_cluster "$BINARY" install --image "$MESHSTORE_IMAGE" --mtls strict --set nodeAgent.enabled=true
   conformance run -all-features "${mesh_profiles[@]}" -namespace-labels meshstore.io/dataplane-mode=node
+elif [[ $SUITE == @(dual-stack|ipv6) && ${CONFORMANCE:-} != 0 ]]; then
+  on_cluster "$HERE/$SUITE.sh" "$BINARY"
+  conformance build
+  conformance images
+  if [ "$SUITE" = ipv6 ]; then label=meshstore.io/dataplane-mode=node; else label=meshstore.io/inject=enabled; fi
+  conformance run -all-features "${mesh_profiles[@]}" -namespace-labels $label
 elif [ "$SUITE" != conformance ]; then
   on_cluster "$HERE/$SUITE.sh" "$BINARY"
 else
