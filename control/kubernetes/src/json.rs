@@ -23,6 +23,11 @@ pub(crate) fn entries(value: &Value) -> impl Iterator<Item = (&str, &str)> {
     value.as_object().into_iter().flatten().map(|(key, value)| (key.as_str(), text(value)))
 }
 
+/// The item of a list that has this name.
+pub(crate) fn named<'a>(list: &'a Value, name: &str) -> Option<&'a Value> {
+    items(list).iter().find(|item| item["name"] == name)
+}
+
 /// Adds an item to a list, unless the list has one with the same name.
 pub(crate) fn add_named(list: &mut Value, item: Value) {
     if !items(list).iter().any(|one| one["name"] == item["name"]) {

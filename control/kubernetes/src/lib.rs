@@ -23,6 +23,7 @@ pub mod node;
 mod proxy_container;
 mod proxy_flags;
 mod proxy_resources;
+mod proxy_user;
 pub mod rebuild;
 mod server_pod;
 mod service_imports;

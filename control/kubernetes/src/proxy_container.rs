@@ -1,7 +1,7 @@
 //! The container of our proxy and its volumes, for sidecars and gateways alike.
 
 use serde_json::{Value, json};
-use types::pod::{CONTAINER, METRICS_PATH, PROXY_UID, STATUS_PORT, TOKEN_AUDIENCE};
+use types::pod::{CONTAINER, METRICS_PATH, STATUS_PORT, TOKEN_AUDIENCE};
 
 use crate::{
     names::{TRUST_BUNDLE_CONFIG_MAP, TRUST_BUNDLE_KEY},
@@ -17,6 +17,8 @@ const TEMPORARY_VOLUME: &str = "meshstore-tmp";
 const TEMPORARY_VOLUME_SIZE: &str = "10Gi";
 
 /// The container that runs `meshstore proxy ROLE`, with more `arguments`. It meets the Pod Security Standard `restricted`.
+///
+/// The container names no user. So it runs as the image's user, or as the user that OpenShift assigns.
 pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String], resources: &ProxyResources) -> Value {
     let own = [
         "proxy".to_owned(),
@@ -50,8 +52,6 @@ pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String], r
         // The chart's PodMonitor finds proxies by this name.
         "ports": [{"name": "meshstore-stats", "containerPort": STATUS_PORT, "protocol": "TCP"}],
         "securityContext": {
-            "runAsUser": PROXY_UID,
-            "runAsGroup": PROXY_UID,
             "runAsNonRoot": true,
             "allowPrivilegeEscalation": false,
             "readOnlyRootFilesystem": true,

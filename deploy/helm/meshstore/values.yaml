@@ -7,6 +7,9 @@ imagePullPolicy: ""
 # For a private registry, such as [{name: registry}]. Each namespace with a sidecar or a gateway needs these Secrets, too.
 imagePullSecrets: []
 
+# Empty, or openshift. OpenShift then chooses the servers' user ID, and the node agent may use the SCC "privileged".
+platform: ""
+
 # 1 or 3. Three servers tolerate the loss of one.
 servers: 1
 # Whether the workloads of a new mesh accept plaintext: permissive or strict. Later, apply a PeerAuthentication.
@@ -80,7 +83,6 @@ nodeAgent:
     requests: {cpu: 100m, memory: 512Mi}
   nodeSelector: {kubernetes.io/os: linux}
   tolerations: [{operator: Exists}]
-  # GKE allows this class only in a namespace that has a ResourceQuota for it.
   priorityClassName: system-node-critical
 
 # The defaults of the pods of Gateways. A Gateway's parametersRef overrides them.

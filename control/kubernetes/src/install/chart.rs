@@ -104,6 +104,7 @@ mod tests {
         api::{
             admissionregistration::v1::{MutatingWebhookConfiguration, ValidatingWebhookConfiguration},
             apps::v1::{DaemonSet, Deployment, StatefulSet},
+            core::v1::ResourceQuota,
             rbac::v1::ClusterRole,
         },
         apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
@@ -165,6 +166,17 @@ mod tests {
             rendered::<StatefulSet>(values),
             rendered::<StatefulSet>("{image: mesh, clusterDomain: cluster.local}")
         );
+    }
+
+    #[test]
+    fn openshift_chooses_the_ids_and_gke_has_its_quota() {
+        for (values, id) in [("servers: 1", json!(65_532)), ("platform: openshift", Value::Null)] {
+            let servers = rendered::<StatefulSet>(values);
+            for field in ["runAsUser", "runAsGroup", "fsGroup"] {
+                assert_eq!(servers["spec"]["template"]["spec"]["securityContext"][field], id, "{field}");
+            }
+        }
+        assert!(rendered::<ResourceQuota>("nodeAgent: {enabled: true}").to_string().contains("system-node-critical"));
     }
 
     #[test]

@@ -7,9 +7,10 @@ use types::pod::{CONTAINER, ISTIO_MODE_LABEL, MODE_LABEL};
 
 use crate::{
     annotations::{Annotations, InvalidValue},
-    json::{items, text},
+    json::{items, named, text},
     names::{NEVER_INJECTED, PROXY_GATE, RULES_GATE},
     proxy_flags::{self, PROBE_KINDS, Probe},
+    proxy_user,
     settings::Settings,
 };
 
@@ -188,7 +189,9 @@ fn proxy_spec(pod: &Value, namespace: &Value, settings: &Settings) -> ProxySpec 
     let probes: Vec<_> = probes.collect();
     let probe_ports = probes.iter().map(|probe| probe.port).collect();
     flags.extend(probes.into_iter().map(|probe| probe.flag));
-    ProxySpec { flags, redirect_flags: annotations.redirect_flags, probe_ports, millicores, memory_bytes, ignored }
+    let mut redirect_flags = annotations.redirect_flags;
+    redirect_flags.extend(named(&pod["spec"]["initContainers"], CONTAINER).and_then(proxy_user::redirect_flag));
+    ProxySpec { flags, redirect_flags, probe_ports, millicores, memory_bytes, ignored }
 }
 
 #[cfg(test)]

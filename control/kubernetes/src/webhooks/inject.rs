@@ -22,6 +22,7 @@ use crate::{
     node, proxy_container,
     proxy_flags::{self, PROBE_KINDS, Probe},
     proxy_resources::ProxyResources,
+    proxy_user,
     settings::Settings,
 };
 
@@ -161,6 +162,8 @@ impl Injector<'_> {
     fn gate(&self, name: &str, awaited: &str, resources: &Value) -> Value {
         let proxy = proxy_container::container(self.settings, "sidecar", &[], &ProxyResources::default());
         let mut gate = pick(&proxy, &["image", "imagePullPolicy", "securityContext", "terminationMessagePolicy"]);
+        // The gate must not inherit the user of the pod, which may be root.
+        proxy_user::assign(&mut gate, &self.namespace);
         gate["name"] = json!(name);
         gate["args"] = json!(["proxy", "wait", "--node-agent", awaited]);
         gate["resources"] = resources.clone();
@@ -200,6 +203,7 @@ impl Injector<'_> {
             .with(&annotations.resources)
             .with(&take_istio_proxy(pod, warnings)?);
         let mut sidecar = proxy_container::container(self.settings, "sidecar", &flags, &resources);
+        proxy_user::assign(&mut sidecar, &self.namespace);
         sidecar["restartPolicy"] = json!("Always");
         // The kubelet starts the next container once the first hook has returned. It runs the second when the pod is deleted.
         // A sidecar has no probes: a restarted kubelet reports a pod as unready until it has run them again
@@ -216,7 +220,8 @@ impl Injector<'_> {
     }
 
     fn redirect(&self, annotations: &Annotations, sidecar: &Value) -> Value {
-        let flags = annotations.redirect_flags.iter().map(String::as_str);
+        let user = proxy_user::redirect_flag(sidecar);
+        let flags = annotations.redirect_flags.iter().chain(&user).map(String::as_str);
         let arguments: Vec<_> = ["proxy", "redirect", "--address=$(POD_IP)"].into_iter().chain(flags).collect();
         json!({
             "name": REDIRECT,

@@ -113,8 +113,6 @@ spec:
         resources: {{- toYaml . | nindent 10 }}
         {{- end }}
         securityContext:
-          runAsUser: 1337
-          runAsGroup: 1337
           runAsNonRoot: true
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true

@@ -37,6 +37,18 @@ spec:
   selector: {{ template "meshstore.selector" }}
   ports:
   - {name: tls-peer, port: 2380, targetPort: 2380, protocol: TCP}
+{{- if or .Values.nodeAgent.enabled $server.priorityClassName }}
+---
+# GKE admits pods of these priority classes only in a namespace with a quota for them. The limit exceeds the nodes of any cluster.
+apiVersion: v1
+kind: ResourceQuota
+metadata: {{- template "meshstore.metadata" . }}
+spec:
+  hard: {pods: 1M}
+  scopeSelector:
+    matchExpressions:
+    - {scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}
+{{- end }}
 {{- if $server.podDisruptionBudget.enabled }}
 ---
 apiVersion: policy/v1
@@ -70,10 +82,12 @@ spec:
       # Service links would set MESHSTORE_PORT, which the server would take for a flag.
       enableServiceLinks: false
       securityContext:
+        runAsNonRoot: true
+        {{- if ne .Values.platform "openshift" }}
         runAsUser: 65532
         runAsGroup: 65532
-        runAsNonRoot: true
         fsGroup: 65532
+        {{- end }}
         # Otherwise each start would make the private keys group-readable.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
