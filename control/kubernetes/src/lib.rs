@@ -31,6 +31,7 @@ mod settings;
 mod syncer;
 mod token_review;
 mod trust_bundle;
+mod unsupported;
 mod watched;
 mod webhooks;
 

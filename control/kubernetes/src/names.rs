@@ -27,6 +27,8 @@ pub(crate) const INJECT_LABEL: &str = "meshstore.io/inject";
 pub(crate) const ISTIO_INJECT_LABEL: &str = "sidecar.istio.io/inject";
 /// The name of the node agent's `DaemonSet` and `ServiceAccount`.
 pub(crate) const NODE_AGENT: &str = "meshstore-node-agent";
+/// The init container that installs the pod's nftables rules.
+pub(crate) const REDIRECT: &str = "meshstore-redirect";
 /// The init container that waits until the node agent has installed the rules for a sidecar.
 pub(crate) const RULES_GATE: &str = "meshstore-await-rules";
 /// The init container that waits until the node agent has started the pod's proxy.

@@ -12,13 +12,13 @@ use crate::{
     proxy_flags::{self, PROBE_KINDS, Probe},
     proxy_user,
     settings::Settings,
+    unsupported,
 };
 
 pub(super) const CONDITION: &str = "meshstore.io/InMesh";
 
 /// A pod of the agent's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub struct NodePod {
     /// Its `metadata.namespace`.
     pub namespace: String,
@@ -42,8 +42,8 @@ pub struct NodePod {
     pub is_terminating: bool,
     /// What an agent has reported last.
     pub condition: Option<Condition>,
-    /// Whether it has `hostUsers: false`.
-    pub has_user_namespace: bool,
+    /// Why the mesh cannot serve it, and what to do. This means nothing for a pod that is [`Mode::Unmanaged`].
+    pub unsupported: Option<String>,
     /// The settings of its proxy.
     pub proxy: ProxySpec,
 }
@@ -105,7 +105,7 @@ impl NodePod {
             is_terminating: metadata["deletionTimestamp"].is_string(),
             condition: condition(pod),
             proxy: proxy_spec(pod, namespace, settings),
-            has_user_namespace: pod["spec"]["hostUsers"] == false,
+            unsupported: unsupported::reason(pod),
         })
     }
 }

@@ -13,36 +13,34 @@ use k8s_openapi::{
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
-use types::pod::{CONTAINER, PRE_STOP_DELAY, PRE_STOP_PATH, PROBE_PATH, PROXY_UID, STATUS_PORT};
+use types::pod::{CONTAINER, PRE_STOP_DELAY, PRE_STOP_PATH, PROBE_PATH, STATUS_PORT};
 
 use crate::{
     annotations::{Annotations, InvalidValue, boolean},
     json::{add_named, items, pick, text},
-    names::{INJECT_LABEL, ISTIO_INJECT_LABEL, PROXY_GATE, RULES_GATE},
+    names::{INJECT_LABEL, ISTIO_INJECT_LABEL, PROXY_GATE, REDIRECT, RULES_GATE},
     node, proxy_container,
     proxy_flags::{self, PROBE_KINDS, Probe},
     proxy_resources::ProxyResources,
     proxy_user,
     settings::Settings,
+    unsupported,
 };
 
 /// The label of a namespace that has its Pod Security Standard.
 pub(super) const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
-/// The init container that installs the pod's nftables rules.
-const REDIRECT: &str = "meshstore-redirect";
+/// The rules of a pod with `hostNetwork` would redirect the traffic of the whole node.
+const HOST_NETWORK_WARNING: &str = "a pod with hostNetwork gets no proxy: it has no mTLS, and no policy protects it";
 
-/// Why a pod cannot have a sidecar.
+/// Why a pod cannot have a proxy.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InjectionError {
     #[error("this is no pod: {0}")]
     Malformed(#[from] serde_json::Error),
     #[error(transparent)]
     Value(#[from] InvalidValue),
-    #[error(
-        "the container {container} has {field} {PROXY_UID}, which is reserved for the sidecar: its traffic would bypass the mesh. \
-         Choose another ID, or label the pod {INJECT_LABEL}=disabled"
-    )]
-    ProxyUser { container: String, field: &'static str },
+    #[error("{0}")]
+    Unsupported(String),
     #[error(
         "the namespace enforces the Pod Security Standard {0}, which forbids the init container that redirects traffic: it needs \
          NET_ADMIN. Install the mesh with the value nodeAgent.enabled, or label the pod {INJECT_LABEL}=disabled"
@@ -73,9 +71,11 @@ impl Injector<'_> {
         let metadata = Pod::deserialize(pod)?.metadata;
         let mut pod = pod.clone();
         let is_gateway = items(&pod["spec"]["containers"]).iter().any(|container| container["name"] == CONTAINER);
-        // The rules would redirect the traffic of the whole node.
-        if pod["spec"]["hostNetwork"] == true || is_gateway || !wants_sidecar(&metadata)? {
+        if is_gateway || !wants_sidecar(&metadata)? {
             return Ok(InjectedPod { pod, warnings: Vec::new() });
+        }
+        if pod["spec"]["hostNetwork"] == true {
+            return Ok(InjectedPod { pod, warnings: vec![HOST_NETWORK_WARNING.to_owned()] });
         }
         let annotations = Annotations::of_pod(&pod["metadata"]["annotations"])?;
         let is_proxyless = annotations.is_proxyless;
@@ -107,7 +107,6 @@ impl Injector<'_> {
                 warnings.extend(proxyless::configure(container));
                 continue;
             }
-            check_user(container, &spec["securityContext"])?;
             warnings.extend(warnings_of(container));
             if !annotations.keeps_probes {
                 flags.extend(PROBE_KINDS.into_iter().filter_map(|kind| rewrite_probe(container, kind)));
@@ -121,6 +120,9 @@ impl Injector<'_> {
             add_named(&mut spec["volumes"], volume);
         }
         self.add_pull_secrets(spec);
+        if !is_proxyless {
+            check_supported(&pod)?;
+        }
         Ok(InjectedPod { pod, warnings })
     }
 
@@ -129,9 +131,13 @@ impl Injector<'_> {
         // This checks all types, as in `inject`.
         Pod::deserialize(pod)?;
         let mut pod = pod.clone();
-        if pod["spec"]["hostNetwork"] == true || node::has_container(&pod, CONTAINER) {
+        if node::has_container(&pod, CONTAINER) {
             return Ok(InjectedPod { pod, warnings: Vec::new() });
         }
+        if pod["spec"]["hostNetwork"] == true {
+            return Ok(InjectedPod { pod, warnings: vec![HOST_NETWORK_WARNING.to_owned()] });
+        }
+        check_supported(&pod)?;
         let mut warnings = self.settings.warnings("Pod", &pod["metadata"]);
         if !Annotations::of_pod(&pod["metadata"]["annotations"])?.resources.limits.is_empty() {
             warnings.push(
@@ -291,13 +297,8 @@ fn wants_sidecar(metadata: &ObjectMeta) -> Result<bool, InvalidValue> {
     }
 }
 
-fn check_user(container: &Value, of_pod: &Value) -> Result<(), InjectionError> {
-    for field in ["runAsUser", "runAsGroup"] {
-        if container["securityContext"][field].as_u64().or(of_pod[field].as_u64()) == Some(u64::from(PROXY_UID)) {
-            return Err(InjectionError::ProxyUser { container: name(container).to_owned(), field });
-        }
-    }
-    Ok(())
+fn check_supported(pod: &Value) -> Result<(), InjectionError> {
+    unsupported::reason(pod).map_or(Ok(()), |reason| Err(InjectionError::Unsupported(reason)))
 }
 
 fn warnings_of(container: &Value) -> Vec<String> {

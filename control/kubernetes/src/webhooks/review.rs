@@ -1,10 +1,19 @@
 //! The response of each webhook to the `request` of an `AdmissionReview`.
 
+use std::collections::HashSet;
+
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
 use super::inject::{InjectedPod, InjectionError, Injector};
-use crate::{annotations::Annotations, json::text, settings::Settings, syncer};
+use crate::{
+    annotations::Annotations,
+    json::{items, text},
+    names::{REDIRECT, RULES_GATE},
+    node,
+    settings::Settings,
+    syncer, unsupported,
+};
 
 /// The outcome of a review.
 #[derive(Debug, Default, PartialEq)]
@@ -38,6 +47,9 @@ impl AdmissionResponse {
 pub(super) fn validate(request: &Value, settings: &Settings) -> AdmissionResponse {
     let object = &request["object"];
     let old = &request["oldObject"];
+    if request["subResource"] == "ephemeralcontainers" {
+        return AdmissionResponse { denial: ephemeral_container_denial(object, old), ..AdmissionResponse::default() };
+    }
     if !text(&request["subResource"]).is_empty() {
         return AdmissionResponse::default();
     }
@@ -60,6 +72,16 @@ pub(super) fn validate(request: &Value, settings: &Settings) -> AdmissionRespons
     review.warnings.extend(settings.warnings(text(&object["kind"]), &object["metadata"]));
     let denial = (!review.errors.is_empty()).then(|| review.errors.join("\n"));
     AdmissionResponse { denial, warnings: review.warnings, patch: None }
+}
+
+/// An ephemeral container is added to a running pod, so injection has not checked its user.
+fn ephemeral_container_denial(pod: &Value, old: &Value) -> Option<String> {
+    if !(node::is_in_mesh(pod) || node::has_container(pod, REDIRECT) || node::has_container(pod, RULES_GATE)) {
+        return None;
+    }
+    let known: HashSet<_> = items(&old["spec"]["ephemeralContainers"]).iter().map(|one| text(&one["name"])).collect();
+    let added = items(&pod["spec"]["ephemeralContainers"]).iter().filter(|one| !known.contains(text(&one["name"])));
+    unsupported::reserved_id(&pod["spec"], added)
 }
 
 /// An object with the name of the mesh's default policy has replaced that policy for good.
@@ -130,6 +152,19 @@ mod tests {
             let response = &validate(&request, &Settings::default()).into_review("1")["response"];
             assert_eq!(response["allowed"], is_allowed, "{request}");
             assert_eq!(response["status"].to_string().contains("hostz"), !is_allowed, "{response}");
+        }
+    }
+
+    #[test]
+    fn a_new_ephemeral_container_cannot_be_the_user_of_the_proxy() {
+        let debug = json!([{"name": "debug", "securityContext": {"runAsUser": types::pod::NODE_PROXY_UIDS.start()}}]);
+        let pod = |init: &str| json!({"spec": {"initContainers": [{"name": init}], "ephemeralContainers": debug}});
+        let in_mesh = pod(crate::names::PROXY_GATE);
+        for (object, old, is_allowed) in
+            [(&in_mesh, &Value::Null, false), (&in_mesh, &in_mesh, true), (&pod("migrate"), &Value::Null, true)]
+        {
+            let request = json!({"subResource": "ephemeralcontainers", "object": object, "oldObject": old});
+            assert_eq!(validate(&request, &Settings::default()).denial.is_none(), is_allowed, "{request}");
         }
     }
 

@@ -84,6 +84,7 @@ webhooks:
   - {apiGroups: [{{ .group }}], apiVersions: ["*"], resources: [{{ .plural }}], operations: [CREATE, UPDATE], scope: "*"}
   {{- end }}
   - {apiGroups: [security.istio.io], apiVersions: ["*"], resources: [peerauthentications], operations: [DELETE], scope: "*"}
+  - {apiGroups: [""], apiVersions: ["*"], resources: [pods/ephemeralcontainers], operations: [UPDATE], scope: "*"}
 - name: metadata.validate.meshstore.io
   {{- template "meshstore.webhook" (list .Release.Namespace "/validate") }}
   failurePolicy: Ignore

@@ -1,3 +1,5 @@
+use types::pod::PROXY_UID;
+
 use super::*;
 
 fn inject_under(standard: Option<&str>, pod: &Value) -> Result<InjectedPod, InjectionError> {
@@ -159,6 +161,18 @@ fn a_rejection_says_why() {
     assert!(rejection.contains("baseline") && rejection.contains("NET_ADMIN"), "{rejection}");
     let own_user = json!({"name": "web", "securityContext": {"runAsUser": 1000}});
     injected(&json!({"spec": {"securityContext": as_proxy, "containers": [own_user]}}));
+}
+
+#[test]
+fn both_modes_refuse_windows_and_warn_of_the_host_network() {
+    let injector = Injector { settings: &Settings::default(), namespace: Value::Null, bounds: Vec::new() };
+    let admit = |pod: &Value| [injector.inject(pod), injector.add_proxy_gate(pod)];
+    for outcome in admit(&json!({"spec": {"os": {"name": "windows"}, "containers": []}})) {
+        assert!(outcome.unwrap_err().to_string().contains("Windows"));
+    }
+    for outcome in admit(&json!({"spec": {"hostNetwork": true, "containers": []}})) {
+        assert_eq!(outcome.unwrap().warnings, [HOST_NETWORK_WARNING]);
+    }
 }
 
 #[test]
