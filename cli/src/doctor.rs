@@ -6,6 +6,7 @@
 mod bundle;
 mod cluster;
 mod host;
+mod platform;
 mod servers;
 
 use std::{
@@ -117,6 +118,10 @@ impl Args {
             Some(Ok(host)) => results.extend(host::credentials(&host).await),
             Some(Err(failure)) => results.push(CheckResult::failed("host", failure)),
             None => results.push(CheckResult::skipped("host", "this user has not joined this host to a mesh")),
+        }
+        // The kubeconfig of a joined host may be unrelated to the mesh.
+        if has_user || !is_in_mesh {
+            results.extend(Box::pin(platform::check(&self.admin)).await);
         }
         let mut reachable = None;
         match client {

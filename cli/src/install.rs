@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use kubernetes::install::{self, Cluster, InstallError, Plan, Uninstalled, Values};
+use kubernetes::install::{self, Cluster, Finding, InstallError, Plan, Uninstalled, Values};
 use serde_json::json;
 use server::bootstrap::MtlsMode;
 use types::Namespace;
@@ -148,6 +148,12 @@ impl InstallArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let values = self.given_values()?;
         let cluster = self.cluster.open().await?;
+        for Finding { is_error, message, fix } in cluster.check_platform().await? {
+            if is_error {
+                return Err(Failure::error(message).hint(fix));
+            }
+            writeln!(io::stderr(), "Warning: {}\n  fix: {fix}", types::printable(&message))?;
+        }
         let plan = Plan::new(&cluster, self.cluster.namespace(), values).await?;
         let mut guarding = plan.precheck.ignored(true);
         let mut ignored = plan.precheck.ignored(false);

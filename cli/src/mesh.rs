@@ -140,7 +140,7 @@ impl AdminFlags {
     }
 
     /// `--context`, else its variable unless credentials are named.
-    fn context_name(&self) -> Option<String> {
+    pub(crate) fn context_name(&self) -> Option<String> {
         self.context.clone().or_else(|| context::of_variable().filter(|_| self.credentials.is_none()))
     }
 
@@ -159,7 +159,7 @@ impl AdminFlags {
     }
 
     /// Whether to look for the mesh by the kubeconfig. `--context` overrides the variables and `./credentials`.
-    fn uses_kubeconfig(&self) -> Result<bool, Failure> {
+    pub(crate) fn uses_kubeconfig(&self) -> Result<bool, Failure> {
         if self.mesh_context()?.is_some() {
             return Ok(false);
         }

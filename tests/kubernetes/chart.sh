@@ -29,11 +29,27 @@ query() { curl -sS http://127.0.0.1:9099/api/v1/query --data-urlencode "query=$1
 # Calls web from the node, with a certificate of `identity issue`.
 call_as() { curl -sSk -m 5 -w 'status=%{http_code}\n' --cert "$WORK/$1/tls.crt" --key "$WORK/$1/tls.key" "https://$web:8080/"; }
 
+step "the chart needs Kubernetes 1.30"
+render_for() { helm template "$HERE/../../deploy/helm/meshstore" --kube-version "$1" >/dev/null; }
+render_for v1.30.0-gke.1
+refused kubeVersion render_for v1.29.9
+
+step "install and doctor name the setting of Cilium that bypasses the mesh"
+warnings() { { "$MESHSTORE" install --dry-run >/dev/null; } 2>&1; }
+kubectl -n kube-system create configmap cilium-config --from-literal kube-proxy-replacement=true
+check socketLB.hostNamespaceOnly warnings
+expect socketLB.hostNamespaceOnly "$MESHSTORE" doctor
+kubectl -n kube-system patch configmap cilium-config -p '{"data": {"bpf-lb-sock-hostns-only": "true"}}'
+lacks Cilium warnings
+
 step "the chart is rendered without a cluster, and runs on tainted nodes"
 kubectl taint nodes --all dedicated=infrastructure:NoSchedule
 create_namespace platform pod-security.kubernetes.io/enforce=restricted
+system create quota no-pods --hard pods=0
 KUBECONFIG=/dev/null helm template mesh "$HERE/../../deploy/helm/meshstore" --namespace platform \
   -f "$HERE/chart/values.yaml" --set "image=$MESHSTORE_IMAGE" | kubectl apply -f - >/dev/null
+expect no-pods "$MESHSTORE" doctor
+system delete quota no-pods
 system rollout status statefulset/meshstore --timeout "${TIMEOUT}s"
 expect True kubectl get gatewayclass meshstore
 
@@ -44,8 +60,14 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=e
 k create secret tls edge --key "$WORK/key" --cert "$WORK/crt"
 k apply -f "$HERE/chart/shop.yaml"
 start_pod web
+# The later pods have the user IDs of OpenShift.
+kubectl annotate namespace shop openshift.io/sa.scc.uid-range=1000680000/10000
+sidecar_user() { sed 's/name: web/name: probe/' "$WORK/pod.yaml" | k create --dry-run=server -f - -o jsonpath='{..runAsUser}'; }
+expect 1000689999 sidecar_user
 start_pod client
+check --proxy-uid=1000689999 field pod/client '.spec.initContainers[0].args'
 wait_for Programmed gtw/edge
+lacks runAsUser field deployment/edge-meshstore ..securityContext
 check '{"cpu":"800m","memory":"300Mi"}' field pod/web '.spec.initContainers[1].resources.limits'
 web=$(field pod/web .status.podIP) gateway=$(field gtw/edge '.status.addresses[0].value')
 expect /sa/default call client http://web.shop.svc.corp.example/

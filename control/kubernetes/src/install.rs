@@ -8,6 +8,8 @@
 
 mod chart;
 mod cluster;
+mod failures;
+mod platform;
 mod precheck;
 mod proxy_log;
 mod readiness;
@@ -26,6 +28,7 @@ use types::{SYSTEM_NAMESPACE, pod::CONTAINER};
 use self::cluster::{full_name, object_ref, reference};
 pub use self::{
     cluster::{Cluster, InstallError},
+    platform::Finding,
     precheck::Precheck,
     values::Values,
 };

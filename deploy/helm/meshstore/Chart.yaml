@@ -3,4 +3,4 @@ name: meshstore
 description: A service mesh with the APIs of Istio and the Gateway API
 version: "0.4.0"
 appVersion: "0.4.0"
-kubeVersion: ">=1.33.0-0"
+kubeVersion: ">=1.30.0-0"

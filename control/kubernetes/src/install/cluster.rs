@@ -111,10 +111,21 @@ impl Cluster {
     pub(super) async fn list<T>(
         &self,
         resource: &ApiResource,
+        select: impl FnMut(&Value) -> Option<T>,
+    ) -> Result<Option<Vec<T>>, InstallError> {
+        self.list_matching(resource, None, ListParams::default(), select).await
+    }
+
+    /// As [`Self::list`], for the objects that match `selector`. `namespace`: `None` for all namespaces.
+    pub(super) async fn list_matching<T>(
+        &self,
+        resource: &ApiResource,
+        namespace: Option<&str>,
+        selector: ListParams,
         mut select: impl FnMut(&Value) -> Option<T>,
     ) -> Result<Option<Vec<T>>, InstallError> {
-        let api = Api::<DynamicObject>::all_with(self.client.clone(), resource);
-        let mut parameters = ListParams::default().limit(PAGE_SIZE);
+        let api = self.api_in(namespace, resource);
+        let mut parameters = selector.limit(PAGE_SIZE);
         let mut selected = Vec::new();
         loop {
             let page = ignore_not_found(call(api.list(&parameters)).await);
@@ -134,9 +145,13 @@ impl Cluster {
         let api_version = text(&manifest["apiVersion"]);
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, text(&manifest["kind"])));
-        match manifest["metadata"]["namespace"].as_str() {
-            Some(namespace) => Api::namespaced_with(self.client.clone(), namespace, &resource),
-            None => Api::all_with(self.client.clone(), &resource),
+        self.api_in(manifest["metadata"]["namespace"].as_str(), &resource)
+    }
+
+    fn api_in(&self, namespace: Option<&str>, resource: &ApiResource) -> Api<DynamicObject> {
+        match namespace {
+            Some(namespace) => Api::namespaced_with(self.client.clone(), namespace, resource),
+            None => Api::all_with(self.client.clone(), resource),
         }
     }
 }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{Cluster, InstallError, reference};
+use super::{
+    cluster::{Cluster, InstallError, reference},
+    failures,
+};
 use crate::{
     json::text,
     names::{NODE_AGENT, SERVER, WEBHOOK_PORT, server_name},
@@ -55,7 +58,7 @@ pub(super) async fn of_servers(cluster: &Cluster, namespace: &str) -> Result<Opt
             return Ok(Some(format!("{name}: {unready_reason}")));
         }
     }
-    Ok(missing)
+    Ok(failures::failed_create(cluster, &set).await.or(missing))
 }
 
 fn is_current(set: &Value, pod: &Value) -> bool {
@@ -80,10 +83,8 @@ fn server_unready_reason(pod: &Value, claim: &Value) -> Option<String> {
             ),
         });
     }
-    let messages =
-        [&container["lastState"]["terminated"], &container["state"]["waiting"], &pod["status"]["conditions"][0]];
-    // The termination message of a crash is the tail of the log.
-    Some(match messages.into_iter().find_map(|state| text(&state["message"]).lines().next_back()) {
+    let of_pod = || pod["status"]["conditions"][0]["message"].as_str().map(str::to_owned);
+    Some(match failures::of_container(container).or_else(of_pod) {
         Some(message) => format!("the server is not ready: {message}"),
         None => "the server is starting".to_owned(),
     })
@@ -94,8 +95,11 @@ pub(super) async fn of_node_agents(cluster: &Cluster, namespace: &str) -> Result
     let set = cluster.get(&reference("apps/v1", "DaemonSet", namespace, NODE_AGENT)).await?;
     let count = |field: &str| set["status"][field].as_u64().unwrap_or_default();
     let is_observed = set["status"]["observedGeneration"] == set["metadata"]["generation"];
-    let is_ready = set.is_null() || (is_observed && count("numberAvailable") > 0);
-    Ok((!is_ready).then(|| format!("the pods of the DaemonSet {NODE_AGENT} are starting")))
+    if set.is_null() || (is_observed && count("numberAvailable") > 0) {
+        return Ok(None);
+    }
+    let failure = failures::of_set(cluster, &set).await?.into_iter().next();
+    Ok(failure.or_else(|| Some(format!("the pods of the DaemonSet {NODE_AGENT} are starting"))))
 }
 
 /// Why the API server cannot call the webhooks.
