@@ -42,6 +42,11 @@ route() { k apply -f - <<<"{apiVersion: networking.istio.io/v1, kind: VirtualSer
 message=$(route '{route: [{destination: {host: web}}], timeuot: 1s}' 2>&1) && fail "it was accepted"
 [[ $message == *validate.meshstore.io*timeuot* ]] || fail "$message"
 
+step "kubectl explains our kinds, and their schemas prune no misspelled field"
+expect matchLabels kubectl explain ratelimits.spec.selector
+refused matchLables k apply --validate=false -f - <<<'{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {name: web},
+  spec: {selector: {matchLables: {app: web}}}}'
+
 step "a route is live once it is Programmed"
 route '{directResponse: {status: 200, body: {string: programmed}}}'
 k wait --timeout "${TIMEOUT}s" --for condition=Programmed virtualservice/web

@@ -3,7 +3,7 @@
 //! Owns: the objects of the chart, and an annotation of their namespace that records the chosen values.
 //!
 //! - Installing again changes nothing. A value that is not given stays as it was installed.
-//! - A CRD is only created, never changed or deleted.
+//! - A CRD is never deleted. Only those of `meshstore.io` are updated, because their schemas follow the release.
 //! - The webhooks are registered last and removed first, so that they never block pods while there is no server.
 
 mod chart;
@@ -92,7 +92,9 @@ impl Plan {
         }
         let mut manifests = vec![own];
         for object in chart::render(&namespace, &values)? {
-            if object["kind"] != "CustomResourceDefinition" || cluster.get(&object).await?.is_null() {
+            let is_foreign_crd =
+                object["kind"] == "CustomResourceDefinition" && object["spec"]["group"] != "meshstore.io";
+            if !is_foreign_crd || cluster.get(&object).await?.is_null() {
                 manifests.push(object);
             }
         }

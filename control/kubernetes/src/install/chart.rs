@@ -63,6 +63,7 @@ fn call(function: &str, arguments: &[gotmpl::Value]) -> Result<gotmpl::Value, Te
     let result = match (function, &arguments[..]) {
         ("file", [path]) if path == "files/kinds.yaml" => chart_file!("files/kinds.yaml").into(),
         ("file", [path]) if path == "files/rules.yaml" => chart_file!("files/rules.yaml").into(),
+        ("file", [path]) if path == "files/schemas.json" => chart_file!("files/schemas.json").into(),
         ("dict", all) => all.as_chunks().0.iter().map(|[key, value]| (text(key), value.clone())).collect(),
         ("fail", [message]) => return Err(TemplateError::Exec(text(message).to_owned())),
         ("fromYaml", [yaml]) => {
@@ -167,6 +168,18 @@ mod tests {
             rendered::<StatefulSet>(values),
             rendered::<StatefulSet>("{image: mesh, clusterDomain: cluster.local}")
         );
+    }
+
+    #[test]
+    fn only_our_crds_describe_their_fields() {
+        /// Client-side apply copies an object into an annotation, and all annotations together have this limit.
+        const ANNOTATION_BYTES_MAX: usize = 256 << 10;
+        let objects = render("mesh", &Values::from_yaml("servers: 1").unwrap().complete().unwrap()).unwrap();
+        for crd in objects.iter().filter(|object| object["kind"] == "CustomResourceDefinition") {
+            let spec = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
+            assert_eq!(spec.is_object(), crd["spec"]["group"] == "meshstore.io", "{}", crd["metadata"]);
+            assert!(crd.to_string().len() < ANNOTATION_BYTES_MAX);
+        }
     }
 
     #[test]

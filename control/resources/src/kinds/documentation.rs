@@ -1,7 +1,8 @@
-//! Generates `docs/reference/kinds/` and `schema.txt` from the kinds, and tests that the committed files are current.
+//! Generates `docs/reference/kinds/`, `schema.txt` and the schemas of the CRDs from the kinds, and tests that the committed files are current.
 //!
 //! `UPDATE_DOCS=1 cargo test -p meshstore-resources documentation` rewrites them.
 
+mod crd_schemas;
 mod index;
 mod page;
 mod published;
