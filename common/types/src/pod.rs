@@ -24,6 +24,8 @@ pub const OUTBOUND_PORT: u16 = 15_001;
 pub const INBOUND_PORT: u16 = 15_006;
 /// The port to which the application's DNS queries are redirected.
 pub const DNS_PORT: u16 = 15_053;
+/// The proxy's default admin port, on loopback.
+pub const ADMIN_PORT: u16 = 15_000;
 /// The port on which the proxy serves the kubelet, in plaintext. It is not redirected.
 pub const STATUS_PORT: u16 = 15_021;
 /// No socket listens here. The pod's nftables rules redirect it to the [`STATUS_PORT`], so a connection shows that they exist.

@@ -3,7 +3,9 @@
 //! - The rules read a pod after injection. A pod without a sidecar is taken to be in node mode.
 
 use serde_json::Value;
-use types::pod::{CONTAINER, DNS_PORT, INBOUND_PORT, MODE_LABEL, NODE_PROXY_UIDS, OUTBOUND_PORT, STATUS_PORT};
+use types::pod::{
+    ADMIN_PORT, CONTAINER, DNS_PORT, INBOUND_PORT, MODE_LABEL, NODE_PROXY_UIDS, OUTBOUND_PORT, STATUS_PORT,
+};
 
 use crate::{
     json::{items, named, text},
@@ -12,7 +14,7 @@ use crate::{
 };
 
 /// The TCP ports on which a proxy listens in its pod.
-const PROXY_PORTS: [u16; 4] = [OUTBOUND_PORT, INBOUND_PORT, STATUS_PORT, DNS_PORT];
+const PROXY_PORTS: [u16; 5] = [ADMIN_PORT, OUTBOUND_PORT, INBOUND_PORT, STATUS_PORT, DNS_PORT];
 /// Words in the usual names of the runtime classes whose pods have their own kernel.
 const SANDBOXED_RUNTIMES: [&str; 3] = ["gvisor", "runsc", "kata"];
 

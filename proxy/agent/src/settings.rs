@@ -348,7 +348,7 @@ impl Default for Config {
             hot_restart: HotRestart::default(),
             trusted_proxies: None,
             state_dir: PathBuf::from("meshstore-proxy"),
-            admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 15000))),
+            admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, types::pod::ADMIN_PORT))),
             metrics: None,
             workload_api: None,
             dns_resolver: None,
