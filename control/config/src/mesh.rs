@@ -19,6 +19,7 @@ mod identities;
 mod indexed;
 pub mod ingress;
 mod instance_names;
+pub(crate) mod istio_gateways;
 pub(crate) mod mutual_tls;
 pub mod namespace_trust;
 mod ordered_map;

@@ -31,18 +31,17 @@ use proto::envoy::{
     extensions::transport_sockets::tls::v3::{DownstreamTlsContext, Secret},
 };
 use resources::{
-    Id, Protocol, StoredResource, covers, intersection,
+    Id, Protocol, covers, intersection,
     kinds::{
         gateway::{Gateway, GatewayProtocol, Server, allowed_host},
-        gateway_api::{GATEWAY_LABEL, ListenerProtocol},
-        ingress::CLASS_LABEL,
+        gateway_api::ListenerProtocol,
     },
-    more_specific, selects,
+    more_specific,
 };
-use types::pod::MANAGED_LABEL;
 
 use super::{CompiledMesh, pipeline::Pipeline};
 use crate::{
+    confine::identity::permit_server_keys,
     encode::{
         filters::{ListenerClass, authorization::Authorization},
         listeners::{self, Routes},
@@ -51,9 +50,10 @@ use crate::{
         routes::{WeightedClusters, route_table},
     },
     mesh::{
-        ResolvedTargetPort, Snapshot,
+        ResolvedTargetPort,
         gateway_api::Listener as DeclaredListener,
-        namespace_trust::{is_confined_in, is_from_untrusted_namespace, is_tenant_of_other},
+        istio_gateways::serves,
+        namespace_trust::{is_confined_in, is_tenant_of_other},
         ownership::GatewayOwner,
         virtual_services::{BoundVirtualService, bind_if_exported, bound_to},
     },
@@ -90,17 +90,6 @@ pub(super) struct Gateways<'a> {
     pub(super) proxy: &'a Proxy,
 }
 
-/// Whether a gateway proxy gets the servers of one of Istio's Gateways.
-pub(crate) fn serves(snapshot: &Snapshot, proxy: &Proxy, stored: &StoredResource, gateway: &Gateway) -> bool {
-    // A Gateway of the Gateway API, or an `IngressClass`, decides which namespaces its proxies serve. Others are shared, as in Istio.
-    let is_managed = [MANAGED_LABEL, GATEWAY_LABEL, CLASS_LABEL].iter().any(|label| proxy.labels.contains_key(*label));
-    // The chart's east-west gateway carries the traffic of all namespaces, and serves nothing else.
-    let is_east_west = proxy.pod.is_some() && crate::mesh::east_west_gateway::listen_address(proxy).is_some();
-    selects(&gateway.selector, &proxy.labels)
-        && !is_east_west
-        && !(is_managed && is_from_untrusted_namespace(snapshot, stored, &proxy.namespace))
-}
-
 impl<'a> Gateways<'a> {
     pub(super) fn listeners(self, authorization: &Authorization) -> Vec<Listener> {
         self.ports()
@@ -130,7 +119,9 @@ impl<'a> Gateways<'a> {
     /// The certificates that the gateways name, with their private keys, and the CA certificates that verify clients.
     pub(super) fn secrets(self) -> Vec<Secret> {
         let ports = self.ports();
-        let settings = ports.iter().flat_map(|(_, servers, _)| servers).filter_map(|(_, server)| server.tls());
+        let servers = ports.iter().flat_map(|(_, servers, _)| servers);
+        let settings =
+            servers.filter_map(|(gateway, server)| server.tls().filter(|_| self.may_use_keys(gateway, server)));
         let of_listeners = ports.iter().flat_map(|(_, _, declared)| declared).flat_map(gateway_api::secrets);
         let of_ingresses =
             ports.iter().filter_map(|(port, ..)| Some(port.ingress.filter(|one| one.has_tls)?.secrets(*port)));
@@ -190,6 +181,14 @@ impl<'a> Gateways<'a> {
     fn may_serve(self, gateway: &Id, server: &Server) -> bool {
         (server.bind.is_empty() || !self.is_confined(gateway))
             && server.host_names().all(|host| self.may_route(gateway, host, &gateway.namespace))
+    }
+
+    /// Whether a server may present the certificates that it names.
+    fn may_use_keys(self, gateway: &Id, server: &Server) -> bool {
+        let snapshot = &self.compiled.snapshot;
+        snapshot
+            .get(gateway)
+            .is_some_and(|stored| permit_server_keys(snapshot, stored, server, &self.proxy.namespace).is_ok())
     }
 
     /// The servers and listeners by address and port.

@@ -1,6 +1,7 @@
 //! Compiles configurations and checks the fields of the encoded resources.
 
 mod clusterset;
+mod istio_gateways;
 mod istio_parity;
 mod store_service;
 

@@ -11,9 +11,9 @@ use resources::{
 use super::MeshDescription;
 use crate::{
     NodeType, Proxy, Snapshot,
-    compile::gateway::serves,
     mesh::gateway_api::{gateway_of, is_served, listener_error},
     mesh::ingress::{Class, has_certificate},
+    mesh::istio_gateways::serves,
 };
 
 impl MeshDescription {

@@ -97,7 +97,10 @@ fn check_resource<'a>(stored: &'a Arc<StoredResource>, translator: &Translator<'
                 );
             }
         }
-        Spec::Gateway(spec) => gateway::check_secrets(spec, stored, &mesh.snapshot, references),
+        Spec::Gateway(spec) => {
+            gateway::check_selector(spec, stored, mesh, references);
+            gateway::check_secrets(spec, stored, &mesh.snapshot, references);
+        }
         Spec::DestinationRule(rule) => destination_rule::check(rule, stored, mesh, references),
         Spec::HealthCheck(check) => destination_rule::check_health_check(check, stored, mesh, references),
         Spec::PeerAuthentication(policy) if policy.labels().is_none() => {

@@ -8,7 +8,7 @@ use resources::{
 };
 
 use super::References;
-use crate::mesh::{Mesh, Snapshot};
+use crate::mesh::{Mesh, Snapshot, istio_gateways::selects_only_untrusted_pods, namespace_trust::TRUSTED_LABEL};
 
 /// Checks that no two servers of one proxy conflict.
 pub(super) fn check(mesh: &Mesh, references: &mut References) {
@@ -40,6 +40,17 @@ pub(super) fn check(mesh: &Mesh, references: &mut References) {
                 }
             }
         }
+    }
+}
+
+/// The message does not name the namespaces of the selected pods, because an impostor's namespace must not be suggested for trust.
+pub(super) fn check_selector(gateway: &Gateway, stored: &StoredResource, mesh: &Mesh, references: &mut References) {
+    if stored.resource.is_from_kubernetes() && selects_only_untrusted_pods(mesh, stored, gateway) {
+        let message = format!(
+            "the selected pods do not serve this Gateway, because they are in another namespace that lacks the label {TRUSTED_LABEL}=true"
+        );
+        let suggestion = "ask an administrator to label the gateway's namespace, or move the Gateway there";
+        references.unresolved(None, stored.id(), "spec.selector", message, suggestion);
     }
 }
 

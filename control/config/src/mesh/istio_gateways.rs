@@ -1,0 +1,69 @@
+//! Which proxies serve one of Istio's Gateways. Its selector spans namespaces.
+//!
+//! - Any user who may create a pod chooses that pod's labels. So a pod serves another namespace's Gateway only if its own namespace is trusted.
+//! - Outside Kubernetes, an administrator has bound the labels of each gateway, so the selector alone decides.
+
+use std::collections::BTreeSet;
+
+use resources::{
+    StoredResource,
+    kinds::{
+        gateway::Gateway,
+        gateway_api::GATEWAY_LABEL,
+        ingress::CLASS_LABEL,
+        workload_entry::{GATEWAY_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry},
+    },
+    selects,
+};
+use types::pod::MANAGED_LABEL;
+
+use super::{
+    Mesh, Snapshot, east_west_gateway,
+    namespace_trust::{is_from_untrusted_namespace, is_trusted_name},
+};
+use crate::proxy::Proxy;
+
+/// Whether a gateway proxy gets the servers of one of Istio's Gateways.
+pub(crate) fn serves(snapshot: &Snapshot, proxy: &Proxy, stored: &StoredResource, gateway: &Gateway) -> bool {
+    // A Gateway of the Gateway API, or an `IngressClass`, decides which namespaces its proxies serve. Others are shared, as in Istio.
+    let is_managed = [MANAGED_LABEL, GATEWAY_LABEL, CLASS_LABEL].iter().any(|label| proxy.labels.contains_key(*label));
+    // The chart's east-west gateway carries the traffic of all namespaces, and serves nothing else.
+    let is_east_west = proxy.pod.is_some() && east_west_gateway::listen_address(proxy).is_some();
+    selects(&gateway.selector, &proxy.labels)
+        && !is_east_west
+        && (proxy.pod.is_none() || trusts_pods_of(snapshot, stored, &proxy.namespace))
+        && !(is_managed && is_from_untrusted_namespace(snapshot, stored, &proxy.namespace))
+}
+
+/// The namespaces of the registered proxies that serve a Gateway. These proxies take its Secrets from there.
+pub(crate) fn serving_namespaces(mesh: &Mesh, stored: &StoredResource, gateway: &Gateway) -> BTreeSet<String> {
+    let selected = selected_proxies(mesh, gateway).into_iter();
+    selected.filter(|proxy| serves(&mesh.snapshot, proxy, stored, gateway)).map(|proxy| proxy.namespace).collect()
+}
+
+/// Whether a Gateway selects proxies, of which each is a pod that the Gateway's namespace does not trust.
+pub(crate) fn selects_only_untrusted_pods(mesh: &Mesh, stored: &StoredResource, gateway: &Gateway) -> bool {
+    let selected = selected_proxies(mesh, gateway);
+    !selected.is_empty()
+        && selected.iter().all(|proxy| proxy.pod.is_some() && !trusts_pods_of(&mesh.snapshot, stored, &proxy.namespace))
+}
+
+fn trusts_pods_of(snapshot: &Snapshot, gateway: &StoredResource, namespace: &str) -> bool {
+    gateway.id().namespace == namespace || is_trusted_name(snapshot, namespace)
+}
+
+/// The registered gateways with the labels of a Gateway's selector.
+fn selected_proxies(mesh: &Mesh, gateway: &Gateway) -> Vec<Proxy> {
+    let mut selected = Vec::new();
+    for namespace in mesh.gateway_service_accounts.namespaces().collect::<BTreeSet<_>>() {
+        for stored in mesh.snapshot.all_in::<WorkloadEntry>(namespace) {
+            if let Some(entry) = stored.spec::<WorkloadEntry>()
+                && entry.label(TLS_MODE_LABEL) == GATEWAY_TLS_MODE
+                && selects(&gateway.selector, &entry.labels)
+            {
+                selected.push(Proxy::of_entry(&stored.id().name, namespace, entry));
+            }
+        }
+    }
+    selected
+}
