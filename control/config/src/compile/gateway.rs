@@ -248,6 +248,9 @@ impl<'a> Gateways<'a> {
         let services = self.compiled.registry.serving(&self.proxy.namespace, &self.proxy.labels);
         let of_service = services.iter().flat_map(|host| &host.ports).find_map(|port| match port.target {
             ResolvedTargetPort::Number(target) if port.number == number => Some(target),
+            ResolvedTargetPort::Name(_) if port.number == number => {
+                listeners::pod::target_port(self.proxy.pod.as_ref()?, port)
+            }
             _ => None,
         });
         of_service.unwrap_or(number)

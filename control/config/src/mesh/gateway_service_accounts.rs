@@ -58,7 +58,8 @@ impl GatewayServiceAccounts {
 /// `None` unless the resource is the entry of a registered gateway.
 fn service_account(stored: &StoredResource) -> Option<(String, String)> {
     let workload = stored.spec::<WorkloadEntry>()?;
-    let is_gateway = workload.ports.is_empty() && workload.label(TLS_MODE_LABEL) == GATEWAY_TLS_MODE;
+    let is_gateway =
+        (workload.is_pod() || workload.ports.is_empty()) && workload.label(TLS_MODE_LABEL) == GATEWAY_TLS_MODE;
     (is_gateway && !workload.service_account.is_empty())
         .then(|| (stored.id().namespace.clone(), workload.service_account.clone()))
 }

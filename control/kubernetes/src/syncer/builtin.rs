@@ -194,8 +194,7 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
     let service_account = spec["serviceAccountName"].as_str().unwrap_or("default");
     let entry = WorkloadEntry {
         address: address.to_owned(),
-        // Sidecars know the entry of a gateway by its lack of ports.
-        ports: if is_gateway { BTreeMap::new() } else { named_ports(spec) },
+        ports: named_ports(spec),
         labels,
         service_account: service_account.to_owned(),
         ..WorkloadEntry::default()

@@ -66,7 +66,7 @@ fn only_its_containers_give_a_pod_a_tls_mode() {
         (json!({"containers": app}), "", 1),
         (json!({"containers": app, "initContainers": proxy}), "istio", 1),
         (json!({"containers": app, "initContainers": proxy, "hostNetwork": true}), "", 1),
-        (json!({"containers": proxy}), "disabled", 0),
+        (json!({"containers": proxy}), "disabled", 1),
     ] {
         let mut pod = pod("a", &spec);
         pod["metadata"]["labels"] = json!({"security.istio.io/tlsMode": "istio", "app-port.meshstore.io/a": "9"});

@@ -78,3 +78,10 @@ fn a_tenant_needs_a_grant_for_the_keys_of_a_shared_gateway() {
         assert_eq!(status(&compiled, "shop").contains("ReferenceGrant"), !is_served, "{certificate} with {granted}");
     }
 }
+
+#[test]
+fn a_pod_listens_at_the_named_target_port_of_its_service() {
+    let service = "---\n{apiVersion: v1, kind: Service, metadata: {name: edge}, \
+                   spec: {selector: {istio: edge}, ports: [{name: https, port: 443, targetPort: https}]}}\n";
+    assert!(listener(&compile(service)).name.ends_with("_8443"));
+}
