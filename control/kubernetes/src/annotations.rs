@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::{
     json::entries,
-    names::ISTIO_INJECT_LABEL,
+    names::{ISTIO_INJECT_LABEL, TEMPLATES_ANNOTATION},
     proxy_resources::{ProxyResources, Quantity},
 };
 
@@ -97,7 +97,7 @@ impl Annotations {
                 self.hides_callers = value == "REDIRECT";
             }
             "prometheus.istio.io/merge-metrics" => self.keeps_scraping = !boolean(value)?,
-            "inject.istio.io/templates" if matches!(value, "grpc-agent" | "sidecar") => {
+            TEMPLATES_ANNOTATION if matches!(value, "grpc-agent" | "sidecar") => {
                 self.is_proxyless = value == "grpc-agent";
             }
             // The injector honours this annotation itself, when it decides whether the pod gets a sidecar.

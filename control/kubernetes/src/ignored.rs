@@ -4,12 +4,12 @@
 
 use resources::kinds::{UnsupportedKind, service::EXPORT_TO};
 use serde_json::Value;
-use types::pod::{ISTIO_MODE_LABEL, MODE_LABEL};
+use types::pod::{CONTAINER, ISTIO_MODE_LABEL, MODE_LABEL};
 
 use crate::{
     annotations::Annotations,
     json::{entries, text},
-    names::{INJECT_LABEL, ISTIO_INJECT_LABEL, NEVER_INJECTED},
+    names::{DEFAULT_CONTAINER_ANNOTATION, INJECT_LABEL, ISTIO_INJECT_LABEL, NEVER_INJECTED, TEMPLATES_ANNOTATION},
 };
 
 const ISTIO_INJECTION: &str = "istio-injection";
@@ -96,6 +96,12 @@ pub(crate) fn ignored_settings(
         let reason = match (kind, key) {
             ("Service", EXPORT_TO) | ("AuthorizationPolicy", "istio.io/dry-run") | (_, REVISION) => return None,
             ("Pod", _) if Annotations::is_honoured_on_pod(key, value) => return None,
+            ("Pod", TEMPLATES_ANNOTATION) if value.trim() == "gateway" => {
+                if metadata["annotations"][DEFAULT_CONTAINER_ANNOTATION] == CONTAINER {
+                    return None;
+                }
+                "only a new pod with the image auto gets a gateway, in a namespace with the label meshstore.io/inject=enabled"
+            }
             ("Namespace", _) if Annotations::is_honoured_on_namespace(key) => return None,
             (_, "proxy.istio.io/config") => "set numTrustedProxies and the like in a ProxySettings or the MeshConfig",
             (_, "networking.istio.io/traffic-distribution") => "use trafficDistribution in the spec of a Service",

@@ -25,6 +25,10 @@ pub(crate) const TRUST_BUNDLE_KEY: &str = "ca.crt";
 pub(crate) const INJECT_LABEL: &str = "meshstore.io/inject";
 /// Istio's label and annotation of a pod for the same: `true` or `false`.
 pub(crate) const ISTIO_INJECT_LABEL: &str = "sidecar.istio.io/inject";
+/// Istio's annotation of a pod that chooses what is injected.
+pub(crate) const TEMPLATES_ANNOTATION: &str = "inject.istio.io/templates";
+/// The annotation of a pod that chooses the container for `kubectl logs`. In an injected gateway, it names our proxy.
+pub(crate) const DEFAULT_CONTAINER_ANNOTATION: &str = "kubectl.kubernetes.io/default-container";
 /// The name of the node agent's `DaemonSet` and `ServiceAccount`.
 pub(crate) const NODE_AGENT: &str = "meshstore-node-agent";
 /// The init container that installs the pod's nftables rules.

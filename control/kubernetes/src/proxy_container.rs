@@ -1,7 +1,7 @@
 //! The container of our proxy and its volumes, for sidecars and gateways alike.
 
 use serde_json::{Value, json};
-use types::pod::{CONTAINER, METRICS_PATH, STATUS_PORT, TOKEN_AUDIENCE};
+use types::pod::{CONTAINER, METRICS_PATH, READY_PATH, STATUS_PORT, TOKEN_AUDIENCE};
 
 use crate::{
     names::{TRUST_BUNDLE_CONFIG_MAP, TRUST_BUNDLE_KEY},
@@ -82,8 +82,16 @@ pub(crate) fn volumes() -> [Value; 2] {
     ]
 }
 
-/// Mounts a volume on disk into a gateway's [`container`], for the files of request buffering. Returns all volumes of the pod.
-pub(crate) fn add_temporary_volume(container: &mut Value) -> Vec<Value> {
+/// The sysctl of a gateway's pod, by which its proxy binds ports below 1024 without a capability.
+pub(crate) fn low_ports_sysctl() -> Value {
+    json!({"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"})
+}
+
+/// Gives a gateway's [`container`] its readiness probe, and a volume on disk for the files of request buffering. Returns all its volumes.
+pub(crate) fn configure_gateway(container: &mut Value) -> Vec<Value> {
+    let ready = json!({"path": READY_PATH, "port": STATUS_PORT});
+    container["readinessProbe"] =
+        json!({"httpGet": ready, "periodSeconds": 2, "timeoutSeconds": 3, "failureThreshold": 10});
     if let Some(mounts) = container["volumeMounts"].as_array_mut() {
         mounts.push(json!({"name": TEMPORARY_VOLUME, "mountPath": "/tmp"}));
     }

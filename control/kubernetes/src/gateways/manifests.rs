@@ -24,7 +24,7 @@ use resources::{
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use types::pod::{CONTAINER, MANAGED_LABEL, READY_PATH, STATUS_PORT};
+use types::pod::{CONTAINER, MANAGED_LABEL};
 
 use crate::{json::items, names::INJECT_LABEL, proxy_container, proxy_resources::ProxyResources, settings::Settings};
 
@@ -122,15 +122,12 @@ impl Manifests {
 
         labels.insert(INJECT_LABEL.to_owned(), "disabled".to_owned());
         let mut container = proxy_container::container(settings, "gateway", &[], &resources);
-        let ready = json!({"path": READY_PATH, "port": STATUS_PORT});
-        container["readinessProbe"] =
-            json!({"httpGet": ready, "periodSeconds": 2, "timeoutSeconds": 3, "failureThreshold": 10});
-        let volumes = proxy_container::add_temporary_volume(&mut container);
+        let volumes = proxy_container::configure_gateway(&mut container);
         let pod = json!({
             "serviceAccountName": name,
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
-            "securityContext": {"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]},
+            "securityContext": {"sysctls": [proxy_container::low_ports_sysctl()]},
             "containers": [container],
             "imagePullSecrets": settings.proxies.image_pull_secrets,
             "nodeSelector": defaults.node_selector,

@@ -5,6 +5,7 @@
 //! - Injecting again only covers the containers that other webhooks have added. Their changes to ours stay.
 //! - The pod stays JSON, which keeps the fields of a newer Kubernetes.
 
+mod gateway;
 mod proxyless;
 
 use k8s_openapi::{
@@ -46,6 +47,8 @@ pub(super) enum InjectionError {
          NET_ADMIN. Install the mesh with the value nodeAgent.enabled, or label the pod {INJECT_LABEL}=disabled"
     )]
     PodSecurity(String),
+    #[error(transparent)]
+    Gateway(#[from] gateway::InvalidGateway),
 }
 
 /// What injection depends on besides the pod.
@@ -69,6 +72,9 @@ impl Injector<'_> {
     pub(super) fn inject(&self, pod: &Value) -> Result<InjectedPod, InjectionError> {
         // Assigning to a field of a `Value` panics unless that is an object or null. This checks all types.
         let metadata = Pod::deserialize(pod)?.metadata;
+        if gateway::is_requested(pod) && wants_sidecar(&metadata)? {
+            return self.inject_gateway(pod);
+        }
         let mut pod = pod.clone();
         let is_gateway = items(&pod["spec"]["containers"]).iter().any(|container| container["name"] == CONTAINER);
         if is_gateway || !wants_sidecar(&metadata)? {
@@ -129,7 +135,10 @@ impl Injector<'_> {
     /// Prepares a pod whose proxy the node agent runs. Its probes stay as they are, because the pod may leave the mesh while it runs.
     pub(super) fn add_proxy_gate(&self, pod: &Value) -> Result<InjectedPod, InjectionError> {
         // This checks all types, as in `inject`.
-        Pod::deserialize(pod)?;
+        let metadata = Pod::deserialize(pod)?.metadata;
+        if gateway::is_requested(pod) && gateway::placeholder(pod).is_some() && wants_sidecar(&metadata)? {
+            return self.inject_gateway(pod);
+        }
         let mut pod = pod.clone();
         if node::has_container(&pod, CONTAINER) {
             return Ok(InjectedPod { pod, warnings: Vec::new() });
@@ -308,7 +317,7 @@ fn warnings_of(container: &Value) -> Vec<String> {
     let hooks =
         hooks.map(|hook| format!("the {hook} hook of {name} uses httpGet, which fails under STRICT mTLS: use exec"));
     let template = (container["image"] == "auto").then(|| {
-        format!("the image \"auto\" of {name} is not replaced: a Gateway of the class meshstore deploys a gateway")
+        format!("the image \"auto\" of {name} is not replaced: a gateway needs the annotation inject.istio.io/templates=gateway")
     });
     hooks.chain(template).collect()
 }

@@ -30,6 +30,8 @@ use types::pod::{LAST_ERROR_PATH, METRICS_PATH, PRE_STOP_DELAY, PRE_STOP_PATH, P
 use super::{Reply, app_metrics::AppMetrics, metrics, serve, text};
 use crate::worker::ProxyShared;
 
+/// The path that load balancers check in front of the gateways of Istio's charts.
+const ISTIO_READY_PATH: &str = "/healthz/ready";
 /// The minimum time for which a terminating gateway accepts connections, in which kube-proxy and load balancers remove it.
 const GATEWAY_WAIT_MIN: Duration = Duration::from_secs(2);
 /// The maximum time, if some proxies do not acknowledge its termination.
@@ -121,7 +123,7 @@ impl StatusPort {
         }
         let probe = self.probes.iter().find(|(probe, _)| path.strip_prefix(PROBE_PATH) == Some(probe.name.as_str()));
         let failure = match (path, probe) {
-            (READY_PATH, _) => self.unready().await,
+            (READY_PATH | ISTIO_READY_PATH, _) => self.unready().await,
             (LAST_ERROR_PATH, _) if client.is_loopback() => {
                 return text(StatusCode::OK, "text/plain", self.last_error.lock().clone().unwrap_or_default());
             }
