@@ -55,7 +55,7 @@ pub use mesh::{
     complete_entry,
     east_west_gateway::{self, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT},
     gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served},
-    grant_of, host_grant_name, ingress, namespace_trust,
+    grant_of, host_grant_name, ingress, missing_secrets, namespace_trust,
     policies::jwks_urls,
     probe_of, recording, referenced_objects, registration_entries_for, store_service,
     telemetry::TelemetrySettings,

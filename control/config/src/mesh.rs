@@ -56,7 +56,7 @@ pub use peer::{Peer, PeerSyncState};
 pub(crate) use providers::provider_host;
 pub(crate) use reads::{ChangeSet, Changes, Read, ReadSetIndex, record_read};
 pub use reads::{ReadSet, StaleResults, recording};
-pub use referenced_objects::referenced_objects;
+pub use referenced_objects::{missing_secrets, referenced_objects};
 pub(crate) use service_registry::{EndpointSource, Host, Port, ResolvedTargetPort, ServiceRegistry};
 pub(crate) use snapshot::ChangedResource;
 pub use snapshot::Snapshot;

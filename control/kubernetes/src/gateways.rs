@@ -7,6 +7,7 @@
 //! - Each object is applied again when its manifest or its `generation` changes. Fields that the manifest leaves out, such as
 //!   `replicas`, belong to others.
 
+mod cache;
 mod manifests;
 
 use std::{collections::HashMap, convert::Infallible, fmt::Debug, sync::Arc, time::Duration};
@@ -38,11 +39,13 @@ use tokio::{
 use tracing::warn;
 use types::Revision;
 
-use types::pod::MANAGED_LABEL;
-
-use self::manifests::Manifests;
+use self::{
+    cache::{ScopedCache, watch_managed},
+    manifests::Manifests,
+};
 use crate::{
     context::{Context, DeployFailures},
+    namespace_scope::{NamespaceScope, OutOfScope},
     proxy_resources::container_bounds,
     rebuild,
     watched::{RETRY_DELAY, WriteError, apply, call, watch},
@@ -52,6 +55,8 @@ use crate::{
 pub(crate) const INGRESS_NAMESPACE: &str = "meshstore-ingress";
 /// The minimum interval between two reconciliations. Each change of a pod starts one.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the first reconciliation waits for the lists of all namespaces. A forbidden namespace is never listed.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the objects of a Gateway are not as they should be.
 #[derive(Debug, thiserror::Error)]
@@ -62,26 +67,34 @@ enum DeployError {
     NameTaken(String),
     #[error(transparent)]
     Parameters(#[from] manifests::InvalidParameters),
+    #[error(transparent)]
+    OutOfScope(#[from] OutOfScope),
+    #[error(
+        "the servers cannot list the objects of the namespace {0}: if it is in the value rbac.namespaces, install the mesh again \
+         to restore its RoleBinding"
+    )]
+    Unlisted(String),
 }
 
 /// `failures` gets why Gateways are not deployed, for their status.
 pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) -> Infallible {
     let changed = Notify::new();
-    let ours = || watcher::Config::default().labels(MANAGED_LABEL);
-    let (service_accounts, watch_service_accounts) = watch::<ServiceAccount>(&context.api, ours(), &changed);
-    let (deployments, watch_deployments) = watch::<Deployment>(&context.api, ours(), &changed);
-    let (services, watch_services) = watch::<Service>(&context.api, ours(), &changed);
-    let (autoscalers, watch_autoscalers) = watch::<HorizontalPodAutoscaler>(&context.api, ours(), &changed);
-    let (budgets, watch_budgets) = watch::<PodDisruptionBudget>(&context.api, ours(), &changed);
+    let scope = NamespaceScope::of(&context.settings);
+    let (service_accounts, watch_service_accounts) = watch_managed::<ServiceAccount>(context, &changed);
+    let (deployments, watch_deployments) = watch_managed::<Deployment>(context, &changed);
+    let (services, watch_services) = watch_managed::<Service>(context, &changed);
+    let (autoscalers, watch_autoscalers) = watch_managed::<HorizontalPodAutoscaler>(context, &changed);
+    let (budgets, watch_budgets) = watch_managed::<PodDisruptionBudget>(context, &changed);
     let (limit_ranges, watch_limit_ranges) = watch::<LimitRange>(&context.api, watcher::Config::default(), &changed);
     let deploy = async {
         rebuild::finished(&context.store).await;
         let _synced = limit_ranges.wait_until_ready().await;
-        let mut autoscalers = OwnedObjects::synced(context, autoscalers).await;
-        let mut budgets = OwnedObjects::synced(context, budgets).await;
-        let mut service_accounts = OwnedObjects::synced(context, service_accounts).await;
-        let mut deployments = OwnedObjects::synced(context, deployments).await;
-        let mut services = OwnedObjects::synced(context, services).await;
+        let deadline = Instant::now() + LIST_TIMEOUT;
+        let mut autoscalers = OwnedObjects::synced(context, autoscalers, deadline).await;
+        let mut budgets = OwnedObjects::synced(context, budgets, deadline).await;
+        let mut service_accounts = OwnedObjects::synced(context, service_accounts, deadline).await;
+        let mut deployments = OwnedObjects::synced(context, deployments, deadline).await;
+        let mut services = OwnedObjects::synced(context, services, deadline).await;
         let mut configuration = context.configuration.clone();
         // A failing Gateway must not cost the API server a call for each change of a pod.
         let mut retries = HashMap::<Id, (Revision, Instant)>::new();
@@ -97,13 +110,14 @@ pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) ->
                     continue;
                 }
                 let applied = async {
+                    scope.check(&deployed.namespace)?;
                     let mut manifests = Manifests::of(
                         deployed,
                         &context.settings,
                         &container_bounds(&limit_ranges, &deployed.namespace),
                     )?;
                     if manifests.autoscaler.is_some() {
-                        keep_replicas(&mut manifests.deployment, &deployments.cache);
+                        keep_replicas(&mut manifests.deployment, deployments.listed(&deployed.namespace)?);
                     }
                     let metadata = manifests.service.metadata.clone();
                     let is_new = service_accounts.cache.get(&ObjectRef::from_obj(&manifests.service_account)).is_none();
@@ -170,7 +184,7 @@ fn keep_replicas(manifest: &mut Deployment, running: &Store<Deployment>) {
 /// The objects of one kind that belong to Gateways.
 struct OwnedObjects<'a, K: Resource<DynamicType = ()> + 'static> {
     api: &'a kube::Client,
-    cache: Store<K>,
+    cache: ScopedCache<K>,
     /// The last manifest of each, and the object that resulted from it.
     applied: HashMap<ObjectRef<K>, (K, Version)>,
 }
@@ -208,21 +222,26 @@ where
         + Serialize
         + 'static,
 {
-    async fn synced(context: &'a Context, cache: Store<K>) -> Self {
-        let _synced = cache.wait_until_ready().await;
+    async fn synced(context: &'a Context, cache: ScopedCache<K>, deadline: Instant) -> Self {
+        cache.wait_until_listed(deadline).await;
         Self { api: &context.api, cache, applied: HashMap::new() }
+    }
+
+    fn listed(&self, namespace: &str) -> Result<&Store<K>, DeployError> {
+        self.cache.listed(namespace).ok_or_else(|| DeployError::Unlisted(namespace.to_owned()))
     }
 
     async fn apply(&mut self, manifest: K) -> Result<(), DeployError> {
         let key = ObjectRef::from_obj(&manifest);
-        let cached = self.cache.get(&key);
+        let namespace = manifest.namespace().unwrap_or_default();
+        let cached = self.listed(&namespace)?.get(&key);
         let is_current = |(applied, version): &(K, Version)| {
             *applied == manifest && cached.as_deref().is_some_and(|cached| Version::of(cached) == *version)
         };
         if self.applied.get(&key).is_some_and(is_current) {
             return Ok(());
         }
-        let api = Api::namespaced(self.api.clone(), &manifest.namespace().unwrap_or_default());
+        let api = Api::namespaced(self.api.clone(), &namespace);
         let existing = match cached {
             Some(cached) => Some(cached),
             None => call(api.get_opt(&key.name)).await?.map(Arc::new),
@@ -247,10 +266,12 @@ where
 
     /// Deletes the objects with the same Gateway as `sibling`, except the one with the name `kept`.
     async fn delete_others(&self, sibling: &ObjectMeta, kept: Option<&String>) -> Result<(), DeployError> {
-        let api = Api::<K>::namespaced(self.api.clone(), sibling.namespace.as_deref().unwrap_or_default());
+        let namespace = sibling.namespace.as_deref().unwrap_or_default();
+        let cache = self.listed(namespace)?;
+        let api = Api::<K>::namespaced(self.api.clone(), namespace);
         // Any user can name our Gateway as the owner of an object in another namespace.
         let is_ours = |one: &ObjectMeta| one.namespace == sibling.namespace && owner(one) == owner(sibling);
-        for other in self.cache.state_filter(|one| is_ours(one.meta()) && one.meta().name.as_ref() != kept) {
+        for other in cache.state_filter(|one| is_ours(one.meta()) && one.meta().name.as_ref() != kept) {
             call(api.delete_opt(&other.name_any(), &DeleteParams::default())).await?;
         }
         Ok(())

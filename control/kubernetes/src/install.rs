@@ -18,7 +18,10 @@ mod values;
 use std::time::Duration;
 
 use config::east_west_gateway;
-use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
+use k8s_openapi::api::{
+    core::v1::{Namespace, Pod, Secret},
+    rbac::v1::RoleBinding,
+};
 use kube::api::{Api, ApiResource, ListParams};
 use resources::Kind;
 use serde_json::{Value, json};
@@ -42,6 +45,8 @@ use crate::{
 
 /// The annotation of the servers' namespace that has the chosen [`Values`]. Like the volumes, it outlasts an uninstallation.
 const VALUES_ANNOTATION: &str = "meshstore.io/install-options";
+/// The `RoleBinding` that the chart has for each namespace of the value `rbac.namespaces`.
+const NAMESPACED_BINDING: &str = "meshstore-namespaced";
 /// How long to wait for the deletion of the volumes, or of the node agents.
 const DELETE_TIMEOUT: Duration = Duration::from_mins(3);
 
@@ -121,7 +126,7 @@ impl Plan {
         apply_all(cluster, webhooks, report).await?;
         readiness::wait(deadline, report, || readiness::of_webhooks(cluster, webhooks)).await?;
         // Only now, because the pods of node agents that are turned off need a server while they leave the mesh.
-        let mut turned_off = all_objects(&self.namespace)?;
+        let mut turned_off = all_objects(cluster, &self.namespace).await?;
         turned_off.retain(|object| !self.manifests.iter().any(|kept| object_ref(kept) == object_ref(object)));
         delete_all(cluster, &turned_off, report).await?;
         readiness::wait(deadline, report, || readiness::of_node_agents(cluster, &self.namespace)).await
@@ -158,12 +163,19 @@ fn installed_values(namespace: &Value) -> Option<Values> {
 }
 
 /// All objects that the chart can have, except the CRDs, in the order in which they are deleted.
-fn all_objects(namespace: &str) -> Result<Vec<Value>, InstallError> {
+async fn all_objects(cluster: &Cluster, namespace: &str) -> Result<Vec<Value>, InstallError> {
+    let namespace_of_ours = |binding: &Value| {
+        (binding["metadata"]["name"] == NAMESPACED_BINDING).then(|| binding["metadata"]["namespace"].clone())
+    };
+    let mut bound = cluster.list(&ApiResource::erase::<RoleBinding>(&()), namespace_of_ours).await?.unwrap_or_default();
+    // With an empty list, the chart would lack the ClusterRole of these bindings.
+    bound.push(json!(namespace));
     let all = json!({
         "crds": {"istio": false, "meshstore": false, "multicluster": false},
         "eastWestGateway": {"enabled": true},
         "nodeAgent": {"enabled": true},
         "prometheus": {"podMonitors": true, "rules": true},
+        "rbac": {"namespaces": bound},
     });
     Ok(chart::render(namespace, &Values(all).complete()?)?.into_iter().rev().collect())
 }
@@ -225,7 +237,7 @@ pub async fn uninstall(
     report: &dyn Fn(&str),
 ) -> Result<Uninstalled, InstallError> {
     let namespace = choose_namespace(cluster, namespace).await?;
-    let mut objects = all_objects(&namespace)?;
+    let mut objects = all_objects(cluster, &namespace).await?;
     objects.push(reference(&Kind::GatewayClass.api_version(), "GatewayClass", "", SERVER));
     delete_all(cluster, &objects, report).await?;
     if purge {

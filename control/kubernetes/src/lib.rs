@@ -19,6 +19,7 @@ pub mod install;
 mod json;
 pub mod login;
 mod names;
+mod namespace_scope;
 pub mod node;
 mod proxy_container;
 mod proxy_flags;

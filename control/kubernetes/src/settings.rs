@@ -1,6 +1,9 @@
 //! The settings of `meshstore server --kubernetes`.
 
-use std::{collections::BTreeMap, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    str::FromStr,
+};
 
 use k8s_openapi::api::core::v1::{Affinity, LocalObjectReference, Toleration};
 use serde::Deserialize;
@@ -45,6 +48,7 @@ pub struct ProxyValues {
     pub(crate) sidecar: SidecarValues,
     pub(crate) gateway: GatewayValues,
     pub(crate) node_agent: NodeAgentValues,
+    pub(crate) rbac: RbacValues,
 }
 
 impl ProxyValues {
@@ -79,6 +83,12 @@ pub(crate) struct GatewayValues {
     pub(crate) tolerations: Vec<Toleration>,
     pub(crate) affinity: Affinity,
     pub(crate) priority_class_name: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct RbacValues {
+    pub(crate) namespaces: BTreeSet<String>,
 }
 
 impl FromStr for ProxyValues {

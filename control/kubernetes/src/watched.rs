@@ -49,8 +49,20 @@ pub(crate) fn watch<K>(
 where
     K: Resource<DynamicType: Default + Eq + Hash + Clone> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
+    watch_api(Api::<K>::all(api.clone()), selector, changed)
+}
+
+/// As [`watch`], for the objects of `api`, which may be those of one namespace.
+pub(crate) fn watch_api<K>(
+    api: Api<K>,
+    selector: watcher::Config,
+    changed: &Notify,
+) -> (Store<K>, impl Future<Output = Infallible>)
+where
+    K: Resource<DynamicType: Default + Eq + Hash + Clone> + Clone + DeserializeOwned + Debug + Send + 'static,
+{
     let (cache, writer) = reflector::store();
-    let events = watcher(Api::<K>::all(api.clone()), selector).default_backoff();
+    let events = watcher(api, selector).default_backoff();
     let events = events.modify(|object| object.meta_mut().managed_fields = None).reflect(writer);
     let run = async move {
         let mut events = std::pin::pin!(events);

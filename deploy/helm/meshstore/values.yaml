@@ -26,6 +26,10 @@ storageSize: 10Gi
 # They may create CertificateSigningRequests, which have no quota. So avoid system:authenticated, which includes every pod.
 loginGroups: []
 
+rbac:
+  # The namespaces in which the servers may read Secrets and deploy gateways, besides their own. They must exist. Empty for all.
+  namespaces: []
+
 # With an issuer, cert-manager signs the mesh's CA, and renews it after half of its lifetime.
 ca:
   # Such as ClusterIssuer/vault, or KIND.GROUP/NAME for an external issuer. Empty for a self-signed CA.

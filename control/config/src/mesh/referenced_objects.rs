@@ -16,6 +16,7 @@ use resources::{
 use super::{
     Mesh,
     gateway_api::{is_served, permit},
+    istio_gateways::serving_namespaces,
 };
 
 /// The kinds that the result depends on.
@@ -50,10 +51,7 @@ pub fn referenced_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSe
     for stored in mesh.snapshot.iter().filter(|one| KINDS.contains(&one.id().kind) && one.resource.is_from_kubernetes())
     {
         let id = stored.id();
-        let targets = references(mesh, stored).into_iter().filter_map(|one| one.target(&id.namespace).id());
-        named.extend(targets.filter(|target| {
-            [Kind::Secret, Kind::ConfigMap].contains(&target.kind) && permit(&mesh.snapshot, id, target).is_ok()
-        }));
+        named.extend(direct_references(mesh, stored));
         for name in credential_names(stored) {
             // Istio looks for them in the namespace of each proxy.
             for namespace in mesh.gateway_service_accounts.namespaces().chain([id.namespace.as_str()]) {
@@ -61,25 +59,55 @@ pub fn referenced_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSe
                 named.insert(Id::new(Kind::Secret, namespace, &format!("{name}-cacert")));
             }
         }
-        if let Spec::AcmeIssuer(issuer) = &stored.resource.spec
-            && let Some(binding) = &issuer.external_account_binding
-        {
-            named.insert(Id::new(Kind::Secret, &id.namespace, &binding.secret_name));
-        }
-        if matches!(id.kind, Kind::Ingress | Kind::IngressClass) {
-            named.extend(super::ingress::referenced_objects(&mesh.snapshot, stored));
-        }
-        if let Spec::RouteSettings(settings) = &stored.resource.spec {
-            named.extend(settings.secret_names().map(|name| Id::new(Kind::Secret, &id.namespace, name)));
-        }
-        if let Spec::SingleSignOn(settings) = &stored.resource.spec {
-            named.extend(settings.secret());
-        }
-        if let Spec::TelemetryBackend(backend) = &stored.resource.spec {
-            named.extend(backend.url_secret());
-        }
     }
     Some(named)
+}
+
+/// The Secrets that the resource `id` needs and the configuration lacks, as far as their namespaces are known.
+pub fn missing_secrets(mesh: &Mesh, id: &Id) -> BTreeSet<Id> {
+    let Some(stored) = mesh.snapshot.get(id) else { return BTreeSet::new() };
+    let mut named = direct_references(mesh, stored);
+    let has_own_gateway = || mesh.gateway_service_accounts.namespaces().any(|namespace| namespace == id.namespace);
+    let of_proxies = match &stored.resource.spec {
+        Spec::Gateway(gateway) => serving_namespaces(mesh, stored, gateway),
+        Spec::DestinationRule(rule) if rule.selector().is_some() || has_own_gateway() => {
+            BTreeSet::from([id.namespace.clone()])
+        }
+        _ => BTreeSet::new(),
+    };
+    for name in credential_names(stored) {
+        named.extend(of_proxies.iter().map(|namespace| Id::new(Kind::Secret, namespace, name)));
+    }
+    named.retain(|one| one.kind == Kind::Secret && mesh.snapshot.get(one).is_none());
+    named
+}
+
+/// The objects that a resource names, except for those whose namespace depends on the proxy.
+fn direct_references(mesh: &Mesh, stored: &StoredResource) -> BTreeSet<Id> {
+    let id = stored.id();
+    let mut named = BTreeSet::new();
+    let targets = references(mesh, stored).into_iter().filter_map(|one| one.target(&id.namespace).id());
+    named.extend(targets.filter(|target| {
+        [Kind::Secret, Kind::ConfigMap].contains(&target.kind) && permit(&mesh.snapshot, id, target).is_ok()
+    }));
+    if let Spec::AcmeIssuer(issuer) = &stored.resource.spec
+        && let Some(binding) = &issuer.external_account_binding
+    {
+        named.insert(Id::new(Kind::Secret, &id.namespace, &binding.secret_name));
+    }
+    if matches!(id.kind, Kind::Ingress | Kind::IngressClass) {
+        named.extend(super::ingress::referenced_objects(&mesh.snapshot, stored));
+    }
+    if let Spec::RouteSettings(settings) = &stored.resource.spec {
+        named.extend(settings.secret_names().map(|name| Id::new(Kind::Secret, &id.namespace, name)));
+    }
+    if let Spec::SingleSignOn(settings) = &stored.resource.spec {
+        named.extend(settings.secret());
+    }
+    if let Spec::TelemetryBackend(backend) = &stored.resource.spec {
+        named.extend(backend.url_secret());
+    }
+    named
 }
 
 /// The objects that a resource of the Gateway API names.

@@ -194,6 +194,18 @@ mod tests {
     }
 
     #[test]
+    fn listed_namespaces_replace_the_access_to_all_secrets_and_deployments() {
+        let values = "rbac: {namespaces: [edge]}";
+        for resource in ["secrets", "deployments", "serviceaccounts"] {
+            assert!(rendered::<ClusterRole>("{}").to_string().contains(resource), "{resource}");
+            assert!(!rendered::<ClusterRole>(values).to_string().contains(resource), "{resource}");
+        }
+        let objects = render("mesh", &Values::from_yaml(values).unwrap().complete().unwrap()).unwrap();
+        let binding = objects.iter().find(|object| object["metadata"]["namespace"] == "edge").unwrap();
+        assert_eq!(binding["metadata"]["name"], crate::install::NAMESPACED_BINDING);
+    }
+
+    #[test]
     fn only_injection_fails_closed_and_only_by_a_label() {
         for istio_injection in [false, true] {
             let values = format!("istioInjection: {istio_injection}\nnodeAgent: {{enabled: true, istioAmbient: true}}");

@@ -6,7 +6,7 @@ use std::{
 };
 
 use config::{Mesh, referenced_objects};
-use futures_util::future::{OptionFuture, join};
+use futures_util::future::{OptionFuture, join, join_all, select_all};
 use kube::{Api, api::DynamicObject};
 use resources::{Id, Kind};
 use serde_json::json;
@@ -22,16 +22,29 @@ use super::{
     state::Update,
     watch::{REQUEST_TIMEOUT, RETRY, Versions, send, versions},
 };
-use crate::context::Context;
+use crate::{context::Context, namespace_scope::NamespaceScope};
 
 /// Syncs the referenced objects of one kind. It never returns.
 pub(super) async fn run(context: &Context, kind: Kind, updates: &mpsc::Sender<Update>) {
-    let (sender, all) = watch::channel::<Versions>(None);
     let resource = Source::Kind(kind).api_resource("v1");
-    join(versions(&context.api, &resource, &sender), follow(context, kind, all, updates)).await;
+    let scope = if kind == Kind::Secret { NamespaceScope::of(&context.settings) } else { NamespaceScope::default() };
+    let mut watches = Vec::new();
+    let mut all = Vec::new();
+    for namespace in scope.watches() {
+        let (sender, receiver) = watch::channel::<Versions>(None);
+        watches.push(versions(&context.api, &resource, namespace, sender));
+        all.push(receiver);
+    }
+    join(join_all(watches), follow(context, kind, all, updates)).await;
 }
 
-async fn follow(context: &Context, kind: Kind, mut all: watch::Receiver<Versions>, updates: &mpsc::Sender<Update>) {
+/// `all`: the versions of each watch.
+async fn follow(
+    context: &Context,
+    kind: Kind,
+    mut all: Vec<watch::Receiver<Versions>>,
+    updates: &mpsc::Sender<Update>,
+) {
     let mut configuration = context.configuration.clone();
     configuration.mark_changed();
     let mut mesh: Option<Mesh> = None;
@@ -49,11 +62,11 @@ async fn follow(context: &Context, kind: Kind, mut all: watch::Receiver<Versions
                 let Some(changed) = changed else { continue };
                 named = changed.into_iter().filter(|id| id.kind == kind).collect();
             }
-            Ok(()) = all.changed() => {}
+            Ok(()) = any_changed(&mut all) => {}
             Some(()) = OptionFuture::from(retry_at.map(sleep_until)) => retry_at = None,
             else => return,
         }
-        let wanted = existing(&named, &all.borrow_and_update());
+        let wanted = existing(&named, &mut all);
         let Some(wanted) = wanted.filter(|_| mesh.is_some()) else { continue };
         if reconcile(context, wanted, &mut synced, updates).await {
             backoff.reset();
@@ -66,17 +79,28 @@ async fn follow(context: &Context, kind: Kind, mut all: watch::Receiver<Versions
     }
 }
 
-/// The versions of those of `named` that exist. `None` before the first list.
-fn existing(named: &BTreeSet<Id>, all: &Versions) -> Option<BTreeMap<ObjectKey, String>> {
-    let all = all.as_ref()?;
-    let found = named.iter().filter_map(|Id { kind, namespace, name }| {
-        let version = all.get(&(namespace.clone(), name.clone()))?;
-        Some((
-            ObjectKey { source: Source::Kind(*kind), namespace: namespace.clone(), name: name.clone() },
-            version.clone(),
-        ))
-    });
-    Some(found.collect())
+/// Waits until one of the watches has a change. There must be at least one watch.
+async fn any_changed(all: &mut [watch::Receiver<Versions>]) -> Result<(), watch::error::RecvError> {
+    let mut changes = Vec::new();
+    for receiver in all {
+        changes.push(Box::pin(receiver.changed()));
+    }
+    select_all(changes).await.0
+}
+
+/// The versions of those of `named` that exist. `None` until each watch has its first list.
+fn existing(named: &BTreeSet<Id>, all: &mut [watch::Receiver<Versions>]) -> Option<BTreeMap<ObjectKey, String>> {
+    let mut found = BTreeMap::new();
+    for receiver in all {
+        let current = receiver.borrow_and_update();
+        let listed = current.as_ref()?;
+        found.extend(named.iter().filter_map(|Id { kind, namespace, name }| {
+            let version = listed.get(&(namespace.clone(), name.clone()))?;
+            let key = ObjectKey { source: Source::Kind(*kind), namespace: namespace.clone(), name: name.clone() };
+            Some((key, version.clone()))
+        }));
+    }
+    Some(found)
 }
 
 /// Gets the objects whose version differs from the `synced` one. Returns whether it has got all.

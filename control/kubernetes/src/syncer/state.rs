@@ -20,7 +20,7 @@ use super::{
     kinds::{LISTED_FIRST, Source, stage},
     object::{Object, ObjectDetails, ObjectKey, describe},
 };
-use crate::context::DeployFailures;
+use crate::{context::DeployFailures, namespace_scope::NamespaceScope};
 
 /// The ports that all hosts of an untrusted namespace may have together. Each is an xDS cluster, which delays the changes of all namespaces.
 const PORTS_MAX: usize = 4_000;
@@ -80,6 +80,8 @@ pub(super) struct StatusView {
     /// Those Gateways that have a ready pod, by namespace and gateway label.
     pub(super) ready_gateways: BTreeSet<(String, String)>,
     pub(super) deploy_failures: DeployFailures,
+    /// Where the servers may read Secrets.
+    pub(super) scope: NamespaceScope,
     pub(super) peers: Vec<proto::federation::PeerStatus>,
 }
 

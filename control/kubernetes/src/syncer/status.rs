@@ -48,6 +48,7 @@ use super::{
 use crate::{
     context::{Context, DeployFailures},
     names::FIELD_MANAGER,
+    namespace_scope::NamespaceScope,
     rebuild,
 };
 
@@ -135,7 +136,8 @@ pub(super) async fn run(
         {
             peers = list.peers;
         }
-        let view = StatusView { deploy_failures: failures.borrow().clone(), peers: peers.clone(), ..view };
+        let scope = NamespaceScope::of(&context.settings);
+        let view = StatusView { deploy_failures: failures.borrow().clone(), scope, peers: peers.clone(), ..view };
         writer.reconcile(compiled, view).await;
         if writer.unsettled.is_empty() {
             backoff.reset();

@@ -13,6 +13,7 @@ use futures_util::{
 use kube::{
     Api, Client, Resource,
     api::{ApiResource, DynamicObject, ListParams, PartialObjectMeta},
+    core::DynamicResourceScope,
     runtime::watcher::{Config, Error, Event, watcher},
 };
 use resources::Kind;
@@ -48,17 +49,23 @@ pub(super) type Versions = Option<BTreeMap<(String, String), String>>;
 
 /// Watches all sources but Secrets and `ConfigMap` resources. It never returns.
 pub(super) async fn run(context: &Context, updates: &mpsc::Sender<Update>) {
-    let (crds, _) = watch::channel::<Versions>(None);
+    let (crds, receiver) = watch::channel::<Versions>(None);
     let definitions =
         api_resource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "customresourcedefinitions");
     let builtin = join_all(Source::BUILTIN.map(|source| objects(context, source, "v1", updates)));
-    let custom = join_all(Source::custom().map(|source| custom(context, source, crds.subscribe(), updates)));
-    join3(versions(&context.api, &definitions, &crds), builtin, custom).await;
+    let custom = join_all(Source::custom().map(|source| custom(context, source, receiver.clone(), updates)));
+    join3(versions(&context.api, &definitions, None, crds), builtin, custom).await;
 }
 
-/// Publishes the versions of all objects of a resource. It never returns.
-pub(super) async fn versions(client: &Client, resource: &ApiResource, all: &watch::Sender<Versions>) {
-    let mut watch = Watch::<PartialObjectMeta<DynamicObject>>::new(client, resource, Config::default());
+/// Publishes the versions of the objects of a resource, in one namespace or in all. It never returns.
+pub(super) async fn versions(
+    client: &Client,
+    resource: &ApiResource,
+    namespace: Option<String>,
+    all: watch::Sender<Versions>,
+) {
+    let mut watch =
+        Watch::<PartialObjectMeta<DynamicObject>>::new(client, resource, namespace.as_deref(), Config::default());
     let entry = |object: PartialObjectMeta<DynamicObject>| {
         let metadata = object.metadata;
         let key = (metadata.namespace.unwrap_or_default(), metadata.name.unwrap_or_default());
@@ -157,7 +164,7 @@ async fn objects(context: &Context, source: Source, version: &'static str, updat
     let trust_domain = context.credentials.trust_domain();
     let is_slice = source == Source::Kind(Kind::EndpointSlice);
     let config = if is_slice { Config::default().labels(OTHER_SLICES) } else { Config::default() };
-    let mut watch = Watch::<DynamicObject>::new(&context.api, &source.api_resource(version), config);
+    let mut watch = Watch::<DynamicObject>::new(&context.api, &source.api_resource(version), None, config);
     loop {
         let update = match watch.next().await {
             Event::Init => Update::Listing(source),
@@ -189,18 +196,37 @@ struct Watch<K> {
     plural: String,
     events: BoxStream<'static, Result<Event<K>, Error>>,
     is_listing: bool,
+    /// Whether a forbidden list counts as empty, so that one namespace does not block the sync of the others. That holds only for the
+    /// first list of a namespace: an API server that is starting may refuse a later one, which must not remove certificates.
+    may_be_forbidden: bool,
     backoff: Backoff,
 }
 
 impl<K> Watch<K>
 where
-    K: Resource<DynamicType = ApiResource> + Clone + Debug + DeserializeOwned + Send + 'static,
+    K: Resource<DynamicType = ApiResource, Scope = DynamicResourceScope>
+        + Clone
+        + Debug
+        + DeserializeOwned
+        + Send
+        + 'static,
 {
-    fn new(client: &Client, resource: &ApiResource, config: Config) -> Self {
-        let api = Api::<K>::all_with(client.clone(), resource);
+    fn new(client: &Client, resource: &ApiResource, namespace: Option<&str>, config: Config) -> Self {
+        let api = match namespace {
+            Some(namespace) => Api::<K>::namespaced_with(client.clone(), namespace, resource),
+            None => Api::<K>::all_with(client.clone(), resource),
+        };
         let config = config.timeout(WATCH_SECONDS).page_size(PAGE_SIZE);
         let events = watcher(api.clone(), config.clone()).boxed();
-        Self { api, config, plural: resource.plural.clone(), events, is_listing: true, backoff: RETRY }
+        Self {
+            api,
+            config,
+            plural: resource.plural.clone(),
+            events,
+            is_listing: true,
+            may_be_forbidden: namespace.is_some(),
+            backoff: RETRY,
+        }
     }
 
     async fn next(&mut self) -> Event<K> {
@@ -215,8 +241,15 @@ where
                     self.is_listing = matches!(event, Event::Init | Event::InitApply(_));
                     if !self.is_listing {
                         self.backoff.reset();
+                        self.may_be_forbidden = false;
                     }
                     return event;
+                }
+                Some(Err(Error::InitialListFailed(kube::Error::Api(status))))
+                    if status.code == 403 && self.may_be_forbidden =>
+                {
+                    self.may_be_forbidden = false;
+                    return Event::InitDone;
                 }
                 Some(Err(error)) => {
                     warn!(resource = %self.plural, %error, "a watch of Kubernetes failed, will try again");

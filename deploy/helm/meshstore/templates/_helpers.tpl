@@ -20,6 +20,15 @@ control/kubernetes/src/install/chart.rs lists.
 
 {{- define "meshstore.selector" }}{app.kubernetes.io/name: meshstore, app.kubernetes.io/component: server}{{ end }}
 
+{{/* The permissions that the value rbac.namespaces confines: reading Secrets, and deploying gateways. */}}
+{{- define "meshstore.namespacedRules" }}
+- {apiGroups: [""], resources: [secrets], verbs: [get, list, watch]}
+- {apiGroups: [""], resources: [serviceaccounts, services], verbs: [get, list, watch, create, patch, delete]}
+- {apiGroups: [apps], resources: [deployments], verbs: [get, list, watch, create, patch, delete]}
+- {apiGroups: [autoscaling], resources: [horizontalpodautoscalers], verbs: [get, list, watch, create, patch, delete]}
+- {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, list, watch, create, patch, delete]}
+{{- end }}
+
 {{/* How the API server calls a webhook. Takes a list of the namespace and the path. The servers set the caBundle. */}}
 {{- define "meshstore.webhook" }}
   clientConfig:

@@ -9,7 +9,7 @@ metadata:
   {{- template "meshstore.common" . }}
 rules:
 # The syncer.
-- {apiGroups: [""], resources: [configmaps, limitranges, namespaces, nodes, pods, secrets, services], verbs: [get, list, watch]}
+- {apiGroups: [""], resources: [configmaps, limitranges, namespaces, nodes, pods, services], verbs: [get, list, watch]}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch]}
 - {apiGroups: [networking.k8s.io], resources: [ingressclasses, ingresses], verbs: [get, list, watch]}
 - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
@@ -35,10 +35,9 @@ rules:
 # Gateways.
 - {apiGroups: [""], resources: [namespaces], resourceNames: [meshstore-ingress], verbs: [create, patch]}
 - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses], resourceNames: [meshstore], verbs: [create, patch]}
-- {apiGroups: [""], resources: [serviceaccounts, services], verbs: [get, list, watch, create, patch, delete]}
-- {apiGroups: [apps], resources: [deployments], verbs: [get, list, watch, create, patch, delete]}
-- {apiGroups: [autoscaling], resources: [horizontalpodautoscalers], verbs: [get, list, watch, create, patch, delete]}
-- {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [get, list, watch, create, patch, delete]}
+{{- if not .Values.rbac.namespaces }}
+{{- template "meshstore.namespacedRules" . }}
+{{- end }}
 ---
 # The CLI finds the servers' namespace in this object.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -57,6 +56,9 @@ rules:
 - {apiGroups: [""], resources: [secrets], resourceNames: [meshstore-ca], verbs: [create, patch]}
 - {apiGroups: [apps], resources: [statefulsets], resourceNames: [meshstore], verbs: [get]}
 - {apiGroups: [cert-manager.io], resources: [certificaterequests], verbs: [get, create, delete]}
+{{- if .Values.rbac.namespaces }}
+{{- template "meshstore.namespacedRules" . }}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -64,3 +66,25 @@ metadata: {{- template "meshstore.metadata" . }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: meshstore}
 subjects:
 - {kind: ServiceAccount, name: meshstore, namespace: {{ toJson .Release.Namespace }} }
+{{- if .Values.rbac.namespaces }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: meshstore-namespaced
+  {{- template "meshstore.common" . }}
+rules:
+{{- template "meshstore.namespacedRules" . }}
+{{- range .Values.rbac.namespaces }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: meshstore-namespaced
+  namespace: {{ toJson . }}
+  {{- template "meshstore.common" $ }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: meshstore-namespaced}
+subjects:
+- {kind: ServiceAccount, name: meshstore, namespace: {{ toJson $.Release.Namespace }} }
+{{- end }}
+{{- end }}

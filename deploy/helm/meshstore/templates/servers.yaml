@@ -129,7 +129,7 @@ spec:
         - {{ print "--kubernetes-image=" $image | toJson }}
         - --kubernetes-namespace={{ .Release.Namespace }}
         - --kubernetes-token-file=/var/run/meshstore/token
-        {{- $proxies := pick .Values "imagePullPolicy" "imagePullSecrets" "istioInjection" "sidecar" "gateway" }}
+        {{- $proxies := pick .Values "imagePullPolicy" "imagePullSecrets" "istioInjection" "sidecar" "gateway" "rbac" }}
         {{- $proxies = merge $proxies (dict "nodeAgent" (pick .Values.nodeAgent "enabled" "istioAmbient")) }}
         - {{ toJson $proxies | print "--kubernetes-proxies=" | toJson }}
         {{- with .Values.clusterDomain }}

@@ -1,6 +1,6 @@
 //! Computes our entries in the status of each custom resource. It does no I/O.
 
-use config::{CompiledMesh, Conditions, GATEWAY_CONTROLLER, ReadSet, is_served, recording};
+use config::{CompiledMesh, Conditions, GATEWAY_CONTROLLER, ReadSet, is_served, missing_secrets, recording};
 use resources::{
     Id, Kind, UID_ANNOTATION,
     kinds::gateway_api::{GROUP, GatewayAddress, gateway_label},
@@ -26,7 +26,7 @@ use crate::{
 const ACCEPTED: &str = "Accepted";
 const PROGRAMMED: &str = "Programmed";
 const PENDING: &str = "Pending";
-/// The Events about the settings of one Ingress.
+/// The Events about the settings of one Ingress, or about the Secrets of one object.
 const EVENTS_MAX: usize = 16;
 
 /// The features of the conformance suite 1.6 whose tests pass, in order. The suite allows no mesh features in a class.
@@ -98,6 +98,7 @@ impl Planner<'_> {
         let is_ours = custom_resource.is_ours();
         let mut plan =
             Plan { events: if is_ours { Event::all_of(name, entry) } else { Vec::new() }, ..Plan::default() };
+        plan.events.extend(self.unreadable_secrets(name, &custom_resource));
         // A route that is no longer ours loses our entries.
         if kind == Kind::ReferenceGrant || !(is_ours || is_route(kind)) {
             return plan;
@@ -121,6 +122,19 @@ impl Planner<'_> {
         Plan { write: self.update(name, entry, custom, ours), ..plan }
     }
 
+    /// An Event for each Secret that the servers may not read. The configuration knows only that such a Secret is missing.
+    fn unreadable_secrets(&self, name: &ObjectKey, resource: &CustomResource<'_>) -> Vec<Event> {
+        if self.view.scope.is_cluster_wide() {
+            return Vec::new();
+        }
+        let events = missing_secrets(self.compiled, &resource.id).into_iter().filter_map(|secret| {
+            let error = self.view.scope.check(&secret.namespace).err()?;
+            let note = format!("cannot read the Secret {}, because {error}", secret.name);
+            Some(Event::new(name, resource.entry, resource.custom.generation, "SecretNotReadable", &note))
+        });
+        events.take(EVENTS_MAX).collect()
+    }
+
     /// An Ingress and its class have no conditions, so Events report their problems. The Ingress gets its gateway's addresses.
     fn plan_ingress(&self, name: &ObjectKey, resource: &CustomResource<'_>) -> Plan {
         let CustomResource { id, entry, custom, .. } = resource;
@@ -131,7 +145,8 @@ impl Planner<'_> {
                 .map(|one| [one.field, one.message, one.suggestion].join(": ").trim_end_matches(": ").to_owned());
             let notes = notes.chain(self.view.deploy_failures.get(id).cloned()).take(EVENTS_MAX);
             let events = notes.map(|note| Event::new(name, entry, custom.generation, "Degraded", &note));
-            plan.events = events.chain(Event::all_of(name, entry)).collect();
+            plan.events =
+                events.chain(Event::all_of(name, entry)).chain(self.unreadable_secrets(name, resource)).collect();
         }
         let Some(revisions) = resource.compiled_revisions().filter(|_| id.kind == Kind::Ingress) else { return plan };
         let addresses = match self.ingress_addresses(id) {

@@ -164,3 +164,19 @@ fn an_overdue_change_is_programmed_and_names_its_proxies_until_they_have_it() {
         assert_eq!([programmed.to_string().contains("shop/stuck"), plan.awaits_proxies], [is_named; 2]);
     }
 }
+
+#[test]
+fn a_secret_outside_the_listed_namespaces_gets_an_event() {
+    let tls = json!({"mode": "MUTUAL", "credentialName": "client"});
+    let selector = json!({"matchLabels": {"app": "web"}});
+    let rule = object("a", &json!({"host": "db", "workloadSelector": selector, "trafficPolicy": {"tls": tls}}));
+    for (namespaces, is_reported) in [(json!([]), false), (json!(["shop"]), false), (json!(["edge"]), true)] {
+        let proxies = serde_json::from_value(json!({"rbac": {"namespaces": namespaces}})).unwrap();
+        let scope = NamespaceScope::of(&crate::Settings { proxies, ..crate::Settings::default() });
+        let mut state = listed();
+        let compiled = compile(&mut state, &[(Source::Kind(Kind::DestinationRule), &rule)], None);
+        let view = StatusView { scope, ..state.take_status_view([]).unwrap() };
+        let plans = plan_all(&compiled, &view, &|_: &ObjectKey, _: &[i64]| Progress::Complete, "now");
+        assert_eq!(format!("{:?}", plans[0].events).contains("rbac.namespaces"), is_reported, "{namespaces}");
+    }
+}
