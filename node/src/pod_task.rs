@@ -13,7 +13,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use clap::Parser;
 use kubernetes::node::{Condition, Mode, NodePod, ProxySpec, WriteError};
 use run::pod::{NodeProxy, Redirect};
@@ -277,10 +277,9 @@ impl PodTask {
     }
 
     async fn join(&self, proxy: &mut Proxy, rules: &PodRules) -> anyhow::Result<Condition> {
-        ensure!(
-            !self.pod.has_user_namespace,
-            "nftables cannot recognize the proxy in a pod with hostUsers: false: use a sidecar"
-        );
+        if let Some(reason) = &self.pod.unsupported {
+            bail!("{reason}");
+        }
         let remaining = proxy.transition().map(|remaining| remaining.min(TRANSITION));
         proxy.set_transition(if self.pod.is_in_mesh { remaining } else { Some(JOINING_MAX) })?;
         let spec = &self.pod.proxy;

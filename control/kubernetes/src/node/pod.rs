@@ -19,6 +19,7 @@ pub(super) const CONDITION: &str = "meshstore.io/InMesh";
 
 /// A pod of the agent's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub struct NodePod {
     /// Its `metadata.namespace`.
     pub namespace: String,
