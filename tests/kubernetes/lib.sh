@@ -129,3 +129,11 @@ create_vm() {
     route add default via 10.200.0.1
     route add 10.244.2.0/24 via 10.200.0.2'
 }
+
+# The node agent. `start_agent` and `stop_agent` need the value nodeAgent.nodeSelector={agent: "on"}.
+AGENTS=app.kubernetes.io/component=node-agent
+condition() { field "pod/$1" ".status.conditions[?(@.type=='meshstore.io/InMesh')]['reason','message']"; } # POD
+agent() { system get pods -l $AGENTS --field-selector "spec.nodeName=$1" -o jsonpath='{.items[0].metadata.name}'; } # NODE
+cgroup() { echo "/sys/fs/cgroup/memory/meshstore/$(field "pod/$1" .metadata.uid)"; } # POD
+start_agent() { kubectl label node node1 agent=on --overwrite; }
+stop_agent() { kubectl label node node1 agent=off --overwrite; eventually lacks node1 system get pods -l $AGENTS -o wide; }

@@ -3,7 +3,7 @@
 set -euo pipefail
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-node-test MODE=meshstore.io/dataplane-mode
 source "$HERE/lib.sh"
-WORK=$(mktemp -d) AGENTS=app.kubernetes.io/component=node-agent
+WORK=$(mktemp -d)
 trap '(($? == 0)) || { diagnose; system logs -l $AGENTS --tail 80; } >&2; eval "$DEFERRED" 2>/dev/null; rm -rf "$WORK"' EXIT
 
 # A pod with HTTP on port 8080, gRPC on 7070 and Redis on 6379, and its Service.
@@ -34,13 +34,8 @@ spec:
 YAML
 }
 
-condition() { field "pod/$1" ".status.conditions[?(@.type=='meshstore.io/InMesh')]['reason','message']"; } # POD
-agent() { system get pods -l $AGENTS --field-selector "spec.nodeName=$1" -o jsonpath='{.items[0].metadata.name}'; } # NODE
-cgroup() { echo "/sys/fs/cgroup/memory/meshstore/$(field "pod/$1" .metadata.uid)"; } # POD
 leftovers() { echo "[$(find /sys/fs/cgroup /run/meshstore-node /var/lib/meshstore-node -path "$1")]"; } # PATTERN
 proxy_log() { "$MESHSTORE" proxy logs -n "$NAMESPACE" "$1"; } # POD
-start_agent() { kubectl label node node1 agent=on --overwrite; }
-stop_agent() { kubectl label node node1 agent=off --overwrite; eventually lacks node1 system get pods -l $AGENTS -o wide; }
 
 # One TCP connection from the client to the Redis of web.
 open_connection() { # NAME
@@ -115,13 +110,11 @@ check ok curl -sS -m 5 --local-port 20000 -A kube-probe/1.34 "http://$WEB:8080/r
 check status=000 call plain -A kube-probe/1.34 "http://10.200.0.1:$(field service/web '.spec.ports[0].nodePort')/ready"
 check status=000 call plain --http2-prior-knowledge "http://10.200.0.1:$(field service/web '.spec.ports[2].nodePort')/"
 
-step "the proxy has no privileges, and its user does not help an application"
+step "the proxy has no privileges"
 PROXY=$(<"$(cgroup web)/cgroup.procs")
 check $'CapPrm:\t0000000000000000' cat "/proc/$PROXY/status"
 check $((512 << 20)) cat "$(cgroup web)/memory.limit_in_bytes"
-call_as() { nsenter -t "$PROXY" --net --setuid "$1" curl -sS -m 5 "http://$(field pod/plain .status.podIP):8080/"; } # UID
-check Hostname=plain call_as 1000
-refused curl: call_as "$(stat -c %u "/proc/$PROXY/task")"
+check $'Seccomp:\t2' cat "/proc/$PROXY/status"
 check 'certificate issued' proxy_log web
 check 'certificate issued' proxy_log sidecar
 check istio_requests_total call plain "http://$WEB:15021/stats/prometheus"
@@ -170,6 +163,7 @@ open_connection meshed
 "$MESHSTORE" install --image "$MESHSTORE_NEXT_IMAGE"
 system rollout status daemonset/meshstore-node-agent --timeout "${TIMEOUT}s"
 for pod in web client; do expect 'replaced by a new process' proxy_log $pod; done
+lacks 'not implemented' proxy_log web >/dev/null || fail "the seccomp filter has denied a system call"
 check_open meshed
 PROXIES=$(<"$(cgroup web)/cgroup.procs")
 pkill -KILL -f 'meshstore proxy node-agent'
@@ -180,6 +174,7 @@ check_open meshed
 [ "$(<"$(cgroup web)/cgroup.procs")" = "$PROXIES" ] || fail "the new agent has not adopted the proxy"
 stop_load client requests
 stop_load sidecar requests
+lacks Proxy k get events --field-selector type=Warning || fail "a hot restart counts as a crash"
 lacks Readiness k get events --field-selector reason=Unhealthy || fail "a readiness probe has failed"
 lacks Liveness k get events --field-selector reason=Unhealthy || fail "a liveness probe has failed"
 

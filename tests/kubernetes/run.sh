@@ -68,7 +68,7 @@ start_cluster() { # DIR FLAG...
       go build -C "$HERE/../end_to_end/run/grpc_echo" -buildvcs=false -o "$KUBE_DIR/state/grpc-echo"
       cluster image $GRPC_IMAGE "$KUBE_DIR/state/grpc-echo"
       ;;
-    behaviours | chart | ingress | istio-gateway | node-scale | scale | tenants) export TOOLS_IMAGE=tools:local; conformance tools $TOOLS_IMAGE ;;
+    behaviours | chart | ingress | istio-gateway | node-faults | node-scale | scale | tenants) export TOOLS_IMAGE=tools:local; conformance tools $TOOLS_IMAGE ;;
   esac
   conformance crds
   # There is no StorageClass. The kubelet does not change the owner of a hostPath.
