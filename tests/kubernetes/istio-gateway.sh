@@ -48,7 +48,7 @@ for name in "$EDGE" "$TENANT" "$NAMESPACE"; do NAMESPACE=$name wait_for Availabl
 wait_for Ready pod/inside pod/outside
 expect status=200 call outside "http://istio-ingressgateway.$EDGE:15021/healthz/ready"
 
-step "the status names the missing label and the missing grant, and then Bookinfo is served over TLS"
+step "the status names the missing label, and then Bookinfo is served over TLS"
 openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=site -addext subjectAltName=DNS:bookinfo.test,DNS:tenant.test \
   -keyout "$WORK/tls.key" -out "$WORK/tls.crt" 2>/dev/null
 k exec -i outside -c app -- sh -c 'cat >/tmp/tls.crt' <"$WORK/tls.crt"
@@ -56,18 +56,14 @@ create_secret "$EDGE"
 publish "$NAMESPACE" bookinfo.test 'route: [{destination: {host: productpage, port: {number: 9080}}}]'
 expect meshstore.io/trusted status_of "$NAMESPACE" gateways.networking.istio.io/bookinfo.test
 kubectl label namespace "$EDGE" meshstore.io/trusted=true
-expect ReferenceGrant status_of "$NAMESPACE" gateways.networking.istio.io/bookinfo.test
-edge apply -f - <<<"{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, metadata: {name: site},
-  spec: {from: [{group: networking.istio.io, kind: Gateway, namespace: $NAMESPACE}], to: [{group: '', kind: Secret, name: site}]}}"
 expect Bookinfo request "$EDGE" https://bookinfo.test/productpage
 expect reviews-v request "$EDGE" https://bookinfo.test/api/v1/products/0/reviews
 
-step "a tenant's pod with the same labels serves only the tenant, and the tenant gets no key or host of the shared gateway"
+step "a tenant's pod with the same labels gets no key or route of others, and the tenant gets no host of the shared gateway"
 publish "$TENANT" tenant.test 'directResponse: {status: 418}'
-for name in "$TENANT" "$EDGE"; do
-  expect status=418 request "$name" http://tenant.test/
-  check status=000 request "$name" https://tenant.test/
-done
+expect status=418 request "$EDGE" https://tenant.test/
+expect status=418 request "$TENANT" http://tenant.test/
+for host in tenant bookinfo; do check status=000 request "$TENANT" https://$host.test/; done
 check status=404 request "$TENANT" http://bookinfo.test/productpage
 publish "$TENANT" bookinfo.test 'match: [{uri: {exact: /productpage}}], directResponse: {status: 418}'
 expect status=418 request "$TENANT" http://bookinfo.test/productpage

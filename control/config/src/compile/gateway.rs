@@ -41,7 +41,6 @@ use resources::{
 
 use super::{CompiledMesh, pipeline::Pipeline};
 use crate::{
-    confine::identity::permit_server_keys,
     encode::{
         filters::{ListenerClass, authorization::Authorization},
         listeners::{self, Routes},
@@ -119,9 +118,7 @@ impl<'a> Gateways<'a> {
     /// The certificates that the gateways name, with their private keys, and the CA certificates that verify clients.
     pub(super) fn secrets(self) -> Vec<Secret> {
         let ports = self.ports();
-        let servers = ports.iter().flat_map(|(_, servers, _)| servers);
-        let settings =
-            servers.filter_map(|(gateway, server)| server.tls().filter(|_| self.may_use_keys(gateway, server)));
+        let settings = ports.iter().flat_map(|(_, servers, _)| servers).filter_map(|(_, server)| server.tls());
         let of_listeners = ports.iter().flat_map(|(_, _, declared)| declared).flat_map(gateway_api::secrets);
         let of_ingresses =
             ports.iter().filter_map(|(port, ..)| Some(port.ingress.filter(|one| one.has_tls)?.secrets(*port)));
@@ -181,14 +178,6 @@ impl<'a> Gateways<'a> {
     fn may_serve(self, gateway: &Id, server: &Server) -> bool {
         (server.bind.is_empty() || !self.is_confined(gateway))
             && server.host_names().all(|host| self.may_route(gateway, host, &gateway.namespace))
-    }
-
-    /// Whether a server may present the certificates that it names.
-    fn may_use_keys(self, gateway: &Id, server: &Server) -> bool {
-        let snapshot = &self.compiled.snapshot;
-        snapshot
-            .get(gateway)
-            .is_some_and(|stored| permit_server_keys(snapshot, stored, server, &self.proxy.namespace).is_ok())
     }
 
     /// The servers and listeners by address and port.

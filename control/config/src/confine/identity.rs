@@ -4,16 +4,12 @@
 //! Only the names that the proxy accepts in the server's certificate decide that.
 
 use model::Reason;
-use resources::{
-    Id, Kind, Spec, StoredResource,
-    kinds::{destination_rule::ClientTlsMode, gateway::Server},
-};
+use resources::{Id, Kind, Spec, StoredResource, kinds::destination_rule::ClientTlsMode};
 
 use crate::{
     mesh::{
         Snapshot,
         gateway_api::{NOT_PERMITTED, permit},
-        namespace_trust::is_from_untrusted_namespace,
     },
     translate::source_of,
 };
@@ -41,28 +37,6 @@ pub(crate) fn misuse_of_identity(snapshot: &Snapshot, stored: &StoredResource) -
     let message = format!("the proxies of other namespaces get no endpoints of this host, because {cause}");
     let suggestion = "set exportTo: [\".\"], or ask an administrator".to_owned();
     Some(Reason { code: NOT_PERMITTED, suggestion, ..Reason::new(source_of(id).at(field), message) })
-}
-
-/// Checks that a server of Istio's Gateway may present its certificates at the proxies of `namespace`, to which their keys belong.
-///
-/// # Errors
-/// The message names the `ReferenceGrant` that is missing.
-pub(crate) fn permit_server_keys(
-    snapshot: &Snapshot,
-    gateway: &StoredResource,
-    server: &Server,
-    namespace: &str,
-) -> Result<(), String> {
-    let Some(tls) = server.tls().filter(|_| is_from_untrusted_namespace(snapshot, gateway, namespace)) else {
-        return Ok(());
-    };
-    let permit_secret = |name: &str| permit(snapshot, gateway.id(), &Id::new(Kind::Secret, namespace, name));
-    let secrets = tls.certificate_secrets();
-    // Any Secret may be mounted as a file. Only a grant for all Secrets covers the empty name.
-    if secrets.is_empty() && !tls.certificate_files().is_empty() && permit_secret("").is_err() {
-        return Err(format!("a certificate in a file needs a ReferenceGrant for all Secrets of {namespace}"));
-    }
-    secrets.into_iter().try_for_each(permit_secret).map_err(|error| error.message)
 }
 
 /// The Secret or the file of a client certificate belongs to the caller.

@@ -13,18 +13,13 @@ use resources::{
     visible,
 };
 
-use super::{
-    Call, Confinement,
-    identity::{misuse_of_identity, permit_server_keys},
-    quota,
-};
+use super::{Call, Confinement, identity::misuse_of_identity, quota};
 use crate::{
     attach::route_settings,
     mesh::{
         Mesh,
         gateway_api::{NOT_PERMITTED, Resolver},
         ingress::{Class, HostOwner},
-        istio_gateways::serving_namespaces,
         namespace_trust::{has_tenant_settings, is_by_tenant},
         ownership::GatewayOwner,
     },
@@ -37,13 +32,12 @@ const HOST_NOT_PERMITTED: &str = "HostNotPermitted";
 /// Stands for the namespaces that a resource does not name.
 const OTHER_NAMESPACE: &str = "";
 
-/// What a tenant's resource may not do: its excess of the quota, the hosts and keys of other namespaces, and the forbidden destinations.
+/// What a tenant's resource may not do: its excess of the quota, the hosts of other namespaces, and the forbidden destinations.
 pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
     let mesh = translator.mesh;
     let mut found = Vec::new();
     if is_by_tenant(&mesh.snapshot, stored) {
         found.extend(foreign_hosts(translator, stored));
-        found.extend(foreign_keys(mesh, stored));
         found.extend(misuse_of_identity(&mesh.snapshot, stored).filter(|_| configures_other_callers(mesh, stored)));
     }
     if !quota::has_routes(stored) || !has_tenant_settings(&mesh.snapshot, stored) {
@@ -193,24 +187,6 @@ fn proxies_of_service<'a>(
 /// Istio's Gateway does not name the namespace of its proxies. They are taken to be in its own namespace if that has any gateway.
 fn has_gateway_proxy(mesh: &Mesh, namespace: &str) -> bool {
     mesh.gateway_service_accounts.namespaces().any(|known| known == namespace)
-}
-
-/// The servers of a tenant's Gateway that may not present their certificates at a shared gateway.
-fn foreign_keys(mesh: &Mesh, stored: &StoredResource) -> Vec<Reason> {
-    let mut found = Vec::new();
-    let Some(gateway) = stored.spec::<Gateway>() else { return found };
-    for namespace in serving_namespaces(mesh, stored, gateway) {
-        for (index, server) in gateway.servers.iter().enumerate() {
-            let Err(cause) = permit_server_keys(&mesh.snapshot, stored, server, &namespace) else { continue };
-            let field = format!("spec.servers[{index}].tls");
-            let message = format!("this server accepts no connections at the gateway in {namespace}: {cause}");
-            found.push(Reason {
-                code: NOT_PERMITTED,
-                ..Reason::new(source_of(stored.id()).at(field.as_str()), message)
-            });
-        }
-    }
-    found
 }
 
 /// The hosts that a tenant's resource does not get at shared gateways, and the servers that it does not get for their `bind`.

@@ -2,7 +2,7 @@
 //!
 //! - Servers of a port with the same settings share a filter chain and a route table. So a browser may coalesce connections
 //!   for all hosts of a certificate.
-//! - A server whose certificate is missing in the proxy's namespace is omitted, and so is one that may not use it. The others of the port serve.
+//! - A server whose certificate is missing in the proxy's namespace is omitted. The others of the port serve.
 //! - A host whose server requires client certificates cannot be reached over a connection to another server.
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -38,24 +38,19 @@ const CA_SUFFIX: &str = "-cacert";
 struct ServerGroup<'a> {
     settings: &'a ServerTlsSettings,
     protocol: GatewayProtocol,
-    /// Without this distinction, a tenant would get a certificate by repeating the settings of its owner.
-    may_use_keys: bool,
     servers: PortServers<'a>,
     /// The server names that belong to them. None belongs to two groups.
     names: Vec<&'a str>,
 }
 
-fn groups<'a>(gateways: Gateways<'_>, servers: &PortServers<'a>) -> Vec<ServerGroup<'a>> {
+fn groups<'a>(servers: &PortServers<'a>) -> Vec<ServerGroup<'a>> {
     let mut groups = Vec::<ServerGroup<'a>>::new();
     let mut taken = BTreeSet::new();
     for (gateway, server) in servers.iter().copied() {
         let Some(settings) = server.tls() else { continue };
         let protocol = server.protocol();
-        let may_use_keys = gateways.may_use_keys(gateway, server);
         let names = server.host_names().filter(|host| taken.insert(*host));
-        match groups.iter_mut().find(|group| {
-            group.settings == settings && group.protocol == protocol && group.may_use_keys == may_use_keys
-        }) {
+        match groups.iter_mut().find(|group| group.settings == settings && group.protocol == protocol) {
             Some(group) => {
                 group.names.extend(names);
                 group.servers.push((gateway, server));
@@ -63,7 +58,6 @@ fn groups<'a>(gateways: Gateways<'_>, servers: &PortServers<'a>) -> Vec<ServerGr
             None => groups.push(ServerGroup {
                 settings,
                 protocol,
-                may_use_keys,
                 names: names.collect(),
                 servers: vec![(gateway, server)],
             }),
@@ -92,7 +86,7 @@ pub(super) fn chains(
     authorization: &Authorization,
 ) -> Vec<FilterChain> {
     let (terminating, passthrough_groups): (Vec<_>, Vec<_>) =
-        groups(port.gateways, servers).into_iter().partition(ServerGroup::terminates_tls);
+        groups(servers).into_iter().partition(ServerGroup::terminates_tls);
     let mut chains = FilterChains::default();
     for group in terminating {
         let filters = if group.protocol == GatewayProtocol::Https {
@@ -135,16 +129,14 @@ impl FilterChains {
     }
 }
 
-/// How the servers terminate TLS. `None` if their certificate is missing, or not permitted.
+/// How the servers terminate TLS. `None` if their certificate is missing.
 fn transport_socket(gateways: Gateways<'_>, group: &ServerGroup<'_>) -> Option<TransportSocket> {
     let protocol = if group.protocol == GatewayProtocol::Https { Protocol::Http } else { Protocol::Tcp };
     let mesh = &gateways.compiled.snapshot.mesh_config;
     if group.settings.mode == TlsMode::IstioMutual {
         return Some(tls::istio_mutual(group.settings, gateways.compiled.trust_domain(), protocol, mesh));
     }
-    secrets_of(gateways, group.settings)
-        .filter(|_| group.may_use_keys)
-        .map(|_| tls::edge(group.settings, protocol, mesh))
+    secrets_of(gateways, group.settings).map(|_| tls::edge(group.settings, protocol, mesh))
 }
 
 /// The server names and weighted clusters of TLS passthrough connections.
@@ -180,7 +172,7 @@ pub(super) fn route_tables(
     servers: &PortServers<'_>,
     encoder: &Encoder<'_>,
 ) -> Vec<Arc<EncodedResource>> {
-    let groups = groups(port.gateways, servers).into_iter();
+    let groups = groups(servers).into_iter();
     let table = |group: ServerGroup<'_>| {
         let mut hosts = port.hosts(&group.servers, encoder);
         reject_hosts_with_client_auth(&mut hosts, &group, servers, encoder);

@@ -12,15 +12,14 @@ use crate::{
 
 const TRUSTED: &str =
     "---\n{apiVersion: v1, kind: Namespace, metadata: {name: default, labels: {meshstore.io/trusted: 'true'}}}\n";
-const BY_SECRET: &str = "credentialName: site";
 
 /// A Gateway from Kubernetes for the host `NAMESPACE.test`.
-fn synced_gateway(namespace: &str, certificate: &str) -> String {
+fn synced_gateway(namespace: &str) -> String {
     format!(
         "---\n{{apiVersion: networking.istio.io/v1, kind: Gateway, \
          metadata: {{name: a, namespace: {namespace}, annotations: {{meshstore.io/uid: u}}}}, \
          spec: {{selector: {{istio: edge}}, servers: [{{port: {{number: 443, name: a, protocol: HTTPS}}, \
-         hosts: [{namespace}.test], tls: {{mode: SIMPLE, {certificate}}}}}]}}}}\n"
+         hosts: [{namespace}.test], tls: {{mode: SIMPLE, credentialName: site}}}}]}}}}\n"
     )
 }
 
@@ -28,7 +27,7 @@ fn synced_gateway(namespace: &str, certificate: &str) -> String {
 fn compile(documents: &str) -> CompiledMesh {
     let entry = "address: 10.0.0.1, serviceAccount: edge, \
                  labels: {istio: edge, meshstore.io/pod-uid: a, security.istio.io/tlsMode: disabled}";
-    let own = [secret("site", "*.test"), istio("WorkloadEntry", "edge", entry), synced_gateway("default", BY_SECRET)];
+    let own = [secret("site", "*.test"), istio("WorkloadEntry", "edge", entry), synced_gateway("default")];
     CompiledMesh::new(mesh(&(own.join("\n") + documents)), &trust_domain(), None)
 }
 
@@ -52,30 +51,10 @@ fn status(compiled: &CompiledMesh, namespace: &str) -> String {
 #[test]
 fn only_a_pod_of_a_trusted_namespace_serves_the_gateways_of_others() {
     for (namespace, is_served) in [("", false), (TRUSTED, true)] {
-        let compiled = compile(&(synced_gateway("istio-system", BY_SECRET) + namespace));
+        let compiled = compile(&(synced_gateway("istio-system") + namespace));
         assert!(serves(&compiled, "default.test"));
         assert_eq!(serves(&compiled, "istio-system.test"), is_served);
         assert_eq!(status(&compiled, "istio-system").contains("meshstore.io/trusted"), !is_served);
-    }
-}
-
-#[test]
-fn a_tenant_needs_a_grant_for_the_keys_of_a_shared_gateway() {
-    let by_file = "serverCertificate: /a, privateKey: /b";
-    for (certificate, granted, is_served) in [
-        (BY_SECRET, "kind: Secret, name: other", false),
-        (BY_SECRET, "kind: Secret, name: site", true),
-        (by_file, "kind: Secret, name: site", false),
-        (by_file, "kind: Secret", true),
-    ] {
-        let grant = format!(
-            "---\n{{apiVersion: gateway.networking.k8s.io/v1, kind: ReferenceGrant, metadata: {{name: a}}, spec: {{\
-             from: [{{group: networking.istio.io, kind: Gateway, namespace: shop}}], to: [{{group: '', {granted}}}]}}}}\n"
-        );
-        let compiled = compile(&(synced_gateway("shop", certificate) + TRUSTED + &grant));
-        assert!(serves(&compiled, "default.test"));
-        assert_eq!(serves(&compiled, "shop.test"), is_served, "{certificate} with {granted}");
-        assert_eq!(status(&compiled, "shop").contains("ReferenceGrant"), !is_served, "{certificate} with {granted}");
     }
 }
 
