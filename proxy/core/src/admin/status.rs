@@ -124,7 +124,7 @@ impl StatusPort {
         let probe = self.probes.iter().find(|(probe, _)| path.strip_prefix(PROBE_PATH) == Some(probe.name.as_str()));
         let failure = match (path, probe) {
             (READY_PATH | ISTIO_READY_PATH, _) => self.unready().await,
-            (LAST_ERROR_PATH, _) if client.is_loopback() => {
+            (LAST_ERROR_PATH, _) if client.to_canonical().is_loopback() => {
                 return text(StatusCode::OK, "text/plain", self.last_error.lock().clone().unwrap_or_default());
             }
             (PRE_STOP_PATH, _) => {
