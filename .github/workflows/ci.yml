@@ -61,7 +61,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [smoke, book, behaviours, ingress, multi-cluster, node-agent, proxyless, servers, chart, store]
+        suite: [smoke, book, behaviours, ingress, istio-gateway, multi-cluster, node-agent, node-faults, dual-stack, ipv6, proxyless, servers, chart, store]
     runs-on: ${{ vars.KUBERNETES_RUNNER }}
     timeout-minutes: 60
     steps:
