@@ -16,7 +16,7 @@ use clap::Parser;
 use harness::{Requirement, skip};
 use nix::sched::{CloneFlags, setns, unshare};
 use socket2::{Domain, Socket, Type};
-use types::pod::{INBOUND_PORT, port_state_address};
+use types::pod::{INBOUND_PORT, PORT_CLOSED_ADDRESS, PORT_OPEN_ADDRESS};
 
 const ADDRESSES: [&str; 2] = ["10.0.0.2", "fd00::2"];
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -122,12 +122,11 @@ fn every_address_of_a_pod_is_captured_and_forwarded_packets_are_not() {
 fn a_probed_port_refuses_while_the_proxy_reports_it_as_closed() {
     let Some(pod) = Pod::enter() else { return };
     install();
-    let announce =
-        |is_open| UdpSocket::bind("127.0.0.1:0").unwrap().send_to(&[], port_state_address(80, is_open)).unwrap();
+    let announce = |state| UdpSocket::bind("127.0.0.1:0").unwrap().send_to(&[], (state, 80)).unwrap_err();
     for address in ADDRESSES {
-        announce(false);
+        announce(PORT_CLOSED_ADDRESS);
         assert_eq!(pod.call(address).err(), Some(ErrorKind::ConnectionRefused));
-        announce(true);
+        announce(PORT_OPEN_ADDRESS);
         pod.assert_redirects(address);
     }
 }

@@ -52,14 +52,13 @@ pub fn encode_caller(caller: Ipv4Addr) -> [Ipv4Addr; 2] {
     [Ipv4Addr::new(127, 7, 0, first), Ipv4Addr::new(127, second, third, fourth)]
 }
 
-/// Where a proxy of the node agent sends an empty datagram, to tell the pod's nftables rules whether the application listens on a port.
+/// A proxy of the node agent sends a datagram to a port of this address, to say that the application does not listen on that TCP port.
 ///
-/// The rules then refuse connections to a closed port, so that the kubelet's TCP probe fails. A process without privileges cannot
-/// change the rules, but a rule can update a set when it matches a packet.
-pub fn port_state_address(port: u16, is_open: bool) -> SocketAddrV4 {
-    let [high, low] = port.to_be_bytes();
-    SocketAddrV4::new(Ipv4Addr::new(127, if is_open { 9 } else { 8 }, high, low), OUTBOUND_PORT)
-}
+/// The pod's nftables rules then refuse connections to the port, so that the kubelet's TCP probe fails. A process without privileges
+/// cannot change the rules, but a rule can update a set when it matches a packet.
+pub const PORT_CLOSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 8, 0, 0);
+/// As [`PORT_CLOSED_ADDRESS`], to say that the application listens.
+pub const PORT_OPEN_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 8, 0, 1);
 
 /// The audience of the service account token with which a pod gets its certificate.
 pub const TOKEN_AUDIENCE: &str = "meshstore.io";

@@ -10,7 +10,7 @@ use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
 };
-use types::pod::{REDIRECT_PROBE_ADDRESS, port_state_address};
+use types::pod::{PORT_CLOSED_ADDRESS, PORT_OPEN_ADDRESS, REDIRECT_PROBE_ADDRESS};
 
 use crate::{
     problems::{ProblemSource, Problems},
@@ -42,13 +42,17 @@ pub async fn report_missing(problems: Problems) {
     }
 }
 
-/// Returns the task that tells the rules on which of these ports the application listens: see [`port_state_address`].
+/// Returns the task that tells the rules on which of these ports the application listens: see [`PORT_CLOSED_ADDRESS`].
 /// The task repeats each state, because the node agent may have replaced the rules.
 pub fn announce_port_states(ports: Vec<u16>) -> io::Result<impl Future<Output = ()>> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     socket.set_nonblocking(true)?;
     let listeners = ListeningSockets::new(sock_diag::open().ok(), std::process::id());
     Ok(async move {
+        // Without the rules, a datagram could reach a UDP socket of the application.
+        while test().await.is_err() {
+            sleep(CLOSED_PORT_INTERVAL).await;
+        }
         loop {
             // An unknown state counts as open, so that a failure here stops no traffic.
             let listening = listeners.read().ok();
@@ -58,7 +62,8 @@ pub fn announce_port_states(ports: Vec<u16>) -> io::Result<impl Future<Output = 
                     .is_none_or(|all| all.iter().any(|bound| bound.port() == *port && !bound.ip().is_loopback()))
             };
             for port in &ports {
-                let _sent_again = socket.send_to(&[], port_state_address(*port, is_open(port)));
+                let state = if is_open(port) { PORT_OPEN_ADDRESS } else { PORT_CLOSED_ADDRESS };
+                let _dropped_by_the_rules = socket.send_to(&[], (state, *port));
             }
             sleep(if ports.iter().all(is_open) { OPEN_PORT_INTERVAL } else { CLOSED_PORT_INTERVAL }).await;
         }

@@ -29,8 +29,8 @@ use tokio::{
 use types::{
     names::INBOUND_SOURCE,
     pod::{
-        DNS_PORT, INBOUND_PORT, INBOUND_SOURCE_V6, OUTBOUND_PORT, PROXY_UID, REDIRECT_PROBE_ADDRESS, STATUS_PORT,
-        VIRTUAL_IPV6_PREFIX, encode_caller, port_state_address,
+        DNS_PORT, INBOUND_PORT, INBOUND_SOURCE_V6, OUTBOUND_PORT, PORT_CLOSED_ADDRESS, PORT_OPEN_ADDRESS, PROXY_UID,
+        REDIRECT_PROBE_ADDRESS, STATUS_PORT, VIRTUAL_IPV6_PREFIX, encode_caller,
     },
 };
 
@@ -150,13 +150,6 @@ impl Redirect {
     fn node_proxy_script(&self, NodeProxy { uid, probe_ports }: &NodeProxy) -> String {
         const NO_SYN: &str = "tcp flags & (syn|ack) != syn";
         let probed: Vec<_> = probe_ports.iter().copied().filter(|port| self.captures_inbound(*port)).collect();
-        let follow_port = |port: &u16| {
-            [(false, "add"), (true, "delete")].map(|(is_open, change)| {
-                let state = port_state_address(*port, is_open);
-                format!("ip daddr {} {change} @closed_ports {{ {port} }}\n", state.ip())
-            })
-        };
-        let follow_ports: String = probed.iter().flat_map(follow_port).collect();
         let probed = by_port(Some(&probed), "goto probed_port").join("\n");
         // The proxy recognizes the kubelet by its source port, which a redirect changes if it is taken. So the socket gets the original as
         // its mark. nftables 1.0 cannot assign a port to a mark, except bit by bit.
@@ -165,9 +158,6 @@ impl Redirect {
         format!(
             "table inet meshstore {{
                set closed_ports {{ type inet_service; flags dynamic; size 65535; }}
-               chain port_states {{
-                 {follow_ports}
-               }}
                chain probed_port {{
                  {mark_source_port}
                  # A TCP probe must fail while the application does not listen. The outbound port refuses, since it is bound to loopback.
@@ -178,7 +168,8 @@ impl Redirect {
                }}
                chain output_filter {{
                  type filter hook output priority 0
-                 udp dport {OUTBOUND_PORT} meta skuid {uid} goto port_states
+                 ip daddr {PORT_CLOSED_ADDRESS} meta skuid {uid} add @closed_ports {{ udp dport }} drop
+                 ip daddr {PORT_OPEN_ADDRESS} meta skuid {uid} delete @closed_ports {{ udp dport }} drop
                  # If an invalid FIN belongs to a redirected connection, it finds no socket. The kernel's reply would reset the client.
                  oif != lo tcp flags == rst ct state invalid drop
                }}
