@@ -2,11 +2,12 @@
 //!
 //! - The socket belongs to the node's network namespace, because the agent's own namespace ends with the agent's pod.
 //! - The agent sends nothing on the socket. TLS is between the proxy and the server.
-//! - A compromised proxy must not reach other services of the node's network with that socket.
+//! - Both ports of the socket are pinned. With it, a compromised proxy can send a SYN anywhere, but can complete a connection only to
+//!   the servers' port number.
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     os::{fd::OwnedFd, unix::fs::fchown},
 };
 
@@ -26,10 +27,7 @@ sockopt_impl!(
 /// Connects to `server`, which is the `HOST:PORT` that the proxy with the user `uid` has asked for.
 pub(crate) async fn connect(settings: &Settings, server: &str, uid: u32) -> anyhow::Result<OwnedFd> {
     ensure!(is_server(settings, server), "{server} is not the address of a server in this cluster");
-    let dial = |address: SocketAddr| async move {
-        let socket = enter_node(if address.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 })??;
-        socket.connect(address).await
-    };
+    let dial = |address| async move { enter_node(|| bound_socket(address))??.connect(address).await };
     let stream = match net::happy_eyeballs(lookup_host(server).await?.collect(), dial).await {
         Ok(stream) => stream,
         Err(mut failures) => return Err(failures.pop().context("the name has no address")?.into()),
@@ -46,6 +44,19 @@ fn is_server(settings: &Settings, server: &str) -> bool {
     let port = settings.server.rsplit(':').next().unwrap_or_default();
     let pod = server.strip_suffix(&format!(".meshstore-peers.{}.svc:{port}", settings.namespace));
     server == settings.server || pod.is_some_and(|pod| !pod.contains('.'))
+}
+
+/// A socket for `server` that keeps its local port. If the kernel has chosen that port, a process can disconnect and bind any other port.
+fn bound_socket(server: SocketAddr) -> io::Result<TcpSocket> {
+    let bind = |port| {
+        let (socket, wildcard) = match server {
+            SocketAddr::V4(_) => (TcpSocket::new_v4()?, Ipv4Addr::UNSPECIFIED.into()),
+            SocketAddr::V6(_) => (TcpSocket::new_v6()?, Ipv6Addr::UNSPECIFIED.into()),
+        };
+        socket.bind(SocketAddr::new(wildcard, port)).map(|()| socket)
+    };
+    let free_port = bind(0)?.local_addr()?.port();
+    bind(free_port)
 }
 
 /// Lets the socket receive only packets with its current pair of ports. Linux lets a process disconnect a socket, and connect it elsewhere.
@@ -95,10 +106,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pinned_socket_cannot_connect_to_another_port() {
+    async fn a_pinned_socket_can_change_neither_port() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut stream = TcpStream::connect(server.local_addr().unwrap()).await.unwrap();
+        let address = server.local_addr().unwrap();
+        let mut stream = bound_socket(address).unwrap().connect(address).await.unwrap();
         pin_ports(&stream).unwrap();
         let (mut accepted, _) = server.accept().await.unwrap();
         accepted.write_u8(7).await.unwrap();
@@ -108,6 +120,7 @@ mod tests {
         assert!(socket.detach_filter().is_err());
         rustix::net::connect_unspec(&stream).unwrap();
         socket.take_error().unwrap();
+        assert!(socket.bind(&SocketAddr::new(address.ip(), 0).into()).is_err());
         let connected = socket.connect_timeout(&other.local_addr().unwrap().into(), Duration::from_millis(50));
         assert_eq!(connected.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
