@@ -10,6 +10,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use anyhow::ensure;
 use parking_lot::Mutex;
 use run::pod::{NodeProxy, Redirect, list_rules, remove_rules};
 use rustix::net::{
@@ -76,7 +77,7 @@ impl PodRules {
         if state.wanted.as_ref() == Some(rules) && state.listing.is_some() {
             return Ok(());
         }
-        let was_open = is_in_mesh && self.network.enter(list_rules)?.is_err();
+        let was_open = is_in_mesh && self.network.enter(list_rules)??.is_empty();
         state.wanted = Some(rules.clone());
         state.listing = None;
         state.listing = Some(self.install(rules, was_open)?);
@@ -100,20 +101,23 @@ impl PodRules {
             sleep_until(verified + VERIFY_INTERVAL_MIN).await;
             // An error means that the kernel has dropped events.
             let _any_outcome = timeout_at(verified + VERIFY_INTERVAL_MAX, self.events.recv(&mut [0])).await;
-            self.verify();
+            let mut state = self.state.lock();
+            if let Err(error) = self.verify(&mut state) {
+                warn!(%error, "cannot verify or restore the rules");
+                // The next `apply` then installs the rules, and its error reaches the pod's condition.
+                state.listing = None;
+            }
+            state.verified = Instant::now();
         }
     }
 
-    fn verify(&self) {
-        let mut state = self.state.lock();
-        let listing = self.list().ok();
-        if let Some(rules) = state.wanted.clone().filter(|_| listing.is_none() || listing != state.listing) {
+    fn verify(&self, state: &mut State) -> anyhow::Result<()> {
+        let listing = Some(self.list()?);
+        if let Some(rules) = state.wanted.as_ref().filter(|_| listing != state.listing) {
             state.were_changed |= state.listing.is_some();
-            // After a failure, the next `apply` tries again, and its error reaches the pod's condition.
-            state.listing =
-                self.install(&rules, true).inspect_err(|error| warn!(%error, "cannot restore the rules")).ok();
+            state.listing = Some(self.install(rules, true)?);
         }
-        state.verified = Instant::now();
+        Ok(())
     }
 
     /// Returns the listing. If the pod `was_open` by mistake, a STRICT port does not keep the plaintext connections of that time.
@@ -121,6 +125,7 @@ impl PodRules {
         let network = &*self.network;
         network.enter(|| redirect.install(&network.resolv_conf, node_proxy.as_ref()))??;
         let listing = self.list()?;
+        ensure!(!listing.is_empty(), "a process of the pod keeps removing the mesh's nftables rules");
         info!("installed the rules");
         // Installing the same rules again, as each new agent does, must not extend the deadline.
         if node_proxy.is_some() && (was_open || !EarlierConnections::are_recorded(&self.pod_uid, redirect)) {

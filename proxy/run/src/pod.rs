@@ -282,9 +282,14 @@ impl Redirect {
     }
 }
 
-/// The rules in this thread's network namespace, without the elements of their sets, which change. Fails if there are no rules.
+/// The rules in this thread's network namespace, without the elements of their sets, which change. Empty if there are no rules.
 pub fn list_rules() -> anyhow::Result<String> {
-    nftables::nft(&["--terse", "list", "table", "inet", "meshstore"], "")
+    match nftables::nft(&["--terse", "list", "table", "inet", "meshstore"], "") {
+        Err(error) if error.to_string().contains("No such file") => Ok(String::new()),
+        // A flushed table keeps its chains.
+        Ok(listing) if !listing.contains("redirect to") => Ok(String::new()),
+        listing => listing,
+    }
 }
 
 /// Tries the rules in a new network namespace.
