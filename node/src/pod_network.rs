@@ -144,7 +144,9 @@ fn resolv_conf(root: &File) -> io::Result<String> {
     if !file.metadata()?.is_file() {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    io::read_to_string(file.take(RESOLV_CONF_BYTES_MAX))
+    let mut bytes = Vec::new();
+    file.take(RESOLV_CONF_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Follows a pod from sandbox to sandbox.
 //!
-//! - The namespace of the pod's oldest process counts, because an application could create another namespace as a decoy.
+//! - An older process takes precedence, because an application could create another namespace as a decoy.
 //! - That namespace needs the addresses that the kubelet reports, so that no pod gets the identity of another (istio/istio#55139).
 //! - The exception is a pod of the mesh without a gate. Its containers run before the kubelet reports a new sandbox, so the agent cannot wait.
 
@@ -8,10 +8,12 @@ use std::{io, sync::Arc, time::Duration};
 
 use anyhow::ensure;
 use kubernetes::node::{Mode, NodePod};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::{context::Context, pod_network::PodNetwork, pod_rules::PodRules, processes::Process};
 
+/// How often the agent looks for the new sandbox of a pod that [`starts_open`].
+const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 /// After a pod's processes have exited, its status may show a running container for this long.
 const STATUS_DELAY_MAX: Duration = Duration::from_secs(15);
 
@@ -62,14 +64,17 @@ impl PodSandbox {
         Ok(())
     }
 
-    /// Whether a new sandbox may appear at any moment, and would be open until the agent finds it.
-    pub(crate) fn is_awaited(&self, pod: &NodePod) -> bool {
-        self.process.is_none() && starts_open(pod)
-    }
-
-    /// Enforces the rules until the oldest process exits. [`Self::forget_process`] then has to follow. It is cancel-safe.
-    pub(crate) async fn watch(self) {
+    /// Enforces the rules until the oldest process exits, or until a pod that [`starts_open`] has a process again.
+    /// [`Self::forget_process`] then has to follow. It is cancel-safe.
+    pub(crate) async fn watch(self, context: Arc<Context>, pod: NodePod) {
+        let search = async {
+            sleep(SEARCH_INTERVAL).await;
+            while !matches!(find(&context, &pod), Ok(Some(_))) {
+                sleep(SEARCH_INTERVAL).await;
+            }
+        };
         tokio::select! {
+            () = search, if self.process.is_none() && starts_open(&pod) && !context.uninstalling.is_cancelled() => {}
             Some(()) = async { self.process.as_ref()?.exited().await; Some(()) } => {}
             Some(never) = async { Some(self.rules.as_ref()?.enforce().await) } => match never {},
             else => std::future::pending().await,

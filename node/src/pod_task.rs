@@ -49,8 +49,6 @@ const LEAVING_MAX: Duration = Duration::from_hours(10 * 365 * 24);
 const UNINSTALL_DRAIN: Duration = Duration::from_secs(10);
 /// How often the agent checks what no event reports: the pod's addresses, its connections, and the end of a transition.
 const INTERVAL: Duration = Duration::from_secs(3);
-/// How often the agent looks for a new sandbox that would be open.
-const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
 /// The reason of the condition and of the Event if the agent cannot serve a pod.
 const FAILED: &str = "Failed";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(15));
@@ -108,11 +106,7 @@ impl PodTask {
             let pod = updates.borrow_and_update().clone();
             self.update(pod).await;
             let found = self.find_sandbox();
-            if found.is_ok() && self.mode() == Mode::Node && self.sandbox.is_awaited(&self.pod) {
-                sleep(SEARCH_INTERVAL).await;
-                continue;
-            }
-            let sandbox = self.sandbox.clone();
+            let sandbox_changed = self.sandbox.clone().watch(self.context.clone(), self.pod.clone());
             let step = async {
                 let delay = self.reconcile_and_report(found).await;
                 self.wait(&mut updates, delay).await;
@@ -120,7 +114,7 @@ impl PodTask {
             // Each step continues what an earlier one has left half done, so a step may be cancelled.
             tokio::select! {
                 () = step => {}
-                () = sandbox.watch() => self.sandbox.forget_process(),
+                () = sandbox_changed => self.sandbox.forget_process(),
             }
         }
         // Nothing would ever correct the condition of a pod that has finished.
@@ -243,12 +237,16 @@ impl PodTask {
         }
         let mut proxy = match self.proxy.take() {
             Some(proxy) => proxy,
-            None => Proxy::open(self.context.clone(), &self.pod, rules.network.clone()).await?,
+            None => Proxy::open(self.context.clone(), &self.pod, rules.network.clone()).await.inspect_err(|_| {
+                // Even if the node's disk is full, a pod of the mesh must not stay open.
+                if self.pod.is_in_mesh {
+                    let _reported_later = self.capture(&rules);
+                }
+            })?,
         };
         if let Some(crash) = proxy.take_crash() {
             self.incidents.record(crash);
         }
-        self.incidents.publish()?;
         let condition = if mode == Mode::Node {
             self.join(&mut proxy, &rules).await.map(Some)
         } else {
@@ -276,22 +274,27 @@ impl PodTask {
         Ok(())
     }
 
+    /// Redirects the pod's traffic to the agent's proxy.
+    fn capture(&self, rules: &PodRules) -> anyhow::Result<()> {
+        let spec = &self.pod.proxy;
+        let node_proxy = Some(NodeProxy { uid: rules.network.proxy_uid(), probe_ports: spec.probe_ports.clone() });
+        rules.apply(&Rules { redirect: redirect(spec, &rules.network)?, node_proxy }, self.pod.is_in_mesh)
+    }
+
     async fn join(&self, proxy: &mut Proxy, rules: &PodRules) -> anyhow::Result<Condition> {
         if let Some(reason) = &self.pod.unsupported {
             bail!("{reason}");
         }
+        if self.pod.is_in_mesh {
+            self.capture(rules)?;
+        }
+        self.incidents.publish()?;
         let remaining = proxy.transition().map(|remaining| remaining.min(TRANSITION));
         proxy.set_transition(if self.pod.is_in_mesh { remaining } else { Some(JOINING_MAX) })?;
         let spec = &self.pod.proxy;
-        let network = &*rules.network;
-        let node_proxy = NodeProxy { uid: network.proxy_uid(), probe_ports: spec.probe_ports.clone() };
-        let wanted = Rules { redirect: redirect(spec, network)?, node_proxy: Some(node_proxy) };
-        if self.pod.is_in_mesh {
-            rules.apply(&wanted, true)?;
-        }
         proxy.set_limits(spec)?;
         proxy.start(&spec.flags).await?;
-        rules.apply(&wanted, self.pod.is_in_mesh)?;
+        self.capture(rules)?;
         if proxy.transition().is_some() {
             return Ok(condition(
                 true,
@@ -302,7 +305,7 @@ impl PodTask {
         let mut message = vec!["The node agent runs the pod's proxy, and verifies its rules.".to_owned()];
         message.extend(self.incidents.recent().map(|incident| format!("Recently, {incident}.")));
         message.extend(spec.ignored.iter().map(|invalid| format!("Annotations are ignored, because {invalid}.")));
-        let [inbound, outbound] = EarlierConnections::refresh(&self.pod.uid, network)?;
+        let [inbound, outbound] = EarlierConnections::refresh(&self.pod.uid, &rules.network)?;
         if inbound + outbound > 0 {
             message.push(format!(
                 "Plaintext connections that are older than the proxy: {inbound} inbound, {outbound} outbound."

@@ -132,10 +132,10 @@ impl Proxy {
         let flags = [flags, &[self.network.address_flag()]].concat();
         let _turn = match &self.process {
             Some((running, _)) if running.release == context.release && running.flags == flags => return Ok(()),
-            // A proxy that crashes does not wait for its turn.
+            // A proxy that crashes does not wait for its turn: `failure` reports the crash, and the next start needs no turn.
             Some((_, process)) => tokio::select! {
                 turn = context.hot_restarts.acquire() => turn.ok(),
-                () = process.exited() => None,
+                () = process.exited() => return Ok(()),
             },
             None => None,
         };
