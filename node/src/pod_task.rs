@@ -51,6 +51,9 @@ const UNINSTALL_DRAIN: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_secs(3);
 /// The reason of the condition and of the Event if the agent cannot serve a pod.
 const FAILED: &str = "Failed";
+const FAILURE_EVENT_INTERVAL: Duration = Duration::from_mins(10);
+/// The minimum time between two writes of a condition. A pod chooses the error of its sidecar, and each write starts another step.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(15));
 /// A proxy that crashes repeatedly is restarted at most this often.
 const RESTART_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,6 +72,8 @@ pub(crate) async fn run(context: Arc<Context>, mut updates: watch::Receiver<Node
         incidents: Incidents::load(&uid),
         backoff: RETRY,
         next_restart: Instant::now(),
+        next_write: Instant::now(),
+        failure_reported: None,
         with_proxy: None,
     };
     task.run(updates).instrument(span).await;
@@ -96,6 +101,10 @@ struct PodTask {
     backoff: Backoff,
     /// The earliest time for the next restart of the proxy.
     next_restart: Instant,
+    /// The earliest time for the next write of the condition.
+    next_write: Instant,
+    /// When a failure has last become an Event.
+    failure_reported: Option<Instant>,
     /// Makes an uninstallation wait for this pod.
     with_proxy: Option<TaskTrackerToken>,
 }
@@ -118,7 +127,7 @@ impl PodTask {
             }
         }
         // Nothing would ever correct the condition of a pod that has finished.
-        if self.has_failed() {
+        if self.pod.condition.as_ref().is_some_and(|condition| condition.reason == FAILED) {
             let _pod_is_deleted = self.context.api.set_condition(&self.pod, self.outside().as_ref()).await;
         }
     }
@@ -161,10 +170,6 @@ impl PodTask {
         self.mode() == Mode::Unmanaged && !files::pod_dir(&self.pod.uid).exists()
     }
 
-    fn has_failed(&self) -> bool {
-        self.pod.condition.as_ref().is_some_and(|condition| condition.reason == FAILED)
-    }
-
     fn find_sandbox(&mut self) -> anyhow::Result<()> {
         if self.is_outside() {
             self.sandbox = PodSandbox::default();
@@ -188,10 +193,10 @@ impl PodTask {
         let condition = reconciled.unwrap_or_else(|error| {
             let message = format!("{error:#}");
             warn!(error = message, "cannot serve the pod, will try again");
-            if !self.has_failed() {
+            if self.failure_reported.is_none_or(|time| time.elapsed() > FAILURE_EVENT_INTERVAL) {
+                self.failure_reported = Some(Instant::now());
                 self.incidents.events.push((FAILED, message.clone()));
             }
-            // The condition of a pod with a sidecar is only there to show this message.
             Some(Condition { is_in_mesh: self.pod.is_in_mesh, reason: FAILED.to_owned(), message })
         });
         let reported = self.report(condition).await;
@@ -206,11 +211,13 @@ impl PodTask {
 
     /// The next step repeats the condition after a failure. It repeats no Event.
     async fn report(&mut self, condition: Option<Condition>) -> Result<(), WriteError> {
-        let events = std::mem::take(&mut self.incidents.events);
         if condition != self.pod.condition {
+            sleep_until(self.next_write).await;
+            self.next_write = Instant::now() + WRITE_INTERVAL;
             self.context.api.set_condition(&self.pod, condition.as_ref()).await?;
+            self.pod.condition = condition;
         }
-        for (reason, note) in events {
+        for (reason, note) in std::mem::take(&mut self.incidents.events) {
             self.context.api.warn(&self.pod, reason, &note).await?;
         }
         Ok(())
