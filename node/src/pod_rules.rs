@@ -1,7 +1,7 @@
 //! Keeps the nftables rules of one network namespace as they should be.
 //!
 //! - The rules are verified after each change of the namespace's ruleset, and periodically.
-//! - Verifying compares the listing of our table with its listing from right after the installation. Other tables are left alone.
+//! - Verifying compares the listing of our table with the listing of the same rules in an empty namespace. Other tables are left alone.
 
 use std::{
     convert::Infallible,
@@ -10,7 +10,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use anyhow::ensure;
 use parking_lot::Mutex;
 use run::pod::{NodeProxy, Redirect, list_rules, remove_rules};
 use rustix::net::{
@@ -20,6 +19,7 @@ use rustix::net::{
 };
 use tokio::{
     net::UnixDatagram,
+    task::block_in_place,
     time::{Instant, sleep_until, timeout_at},
 };
 use tracing::{info, warn};
@@ -53,9 +53,8 @@ pub(crate) struct PodRules {
 }
 
 struct State {
-    wanted: Option<Rules>,
-    /// The listing of the wanted rules. `None` if their installation has failed.
-    listing: Option<String>,
+    /// The rules that were installed last, and the listing that they should have. `None` after a failure.
+    installed: Option<(Rules, String)>,
     verified: Instant,
     were_changed: bool,
 }
@@ -67,25 +66,26 @@ impl PodRules {
             network.enter(|| socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(NETFILTER)))??;
         bind(&events, &SocketAddrNetlink::new(0, NFTABLES_GROUP))?;
         let events = UnixDatagram::from_std(events.into())?;
-        let state = State { wanted: None, listing: None, verified: Instant::now(), were_changed: false };
+        let state = State { installed: None, verified: Instant::now(), were_changed: false };
         Ok(Self { network: network.into(), pod_uid, plaintext_timeout, events, state: state.into() })
     }
 
     /// Installs these rules, unless they are in effect. A pod that `is_in_mesh` should have had rules all along.
     pub(crate) fn apply(&self, rules: &Rules, is_in_mesh: bool) -> anyhow::Result<()> {
         let mut state = self.state.lock();
-        if state.wanted.as_ref() == Some(rules) && state.listing.is_some() {
+        if state.installed.as_ref().is_some_and(|(installed, _)| installed == rules) {
             return Ok(());
         }
         let was_open = is_in_mesh && self.network.enter(list_rules)??.is_empty();
-        state.wanted = Some(rules.clone());
-        state.listing = None;
-        state.listing = Some(self.install(rules, was_open)?);
+        state.installed = None;
+        self.install(rules, was_open)?;
+        let listing = block_in_place(|| rules.redirect.listing(&self.network.resolv_conf, rules.node_proxy.as_ref()))?;
+        state.installed = Some((rules.clone(), listing));
         Ok(())
     }
 
     pub(crate) fn remove(&self) -> anyhow::Result<()> {
-        self.state.lock().wanted = None;
+        self.state.lock().installed = None;
         self.network.enter(remove_rules)?
     }
 
@@ -105,43 +105,38 @@ impl PodRules {
             if let Err(error) = self.verify(&mut state) {
                 warn!(%error, "cannot verify or restore the rules");
                 // The next `apply` then installs the rules, and its error reaches the pod's condition.
-                state.listing = None;
+                state.installed = None;
             }
             state.verified = Instant::now();
         }
     }
 
     fn verify(&self, state: &mut State) -> anyhow::Result<()> {
-        let listing = Some(self.list()?);
-        if let Some(rules) = state.wanted.as_ref().filter(|_| listing != state.listing) {
-            state.were_changed |= state.listing.is_some();
-            state.listing = Some(self.install(rules, true)?);
+        // The listing will reflect all events up to now, so they are discarded.
+        for _ in 0..EVENTS_MAX {
+            if recv(&self.events, &mut [0], RecvFlags::empty()) == Err(rustix::io::Errno::AGAIN) {
+                break;
+            }
+        }
+        if let Some((rules, listing)) = &state.installed
+            && self.network.enter(list_rules)?? != *listing
+        {
+            state.were_changed = true;
+            self.install(rules, true)?;
         }
         Ok(())
     }
 
-    /// Returns the listing. If the pod `was_open` by mistake, a STRICT port does not keep the plaintext connections of that time.
-    fn install(&self, Rules { redirect, node_proxy }: &Rules, was_open: bool) -> anyhow::Result<String> {
+    /// If the pod `was_open` by mistake, a STRICT port does not keep the plaintext connections of that time.
+    fn install(&self, Rules { redirect, node_proxy }: &Rules, was_open: bool) -> anyhow::Result<()> {
         let network = &*self.network;
         network.enter(|| redirect.install(&network.resolv_conf, node_proxy.as_ref()))??;
-        let listing = self.list()?;
-        ensure!(!listing.is_empty(), "a process of the pod keeps removing the mesh's nftables rules");
         info!("installed the rules");
         // Installing the same rules again, as each new agent does, must not extend the deadline.
         if node_proxy.is_some() && (was_open || !EarlierConnections::are_recorded(&self.pod_uid, redirect)) {
             let grace = if was_open { Duration::ZERO } else { self.plaintext_timeout };
             EarlierConnections::record(&self.pod_uid, network, redirect, SystemTime::now() + grace)?;
         }
-        Ok(listing)
-    }
-
-    /// The listing reflects all earlier events, so they are discarded.
-    fn list(&self) -> anyhow::Result<String> {
-        for _ in 0..EVENTS_MAX {
-            if recv(&self.events, &mut [0], RecvFlags::empty()) == Err(rustix::io::Errno::AGAIN) {
-                break;
-            }
-        }
-        self.network.enter(list_rules)?
+        Ok(())
     }
 }

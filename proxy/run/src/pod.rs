@@ -119,6 +119,21 @@ impl Redirect {
             .context("cannot redirect the pod's connections, which needs nftables and CAP_NET_ADMIN")
     }
 
+    /// What [`list_rules`] returns after [`Self::install`]. The listing comes from a new network namespace, where no pod can interfere.
+    pub fn listing(&self, resolv_conf: &str, node_proxy: Option<&NodeProxy>) -> anyhow::Result<String> {
+        let list = || {
+            unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
+            self.install(resolv_conf, node_proxy)?;
+            list_rules()
+        };
+        thread::scope(|scope| {
+            thread::Builder::new()
+                .spawn_scoped(scope, list)?
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
     /// Rules that redirect no new connection. The open ones need some rules, because the kernel stops translating addresses without any.
     pub fn nothing(addresses: Vec<IpAddr>) -> Self {
         Self {
@@ -297,12 +312,8 @@ pub fn list_rules() -> anyhow::Result<String> {
 /// # Errors
 /// The kernel lacks a module, which the message names, or the process lacks a capability.
 pub fn check_support() -> anyhow::Result<()> {
-    let tried = thread::Builder::new().spawn(|| {
-        unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
-        let rules = Redirect { addresses: vec![INBOUND_SOURCE.into()], ..Redirect::default() };
-        rules.install("", Some(&NodeProxy { uid: PROXY_UID, probe_ports: vec![80] }))
-    })?;
-    tried.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    let rules = Redirect { addresses: vec![INBOUND_SOURCE.into()], ..Redirect::default() };
+    rules.listing("", Some(&NodeProxy { uid: PROXY_UID, probe_ports: vec![80] })).map(drop)
 }
 
 /// The IP addresses in this thread's network namespace.
