@@ -69,6 +69,13 @@ publish "$TENANT" bookinfo.test 'match: [{uri: {exact: /productpage}}], directRe
 expect status=418 request "$TENANT" http://bookinfo.test/productpage
 for scheme in http https; do check Bookinfo request "$EDGE" $scheme://bookinfo.test/productpage; done
 
+step "a tenant's port that cannot be bound keeps no pod of the shared gateway from starting"
+tenant apply -f - <<<'{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {name: status-port}, spec: {selector: {istio: ingressgateway},
+  servers: [{port: {number: 15021, name: http, protocol: HTTP}, hosts: [./tenant.test]}]}}'
+expect 'cannot listen' "$MESHSTORE" mesh status
+edge delete pods -l istio=ingressgateway
+expect Bookinfo request "$EDGE" https://bookinfo.test/productpage
+
 step "a sidecar calls an external host through the egress gateway"
 sed "s/ADDRESS/$(field pod/outside .status.podIP)/" "$HERE/istio-gateway/egress.yaml" | edge apply -f -
 expect 'x-via: egress' call inside -i http://bank.test/

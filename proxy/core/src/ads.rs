@@ -249,13 +249,14 @@ impl Client {
         let rebind_at = self.listeners.apply(&self.workers, &built.listeners);
         self.awaits_dns.send_replace(built.awaits_dns);
         self.reapply_at = built.rebuild_at.into_iter().chain(rebind_at).min();
-        // A Gateway without a valid listener must not block the rollout of its pods.
-        let needs_none = self.config.is_in_pod()
-            && self.config.role == Role::Gateway
+        // Neither a Gateway without a valid listener, nor a tenant's port that cannot be bound, may block the rollout of a gateway's pods.
+        let is_gateway_pod = self.config.is_in_pod() && self.config.role == Role::Gateway;
+        let is_waiting = built.rebuild_at.is_some() || (rebind_at.is_some() && !is_gateway_pod);
+        let needs_none = is_gateway_pod
             && self.shared.telemetry.proxy_stats.xds_connected.get()
             && self.builder.awaited_types.is_empty();
         let has_listeners = !built.listeners.is_empty() || !self.config.has_ports() || needs_none;
-        let complete = self.reapply_at.is_none() && has_listeners && !self.draining.is_cancelled();
+        let complete = !is_waiting && has_listeners && !self.draining.is_cancelled();
         if complete && !std::mem::replace(&mut self.was_ready, true) {
             self.ready.set(true);
             tracing::info!(listeners = ?self.listeners.names(), "ready");

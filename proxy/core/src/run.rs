@@ -78,11 +78,12 @@ pub async fn run_captured(
         DataPlane::start(&config, &identity, &tasks, &exclusive, egress)?;
     let admin = AdminState { shared: shared.clone(), resources: client.resources.clone(), ready: ready.clone() };
     let metrics = admin.start(&config, &exclusive)?;
+    // The status port opens first, because a listener of the saved configuration could take that port.
+    StatusPort::start(&config, &ready, Some(&shared), &exclusive).map_err(cannot("open the status port"))?;
     if shared.credentials.svid().is_some() {
         client.restore(&dir);
     }
     let telemetry = &shared.telemetry;
-    StatusPort::start(&config, &ready, Some(&shared), &exclusive).map_err(cannot("open the status port"))?;
     let mut agent =
         Agent::start(&config, &dir, identity, telemetry.proxy_stats.issuance.clone(), &tasks, &exclusive, &stop)
             .await?;
