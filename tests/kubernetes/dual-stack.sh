@@ -76,6 +76,13 @@ for pair in sidecar:node node:sidecar; do
   done
 done
 
+if [[ $(pod_hosts plain) == *' '* ]]; then
+  step "a pod without a proxy is reached in the only family that it listens on"
+  k apply -f - <<<'{apiVersion: v1, kind: Service, metadata: {name: one-family}, spec: {selector: {app: plain},
+    ipFamilyPolicy: RequireDualStack, ipFamilies: [IPv6, IPv4], ports: [{name: http, port: 8081}, {name: tcp, port: 8082}]}}'
+  for host in one-family:8081 one-family:8082 plain-headless:8081; do expect status=200 call sidecar http://$host/; done
+fi
+
 step "the host of a ServiceEntry gets a virtual IP, and its endpoint is resolved"
 k apply -f - <<<"{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: external}, spec: {hosts: [external.test], exportTo: [.],
   ports: [{name: http, number: 8080, protocol: HTTP}], resolution: DNS, endpoints: [{address: plain.$NAMESPACE.svc.cluster.local}]}}"

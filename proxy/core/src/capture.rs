@@ -82,6 +82,8 @@ pub(crate) struct ApplicationState {
     /// The names that the system's DNS servers have resolved to an address, the latest first. Applications keep addresses beyond their
     /// TTL, so an entry does not expire.
     resolved: Cache<IpAddr, Vec<Arc<str>>>,
+    /// In a dual-stack pod: the IPv4 address that each name was last resolved to.
+    ipv4_by_name: Option<Cache<Arc<str>, IpAddr>>,
     used: UsedHosts,
     /// The authorities that the application has sent HTTP to. A refused connection to one counts as a failed request. Otherwise the
     /// SLO of a service without instances would stay green. No routing decision reads it.
@@ -113,6 +115,7 @@ impl ApplicationState {
             own_ports: own_ports.collect(),
             host_address,
             resolved: Cache::new(RESOLVED_ADDRESSES_MAX),
+            ipv4_by_name: config.second_address.map(|_| Cache::new(RESOLVED_ADDRESSES_MAX)),
             used: UsedHosts::new(),
             http_services: Cache::new(HTTP_SERVICES_MAX),
             listener: ArcSwapOption::empty(),
@@ -164,7 +167,20 @@ impl ApplicationState {
         } else {
             self.instance_at(&snapshot, address)
         };
-        in_mesh.unwrap_or_else(|| Destination::of_address(address))
+        in_mesh.unwrap_or_else(|| {
+            let mut destination = Destination::of_address(address);
+            destination.fallback_ip = self.fallback_ip(address.ip());
+            destination
+        })
+    }
+
+    /// A pod's proxy accepts every connection, so the application cannot fall back from IPv6 to IPv4 by itself.
+    /// All names of an address must agree on its fallback, or the owner of one name could divert the calls of another.
+    fn fallback_ip(&self, address: IpAddr) -> Option<IpAddr> {
+        let by_name = self.ipv4_by_name.as_ref().filter(|_| address.is_ipv6())?;
+        let names = self.resolved.get(&address)?;
+        let fallback = by_name.get(names.first()?).filter(|ip| types::special_address_kind(*ip).is_none())?;
+        names.iter().all(|name| by_name.get(name) == Some(fallback)).then_some(fallback)
     }
 
     /// The real address of an instance behind the virtual IP of a Service, or of one instance. A Service port becomes
@@ -201,6 +217,9 @@ impl ApplicationState {
     }
 
     fn record_resolved(&self, name: &str, address: IpAddr) {
+        if let Some(by_name) = self.ipv4_by_name.as_ref().filter(|_| address.is_ipv4()) {
+            by_name.insert(name.into(), address);
+        }
         let earlier = self.resolved.get(&address).unwrap_or_default().into_iter().filter(|other| **other != *name);
         self.resolved.insert(address, [name.into()].into_iter().chain(earlier).take(RESOLVED_NAMES_MAX).collect());
     }

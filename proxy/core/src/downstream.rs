@@ -1,6 +1,9 @@
 //! The client of a connection, as both the HTTP and the TCP proxy know it.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use http::HeaderValue;
 use parking_lot::Mutex;
@@ -64,6 +67,8 @@ pub(crate) struct Destination {
     pub(crate) port: u16,
     /// Where the connection goes if it passes through. `None` for a virtual IP.
     pub(crate) address: Option<SocketAddr>,
+    /// The IPv4 address that the application would try if `address` failed.
+    pub(crate) fallback_ip: Option<IpAddr>,
     /// Only if the application has called one instance of the host, with the xDS cluster of all instances.
     instance: Option<(Arc<str>, Instance)>,
 }
@@ -78,11 +83,17 @@ pub(crate) enum Instance {
 
 impl Destination {
     pub(crate) fn of_host(host: &str, port: u16) -> Self {
-        Self { authority: format!("{host}:{port}").into(), port, address: None, instance: None }
+        Self { authority: format!("{host}:{port}").into(), port, address: None, fallback_ip: None, instance: None }
     }
 
     pub(crate) fn of_address(address: SocketAddr) -> Self {
-        Self { authority: address.to_string().into(), port: address.port(), address: Some(address), instance: None }
+        Self {
+            authority: address.to_string().into(),
+            port: address.port(),
+            address: Some(address),
+            fallback_ip: None,
+            instance: None,
+        }
     }
 
     /// An address for which the mesh has a hostname.

@@ -175,11 +175,6 @@ fn by_address<'a>(destination: &ClusterTarget<'a>) -> BTreeMap<String, (&'a Work
         destination.names_instances().then(|| cluster_name(destination.snapshot, destination.trust_domain));
     for (id, workload, number) in workloads {
         let mut endpoint = workload_endpoint(policies, port, id, workload, number);
-        // A pod without a proxy may listen only on the family of its Service. A proxy tries both families by itself.
-        if let Some(ip) = workload.second_ip().filter(|ip| !supports_mtls(workload) && host.has_primary_family_of(*ip))
-        {
-            endpoint.host_identifier = plain(socket(ip.to_string(), number), workload.weight).host_identifier;
-        }
         if let Some(cluster) = &own_cluster {
             set_hostname(&mut endpoint, &hostname(id, workload), cluster);
         }

@@ -4,7 +4,6 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    net::IpAddr,
     sync::Arc,
 };
 
@@ -175,12 +174,6 @@ impl Host {
         let mut seen = HashSet::new();
         let all = of_service.chain(entries.flat_map(|entry| &entry.addresses)).filter(|address| seen.insert(*address));
         all.filter_map(|address| address.parse().ok()).collect()
-    }
-
-    /// Whether it is a Service whose first cluster IP has the address family of `ip`.
-    pub(crate) fn has_primary_family_of(&self, ip: IpAddr) -> bool {
-        let primary = self.stored.spec::<Service>().and_then(|service| service.cluster_ip.parse::<IpAddr>().ok());
-        primary.is_some_and(|primary| primary.is_ipv4() == ip.is_ipv4())
     }
 
     /// Which of its endpoints a pod calls.

@@ -331,7 +331,9 @@ pub(crate) async fn original_dst_cluster(
     // A captured application never reaches loopback this way, and its connection has the server's address in place of the listener's.
     let proxy = &shared.dynamic_forward_proxy;
     let own = if proxy.allows_loopback { client.local_address } else { (Ipv4Addr::UNSPECIFIED, 0).into() };
-    proxy.cluster(&cluster.config, family, &authority, own).await
+    // A ServiceEntry may allow only the address that was called.
+    let fallback_ip = destination.fallback_ip.filter(|_| &*cluster.config.name == PASSTHROUGH_CLUSTER);
+    proxy.cluster(&cluster.config, family, &authority, fallback_ip, own).await
 }
 
 #[cfg(test)]

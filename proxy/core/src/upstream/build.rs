@@ -256,6 +256,7 @@ impl ClusterBuilder {
         }
         ConnectionSettings {
             address_filter: config.address_limits.clone().map_or(AddressFilter::Any, AddressFilter::Limited),
+            fallback_ip: endpoint.second_ip.filter(|_| !endpoint.is_proxy()),
             is_proxy: endpoint.is_proxy() && !endpoint.is_proxyless() && matches!(transport, Transport::Tls(_)),
             protocol: config.http.protocol,
             connect_timeout: config.connect_timeout,

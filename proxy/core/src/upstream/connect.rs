@@ -225,8 +225,24 @@ impl Connector {
         http.into_iter().chain(["istio"]).map(Into::into).collect()
     }
 
-    /// Opens a TCP connection, and sends the PROXY protocol's header if the cluster has that.
+    /// Connects to an endpoint, or to its fallback address. Source: Envoy's `additional_addresses`.
     async fn dial(
+        &self,
+        address: SocketAddr,
+        is_pooled: bool,
+        client: Option<ClientAddresses>,
+    ) -> io::Result<TcpStream> {
+        let Some(fallback) = self.settings.fallback_ip else {
+            return self.dial_address(address, is_pooled, client).await;
+        };
+        let both = vec![address, SocketAddr::new(fallback, address.port())];
+        let connected =
+            Box::pin(net::happy_eyeballs(both, |address| self.dial_address(address, is_pooled, client))).await;
+        connected.map_err(|mut failures| failures.swap_remove(0))
+    }
+
+    /// Opens a TCP connection, and sends the PROXY protocol's header if the cluster has that.
+    async fn dial_address(
         &self,
         address: SocketAddr,
         is_pooled: bool,

@@ -84,11 +84,13 @@ impl DynamicForwardProxy {
     }
 
     /// The cluster of the host that `authority` names. `own` is the address where the proxy received the request.
+    /// A connection also tries `fallback_ip`.
     pub(crate) async fn cluster(
         &self,
         config: &Arc<ClusterConfig>,
         family: LookupFamily,
         authority: &str,
+        fallback_ip: Option<IpAddr>,
         own: SocketAddr,
     ) -> Result<Arc<Cluster>, HostFailure> {
         let allows_loopback = self.allows_loopback && is_on_loopback(own.ip());
@@ -96,7 +98,8 @@ impl DynamicForwardProxy {
         let now = Instant::now();
         let mut old = None;
         if let Some(known) = self.known.get(&key) {
-            if now < known.expires_at && Arc::ptr_eq(&known.config, config) {
+            let has_same_fallback = known.cluster.endpoints.iter().all(|one| one.second_ip == fallback_ip);
+            if now < known.expires_at && has_same_fallback && Arc::ptr_eq(&known.config, config) {
                 return Ok(known.cluster);
             }
             // Other requests use the stale addresses while this one looks them up.
@@ -110,7 +113,10 @@ impl DynamicForwardProxy {
             (Err(_), Some(old)) => return Ok(old.clone()),
             (Err(failure), None) => return Err(failure),
         };
-        let mut endpoints: Vec<_> = addresses.into_iter().map(|ip| endpoint(SocketAddr::new(ip, port))).collect();
+        let mut endpoints: Vec<_> = addresses
+            .into_iter()
+            .map(|ip| EndpointConfig { second_ip: fallback_ip, ..endpoint(SocketAddr::new(ip, port)) })
+            .collect();
         for of_pod in endpoints.iter_mut().filter(|_| config.is_for_any_port()) {
             // Its connections are reauthenticated, and so outlive a certificate.
             of_pod.transport_labels.insert(TLS_MODE_KEY.to_owned(), "istio".to_owned());

@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
@@ -46,6 +46,8 @@ pub(crate) struct Connector {
 pub(crate) struct ConnectionSettings {
     pub(crate) transport: Transport,
     pub(crate) address_filter: AddressFilter,
+    /// The endpoint's address of the other family, which is tried second. An application without a proxy may listen on only one.
+    pub(crate) fallback_ip: Option<IpAddr>,
     /// Whether the endpoint is a sidecar of the mesh, and not an application with mutual TLS of its own.
     pub(crate) is_proxy: bool,
     pub(crate) protocol: Protocol,

@@ -33,7 +33,7 @@ pub(in crate::http) fn resolve_host(exchange: &mut Exchange) -> Flow<'_> {
             capture::original_dst_cluster(shared, cluster.clone(), called, client).await
         } else {
             let authority = head.headers.get_str(HOST).unwrap_or_default();
-            shared.dynamic_forward_proxy.cluster(&cluster.config, family, authority, client.local_address).await
+            shared.dynamic_forward_proxy.cluster(&cluster.config, family, authority, None, client.local_address).await
         };
         *cluster = resolved.map_err(Failure::Host)?;
         Ok(())
