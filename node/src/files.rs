@@ -2,12 +2,14 @@
 //!
 //! ```text
 //! /var/lib/meshstore-node/RELEASE/   the binary and its libraries
+//! /run/meshstore-node/POD_UID.rules  the rules that the pod should have, also for a sidecar
 //! /run/meshstore-node/POD_UID/       what the next agent needs to adopt a proxy. It is in memory, and a reboot clears it.
 //!     shared/                        what the proxy can read
 //!         state/                     what the proxy can write, such as its key. The agent never opens a path in it.
 //! ```
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -25,10 +27,15 @@ pub(crate) fn shared_dir(uid: &str) -> PathBuf {
     pod_dir(uid).join("shared")
 }
 
-/// The pods that have a directory.
-pub(crate) fn pod_uids() -> io::Result<Vec<String>> {
-    let dirs = fs::read_dir(STATE_DIR)?.flatten().filter(|entry| entry.path().is_dir());
-    Ok(dirs.filter_map(|entry| entry.file_name().into_string().ok()).collect())
+pub(crate) fn rules_file(uid: &str) -> PathBuf {
+    pod_dir(uid).with_extension("rules")
+}
+
+/// The pods that have a directory or a file.
+pub(crate) fn pod_uids() -> io::Result<BTreeSet<String>> {
+    let names =
+        fs::read_dir(STATE_DIR)?.flatten().filter_map(|entry| Some(entry.path().file_stem()?.to_str()?.to_owned()));
+    Ok(names.filter(|name| pod_dir(name).is_dir() || rules_file(name).exists()).collect())
 }
 
 /// `None` if the file is missing, or if another release has written it in a format that this one does not know.

@@ -61,6 +61,22 @@ impl EarlierConnections {
         earlier.save(pod_uid)
     }
 
+    /// Resets the inbound connections that have reached the application while its rules were missing. No policy has checked them.
+    pub(crate) fn close_unrecorded(pod_uid: &str, network: &PodNetwork, rules: &Redirect) -> io::Result<()> {
+        let recorded = Self::load(pod_uid).map(|earlier| earlier.inbound).unwrap_or_default();
+        let kernel = network.sockets()?;
+        let mut ports: HashSet<_> = sock_diag::listeners(&kernel)?.iter().map(SocketAddr::port).collect();
+        ports.retain(|port| rules.captures_inbound(*port));
+        for socket in direct(&sock_diag::connections(&kernel)?) {
+            if ports.contains(&socket.local.port()) && !recorded.contains_key(&socket.cookie) {
+                // The connection may have closed meanwhile. In node mode, one that stays open is recorded and reported.
+                let closed = sock_diag::destroy(&kernel, &socket);
+                tracing::info!(peer = %socket.peer, ?closed, "resetting a connection that has bypassed the proxy");
+            }
+        }
+        Ok(())
+    }
+
     /// Forgets those that have closed. Returns how many are open, inbound and outbound.
     pub(crate) fn refresh(pod_uid: &str, network: &PodNetwork) -> io::Result<[usize; 2]> {
         let Some(mut earlier) = Self::load(pod_uid).filter(|earlier| earlier.counts() != [0, 0]) else {

@@ -6,6 +6,8 @@
 use std::{
     convert::Infallible,
     io,
+    net::IpAddr,
+    path::PathBuf,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -17,6 +19,7 @@ use rustix::net::{
     netlink::{NETFILTER, SocketAddrNetlink},
     recv, socket_with,
 };
+use serde::{Deserialize, Serialize};
 use tokio::{
     net::UnixDatagram,
     task::block_in_place,
@@ -24,7 +27,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{plaintext::EarlierConnections, pod_network::PodNetwork};
+use crate::{context::Context, files, plaintext::EarlierConnections, pod_network::PodNetwork};
 
 /// This bounds the work for a pod that keeps changing a firewall of its own.
 const VERIFY_INTERVAL_MIN: Duration = Duration::from_millis(500);
@@ -45,11 +48,20 @@ pub(crate) struct Rules {
 pub(crate) struct PodRules {
     pub(crate) network: Arc<PodNetwork>,
     pod_uid: String,
-    /// See [`crate::Settings::plaintext_timeout`].
-    plaintext_timeout: Duration,
+    context: Arc<Context>,
     /// Tokio has no type for a netlink socket, whose messages are read as datagrams are.
     events: UnixDatagram,
     state: Mutex<State>,
+}
+
+/// What lets the next agent notice that the rules were changed while no agent ran.
+#[derive(Deserialize, Serialize)]
+struct RulesRecord {
+    network: u32,
+    addresses: Vec<IpAddr>,
+    /// The `nft` of another release may list the same rules differently.
+    release: PathBuf,
+    listing: String,
 }
 
 struct State {
@@ -60,14 +72,14 @@ struct State {
 }
 
 impl PodRules {
-    pub(crate) fn new(network: PodNetwork, pod_uid: String, plaintext_timeout: Duration) -> io::Result<Self> {
+    pub(crate) fn new(network: PodNetwork, pod_uid: String, context: Arc<Context>) -> io::Result<Self> {
         let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
         let events =
             network.enter(|| socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(NETFILTER)))??;
         bind(&events, &SocketAddrNetlink::new(0, NFTABLES_GROUP))?;
         let events = UnixDatagram::from_std(events.into())?;
         let state = State { installed: None, verified: Instant::now(), were_changed: false };
-        Ok(Self { network: network.into(), pod_uid, plaintext_timeout, events, state: state.into() })
+        Ok(Self { network: network.into(), pod_uid, context, events, state: state.into() })
     }
 
     /// Installs these rules, unless they are in effect. A pod that `is_in_mesh` should have had rules all along.
@@ -76,16 +88,32 @@ impl PodRules {
         if state.installed.as_ref().is_some_and(|(installed, _)| installed == rules) {
             return Ok(());
         }
-        let was_open = is_in_mesh && self.network.enter(list_rules)??.is_empty();
+        let network = &*self.network;
+        let file = files::rules_file(&self.pod_uid);
+        let found = network.enter(list_rules)??;
+        let earlier = files::load::<RulesRecord>(&file)
+            .filter(|one| one.network == network.id && one.addresses == network.addresses);
+        let were_changed = earlier
+            .is_some_and(|one| found.is_empty() || (one.release == self.context.release && one.listing != found));
+        state.were_changed |= were_changed;
         state.installed = None;
-        self.install(rules, was_open)?;
-        let listing = block_in_place(|| rules.redirect.listing(&self.network.resolv_conf, rules.node_proxy.as_ref()))?;
-        state.installed = Some((rules.clone(), listing));
+        files::remove(&file)?;
+        self.install(rules, were_changed || (is_in_mesh && found.is_empty()))?;
+        let listing = block_in_place(|| rules.redirect.listing(&network.resolv_conf, rules.node_proxy.as_ref()))?;
+        let record = RulesRecord {
+            network: network.id,
+            addresses: network.addresses.clone(),
+            release: self.context.release.clone(),
+            listing,
+        };
+        files::save(&file, &record)?;
+        state.installed = Some((rules.clone(), record.listing));
         Ok(())
     }
 
     pub(crate) fn remove(&self) -> anyhow::Result<()> {
         self.state.lock().installed = None;
+        files::remove(&files::rules_file(&self.pod_uid))?;
         self.network.enter(remove_rules)?
     }
 
@@ -127,14 +155,17 @@ impl PodRules {
         Ok(())
     }
 
-    /// If the pod `was_open` by mistake, a STRICT port does not keep the plaintext connections of that time.
+    /// If the pod `was_open` by mistake, the inbound connections of that time are reset.
     fn install(&self, Rules { redirect, node_proxy }: &Rules, was_open: bool) -> anyhow::Result<()> {
         let network = &*self.network;
         network.enter(|| redirect.install(&network.resolv_conf, node_proxy.as_ref()))??;
         info!("installed the rules");
+        if was_open {
+            EarlierConnections::close_unrecorded(&self.pod_uid, network, redirect)?;
+        }
         // Installing the same rules again, as each new agent does, must not extend the deadline.
         if node_proxy.is_some() && (was_open || !EarlierConnections::are_recorded(&self.pod_uid, redirect)) {
-            let grace = if was_open { Duration::ZERO } else { self.plaintext_timeout };
+            let grace = if was_open { Duration::ZERO } else { self.context.settings.plaintext_timeout };
             EarlierConnections::record(&self.pod_uid, network, redirect, SystemTime::now() + grace)?;
         }
         Ok(())

@@ -31,7 +31,7 @@ pub(crate) struct PodSandbox {
 
 impl PodSandbox {
     /// Looks for the pod's network namespace, unless the known one is current. Returns whether the known one was dropped.
-    pub(crate) fn refresh(&mut self, context: &Context, pod: &NodePod) -> io::Result<bool> {
+    pub(crate) fn refresh(&mut self, context: &Arc<Context>, pod: &NodePod) -> io::Result<bool> {
         let known = self.rules.as_ref().map(|rules| rules.network.clone());
         let is_current = match &known {
             Some(known) => (pod.addresses.is_empty() || pod.addresses == known.addresses) && known.has_address()?,
@@ -45,8 +45,7 @@ impl PodSandbox {
             known.as_ref().is_some_and(|known| known.id == network.id && known.addresses == network.addresses)
         });
         if !is_kept {
-            let rules =
-                network.map(|network| PodRules::new(network, pod.uid.clone(), context.settings.plaintext_timeout));
+            let rules = network.map(|network| PodRules::new(network, pod.uid.clone(), context.clone()));
             self.rules = rules.transpose()?.map(Arc::new);
         }
         self.process = process.map(Arc::new);

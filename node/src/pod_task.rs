@@ -84,7 +84,7 @@ pub(crate) async fn run(context: Arc<Context>, mut updates: watch::Receiver<Node
 pub(crate) async fn clean_up(context: Arc<Context>, uid: String) {
     let _with_proxy = context.with_proxy.token();
     let mut backoff = RETRY;
-    while let Err(error) = proxy::remove(&context, &uid).await {
+    while let Err(error) = proxy::remove(&context, &uid).await.and_then(|()| files::remove(&files::rules_file(&uid))) {
         warn!(uid, %error, "cannot remove the proxy of a pod that has ended, will try again");
         backoff.sleep().await;
     }
@@ -176,6 +176,7 @@ impl PodTask {
         } else if self.sandbox.refresh(&self.context, &self.pod)? {
             self.proxy = None;
             if self.sandbox.rules.is_none() {
+                files::remove(&files::rules_file(&self.pod.uid))?;
                 proxy::signal(&self.context, &self.pod.uid, Signal::TERM)?;
             }
         }

@@ -59,11 +59,14 @@ ss --kill --tcp dport = 15012
 k delete virtualservice web
 expect status=200 call client "$WEB"
 
-step "without the agent, a proxy reports that its rules are gone"
+step "without the agent, a proxy reports that its rules are gone, and the next agent notices the changes"
 wait_for Ready pod/sidecar
 in_network "$(oldest_process "$(field pod/sidecar .metadata.uid)")" nft flush ruleset
 expect 'rules are missing' "$MESHSTORE" mesh status
+in_network "$(oldest_process "$(field pod/client .metadata.uid)")" nft flush chain inet meshstore inbound
 start_agent
+for pod in sidecar client; do expect RulesChanged events $pod; done
+lacks RulesChanged events web
 eventually lacks 'rules are missing' "$MESHSTORE" mesh status
 eventually lacks Failed condition sidecar
 
@@ -81,12 +84,14 @@ for pod in web sidecar; do
 done
 
 step "a plaintext connection from the time without rules is reset"
-pid=$(oldest_process "$WEB_UID")
-pkill -STOP -f 'meshstore proxy node-agent'
-in_network "$pid" nft flush ruleset
-exec 3<>"/dev/tcp/$(field pod/web .status.podIP)/8080"
-pkill -CONT -f 'meshstore proxy node-agent'
-refused reset timeout "$TIMEOUT" cat <&3
+for pod in sidecar web; do
+  pid=$(oldest_process "$(field pod/$pod .metadata.uid)")
+  pkill -STOP -f 'meshstore proxy node-agent'
+  in_network "$pid" nft flush ruleset
+  exec 3<>"/dev/tcp/$(field pod/$pod .status.podIP)/8080"
+  pkill -CONT -f 'meshstore proxy node-agent'
+  refused reset timeout "$TIMEOUT" cat <&3
+done
 
 step "a new sandbox is closed before the kubelet reports it"
 old_address=$(field pod/web .status.podIP) old_network=$(readlink "/proc/$pid/ns/net")
