@@ -27,6 +27,8 @@ endpoint_slices() {
   apply < <(service 'selector: {app: plain}')
   expect '[plain web]' responders client
   apply < <(service 'internalTrafficPolicy: Local')
+  # Kubernetes keeps the Endpoints of the removed selector, and mirrors them into a slice.
+  k delete endpoints nodes --ignore-not-found
   k patch endpointslice/own --type merge -p "endpoints: [{addresses: [$(field pod/web .status.podIP)], nodeName: elsewhere}]"
   expect status=503 call client -m 30 http://nodes/
   k patch endpointslice/own --type merge -p "endpoints: [{addresses: [$(field pod/web .status.podIP)], nodeName: $(field pod/client .spec.nodeName)}]"
