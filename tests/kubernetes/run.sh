@@ -70,7 +70,8 @@ start_cluster() { # DIR FLAG...
       ;;
     behaviours | chart | ingress | istio-gateway | node-faults | node-scale | scale | tenants) export TOOLS_IMAGE=tools:local; conformance tools $TOOLS_IMAGE ;;
   esac
-  conformance crds
+  # Kubernetes 1.30 rejects the validation rules of the CRDs for TLSRoute and XBackend.
+  conformance crds || [[ ${KUBE_VERSION:-} == 1.30.* ]]
   # There is no StorageClass. The kubelet does not change the owner of a hostPath.
   for n in 0 1 2; do
     install -d -o 65532 -g 65532 "$KUBE_DIR/state/volume-$n"
