@@ -33,6 +33,11 @@ pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 pub const REVOKED_BACKENDS_KEY: &str = "revoked_backends";
 /// The field of a route's [`DISCOVERY_METADATA`] with the headers that prove an identity to its backend, separated by commas.
 pub const IDENTITY_HEADERS_KEY: &str = "identity_headers";
+/// A pseudo-header for the matches of the built-in proxy: the normalized path. With it, a route can have several
+/// conditions on its path, and negative ones. `:path` cannot serve for that, because it includes the query.
+pub const PATH_WITHOUT_QUERY: &str = ":path-without-query";
+/// A pseudo-header for the matches of the built-in proxy: the authority without its port and without a final dot.
+pub const HOST_WITHOUT_PORT: &str = ":host-without-port";
 /// The headers that name the user of a login. Source: oauth2-proxy, whose headers many applications read.
 pub const LOGIN_HEADERS: [&str; 4] =
     ["x-forwarded-user", "x-forwarded-email", "x-forwarded-preferred-username", "x-forwarded-groups"];

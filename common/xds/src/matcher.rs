@@ -26,9 +26,11 @@ use proto::envoy::{
 };
 use regex::bytes::Regex;
 use serde_json::Value;
+use types::names::{HOST_WITHOUT_PORT, PATH_WITHOUT_QUERY};
 
 use super::{
     AmbiguousPath, ConnectionInfo, RecordedAttributes,
+    hosts::without_port,
     wire::{XdsError, reject_unread_fields},
 };
 
@@ -188,7 +190,9 @@ enum Source {
     Method,
     Scheme,
     Authority,
+    HostWithoutPort,
     Path,
+    PathWithoutQuery,
     Header(HeaderName),
 }
 
@@ -220,7 +224,9 @@ impl HeaderMatch {
             ":method" => Source::Method,
             ":scheme" => Source::Scheme,
             ":authority" | "host" | "Host" => Source::Authority,
+            HOST_WITHOUT_PORT => Source::HostWithoutPort,
             ":path" => Source::Path,
+            PATH_WITHOUT_QUERY => Source::PathWithoutQuery,
             name => Source::Header(name.parse().map_err(|error| XdsError::invalid("name", error))?),
         };
         Ok(Self { of, test, invert: matcher.invert_match, missing_is_empty: matcher.treat_missing_header_as_empty })
@@ -232,14 +238,21 @@ impl HeaderMatch {
     }
 
     pub(crate) fn reads_path(&self) -> bool {
-        matches!(self.of, Source::Path)
+        matches!(self.of, Source::Path | Source::PathWithoutQuery)
+    }
+
+    /// Whether it tests the path alone, as a route's [`PathMatch`] does.
+    pub(crate) fn is_path_match(&self) -> bool {
+        matches!(self.of, Source::PathWithoutQuery)
     }
 
     /// As [`Self::matches`]. `None` if it tests an unrecorded attribute.
     pub(crate) fn decide(&self, request: &RequestView<'_>, recorded: RecordedAttributes) -> Option<bool> {
         let needed = match self.of {
             Source::Scheme => RecordedAttributes::Connection,
-            Source::Method | Source::Authority => RecordedAttributes::RequestLine,
+            Source::Method | Source::Authority | Source::HostWithoutPort | Source::PathWithoutQuery => {
+                RecordedAttributes::RequestLine
+            }
             // `:path` includes the query.
             Source::Path | Source::Header(_) => RecordedAttributes::All,
         };
@@ -251,7 +264,11 @@ impl HeaderMatch {
             Source::Method => self.test(std::iter::once(request.method.as_str().as_bytes())),
             Source::Scheme => self.test(std::iter::once(request.scheme.as_bytes())),
             Source::Authority => self.test(std::iter::once(request.authority.as_bytes())),
+            Source::HostWithoutPort => {
+                self.test(std::iter::once(without_port(request.authority).trim_end_matches('.').as_bytes()))
+            }
             Source::Path => self.test_path(request),
+            Source::PathWithoutQuery => self.test(std::iter::once(request.path.as_bytes())),
             Source::Header(name) => self.test(request.headers.get_all(name)),
         }
     }
@@ -263,7 +280,8 @@ impl HeaderMatch {
         match &self.of {
             Source::Method => of_value(request.method.as_str().len()),
             Source::Scheme => of_value(request.scheme.len()),
-            Source::Authority => of_value(request.authority.len()),
+            Source::Authority | Source::HostWithoutPort => of_value(request.authority.len()),
+            Source::PathWithoutQuery => of_value(request.path.len()),
             Source::Path => request.path.len() + request.query.map_or(0, str::len),
             Source::Header(name) => {
                 let values = request.headers.get_all(name).map(|value| of_value(value.len()));
@@ -274,10 +292,7 @@ impl HeaderMatch {
 
     /// Whether a response with these headers matches.
     pub(crate) fn matches_response(&self, headers: &Headers) -> bool {
-        match &self.of {
-            Source::Header(name) => self.test(headers.get_all(name)),
-            Source::Method | Source::Scheme | Source::Authority | Source::Path => false,
-        }
+        self.header().is_some_and(|name| self.test(headers.get_all(name)))
     }
 
     /// `:path` includes the query string.

@@ -121,6 +121,8 @@ pub struct Route {
 struct RouteMatch {
     path: PathMatch,
     ignore_case: bool,
+    /// More conditions on the path. They apply to each interpretation of an ambiguous path, as `path` does.
+    further_paths: Vec<HeaderMatch>,
     headers: Vec<HeaderMatch>,
     query: Vec<QueryMatch>,
     claims: Vec<ClaimMatch>,
@@ -411,6 +413,7 @@ impl VirtualHost {
         let everything = RouteMatch {
             path: PathMatch::Prefix("".into()),
             ignore_case: false,
+            further_paths: Vec::new(),
             headers: Vec::new(),
             query: Vec::new(),
             claims: Vec::new(),
@@ -602,10 +605,13 @@ impl RouteMatch {
         let fraction =
             fraction.map(|fraction| Fraction::compile(fraction.default_value.unwrap_or_default())).transpose()?;
         let case_sensitive = wire.case_sensitive.take();
+        let headers: Vec<_> = take_all(&mut wire.headers, HeaderMatch::compile)?;
+        let (further_paths, headers) = headers.into_iter().partition(HeaderMatch::is_path_match);
         let matcher = Self {
             path: PathMatch::compile(wire.path_specifier.take().ok_or(XdsError::Missing("path_specifier"))?)?,
             ignore_case: case_sensitive.is_some() && !flag(case_sensitive),
-            headers: take_all(&mut wire.headers, HeaderMatch::compile)?,
+            further_paths,
+            headers,
             query: take_all(&mut wire.query_parameters, QueryMatch::compile)?,
             claims: take_all(&mut wire.dynamic_metadata, ClaimMatch::compile)?,
             fraction,
@@ -621,7 +627,7 @@ impl RouteMatch {
             PathMatch::Exact(_) | PathMatch::Regex(_) => false,
             PathMatch::Connect => true,
         };
-        !is_any || self.headers.iter().any(HeaderMatch::reads_path)
+        !is_any || !self.further_paths.is_empty() || self.headers.iter().any(HeaderMatch::reads_path)
     }
 
     /// As [`Self::matches`]. `None` if that depends on an unrecorded attribute, or on a `runtime_fraction`.
@@ -632,7 +638,7 @@ impl RouteMatch {
         let is_recorded = recorded >= RecordedAttributes::RequestLine || !self.reads_path();
         let path = is_recorded.then(|| self.path.matches(request.path, self.ignore_case));
         let has_others = self.grpc_only || self.fraction.is_some() || !self.query.is_empty() || !self.claims.is_empty();
-        let headers = self.headers.iter().map(|header| header.decide(request, recorded));
+        let headers = self.further_paths.iter().chain(&self.headers).map(|header| header.decide(request, recorded));
         all_of(headers.chain([path, (!has_others).then_some(true)]))
     }
 
@@ -642,8 +648,15 @@ impl RouteMatch {
             *steps += more;
             *steps <= MATCH_STEPS_MAX
         };
-        let mut matches_path =
-            |path: &str| within_budget(self.path.steps(path)) && self.path.matches(path, self.ignore_case);
+        let mut matches_path = |path: &str| {
+            let mut further = self.further_paths.iter();
+            within_budget(self.path.steps(path))
+                && self.path.matches(path, self.ignore_case)
+                && further.all(|condition| {
+                    let request = &RequestView { path, ..*request };
+                    within_budget(condition.steps(request)) && condition.matches(request)
+                })
+        };
         (request.method == http::Method::CONNECT) == matches!(self.path, PathMatch::Connect)
             && (matches_path(request.path) || ambiguous.is_some_and(|ambiguous| ambiguous.may_match(matches_path)))
             && (!self.grpc_only || crate::is_grpc(request.headers))

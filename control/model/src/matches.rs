@@ -71,6 +71,8 @@ pub struct HeaderMatch {
     pub value: StringMatch,
     /// Whether the condition must not hold. A missing header then counts as empty.
     pub is_inverted: bool,
+    /// Whether a missing header counts as empty although the condition is not inverted.
+    pub missing_is_empty: bool,
 }
 
 /// A condition on a claim of a JWT.
@@ -179,6 +181,6 @@ impl StringMatch {
 impl HeaderMatch {
     /// A condition that must hold. The name may be in any case.
     pub fn new(name: &str, value: StringMatch) -> Self {
-        Self { name: name.to_ascii_lowercase(), value, is_inverted: false }
+        Self { name: name.to_ascii_lowercase(), value, is_inverted: false, missing_is_empty: false }
     }
 }

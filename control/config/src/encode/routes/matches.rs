@@ -52,11 +52,11 @@ pub(super) fn connect() -> RouteMatch {
     }
 }
 
-fn header(HeaderMatch { name, value, is_inverted }: &HeaderMatch) -> HeaderMatcher {
+fn header(HeaderMatch { name, value, is_inverted, missing_is_empty }: &HeaderMatch) -> HeaderMatcher {
     let specifier = string(value).map_or(HeaderMatchSpecifier::PresentMatch(true), HeaderMatchSpecifier::StringMatch);
     HeaderMatcher {
         invert_match: *is_inverted,
-        treat_missing_header_as_empty: *is_inverted && *value != StringMatch::Present,
+        treat_missing_header_as_empty: (*is_inverted || *missing_is_empty) && *value != StringMatch::Present,
         ..match_header(name, specifier)
     }
 }
