@@ -519,7 +519,7 @@ impl Route {
     }
 
     /// Whether it always responds with a client error, which is how a `VirtualService` blocks a path.
-    fn denies(&self) -> bool {
+    pub fn denies(&self) -> bool {
         matches!(&self.action, Action::DirectResponse(direct) if direct.status.is_client_error())
             || self
                 .filters

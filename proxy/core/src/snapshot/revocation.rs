@@ -53,7 +53,7 @@ impl Snapshot {
     /// Whether a gateway's request, which uses `cluster`, must be aborted.
     pub(crate) fn revokes_request(&self, routes: &Routes, request: &RequestView<'_>, cluster: &str) -> bool {
         let Some((_, table)) = self.active_tables(routes, request.authority) else { return false };
-        let Some(route) = table.route(request) else { return true };
+        let Some(route) = table.route(request).filter(|route| !route.denies()) else { return true };
         host_of_cluster(cluster).is_some_and(|host| route.revoked_hosts.iter().any(|revoked| revoked == host))
             || (table.clusters.contains(cluster) && self.lacks_external_host(cluster))
     }
