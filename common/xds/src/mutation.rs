@@ -70,12 +70,31 @@ impl Mutations {
 
     fn push(&mut self, option: HeaderValueOption) -> Result<(), XdsError> {
         let (name, value, action, keep_empty) = header_option(option)?;
-        let format = Format::compile(&value)?;
         let action = HeaderAppendAction::try_from(action).map_err(|error| XdsError::invalid("append_action", error))?;
+        self.add_format(&name, &value, action, keep_empty)
+    }
+
+    /// Appends these headers.
+    pub(crate) fn appending(headers: &[proto::route::Header]) -> Result<Self, XdsError> {
+        let mut mutations = Self::default();
+        for header in headers {
+            mutations.add_format(&header.name, &header.format, HeaderAppendAction::AppendIfExistsOrAdd, false)?;
+        }
+        Ok(mutations)
+    }
+
+    fn add_format(
+        &mut self,
+        name: &str,
+        value: &str,
+        action: HeaderAppendAction,
+        keep_empty: bool,
+    ) -> Result<(), XdsError> {
+        let format = Format::compile(value)?;
         match format.as_literal() {
             Some("") if !keep_empty => {}
-            Some(text) => self.add(&name, text.as_bytes(), action)?,
-            None => self.add.push((header_name(&name)?, Value::Variable { format, keep_empty }, action)),
+            Some(text) => self.add(name, text.as_bytes(), action)?,
+            None => self.add.push((header_name(name)?, Value::Variable { format, keep_empty }, action)),
         }
         Ok(())
     }

@@ -511,6 +511,14 @@ impl Route {
     pub fn has_operators(&self) -> bool {
         let of_clusters = self.action.cluster_entries().flat_map(|entry| [&entry.request, &entry.response]);
         of_clusters.chain([&self.request, &self.response]).any(Mutations::has_operators)
+            || self.status_headers().iter().any(|(_, mutations)| mutations.has_operators())
+    }
+
+    /// The response header mutations that follow [`Self::response`], each with the statuses that it applies to.
+    /// An empty list means all statuses.
+    #[inline]
+    pub fn status_headers(&self) -> &[(Vec<u32>, Mutations)] {
+        self.filters.own.as_ref().map_or(&[], |own| &own.status_headers)
     }
 
     /// Whether it keeps some clients out, or all of them because it is closed.

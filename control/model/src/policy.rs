@@ -30,6 +30,13 @@ pub enum PolicyKind {
     RequestHeaders(HeaderChanges),
     /// Changes the headers that the client gets.
     ResponseHeaders(HeaderChanges),
+    /// Appends headers to some responses, after all other changes of the route.
+    StatusHeaders {
+        /// The HTTP statuses of those responses. Without any, all responses get the headers.
+        statuses: &'static [u32],
+        /// The names, and the formats of the values. A name may repeat.
+        headers: Vec<(String, String)>,
+    },
     /// The name and value of a header for each response that lacks it, unless a policy removes it. A closed route adds it, too.
     DefaultResponseHeader(&'static str, String),
     /// The authority that the backend gets.
@@ -95,6 +102,7 @@ impl PolicyKind {
         match self {
             Self::KeepPathSpelling
             | Self::LocationRewrite { .. }
+            | Self::StatusHeaders { .. }
             | Self::ForwardedHeaders(_)
             | Self::ClientCertificate(_)
             | Self::SourceRanges(_)
@@ -136,6 +144,7 @@ impl PolicyKind {
             | Self::PathRewrite(_)
             | Self::KeepPathSpelling
             | Self::LocationRewrite { .. }
+            | Self::StatusHeaders { .. }
             | Self::Timeout(_)
             | Self::IdleTimeout(_)
             | Self::Retry(_)

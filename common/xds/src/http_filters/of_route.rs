@@ -16,6 +16,7 @@ use proto::{google::protobuf::Any, route::RouteFilters as Wire};
 use super::{Decision, FilterRequest, HttpFilter, RequestBodyLimit, cors, ext_authz};
 use crate::{
     RecordedAttributes, Sanitizer,
+    mutation::Mutations,
     wire::{XdsError, unpack},
 };
 
@@ -34,6 +35,8 @@ pub struct OwnFilters {
     pub(crate) login: Option<Arc<Login>>,
     /// A hash of their configuration. It omits the sources, so that renaming a resource checks no open stream again.
     pub version: u64,
+    /// Response header mutations, each with the statuses that it applies to.
+    pub(crate) status_headers: Vec<(Vec<u32>, Mutations)>,
     /// Whether they keep some clients out.
     pub(crate) restricts_access: bool,
     pub(crate) keeps_path_spelling: bool,
@@ -72,6 +75,9 @@ impl OwnFilters {
         // An authorization service is the last check. So it sees the user of a login, and no password that the route has checked.
         own.add(wire.external_auth.iter().map(ext_authz::compile_for_route), &sources.external_auth)?;
         own.add(wire.location_rewrite.iter().map(headers::location_rewrite), &[])?;
+        for conditional in wire.status_headers {
+            own.status_headers.push((conditional.statuses, Mutations::appending(&conditional.headers)?));
+        }
         let mut sanitizer = Sanitizer::default();
         sanitizer.reserve_all_trailers();
         for filter in &own.filters {

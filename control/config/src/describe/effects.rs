@@ -324,7 +324,9 @@ fn route_settings(route: &HttpRoute) -> impl Iterator<Item = String> {
             PolicyKind::Retry(retry) if retry.retries_max > 0 => "retries",
             PolicyKind::Fault(_) => "fault injection",
             PolicyKind::PathRewrite(_) | PolicyKind::HostRewrite(_) => "path or host rewrites",
-            PolicyKind::RequestHeaders(_) | PolicyKind::ResponseHeaders(_) => "header manipulation",
+            PolicyKind::RequestHeaders(_) | PolicyKind::ResponseHeaders(_) | PolicyKind::StatusHeaders { .. } => {
+                "header manipulation"
+            }
             _ => return None,
         };
         Some(name.to_owned())

@@ -28,6 +28,10 @@ pub(super) fn forwarded(headers: &ForwardedHeaders) -> wire::ForwardedHeaders {
     }
 }
 
+pub(super) fn headers(headers: &[(String, String)]) -> Vec<wire::Header> {
+    headers.iter().cloned().map(|(name, format)| wire::Header { name, format }).collect()
+}
+
 pub(super) fn certificate(check: &ClientCertificate) -> wire::ClientCertificate {
     let ClientCertificate { is_required, is_unverified, intermediates_max, subject, error_page, forwards_certificate } =
         check.clone();

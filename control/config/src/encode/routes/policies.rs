@@ -92,6 +92,10 @@ impl<'a> EncodedPolicies<'a> {
                 self.host = self.host.or(policy.rewritten_host());
             }
             PolicyKind::ResponseHeaders(changes) => self.response.extend(changes),
+            PolicyKind::StatusHeaders { statuses, headers } => {
+                let headers = own_filters::headers(headers);
+                own.status_headers.push(wire::StatusHeaders { statuses: statuses.to_vec(), headers });
+            }
             PolicyKind::DefaultResponseHeader(name, value) => self.response.add_default(name, value),
             PolicyKind::HostRewrite(host) => self.host = Some(host),
             PolicyKind::PathRewrite(path) => self.path = Some(path),

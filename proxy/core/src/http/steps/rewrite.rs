@@ -92,6 +92,11 @@ pub(in crate::http) fn response<'a>(
     for mutations in routed.forward().map(|(_, entry)| &entry.response).into_iter().chain([&routed.route.response]) {
         mutations.apply_with(headers, |headers| record.with_response(status, headers));
     }
+    for (statuses, mutations) in routed.route.status_headers() {
+        if statuses.is_empty() || statuses.contains(&status.as_u16().into()) {
+            mutations.apply_with(headers, |headers| record.with_response(status, headers));
+        }
+    }
     if has_default_type && !headers.contains(CONTENT_TYPE) {
         headers.insert(CONTENT_TYPE, DEFAULT_CONTENT_TYPE);
     }
