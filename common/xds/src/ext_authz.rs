@@ -13,6 +13,7 @@ mod cache;
 mod cache_policy;
 mod check_result;
 mod connections;
+mod derived_headers;
 mod grpc_service;
 mod http_service;
 mod requests;

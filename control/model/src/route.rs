@@ -179,7 +179,7 @@ mod tests {
     use crate::BasicAuth;
 
     fn password(htpasswd: &str) -> Policy {
-        let auth = BasicAuth { realm: String::new(), htpasswd: htpasswd.to_owned() };
+        let auth = BasicAuth { realm: String::new(), htpasswd: htpasswd.to_owned(), exempt_ranges: Vec::new() };
         Policy::new(Source::default().at(htpasswd), PolicyKind::BasicAuth(auth))
     }
 

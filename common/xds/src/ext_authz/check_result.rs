@@ -42,6 +42,12 @@ impl CheckMutations {
         Ok(())
     }
 
+    /// Overwrites a header of the request, even if an earlier mutation removes it.
+    pub(super) fn replace(&mut self, name: &str, value: &[u8]) -> Result<(), XdsError> {
+        self.remove.retain(|removed| removed != name);
+        self.set.add(name, value, HeaderAppendAction::OverwriteIfExistsOrAdd)
+    }
+
     /// Adds a value to those that a header of the request has. As in Envoy, a request without the header is not
     /// changed.
     pub(super) fn join(&mut self, name: &str, value: &[u8]) -> Result<(), XdsError> {

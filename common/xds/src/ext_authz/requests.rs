@@ -18,6 +18,7 @@ use super::{
     cache::{CacheEntry, CacheKey},
     cache_policy::{self, CachePolicy},
     check_result::CheckResult,
+    derived_headers::DerivedHeaders,
     grpc_service::{self, GrpcService},
     http_service::{self, HttpService},
 };
@@ -47,6 +48,7 @@ pub struct Authorizer {
     pub(crate) cache: Option<CachePolicy>,
     /// Where a client is redirected that the service denies with status 401.
     sign_in_url: Option<Format>,
+    derived_headers: DerivedHeaders,
     /// What it was compiled from.
     settings: Box<(ExtAuthz, Option<ExternalAuth>)>,
 }
@@ -105,6 +107,7 @@ impl Authorizer {
             is_dry_run: mem::take(&mut wire.shadow_mode),
             cache: None,
             sign_in_url: None,
+            derived_headers: DerivedHeaders::default(),
             settings,
         };
         // The names of Envoy's statistics, which this proxy does not have. It always validates the mutations.
@@ -119,6 +122,7 @@ impl Authorizer {
         let settings = ExtAuthz::decode(&*wire.ext_authz).map_err(|error| XdsError::invalid("ext_authz", error))?;
         let mut authorizer = Self::compile(settings)?;
         authorizer.settings.1 = Some(wire.clone());
+        authorizer.derived_headers = DerivedHeaders::compile(wire)?;
         authorizer.sign_in_url =
             (!wire.sign_in_url.is_empty()).then(|| Format::compile(&wire.sign_in_url)).transpose()?;
         if let Service::Http(service) = &mut authorizer.service {
@@ -214,7 +218,14 @@ impl Authorizer {
         response: Result<AuthzResponse, AuthzError>,
     ) -> Result<bool, Box<LocalReply>> {
         let rule = rule.unwrap_or("any request");
-        let result = response.and_then(|response| self.check_result(response));
+        let result = response.and_then(|response| {
+            let input = self.derived_headers.input(request, &response);
+            let mut result = self.check_result(response)?;
+            if let (CheckResult::Allowed(mutations), Some(input)) = (&mut result, input) {
+                self.derived_headers.add_to(mutations, &input)?;
+            }
+            Ok(result)
+        });
         let denial = match result {
             Ok(CheckResult::Allowed(_)) if self.is_dry_run => return Ok(false),
             Ok(CheckResult::Allowed(mutations)) => match mutations.apply(request.head) {

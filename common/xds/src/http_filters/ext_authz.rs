@@ -5,9 +5,9 @@ use std::sync::Arc;
 use prost::Message;
 use proto::{authz::CachingExtAuthz, envoy::extensions::filters::http::ext_authz::v3::ExtAuthz, google::protobuf::Any};
 
-use super::{Decision, ExtAuthzCheck, FilterRequest, HttpFilter};
+use super::{Decision, ExtAuthzCheck, FilterRequest, HttpFilter, of_route::Ranges};
 use crate::{
-    Sanitizer,
+    AuthzResponse, Sanitizer,
     ext_authz::{Authorizer, CachePolicy},
     rbac::{DynamicMetadata, MetadataMatcher},
     wire::{ErrorContext, XdsError, unpack},
@@ -20,6 +20,8 @@ const RBAC_FILTER: &str = "envoy.filters.http.rbac";
 struct ExternalAuthorization {
     /// The requests that the service checks. `None` means all.
     enabled_by: Option<MetadataMatcher>,
+    /// The clients that pass without a check.
+    exempt: Ranges,
     authorizer: Arc<Authorizer>,
 }
 
@@ -34,7 +36,8 @@ pub(super) fn compile_caching(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsEr
 }
 
 pub(super) fn compile_for_route(wire: &proto::route::ExternalAuth) -> Result<Arc<dyn HttpFilter>, XdsError> {
-    Ok(Arc::new(ExternalAuthorization { enabled_by: None, authorizer: Arc::new(Authorizer::for_route(wire)?) }))
+    let exempt = Ranges::compile(&wire.exempt_ranges)?;
+    Ok(Arc::new(ExternalAuthorization { enabled_by: None, exempt, authorizer: Arc::new(Authorizer::for_route(wire)?) }))
 }
 
 fn filter(mut wire: ExtAuthz, cache: Option<CachePolicy>) -> Result<Arc<dyn HttpFilter>, XdsError> {
@@ -42,7 +45,7 @@ fn filter(mut wire: ExtAuthz, cache: Option<CachePolicy>) -> Result<Arc<dyn Http
     let enabled_by = enabled_by.transpose().within(|| "filter_enabled_metadata".to_owned())?;
     let mut authorizer = Authorizer::compile(wire)?;
     authorizer.cache = cache;
-    Ok(Arc::new(ExternalAuthorization { enabled_by, authorizer: Arc::new(authorizer) }))
+    Ok(Arc::new(ExternalAuthorization { enabled_by, exempt: Ranges::default(), authorizer: Arc::new(authorizer) }))
 }
 
 impl HttpFilter for ExternalAuthorization {
@@ -60,7 +63,12 @@ impl HttpFilter for ExternalAuthorization {
                 }
             }
         };
-        Decision::ExtAuthz(ExtAuthzCheck { authorizer: self.authorizer.clone(), rule })
+        let check = ExtAuthzCheck { authorizer: self.authorizer.clone(), rule };
+        if self.exempt.contain(request.client()) {
+            // An empty response allows the request, and removes what the client has sent in the service's headers.
+            return check.decide(request, Ok(AuthzResponse::default()));
+        }
+        Decision::ExtAuthz(check)
     }
 
     fn cluster(&self) -> Option<&Arc<str>> {

@@ -21,6 +21,7 @@ use crate::{
 };
 
 pub use basic_auth::PasswordCheck;
+pub(crate) use clients::Ranges;
 pub use clients::{ClientLimits, parse_range};
 pub use login::{LoggedIn, Login};
 

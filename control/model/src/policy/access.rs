@@ -43,7 +43,8 @@ pub struct ClientCertificate {
 /// An allow list or a deny list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SourceRanges {
-    /// IP addresses and CIDR ranges.
+    /// IP addresses and CIDR ranges. The first entry that contains an address decides. An entry that begins with
+    /// `!` is an exception: its addresses are not listed.
     pub ranges: Vec<String>,
     /// Whether the listed clients are denied. Otherwise all other clients are denied.
     pub denies: bool,
@@ -93,6 +94,8 @@ pub struct BasicAuth {
     /// Lines of `USER:HASH`.
     #[debug(skip)]
     pub htpasswd: String,
+    /// The clients that pass without this check, in the form of [`SourceRanges::ranges`].
+    pub exempt_ranges: Vec<String>,
 }
 
 /// A login at an OIDC provider.

@@ -32,6 +32,13 @@ pub struct ExternalAuth {
     pub cache: Option<AuthCache>,
     /// The format of the URL to which a denial with status 401 is redirected. It may be empty. Only a route's filter redirects.
     pub sign_in_url: String,
+    /// The clients that pass without this check, in the form of [`SourceRanges::ranges`](crate::SourceRanges::ranges).
+    pub exempt_ranges: Vec<String>,
+    /// The headers to overwrite in an allowed request. Their values are formats, in which `%RESP(NAME)%` reads the
+    /// response of an HTTP service. An empty result removes the header.
+    pub derived_request_headers: Vec<(String, String)>,
+    /// The headers to append to the response of an allowed request, with the same kind of formats.
+    pub derived_response_headers: Vec<(String, String)>,
 }
 
 impl ExternalAuth {
@@ -49,6 +56,9 @@ impl ExternalAuth {
             reroutes: false,
             cache: None,
             sign_in_url: String::new(),
+            exempt_ranges: Vec::new(),
+            derived_request_headers: Vec::new(),
+            derived_response_headers: Vec::new(),
         }
     }
 }

@@ -9,13 +9,14 @@ use http::{HeaderValue, StatusCode, header::WWW_AUTHENTICATE};
 use message::known::AUTHORIZATION;
 use proto::route as wire;
 
-use super::{Decision, FilterRequest, HttpFilter};
+use super::{Decision, FilterRequest, HttpFilter, Ranges};
 use crate::{DenialReason, Htpasswd, LocalReply, XdsError};
 
 #[derive(Clone, Debug)]
 struct BasicAuth {
     users: Arc<Htpasswd>,
     www_authenticate: HeaderValue,
+    exempt: Ranges,
 }
 
 /// A password that is not known to be right.
@@ -29,7 +30,7 @@ pub(super) fn compile(wire: &wire::BasicAuth) -> Result<Arc<dyn HttpFilter>, Xds
     let users = Htpasswd::parse(&wire.htpasswd).map_err(|error| XdsError::invalid("htpasswd", error))?;
     let challenge = format!("Basic realm=\"{}\"", wire.realm.replace('\\', "\\\\").replace('"', "\\\""));
     let www_authenticate = challenge.try_into().map_err(|error| XdsError::invalid("realm", error))?;
-    Ok(Arc::new(BasicAuth { users: Arc::new(users), www_authenticate }))
+    Ok(Arc::new(BasicAuth { users: Arc::new(users), www_authenticate, exempt: Ranges::compile(&wire.exempt_ranges)? }))
 }
 
 impl HttpFilter for BasicAuth {
@@ -37,6 +38,7 @@ impl HttpFilter for BasicAuth {
         let credentials = request.head.headers.get_str(AUTHORIZATION).and_then(credentials);
         request.head.headers.remove(AUTHORIZATION);
         match credentials {
+            _ if self.exempt.contain(request.client()) => Decision::Continue,
             None => Decision::LocalReply(self.challenge()),
             Some((user, password)) if self.users.is_verified(&user, &password) => Decision::Continue,
             Some((user, password)) => Decision::Password(PasswordCheck { filter: self.clone(), user, password }),

@@ -20,17 +20,23 @@ pub fn parse_range(text: &str) -> Option<IpNet> {
     text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok()
 }
 
-#[derive(Debug)]
-struct Ranges(Vec<IpNet>);
+/// An ordered list of ranges, each with whether it includes its addresses or is an exception.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Ranges(Arc<[(IpNet, bool)]>);
 
 impl Ranges {
-    fn compile(texts: &[String]) -> Result<Self, XdsError> {
-        let ranges = texts.iter().map(|text| parse_range(text).ok_or_else(|| XdsError::invalid("range", text)));
-        ranges.collect::<Result<_, _>>().map(Self)
+    pub(crate) fn compile(texts: &[String]) -> Result<Self, XdsError> {
+        let entry = |text: &String| {
+            let exception = text.strip_prefix('!');
+            let range = parse_range(exception.unwrap_or(text)).ok_or_else(|| XdsError::invalid("range", text))?;
+            Ok((range, exception.is_none()))
+        };
+        texts.iter().map(entry).collect::<Result<_, _>>().map(Self)
     }
 
-    fn contain(&self, address: IpAddr) -> bool {
-        self.0.iter().any(|range| range.contains(&address.to_canonical()))
+    pub(crate) fn contain(&self, address: IpAddr) -> bool {
+        let first = self.0.iter().find(|(range, _)| range.contains(&address.to_canonical()));
+        first.is_some_and(|(_, is_included)| *is_included)
     }
 }
 

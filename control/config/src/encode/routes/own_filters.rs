@@ -71,5 +71,8 @@ pub(super) fn external_auth(auth: &ExternalAuth) -> wire::ExternalAuth {
         sign_in_url: auth.sign_in_url.clone(),
         copies_all_headers: http.is_some_and(|http| http.headers_to_backend.is_none()),
         subrequest: http.and_then(|http| http.subrequest.clone()).map(subrequest),
+        exempt_ranges: auth.exempt_ranges.clone(),
+        derived_request_headers: headers(&auth.derived_request_headers),
+        derived_response_headers: headers(&auth.derived_response_headers),
     }
 }

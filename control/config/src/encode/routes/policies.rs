@@ -124,7 +124,8 @@ impl<'a> EncodedPolicies<'a> {
             PolicyKind::RequestBuffering(is_on) => own.buffers_request = *is_on,
             PolicyKind::ClientLimits(limits) => own.client_limits = Some(own_filters::limits(limits)),
             PolicyKind::BasicAuth(auth) => {
-                own.basic_auth = Some(wire::BasicAuth { realm: auth.realm.clone(), htpasswd: auth.htpasswd.clone() });
+                let model::BasicAuth { realm, htpasswd, exempt_ranges } = auth.clone();
+                own.basic_auth = Some(wire::BasicAuth { realm, htpasswd, exempt_ranges });
             }
             PolicyKind::Login(login) => own.login = Some(own_filters::login(login)),
             PolicyKind::ExternalAuth(auth) => own.external_auth.push(own_filters::external_auth(auth)),
