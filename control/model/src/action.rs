@@ -57,6 +57,8 @@ pub struct Redirect {
     pub port: Option<u32>,
     /// The query stays, unless the new path has one.
     pub path: Option<PathRewrite>,
+    /// Whether the request's query is left out in any case.
+    pub drops_query: bool,
 }
 
 /// Why a route or a backend serves nothing.

@@ -137,6 +137,7 @@ impl Translation<'_> {
             host: spec.authority.clone(),
             port,
             path: non_empty(&spec.uri).map(PathRewrite::Full).or_else(prefix),
+            drops_query: false,
         }
     }
 }

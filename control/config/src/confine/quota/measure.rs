@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use model::{Action, Hosts, HttpRoute, PathRewrite, Placement, PolicyKind, Routes, StringMatch, bytes_of};
+use model::{Action, Hosts, HttpRoute, PathRewrite, Placement, PolicyKind, Redirect, Routes, StringMatch, bytes_of};
 use resources::{
     Id, MESH, Spec, StoredResource, covers, intersection,
     kinds::{
@@ -147,6 +147,10 @@ impl Meter<'_> {
                 }
                 _ => 0,
             };
+        }
+        if let Action::Redirect(Redirect { path: Some(PathRewrite::Regex { pattern, .. }), .. }) = &route.action {
+            settings.rewrites += 1;
+            settings.bytes += self.regex_bytes(pattern);
         }
         for matched in &route.matches {
             let regex_bytes: usize = matched.regexes().map(|regex| self.regex_bytes(regex)).sum();

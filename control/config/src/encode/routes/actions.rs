@@ -136,7 +136,7 @@ pub(super) fn redirect(redirect: &Redirect, ends_with_slash: bool) -> Action {
         response_code: code.into(),
         scheme_rewrite_specifier: scheme.map(SchemeRewriteSpecifier::SchemeRedirect),
         path_rewrite_specifier: path,
-        ..RedirectAction::default()
+        strip_query: redirect.drops_query,
     })
 }
 

@@ -95,6 +95,7 @@ impl Translation<'_> {
             host: spec.hostname.clone().unwrap_or_default(),
             port: spec.port.or(spec.scheme.map(Scheme::port)).or(Some(self.port.into())),
             path: spec.path.as_ref().and_then(path_rewrite),
+            drops_query: false,
         }
     }
 }
