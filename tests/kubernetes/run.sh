@@ -125,7 +125,7 @@ elif [ "$SUITE" != conformance ]; then
 else
   status=0
   on_cluster "$BINARY" install --image "$MESHSTORE_IMAGE" --mtls permissive
-  run_conformance gateway -exempt-features Mesh,UDPRoute -conformance-profiles GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP \
+  run_conformance gateway -exempt-features Mesh -conformance-profiles GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP,GATEWAY-UDP \
     -gateway-class meshstore -usable-address "$GATEWAY_ADDRESS" -unusable-address 10.98.0.1 || status=1
   on_cluster kubectl delete namespace -l gateway-conformance
   run_conformance mesh "${mesh_profiles[@]}" -namespace-labels meshstore.io/inject=enabled || status=1

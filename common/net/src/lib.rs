@@ -40,7 +40,7 @@ pub use http_client::{HttpClient, HttpError, read_body};
 pub use http_server::{BodyKind, ConnectionBudget, Http2Config, HttpServer, RequestBody, RequestLimits, Router};
 pub use incoming::{Incoming, Limits, Security};
 pub use json_size::decoded_json_bytes;
-pub use listen::{bind, canonical, listen};
+pub use listen::{bind, bind_udp, canonical, listen};
 pub use listen_error::listen_error;
 pub use revocable::{Revocable, expiry};
 pub use stream::Connection;

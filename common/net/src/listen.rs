@@ -5,7 +5,7 @@
 
 use std::{
     io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
 };
 
 use socket2::{Domain, Socket, Type};
@@ -28,20 +28,36 @@ pub fn listen(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
 /// # Errors
 /// As for [`listen`].
 pub fn bind(address: SocketAddr, shares_port: bool) -> io::Result<Socket> {
+    let (socket, address) = open(address, Type::STREAM)?;
+    socket.set_reuse_address(true)?;
+    socket.set_reuse_port(shares_port)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
+
+/// Binds a blocking UDP socket.
+///
+/// # Errors
+/// As for [`listen`].
+pub fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
+    let (socket, address) = open(address, Type::DGRAM)?;
+    socket.bind(&address.into())?;
+    Ok(socket.into())
+}
+
+/// An unbound socket, and the address to bind it to.
+fn open(address: SocketAddr, kind: Type) -> io::Result<(Socket, SocketAddr)> {
     let is_dual_stack = address.ip() == Ipv6Addr::UNSPECIFIED;
-    let socket = match Socket::new(Domain::for_address(address), Type::STREAM, None) {
+    let socket = match Socket::new(Domain::for_address(address), kind, None) {
         Err(error) if is_dual_stack && error.raw_os_error() == Some(EAFNOSUPPORT) => {
-            return bind((Ipv4Addr::UNSPECIFIED, address.port()).into(), shares_port);
+            return open((Ipv4Addr::UNSPECIFIED, address.port()).into(), kind);
         }
         socket => socket?,
     };
     if is_dual_stack {
         socket.set_only_v6(false)?;
     }
-    socket.set_reuse_address(true)?;
-    socket.set_reuse_port(shares_port)?;
-    socket.bind(&address.into())?;
-    Ok(socket)
+    Ok((socket, address))
 }
 
 /// Turns `[::ffff:a.b.c.d]:port` into `a.b.c.d:port`. A socket on `[::]` reports both ends of an IPv4 connection in the former form.

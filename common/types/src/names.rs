@@ -138,6 +138,8 @@ pub fn instance_and_host(name: &str) -> Option<(&str, &str)> {
 
 /// Followed by an address, the problem that a proxy reports about a listener that it cannot bind.
 pub const CANNOT_LISTEN: &str = "cannot listen on";
+/// Ends the name of a UDP listener, because a TCP listener may have the same address.
+pub const UDP_LISTENER_SUFFIX: &str = "_udp";
 
 /// Followed by a version, the subset of a cluster of a `Rollout`. No `DestinationRule` can name a subset so.
 pub const VERSION_SUBSET_PREFIX: &str = "version=";

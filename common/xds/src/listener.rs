@@ -14,7 +14,7 @@ use prost::Name;
 use proto::{
     envoy::{
         config::{
-            core::v3::TrafficDirection,
+            core::v3::{TrafficDirection, address::Address, socket_address::Protocol},
             listener::v3::{
                 Filter as WireFilter, FilterChain as WireChain, FilterChainMatch, Listener, filter::ConfigType,
                 listener_filter::ConfigType as ListenerFilterConfig,
@@ -56,11 +56,14 @@ use crate::wire::take_all;
 
 /// One listener.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the settings are independent of each other")]
 pub struct ListenerConfig {
     /// The name of the resource.
     pub name: Arc<str>,
     /// Where the proxy listens.
     pub address: SocketAddr,
+    /// Whether the address is a UDP port. Each session then passes the filter chain as a TCP connection would.
+    pub is_udp: bool,
     /// Its traffic direction.
     pub direction: Direction,
     /// How long the proxy waits for a connection's first byte, which decides the filter chain. `None`: the proxy's
@@ -228,7 +231,12 @@ impl ListenerConfig {
                 .map(Arc::new)
                 .within(|| format!("filter chain {name:?}"))
         };
+        let is_udp = match wire.address.as_mut().and_then(|one| one.address.as_mut()) {
+            Some(Address::SocketAddress(address)) => mem::take(&mut address.protocol) == i32::from(Protocol::Udp),
+            _ => false,
+        };
         let mut listener = Self {
+            is_udp,
             name: mem::take(&mut wire.name).into(),
             address: socket_address(wire.address.take())?,
             direction,

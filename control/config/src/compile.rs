@@ -46,7 +46,7 @@ use crate::{
         listeners::{east_west, gateway_trust, inbound, pod, proxy_settings, rate_limits, telemetry},
         proxy_protocol,
         resource::{EncodedResource, ResourceMap, Resources, named},
-        tls,
+        tls, udp,
     },
     mesh::{
         Changes, Mesh, Peer, Read, ReadSet, Snapshot, complete_proxy,
@@ -356,7 +356,10 @@ impl CompiledMesh {
                 }
                 let (for_peers, exported) = east_west::gateway(self, proxy).unzip();
                 listeners.extend(for_peers);
-                ([gateways.clusters(), exported.unwrap_or_default()].concat(), listeners, gateways.secrets())
+                let (udp_listeners, udp_clusters) = gateways.udp(&authorization);
+                listeners.extend(udp_listeners);
+                let clusters = [gateways.clusters(), exported.unwrap_or_default(), udp_clusters].concat();
+                (clusters, listeners, gateways.secrets())
             }
         };
         secrets.extend(clusters::transport::secrets(&self.mesh, proxy));
@@ -367,6 +370,7 @@ impl CompiledMesh {
         let (api_secrets, filters) = rate_limits::add(&mut listeners, proxy, self, &authorization, api.as_deref());
         telemetry::add(&mut listeners, proxy, self);
         pod::merge_inbound(&mut listeners, proxy);
+        udp::adapt_to_client(&mut listeners, proxy);
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
         let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
         let secrets = secrets.iter().map(|secret| EncodedResource::new(&secret.name, secret, self.revision()));

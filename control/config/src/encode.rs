@@ -15,6 +15,7 @@ pub(crate) mod proxy_protocol;
 pub(crate) mod resource;
 pub(crate) mod routes;
 pub(crate) mod tls;
+pub(crate) mod udp;
 pub(crate) mod wire;
 
 use std::sync::Arc;

@@ -77,6 +77,7 @@ pub fn has_cost(resource: &Resource) -> bool {
         Kind::GrpcRoute,
         Kind::TlsRoute,
         Kind::TcpRoute,
+        Kind::UdpRoute,
         Kind::Ingress,
         Kind::RouteSettings,
         Kind::ReferenceGrant,

@@ -79,7 +79,13 @@ impl<'a> Proxies<'a> {
         }
         let config = self.compiled.for_proxy(&proxy, None);
         let listener = |one: &Arc<EncodedResource>| Ok((one.clone(), ListenerConfig::compile(unpack(&one.body)?)?));
-        let listeners = config.resources(ResourceType::Listener).iter().map(listener).collect();
+        // Only calls over TCP are explained.
+        let listeners = config
+            .resources(ResourceType::Listener)
+            .iter()
+            .filter(|one| !one.name.ends_with(types::names::UDP_LISTENER_SUFFIX))
+            .map(listener)
+            .collect();
         let xds = Rc::new(ProxyXds { proxy, config, listeners });
         if by_id.len() >= CACHED_MAX {
             by_id.clear();

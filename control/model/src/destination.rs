@@ -25,6 +25,8 @@ pub enum Endpoints {
     Subset(String),
     /// The workloads of one version of a `Rollout`.
     Version(String),
+    /// All that the service registry has for a UDP port of the host. They get datagrams in plaintext.
+    Udp,
     /// The addresses that DNS has for the host. The proxy does not present its identity.
     Dns {
         /// Whether the proxy originates TLS.

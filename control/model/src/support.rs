@@ -51,6 +51,8 @@ pub enum Feature {
     TlsDetection,
     /// The client gets the redirected connections of a pod's ports. Otherwise it has only the ports that it subscribes to.
     Capture,
+    /// Network filters and weights for UDP sessions. Otherwise a UDP listener that needs them is closed.
+    UdpFilterChains,
 }
 
 impl Client {
@@ -64,6 +66,7 @@ impl Client {
             Feature::RouteFilters
             | Feature::AddressLimits
             | Feature::PartialUpdates
+            | Feature::UdpFilterChains
             | Feature::SelfSignedCertificate => &[BuiltIn],
             Feature::PathRewrite | Feature::LimitDryRun | Feature::TlsDetection | Feature::Capture => &[BuiltIn, Envoy],
             Feature::AuthorizationCache

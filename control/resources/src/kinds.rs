@@ -155,6 +155,7 @@ table::kinds! {
     gateway_api::GrpcRoute
     gateway_api::TlsRoute
     gateway_api::TcpRoute
+    gateway_api::UdpRoute
     gateway_api::ReferenceGrant
     gateway_api::BackendTlsPolicy
     ingress::IngressClass

@@ -35,6 +35,7 @@ pub mod sock_diag;
 mod start_gate;
 mod state_dir;
 pub mod trusted_directory;
+pub mod udp;
 mod workload_api;
 mod workload_network;
 

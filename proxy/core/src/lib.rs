@@ -61,7 +61,7 @@ pub use agent::{
     InboundPort, InboundUpstream, InboundUpstreamV6, InvalidHealthCheck, InvalidServerAddress, JoinToken, Limits,
     NamedFds, OutboundUser, PORTS_UNPROTECTED, PodProbe, ProxyError, Role, ServerAddress, ServersUnreachable,
     SocketRequest, StateDir, TcpOutbound, TokenSource, fd_passing, host_credentials, is_own_user, keep_host_renewed,
-    node_agent, outbound_sockets, renew_host, saved_servers, sock_diag, trusted_directory,
+    node_agent, outbound_sockets, renew_host, saved_servers, sock_diag, trusted_directory, udp,
 };
 pub use capture::{ConnectDecision, Egress, Unreachable};
 pub use listener::listen;

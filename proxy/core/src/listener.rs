@@ -2,7 +2,7 @@
 //!
 //! Owns: the listening sockets of every worker, and the configuration that new connections get.
 //! In:   the configured listeners, from `ads`.
-//! Out:  connections, to `http` and `tcp`.
+//! Out:  connections, to `http` and `tcp`. Datagrams, to [`udp`].
 //!
 //! - A port that cannot be bound is retried with exponential backoff. The failure is logged once and reported.
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
@@ -13,6 +13,7 @@
 //! - No policy reaches the connections of a removed listener, so they are closed within a second.
 
 mod accept;
+mod admission;
 mod bypass;
 mod captured;
 mod connect;
@@ -22,6 +23,7 @@ mod proxy_protocol;
 mod rejections;
 mod serve;
 mod tls_acceptor;
+mod udp;
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -35,7 +37,7 @@ use agent::{Config, HotRestart, LocalUsers, ProblemSource, Role};
 use arc_swap::ArcSwap;
 use futures_util::future::OptionFuture;
 use tasks::Backoff;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use xds::{Direction, DownstreamTls, ListenerConfig, SecretContent};
 
@@ -136,6 +138,8 @@ fn access_secrets(
 
 /// A listener with open sockets.
 struct OpenListener {
+    /// The name under which its sockets are handed over.
+    sockets_name: String,
     address: SocketAddr,
     current: Arc<ArcSwap<ListenerGeneration>>,
     stop_accepting: CancellationToken,
@@ -178,6 +182,7 @@ pub(crate) struct Listeners {
     users: Option<LocalUsers>,
     /// Only if the node agent has started the proxy.
     bypass: Option<Arc<bypass::Bypass>>,
+    udp_sessions: udp::SessionLimit,
     open: HashMap<Arc<str>, OpenListener>,
     failed: HashMap<Arc<str>, FailedListener>,
     /// After [`Self::close`], no listener opens. The connections of the closed ones still get new configuration.
@@ -196,6 +201,7 @@ impl Listeners {
             application_listening: config.application.as_ref().map(|application| application.listening.clone()),
             users: (config.role == Role::Sidecar).then(|| LocalUsers::named(config)),
             bypass: bypass::Bypass::new(config).map(Arc::new),
+            udp_sessions: udp::SessionLimit::default(),
             open: HashMap::new(),
             failed: HashMap::new(),
             is_closed: false,
@@ -214,10 +220,11 @@ impl Listeners {
             if removed {
                 tracing::info!(listener = %name, address = %listener.address, "listener closed");
                 listener.close();
-                self.hot_restart.close(|name| name == hot_restart_name(listener.address));
+                self.hot_restart.close(|name| name == listener.sockets_name);
             }
             !removed
         });
+        self.udp_sessions.divide(&self.shared.limits, configured.iter().filter(|config| config.is_udp).count());
         self.application_listening.take_if(|listening| listening.is_cancelled());
         let now = Instant::now();
         for config in configured {
@@ -258,7 +265,7 @@ impl Listeners {
     fn is_deferred(&self, config: &ListenerConfig) -> bool {
         self.application_listening.is_some()
             && config.direction == Direction::Inbound
-            && !self.hot_restart.contains(&hot_restart_name(config.address))
+            && !self.hot_restart.contains(&hot_restart_name(config))
     }
 
     /// Waits until [`Self::apply`] would open the inbound listeners that it has deferred.
@@ -302,20 +309,9 @@ impl Listeners {
         if bound.ip() == Ipv4Addr::UNSPECIFIED {
             bound.set_ip(self.wildcard);
         }
-        let sockets = match captured {
-            Some(captured) => captured.listeners()?,
-            None => {
-                self.hot_restart.open_all(&hot_restart_name(config.address), || listen(bound, workers.all.len()))?
-            }
-        };
-        // All workers listen before the proxy reports that it is ready.
-        let sockets = workers.all.iter().enumerate().cycle().zip(sockets).map(|((index, worker), socket)| {
-            let _entered = worker.runtime.enter();
-            Ok((index, worker, TcpListener::from_std(socket)?))
-        });
-        let sockets: Vec<_> = sockets.collect::<io::Result<_>>()?;
         let removed = CancellationToken::new();
         let listener = OpenListener {
+            sockets_name: hot_restart_name(config),
             address: config.address,
             current: Arc::new(ArcSwap::from_pointee(ListenerGeneration::new(config.clone(), &self.shared))),
             stop_accepting: self.hot_restart.replaced.child_token(),
@@ -323,11 +319,36 @@ impl Listeners {
             outlives_drain,
             _removed: removed.clone().drop_guard(),
         };
+        let loops = self.shared.telemetry.supervisor.group(listener.stop_accepting.clone());
+        if config.is_udp {
+            let socket = self.hot_restart.open(&listener.sockets_name, || agent::udp::listen(bound))?;
+            let worker = usize::from(bound.port()) % workers.all.len();
+            let _entered = workers.all[worker].runtime.enter();
+            let udp = udp::UdpListener {
+                shared: self.shared.clone(),
+                worker,
+                socket: UdpSocket::from_std(socket)?,
+                current: listener.current.clone(),
+                limit: self.udp_sessions.clone(),
+                rejections: RejectionReporter::default(),
+            };
+            loops.spawn("udp", Arc::new(udp).run());
+            return Ok(listener);
+        }
+        let sockets = match captured {
+            Some(captured) => captured.listeners()?,
+            None => self.hot_restart.open_all(&hot_restart_name(config), || listen(bound, workers.all.len()))?,
+        };
+        // All workers listen before the proxy reports that it is ready.
+        let sockets = workers.all.iter().enumerate().cycle().zip(sockets).map(|((index, worker), socket)| {
+            let _entered = worker.runtime.enter();
+            Ok((index, worker, TcpListener::from_std(socket)?))
+        });
+        let sockets: Vec<_> = sockets.collect::<io::Result<_>>()?;
         // The callees enforce the policies on a sidecar's outbound connections.
         let is_egress = self.users.is_some() && config.direction == Direction::Outbound;
         let drain_timeout = self.shared.limits.drain_timeout;
         let removal_grace = if is_egress { drain_timeout } else { drain_timeout.min(REMOVAL_GRACE) };
-        let loops = self.shared.telemetry.supervisor.group(listener.stop_accepting.clone());
         let bypass = self.bypass.clone().filter(|_| config.direction == Direction::Inbound);
         if let Some(bypass) = bypass.clone() {
             loops.spawn(
@@ -385,7 +406,8 @@ impl Listeners {
 
     /// Closes sockets that no open listener uses, such as those of a parent process with an older configuration.
     pub(crate) fn close_unused(&self) {
-        let used: BTreeSet<_> = self.addresses().into_iter().map(hot_restart_name).collect();
+        let open = self.open.values().filter(|listener| !listener.stop.is_cancelled());
+        let used: BTreeSet<_> = open.map(|listener| listener.sockets_name.as_str()).collect();
         self.hot_restart.close(|name| name.starts_with(HOT_RESTART_PREFIX) && !used.contains(name));
     }
 
@@ -408,8 +430,8 @@ impl Drop for Listeners {
     }
 }
 
-fn hot_restart_name(address: SocketAddr) -> String {
-    format!("{HOT_RESTART_PREFIX}{address}")
+fn hot_restart_name(config: &ListenerConfig) -> String {
+    format!("{HOT_RESTART_PREFIX}{}{}", config.address, if config.is_udp { "/udp" } else { "" })
 }
 
 /// `count` sockets that share a port, one for each worker. They are non-blocking.

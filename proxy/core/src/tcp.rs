@@ -5,7 +5,7 @@
 //! - A connection without traffic for the idle timeout is closed.
 
 mod relayed;
-mod report;
+pub(crate) mod report;
 pub(crate) mod request_line;
 
 use std::{future::poll_fn, net::SocketAddr, sync::Arc};

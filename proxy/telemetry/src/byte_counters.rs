@@ -56,6 +56,16 @@ impl ByteCounters {
         )
     }
 
+    /// Counts a datagram from the client.
+    pub fn count_received(&self, datagram: &[u8]) {
+        self.count(&self.from_client, datagram);
+    }
+
+    /// Counts a datagram from the endpoint.
+    pub fn count_sent(&self, datagram: &[u8]) {
+        self.count(&self.from_endpoint, datagram);
+    }
+
     fn count(&self, counter: &AtomicU64, bytes: &[u8]) {
         counter.fetch_add(bytes.len() as u64, Relaxed);
         self.last.store(u64::try_from(self.epoch.elapsed().as_millis()).unwrap_or(u64::MAX), Relaxed);

@@ -12,6 +12,7 @@ mod encoder;
 mod gateway_api;
 mod ingress;
 mod tls;
+mod udp;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -180,7 +181,7 @@ impl<'a> Gateways<'a> {
             && server.host_names().all(|host| self.may_route(gateway, host, &gateway.namespace))
     }
 
-    /// The servers and listeners by address and port.
+    /// The servers and listeners by address and TCP port.
     fn ports(self) -> Vec<(GatewayPort<'a>, PortServers<'a>, PortListeners<'a>)> {
         let mut ports = BTreeMap::new();
         let snapshot = &self.compiled.snapshot;
@@ -201,7 +202,7 @@ impl<'a> Gateways<'a> {
                 }
             }
         }
-        for (bind, listener) in gateway_api::of(self) {
+        for (bind, listener) in gateway_api::of(self).into_iter().filter(|(_, one)| !one.spec.is_udp()) {
             let new = GatewayPort { gateways: self, bind, port: listener.port, number: listener.port, ingress: None };
             let (_, servers, declared) = ports.entry((bind, new.port)).or_insert((new, Vec::new(), Vec::new()));
             if gateway_api::can_share_port(&listener, servers) {

@@ -82,7 +82,8 @@ impl<'a> DescribedService<'a> {
             | Spec::HttpRoute(_)
             | Spec::GrpcRoute(_)
             | Spec::TlsRoute(_)
-            | Spec::TcpRoute(_) => self.routes(routes),
+            | Spec::TcpRoute(_)
+            | Spec::UdpRoute(_) => self.routes(routes),
             Spec::KubernetesGateway(KubernetesGateway { listeners, .. })
             | Spec::ListenerSet(ListenerSet { listeners, .. }) => {
                 gateway_api::listeners(self.compiled, stored, listeners, self.host)

@@ -339,7 +339,7 @@ fn selects_workloads(host: &Host) -> bool {
     matches!(&host.source, EndpointSource::Selector(selector) if !selector.is_empty()) && host.external_name().is_none()
 }
 
-fn target(port: &Port) -> u16 {
+pub(super) fn target(port: &Port) -> u16 {
     match port.target {
         ResolvedTargetPort::Number(number) => number,
         ResolvedTargetPort::Name(_) => port.number,

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use resources::{
     Id, Kind, Protocol, Resolution, Spec, StoredResource,
     kinds::{
-        service::{EXPORT_TO, Service, TargetPort},
+        service::{EXPORT_TO, Service, ServicePort, TargetPort, Transport},
         service_entry::ServiceEntry,
         service_import::{ImportedPort, ServiceImport},
     },
@@ -23,18 +23,20 @@ pub(super) fn service_host_name(id: &Id, domain: &ClusterDomain) -> String {
     }
 }
 
+fn service_port(port: &ServicePort) -> Option<Port> {
+    let number = u16::try_from(port.port).ok()?;
+    let target = match &port.target_port {
+        None | Some(TargetPort::Number(0)) => ResolvedTargetPort::Number(number),
+        Some(TargetPort::Number(target)) => ResolvedTargetPort::Number(u16::try_from(*target).ok()?),
+        Some(TargetPort::Name(name)) => ResolvedTargetPort::Name(name.clone()),
+    };
+    let protocol = port.declared_protocol();
+    Some(Port { number, name: port.name.clone(), protocol: protocol.unwrap_or(Protocol::Unknown), target })
+}
+
 fn service_host(stored: &Arc<StoredResource>, service: &Service) -> Host {
     let id = stored.id();
-    let ports = service.ports.iter().filter(|port| port.is_tcp()).filter_map(|port| {
-        let number = u16::try_from(port.port).ok()?;
-        let target = match &port.target_port {
-            None | Some(TargetPort::Number(0)) => ResolvedTargetPort::Number(number),
-            Some(TargetPort::Number(target)) => ResolvedTargetPort::Number(u16::try_from(*target).ok()?),
-            Some(TargetPort::Name(name)) => ResolvedTargetPort::Name(name.clone()),
-        };
-        let protocol = port.declared_protocol();
-        Some(Port { number, name: port.name.clone(), protocol: protocol.unwrap_or(Protocol::Unknown), target })
-    });
+    let ports = service.ports.iter().filter(|port| port.is_tcp()).filter_map(service_port);
     let is_alias = service.external_name().is_some();
     let web = WEB_PORTS.into_iter().filter(|_| is_alias && service.ports.is_empty());
     let web = web.map(|(number, protocol)| Port {
@@ -94,6 +96,12 @@ fn entry_ports(entry: &ServiceEntry) -> impl Iterator<Item = Port> {
 }
 
 impl Host {
+    /// A UDP port of its Service. [`Self::ports`] has only the TCP ports.
+    pub(crate) fn udp_port(&self, number: u32) -> Option<Port> {
+        let ports = &self.stored.spec::<Service>()?.ports;
+        ports.iter().find(|port| port.protocol == Transport::Udp && port.port == number).and_then(service_port)
+    }
+
     /// Whether both are declared by service entries that form one host.
     ///
     /// Istio merges all of a namespace. Here an entry adds no endpoints for namespaces that it is not exported to, and a user of

@@ -4,8 +4,8 @@ mod filters;
 mod matches;
 
 use model::{
-    Action, Backend, Cause, Closed, Destination, Hosts, HttpRoute, Policy, PolicyKind, Reason, Redirect, Retry, Routes,
-    Rule, Source, StringMatch, Target, TcpMatch, TcpRoute,
+    Action, Backend, Cause, Closed, Destination, Endpoints, Hosts, HttpRoute, Policy, PolicyKind, Reason, Redirect,
+    Retry, Routes, Rule, Source, StringMatch, Target, TcpMatch, TcpRoute,
 };
 use resources::{
     Id, Kind,
@@ -212,6 +212,9 @@ fn destination(
     source: Source,
 ) -> Result<Destination, Reason> {
     match resolver.destination(id, spec, attachment_point) {
+        Ok((host, port)) if id.kind == Kind::UdpRoute => {
+            Ok(Destination { endpoints: Endpoints::Udp, ..Destination::new(source, host, port) })
+        }
         Ok((host, port)) => Ok(Destination::new(source, host, port)),
         Err(error) => Err(unresolved(source, error)),
     }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::{GROUPS, cases, is_invalid};
 
 const KINDS: &str =
-    "VirtualService HTTPRoute GRPCRoute TCPRoute TLSRoute Ingress RouteSettings RateLimit ApiProduct Rollout";
+    "VirtualService HTTPRoute GRPCRoute TCPRoute TLSRoute UDPRoute Ingress RouteSettings RateLimit ApiProduct Rollout";
 
 #[test]
 fn every_field_has_a_case() {

@@ -346,7 +346,13 @@ impl Plan {
 fn stage(write: &Write) -> u8 {
     let stage = match write.key.id().map(|id| id.kind) {
         Some(
-            Kind::VirtualService | Kind::Ingress | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute,
+            Kind::VirtualService
+            | Kind::Ingress
+            | Kind::HttpRoute
+            | Kind::GrpcRoute
+            | Kind::TlsRoute
+            | Kind::TcpRoute
+            | Kind::UdpRoute,
         ) => 2,
         kind => u8::from(kind.is_some_and(Kind::has_references)),
     };

@@ -147,10 +147,12 @@ impl Manifests {
 
         let port =
             |port: &u16| json!({"name": format!("port-{port}"), "port": port, "targetPort": port, "protocol": "TCP"});
+        let udp_port =
+            |port: &u16| json!({"name": format!("udp-{port}"), "port": port, "targetPort": port, "protocol": "UDP"});
         let service = json!({"metadata": metadata, "spec": {
             "type": "LoadBalancer",
             "selector": selector,
-            "ports": deployed.ports.iter().map(port).collect::<Vec<_>>(),
+            "ports": deployed.ports.iter().map(port).chain(deployed.udp_ports.iter().map(udp_port)).collect::<Vec<_>>(),
             // A requested address has one family, and some load balancers refuse it for a dual-stack Service.
             "ipFamilyPolicy": spec.addresses.is_empty().then_some("PreferDualStack"),
             "loadBalancerIP": spec.addresses.iter().find_map(GatewayAddress::ip),
@@ -291,6 +293,7 @@ mod tests {
             gateway: stored(gateway),
             namespace: "shop".to_owned(),
             ports: [80].into(),
+            udp_ports: [].into(),
             parameters: Some(stored(parameters)),
         };
         Manifests::of(&deployed, &Settings { image: "meshstore:1".to_owned(), ..Settings::default() }, &[])

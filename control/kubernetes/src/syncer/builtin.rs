@@ -10,7 +10,7 @@ use resources::{
         ingress::CLASS_LABEL,
         node_addresses::NodeAddresses,
         secret::is_used_key,
-        service::{EXPORT_TO, KubeProxy, Topology},
+        service::{EXPORT_TO, KubeProxy, Topology, UDP_PORT_PREFIX},
         workload_entry::{
             GATEWAY_TLS_MODE, GROUP_LABEL, PROXYLESS_LABEL, TLS_MODE_LABEL, WorkloadEntry, is_internal_label,
         },
@@ -241,14 +241,15 @@ fn state(pod: &Value) -> Option<&'static str> {
     }
 }
 
-/// The named TCP ports of the containers, then of the native sidecars. The first with a name wins, as in Kubernetes.
+/// The named ports of the containers, then of the native sidecars. The first with a name wins, as in Kubernetes.
 fn named_ports(spec: &Value) -> BTreeMap<String, u32> {
     let sidecars = items(&spec["initContainers"]).iter().filter(|container| container["restartPolicy"] == "Always");
     let ports = items(&spec["containers"]).iter().chain(sidecars).flat_map(|container| items(&container["ports"]));
     let mut named = BTreeMap::new();
-    for port in ports.filter(|port| is_tcp(port)) {
+    for port in ports.filter(|port| port["protocol"] != "SCTP") {
+        let prefix = if is_tcp(port) { "" } else { UDP_PORT_PREFIX };
         if let (Some(name), Some(number)) = (port["name"].as_str(), number(&port["containerPort"])) {
-            named.entry(name.to_owned()).or_insert(number);
+            named.entry(format!("{prefix}{name}")).or_insert(number);
         }
     }
     named

@@ -116,7 +116,7 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::HttpRoute
         | Kind::GrpcRoute
         | Kind::TlsRoute
-        | Kind::TcpRoute
+        | Kind::TcpRoute | Kind::UdpRoute
         | Kind::ReferenceGrant
         | Kind::BackendTlsPolicy
         | Kind::PeerAuthentication
@@ -189,7 +189,13 @@ pub(super) fn stage(kind: Kind, is_deletion: bool) -> u8 {
     let stage = match kind {
         Kind::WorkloadEntry | Kind::EndpointSlice => 1,
         Kind::Service | Kind::ServiceEntry | Kind::ServiceExport => 2,
-        Kind::VirtualService | Kind::Ingress | Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => 3,
+        Kind::VirtualService
+        | Kind::Ingress
+        | Kind::HttpRoute
+        | Kind::GrpcRoute
+        | Kind::TlsRoute
+        | Kind::TcpRoute
+        | Kind::UdpRoute => 3,
         _ => 0,
     };
     if is_deletion { u8::MAX - stage } else { stage }

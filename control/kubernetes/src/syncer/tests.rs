@@ -63,9 +63,9 @@ fn only_its_containers_give_a_pod_a_tls_mode() {
     let app =
         json!([{"ports": [{"name": "a", "containerPort": 2}, {"name": "b", "containerPort": 3, "protocol": "UDP"}]}]);
     for (spec, mode, ports) in [
-        (json!({"containers": app}), "", 1),
-        (json!({"containers": app, "initContainers": proxy}), "istio", 1),
-        (json!({"containers": app, "initContainers": proxy, "hostNetwork": true}), "", 1),
+        (json!({"containers": app}), "", 2),
+        (json!({"containers": app, "initContainers": proxy}), "istio", 2),
+        (json!({"containers": app, "initContainers": proxy, "hostNetwork": true}), "", 2),
         (json!({"containers": proxy}), "disabled", 1),
     ] {
         let mut pod = pod("a", &spec);

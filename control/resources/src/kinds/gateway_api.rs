@@ -36,7 +36,7 @@ pub use matches::{Match, MatchType, Path, ValueMatch};
 pub use reference::{ObjectRef, ReferenceGrant};
 pub use route::{AttachmentPoint, Backend, Route, Rule, SERVICES};
 pub use route_kinds::{GrpcRoute, HttpRoute, ParentRef};
-pub(crate) use route_kinds::{TcpRoute, TlsRoute};
+pub(crate) use route_kinds::{TcpRoute, TlsRoute, UdpRoute};
 pub use selector::{FromNamespaces, Namespaces};
 pub use session::{CookieLifetime, SessionPersistence, SessionType};
 pub use termination::{FrontendMode, ListenerTlsMode, MODE_OPTION};

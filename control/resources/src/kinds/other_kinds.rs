@@ -55,7 +55,6 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
         &["MeshPolicy", "Policy"],
         "Istio removed it in 1.6: use a PeerAuthentication or a RequestAuthentication",
     ),
-    Unsupported::rejected("gateway.networking.k8s.io", &["UDPRoute"], "proxies forward TCP only"),
 ];
 
 const NO_WORKLOADS: &str = "the mesh does not deploy workloads: start them with `meshstore run`";

@@ -126,11 +126,11 @@ message! {
 }
 
 enumeration! {
-    /// A transport protocol. Proxies forward only TCP.
+    /// A transport protocol. Sidecars forward only TCP.
     Transport {
         /// TCP.
         Tcp = "TCP",
-        /// UDP. The port has no effect.
+        /// UDP. Only a `UDPRoute` uses the port.
         Udp = "UDP",
         /// SCTP. The port has no effect.
         Sctp = "SCTP",
@@ -248,7 +248,7 @@ impl Service {
 }
 
 impl ServicePort {
-    /// Whether its `protocol` is TCP, the only one that proxies forward.
+    /// Whether its `protocol` is TCP, the only one that sidecars forward.
     pub fn is_tcp(&self) -> bool {
         self.protocol == Transport::Tcp
     }
@@ -265,9 +265,9 @@ impl ServicePort {
             Some(TargetPort::Number(number)) => check.port_or_zero(format_args!("{field}.targetPort"), *number),
             Some(TargetPort::Name(name)) => check.port_name(format_args!("{field}.targetPort"), name),
         }
-        if !self.is_tcp() {
+        if self.protocol == Transport::Sctp {
             check.warn(format_args!("{field}.protocol"), TCP_ONLY, "");
-        } else if !self.app_protocol.is_empty() && self.declared_protocol().is_none() {
+        } else if self.is_tcp() && !self.app_protocol.is_empty() && self.declared_protocol().is_none() {
             let message =
                 format!("the mesh does not know {:?}, so the port's protocol is undeclared", self.app_protocol);
             check.warn(format_args!("{field}.appProtocol"), message, "use http, http2, grpc, tcp or tls");
@@ -275,11 +275,15 @@ impl ServicePort {
     }
 }
 
-/// The warning about a port for UDP or SCTP.
+/// The warning about a port that no proxy uses.
 pub(super) const TCP_ONLY: &str = "this port has no effect here: proxies forward TCP only";
 const USE_GATEWAY: &str = "use a Gateway for ingress traffic";
 /// The `clusterIP` of a headless Service.
 pub const HEADLESS: &str = "None";
+
+/// Precedes the name of a UDP port in the `WorkloadEntry` of a pod, so that no TCP port of a Service finds it.
+/// Kubernetes allows no name with two adjacent hyphens.
+pub const UDP_PORT_PREFIX: &str = "udp--";
 
 /// The annotation that lists the namespaces a `Service` is exported to. Other kinds have a field for it.
 pub const EXPORT_TO: &str = "networking.istio.io/exportTo";

@@ -10,7 +10,7 @@ use super::{
     check::{HEADER_BYTES_MAX, ResourceCheck},
 };
 
-const KINDS: [Kind; 21] = [
+const KINDS: [Kind; 22] = [
     Kind::Ingress,
     Kind::RouteSettings,
     Kind::Service,
@@ -24,6 +24,7 @@ const KINDS: [Kind; 21] = [
     Kind::GrpcRoute,
     Kind::TlsRoute,
     Kind::TcpRoute,
+    Kind::UdpRoute,
     Kind::BackendTlsPolicy,
     Kind::RequestAuthentication,
     Kind::AuthorizationPolicy,

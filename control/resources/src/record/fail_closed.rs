@@ -61,7 +61,7 @@ impl Record {
                 let spec = json!({"trafficPolicy": {"tls": {"mode": "MUTUAL", "credentialName": UNRESOLVABLE}}});
                 (kind, &["host", "exportTo", "workloadSelector"], spec)
             }
-            Some(kind @ (Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute)) => {
+            Some(kind @ (Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute | Kind::UdpRoute)) => {
                 (kind, &["parentRefs", "hostnames"], json!({"rules": [{"backendRefs": backend}]}))
             }
             Some(kind @ Kind::Ingress) => (kind, &["ingressClassName"], self.closed_ingress()),
@@ -181,7 +181,7 @@ mod tests {
         names.sort_unstable();
         let expected = "ApiProduct AuthorizationPolicy BackendTLSPolicy DestinationRule GRPCRoute HTTPRoute Ingress \
                         PeerAuthentication ProxySettings RequestAuthentication RouteSettings Service ServiceEntry Sidecar \
-                        TCPRoute TLSRoute VirtualService WorkloadGroup";
+                        TCPRoute TLSRoute UDPRoute VirtualService WorkloadGroup";
         assert_eq!(names.join(" "), expected);
     }
 

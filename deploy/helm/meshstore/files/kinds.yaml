@@ -15,6 +15,7 @@ kinds:
 - {group: gateway.networking.k8s.io, plural: grpcroutes}
 - {group: gateway.networking.k8s.io, plural: tlsroutes}
 - {group: gateway.networking.k8s.io, plural: tcproutes}
+- {group: gateway.networking.k8s.io, plural: udproutes}
 - {group: gateway.networking.k8s.io, plural: referencegrants}
 - {group: gateway.networking.k8s.io, plural: backendtlspolicies}
 - {group: meshstore.io, plural: routesettings, crd: meshstore, kind: RouteSettings, versions: [v1], shortNames: []}

@@ -29,6 +29,7 @@ use xds::{
 
 use super::{
     ListenerGeneration, RejectionReporter,
+    admission::Admission,
     bypass::Bypass,
     detect::{detect, transport_protocol},
     proxy_protocol,
@@ -265,8 +266,7 @@ impl AcceptLoop {
             handshake: UnixTime::now(),
             generation,
             chain,
-            authorizers: Vec::new(),
-            is_charged: false,
+            admission: Admission::default(),
             drain: drain.clone(),
             http_drain: http_drain.clone(),
             versions: None,

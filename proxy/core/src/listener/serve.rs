@@ -17,13 +17,13 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::sync::CancellationToken;
 use types::SpiffeId;
 use xds::{
-    ConnectionAuthorizer, ConnectionDecision, Direction, DownstreamTls, FilterChain, FilterState, HttpConfig,
-    InspectedConnection, ListenerConfig, TcpConfig, TerminalFilter,
+    Direction, DownstreamTls, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, TcpConfig, TerminalFilter,
 };
 
 use super::{
     ListenerGeneration,
     accept::{AcceptLoop, CloseReason},
+    admission::Admission,
     captured::{self, DetectedProtocol},
     connect,
 };
@@ -51,10 +51,7 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) generation: Arc<ListenerGeneration>,
     /// The chain by which the connection is served.
     pub(super) chain: Arc<FilterChain>,
-    /// The external authorization services that have allowed it.
-    pub(super) authorizers: Vec<Arc<ConnectionAuthorizer>>,
-    /// Whether it is no longer new, so that no rate limit counts it again.
-    pub(super) is_charged: bool,
+    pub(super) admission: Admission,
     /// Cancelled when the connection should close after its current requests.
     pub(super) drain: CancellationToken,
     /// Follows `drain`. By itself it drains an HTTP connection, without a drain timeout.
@@ -230,7 +227,7 @@ impl ActiveConnection<'_> {
     async fn apply_listener_update(&mut self) -> Result<(), CloseReason> {
         let policy_version = self.generation.policy_version;
         self.generation = self.listener.current.load_full();
-        self.is_charged = true;
+        self.admission.is_charged = true;
         let chain = if self.generation.policy_version == policy_version {
             // Only routes have changed, so no certificate is verified again.
             self.config().chain(&self.inspected).ok_or(CloseReason::NoChain)?.clone()
@@ -307,43 +304,11 @@ impl ActiveConnection<'_> {
         let AcceptLoop { shared, worker, rejections, .. } = self.listener;
         // It remains a gateway: a gateway deregisters before it drains.
         self.downstream.is_gateway |= self.generation.config.is_gateway(&self.downstream.info);
-        let connection = &self.downstream.info;
-        let earlier = std::mem::take(&mut self.authorizers);
-        let mut filter_state = FilterState::default();
-        for filter in &chain.filters {
-            let mut limited = None;
-            let is_allowed = match filter.check_connection(connection, &mut filter_state) {
-                ConnectionDecision::Allowed => true,
-                ConnectionDecision::Denied => false,
-                ConnectionDecision::Charged(_) if std::mem::replace(&mut self.is_charged, true) => true,
-                ConnectionDecision::Charged(charges) => {
-                    limited = Box::pin(shared.limiter.charge(&charges)).await.denial;
-                    limited.is_none()
-                }
-                ConnectionDecision::ExtAuthz(authorizer) => {
-                    self.authorizers.push(authorizer.clone());
-                    earlier.contains(&authorizer) || {
-                        let authz_check = authorizer.check_request(connection, &shared.own_id);
-                        // Boxed, so that the future of every connection does not grow by it.
-                        let authz_response =
-                            Box::pin(http::check_authorization(shared, *worker, &authorizer.cluster, authz_check));
-                        authorizer.allows(authz_response.await)
-                    }
-                }
-            };
-            if !is_allowed {
-                let reason = limited.map(|denial| denial.details()).or_else(|| filter_state.denial());
-                let reason = reason.unwrap_or_else(|| "ext_authz_denied".to_owned());
-                rejections.report(shared, *worker, self.config(), &self.downstream, reason);
-                return Err(CloseReason::Denied);
-            }
-        }
-        if !filter_state.audited.is_empty() {
-            shared.telemetry.proxy_stats.audited.add();
-            let peer = connection.peer_address;
-            tracing::info!(%peer, rules = filter_state.audited.join(", "), "a policy audits this connection");
-        }
-        Ok(())
+        let checked = self.admission.check(shared, *worker, chain, &self.downstream.info).await;
+        checked.map_err(|reason| {
+            rejections.report(shared, *worker, self.config(), &self.downstream, reason);
+            CloseReason::Denied
+        })
     }
 }
 

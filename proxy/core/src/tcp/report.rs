@@ -1,4 +1,4 @@
-//! Records a TCP connection in metrics and logs.
+//! Records a TCP connection or a UDP session in metrics and logs.
 
 use std::{
     net::SocketAddr,
@@ -11,11 +11,11 @@ use telemetry::{
 };
 use xds::{ResponseFlags, StreamInfo, TcpConfig};
 
-use super::ConnectAttempt;
-use crate::{downstream::Downstream, worker::ProxyShared};
+use super::{ConnectAttempt, Failure};
+use crate::{downstream::Downstream, upstream::Endpoint, worker::ProxyShared};
 
 /// Collects the data of a connection and records it when dropped, so that a connection that is aborted is recorded too.
-pub(super) struct ConnectionReporter<'a> {
+pub(crate) struct ConnectionReporter<'a> {
     shared: &'a ProxyShared,
     worker: usize,
     config: &'a TcpConfig,
@@ -24,7 +24,7 @@ pub(super) struct ConnectionReporter<'a> {
     started: (SystemTime, Instant),
     key: TcpKey,
     upstream: Option<SocketAddr>,
-    pub(super) counters: Arc<ByteCounters>,
+    pub(crate) counters: Arc<ByteCounters>,
     /// The server has reset the connection before it sent anything.
     pub(super) is_reset: bool,
     open: Option<InFlightId>,
@@ -32,7 +32,7 @@ pub(super) struct ConnectionReporter<'a> {
 }
 
 impl<'a> ConnectionReporter<'a> {
-    pub(super) fn begin(
+    pub(crate) fn begin(
         shared: &'a ProxyShared,
         worker: usize,
         config: &'a TcpConfig,
@@ -79,12 +79,8 @@ impl<'a> ConnectionReporter<'a> {
                 tracing::debug!(cluster = self.cluster, %peer, ?destination, %error, "connection not forwarded");
             }
         }
-        let telemetry = &self.shared.telemetry;
-        if let Some(overrides) = &self.config.metrics {
-            self.key.tags = telemetry.tags(overrides, Some(&self.stream_info()));
-        }
-        self.open = Some(telemetry.shard(self.worker).tcp_opened(self.key, self.counters.clone()));
-        self.call = telemetry.calls[self.worker].begin(Call {
+        self.count_open();
+        self.call = self.shared.telemetry.calls[self.worker].begin(Call {
             direction: self.config.direction,
             info: &self.downstream.info,
             destination: self.downstream.destination.as_ref().map(|to| &*to.authority),
@@ -93,6 +89,26 @@ impl<'a> ConnectionReporter<'a> {
             api_keys: None,
             is_rejected: attempt.cluster.is_none(),
         });
+    }
+
+    /// Counts a UDP session as a connection. It is not recorded as a call, because calls are replayed over TCP.
+    pub(crate) fn attempted_udp(&mut self, outcome: Result<&Endpoint, &Failure>) {
+        match outcome {
+            Ok(endpoint) => {
+                self.upstream = Some(endpoint.address);
+                self.key.destination = endpoint.labels(None);
+            }
+            Err(failure) => self.key.flags = failure.flags(),
+        }
+        self.count_open();
+    }
+
+    fn count_open(&mut self) {
+        let telemetry = &self.shared.telemetry;
+        if let Some(overrides) = &self.config.metrics {
+            self.key.tags = telemetry.tags(overrides, Some(&self.stream_info()));
+        }
+        self.open = Some(telemetry.shard(self.worker).tcp_opened(self.key, self.counters.clone()));
     }
 
     /// Also counts the request that a refused connection would have carried. SLOs count only requests, and must not miss an outage.

@@ -32,3 +32,4 @@ mod sharing;
 mod streams;
 mod supervision;
 mod telemetry;
+mod udp;

@@ -9,7 +9,7 @@
 
 use std::{
     collections::HashMap,
-    io::{self, IoSliceMut},
+    io,
     net::{IpAddr, SocketAddr, UdpSocket as StdUdpSocket},
     os::fd::AsRawFd,
     sync::Arc,
@@ -17,10 +17,13 @@ use std::{
 };
 
 use nix::sys::socket::{
-    ControlMessageOwned, MsgFlags, SockaddrIn, SockaddrIn6, SockaddrStorage, recvmsg, setsockopt,
+    ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt,
     sockopt::{Ipv4OrigDstAddr, Ipv4RecvErr, Ipv6OrigDstAddr, Ipv6RecvErr, RcvBufForce},
 };
-use proxy::{Egress, Unreachable};
+use proxy::{
+    Egress, Unreachable,
+    udp::{receive, socket_address},
+};
 use socket2::{Domain, Socket, Type};
 use tokio::{
     io::Interest,
@@ -145,27 +148,6 @@ impl FlowQueue {
         if let Some(permits) = charge(&self.budget).zip(charge(total)) {
             let _ended = self.sender.send((port, datagram, permits));
         }
-    }
-}
-
-/// The length of the next datagram, its source and its original destination.
-fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr, SocketAddr)>> {
-    let mut control = nix::cmsg_space!(SockaddrStorage);
-    let mut parts = [IoSliceMut::new(buffer)];
-    let message = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::empty())?;
-    let server = message.cmsgs()?.find_map(|control| match control {
-        ControlMessageOwned::Ipv4OrigDstAddr(address) => Some(SockaddrIn::from(address).into()),
-        ControlMessageOwned::Ipv6OrigDstAddr(address) => Some(SockaddrIn6::from(address).into()),
-        _ => None,
-    });
-    let client = message.address.as_ref().and_then(socket_address);
-    Ok(client.zip(server).map(|(client, server)| (message.bytes, client, server)))
-}
-
-fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
-    match address.as_sockaddr_in() {
-        Some(address) => Some((*address).into()),
-        None => Some((*address.as_sockaddr_in6()?).into()),
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) fn can_share_port(listener: &Listener<'_>, servers: &PortServers<'_>)
     servers.iter().all(|(_, server)| match listener.protocol {
         ListenerProtocol::Http => server.tls().is_none() && !server.protocol().is_tcp(),
         ListenerProtocol::Https | ListenerProtocol::Tls => server.tls().is_some(),
-        ListenerProtocol::Tcp => false,
+        ListenerProtocol::Tcp | ListenerProtocol::Udp => false,
     })
 }
 
@@ -71,7 +71,7 @@ fn owns_host(listener: &Listener<'_>, listeners: &[Listener<'_>], host: &str) ->
     covering.min_by(|left, right| more_specific(left, right)) == Some(listener.spec.hostname())
 }
 
-fn translate(resolver: Resolver<'_>, route: Route<'_>, listener: &Listener<'_>) -> Routes {
+pub(super) fn translate(resolver: Resolver<'_>, route: Route<'_>, listener: &Listener<'_>) -> Routes {
     let hosts = BTreeSet::from_iter(route.intersect_hostnames(listener.spec)).into_iter().map(str::to_owned).collect();
     let scheme = if listener.protocol.has_tls() { Scheme::Https } else { Scheme::Http };
     let attachment_point = AttachmentPoint::Gateway;

@@ -92,6 +92,12 @@ impl<'a> Resolver<'a> {
     }
 
     fn attach_to_ports(self, route: Route<'_>, parent: &ParentRef, id: &Id) -> Result<(), ConditionError> {
+        if route.id.kind == Kind::UdpRoute {
+            return Err(ConditionError::new(
+                NOT_ALLOWED,
+                format!("sidecars do not route UDP: name a Gateway instead of {id}"),
+            ));
+        }
         let mut ports = self.ports(id, NO_PARENT)?;
         ports.retain(|port| parent.selects(&port.name, port.number.into()));
         if ports.is_empty() {
@@ -134,6 +140,12 @@ impl<'a> Resolver<'a> {
             target.id().iter().chain(reached).try_for_each(|service| permit(self.snapshot, route, service))?;
         }
         let host = host.ok_or_else(|| ConditionError::new(NO_BACKEND, format!("there is no {target}")))?;
+        if route.kind == Kind::UdpRoute {
+            let message = || format!("{target} has no such port with the protocol UDP");
+            let found = port.and_then(|number| host.udp_port(number));
+            let found = found.ok_or_else(|| ConditionError::new(NO_BACKEND, message()))?;
+            return Ok((&host.name, found.number));
+        }
         let ports = || host.ports.iter().map(|port| port.number);
         let number = ports().find(|known| port == Some(u32::from(*known))).ok_or_else(|| {
             let known: Vec<_> = ports().map(|port| port.to_string()).collect();

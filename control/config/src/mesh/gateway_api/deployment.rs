@@ -17,8 +17,10 @@ pub struct DeployedGateway {
     pub gateway: Arc<StoredResource>,
     /// Where its proxies run.
     pub namespace: String,
-    /// The ports of its listeners, and of those of its listener sets. There is at least one.
+    /// The TCP ports of its listeners, and of those of its listener sets.
     pub ports: BTreeSet<u16>,
+    /// Their UDP ports. A gateway has at least one port of either protocol.
+    pub udp_ports: BTreeSet<u16>,
     /// The `ConfigMap` of its `infrastructure.parametersRef`.
     pub parameters: Option<Arc<StoredResource>>,
 }
@@ -32,9 +34,18 @@ pub fn deployed_gateways(mesh: &Mesh) -> Vec<DeployedGateway> {
     let deployed = synced.filter_map(|(stored, gateway)| {
         let listeners = resolver.declared(resolver.parent(stored).ok()?);
         let valid = listeners.iter().filter(|one| one.conflict.is_none() && one.spec.protocol().is_some());
-        let ports = valid.filter_map(|one| u16::try_from(one.spec.port).ok()).collect();
+        let ports = |is_udp: bool| -> BTreeSet<u16> {
+            let of_protocol = valid.clone().filter(|one| one.spec.is_udp() == is_udp);
+            of_protocol.filter_map(|one| u16::try_from(one.spec.port).ok()).collect()
+        };
         let parameters = resolver.parameters(stored.id(), gateway).ok()?.cloned();
-        Some(DeployedGateway { gateway: stored.clone(), namespace: stored.id().namespace.clone(), ports, parameters })
+        Some(DeployedGateway {
+            gateway: stored.clone(),
+            namespace: stored.id().namespace.clone(),
+            ports: ports(false),
+            udp_ports: ports(true),
+            parameters,
+        })
     });
     let classes = Class::all(&mesh.snapshot).filter_map(|class| {
         let gateway = class.stored.filter(|stored| stored.resource.is_from_kubernetes())?.clone();
@@ -46,10 +57,11 @@ pub fn deployed_gateways(mesh: &Mesh) -> Vec<DeployedGateway> {
             gateway,
             namespace: class.namespace()?.to_owned(),
             ports: class.ports().into(),
+            udp_ports: BTreeSet::new(),
             parameters,
         })
     });
-    deployed.filter(|gateway| !gateway.ports.is_empty()).chain(classes).collect()
+    deployed.filter(|gateway| !gateway.ports.is_empty() || !gateway.udp_ports.is_empty()).chain(classes).collect()
 }
 
 /// Why a Gateway, or the first of its listeners that has a fault, is not served.

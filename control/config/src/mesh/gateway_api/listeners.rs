@@ -104,12 +104,13 @@ impl<'a> Resolver<'a> {
         let attached = self.snapshot.listener_sets(gateway.id).into_iter();
         let sets = attached.filter_map(|stored| self.listener_set(stored.id(), stored.spec()?).ok());
         let mut all = Vec::new();
-        let mut taken = BTreeMap::<(u32, &str), (&Id, &ListenerSpec)>::new();
+        let mut taken = BTreeMap::<((bool, u32), &str), (&Id, &ListenerSpec)>::new();
         for parent in std::iter::once(gateway).chain(sets) {
             let lost = parent.listeners.iter().map(|spec| {
+                let port = (spec.is_udp(), spec.port);
                 // The listeners that have a port agree on its protocol, so checking the first is enough.
-                let first_of_port = taken.range((spec.port, "")..).next().map(|(_, other)| other);
-                let mut earlier = first_of_port.into_iter().chain(taken.get(&(spec.port, spec.hostname()))).copied();
+                let first_of_port = taken.range((port, "")..).next().map(|(_, other)| other);
+                let mut earlier = first_of_port.into_iter().chain(taken.get(&(port, spec.hostname()))).copied();
                 (spec, earlier.find_map(|(owner, other)| conflict(spec, owner, other)))
             });
             let lost: Vec<_> = lost.collect();
@@ -117,7 +118,7 @@ impl<'a> Resolver<'a> {
                 let mut own = lost.iter().filter(|(other, lost_to)| lost_to.is_none() && other.name != spec.name);
                 let conflict = lost_to.clone().or_else(|| own.find_map(|(other, _)| conflict(spec, parent.id, other)));
                 if conflict.is_none() && spec.protocol().is_some() {
-                    taken.insert((spec.port, spec.hostname()), (parent.id, spec));
+                    taken.insert(((spec.is_udp(), spec.port), spec.hostname()), (parent.id, spec));
                 }
                 all.push(DeclaredListener { parent, spec, conflict });
             }
@@ -131,7 +132,7 @@ impl<'a> Resolver<'a> {
         if let Some(error) = conflict.clone().or_else(|| self.client_ca_certificates(*parent, spec).none_valid()) {
             return Err(error);
         }
-        let message = || format!("proxies serve HTTP, HTTPS, TLS and TCP, but not {}", spec.protocol);
+        let message = || format!("proxies serve HTTP, HTTPS, TLS, TCP and UDP, but not {}", spec.protocol);
         spec.protocol().ok_or_else(|| ConditionError::new("UnsupportedProtocol", message()))
     }
 
@@ -152,15 +153,17 @@ impl<'a> Resolver<'a> {
 /// Why a proxy could not distinguish the traffic of two listeners.
 fn conflict(listener: &ListenerSpec, owner: &Id, other: &ListenerSpec) -> Option<ConditionError> {
     let own = listener.protocol()?;
-    let other_protocol = other.protocol().filter(|_| other.port == listener.port)?;
-    let (reason, purpose) =
-        if own != other_protocol && !(own.has_tls() && other_protocol.has_tls()) || own == ListenerProtocol::Tcp {
-            ("ProtocolConflict", other.protocol.as_str())
-        } else if listener.hostname() == other.hostname() {
-            ("HostnameConflict", "the same hostname")
-        } else {
-            return None;
-        };
+    let other_protocol =
+        other.protocol().filter(|_| other.port == listener.port && other.is_udp() == listener.is_udp())?;
+    let needs_whole_port = matches!(own, ListenerProtocol::Tcp | ListenerProtocol::Udp);
+    let (reason, purpose) = if own != other_protocol && !(own.has_tls() && other_protocol.has_tls()) || needs_whole_port
+    {
+        ("ProtocolConflict", other.protocol.as_str())
+    } else if listener.hostname() == other.hostname() {
+        ("HostnameConflict", "the same hostname")
+    } else {
+        return None;
+    };
     Some(ConditionError::new(
         reason,
         format!("listener {} of {owner} has port {} for {purpose}", other.name, other.port),

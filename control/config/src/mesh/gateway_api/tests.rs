@@ -80,7 +80,7 @@ fn a_listener_reports_why_it_is_not_programmed() {
             "port: 444, protocol: HTTPS, tls: {certificateRefs: [{name: shop}]}",
             "Accepted:NoValidCACertificate ResolvedRefs:InvalidCACertificateRef Programmed:Invalid",
         ),
-        ("port: 80, protocol: UDP", "Accepted:UnsupportedProtocol Programmed:Invalid"),
+        ("port: 80, protocol: SCTP", "Accepted:UnsupportedProtocol Programmed:Invalid"),
         ("port: 81, protocol: HTTP, allowedRoutes: {kinds: [{kind: TCPRoute}]}", "ResolvedRefs:InvalidRouteKinds"),
         (
             "port: 80, protocol: TCP",

@@ -41,7 +41,7 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
     HTTPRouteQueryParamMatching HTTPRouteRequestMirror HTTPRouteRequestMultipleMirrors HTTPRouteRequestPercentageMirror \
     HTTPRouteRequestTimeout HTTPRouteResponseHeaderModification HTTPRouteRetry HTTPRouteRetryBackendTimeout \
     HTTPRouteRetryConnectionError HTTPRouteSchemeRedirect ListenerSet ReferenceGrant TCPRoute TLSRoute TLSRouteModeMixed \
-    TLSRouteModeTerminate";
+    TLSRouteModeTerminate UDPRoute";
 
 /// What a reconciliation has to write for one object.
 #[derive(Debug, Default)]
@@ -380,7 +380,7 @@ fn ingress_status(addresses: &[Value]) -> Value {
 }
 
 fn is_route(kind: Kind) -> bool {
-    matches!(kind, Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute)
+    matches!(kind, Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute | Kind::UdpRoute)
 }
 
 fn is_true(status: &Value, kind: &str) -> bool {

@@ -156,7 +156,7 @@ impl EditorScope {
             }
             Spec::ProxySettings(settings) => proxy_settings(settings, &mut check),
             Spec::Objective(objective) => self.host("spec.service", &objective.service, ASK_ADMINISTRATOR, &mut check),
-            Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
+            Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) | Spec::UdpRoute(_) => {
                 let stored = StoredResource::new(resource.clone(), Revision::FIRST, Revision::FIRST);
                 if let Some(route) = Route::of(&stored) {
                     self.route(route, &mut check);
@@ -354,6 +354,7 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         | Kind::GrpcRoute
         | Kind::TlsRoute
         | Kind::TcpRoute
+        | Kind::UdpRoute
         | Kind::Ingress
         | Kind::RouteSettings
         | Kind::ReferenceGrant

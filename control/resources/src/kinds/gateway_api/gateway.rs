@@ -67,11 +67,11 @@ message! {
     ListenerSpec {
         /// Required. Unique within the resource. Routes refer to it in `sectionName`.
         name: String,
-        /// The host or SNI to match, which may start with `*.`. Not for `TCP`. Default: all hosts.
+        /// The host or SNI to match, which may start with `*.`. Not for `TCP` and `UDP`. Default: all hosts.
         hostname: Option<String>,
         /// Required. The port to listen on.
         port: u32,
-        /// Required. `HTTP`, `HTTPS`, `TLS` or `TCP`. A listener with another protocol is not accepted.
+        /// Required. `HTTP`, `HTTPS`, `TLS`, `TCP` or `UDP`. A listener with another protocol is not accepted.
         protocol: String,
         /// TLS settings. Required for `HTTPS` and `TLS`, and not allowed otherwise.
         tls: Option<ListenerTls>,
@@ -95,7 +95,7 @@ message! {
     RouteKind {
         /// Its API group. Default: `gateway.networking.k8s.io`.
         group: Option<String>,
-        /// Required. `HTTPRoute`, `GRPCRoute`, `TLSRoute` or `TCPRoute`.
+        /// Required. `HTTPRoute`, `GRPCRoute`, `TLSRoute`, `TCPRoute` or `UDPRoute`.
         kind: String,
     }
 }
@@ -142,6 +142,8 @@ pub enum ListenerProtocol {
     Tls,
     /// `TCP`.
     Tcp,
+    /// `UDP`.
+    Udp,
 }
 
 impl ListenerProtocol {
@@ -232,8 +234,14 @@ impl ListenerSpec {
             "HTTPS" => Some(ListenerProtocol::Https),
             "TLS" => Some(ListenerProtocol::Tls),
             "TCP" => Some(ListenerProtocol::Tcp),
+            "UDP" => Some(ListenerProtocol::Udp),
             _ => None,
         }
+    }
+
+    /// Whether its port is a UDP port. Another listener may have the TCP port with the same number.
+    pub fn is_udp(&self) -> bool {
+        self.protocol() == Some(ListenerProtocol::Udp)
     }
 
     /// The pattern of its hosts.
@@ -252,6 +260,7 @@ impl ListenerSpec {
             Some(ListenerProtocol::Tls) if terminates => &[Kind::TlsRoute, Kind::TcpRoute],
             Some(ListenerProtocol::Tls) => &[Kind::TlsRoute],
             Some(ListenerProtocol::Tcp) => &[Kind::TcpRoute],
+            Some(ListenerProtocol::Udp) => &[Kind::UdpRoute],
             None => &[],
         };
         possible.iter().copied().filter(|kind| allowed.is_empty() || names(kind)).collect()
@@ -270,6 +279,8 @@ impl ListenerSpec {
             check_hostname(check, format_args!("{field}.hostname"), hostname);
             if self.protocol() == Some(ListenerProtocol::Tcp) {
                 check.error(format_args!("{field}.hostname"), "a TCP connection has no hostname", "remove it");
+            } else if self.is_udp() {
+                check.error(format_args!("{field}.hostname"), "a UDP datagram has no hostname", "remove it");
             }
         }
         let Some(protocol) = self.protocol() else { return };

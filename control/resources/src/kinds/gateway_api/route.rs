@@ -1,7 +1,8 @@
-//! Normalizes and validates the four kinds of routes alike.
+//! Normalizes and validates all kinds of routes alike.
 
 use super::{
-    GrpcRoute, HttpRoute, ListenerSpec, SessionPersistence, TcpRoute, TlsRoute, check_hostname, check_required,
+    GrpcRoute, HttpRoute, ListenerSpec, SessionPersistence, TcpRoute, TlsRoute, UdpRoute, check_hostname,
+    check_required,
     filter::{self, Filter},
     items,
     matches::Match,
@@ -79,6 +80,7 @@ impl<'a> Route<'a> {
             Spec::GrpcRoute(spec) => Some(spec.route(stored.id())),
             Spec::TlsRoute(spec) => Some(spec.route(stored.id())),
             Spec::TcpRoute(spec) => Some(spec.route(stored.id())),
+            Spec::UdpRoute(spec) => Some(spec.route(stored.id())),
             _ => None,
         }
     }
@@ -247,6 +249,12 @@ impl TlsRoute {
 }
 
 impl TcpRoute {
+    pub(super) fn route<'a>(&'a self, id: &'a Id) -> Route<'a> {
+        Route { id, parent_refs: &self.parent_refs, hostnames: &[], rules: Rules::Connections(&self.rules) }
+    }
+}
+
+impl UdpRoute {
     pub(super) fn route<'a>(&'a self, id: &'a Id) -> Route<'a> {
         Route { id, parent_refs: &self.parent_refs, hostnames: &[], rules: Rules::Connections(&self.rules) }
     }

@@ -1,4 +1,4 @@
-//! The fields of `HTTPRoute`, `GRPCRoute`, `TLSRoute` and `TCPRoute`.
+//! The fields of `HTTPRoute`, `GRPCRoute`, `TLSRoute`, `TCPRoute` and `UDPRoute`.
 
 use super::{
     NO_DEFAULT_GATEWAYS, SessionPersistence,
@@ -61,6 +61,16 @@ message! {
     TcpRoute {
         /// Up to 32 Gateways, listener sets, Services or service entries to attach to. Without any, the route has no
         /// effect.
+        parent_refs: Vec<ParentRef>,
+        /// Required. Exactly one rule.
+        rules: Vec<L4Rule>,
+    }
+}
+
+message! {
+    /// Routes all UDP datagrams of a listener to the UDP ports of Services.
+    UdpRoute {
+        /// Up to 32 Gateways or listener sets to attach to. Without any, the route has no effect.
         parent_refs: Vec<ParentRef>,
         /// Required. Exactly one rule.
         rules: Vec<L4Rule>,
@@ -218,6 +228,17 @@ impl ConfigKind for TcpRoute {
 
     const UNSUPPORTED: &'static [Unsupported] =
         &[Unsupported::rejected("TcpRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS)];
+
+    fn validate(&self, check: &mut ResourceCheck) {
+        self.route(&check.id().clone()).validate(check);
+    }
+}
+
+impl ConfigKind for UdpRoute {
+    const NAMES: KindNames = names("UDPRoute", &["v1", "v1alpha2"], "udproutes", &[]);
+
+    const UNSUPPORTED: &'static [Unsupported] =
+        &[Unsupported::rejected("UdpRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS)];
 
     fn validate(&self, check: &mut ResourceCheck) {
         self.route(&check.id().clone()).validate(check);
