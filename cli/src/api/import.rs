@@ -1,7 +1,9 @@
-//! `api import`: an `ApiProduct` from an OpenAPI 3 document.
+//! `api import`: an `ApiProduct` from an OpenAPI 3 or Swagger 2 document.
 //!
 //! - An operation is anonymous only if the document says so. Without any `security`, it needs a key.
 //! - What a product cannot express is skipped with a warning. No anonymous operation exposes a skipped one that needs a key.
+
+mod references;
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +28,7 @@ use crate::{
 
 const METHODS: [&str; 8] = ["get", "put", "post", "delete", "options", "head", "patch", "trace"];
 
-/// Prints an API product for an OpenAPI 3 document
+/// Prints an API product for an OpenAPI 3 or Swagger 2 document
 #[derive(Debug, Default, clap::Args)]
 #[command(after_help = "Examples:
   meshstore api import openapi.yaml > product.yaml
@@ -66,12 +68,16 @@ impl ImportArgs {
     }
 
     fn product(&self, text: &str, warnings: &mut Vec<String>) -> Result<Value, String> {
-        let parsed = serde_json::from_str::<Value>(text).or_else(|_| serde_saphyr::from_str::<Value>(text));
-        let openapi = parsed.map_err(|error| error.to_string())?;
+        let mut openapi = references::parse(text)?;
         // In YAML, a version without quotes may be a number.
-        if !openapi["openapi"].to_string().trim_start_matches('"').starts_with("3.") {
-            return Err("openapi: version 3 is required; convert a Swagger 2 document first".to_owned());
+        let has_version = |field: &str, major: &str| openapi[field].to_string().trim_matches('"').starts_with(major);
+        if !has_version("openapi", "3.") {
+            if !has_version("swagger", "2") {
+                return Err("openapi: the document must be OpenAPI 3 or Swagger 2".to_owned());
+            }
+            upgrade_swagger(&mut openapi);
         }
+        references::inline(&mut openapi, &self.file, warnings);
         let urls = if self.urls.is_empty() { server_urls(&openapi) } else { self.urls.clone() };
         let (hosts, base_path) = hosts_and_base_path(&urls, warnings)?;
         let name = self
@@ -126,9 +132,14 @@ fn elements(array: &Value) -> &[Value] {
     array.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Follows a `$ref` within the document.
-fn resolve<'a>(openapi: &'a Value, object: &'a Value) -> &'a Value {
-    object["$ref"].as_str().and_then(|target| openapi.pointer(target.strip_prefix('#')?)).unwrap_or(object)
+/// Moves the server and the security schemes of a Swagger 2 document to where OpenAPI 3 has them.
+fn upgrade_swagger(document: &mut Value) {
+    if let Some(host) = document["host"].as_str() {
+        let url = format!("//{host}{}", document["basePath"].as_str().unwrap_or_default());
+        document["servers"] = json!([{"url": url}]);
+    }
+    let schemes = document["securityDefinitions"].take();
+    document["components"] = json!({"securitySchemes": schemes});
 }
 
 /// The URLs of the servers of a document, path or operation, with the defaults of their variables.
@@ -183,8 +194,9 @@ impl Api<'_> {
         let mut operations = Vec::<Value>::new();
         // The paths of the skipped operations that need a key.
         let mut protected = Vec::new();
+        // The methods and paths that the product's key must not open, also not as a variant of another operation.
+        let mut closed = Vec::new();
         for (key, item) in entries(&self.openapi["paths"]).filter(|(key, _)| !key.starts_with("x-")) {
-            let item = resolve(self.openapi, item);
             if item.get("$ref").is_some() {
                 warnings.push(format!("paths.{key}: skipped its $ref: write the path item in its place"));
                 protected.extend(covering_template(&format!("{}{key}", self.base_path)));
@@ -194,16 +206,29 @@ impl Api<'_> {
                 let base_path = self.base_path_of(item, operation);
                 let path = format!("{}{}", base_path.as_ref().unwrap_or(&self.base_path), request_path(key));
                 let security = operation.get("security").unwrap_or(&self.openapi["security"]);
+                let is_unresolved = operation.get("$ref").is_some();
                 // An empty requirement makes the others optional.
-                let is_anonymous = security.as_array().is_some_and(|all| all.is_empty() || all.contains(&json!({})));
+                let is_anonymous =
+                    !is_unresolved && security.as_array().is_some_and(|all| all.is_empty() || all.contains(&json!({})));
+                if is_anonymous && key.contains('?') {
+                    warnings.push(format!("paths.{key}: {path} may need no key with any other query either"));
+                }
                 let problem = if base_path.is_none() {
                     Some("the product does not protect its servers; give --url for all paths".to_owned())
+                } else if is_unresolved {
+                    closed.push((method.clone(), path.clone()));
+                    Some("its $ref cannot be followed".to_owned())
                 } else if self.needs_skipped_scheme(elements(security)) {
+                    closed.push((method.clone(), path.clone()));
                     Some("its security schemes were skipped".to_owned())
+                } else if let Some(earlier) = operations.iter_mut().find(|one| is_operation(one, &method, &path)) {
+                    if (earlier["anonymous"] == true) != is_anonymous {
+                        warnings.push(format!("paths: {path} needs a key, since one of its variants does"));
+                        earlier["anonymous"] = false.into();
+                    }
+                    continue;
                 } else if operations.len() == OPERATIONS_MAX {
                     Some(format!("a product has at most {OPERATIONS_MAX} operations"))
-                } else if operations.iter().any(|one| one["path"] == path && one["methods"][0] == method) {
-                    Some("an earlier operation has the same method and path".to_owned())
                 } else {
                     PathTemplate::parse(&path).err().as_ref().map(ToString::to_string)
                 };
@@ -215,6 +240,7 @@ impl Api<'_> {
                 }
             }
         }
+        operations.retain(|one| !closed.iter().any(|(method, path)| is_operation(one, method, path)));
         require_keys(&mut operations, &protected, warnings);
         if operations.is_empty() {
             warnings.push("paths: there is no operation, so the product denies all requests".to_owned());
@@ -240,6 +266,10 @@ impl Api<'_> {
     }
 }
 
+fn is_operation(operation: &Value, method: &str, path: &str) -> bool {
+    operation["path"] == path && operation["methods"][0] == method
+}
+
 fn api_operation(method: &str, path: &str, id: Option<&str>, is_anonymous: bool) -> Value {
     let mut operation = json!({"methods": [method], "path": path});
     let name = id.map_or_else(|| format!("{method} {path}"), |id| id.replace(char::is_control, " "));
@@ -252,16 +282,14 @@ fn api_operation(method: &str, path: &str, id: Option<&str>, is_anonymous: bool)
     operation
 }
 
-/// Without a fragment, and without a query that only lists parameters. A query with a fixed value selects an operation, and stays.
+/// Some documents tell the variants of an operation apart by a query or a fragment, such as box/box-openapi.
 fn request_path(key: &str) -> &str {
-    let target = key.split_once('#').map_or(key, |(target, _)| target);
-    let parts = target.split_once('?').filter(|(_, query)| query.split('&').all(|pair| pair.contains("={")));
-    parts.map_or(target, |(path, _)| path)
+    key.split_once(['?', '#']).map_or(key, |(path, _)| path)
 }
 
 /// A template for at least the requests to `path`. It has `**` from the first segment that is invalid.
 fn covering_template(path: &str) -> Option<PathTemplate> {
-    let path = path.split(['?', '#']).next()?;
+    let path = request_path(path);
     let below = |(end, _): (usize, &str)| PathTemplate::parse(&format!("{}/**", &path[..end])).ok();
     PathTemplate::parse(path).ok().or_else(|| path.rmatch_indices('/').find_map(below))
 }
@@ -279,8 +307,9 @@ fn require_keys(operations: &mut [Value], protected: &[PathTemplate], warnings: 
 
 /// The locations of the key, if the document has a usable scheme for API keys, and the IDs of the skipped schemes.
 fn credentials(openapi: &Value, warnings: &mut Vec<String>) -> (Option<Value>, BTreeSet<String>) {
-    let schemes = entries(&openapi["components"]["securitySchemes"]).map(|(id, one)| (id, resolve(openapi, one)));
-    let mut schemes: Vec<_> = schemes.filter(|(_, scheme)| scheme["type"] == "apiKey").collect();
+    let schemes = entries(&openapi["components"]["securitySchemes"]);
+    let mut schemes: Vec<_> =
+        schemes.filter(|(_, scheme)| scheme["type"] == "apiKey" || scheme.get("$ref").is_some()).collect();
     let defaults = elements(&openapi["security"]);
     schemes.sort_by_key(|(id, _)| defaults.iter().position(|one| one.get(id.as_str()).is_some()).unwrap_or(usize::MAX));
     let mut locations = Map::new();
@@ -344,7 +373,7 @@ paths:
     #[test]
     fn an_error_names_its_field() {
         for (old, new, expected) in [
-            ("openapi: 3.0.3", "swagger: '2.0'", "openapi: "),
+            ("openapi: 3.0.3", "swagger: '1.2'", "openapi: "),
             ("https://{region}.example.com:8443", "", "servers: none has a host"),
         ] {
             let error = ImportArgs::default().product(&OPENAPI.replace(old, new), &mut Vec::new()).unwrap_err();
@@ -367,5 +396,30 @@ paths:
             assert_eq!(elements(&product["spec"]["operations"]).len(), operations, "{new}");
             assert!(warnings.last().unwrap().starts_with(expected), "{warnings:?}");
         }
+    }
+
+    #[test]
+    fn a_swagger_document_in_several_files_becomes_a_product() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("paths")).unwrap();
+        fs::write(dir.path().join("paths/all.yaml"), "{'/{id}': {get: {$ref: open.yaml}}}").unwrap();
+        fs::write(dir.path().join("paths/open.yaml"), "security: []").unwrap();
+        let swagger = "
+swagger: '2.0'
+host: a.example
+basePath: /v1
+securityDefinitions: {key: {type: apiKey, in: header, name: x-token}}
+paths:
+  /a?b=c: {$ref: 'paths/all.yaml#/~1%7Bid%7D'}
+  /cycle: {$ref: '#/paths/~1cycle'}
+  /remote: {get: {$ref: 'https://a.example/open.yaml'}}
+";
+        let arguments = ImportArgs { file: dir.path().join("api.yaml"), ..ImportArgs::default() };
+        let expected = json!({
+            "hosts": ["a.example"],
+            "operations": [{"methods": ["GET"], "path": "/v1/a", "anonymous": true}],
+            "credentials": {"header": "x-token"},
+        });
+        assert_eq!(arguments.product(swagger, &mut Vec::new()).unwrap()["spec"], expected);
     }
 }
