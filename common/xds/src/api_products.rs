@@ -19,7 +19,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use http::{HeaderName, HeaderValue, Method, StatusCode, header::WWW_AUTHENTICATE};
+use http::{
+    HeaderName, HeaderValue, Method, StatusCode,
+    header::{self, WWW_AUTHENTICATE},
+};
 use message::{
     RequestHead,
     known::{COOKIE, HOST},
@@ -59,6 +62,25 @@ pub struct CredentialExpiry(pub SystemTime);
 /// Stored in the extensions of a request in place of its API keys. A product accepts only a key from one of its own locations.
 #[derive(Clone, Debug, Hash)]
 pub struct PresentedKeys(Vec<(KeyLocation, Credential)>);
+
+/// Stored in the extensions of an allowed request to a product's host: the headers that may have a credential. The response
+/// varies by them, also if this request has none. A key in the query is part of a cache's key anyway.
+#[derive(Clone, Debug)]
+pub struct CredentialHeaders(pub Vec<HeaderName>);
+
+impl CredentialHeaders {
+    fn of(products: &[&Product]) -> Self {
+        let mut names = Vec::new();
+        for product in products {
+            names.extend(product.header.clone());
+            names.extend((!product.cookie.is_empty()).then_some(header::COOKIE));
+            names.extend((!product.jwt_claim.is_empty()).then_some(header::AUTHORIZATION));
+        }
+        names.sort_unstable_by(|left: &HeaderName, right| left.as_str().cmp(right.as_str()));
+        names.dedup();
+        Self(names)
+    }
+}
 
 #[derive(Clone, Debug, Hash)]
 enum KeyLocation {
@@ -265,7 +287,10 @@ impl ApiProducts {
             products.truncate(self.deciding_count(head, namespaces));
         }
         match decide(&products, head, secrets) {
-            Ok(charges) => Ok(charges),
+            Ok(charges) => {
+                head.extensions.insert(CredentialHeaders::of(&products));
+                Ok(charges)
+            }
             Err(denial) if is_dry_run(&products) => {
                 head.extensions.insert(DryRun(denial.reply().details.unwrap_or_default().to_string()));
                 Ok(Vec::new())

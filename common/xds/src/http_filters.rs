@@ -20,7 +20,6 @@ mod jwt_authn;
 mod limits;
 mod of_route;
 mod rbac;
-mod vary;
 
 use std::{
     collections::{BTreeMap, HashMap},

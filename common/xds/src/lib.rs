@@ -59,6 +59,7 @@ mod stream_info;
 mod tls_context;
 mod tls_parameters;
 mod tracing;
+mod vary;
 mod wire;
 
 pub use access_log::{LogConfig, LogSink};
@@ -66,8 +67,8 @@ pub use action::{Action, ClusterEntry, DirectResponse, Forward, Redirect};
 pub use ambiguous_path::AmbiguousPath;
 pub use api_clients::{ApiClientShard, Credential};
 pub use api_products::{
-    AnonymousRequests, ApiProducts, CredentialExpiry, PathTemplate, PresentedKeys, Secrets, TemplateError,
-    anonymous_requests,
+    AnonymousRequests, ApiProducts, CredentialExpiry, CredentialHeaders, PathTemplate, PresentedKeys, Secrets,
+    TemplateError, anonymous_requests,
 };
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use client_certificate::ClientCertificate;

@@ -10,14 +10,14 @@
 //!
 //! A filter declares its headers in `HttpFilter::reserve_headers`.
 
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, header::VARY};
 use message::{
     Header, Headers, RequestHead,
     known::{self, KnownHeader, KnownHeaders},
 };
 use types::names::{API_HEADERS, fold_header_name};
 
-use crate::{GatewayHeaders, matcher::StringMatcher};
+use crate::{GatewayHeaders, matcher::StringMatcher, vary};
 
 /// The headers that a client may send, and that have rules of their own in the proxy. For example, a gateway appends to
 /// `x-forwarded-for`. The list also has the client's credentials and the headers that describe the body.
@@ -156,6 +156,21 @@ impl Sanitizer {
         let mut kept = Headers::from(&*trailers);
         kept.retain(|trailer| !self.drops_trailers && self.treatment(trailer, false) == Treatment::Forward);
         *trailers = kept.to_map(KnownHeaders::default()).unwrap_or_default();
+    }
+
+    /// Makes a response private if it varies by a header in which the proxy names the client. A cache in front of the
+    /// proxy never sees that header, so it would give the response to all clients.
+    pub fn restrict_caching(&self, response: &mut Headers) {
+        let names_client = |name: &[u8]| {
+            let treatment = self.treatment(Header { name, value: &[], known: None }, false);
+            // The client itself sends a header such as `Cookie`, even if a filter may replace it.
+            let is_handled = HANDLED.iter().any(|handled| folds_to(name, handled.name()));
+            folds_to(name, known::X_FORWARDED_CLIENT_CERT.name())
+                || !is_handled && matches!(treatment, Treatment::Remove | Treatment::Withhold)
+        };
+        if response.get_list(VARY).any(names_client) {
+            vary::make_private(response);
+        }
     }
 
     fn treatment(&self, header: Header<'_>, is_from_gateway: bool) -> Treatment {
@@ -315,6 +330,22 @@ mod tests {
             let mut sanitizer = Sanitizer::default();
             sanitizer.reserve("x-user_id");
             prop_assert_eq!(remaining(&sanitizer, &sent, true), "");
+        }
+    }
+
+    #[test]
+    fn a_response_that_varies_by_a_reserved_header_is_private() {
+        let mut sanitizer = Sanitizer::default();
+        sanitizer.reserve("x-user");
+        let public = "Public, s-maxage=9, max-age=5";
+        for (vary, expected) in [
+            ("Accept", public),
+            ("Accept, X-User", "private, max-age=5"),
+            ("x-forwarded-client-cert", "private, max-age=5"),
+        ] {
+            let mut headers = Headers::from_iter([("vary", vary), ("cache-control", public)]);
+            sanitizer.restrict_caching(&mut headers);
+            assert_eq!(headers.get_str("cache-control"), Some(expected), "{vary}");
         }
     }
 }

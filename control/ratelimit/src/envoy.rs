@@ -42,7 +42,7 @@ use types::{
     },
     rate::{ApiCall, Charge},
 };
-use xds::{ApiProducts, LimitAttribute, Secret, Secrets};
+use xds::{ApiProducts, CredentialHeaders, LimitAttribute, Secret, Secrets};
 
 use crate::{MemberState, RateLimitService, is_trusted, limit::LimitId};
 
@@ -199,7 +199,7 @@ impl MemberState {
             Ok(mut charges) => {
                 charges.extend(self.charges(caller, deferred_descriptors(attributes), &compiled)?);
                 let decision = self.limiter.charge(&charges).await;
-                let headers = header_values(&decision).map(overwrite).collect();
+                let headers = header_values(&decision).map(overwrite).chain(vary(&head)).collect();
                 match decision.denial.as_ref().map(Denial::response) {
                     Some((status, body)) => (status, denial(status, body, headers, &head)),
                     None => (0, ok_response(&original, &head, headers, call.as_ref())),
@@ -265,6 +265,13 @@ fn header_values(decision: &RateLimitDecision) -> impl Iterator<Item = HeaderVal
 
 fn header(name: &str, value: String) -> HeaderValue {
     HeaderValue { key: name.to_owned(), value, ..HeaderValue::default() }
+}
+
+/// Tells caches which headers may have the credential. Envoy appends this line to the `Vary` of the application.
+fn vary(head: &RequestHead) -> Option<HeaderValueOption> {
+    let CredentialHeaders(names) = head.extensions.get::<CredentialHeaders>().filter(|names| !names.0.is_empty())?;
+    let value = names.iter().map(HeaderName::as_str).collect::<Vec<_>>().join(", ");
+    Some(HeaderValueOption { header: Some(header("vary", value)), ..HeaderValueOption::default() })
 }
 
 fn overwrite(header: HeaderValue) -> HeaderValueOption {

@@ -23,9 +23,10 @@ use proto::{
     google::protobuf::Any,
 };
 
-use super::{Decision, FilterRequest, HttpFilter, HttpFilters, vary};
+use super::{Decision, FilterRequest, HttpFilter, HttpFilters};
 use crate::{
     matcher::StringMatcher,
+    vary,
     wire::{XdsError, number, reject_unread_fields, take_all, unpack},
 };
 

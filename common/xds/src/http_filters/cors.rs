@@ -17,9 +17,10 @@ use http::{
 use message::{Headers, RequestHead};
 use proto::{envoy::extensions::filters::http::cors::v3::CorsPolicy, google::protobuf::Any};
 
-use super::{Decision, FilterRequest, HttpFilter, LocalReply, vary};
+use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
     matcher::{Fraction, StringMatcher},
+    vary,
     wire::{XdsError, enabled, flag, optional_header_value, reject_unread_fields, unpack},
 };
 

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use message::RequestHead;
+use http::Extensions;
+use message::{Headers, RequestHead};
 use proto::google::protobuf::Any;
 use types::names::API_HEADERS;
 
 use super::{Decision, FilterRequest, FindNamespace, HttpFilter};
 use crate::{
-    ApiProducts, RateLimits, RecordedAttributes, Sanitizer,
+    ApiProducts, CredentialHeaders, RateLimits, RecordedAttributes, Sanitizer,
     api_products::authority,
+    vary,
     wire::{XdsError, unpack},
 };
 
@@ -47,6 +49,12 @@ impl HttpFilter for ApiProducts {
 
     fn request(&self, _request: &mut FilterRequest<'_>) -> Decision {
         Decision::ApiProducts(self.clone())
+    }
+
+    fn response(&self, filter_state: &Extensions, headers: &mut Headers) {
+        for name in filter_state.get::<CredentialHeaders>().into_iter().flat_map(|names| &names.0) {
+            vary::add(headers, name.as_str());
+        }
     }
 
     fn secret_names(&self) -> &[Arc<str>] {

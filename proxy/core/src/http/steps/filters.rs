@@ -190,6 +190,10 @@ pub(in crate::http) fn respond<'a>(
     let filter_state = &head.extensions;
     let headers = &mut response.head.headers;
     apply_response_mutations(filter_state, headers);
+    connection.config.sanitizer.restrict_caching(headers);
+    if let Some(own) = routed.as_ref().and_then(|routed| routed.route.filters.own.as_ref()) {
+        own.sanitizer.restrict_caching(headers);
+    }
     if let Some(decision) = filter_state.get() {
         limits::add_headers(decision, headers);
     }
