@@ -45,6 +45,7 @@ mod peer;
 mod proxy_headers;
 mod proxy_protocol;
 pub mod proxyless;
+mod public_url;
 mod query;
 mod rate_limits;
 mod rbac;
@@ -109,6 +110,7 @@ pub use normalize::{
 pub use peer::{PeerLabels, Service, Workload};
 pub use proxy_headers::GatewayHeaders;
 pub use proxy_protocol::ProxyProtocol;
+pub use public_url::{ProxiedConnection, PublicAuthority, PublicUrlRules};
 pub use rate_limits::{LimitAttribute, RateLimits, bucket_key};
 pub use request::{DryRun, FilterRequest, LocalReply, forwarded_address};
 pub use retry::RetryPolicy;

@@ -39,7 +39,7 @@ use types::names::{DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY};
 
 use super::{
     Action, ConnectionInfo, Direction, EscapedSlashes, LogConfig, Malformed, MetricOverrides, OriginalPath, PathRules,
-    RequestRules, Tracing, access_log,
+    PublicUrlRules, RequestRules, Tracing, access_log,
     ambiguous_path::has_traversal,
     http_filters::{HttpFilter, HttpFilters},
     network_filters::{self, NetworkFilter},
@@ -159,6 +159,8 @@ pub struct HttpConfig {
     /// The number of proxies in front of this one whose `x-forwarded-for` entries are trusted. Unlike in Envoy, it counts the peer
     /// on an inbound listener too, so that 0 trusts no workload.
     pub xff_num_trusted_hops: u32,
+    /// How a gateway derives the URL that the client has used.
+    pub public_url: PublicUrlRules,
     /// How paths are normalized.
     pub paths: PathRules,
     /// Envoy's empty `forwarding_transformation`: normalization is for routes and filters, not for endpoints.
@@ -224,10 +226,11 @@ impl ListenerConfig {
         let mut discovery = metadata_strings(wire.metadata.as_ref(), DISCOVERY_METADATA);
         let gateways = discovery.remove(GATEWAYS_KEY);
         let gateway_headers = GatewayHeaders::parse(&discovery.remove(GATEWAY_HEADERS_KEY).unwrap_or_default());
+        let public_url = PublicUrlRules::compile(&metadata_strings(wire.metadata.as_ref(), PublicUrlRules::METADATA))?;
         let metrics = MetricOverrides::compile(wire.metadata.take().as_ref()).within(|| "metadata".to_owned())?;
         let chain = |wire: WireChain| {
             let name = wire.name.clone();
-            FilterChain::compile(wire, direction, metrics.as_ref(), gateway_headers)
+            FilterChain::compile(wire, direction, metrics.as_ref(), gateway_headers, &public_url)
                 .map(Arc::new)
                 .within(|| format!("filter chain {name:?}"))
         };
@@ -387,13 +390,14 @@ impl FilterChain {
         direction: Direction,
         metrics: Option<&Arc<MetricOverrides>>,
         gateway_headers: GatewayHeaders,
+        public_url: &PublicUrlRules,
     ) -> Result<Self, XdsError> {
         let port = wire.filter_chain_match.as_mut().and_then(|matches| matches.destination_port.take());
         let matches = chain_match(wire.filter_chain_match.take())?;
         let tls = tls_context::downstream(wire.transport_socket.take())?;
         let mut filters = mem::take(&mut wire.filters);
         let last = filters.pop().ok_or(XdsError::Missing("filters"))?;
-        let terminal = terminal_filter(last, direction, metrics.cloned(), gateway_headers)?;
+        let terminal = terminal_filter(last, direction, metrics.cloned(), gateway_headers, public_url)?;
         let filters = filters.into_iter().map(|filter| {
             let name = filter.name.clone();
             network_filters::compile(&typed_config(filter)?).within(|| format!("network filter {name:?}"))
@@ -459,12 +463,13 @@ fn terminal_filter(
     direction: Direction,
     metrics: Option<Arc<MetricOverrides>>,
     gateway_headers: GatewayHeaders,
+    public_url: &PublicUrlRules,
 ) -> Result<TerminalFilter, XdsError> {
     let name = filter.name.clone();
     let config = typed_config(filter)?;
     if config.type_url == HttpConnectionManager::type_url() {
         let http = HttpConfig::compile(unpack(&config)?, direction, gateway_headers)?;
-        Ok(TerminalFilter::Http(Arc::new(HttpConfig { metrics, ..http })))
+        Ok(TerminalFilter::Http(Arc::new(HttpConfig { metrics, public_url: public_url.clone(), ..http })))
     } else if config.type_url == TcpProxy::type_url() {
         Ok(TerminalFilter::Tcp(Arc::new(TcpConfig { metrics, ..TcpConfig::compile(unpack(&config)?, direction)? })))
     } else {
@@ -511,6 +516,7 @@ impl HttpConfig {
             gateway_headers,
             is_edge_proxy,
             xff_num_trusted_hops: mem::take(&mut wire.xff_num_trusted_hops),
+            public_url: PublicUrlRules::default(),
             paths: PathRules {
                 // Without a setting, Envoy would route dot segments unchanged. Endpoints resolve them.
                 normalize: enabled(wire.normalize_path.take()),

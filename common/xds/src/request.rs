@@ -62,6 +62,15 @@ impl FilterRequest<'_> {
         record
     }
 
+    /// As [`Self::stream_info_as_sent`], for a URL to which the client is redirected.
+    pub(crate) fn public_stream_info(&self) -> StreamInfo {
+        let mut record = self.stream_info_as_sent();
+        if let Some(http) = &mut record.http {
+            crate::PublicAuthority::of(self.head).clone_into(&mut http.authority);
+        }
+        record
+    }
+
     /// The request as matchers see it.
     pub(crate) fn view(&self) -> RequestView<'_> {
         RequestView::new(self.head, self.connection)

@@ -44,7 +44,6 @@ use crate::{
         MeshContext, clusters,
         filters::authorization::Authorization,
         listeners::{east_west, gateway_trust, inbound, pod, proxy_settings, rate_limits, telemetry},
-        proxy_protocol,
         resource::{EncodedResource, ResourceMap, Resources, named},
         tls, udp,
     },
@@ -349,11 +348,7 @@ impl CompiledMesh {
                 let gateways = Gateways { compiled: self, proxy };
                 let mut listeners = gateways.listeners(&authorization);
                 proxy_settings::apply(&mut listeners, &settings, proxy);
-                let expects_header = settings.get(|one| one.connection.as_ref()?.proxy_protocol);
-                let expects_header = expects_header.or(gateways.has_ingress_flag("use-proxy-protocol").then_some(true));
-                if expects_header.unwrap_or_else(|| self.mesh.snapshot.mesh_config.expects_proxy_protocol()) {
-                    listeners.iter_mut().for_each(proxy_protocol::expect);
-                }
+                gateways.trust_load_balancer(&mut listeners, &settings);
                 let (for_peers, exported) = east_west::gateway(self, proxy).unzip();
                 listeners.extend(for_peers);
                 let (udp_listeners, udp_clusters) = gateways.udp(&authorization);

@@ -9,12 +9,14 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use telemetry::{PeerLabelsId, Telemetry};
 use types::names::{ClusterName, service_of_host};
-use xds::{ConnectionInfo, without_port};
+use xds::{ConnectionInfo, ProxiedConnection, without_port};
 
 /// The client at the other end of a connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Downstream {
     pub(crate) info: ConnectionInfo,
+    /// Only if a header of the PROXY protocol has named the client.
+    pub(crate) proxied: Option<ProxiedConnection>,
     /// The `x-forwarded-client-cert` header, which passes the client's identity to endpoints.
     pub(crate) client_cert: Option<HeaderValue>,
     /// Whether the client is a gateway of the mesh.
@@ -35,6 +37,7 @@ impl Downstream {
     pub(crate) fn new(info: ConnectionInfo, labels: PeerLabelsId) -> Self {
         Self {
             info,
+            proxied: None,
             client_cert: None,
             is_gateway: false,
             multiplexes_http1: false,

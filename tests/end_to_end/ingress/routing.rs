@@ -100,6 +100,8 @@ async fn forwarded_headers_are_overwritten_unless_a_proxy_is_trusted() {
     gateway.expect(cases).await;
     gateway.apply(&[&settings("use-forwarded-headers: 'true', proxy-real-ip-cidr: 10.0.0.0/8")]).await;
     gateway.expect("GET a.test/ x-forwarded-for:10.0.0.1 => 200 >x-real-ip:127.0.0.1").await;
+    gateway.expect("GET a.test/ x-forwarded-host:b.test => 200 >x-forwarded-host:a.test").await;
+    gateway.expect("GET a.test/ x-forwarded-proto:https => 200 >x-scheme:http").await;
     gateway.apply(&[&settings("enable-real-ip: 'true', proxy-real-ip-cidr: '10.0.0.0/8,127.0.0.1'")]).await;
     gateway.expect("GET a.test/ x-forwarded-for:1.1.1.1,6.6.6.6,10.0.0.1 => 200 >x-real-ip:6.6.6.6").await;
     gateway.apply(&[&settings("use-forwarded-headers: 'true', forwarded-for-header: X-Real-IP")]).await;

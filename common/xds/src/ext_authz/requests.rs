@@ -238,7 +238,7 @@ impl Authorizer {
             },
             Ok(CheckResult::Denied { mut status, mut headers, body }) => {
                 let sign_in_url = self.sign_in_url.as_ref().filter(|_| status == StatusCode::UNAUTHORIZED);
-                if let Some(Ok(location)) = sign_in_url.map(|url| url.url(&request.stream_info_as_sent()).try_into()) {
+                if let Some(Ok(location)) = sign_in_url.map(|url| url.url(&request.public_stream_info()).try_into()) {
                     status = StatusCode::FOUND;
                     headers.insert(http::header::LOCATION, location);
                 }

@@ -11,6 +11,7 @@ mod auto_passthrough;
 mod encoder;
 mod gateway_api;
 mod ingress;
+mod load_balancer;
 mod tls;
 mod udp;
 

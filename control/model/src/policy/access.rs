@@ -11,8 +11,6 @@ use crate::Destination;
 pub struct ForwardedHeaders {
     /// The port as clients name it.
     pub port: u16,
-    /// Whether a trusted proxy in front has set `X-Forwarded-Host` and `X-Forwarded-Port`.
-    pub trusts_proxy: bool,
     /// Whether `X-Forwarded-For` keeps all hops.
     pub keeps_hops: bool,
     /// Whether a header's name may have more than letters, digits and hyphens. Otherwise such a header is removed.

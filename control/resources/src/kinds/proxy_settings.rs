@@ -126,6 +126,12 @@ message! {
         /// Whether connections must begin with a header of the PROXY protocol. Only for gateways: sidecars ignore it.
         /// Default: `gatewayTopology.proxyProtocol` of the mesh config.
         proxy_protocol: Option<bool>,
+        /// The destination port in a PROXY header which means that the load balancer has terminated TLS, usually 443.
+        /// Only for gateways with the built-in proxy. Default: none, and 443 for a class of ingress-nginx.
+        proxy_protocol_https_port: Option<u32>,
+        /// Whether redirects and logins use the `x-forwarded-host` and `x-forwarded-port` of trusted proxies. Set it only
+        /// if those overwrite what a client sends. Only for gateways with the built-in proxy. Default: false.
+        trust_forwarded_host: Option<bool>,
         /// The number of proxies in front whose `x-forwarded-for` entries are trusted. A sidecar needs a `selector` or
         /// `targetRefs` for it, and then trusts every caller. A gateway's flag `--trusted-proxies` overrides it. Default: for a gateway,
         /// `gatewayTopology.numTrustedProxies` of the mesh config; a sidecar trusts only the mesh's gateways.
@@ -177,6 +183,9 @@ impl ConfigKind for ProxySettings {
             compression.validate(check);
         }
         if let Some(connection) = &self.connection {
+            if let Some(port) = connection.proxy_protocol_https_port {
+                check.port("spec.connection.proxyProtocolHttpsPort", port);
+            }
             check.duration("spec.connection.idleTimeout", connection.idle_timeout);
             check.header_text("spec.connection.serverHeader", connection.server_header.as_deref().unwrap_or_default());
         }

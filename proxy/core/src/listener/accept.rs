@@ -196,9 +196,11 @@ impl AcceptLoop {
         }
         let config = generation.config.for_port(local.port());
         let limit = self.shared.limits.protocol_detection_timeout;
+        let mut proxied = None;
         if config.proxy_protocol {
             let client = timeout(limit, proxy_protocol::read_client(&mut stream)).await.map_err(io::Error::from)??;
-            address = client.map_or(address, net::canonical);
+            address = client.map_or(address, |(source, _)| net::canonical(source));
+            proxied = client.map(|(_, connection)| connection);
         }
         let mut inspected = match self.inspect(&stream, config).await {
             // Load balancers check a port by an empty connection.
@@ -235,8 +237,11 @@ impl AcceptLoop {
         if identity.is_some() {
             slot.mark_authenticated();
         }
-        let mut downstream =
-            Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
+        let mut downstream = Downstream {
+            proxied,
+            destination,
+            ..self.downstream((address, local), &io, identity.as_ref(), server_name)
+        };
         downstream.labels = downstream.labels_of(metadata.as_deref(), &self.shared.telemetry);
         downstream.multiplexes_http1 = io.alpn_protocol() == Some(MULTIPLEXED_HTTP1_ALPN);
         self.set_client_principals(&chain, &io, &mut downstream.info);

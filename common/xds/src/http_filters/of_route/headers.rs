@@ -10,7 +10,7 @@ use message::{
 use proto::route::{self as wire, ForwardedHeaders};
 
 use super::{Decision, FilterRequest, HttpFilter, client_certificate};
-use crate::{RecordedAttributes, Sanitizer, XdsError, format::Format};
+use crate::{PublicAuthority, RecordedAttributes, Sanitizer, XdsError, format::Format};
 
 const REAL_IP: &str = "x-real-ip";
 const ORIGINAL_FORWARDED_FOR: &str = "x-original-forwarded-for";
@@ -26,7 +26,8 @@ impl HttpFilter for ForwardedHeaders {
 
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         let client = request.client().to_string();
-        let [scheme, authority] = [request.view().scheme, request.view().authority].map(str::to_owned);
+        let [scheme, authority] = [request.view().scheme, PublicAuthority::of(request.head)].map(str::to_owned);
+        let port = PublicAuthority::port_of(request.head).map_or(self.port, u32::from);
         let headers = &mut request.head.headers;
         let is_valid =
             |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'-' || (*byte == b'_' && self.allows_underscores);
@@ -39,12 +40,8 @@ impl HttpFilter for ForwardedHeaders {
         if !self.keeps_hops {
             headers.insert(X_FORWARDED_FOR, &client);
         }
-        if !(self.trusts_proxy && headers.contains(X_FORWARDED_HOST)) {
-            headers.insert(X_FORWARDED_HOST, authority);
-        }
-        if !(self.trusts_proxy && headers.contains(X_FORWARDED_PORT)) {
-            headers.insert_number(X_FORWARDED_PORT, self.port);
-        }
+        headers.insert(X_FORWARDED_HOST, authority);
+        headers.insert_number(X_FORWARDED_PORT, port);
         headers.insert(REAL_IP, client);
         headers.extend(SCHEME_HEADERS.map(|name| (name, &scheme)));
         Decision::Continue

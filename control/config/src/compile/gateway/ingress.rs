@@ -84,14 +84,9 @@ struct NamedHandshake<'a> {
 
 impl<'a> Gateways<'a> {
     /// The class that the proxy serves. One without a resource opens no port before its first Ingress.
-    fn ingress_class(self) -> Option<Class<'a>> {
+    pub(super) fn ingress_class(self) -> Option<Class<'a>> {
         let class = Class::of_proxy(&self.compiled.snapshot, &self.proxy.namespace, &self.proxy.labels);
         class.filter(|class| class.stored.is_some() || class.ingresses().next().is_some())
-    }
-
-    /// Whether the `ConfigMap` of the proxy's class turns this on.
-    pub(in crate::compile) fn has_ingress_flag(self, key: &str) -> bool {
-        self.ingress_class().is_some_and(|class| class.settings().flag(key, false))
     }
 
     /// The ports of the proxy's class, each with its number.

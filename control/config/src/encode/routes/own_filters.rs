@@ -20,7 +20,6 @@ pub(super) fn session(session: &SessionPersistence) -> wire::SessionPersistence 
 pub(super) fn forwarded(headers: &ForwardedHeaders) -> wire::ForwardedHeaders {
     wire::ForwardedHeaders {
         port: headers.port.into(),
-        trusts_proxy: headers.trusts_proxy,
         keeps_hops: headers.keeps_hops,
         allows_underscores: headers.allows_underscores,
         real_ip_header: headers.real_ip_header.clone(),

@@ -250,7 +250,6 @@ fn forwarded_headers(annotations: Annotations<'_>, port: u16) -> ForwardedHeader
         && annotations.text("proxy-real-ip-cidr").is_none();
     ForwardedHeaders {
         port,
-        trusts_proxy,
         keeps_hops: trusts_proxy && is_on("compute-full-forwarded-for"),
         allows_underscores: is_on("enable-underscores-in-headers"),
         real_ip_header: if reads_header && !listener_decides { header.to_ascii_lowercase() } else { String::new() },

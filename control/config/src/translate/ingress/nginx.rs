@@ -49,7 +49,7 @@ impl Translation<'_> {
             let route = self.host_route(self.source(ingress, "app-root"), root, Action::status(302));
             routes.extend(self.redirect_to_https(ingress, route.clone()).filter(|_| !agree));
             let path = ingress.annotations.format("app-root").unwrap_or_default();
-            routes.push(with_location(route, format!("%REQ(:scheme)%://%REQ(:authority)%{path}")));
+            routes.push(with_location(route, format!("{}{path}", self.public_origin())));
         }
         for location in locations {
             if !agree {
@@ -60,6 +60,15 @@ impl Translation<'_> {
         // The rules without a host get only the requests for hosts that no Ingress names.
         routes.extend(self.host.name.starts_with("*.").then_some(not_found));
         routes
+    }
+
+    /// The format of the scheme and the authority that the client has used.
+    fn public_origin(self) -> &'static str {
+        if self.host.class.settings().flag("use-forwarded-headers", false) {
+            "%REQ(:scheme)%://%REQ(x-forwarded-host?:authority)%"
+        } else {
+            "%REQ(:scheme)%://%REQ(:authority)%"
+        }
     }
 
     /// Adds `Strict-Transport-Security`.

@@ -44,6 +44,7 @@ pub(in crate::http) fn set_hops(exchange: &mut Exchange) -> Flow<'_> {
 }
 
 /// Believes the `x-forwarded-…` headers only as far as trusted proxies have written them, and appends the peer's address.
+/// This is the only step that derives the URL which the client has used.
 pub(in crate::http) fn distrust_client(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, record, .. } = exchange;
     let config = &connection.config;
@@ -58,13 +59,11 @@ pub(in crate::http) fn distrust_client(exchange: &mut Exchange) -> Flow<'_> {
     if is_first_proxy && config.headers.forwarded_port {
         headers.remove(X_FORWARDED_PORT);
     }
-    if is_first_proxy || !headers.contains(X_FORWARDED_PROTO) {
-        headers.insert(X_FORWARDED_PROTO, if info.tls { "https" } else { "http" });
-    }
     // A client outside the mesh cannot choose the ID by which its request is found in logs.
     if config.headers.request_id {
         headers.remove(X_REQUEST_ID);
     }
+    config.public_url.apply(head, info, connection.downstream.proxied, !is_first_proxy);
     Flow::Continue
 }
 
@@ -93,10 +92,11 @@ pub(in crate::http) fn client_of_workload(connection: &HttpConnection, headers: 
 pub(in crate::http) fn add_missing(exchange: &mut Exchange) -> Flow<'_> {
     let config = &exchange.connection.config;
     let downstream = &exchange.connection.downstream;
-    let headers = &mut exchange.head.headers;
-    if config.headers.forwarded_port && !headers.contains(X_FORWARDED_PORT) {
-        headers.insert_number(X_FORWARDED_PORT, downstream.info.local_address.port());
+    if config.headers.forwarded_port && !exchange.head.headers.contains(X_FORWARDED_PORT) {
+        let port = xds::PublicAuthority::port_of(&exchange.head).unwrap_or(downstream.info.local_address.port());
+        exchange.head.headers.insert_number(X_FORWARDED_PORT, port);
     }
+    let headers = &mut exchange.head.headers;
     if !headers.contains(X_FORWARDED_PROTO) {
         headers.insert(X_FORWARDED_PROTO, client_scheme(downstream));
     }

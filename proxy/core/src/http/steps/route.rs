@@ -10,7 +10,7 @@ use http::{StatusCode, header::LOCATION};
 use message::{RequestHead, known::HOST};
 use telemetry::PeerLabelsId;
 use types::names::{BLOCK_ALL_ROUTE, ClusterName};
-use xds::{Action, ClusterEntry, DirectResponse, Malformed, Redirect, RequestView, Route, is_grpc};
+use xds::{Action, ClusterEntry, DirectResponse, Malformed, PublicAuthority, Redirect, RequestView, Route, is_grpc};
 
 use crate::{
     downstream::Destination,
@@ -136,15 +136,17 @@ pub(in crate::http) fn respond_locally(exchange: &mut Exchange) -> Flow<'_> {
     };
     Flow::Respond(match &route.action {
         Action::Forward(_) => return Flow::Continue,
-        Action::Redirect(to) => redirect(to, &RequestView::new(head, &connection.downstream.info)),
+        Action::Redirect(to) => {
+            redirect(to, PublicAuthority::of(head), &RequestView::new(head, &connection.downstream.info))
+        }
         Action::DirectResponse(direct) => {
             Ok(direct_reply(direct.status, direct_body(route, direct, head), is_grpc(&head.headers)))
         }
     })
 }
 
-fn redirect(to: &Redirect, request: &RequestView<'_>) -> Outcome {
-    let location = to.location(request.scheme, request.authority, request.path, request.query);
+fn redirect(to: &Redirect, authority: &str, request: &RequestView<'_>) -> Outcome {
+    let location = to.location(request.scheme, authority, request.path, request.query);
     let location = http::HeaderValue::try_from(location.map_err(Failure::Malformed)?);
     let mut response = plain(to.status, Bytes::new());
     response.head.headers.insert(LOCATION, location.map_err(|_| Failure::Malformed(Malformed::Target))?);

@@ -1,0 +1,48 @@
+//! What the TCP listeners of a gateway expect from the load balancer in front, and what they believe of it.
+
+use proto::envoy::config::listener::v3::Listener;
+use xds::{PublicUrlRules, parse_range};
+
+use super::Gateways;
+use crate::{
+    encode::{
+        proxy_protocol,
+        wire::{fields, string_value},
+    },
+    mesh::{ingress::Dialect, proxy_settings::AppliedSettings},
+};
+
+impl Gateways<'_> {
+    /// A `ProxySettings` overrides the `ConfigMap` of the gateway's `IngressClass`.
+    pub(in crate::compile) fn trust_load_balancer(self, listeners: &mut [Listener], settings: &AppliedSettings<'_>) {
+        let class = self.ingress_class();
+        let has_flag = |key: &str| class.is_some_and(|class| class.settings().flag(key, false));
+        let is_nginx = class.is_some_and(|class| class.dialect == Dialect::Nginx);
+        let expects_header = settings.get(|one| one.connection.as_ref()?.proxy_protocol).unwrap_or_else(|| {
+            has_flag("use-proxy-protocol") || self.compiled.snapshot.mesh_config.expects_proxy_protocol()
+        });
+        let mut rules = Vec::new();
+        if expects_header {
+            listeners.iter_mut().for_each(proxy_protocol::expect);
+            // Source of the default: ingress-nginx's `lua_ingress.lua`.
+            let port =
+                settings.get(|one| one.connection.as_ref()?.proxy_protocol_https_port).or(is_nginx.then_some(443));
+            rules.extend(port.map(|port| (PublicUrlRules::HTTPS_PORT, string_value(&port.to_string()))));
+        }
+        let trusts_host = settings.get(|one| one.connection.as_ref()?.trust_forwarded_host);
+        if trusts_host.unwrap_or_else(|| is_nginx && has_flag("use-forwarded-headers")) {
+            rules.push((PublicUrlRules::FORWARDED_HOST, string_value("true")));
+        }
+        let ranges = class.map(|class| class.settings().list("proxy-real-ip-cidr", "")).unwrap_or_default();
+        if is_nginx && !ranges.is_empty() {
+            // An invalid range matches no peer. It must not make the proxy reject its listeners.
+            let valid =
+                ranges.iter().map(|range| if parse_range(range).is_some() { range.as_str() } else { "0.0.0.0" });
+            rules.push((PublicUrlRules::TRUSTED_RANGES, string_value(&valid.collect::<Vec<_>>().join(","))));
+        }
+        for listener in listeners.iter_mut().filter(|_| !rules.is_empty()) {
+            let metadata = &mut listener.metadata.get_or_insert_default().filter_metadata;
+            metadata.insert(PublicUrlRules::METADATA.to_owned(), fields(rules.clone()));
+        }
+    }
+}
