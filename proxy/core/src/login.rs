@@ -47,6 +47,8 @@ impl Default for Logins {
 pub(crate) struct Browser<'a> {
     pub(crate) shared: &'a Logins,
     pub(crate) cookies: Cookies,
+    /// The origin by the `Host` header. Keys depend on it, because a client may have forged the forwarded host.
+    pub(crate) routed_origin: Origin,
 }
 
 impl Browser<'_> {
@@ -117,7 +119,7 @@ impl Browser<'_> {
     }
 
     fn key(&self, login: &Login) -> CookieKey {
-        let Origin(origin) = &self.cookies.origin;
+        let Origin(origin) = &self.routed_origin;
         CookieKey::derive(&login.secret, origin)
     }
 }

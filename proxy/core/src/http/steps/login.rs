@@ -94,8 +94,9 @@ async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: A
 
 fn browser<'a>(connection: &'a HttpConnection, head: &RequestHead) -> Browser<'a> {
     let RequestView { scheme, authority, .. } = RequestView::new(head, &connection.downstream.info);
-    let origin = Origin(format!("{scheme}://{}", authority.to_ascii_lowercase()));
-    Browser { shared: &connection.shared.logins, cookies: Cookies::new(origin, head.headers.get_all(COOKIE)) }
+    let origin = |authority: &str| Origin(format!("{scheme}://{}", authority.to_ascii_lowercase()));
+    let cookies = Cookies::new(origin(xds::PublicAuthority::of(head)), head.headers.get_all(COOKIE));
+    Browser { shared: &connection.shared.logins, cookies, routed_origin: origin(authority) }
 }
 
 /// An endpoint could replay them on another route, and many servers reject headers of their size.
