@@ -59,6 +59,8 @@ pub(super) struct ClusterView {
 pub(super) struct CompiledHost {
     name: Arc<str>,
     declared: Arc<StoredResource>,
+    /// Ingresses may add ports to an `ExternalName`.
+    ports: Vec<u16>,
     /// Other service entries may add to `declared`.
     merged: Vec<Arc<Host>>,
     /// The destination rules, and the `PeerAuthentication` policies.
@@ -79,6 +81,7 @@ impl CompiledHost {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };
         Arc::ptr_eq(&self.declared, &host.stored)
+            && self.ports.iter().eq(host.ports.iter().map(|port| &port.number))
             && self.merged.iter().map(Arc::as_ptr).eq(host.merged.iter().map(Arc::as_ptr))
             && self.rules.iter().zip(rules).all(|(own, rules)| same(own, rules))
             && self.workloads.iter().map(Arc::as_ptr).eq(host.workloads.iter().chain(&host.listed).map(Arc::as_ptr))
@@ -283,6 +286,7 @@ fn compile_host(
     CompiledHost {
         name: host.name.as_str().into(),
         declared,
+        ports: host.ports.iter().map(|port| port.number).collect(),
         merged: host.merged.clone(),
         rules,
         workloads,

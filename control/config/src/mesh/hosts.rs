@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use resources::{
     Id, Kind, Protocol, Resolution, Spec, StoredResource,
     kinds::{
+        ingress::Ingress,
         service::{EXPORT_TO, Service, ServicePort, TargetPort, Transport},
         service_entry::ServiceEntry,
         service_import::{ImportedPort, ServiceImport},
@@ -12,7 +13,10 @@ use resources::{
 };
 use types::{ClusterDomain, names::clusterset_host};
 
-use super::{EndpointSource, Host, Port, ResolvedTargetPort, namespace_trust::namespace_local_export_to};
+use super::{
+    EndpointSource, Host, Port, ResolvedTargetPort, Snapshot,
+    namespace_trust::{is_by_tenant, namespace_local_export_to},
+};
 
 /// The host of a Service, or of a derived resource of [`super::clusterset`].
 pub(super) fn service_host_name(id: &Id, domain: &ClusterDomain) -> String {
@@ -63,6 +67,28 @@ fn service_host(stored: &Arc<StoredResource>, service: &Service) -> Host {
 
 /// The ports of an `ExternalName` that lists none, if the mesh does not know the other host either.
 const WEB_PORTS: [(u16, Protocol); 2] = [(80, Protocol::Http), (443, Protocol::Tcp)];
+
+/// The most ports that Ingresses add to one `ExternalName`. Each port becomes a cluster.
+const INGRESS_PORTS_MAX: usize = 16;
+
+/// The ports of an `ExternalName`: those that it declares, and those that its Ingresses name (traefik/traefik#12975).
+pub(super) fn external_name_ports(snapshot: &Snapshot, alias: &Host) -> Vec<Port> {
+    let mut ports: Vec<_> = declared_hosts(&alias.stored).into_iter().flat_map(|host| host.ports).collect();
+    let ports_max = ports.len() + INGRESS_PORTS_MAX;
+    let id = alias.stored.id();
+    let mut attached = snapshot.attached(id);
+    // An administrator's `ExternalName` has no address limits, so a tenant must not choose its ports.
+    attached.retain(|stored| alias.is_by_tenant || !is_by_tenant(snapshot, stored));
+    for (_, backend) in attached.into_iter().filter_map(StoredResource::spec::<Ingress>).flat_map(Ingress::backends) {
+        let service = backend.service.as_ref().filter(|service| service.name == id.name);
+        let Some(number @ 1..) = service.and_then(|service| u16::try_from(service.port.number?).ok()) else { continue };
+        if ports.len() < ports_max && ports.iter().all(|port| port.number != number) {
+            let target = ResolvedTargetPort::Number(number);
+            ports.push(Port { number, name: String::new(), protocol: Protocol::Unknown, target });
+        }
+    }
+    ports
+}
 
 fn entry_host(name: &str, stored: &Arc<StoredResource>, entry: &ServiceEntry) -> Host {
     let selector = entry.workload_selector.as_ref().map(|selector| &selector.labels);

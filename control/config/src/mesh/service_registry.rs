@@ -11,6 +11,7 @@ use resources::{
     Id, Kind, Protocol, Resolution, StoredResource, Subnet,
     kinds::{
         gateway_api::ReferenceGrant,
+        ingress::Ingress,
         service::{Service, Topology},
         service_entry::ServiceEntry,
         service_import::ServiceImport,
@@ -24,7 +25,7 @@ use super::{
     ChangedResource, Changes, ClustersetService, OrderedMap, Read, Snapshot,
     cluster_addresses::ClusterAddresses,
     endpoints::{self, with_all_labels},
-    hosts::{declared_hosts, merge_entries, service_host_name},
+    hosts::{declared_hosts, external_name_ports, merge_entries, service_host_name},
     namespace_trust::is_by_tenant,
     ownership::claiming_names,
     record_read,
@@ -328,6 +329,29 @@ impl ServiceRegistry {
         self.select_workloads(snapshot, &added);
         self.update_workloads(changed, &added);
         self.list_workloads(snapshot, changed, addresses);
+        self.add_ingress_ports(snapshot, changed);
+    }
+
+    /// Updates the ports of each `ExternalName` that has changed, or whose Ingresses have changed.
+    fn add_ingress_ports(&mut self, snapshot: &Snapshot, changed: &[ChangedResource]) {
+        let mut affected = HashSet::new();
+        for stored in changed.iter().flat_map(|change| change.before.iter().chain(&change.after)) {
+            if let Some(ingress) = stored.spec::<Ingress>() {
+                let services = ingress.backends().filter_map(|(_, backend)| backend.service.as_ref());
+                affected.extend(services.map(|service| stored.domain.fqdn(&service.name, &stored.id().namespace)));
+            } else if stored.spec::<Service>().is_some_and(|service| service.external_name().is_some()) {
+                affected.insert(service_host_name(stored.id(), &stored.domain));
+            }
+        }
+        for name in affected {
+            let alias = self.hosts.get(&name).into_iter().flatten().find(|host| host.external_name().is_some());
+            let Some(alias) = alias.cloned() else { continue };
+            let ports = external_name_ports(snapshot, &alias);
+            if ports != alias.ports {
+                self.remove(&alias);
+                self.add(Host { ports, ..Host::clone(&alias) });
+            }
+        }
     }
 
     /// Gives Services the addresses of their endpoint slices.
@@ -455,7 +479,7 @@ impl ServiceRegistry {
             changes.change(Read::Workloads(host.key.clone()));
             let before = host.before.unwrap_or_default();
             let after = host.after.unwrap_or_default();
-            let declaration = |host: &Arc<Host>| Arc::as_ptr(&host.stored);
+            let declaration = |host: &Arc<Host>| (Arc::as_ptr(&host.stored), host.ports.clone());
             if before.iter().map(declaration).eq(after.iter().map(declaration)) {
                 continue;
             }

@@ -200,7 +200,10 @@ pub const RESOURCES: &[(&str, &str, &[&str])] = &[
     (
         "networking.k8s.io/v1/Ingress",
         "other/a",
-        &["ingressClassName: istio, defaultBackend: {service: {name: a, port: {number: 80}}}"],
+        &[
+            "ingressClassName: istio, defaultBackend: {service: {name: a, port: {number: 80}}}",
+            "ingressClassName: istio, defaultBackend: {service: {name: a, port: {number: 8000}}}",
+        ],
     ),
     (
         "networking.k8s.io/v1/IngressClass",
