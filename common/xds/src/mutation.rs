@@ -211,7 +211,7 @@ impl Mutations {
     }
 }
 
-fn header_name(name: &str) -> Result<HeaderName, XdsError> {
+pub(crate) fn header_name(name: &str) -> Result<HeaderName, XdsError> {
     let parsed: HeaderName = name.parse().map_err(|error| XdsError::invalid("header name", error))?;
     if parsed == HOST {
         return Err(XdsError::invalid("header name", "host can be set, but not removed or appended to"));

@@ -91,7 +91,8 @@ impl<'a> Confinement<'a> {
         }
     }
 
-    /// Removes the policies that call a forbidden destination. Fails unless those are only mirrors, without which a request is served.
+    /// Removes the policies that call a forbidden destination. Fails unless those are only mirrors and error pages,
+    /// without which a request is served.
     fn confine_policies(
         self,
         policies: &mut Vec<Policy>,
@@ -102,7 +103,7 @@ impl<'a> Confinement<'a> {
         policies.retain_mut(|policy| {
             let Err(reason) = self.confine_policy(policy, call) else { return true };
             refused.push(reason.clone());
-            if !matches!(*policy.kind, PolicyKind::Mirror(..)) {
+            if !matches!(*policy.kind, PolicyKind::Mirror(..) | PolicyKind::ErrorPages(_)) {
                 result = Err(reason);
             }
             false

@@ -7,7 +7,7 @@ pub(crate) mod traffic;
 use std::{sync::Arc, time::Duration};
 
 use crate::{
-    BasicAuth, BodyLimit, ClientCertificate, ClientLimits, Cors, Destination, ExternalAuth, Fault, Feature,
+    BasicAuth, BodyLimit, ClientCertificate, ClientLimits, Cors, Destination, ErrorPages, ExternalAuth, Fault, Feature,
     ForwardedHeaders, Fraction, HeaderChanges, Login, PathRewrite, Retry, SessionPersistence, Source, SourceRanges,
 };
 
@@ -62,6 +62,8 @@ pub enum PolicyKind {
     Fault(Fault),
     /// Sends a copy of a share of the requests to the destination, and discards its responses.
     Mirror(Destination, Fraction),
+    /// Replaces error responses by the pages of a service.
+    ErrorPages(Box<ErrorPages>),
     /// Cross-origin resource sharing.
     Cors(Cors),
     /// Sends all requests of a client to one endpoint.
@@ -103,6 +105,7 @@ impl PolicyKind {
             Self::KeepPathSpelling
             | Self::LocationRewrite { .. }
             | Self::StatusHeaders { .. }
+            | Self::ErrorPages(_)
             | Self::ForwardedHeaders(_)
             | Self::ClientCertificate(_)
             | Self::SourceRanges(_)
@@ -134,6 +137,7 @@ impl PolicyKind {
     pub fn destination(&self) -> Option<&Destination> {
         match self {
             Self::Mirror(destination, _) => Some(destination),
+            Self::ErrorPages(pages) => Some(&pages.destination),
             Self::ExternalAuth(auth) => Some(&auth.service),
             Self::Login(login) => Some(&login.provider),
             // There is no wildcard, because confinement has to know each new kind that calls something.
@@ -166,6 +170,7 @@ impl PolicyKind {
     pub fn destination_mut(&mut self) -> Option<&mut Destination> {
         match self {
             Self::Mirror(destination, _) => Some(destination),
+            Self::ErrorPages(pages) => Some(&mut pages.destination),
             Self::ExternalAuth(auth) => Some(&mut auth.service),
             Self::Login(login) => Some(&mut login.provider),
             _ => None,

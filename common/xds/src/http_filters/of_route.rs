@@ -5,6 +5,7 @@
 mod basic_auth;
 mod client_certificate;
 mod clients;
+mod error_pages;
 mod headers;
 mod login;
 
@@ -23,6 +24,7 @@ use crate::{
 pub use basic_auth::PasswordCheck;
 pub(crate) use clients::Ranges;
 pub use clients::{ClientLimits, parse_range};
+pub use error_pages::ErrorPageRequest;
 pub use login::{LoggedIn, Login};
 
 /// A route's own filters.
@@ -63,8 +65,10 @@ impl OwnFilters {
         let mut own = Self::default();
         // CORS comes first, because a preflight request has no credentials, and a browser needs CORS headers to read a denial.
         own.add((!wire.cors.is_empty()).then(|| cors::compile_for_route(&wire.cors)), &[])?;
-        // These two filters set headers that an authorization service may read.
+        // The forwarded headers and the client certificate set headers that an authorization service may read.
         own.add(wire.forwarded_headers.map(|settings| Ok(Arc::new(settings) as _)), &[])?;
+        // Error pages precede the checks, so that a denial gets its page.
+        own.add(wire.error_pages.map(error_pages::compile), &[])?;
         own.add(wire.client_certificate.map(client_certificate::compile), &[sources.client_certificate])?;
         // The cheap checks come before the client's limits, so that a request which they deny takes no token.
         own.add(wire.source_ranges.iter().map(clients::source_ranges), &sources.source_ranges)?;

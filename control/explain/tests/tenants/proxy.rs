@@ -26,6 +26,7 @@ pub(crate) struct Outcome {
     pub(crate) backends: Vec<String>,
     pub(crate) authorizers: Vec<String>,
     mirrors: Vec<String>,
+    error_pages: Option<String>,
     rate_limits: usize,
     /// The header `x-user` after the filters.
     user: Option<String>,
@@ -41,7 +42,7 @@ impl Outcome {
 
     /// All clusters that the proxy calls for the request.
     pub(crate) fn clusters(&self) -> impl Iterator<Item = &String> {
-        self.backends.iter().chain(&self.authorizers).chain(&self.mirrors)
+        self.backends.iter().chain(&self.authorizers).chain(&self.mirrors).chain(&self.error_pages)
     }
 }
 
@@ -117,7 +118,10 @@ impl SharedProxy {
             connection,
             RecordedAttributes::All,
         );
+        let pages = head.extensions.get::<xds::ErrorPageRequest>();
+        let page = pages.and_then(|pages| pages.for_response(StatusCode::NOT_FOUND, true));
         let mut outcome = Outcome {
+            error_pages: page.map(|(cluster, _)| cluster.to_string()),
             reply: result.reply.map(|reply| reply.status),
             authorizers: result.ext_authz,
             rate_limits: result.charges.len(),

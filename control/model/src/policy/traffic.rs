@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::StringMatch;
+use crate::{Destination, StringMatch};
 
 /// Changes to the headers of a message. The removals come first. The values are formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -85,6 +85,21 @@ impl Retry {
     pub fn never() -> Self {
         Self { retries_max: 0, ..Self::default() }
     }
+}
+
+/// Replaces error responses by the pages of a service. That service gets a request for `/` without a body.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ErrorPages {
+    /// The statuses whose responses are replaced, from 400 to 599.
+    pub statuses: Vec<u32>,
+    /// Whether only the proxy's local replies are replaced, and not the responses of endpoints.
+    pub is_local_only: bool,
+    /// The service that has the pages.
+    pub destination: Destination,
+    /// The name of the header that tells the service the status.
+    pub status_header: String,
+    /// More headers for the service, as formats. Of the client's own headers, the service gets only `Host`.
+    pub headers: BTreeMap<String, String>,
 }
 
 /// A share of the requests, in millionths.

@@ -21,7 +21,7 @@ use xds::{Direction, HttpConfig};
 use super::{
     connection::HttpConnection,
     exchange::{ResponseStep, Step},
-    steps::{body, filters, forwarded, login, mirror, receive, rewrite, route, upstream, watch},
+    steps::{body, error_page, filters, forwarded, login, mirror, receive, rewrite, route, upstream, watch},
 };
 
 /// How a listener treats its HTTP clients.
@@ -161,7 +161,8 @@ static OUTBOUND: Role = Role {
 /// Every response passes these steps, in all roles, whether it comes from an endpoint or is a local reply. A step does nothing
 /// if the request has not come far enough for it, for example if the request has no route.
 ///
+/// An error page comes first, so that it gets the same headers as any other response.
 /// As in Envoy, the route changes the response before the filters do. The listener's header operations follow, so that no route can
 /// undo them. Compression follows those, because it depends on the final headers.
 pub(super) const RESPONSE_STEPS: &[ResponseStep] =
-    &[rewrite::response, filters::respond, filters::mutate_response, filters::compress];
+    &[error_page::replace, rewrite::response, filters::respond, filters::mutate_response, filters::compress];

@@ -1,7 +1,7 @@
 //! Encodes the policies that Envoy's routes cannot express, as the messages of `meshstore/internal/route.proto`.
 
 use model::{
-    AuthProtocol, ClientCertificate, ClientLimits, Endpoints, ExternalAuth, ForwardedHeaders, Login,
+    AuthProtocol, ClientCertificate, ClientLimits, Endpoints, ErrorPages, ExternalAuth, ForwardedHeaders, Login,
     SessionPersistence, Subrequest,
 };
 use proto::route as wire;
@@ -9,6 +9,7 @@ use proto::route as wire;
 use crate::encode::{
     clusters::address_limits,
     filters::ext_authz,
+    names::cluster_of,
     wire::{any, rate},
 };
 
@@ -35,6 +36,12 @@ pub(super) fn certificate(check: &ClientCertificate) -> wire::ClientCertificate 
     let ClientCertificate { is_required, is_unverified, intermediates_max, subject, error_page, forwards_certificate } =
         check.clone();
     wire::ClientCertificate { is_required, is_unverified, intermediates_max, subject, error_page, forwards_certificate }
+}
+
+pub(super) fn error_pages(pages: &ErrorPages) -> wire::ErrorPages {
+    let ErrorPages { statuses, is_local_only, destination, status_header, headers } = pages.clone();
+    let headers = headers.into_iter().map(|(name, format)| wire::Header { name, format }).collect();
+    wire::ErrorPages { statuses, is_local_only, cluster: cluster_of(&destination), status_header, headers }
 }
 
 pub(super) fn limits(limits: &ClientLimits) -> wire::ClientLimits {

@@ -105,6 +105,7 @@ impl<'a> EncodedPolicies<'a> {
             // Identity headers are in the route's metadata, which a closed route has, too.
             PolicyKind::Mirror(_, Fraction(0)) | PolicyKind::IdentityHeaders(_) => {}
             PolicyKind::Mirror(destination, fraction) => self.mirrors.push((destination, *fraction)),
+            PolicyKind::ErrorPages(pages) => own.error_pages = Some(own_filters::error_pages(pages)),
             PolicyKind::Fault(settings) => self.configure(FAULT, fault(settings)),
             PolicyKind::Cors(settings) if settings.sends_wildcard => own.cors = cors(settings).value.into(),
             PolicyKind::Cors(settings) => self.configure(CORS, cors(settings)),
