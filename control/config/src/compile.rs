@@ -347,7 +347,8 @@ impl CompiledMesh {
             NodeType::Gateway => {
                 let gateways = Gateways { compiled: self, proxy };
                 let mut listeners = gateways.listeners(&authorization);
-                proxy_settings::apply(&mut listeners, &settings, proxy);
+                let of_class = gateways.ingress_proxy_settings();
+                proxy_settings::apply(&mut listeners, &settings.with_defaults(of_class.as_ref()), proxy);
                 gateways.trust_load_balancer(&mut listeners, &settings);
                 let (for_peers, exported) = east_west::gateway(self, proxy).unzip();
                 listeners.extend(for_peers);

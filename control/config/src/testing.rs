@@ -21,7 +21,7 @@ pub fn trust_domain() -> TrustDomain {
     TrustDomain::parse("cluster.local").expect("valid")
 }
 
-/// The names of all annotations of ingress-nginx that the compiler knows, without their prefix.
+/// The names of all annotations of ingress-nginx that the compiler honours, without their prefix.
 pub fn ingress_annotations() -> impl Iterator<Item = &'static str> {
     crate::mesh::ingress::annotation_names()
 }

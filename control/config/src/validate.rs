@@ -26,7 +26,7 @@ use resources::{Diagnostic, FieldError, Id, Origin, ParsedResource};
 use types::TrustDomain;
 
 use crate::{
-    mesh::{Mesh, Snapshot, ingress::Class},
+    mesh::{Mesh, Snapshot, ingress::reads_config_map},
     translate::Translator,
 };
 use references::{CheckTarget, References};
@@ -113,9 +113,8 @@ fn run_checks(
     };
     for parsed in changed {
         let [errors, mut warnings] = parsed.validate();
-        // A ConfigMap alone does not show that a class of Ingresses reads it.
-        let is_read =
-            || Class::all(&after.snapshot).any(|class| class.parameters().as_ref() == Some(&parsed.resource.id));
+        // A ConfigMap alone does not show that an Ingress or its class reads it.
+        let is_read = || reads_config_map(&after.snapshot, &parsed.resource.id);
         warnings.retain(|warning| warning.code != Some(resources::Code::NoEffect) || !is_read());
         result.errors.extend(errors);
         result.warnings.extend(warnings);

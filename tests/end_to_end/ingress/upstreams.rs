@@ -101,3 +101,30 @@ async fn a_cookie_or_a_hash_keeps_a_client_at_its_backend() {
     }
     assert_eq!(backends.len(), 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_page_keeps_the_status_and_gets_no_credentials() {
+    let table = "
+        a.test/ v1: {custom-http-errors: '404,413', default-backend: v2, proxy-body-size: 1k}
+        local.test/ v1: {custom-http-errors: '404', default-backend: v2, disable-proxy-intercept-errors: true}";
+    let cases = "
+        GET a.test/ => 200 v1
+        GET a.test/ x-do:500@v1 => 500 upstreams:v1
+        GET a.test/cart x-do:404@v1 cookie:a=b => 404 v2 >x-code:404 >x-original-uri:/cart >cookie
+        POST a.test/ body:1025 => 413 v2
+        GET local.test/ x-do:404@v1 => 404 v1";
+    serve(table).await.expect(cases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_config_map_of_a_class_sets_headers_and_a_default_backend() {
+    let gateway = serve("a.test/app v1: {}").await;
+    let headers = "{apiVersion: v1, kind: ConfigMap, metadata: {name: headers}, data: {X-Cluster: west}}";
+    let keys = "proxy-set-headers: default/headers, add-headers: default/headers, default-backend-service: default/v2";
+    gateway.apply(&[headers, &super::settings(keys)]).await;
+    let cases = "
+        GET a.test/app x-cluster:forged => 200 v1 >x-cluster:west x-cluster:west
+        GET a.test/other cookie:a=b => 200 v2 >cookie
+        GET unknown.test/ => 200 v2";
+    gateway.expect(cases).await;
+}

@@ -1,6 +1,6 @@
 //! Says of each Ingress whether it works unchanged. One that ingress-nginx still serves is checked as if it had moved.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use resources::{Code, Diagnostic, FieldError, Id, Kind, ParsedResource, StoredResource};
 
@@ -9,7 +9,7 @@ use crate::{
     mesh::{
         Mesh,
         gateway_api::permit,
-        ingress::{Annotations, AuthUrl, Class, Dialect, IngressHost},
+        ingress::{Annotations, AuthUrl, Class, Dialect, Finding, IngressHost, KEY_FIELD},
         namespace_trust::{is_by_tenant, is_trusted_name},
     },
     translate::Translator,
@@ -25,6 +25,7 @@ pub(super) fn add_verdicts(
     warnings: &mut Vec<Diagnostic>,
 ) {
     let translator = Translator::new(mesh);
+    let mut moving_classes = BTreeMap::new();
     for ParsedResource { resource, origin, .. } in resources.iter().filter(|one| one.resource.id.kind == Kind::Ingress)
     {
         let Some(stored) = mesh.snapshot.get(&resource.id) else { continue };
@@ -34,12 +35,36 @@ pub(super) fn add_verdicts(
             let Some(findings) = findings_after_move(stored, &translator) else { continue };
             warnings.retain(|warning| warning.resource != name || warning.code != Some(Code::IngressUnserved));
             warnings.extend(findings.into_iter().map(|finding| origin.locate(finding)));
-            verdict = "this Ingress will work unchanged once the mesh serves its class";
+            let class = Class::after_move(&mesh.snapshot, stored);
+            if let Some((config_map, class)) = class.and_then(Class::parameters).zip(class) {
+                moving_classes.insert(config_map, class);
+                verdict = "this Ingress will work unchanged once the mesh serves its class";
+            } else {
+                verdict = "this Ingress will work unchanged once the mesh serves its class, unless the ConfigMap of \
+                           ingress-nginx closes it; the input has no such ConfigMap, or several";
+            }
         }
         warnings.extend(needed_grants(stored, &translator).into_iter().map(|warning| origin.locate(warning)));
         if !incomplete.contains(&name) && errors.iter().chain(&*warnings).all(|found| found.resource != name) {
             warnings.push(origin.locate(field_error(Code::IngressUnchanged, &resource.id, "", verdict, "")));
         }
+    }
+    for parsed in resources {
+        if let Some(class) = moving_classes.get(&parsed.resource.id) {
+            report_keys(*class, parsed, warnings);
+        }
+    }
+}
+
+/// Reports the keys of ingress-nginx's `ConfigMap` at their own lines, and not once for each Ingress.
+fn report_keys(class: Class<'_>, config_map: &ParsedResource, warnings: &mut Vec<Diagnostic>) {
+    let id = &config_map.resource.id;
+    let of_headers = ["proxy-set-headers", "add-headers"].map(|key| class.reference(key, Kind::ConfigMap));
+    let used: Vec<_> = of_headers.iter().flatten().chain([id]).map(ToString::to_string).collect();
+    warnings.retain(|warning| warning.code != Some(Code::NoEffect) || !used.contains(&warning.resource));
+    for finding in class.findings() {
+        let Some(field) = finding.field.strip_prefix(KEY_FIELD).map(|key| format!("data.{key}")) else { continue };
+        warnings.push(config_map.origin.locate(Finding { field, ..finding }.about(id)));
     }
 }
 
@@ -66,9 +91,11 @@ fn needed_grants<'a>(stored: &'a StoredResource, translator: &Translator<'a>) ->
         [name, namespace, "svc", ..] => Some(Id::new(Kind::Service, namespace, name)),
         _ => None,
     });
-    let ungranted = service.and_then(|service| permit(snapshot, id, &service).err()).map(|error| {
+    let ungranted = service.and_then(|service| {
+        let error = permit(snapshot, id, &service).err()?;
         let message = format!("on Kubernetes, requests will get status 503, because {}", error.message);
-        field_error(Code::IngressDiffers, id, Annotations::field("auth-url"), &message, "add that ReferenceGrant")
+        let suggestion = ingress.how_to_grant(&service);
+        Some(field_error(Code::IngressDiffers, id, Annotations::field("auth-url"), &message, &suggestion))
     });
     translator
         .ingresses

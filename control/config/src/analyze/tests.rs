@@ -173,3 +173,34 @@ fn files_are_analyzed_on_top_of_the_live_mesh() {
         assert_eq!(codes(&messages), expected, "{text}{messages:?}");
     }
 }
+
+fn nginx_ingress(annotations: &str) -> String {
+    format!(
+        "{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {{name: a, annotations: {{{annotations}}}}}, \
+         spec: {{rules: [{{host: a.test}}], defaultBackend: {{service: {{name: web, port: {{number: 80}}}}}}}}}}\n"
+    )
+}
+
+#[test]
+fn the_verdict_of_an_ingress_includes_the_config_map_of_ingress_nginx() {
+    for (keys, expected) in [
+        ("use-gzip: 'true', worker-processes: '4', unknown: a", "Info IST9001"),
+        ("use-geoip2: 'true'", "Info IST9001, Warning IST9002"),
+        ("enable-modsecurity: 'true'", "Error IST9003, Error IST9003"),
+    ] {
+        let text = format!(
+            "{}---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: ingress-nginx-controller}}, data: {{{keys}}}}}",
+            nginx_ingress("")
+        );
+        assert_eq!(codes(&analyze(file(&text), "default", None)), expected, "{keys}");
+    }
+    assert!(analyze(file(&nginx_ingress("")), "default", None)[0].diagnostic.message.contains("no such ConfigMap"));
+}
+
+#[test]
+fn the_suggested_grant_lets_an_ingress_use_the_ca_of_another_namespace() {
+    let ingress = nginx_ingress("nginx.ingress.kubernetes.io/auth-tls-secret: pki/ca");
+    let messages = analyze(file(&ingress), "default", None);
+    let grant = messages[0].diagnostic.suggestion.strip_prefix("apply ").unwrap();
+    assert_eq!(codes(&analyze(file(&format!("{ingress}---\n{grant}")), "default", None)), "Info IST9001");
+}

@@ -10,13 +10,18 @@ mod annotations;
 mod backend;
 mod cache;
 mod class;
+mod compression;
+mod header_maps;
 mod host;
 mod owner;
 pub(crate) mod snippet;
 
 use resources::{
     Id, Kind, StoredResource,
-    kinds::{gateway_api::ConditionError, ingress::Ingress, route_settings::RouteSettings},
+    kinds::{
+        ingress::{Ingress, IngressClass},
+        route_settings::RouteSettings,
+    },
 };
 
 use super::{Snapshot, gateway_api::permit, ownership::host_key};
@@ -24,13 +29,22 @@ use super::{Snapshot, gateway_api::permit, ownership::host_key};
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use annotations::annotation_names;
 pub use annotations::is_setting;
-pub(crate) use annotations::{Annotations, AuthUrl, Finding};
-pub(crate) use backend::apply_backend_settings;
+pub(crate) use annotations::{Annotations, AuthUrl, Finding, KEY_FIELD};
+pub(crate) use backend::{apply_backend_settings, backend_secrets};
 pub(crate) use cache::{IngressCache, MergedHost};
 pub use class::{CLASS_ANNOTATIONS, Class};
 pub(crate) use class::{CONTROLLER_ANNOTATION, Dialect, NGINX_CONTROLLER, class_name};
 pub(crate) use host::{IngressHost, Location, PathKind};
 pub(crate) use owner::HostOwner;
+
+/// The annotations that name a Secret or a `ConfigMap`.
+pub(crate) const REFERENCES: [(&str, Kind); 5] = [
+    ("auth-secret", Kind::Secret),
+    ("auth-tls-secret", Kind::Secret),
+    ("proxy-ssl-secret", Kind::Secret),
+    ("auth-proxy-set-headers", Kind::ConfigMap),
+    ("custom-headers", Kind::ConfigMap),
+];
 
 /// An Ingress with the annotations that its class reads.
 #[derive(Clone, Copy)]
@@ -61,10 +75,25 @@ impl<'a> ServedIngress<'a> {
         if self.annotations.flag("ssl-passthrough", false) { "TLS passthrough".to_owned() } else { declared }
     }
 
-    /// The Secret that an annotation names as `NAME` or `NAMESPACE/NAME`. One in another namespace needs a `ReferenceGrant`.
-    pub(crate) fn secret(self, snapshot: &Snapshot, annotation: &str) -> Option<Result<Id, ConditionError>> {
-        let id = secret_id(self.annotations.text(annotation)?, &self.stored.id().namespace);
-        Some(permit(snapshot, self.stored.id(), &id).map(|()| id))
+    /// The resource that an annotation names as `NAME` or `NAMESPACE/NAME`. Fails if it lacks its `ReferenceGrant`.
+    pub(crate) fn reference(self, snapshot: &Snapshot, annotation: &str, kind: Kind) -> Option<Result<Id, Finding>> {
+        let id = parse_reference(kind, self.annotations.text(annotation)?, self.namespace());
+        Some(match permit(snapshot, self.stored.id(), &id) {
+            Ok(()) => Ok(id),
+            Err(error) => Err(Finding::closing(Annotations::field(annotation), error.message, self.how_to_grant(&id))),
+        })
+    }
+
+    /// A suggestion with the whole `ReferenceGrant` that lets it refer to a resource of the core group.
+    pub(crate) fn how_to_grant(self, Id { kind, namespace, name }: &Id) -> String {
+        let from = self.namespace();
+        let kind = kind.name();
+        format!(
+            "apply {{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, \
+             metadata: {{name: {name}-for-{from}, namespace: {namespace}}}, \
+             spec: {{from: [{{group: networking.k8s.io, kind: Ingress, namespace: {from}}}], \
+             to: [{{group: '', kind: {kind}, name: {name}}}]}}}}"
+        )
     }
 
     /// Whether a `RouteSettings` with authentication targets it.
@@ -82,9 +111,9 @@ impl<'a> ServedIngress<'a> {
     }
 }
 
-fn secret_id(reference: &str, default_namespace: &str) -> Id {
+fn parse_reference(kind: Kind, reference: &str, default_namespace: &str) -> Id {
     let (namespace, name) = reference.split_once('/').unwrap_or((default_namespace, reference));
-    Id::new(Kind::Secret, namespace, name)
+    Id::new(kind, namespace, name)
 }
 
 /// Whether a Secret exists and has a certificate with its key.
@@ -99,19 +128,34 @@ pub(super) fn parents(id: &Id, ingress: &Ingress) -> Vec<Id> {
     services.chain(ingress.default_backend.is_some().then(|| host_key(Kind::Ingress, "*"))).collect()
 }
 
-/// The Secrets and the `ConfigMap` that an Ingress or a class of this mesh names.
+/// The Secrets and the `ConfigMap` resources that an Ingress or a class of this mesh names.
 pub(super) fn referenced_objects(snapshot: &Snapshot, stored: &StoredResource) -> Vec<Id> {
     if stored.id().kind == Kind::IngressClass {
         let class = Class::named(snapshot, &stored.id().name);
         return class
             .into_iter()
-            .flat_map(|class| [class.parameters(), class.default_certificate()])
+            .flat_map(|class| {
+                [
+                    class.parameters(),
+                    class.default_certificate(),
+                    class.reference("proxy-set-headers", Kind::ConfigMap),
+                    class.reference("add-headers", Kind::ConfigMap),
+                ]
+            })
             .flatten()
             .collect();
     }
     let Some(ingress) = Class::of_ingress(snapshot, stored).and_then(|class| class.serve(stored)) else {
         return Vec::new();
     };
-    let of_annotations = ["auth-secret", "auth-tls-secret"].map(|name| ingress.secret(snapshot, name)?.ok());
+    let of_annotations = REFERENCES.map(|(name, kind)| ingress.reference(snapshot, name, kind)?.ok());
     ingress.certificates().map(|(_, id)| id).chain(of_annotations.into_iter().flatten()).collect()
+}
+
+/// Whether a class, or an Ingress of the same namespace, reads the `ConfigMap` with this ID.
+pub(crate) fn reads_config_map(snapshot: &Snapshot, id: &Id) -> bool {
+    let is_reader = |stored: &StoredResource| referenced_objects(snapshot, stored).contains(id);
+    id.kind == Kind::ConfigMap
+        && (snapshot.all::<IngressClass>().any(|(class, _)| is_reader(class))
+            || snapshot.all_in::<Ingress>(&id.namespace).any(|ingress| is_reader(ingress)))
 }

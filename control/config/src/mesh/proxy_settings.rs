@@ -22,6 +22,11 @@ impl<'a> AppliedSettings<'a> {
         Self(found.into_iter().map(|(_, settings)| settings).collect())
     }
 
+    /// The same settings on top of `defaults`.
+    pub(crate) fn with_defaults(&self, defaults: Option<&'a ProxySettings>) -> Self {
+        Self(defaults.into_iter().chain(self.0.iter().copied()).collect())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -4,6 +4,8 @@
 //! it lets in.
 
 pub(crate) mod access;
+mod default_backend;
+mod headers;
 mod nginx;
 
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use crate::mesh::{
     ingress::{Annotations, Dialect, IngressHost, Location, MergedHost, PathKind, ServedIngress},
 };
 
+pub(crate) use default_backend::default_backend_route;
 pub(crate) use nginx::{health_route, www_redirect};
 
 /// The routes of one host at one port.
@@ -112,10 +115,11 @@ impl Translation<'_> {
         let source = source_of(id).at(&location.field);
         let closed =
             |reason| Action::Closed(Closed { cause: Cause::InvalidReference(503), reason, revoked_hosts: Vec::new() });
+        let destination = self.fallback(location).map_or_else(|| self.destination(location), Ok);
         HttpRoute {
             name: route_name(id, location.service()),
             rules: vec![Rule { source: source.clone(), name: location.service().to_owned() }],
-            ..self.host_route(source, path(location), self.destination(location).map_or_else(closed, Action::forward))
+            ..self.host_route(source, path(location), destination.map_or_else(closed, Action::forward))
         }
     }
 

@@ -97,7 +97,10 @@ fn visit_document(document: &mut Value, visitor: &mut Visitor<'_>) {
     for (name, value) in document.get_mut("data").and_then(Value::as_object_mut).into_iter().flatten() {
         let Value::String(text) = value else { continue };
         let is_secret_snippet = name.ends_with("-snippet") && is_credential(text);
-        let redacted = if has_key(text.as_bytes()) || is_secret_snippet || text.as_str() == REDACTED {
+        // An Ingress or its class may take headers from a ConfigMap. The keys of settings look different.
+        let is_header = name.starts_with(char::is_uppercase) || name.starts_with("x-") || name == "authorization";
+        let is_secret = is_secret_snippet || is_header && is_credential(name);
+        let redacted = if has_key(text.as_bytes()) || is_secret || text.as_str() == REDACTED {
             Some(REDACTED.to_owned())
         } else if name.as_str() == MESH {
             redacted_yaml(text)

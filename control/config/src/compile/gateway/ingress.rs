@@ -23,8 +23,9 @@ use resources::{
     Id, Protocol, StoredResource,
     kinds::{
         destination_rule::ClientTlsSettings,
-        gateway::{ServerTlsSettings, TlsMode},
+        gateway::{ServerTlsSettings, TlsMode, TlsProtocol},
         ingress::www_twin,
+        proxy_settings::ProxySettings,
     },
 };
 use xds::SecretSource;
@@ -47,12 +48,12 @@ use crate::{
     },
     mesh::{
         gateway_api::Resolver,
-        ingress::{Class, Dialect, HostOwner, IngressHost, has_certificate},
+        ingress::{Class, Dialect, HostOwner, IngressHost, backend_secrets, has_certificate},
         namespace_trust::{is_by_tenant, is_confined_in},
         ownership::claiming_names,
     },
     translate::{
-        ingress::{Translation, access, health_route, www_redirect},
+        ingress::{Translation, access, default_backend_route, health_route, www_redirect},
         resource_of,
     },
 };
@@ -87,6 +88,11 @@ impl<'a> Gateways<'a> {
     pub(super) fn ingress_class(self) -> Option<Class<'a>> {
         let class = Class::of_proxy(&self.compiled.snapshot, &self.proxy.namespace, &self.proxy.labels);
         class.filter(|class| class.stored.is_some() || class.ingresses().next().is_some())
+    }
+
+    /// The settings that the proxy has from the `ConfigMap` of its class.
+    pub(in crate::compile) fn ingress_proxy_settings(self) -> Option<ProxySettings> {
+        self.ingress_class()?.proxy_settings()
     }
 
     /// The ports of the proxy's class, each with its number.
@@ -197,6 +203,12 @@ impl<'a> IngressPort<'a> {
         }
         if self.class.dialect == Dialect::Nginx {
             table.entry("*".to_owned()).or_default().insert(0, encoder.encode([health_route()]));
+        }
+        if let Some(route) = default_backend_route(Resolver::of(port.gateways.compiled), self.class) {
+            let last = encoder.encode([route]);
+            for routes in table.values_mut() {
+                routes.push(last.clone());
+            }
         }
         table
     }
@@ -316,6 +328,9 @@ impl<'a> IngressPort<'a> {
                         credential_names: vec![certificate],
                         ..Default::default()
                     };
+                    if self.class.settings().text("ssl-protocols").is_some_and(|versions| !versions.contains("1.2")) {
+                        settings.min_protocol_version = TlsProtocol::V1_3;
+                    }
                     if let Some((secret, accepts_any)) = clients {
                         // The routes require the certificate, so that a client without one gets a response.
                         settings.mode = TlsMode::OptionalMutual;
@@ -333,9 +348,13 @@ impl<'a> IngressPort<'a> {
     }
 
     /// The certificates of the port with their private keys, and the CA certificates that verify its clients.
+    /// The client certificates for the backends of the class are among them.
     pub(super) fn secrets(self, port: GatewayPort<'_>) -> Vec<Secret> {
         let find = |id: &Id| self.class.snapshot.secret(&id.namespace, &id.name);
         let mut secrets = Vec::new();
+        for id in backend_secrets(self.class) {
+            secrets.extend(find(&id).and_then(|secret| tls::certificate_secret(&names::secret(&id), secret)));
+        }
         for handshake in self.handshakes(port).into_keys() {
             let Handshake::Terminate { certificate, clients } = handshake else { continue };
             secrets.extend(certificate.and_then(|id| tls::certificate_secret(&names::secret(&id), find(&id)?)));

@@ -149,6 +149,11 @@ fn resolve_alias(uri: String, own: &TrustDomain) -> String {
 /// What the caller gets of the secret that `settings` name. `None` if it lacks what the mode needs.
 fn credential(destination: &ClusterTarget<'_>, settings: &ClientTlsSettings) -> Option<Credential> {
     let ClusterTarget { snapshot, caller, .. } = destination;
+    if let Some(id) = &destination.policy.tls_secret {
+        let secret = snapshot.secret(&id.namespace, &id.name)?;
+        let certificate = secret.certificate().map(|_| names::secret(id));
+        return Some(Credential { ca_certificates: secret.ca_certificates(), crls: secret.crls(), certificate });
+    }
     let name = &settings.credential_name;
     if name.is_empty() {
         return Some(Credential::default());

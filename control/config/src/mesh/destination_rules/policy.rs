@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use resources::{
-    StoredResource,
+    Id, StoredResource,
     kinds::{
         config_map::MeshConfig,
         destination_rule::{
@@ -29,6 +29,8 @@ pub(crate) struct Policy {
     pub(crate) pool: ConnectionPoolSettings,
     pub(crate) outlier_detection: Option<OutlierDetection>,
     pub(crate) tls: Option<Box<ClientTlsSettings>>,
+    /// The Secret that an Ingress names for `tls`. Unlike a `credentialName`, it is not in the namespace of the caller.
+    pub(crate) tls_secret: Option<Id>,
     pub(crate) tunnel: Option<Box<Tunnel>>,
     pub(crate) proxy_protocol: Option<ProxyProtocol>,
     pub(crate) retry_budget: Option<RetryBudget>,

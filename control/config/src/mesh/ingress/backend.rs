@@ -3,10 +3,10 @@
 //! As in ingress-nginx, those settings belong to a port of a Service, and the oldest Ingress that has one decides. They change the
 //! port's ordinary cluster, but only in the gateways of the class. So rollouts and failover work as for any route.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use resources::{
-    GoDuration, Id, Protocol,
+    GoDuration, Id, Kind, Protocol,
     kinds::{
         destination_rule::{ClientTlsMode, ClientTlsSettings, LoadBalancerSettings, SimpleLb},
         gateway_api::{AttachmentPoint, Backend, ConditionError},
@@ -14,7 +14,7 @@ use resources::{
     },
 };
 
-use super::{Class, Dialect, annotations::hash_key};
+use super::{Annotations, Class, Dialect, Finding, ServedIngress, annotations::hash_key};
 use crate::mesh::{
     Host, Port, Snapshot,
     destination_rules::{Caller, Policy},
@@ -62,9 +62,10 @@ pub(crate) fn apply_backend_settings(
             && service.port.number.map_or(service.port.name == port.name, |number| number == u32::from(port.number))
     };
     let ingresses = snapshot.attached_to_host(host).into_iter().filter_map(|stored| class.serve(stored));
-    let users =
-        ingresses.filter(|one| one.spec.backends().any(|(_, backend)| backend.service.as_ref().is_some_and(is_port)));
-    let all: Vec<_> = users.map(|ingress| ingress.annotations).collect();
+    let users: Vec<_> = ingresses
+        .filter(|one| one.spec.backends().any(|(_, backend)| backend.service.as_ref().is_some_and(is_port)))
+        .collect();
+    let all: Vec<_> = users.iter().map(|ingress| ingress.annotations).collect();
     if all.is_empty() {
         return;
     }
@@ -84,10 +85,43 @@ pub(crate) fn apply_backend_settings(
         return;
     };
     port.protocol = if protocol.starts_with("GRPC") { Protocol::Http2 } else { Protocol::Http };
-    if protocol.ends_with('S') && backend_tls(snapshot, host, port).is_none() {
-        let sni = first("proxy-ssl-name").unwrap_or_default().to_owned();
-        let unverified =
-            ClientTlsSettings { mode: ClientTlsMode::Simple, insecure_skip_verify: true, sni, ..Default::default() };
-        policy.tls.get_or_insert(Box::new(unverified));
+    if protocol.ends_with('S') && policy.tls.is_none() && backend_tls(snapshot, host, port).is_none() {
+        // An Ingress that verifies the backend wins, so that no older Ingress turns its verification off.
+        let with_secret = users.iter().filter_map(|one| Some((one.annotations, one.backend_secret(snapshot)?.ok()?)));
+        let (author, secret) = with_secret.min_by_key(|(annotations, _)| !verifies(*annotations)).unzip();
+        let name = author.and_then(|author| author.text("proxy-ssl-name")).or_else(|| first("proxy-ssl-name"));
+        let is_verified = author.is_some_and(verifies);
+        policy.tls_secret = secret;
+        policy.tls = Some(Box::new(ClientTlsSettings {
+            mode: ClientTlsMode::Simple,
+            insecure_skip_verify: !is_verified,
+            sni: name.unwrap_or_default().to_owned(),
+            subject_alt_names: is_verified.then(|| name.unwrap_or(&host.name).to_owned()).into_iter().collect(),
+            ..Default::default()
+        }));
     }
+}
+
+fn verifies(annotations: Annotations<'_>) -> bool {
+    annotations.text("proxy-ssl-verify").is_some_and(|mode| mode.eq_ignore_ascii_case("on"))
+}
+
+impl ServedIngress<'_> {
+    /// The Secret of `proxy-ssl-secret`, with the backend's CAs and the gateway's client certificate.
+    /// Fails if the Secret is missing or not granted, or if it has no CAs for `proxy-ssl-verify`.
+    pub(crate) fn backend_secret(self, snapshot: &Snapshot) -> Option<Result<Id, Finding>> {
+        Some(self.reference(snapshot, "proxy-ssl-secret", Kind::Secret)?.and_then(|id| {
+            let message = match snapshot.secret(&id.namespace, &id.name) {
+                Some(secret) if !verifies(self.annotations) || secret.ca_certificates().is_some() => return Ok(id),
+                Some(_) => format!("{id} lacks the key \"ca.crt\""),
+                None => format!("there is no {id}"),
+            };
+            Err(Finding::closing(Annotations::field("proxy-ssl-secret"), message, ""))
+        }))
+    }
+}
+
+/// The Secrets with which the gateway of a class calls its backends.
+pub(crate) fn backend_secrets(class: Class<'_>) -> BTreeSet<Id> {
+    class.ingresses().filter_map(|ingress| ingress.backend_secret(class.snapshot)?.ok()).collect()
 }

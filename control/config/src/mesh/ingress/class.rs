@@ -13,7 +13,7 @@ use resources::{
     },
 };
 
-use super::{Annotations, Finding, ServedIngress, annotations, host, owner, secret_id};
+use super::{Annotations, Finding, ServedIngress, annotations, host, owner, parse_reference};
 use crate::mesh::{Snapshot, namespace_trust::has_untrusted_gateways};
 
 const CONTROLLER: &str = "meshstore.io/ingress-controller";
@@ -42,6 +42,8 @@ pub struct Class<'a> {
     /// `None` for a class that exists without a resource.
     pub(crate) stored: Option<&'a Arc<StoredResource>>,
     pub(crate) dialect: Dialect,
+    /// The `ConfigMap` of ingress-nginx, which stands in for the parameters of a class that has not moved yet.
+    found_parameters: Option<&'a Id>,
 }
 
 /// The name of an Ingress's class. Empty if it names none, and no class is the default.
@@ -56,6 +58,25 @@ pub(crate) fn class_name<'a>(snapshot: &'a Snapshot, stored: &'a StoredResource)
 
 fn is_true(stored: &StoredResource, annotation: &str) -> bool {
     stored.resource.annotations.get(annotation).is_some_and(|value| value == "true")
+}
+
+/// The `ConfigMap` of the ingress-nginx that serves a class. `None` unless exactly one fits.
+fn controller_config_map<'a>(snapshot: &'a Snapshot, class: Option<&Arc<StoredResource>>) -> Option<&'a Id> {
+    /// The names in the manifests from before the Helm chart, and in the add-ons of minikube and microk8s.
+    const OTHER_NAMES: [&str; 4] =
+        ["nginx-configuration", "ingress-nginx", "nginx-load-balancer-conf", "nginx-load-balancer-microk8s-conf"];
+    /// Helm gives a class and its `ConfigMap` the name of their release.
+    const RELEASE: &str = "app.kubernetes.io/instance";
+    let release = class.and_then(|class| class.resource.labels.get(RELEASE));
+    let mut fitting = snapshot.all::<ConfigMap>().filter(|(map, _)| {
+        let name = map.id().name.as_str();
+        let labels = &map.resource.labels;
+        let is_of_nginx = name.contains("nginx") || labels.values().any(|value| value.contains("ingress-nginx"));
+        (is_of_nginx && name.ends_with("-controller") || OTHER_NAMES.contains(&name))
+            && release.zip(labels.get(RELEASE)).is_none_or(|(of_class, of_map)| of_class == of_map)
+    });
+    let (map, _) = fitting.next()?;
+    fitting.next().is_none().then(|| map.id())
 }
 
 impl<'a> Class<'a> {
@@ -73,7 +94,7 @@ impl<'a> Class<'a> {
             (None, "istio") => Dialect::Istio,
             _ => return None,
         };
-        Some(Self { snapshot, name, stored, dialect })
+        Some(Self { snapshot, name, stored, dialect, found_parameters: None })
     }
 
     /// All classes of this mesh that have a resource.
@@ -92,7 +113,8 @@ impl<'a> Class<'a> {
         let class = snapshot.get(&Id::new(Kind::IngressClass, "", name));
         let is_nginx =
             class.and_then(|class| class.spec::<IngressClass>()).is_none_or(|spec| spec.controller.contains("nginx"));
-        is_nginx.then_some(Self { snapshot, name, stored: class, dialect: Dialect::Nginx })
+        let found_parameters = controller_config_map(snapshot, class);
+        is_nginx.then_some(Self { snapshot, name, stored: class, dialect: Dialect::Nginx, found_parameters })
     }
 
     /// The class that a gateway proxy serves. That proxy gets keys from all namespaces, and in Kubernetes any user can give a pod
@@ -129,7 +151,8 @@ impl<'a> Class<'a> {
 
     /// The `ConfigMap` with its settings.
     pub(crate) fn parameters(self) -> Option<Id> {
-        let reference = self.stored?.spec::<IngressClass>()?.parameters.as_ref()?;
+        let reference = self.stored.and_then(|stored| stored.spec::<IngressClass>()?.parameters.as_ref());
+        let Some(reference) = reference else { return self.found_parameters.cloned() };
         Some(Id::new(Kind::ConfigMap, &reference.namespace, &reference.name))
     }
 
@@ -141,12 +164,14 @@ impl<'a> Class<'a> {
 
     /// What is wrong with its settings.
     pub(crate) fn findings(self) -> Vec<Finding> {
-        match self.parameters().filter(|id| self.snapshot.get(id).is_none()) {
-            Some(missing) => vec![Finding::closing("spec.parameters", format!("there is no {missing}"), "apply it")],
-            None => {
-                annotations::check_class(self.settings()).into_iter().chain(owner::invalid_assignments(self)).collect()
-            }
+        if let Some(missing) = self.parameters().filter(|id| self.snapshot.get(id).is_none()) {
+            return vec![Finding::closing("spec.parameters", format!("there is no {missing}"), "apply it")];
         }
+        let mut found = annotations::check_class(self.settings());
+        found.extend(owner::invalid_assignments(self));
+        found.extend(self.header_map("proxy-set-headers").findings);
+        found.extend(self.header_map("add-headers").findings);
+        found
     }
 
     /// The ports for HTTP and for HTTPS.
@@ -156,7 +181,12 @@ impl<'a> Class<'a> {
 
     /// The Secret for the hosts without a certificate of their own, and for clients without SNI.
     pub(crate) fn default_certificate(self) -> Option<Id> {
-        Some(secret_id(self.settings().text("default-ssl-certificate")?, &self.parameters()?.namespace))
+        self.reference("default-ssl-certificate", Kind::Secret)
+    }
+
+    /// The resource that a key names as `NAME` or `NAMESPACE/NAME`. An administrator has chosen it, so it needs no grant.
+    pub(crate) fn reference(self, key: &str, kind: Kind) -> Option<Id> {
+        Some(parse_reference(kind, self.settings().text(key)?, &self.parameters()?.namespace))
     }
 
     /// `None` unless the resource is an Ingress of this class.

@@ -42,7 +42,9 @@ pub(crate) struct SharedSettings {
     pub(crate) aliases: usize,
     /// Whether all paths are regular expressions.
     is_regex: bool,
-    /// A setting of the class or of an Ingress that closes them all.
+    /// The findings about the class that close each Ingress which inherits their setting.
+    pub(crate) closing_keys: Vec<Finding>,
+    /// An annotation of an Ingress that closes them all.
     pub(crate) closed_by: Option<Finding>,
     /// Whether any Ingress has an entry in `tls`.
     pub(crate) has_tls_entry: bool,
@@ -127,13 +129,6 @@ impl<'a> IngressHost<'a> {
 
     fn settings_of(&self, indexes: &BTreeSet<usize>) -> SharedSettings {
         let ingresses: Vec<_> = indexes.iter().map(|index| self.ingresses[*index]).collect();
-        let of_class = self.class.findings().into_iter().find(|finding| finding.closes).map(|finding| {
-            Finding::closing(
-                "spec.ingressClassName",
-                format!("{} of its IngressClass: {}", finding.field, finding.message),
-                "",
-            )
-        });
         let of_ingress = ingresses.iter().find(|one| one.annotations.closes_host()).map(|one| {
             let message = format!("{} has an annotation for the whole host that is not enforced", one.stored.id());
             Finding::closing("spec.rules", message, "correct that Ingress")
@@ -148,7 +143,8 @@ impl<'a> IngressHost<'a> {
                 .map(|one| one.annotations.list("server-alias", "").len())
                 .max()
                 .unwrap_or_default(),
-            closed_by: of_class.or(of_ingress),
+            closing_keys: self.class.findings().into_iter().filter(|finding| finding.closes).collect(),
+            closed_by: of_ingress,
             has_tls_entry: self.name != "*" && ingresses.iter().any(|one| !one.spec.tls.is_empty()),
             server_snippets: Snippet::parse(server_snippets),
             verifies_clients: indexes.iter().copied().find(|index| self.ingresses[*index].verifies_clients()),

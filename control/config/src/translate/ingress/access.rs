@@ -4,15 +4,16 @@ use model::{
     AuthProtocol, BodyLimit, ClientCertificate, ClientLimits, Destination, Endpoints, ExternalAuth, ForwardedHeaders,
     HttpAuth, Policy, PolicyKind, Reason, Source, SourceRanges, Subrequest,
 };
-use resources::Id;
+use resources::{Id, Kind};
 use types::rate::{Period, Rate};
 
 use super::{Translation, nginx};
 use crate::{
+    mesh::gateway_api::NOT_PERMITTED,
     mesh::ingress::{
         Annotations, AuthUrl, Dialect, Finding, IngressHost, Location, PathKind, ServedIngress, snippet::Snippet,
     },
-    translate::{basic_auth, source_of, unresolved, with_return_url},
+    translate::{basic_auth, source_of, with_return_url},
 };
 
 /// A CA has no credentials, and cert-manager may add this path to an Ingress that asks for them.
@@ -43,6 +44,13 @@ impl Translation<'_> {
         let shared = self.host.shared(location.ingress.namespace());
         shared.closed_by.clone().map_or(Ok(()), Err)?;
         let annotations = location.ingress.annotations;
+        if let Some(Finding { field, message, .. }) = shared.closing_keys.iter().find(|one| annotations.inherits(one)) {
+            return Err(Finding::closing(
+                "spec.ingressClassName",
+                format!("{field} of its IngressClass: {message}"),
+                "",
+            ));
+        }
         let closing = |name, message| Err(Finding::closing(Annotations::field(name), message, ""));
         if annotations.text("auth-type").is_some() && annotations.text("auth-secret").is_none() {
             return closing("auth-type", "this needs the annotation auth-secret");
@@ -80,7 +88,10 @@ impl Translation<'_> {
             suggestion,
             ..Reason::new(source_of(stored.id()).at(field), message)
         };
-        let closing = annotations.findings().into_iter().find(|finding| finding.closes);
+        let mut findings = annotations.findings();
+        findings.extend(ingress.header_findings(self.resolver.snapshot));
+        findings.extend(ingress.backend_secret(self.resolver.snapshot).and_then(Result::err));
+        let closing = findings.into_iter().find(|finding| finding.closes);
         closing.map_or_else(|| self.check(location), Err).map_err(reason)?;
         if self.host.class.dialect != Dialect::Nginx {
             return Ok(Vec::new());
@@ -101,8 +112,10 @@ impl Translation<'_> {
         if !location.path.starts_with(ACME_CHALLENGES) {
             let clients = client_validation(self.host, ingress.namespace()).map_err(reason)?;
             policies.extend(clients.map(|one| Policy::new(one.source, PolicyKind::ClientCertificate(one.certificate))));
-            policies.extend(self.basic_auth(ingress)?);
-            policies.extend(self.external_auth(ingress));
+            if !annotations.list("no-auth-locations", "").iter().any(|prefix| location.path.starts_with(prefix)) {
+                policies.extend(self.basic_auth(ingress)?);
+                policies.extend(self.external_auth(ingress));
+            }
         }
         Ok(policies)
     }
@@ -133,11 +146,18 @@ impl Translation<'_> {
 
     fn basic_auth(self, ingress: ServedIngress<'_>) -> Result<Option<Policy>, Reason> {
         let snapshot = self.resolver.snapshot;
-        let Some(secret) = ingress.annotations.text("auth-type").and(ingress.secret(snapshot, "auth-secret")) else {
+        let Some(secret) =
+            ingress.annotations.text("auth-type").and(ingress.reference(snapshot, "auth-secret", Kind::Secret))
+        else {
             return Ok(None);
         };
         let source = source_of(ingress.stored.id()).at(Annotations::field("auth-secret"));
-        let secret = secret.map_err(|error| unresolved(source.clone(), error))?;
+        let secret = secret.map_err(|Finding { message, suggestion, .. }| Reason {
+            source: source.clone(),
+            code: NOT_PERMITTED,
+            message,
+            suggestion,
+        })?;
         let auth = basic_auth(snapshot, &secret, ingress.annotations.text("auth-realm").unwrap_or_default(), &source)?;
         Ok(Some(Policy::new(source, PolicyKind::BasicAuth(auth))))
     }
@@ -156,8 +176,13 @@ impl Translation<'_> {
             ("x-auth-request-redirect", redirect.as_deref().unwrap_or("%REQ(:path)%")),
             ("x-sent-from", "nginx-ingress-controller"),
         ];
+        let of_map = ingress.auth_headers(self.resolver.snapshot).changes;
         let of_snippet = Snippet::parse(annotations.text("auth-snippet")).request;
-        let added = added.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).chain(of_snippet.set);
+        let added = added
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .chain(of_map.set)
+            .chain(of_snippet.set);
         let method = annotations.text("auth-method").unwrap_or("GET").to_ascii_uppercase();
         let http = HttpAuth {
             path_prefix: String::new(),
@@ -170,7 +195,7 @@ impl Translation<'_> {
         let parameter = annotations.text("auth-signin-redirect-param").unwrap_or("rd");
         let sign_in_url = annotations.format("auth-signin").map(|url| with_return_url(&url, parameter));
         let auth = ExternalAuth {
-            withheld_headers: of_snippet.remove,
+            withheld_headers: [of_map.remove, of_snippet.remove].concat(),
             status_on_error: 500,
             sign_in_url: sign_in_url.unwrap_or_default(),
             ..ExternalAuth::new(service, AuthProtocol::Http(http.into()))
@@ -219,10 +244,10 @@ pub(crate) fn client_validation(host: &IngressHost<'_>, namespace: &str) -> Resu
     let Some(ingress) = host.shared(namespace).verifies_clients.map(|index| host.ingresses[index]) else {
         return Ok(None);
     };
-    let Some(secret) = ingress.secret(snapshot, "auth-tls-secret") else { return Ok(None) };
+    let Some(secret) = ingress.reference(snapshot, "auth-tls-secret", Kind::Secret) else { return Ok(None) };
     let mode = ingress.annotations.text("auth-tls-verify-client").unwrap_or("on").to_ascii_lowercase();
     let closing = |message| Finding::closing(Annotations::field("auth-tls-secret"), message, "");
-    let secret = secret.map_err(|error| closing(error.message))?;
+    let secret = secret?;
     if snapshot.secret(&secret.namespace, &secret.name).is_none_or(|secret| secret.ca_certificates().is_none()) {
         return Err(closing(format!("there is no {secret} with the key \"ca.crt\"")));
     }

@@ -94,10 +94,15 @@ impl Translation<'_> {
     /// Redirects the requests of `route`, except for ACME challenges and for those whose TLS a trusted proxy has terminated.
     fn redirect_to_https(self, ingress: ServedIngress<'_>, route: HttpRoute) -> Option<HttpRoute> {
         let keeps_slash = self.https_redirect(ingress)?;
-        let challenge = HeaderMatch::new(":path", StringMatch::Prefix(ACME_CHALLENGES.to_owned()));
+        let mut exempt = ingress.annotations.list("no-tls-redirect-locations", "");
+        exempt.push(ACME_CHALLENGES.to_owned());
+        let outside = |prefix: String| HeaderMatch {
+            is_inverted: true,
+            ..HeaderMatch::new(":path", StringMatch::Prefix(prefix))
+        };
         let plaintext = |matched| HttpMatch {
             scheme: Some(StringMatch::Exact("http".to_owned())),
-            headers: vec![HeaderMatch { is_inverted: true, ..challenge.clone() }],
+            headers: exempt.iter().cloned().map(outside).collect(),
             ..matched
         };
         let redirect = Redirect {
@@ -168,6 +173,8 @@ impl Translation<'_> {
                 (&["proxy-read-timeout", "proxy-send-timeout"], idle_timeout.map(PolicyKind::IdleTimeout)),
             ],
         );
+        policies.extend(self.header_policies(location.ingress));
+        policies.extend(self.error_pages(location));
         policies.extend(headers(request, PolicyKind::RequestHeaders));
         policies.extend(headers(response, PolicyKind::ResponseHeaders));
         policies.extend(self.affinity(location));
@@ -222,9 +229,9 @@ impl Translation<'_> {
         conditional.chain([HttpRoute { action: Action::Forward(split), ..main.clone() }]).collect()
     }
 
-    /// A canary that is scaled to zero, or not ready yet, gets no requests.
-    fn is_ready(self, canary: &Destination, namespace: &str) -> bool {
-        self.resolver.registry.find(&canary.host, namespace).is_none_or(|host| {
+    /// Whether a backend can serve requests. It cannot while it is scaled to zero, or not ready yet.
+    pub(super) fn is_ready(self, backend: &Destination, namespace: &str) -> bool {
+        self.resolver.registry.find(&backend.host, namespace).is_none_or(|host| {
             host.stored.spec::<Service>().is_none_or(|service| !service.external_name.is_empty())
                 || host.endpoints().iter().any(|(_, workload)| host.is_ready(workload))
         })

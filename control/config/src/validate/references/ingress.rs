@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use model::{Cause, HttpRoute, Reason};
-use resources::{Code, FieldError, StoredResource, kinds::ingress::IngressBackend};
+use resources::{Code, FieldError, Id, Kind, StoredResource, kinds::ingress::IngressBackend};
 
 use super::References;
 use crate::{
@@ -11,8 +11,8 @@ use crate::{
         Mesh,
         gateway_api::Resolver,
         ingress::{
-            Annotations, CONTROLLER_ANNOTATION, Class, Finding, Location, NGINX_CONTROLLER, PathKind, ServedIngress,
-            class_name, has_certificate,
+            Annotations, CONTROLLER_ANNOTATION, Class, Dialect, Finding, Location, NGINX_CONTROLLER, PathKind,
+            REFERENCES, ServedIngress, class_name, has_certificate,
         },
         namespace_trust::is_confined_in,
     },
@@ -22,6 +22,8 @@ use crate::{
 pub(super) fn check_class(stored: &StoredResource, mesh: &Mesh, references: &mut References) {
     let Some(class) = Class::named(&mesh.snapshot, &stored.id().name) else { return };
     references.add_findings(stored, class.findings());
+    let service = class.reference("default-backend-service", Kind::Service);
+    references.add_findings(stored, missing_default_backend(mesh, service, "spec.parameters.default-backend-service"));
     if let Some(secret) = class.default_certificate().filter(|secret| !has_certificate(&mesh.snapshot, secret)) {
         let message = format!("there is no {secret} with a certificate, so the default certificate is self-signed");
         references.missing(stored.id(), "spec.parameters.default-ssl-certificate", message, "");
@@ -45,6 +47,8 @@ pub(super) fn check<'a>(stored: &'a StoredResource, translator: &Translator<'a>,
         let Reason { source, message, suggestion, .. } = &closed.reason;
         found.insert(Finding::closing(&source.field, message, suggestion));
     }
+    let fallback = ingress.annotations.text("default-backend").map(|name| Id::new(Kind::Service, &id.namespace, name));
+    found.extend(missing_default_backend(mesh, fallback, &Annotations::field("default-backend")));
     references.add_findings(stored, found);
     for (field, backend) in ingress.spec.backends() {
         if let Err(error) = Resolver::of(mesh).ingress_destination(id, backend) {
@@ -70,13 +74,8 @@ pub(crate) fn findings_after_move<'a>(
         let translation = Translation { resolver: Resolver::of(mesh), host: &merged.host, port: 0, has_tls: false };
         found.extend(merged.locations_of(stored.id()).filter_map(|location| translation.check(location).err()));
     }
-    for name in ["auth-secret", "auth-tls-secret"] {
-        let denied = ingress.secret(&mesh.snapshot, name).and_then(Result::err);
-        found.extend(
-            denied
-                .map(|error| Finding::closing(Annotations::field(name), error.message, "add one, or copy the Secret")),
-        );
-    }
+    found
+        .extend(REFERENCES.into_iter().filter_map(|(name, kind)| ingress.reference(&mesh.snapshot, name, kind)?.err()));
     Some(found.into_iter().map(|finding| finding.about(stored.id())).collect())
 }
 
@@ -85,6 +84,17 @@ fn findings<'a>(translator: &Translator<'a>, class: Class<'a>, ingress: ServedIn
     // The main Ingress decides all but how requests reach the canary.
     let applies = |finding: &Finding| !(ingress.is_canary() && finding.closes);
     let mut found: BTreeSet<_> = ingress.annotations.findings().into_iter().filter(applies).collect();
+    found.extend(ingress.header_findings(class.snapshot).into_iter().filter(applies));
+    let has_pages =
+        ["default-backend", "default-backend-service"].iter().any(|name| ingress.annotations.text(name).is_some());
+    if class.dialect == Dialect::Nginx && !has_pages && ingress.annotations.as_written("custom-http-errors").is_some() {
+        let suggestion = "add the annotation default-backend, or give the class the key default-backend-service";
+        found.insert(Finding::warning(
+            Annotations::field("custom-http-errors"),
+            "no Service has the pages",
+            suggestion,
+        ));
+    }
     found.extend(protocol_conflicts(translator, class, ingress));
     for merged in translator.ingresses.hosts_of(class, ingress) {
         let is_guest = merged.host.owner.admits(ingress.stored)
@@ -138,6 +148,11 @@ fn protocol_conflicts<'a>(translator: &Translator<'a>, class: Class<'a>, ingress
         Some(Finding::warning(field, message, "give the Service a second port with the same targetPort"))
     };
     ingress.spec.backends().filter_map(conflict).collect()
+}
+
+fn missing_default_backend(mesh: &Mesh, service: Option<Id>, field: &str) -> Option<Finding> {
+    let service = service.filter(|service| mesh.snapshot.get(service).is_none())?;
+    Some(Finding::warning(field, format!("there is no {service}, so this has no effect"), "apply it"))
 }
 
 fn unserved(stored: &StoredResource, mesh: &Mesh) -> FieldError {

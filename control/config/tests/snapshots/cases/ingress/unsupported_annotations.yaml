@@ -1,4 +1,4 @@
-# An unsupported or unknown annotation that cannot restrict access gets a warning. The route stays open.
+# An unsupported annotation that cannot restrict access gets a warning, and an unknown one is ignored. The route stays open.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
@@ -6,12 +6,8 @@ metadata:
   annotations:
     nginx.ingress.kubernetes.io/auth-cache-key: $cookie_session
     nginx.ingress.kubernetes.io/auth-cache-duration: 200 5m
-    nginx.ingress.kubernetes.io/custom-headers: default/headers
-    nginx.ingress.kubernetes.io/custom-http-errors: '404'
-    nginx.ingress.kubernetes.io/default-backend: api
     nginx.ingress.kubernetes.io/proxy-cookie-domain: inner shop.test
     nginx.ingress.kubernetes.io/proxy-cookie-path: / /app
-    nginx.ingress.kubernetes.io/proxy-ssl-secret: default/shop-tls
     nginx.ingress.kubernetes.io/mirror-target: https://mirror.test$request_uri
     nginx.ingress.kubernetes.io/limit-rate: "100"
     nginx.ingress.kubernetes.io/limit-rate-after: "100"
