@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tokio::{
-    io::AsyncWriteExt,
-    net::{TcpSocket, TcpStream},
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpSocket, TcpStream},
 };
 
 use super::{open_stream, receives, serve, service, sticky_cookie};
@@ -105,15 +105,32 @@ async fn a_cookie_or_a_hash_keeps_a_client_at_its_backend() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_page_keeps_the_status_and_gets_no_credentials() {
     let table = "
+        manual.test/ v1: {custom-http-errors: '404', default-backend: manual}
         a.test/ v1: {custom-http-errors: '404,413', default-backend: v2, proxy-body-size: 1k}
         local.test/ v1: {custom-http-errors: '404', default-backend: v2, disable-proxy-intercept-errors: true}";
     let cases = "
         GET a.test/ => 200 v1
         GET a.test/ x-do:500@v1 => 500 upstreams:v1
-        GET a.test/cart x-do:404@v1 cookie:a=b => 404 v2 >x-code:404 >x-original-uri:/cart >cookie
+        GET a.test/cart x-do:404@v1 => 404 v2
         POST a.test/ body:1025 => 413 v2
         GET local.test/ x-do:404@v1 => 404 v1";
-    serve(table).await.expect(cases).await;
+    let gateway = serve(table).await;
+    gateway.expect(cases).await;
+
+    let listener = TcpListener::bind(harness::free_port()).await.unwrap();
+    gateway.apply(&[&service("manual", &listener.local_addr().unwrap().port().to_string())]).await;
+    // This Service closes the connection without a response, so the client gets the original one.
+    let read_head = async {
+        let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+        let mut head = String::new();
+        while stream.read_line(&mut head).await.unwrap() > "\r\n".len() {}
+        head
+    };
+    let request = gateway.expect("GET manual.test/cart?token=hunter2 x-do:404@v1 cookie:a=hunter2 => 404 v1");
+    let (head, ()) = tokio::join!(tokio::time::timeout(harness::WAIT_TIMEOUT, read_head), request);
+    let head = head.unwrap();
+    assert!(head.contains("x-code: 404") && head.contains("x-original-uri: /cart"), "{head}");
+    assert!(!head.contains("hunter2"), "{head}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

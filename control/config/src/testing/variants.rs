@@ -202,7 +202,7 @@ pub const RESOURCES: &[(&str, &str, &[&str])] = &[
         "other/a",
         &[
             "ingressClassName: istio, defaultBackend: {service: {name: a, port: {number: 80}}}",
-            "ingressClassName: istio, defaultBackend: {service: {name: a, port: {number: 8000}}}",
+            "ingressClassName: istio, defaultBackend: {service: {name: b, port: {number: 8000}}}",
         ],
     ),
     (
