@@ -1,7 +1,7 @@
 //! Reads ingress-nginx's annotations and the keys of its `ConfigMap`, and reports those that are not honoured.
 //!
 //! - A value with the wrong syntax counts as unset. So no value can make a proxy reject a host's routes.
-//! - Whatever is not honoured is a [`Finding`]. It closes its routes if the [`table`] says that the setting guards them.
+//! - Whatever is not honoured is a [`Finding`]. It closes its routes if the [`table`] marks it as a guard.
 //! - A name or a value that ingress-nginx ignores has never guarded anything, so it is ignored here too.
 
 mod table;

@@ -184,7 +184,7 @@ impl<'a> Class<'a> {
         self.reference("default-ssl-certificate", Kind::Secret)
     }
 
-    /// The resource that a key names as `NAME` or `NAMESPACE/NAME`. An administrator has chosen it, so it needs no grant.
+    /// The resource that a key names as `NAME` or `NAMESPACE/NAME`. A class needs no grant for it.
     pub(crate) fn reference(self, key: &str, kind: Kind) -> Option<Id> {
         Some(parse_reference(kind, self.settings().text(key)?, &self.parameters()?.namespace))
     }
