@@ -118,6 +118,7 @@ missing_packages() {
   has redis-check-rdb || echo redis-tools
   [ -x /usr/sbin/nats-server ] || echo nats-server
   [ -x /usr/sbin/nginx ] || echo nginx
+  [ -f /usr/lib/nginx/modules/ngx_http_headers_more_filter_module.so ] || echo libnginx-mod-http-headers-more-filter
   has podman || printf '%s\n' podman crun
   has busybox || echo busybox-static
   has prometheus || echo prometheus

@@ -6,6 +6,7 @@
 mod access;
 mod route_settings;
 mod routing;
+mod snippets;
 mod tools;
 mod upstreams;
 

@@ -36,6 +36,11 @@ impl Gateway {
         self.proxy.gateway[&8080]
     }
 
+    /// Sends all further requests for plain HTTP to another server, for a comparison.
+    pub(crate) fn divert_requests(&mut self, address: SocketAddr) {
+        self.proxy.gateway.insert(8080, address);
+    }
+
     /// Writes the documents to a file, and returns its path.
     pub(crate) fn file(&self, documents: &[&str]) -> String {
         let text = case::render(&documents.join("\n---\n"), &self.backends, slice::from_ref(&self.proxy));

@@ -40,7 +40,7 @@ async fn analyze_gives_each_ingress_of_a_directory_its_verdict() {
         differs.test/ web: {custom-http-errors: 404}
         grpc.test/ webrpc: {backend-protocol: GRPC}
         rest.test/ webrpc: {}
-        closed.test/ web: {configuration-snippet: deny all;}";
+        closed.test/ web: {configuration-snippet: access_by_lua_file a.lua;}";
     std::fs::write(dir.path().join("ingresses.yaml"), ingresses(table)).unwrap();
     let output = harness::commands::output(
         tokio::process::Command::new(harness::meshstore()).args(["mesh", "analyze", "-o", "json"]).arg(dir.path()),

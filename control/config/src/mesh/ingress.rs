@@ -25,6 +25,7 @@ use resources::{
 };
 
 use super::{Snapshot, gateway_api::permit, ownership::host_key};
+use snippet::Snippet;
 
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use annotations::annotation_names;
@@ -61,6 +62,26 @@ impl<'a> ServedIngress<'a> {
 
     pub(crate) fn is_canary(self) -> bool {
         self.annotations.flag("canary", false)
+    }
+
+    /// What ingress-nginx inserts into the `location` of each of its paths.
+    pub(crate) fn location_snippet(self) -> Snippet {
+        Snippet::joined(
+            ["configuration-snippet", "location-snippet"].iter().filter_map(|name| self.annotations.snippet(name)),
+        )
+    }
+
+    /// The text of its own `server-snippet`, if that is valid and allowed.
+    pub(crate) fn server_snippet(self) -> Option<&'a str> {
+        self.annotations.as_written("server-snippet").filter(|own| self.annotations.text("server-snippet") == Some(own))
+    }
+
+    /// Whether one of its own snippets treats some requests differently from others.
+    pub(crate) fn has_snippet_blocks(self) -> bool {
+        let written = ["configuration-snippet", "server-snippet"]
+            .into_iter()
+            .filter(|name| self.annotations.as_written(name).is_some());
+        written.filter_map(|name| self.annotations.snippet(name)).any(|snippet| snippet.cases().next().is_some())
     }
 
     fn verifies_clients(self) -> bool {

@@ -4,9 +4,11 @@
 //! it lets in.
 
 pub(crate) mod access;
+mod client_rules;
 mod default_backend;
 mod headers;
 mod nginx;
+mod snippets;
 
 use std::sync::Arc;
 
@@ -19,7 +21,10 @@ use resources::Id;
 use super::{source_of, unresolved};
 use crate::mesh::{
     gateway_api::Resolver,
-    ingress::{Annotations, Dialect, IngressHost, Location, MergedHost, PathKind, ServedIngress},
+    ingress::{
+        Annotations, Dialect, IngressHost, Location, MergedHost, PathKind, ServedIngress,
+        snippet::condition::has_alternatives,
+    },
 };
 
 pub(crate) use default_backend::default_backend_route;
@@ -39,7 +44,10 @@ pub(crate) struct Translation<'a> {
 pub(super) fn add_routes(resolver: Resolver<'_>, hosts: &[Arc<MergedHost<'_>>], ingress: &Id, routes: &mut Routes) {
     for merged in hosts {
         let translation = Translation { resolver, host: &merged.host, port: 0, has_tls: false };
-        for location in merged.locations_of(ingress).filter(|location| translation.is_within_quota(location)) {
+        if let Some(author) = merged.host.ingresses.iter().find(|one| one.stored.id() == ingress) {
+            translation.add_server_snippet(*author, &merged.locations, routes);
+        }
+        for location in merged.locations_of(ingress).filter(|location| translation.is_within_quota(location.ingress)) {
             if routes.is_full() {
                 return;
             }
@@ -52,7 +60,7 @@ impl Translation<'_> {
     /// All routes of the host, in order.
     pub(crate) fn routes(self) -> Vec<HttpRoute> {
         let (mut locations, _) = self.host.locations();
-        locations.retain(|location| self.is_within_quota(location));
+        locations.retain(|location| self.is_within_quota(location.ingress));
         let mut routes = if self.host.class.dialect == Dialect::Nginx {
             self.nginx_routes(&locations)
         } else {
@@ -81,17 +89,22 @@ impl Translation<'_> {
         })
     }
 
-    fn is_within_quota(self, location: &Location<'_>) -> bool {
-        !self.resolver.mesh.route_quota.drops(location.ingress.stored.id())
+    fn is_within_quota(self, ingress: ServedIngress<'_>) -> bool {
+        !self.resolver.mesh.route_quota.drops(ingress.stored.id())
     }
 
     fn location_routes(self, location: &Location<'_>) -> Vec<HttpRoute> {
+        self.with_snippets(location, self.routes_without_snippets(location))
+    }
+
+    fn routes_without_snippets(self, location: &Location<'_>) -> Vec<HttpRoute> {
         let mut route = self.route(location);
         let mut routes = if self.host.class.dialect == Dialect::Nginx {
             // nginx redirects before it checks access. But an invalid expression has a wider match, which only a closed route may have.
-            if let Some(redirect) =
+            if let Some(mut redirect) =
                 self.own_redirect(location, &route).filter(|_| access::check_regex(location).is_ok())
             {
+                redirect.policies.extend(self.class_headers());
                 return vec![redirect];
             }
             route.policies = self.traffic_policies(location);
@@ -106,7 +119,7 @@ impl Translation<'_> {
             Ok(policies) => routes.iter_mut().for_each(|route| route.policies.extend_from_slice(&policies)),
             Err(reason) => routes.iter_mut().for_each(|route| route.close(Cause::Unenforceable, reason.clone())),
         }
-        routes
+        routes.into_iter().flat_map(|route| client_rules::by_credentials(location.ingress, route)).collect()
     }
 
     /// The route that forwards a location's requests to its backend, without policies.
@@ -192,11 +205,4 @@ fn path(location: &Location<'_>) -> PathMatch {
             PathMatch::Regex(format!("(?i){}.*", &path[..end.saturating_sub(is_optional.into()).min(256)]))
         }
     }
-}
-
-/// Whether a regular expression may have a `|` outside its groups.
-fn has_alternatives(expression: &str) -> bool {
-    expression.match_indices('|').map(|(index, _)| &expression[..index]).any(|before| {
-        before.contains('[') || before.contains("\\(") || before.matches('(').count() <= before.matches(')').count()
-    })
 }

@@ -20,7 +20,7 @@ use proto::envoy::{
     },
 };
 use resources::{
-    Id, Protocol, StoredResource,
+    Id, Kind, Protocol, StoredResource,
     kinds::{
         destination_rule::ClientTlsSettings,
         gateway::{ServerTlsSettings, TlsMode, TlsProtocol},
@@ -371,9 +371,10 @@ fn ca_name(secret: &Id) -> String {
     format!("Ingress/{}", names::secret(secret))
 }
 
-/// The routes of some Ingresses.
+/// The routes of some Ingresses. The routes of the class always stay, because they may block a client or a path.
 fn select(routes: &IngressRoutes, is_selected: impl Fn(&StoredResource) -> bool) -> Vec<EncodedRoutes> {
-    routes.iter().filter(|(ingress, _)| is_selected(ingress)).map(|(_, routes)| routes.clone()).collect()
+    let is_kept = |author: &StoredResource| author.id().kind == Kind::ConfigMap || is_selected(author);
+    routes.iter().filter(|(author, _)| is_kept(author)).map(|(_, routes)| routes.clone()).collect()
 }
 
 /// The further names of a host, each with its author. They get the routes of all Ingresses over which that author has authority,

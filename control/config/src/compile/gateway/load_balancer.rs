@@ -1,7 +1,7 @@
 //! What the TCP listeners of a gateway expect from the load balancer in front, and what they believe of it.
 
 use proto::envoy::config::listener::v3::Listener;
-use xds::{PublicUrlRules, parse_range};
+use xds::PublicUrlRules;
 
 use super::Gateways;
 use crate::{
@@ -35,10 +35,7 @@ impl Gateways<'_> {
         }
         let ranges = class.map(|class| class.settings().list("proxy-real-ip-cidr", "")).unwrap_or_default();
         if is_nginx && !ranges.is_empty() {
-            // An invalid range matches no peer. It must not make the proxy reject its listeners.
-            let valid =
-                ranges.iter().map(|range| if parse_range(range).is_some() { range.as_str() } else { "0.0.0.0" });
-            rules.push((PublicUrlRules::TRUSTED_RANGES, string_value(&valid.collect::<Vec<_>>().join(","))));
+            rules.push((PublicUrlRules::TRUSTED_RANGES, string_value(&ranges.join(","))));
         }
         for listener in listeners.iter_mut().filter(|_| !rules.is_empty()) {
             let metadata = &mut listener.metadata.get_or_insert_default().filter_metadata;

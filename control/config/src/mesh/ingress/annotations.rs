@@ -6,7 +6,7 @@
 
 mod table;
 
-use std::{collections::BTreeMap, net::IpAddr, num::NonZeroU16, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, num::NonZeroU16, str::FromStr, sync::Arc, time::Duration};
 
 use http::HeaderName;
 use resources::{
@@ -20,7 +20,7 @@ use resources::{
 use self::table::{Place, Row, SETTINGS, Syntax};
 use super::{
     NGINX_CONTROLLER,
-    snippet::{self, format_of},
+    snippet::{self, Snippet, format_of},
 };
 
 pub(super) use table::VALUE_BYTES_MAX;
@@ -36,21 +36,37 @@ pub(crate) struct Finding {
     pub(crate) suggestion: String,
     /// Whether the routes that it applies to respond with status 503.
     pub(crate) closes: bool,
+    /// Whether it applies only to one block of a snippet, which has routes of its own.
+    pub(crate) is_of_block: bool,
 }
 
 impl Finding {
     pub(crate) fn warning(field: impl Into<String>, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
-        Self { field: field.into(), message: message.into(), suggestion: suggestion.into(), closes: false }
+        Self {
+            field: field.into(),
+            message: message.into(),
+            suggestion: suggestion.into(),
+            closes: false,
+            is_of_block: false,
+        }
     }
 
     pub(crate) fn closing(field: impl Into<String>, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
         Self { closes: true, ..Self::warning(field, message, suggestion) }
     }
 
+    /// Whether it closes all routes to which its setting applies.
+    pub(crate) fn closes_all(&self) -> bool {
+        self.closes && !self.is_of_block
+    }
+
     /// The finding as a message about the resource `id`.
     pub(crate) fn about(self, id: &Id) -> FieldError {
-        let (code, effect) =
-            if self.closes { (Code::IngressClosed, "; requests get status 503") } else { (Code::IngressDiffers, "") };
+        let (code, effect) = match (self.closes, self.is_of_block) {
+            (false, _) => (Code::IngressDiffers, ""),
+            (true, false) => (Code::IngressClosed, "; requests get status 503"),
+            (true, true) => (Code::IngressClosed, "; the requests that it may apply to get status 503"),
+        };
         FieldError { code: Some(code), ..FieldError::new(id, self.field, self.message + effect, self.suggestion) }
     }
 }
@@ -117,6 +133,10 @@ impl<'a> Annotations<'a> {
         format_of(self.text(name)?)
     }
 
+    pub(crate) fn snippet(self, name: &str) -> Option<Arc<Snippet>> {
+        Some(Snippet::read(name, self.text(name)?))
+    }
+
     fn key_row(self, key: &str) -> Option<Row> {
         Row::of_key(key).filter(|row| self.is_nginx || row.place == Place::AnyClass)
     }
@@ -151,7 +171,7 @@ impl<'a> Annotations<'a> {
         };
         self.is_nginx
             && self.own.is_some_and(|own| own.keys().any(|key| is_of_host(key)))
-            && self.findings().iter().any(|finding| finding.closes && is_of_host(&finding.field))
+            && self.findings().iter().any(|finding| finding.closes_all() && is_of_host(&finding.field))
     }
 
     /// What is wrong with the annotations of the Ingress.

@@ -22,7 +22,7 @@ type Memo<K, V> = RefCell<BTreeMap<K, (Arc<V>, ReadSet)>>;
 pub(crate) struct MergedHost<'a> {
     pub(crate) host: IngressHost<'a>,
     /// In the order of their precedence.
-    locations: Vec<Location<'a>>,
+    pub(crate) locations: Vec<Location<'a>>,
     /// The indexes of the locations that each Ingress has, or for which it is the canary.
     used: BTreeMap<&'a Id, Vec<usize>>,
     unused: BTreeMap<&'a Id, Vec<Location<'a>>>,

@@ -6,7 +6,7 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
 };
 
 use resources::{
@@ -14,7 +14,10 @@ use resources::{
     kinds::ingress::{Ingress, IngressBackend, IngressPath, PathType},
 };
 
-use super::{Class, Dialect, Finding, HostOwner, ServedIngress, has_certificate, snippet::Snippet};
+use super::{
+    Class, Dialect, Finding, HostOwner, ServedIngress, has_certificate,
+    snippet::{AccessRule, Headers, Snippet},
+};
 use crate::mesh::{
     namespace_trust::{is_by_tenant, is_confined_in},
     ownership::host_key,
@@ -48,8 +51,14 @@ pub(crate) struct SharedSettings {
     pub(crate) closed_by: Option<Finding>,
     /// Whether any Ingress has an entry in `tls`.
     pub(crate) has_tls_entry: bool,
-    /// The snippets of the class and of all Ingresses, without duplicates.
-    pub(crate) server_snippets: Snippet,
+    /// The header directives of the `http` block and of the `server` block.
+    pub(crate) snippet_headers: Vec<Arc<Headers>>,
+    /// The rules for addresses that a location inherits from those blocks.
+    pub(crate) snippet_access: Vec<AccessRule>,
+    /// The indexes of the Ingresses whose `server-snippet` applies to the whole host.
+    host_snippets: Vec<usize>,
+    /// The `server-snippet` of a tenant that shares the host. It applies only within the tenant's own locations.
+    pub(crate) confined_snippet: Option<Arc<Snippet>>,
     /// The index of the oldest Ingress that asks for client certificates.
     pub(crate) verifies_clients: Option<usize>,
 }
@@ -133,9 +142,25 @@ impl<'a> IngressHost<'a> {
             let message = format!("{} has an annotation for the whole host that is not enforced", one.stored.id());
             Finding::closing("spec.rules", message, "correct that Ingress")
         });
-        let all = [self.class.settings()].into_iter().chain(ingresses.iter().map(|one| one.annotations));
-        let mut server_snippets: Vec<_> = all.filter_map(|one| one.text("server-snippet")).collect();
-        server_snippets.dedup();
+        // ingress-nginx takes the oldest snippet of a host. Here no tenant displaces the snippet of another author.
+        let mut authors = BTreeSet::new();
+        let mut snippets = Vec::new();
+        let mut host_snippets = Vec::new();
+        let mut confined_snippet = None;
+        for (index, ingress) in indexes.iter().zip(&ingresses) {
+            let Some(text) = ingress.server_snippet().filter(|_| authors.insert(self.author_of(*ingress))) else {
+                continue;
+            };
+            snippets.push(Snippet::read("server-snippet", text));
+            if self.ingresses.iter().any(|other| is_confined_in(self.class.snapshot, ingress.stored, other.namespace()))
+            {
+                confined_snippet = snippets.last().cloned();
+            } else {
+                host_snippets.push(*index);
+            }
+        }
+        let http = Snippet::joined(self.class.settings().snippet("http-snippet"));
+        let server = Snippet::joined(snippets.into_iter().chain(self.class.settings().snippet("server-snippet")));
         SharedSettings {
             is_regex: self.class.dialect == Dialect::Nginx && ingresses.iter().any(|one| self.has_regex_paths(*one)),
             aliases: ingresses
@@ -143,12 +168,26 @@ impl<'a> IngressHost<'a> {
                 .map(|one| one.annotations.list("server-alias", "").len())
                 .max()
                 .unwrap_or_default(),
-            closing_keys: self.class.findings().into_iter().filter(|finding| finding.closes).collect(),
+            closing_keys: self.class.findings().into_iter().filter(Finding::closes_all).collect(),
             closed_by: of_ingress,
             has_tls_entry: self.name != "*" && ingresses.iter().any(|one| !one.spec.tls.is_empty()),
-            server_snippets: Snippet::parse(server_snippets),
+            snippet_headers: vec![http.headers, server.headers],
+            snippet_access: if server.access.is_empty() { http.access } else { server.access },
+            host_snippets,
+            confined_snippet,
             verifies_clients: indexes.iter().copied().find(|index| self.ingresses[*index].verifies_clients()),
         }
+    }
+
+    /// The namespace of an Ingress, and whether a tenant has written it. Each such author has one `server-snippet`.
+    pub(crate) fn author_of(&self, ingress: ServedIngress<'a>) -> (&'a str, bool) {
+        (ingress.namespace(), is_by_tenant(self.class.snapshot, ingress.stored))
+    }
+
+    /// The `server-snippet` of an Ingress, if it applies to all requests of the host.
+    pub(crate) fn snippet_for_whole_host(&self, ingress: ServedIngress<'_>) -> Option<Arc<Snippet>> {
+        let mut authors = self.shared(ingress.namespace()).host_snippets.iter().map(|index| self.ingresses[*index]);
+        authors.find(|author| author.stored.id() == ingress.stored.id())?.annotations.snippet("server-snippet")
     }
 
     /// The Ingresses that decide what a host has only once, such as its TLS handshake and its aliases. The oldest comes first.
@@ -220,7 +259,7 @@ impl<'a> IngressHost<'a> {
     }
 
     fn declared(&self, ingress: ServedIngress<'a>, is_regex: bool) -> impl Iterator<Item = Location<'a>> {
-        let is_closed = || ingress.annotations.findings().iter().any(|finding| finding.closes);
+        let is_closed = || ingress.annotations.findings().iter().any(Finding::closes_all);
         let is_regex = is_regex || self.has_regex_paths(ingress) && is_closed();
         let paths = ingress.spec.paths().filter(|(_, host, _)| *host == self.name).map(move |(field, _, path)| {
             let matched = if is_regex { (path.text(), PathKind::Regex) } else { matched(path, self.class.dialect) };

@@ -2,7 +2,7 @@
 
 use model::{
     AuthProtocol, BodyLimit, ClientCertificate, ClientLimits, Destination, Endpoints, ExternalAuth, ForwardedHeaders,
-    HttpAuth, Policy, PolicyKind, Reason, Source, SourceRanges, Subrequest,
+    HttpAuth, Policy, PolicyKind, Reason, Source, Subrequest,
 };
 use resources::{Id, Kind};
 use types::rate::{Period, Rate};
@@ -11,7 +11,8 @@ use super::{Translation, nginx};
 use crate::{
     mesh::gateway_api::NOT_PERMITTED,
     mesh::ingress::{
-        Annotations, AuthUrl, Dialect, Finding, IngressHost, Location, PathKind, ServedIngress, snippet::Snippet,
+        Annotations, AuthUrl, Dialect, Finding, IngressHost, Location, PathKind, ServedIngress,
+        snippet::{Snippet, is_url},
     },
     translate::{basic_auth, source_of, with_return_url},
 };
@@ -37,7 +38,7 @@ pub(super) fn check_regex(location: &Location<'_>) -> Result<(), Finding> {
     ))
 }
 
-impl Translation<'_> {
+impl<'a> Translation<'a> {
     /// What closes a location, apart from its own annotations and from resources that are missing.
     pub(crate) fn check(self, location: &Location<'_>) -> Result<(), Finding> {
         let IngressHost { class, name, decider, .. } = self.host;
@@ -66,19 +67,39 @@ impl Translation<'_> {
         }
         let has_guard = || {
             ["auth-type", "auth-url", "auth-tls-secret"].iter().any(|name| annotations.text(name).is_some())
-                || !self.source_ranges(location.ingress).is_empty()
+                || !self.client_policies(location.ingress, Vec::new()).is_empty()
+                || location.ingress.has_snippet_blocks()
                 || location.ingress.has_authenticating_settings(class.snapshot)
         };
         if annotations.flag("ssl-passthrough", false) && has_guard() {
             return closing(
                 "ssl-passthrough",
-                "authentication and source ranges do not apply to TLS that passes through",
+                "authentication, source ranges and snippets do not apply to TLS that passes through",
             );
         }
         if annotations.flag("ssl-passthrough", false) && location.ingress.namespace() != *decider {
             return closing("ssl-passthrough", "a host has one TLS handshake, and only its owner can pass it through");
         }
-        check_regex(location)
+        check_regex(location)?;
+        let redirects =
+            annotations.text("rewrite-target").is_some_and(is_url) && !location.path.starts_with(ACME_CHALLENGES);
+        if redirects && nginx::rewrite_to_url(location).is_none() {
+            return closing(
+                "rewrite-target",
+                "a URL may have either groups in its path, or variables such as $request_uri",
+            );
+        }
+        Ok(())
+    }
+
+    /// The policies of the responses that a snippet gives for the whole host, outside of any path.
+    pub(super) fn host_policies(self, namespace: &str) -> Result<Vec<Policy>, Finding> {
+        self.host.shared(namespace).closed_by.clone().map_or(Ok(()), Err)?;
+        let forwarded = PolicyKind::ForwardedHeaders(forwarded_headers(self.host.class.settings(), self.port));
+        let mut policies = self.class_headers();
+        policies.push(Policy::new(self.class_source(), forwarded));
+        policies.extend(client_validation(self.host, namespace)?.map(ClientValidation::into_policy));
+        Ok(policies)
     }
 
     /// The policies that decide whether a request of a location reaches the backend, or why the location's routes are closed.
@@ -91,7 +112,7 @@ impl Translation<'_> {
         let mut findings = annotations.findings();
         findings.extend(ingress.header_findings(self.resolver.snapshot));
         findings.extend(ingress.backend_secret(self.resolver.snapshot).and_then(Result::err));
-        let closing = findings.into_iter().find(|finding| finding.closes);
+        let closing = findings.into_iter().find(Finding::closes_all);
         closing.map_or_else(|| self.check(location), Err).map_err(reason)?;
         if self.host.class.dialect != Dialect::Nginx {
             return Ok(Vec::new());
@@ -108,40 +129,33 @@ impl Translation<'_> {
                 (&CLIENT_LIMITS, client_limits(stored.id(), annotations).map(PolicyKind::ClientLimits)),
             ],
         );
-        policies.extend(self.source_ranges(ingress));
+        let mut credentials = Vec::new();
         if !location.path.starts_with(ACME_CHALLENGES) {
             let clients = client_validation(self.host, ingress.namespace()).map_err(reason)?;
-            policies.extend(clients.map(|one| Policy::new(one.source, PolicyKind::ClientCertificate(one.certificate))));
+            policies.extend(clients.map(ClientValidation::into_policy));
             if !annotations.list("no-auth-locations", "").iter().any(|prefix| location.path.starts_with(prefix)) {
-                policies.extend(self.basic_auth(ingress)?);
-                policies.extend(self.external_auth(ingress));
+                credentials.extend(self.basic_auth(ingress)?);
+                credentials.extend(self.external_auth(ingress));
             }
         }
+        policies.extend(self.client_policies(ingress, credentials));
         Ok(policies)
     }
 
     /// The headers that the protections of an Ingress set, whether or not those can be enforced.
     pub(super) fn identity_headers(self, ingress: ServedIngress<'_>) -> Vec<String> {
-        let own = ingress.annotations;
-        let of_auth = if own.as_written("auth-url").is_some() {
-            Some(own)
-        } else {
-            own.text("auth-url").map(|_| self.host.class.settings())
-        };
+        let of_auth = self.auth_settings(ingress);
         let mut names = of_auth.map(|annotations| annotations.list("auth-response-headers", "")).unwrap_or_default();
-        names.extend(own.text("auth-tls-secret").map(|_| "ssl-client-*".to_owned()));
+        names.extend(ingress.location_snippet().auth_request_headers.into_iter().map(|(name, _)| name));
+        names.extend(ingress.annotations.text("auth-tls-secret").map(|_| "ssl-client-*".to_owned()));
         names
     }
 
-    fn source_ranges(self, ingress: ServedIngress<'_>) -> Vec<Policy> {
-        let ranges = |name, denies| {
-            ingress.annotations.text(name)?;
-            let ranges = SourceRanges { ranges: ingress.annotations.list(name, ""), denies };
-            Some(Policy::new(self.source(ingress, name), PolicyKind::SourceRanges(ranges)))
-        };
-        let allowed = ranges("allowlist-source-range", false).or_else(|| ranges("whitelist-source-range", false));
-        let denied = ["denylist-source-range", "block-cidrs"].map(|name| ranges(name, true));
-        denied.into_iter().chain([allowed]).flatten().collect()
+    /// The settings that have the `auth-url` of an Ingress. As in ingress-nginx, an Ingress cannot change the request
+    /// to the `global-auth-url` of its class.
+    pub(super) fn auth_settings(self, ingress: ServedIngress<'a>) -> Option<Annotations<'a>> {
+        let own = ingress.annotations;
+        own.as_written("auth-url").map(|_| own).or_else(|| own.text("auth-url").map(|_| self.host.class.settings()))
     }
 
     fn basic_auth(self, ingress: ServedIngress<'_>) -> Result<Option<Policy>, Reason> {
@@ -165,9 +179,7 @@ impl Translation<'_> {
     fn external_auth(self, ingress: ServedIngress<'_>) -> Option<Policy> {
         let (url, service) = self.auth_service(ingress)?;
         let source = self.source(ingress, "auth-url");
-        // As in ingress-nginx, an Ingress cannot change the request to the `global-auth-url` of its class.
-        let is_global = ingress.annotations.as_written("auth-url").is_none();
-        let annotations = if is_global { self.host.class.settings() } else { ingress.annotations };
+        let annotations = self.auth_settings(ingress)?;
         let redirect = annotations.format("auth-request-redirect");
         let added = [
             ("x-original-url", "%REQ(:scheme)%://%REQ(:authority)%%REQ(:path)%"),
@@ -177,7 +189,7 @@ impl Translation<'_> {
             ("x-sent-from", "nginx-ingress-controller"),
         ];
         let of_map = ingress.auth_headers(self.resolver.snapshot).changes;
-        let of_snippet = Snippet::parse(annotations.text("auth-snippet")).request;
+        let of_snippet = annotations.snippet("auth-snippet").unwrap_or_default().headers.request_changes();
         let added = added
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -194,7 +206,10 @@ impl Translation<'_> {
         };
         let parameter = annotations.text("auth-signin-redirect-param").unwrap_or("rd");
         let sign_in_url = annotations.format("auth-signin").map(|url| with_return_url(&url, parameter));
+        let Snippet { auth_request_headers, auth_response_headers, .. } = ingress.location_snippet();
         let auth = ExternalAuth {
+            derived_request_headers: auth_request_headers,
+            derived_response_headers: auth_response_headers,
             withheld_headers: [of_map.remove, of_snippet.remove].concat(),
             status_on_error: 500,
             sign_in_url: sign_in_url.unwrap_or_default(),
@@ -210,7 +225,10 @@ impl Translation<'_> {
         let url = AuthUrl::parse(text, self.host.name)?;
         // With `$host`, the Ingress chooses the server, also in the URL of its class.
         let is_fixed = AuthUrl::parse(text, "").is_some_and(|other| other.host == url.host);
-        let source = if is_fixed {
+        // An Ingress that reads more of the response than its class has listed also needs its own permission.
+        let reads_response =
+            ingress.annotations.text("configuration-snippet").is_some_and(|own| own.contains("$upstream_http_"));
+        let source = if is_fixed && !reads_response {
             self.source(ingress, "auth-url")
         } else {
             source_of(ingress.stored.id()).at(Annotations::field("auth-url"))
@@ -236,6 +254,12 @@ pub(crate) struct ClientValidation {
     pub(crate) secret: Id,
     /// The policy of the host's routes.
     pub(crate) certificate: ClientCertificate,
+}
+
+impl ClientValidation {
+    fn into_policy(self) -> Policy {
+        Policy::new(self.source, PolicyKind::ClientCertificate(self.certificate))
+    }
 }
 
 /// `None` if the routes of `namespace` ask for no certificate.

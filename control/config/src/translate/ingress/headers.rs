@@ -6,28 +6,41 @@ use super::Translation;
 use crate::mesh::ingress::{ServedIngress, snippet::set_header};
 
 impl Translation<'_> {
-    /// The header changes of the class, and then those of the annotation `custom-headers`.
-    pub(super) fn header_policies(self, ingress: ServedIngress<'_>) -> Vec<Policy> {
+    /// The header changes of the class.
+    pub(super) fn class_headers(self) -> Vec<Policy> {
         let class = self.host.class;
         let mut request = class.header_map("proxy-set-headers").changes;
-        if ingress.annotations.flag("proxy-add-original-uri-header", false) {
+        if class.settings().flag("proxy-add-original-uri-header", false) {
             _ = set_header(&mut request, "x-original-uri", "$request_uri");
         }
         let mut hidden = HeaderChanges::default();
-        for name in ingress.annotations.list("hide-headers", "") {
+        for name in class.settings().list("hide-headers", "") {
             _ = set_header(&mut hidden, &name, "");
         }
         let mut response = class.header_map("add-headers").changes;
         response.remove.extend(hidden.remove);
-        let own = ingress.custom_headers(class.snapshot).changes;
-        let if_any = |changes: HeaderChanges| (changes != HeaderChanges::default()).then_some(changes);
+        let kinds =
+            [if_any(request).map(PolicyKind::RequestHeaders), if_any(response).map(PolicyKind::ResponseHeaders)];
+        kinds.into_iter().flatten().map(|kind| Policy::new(self.class_source(), kind)).collect()
+    }
+
+    /// The header changes of the annotations.
+    pub(super) fn own_headers(self, ingress: ServedIngress<'_>) -> Vec<Policy> {
+        let mut request = HeaderChanges::default();
+        request.set.extend(
+            ingress.annotations.format("x-forwarded-prefix").map(|prefix| ("x-forwarded-prefix".to_owned(), prefix)),
+        );
+        let response = ingress.custom_headers(self.resolver.snapshot).changes;
         self.policies(
             ingress,
             [
-                (&[], if_any(request).map(PolicyKind::RequestHeaders)),
-                (&[], if_any(response).map(PolicyKind::ResponseHeaders)),
-                (&["custom-headers"], if_any(own).map(PolicyKind::ResponseHeaders)),
+                (&["x-forwarded-prefix"], if_any(request).map(PolicyKind::RequestHeaders)),
+                (&["custom-headers"], if_any(response).map(PolicyKind::ResponseHeaders)),
             ],
         )
     }
+}
+
+fn if_any(changes: HeaderChanges) -> Option<HeaderChanges> {
+    (changes != HeaderChanges::default()).then_some(changes)
 }

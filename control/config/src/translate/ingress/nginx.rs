@@ -1,10 +1,10 @@
-//! What ingress-nginx does with a request: redirects, rewrites, retries, CORS, snippets and canaries. Its defaults apply.
+//! What ingress-nginx does with a request: redirects, rewrites, retries, CORS and canaries. Its defaults apply.
 
 use std::time::Duration;
 
 use model::{
     Action, Backend, Cors, Destination, HeaderChanges, HeaderMatch, HttpMatch, HttpRoute, PathMatch, PathRewrite,
-    Policy, PolicyKind, Redirect, Retry, SessionPersistence, StringMatch,
+    Policy, PolicyKind, Redirect, Retry, Routes, SessionPersistence, StringMatch,
 };
 use resources::kinds::service::Service;
 use xds::RetryPolicy;
@@ -12,7 +12,10 @@ use xds::RetryPolicy;
 use super::{Translation, access::ACME_CHALLENGES};
 use crate::{
     mesh::{
-        ingress::{Annotations, Dialect, Location, PathKind, ServedIngress, snippet::Snippet},
+        ingress::{
+            Annotations, Dialect, Location, PathKind, ServedIngress,
+            snippet::{Reply, SERVER_NAME, is_url},
+        },
         namespace_trust::is_by_tenant,
     },
     translate::{common::origin_match, source_of},
@@ -33,7 +36,12 @@ impl Translation<'_> {
         let Some(oldest) = self.host.ingresses.first().copied() else { return Vec::new() };
         let not_found =
             self.host_route(source_of(oldest.stored.id()).at("spec.rules"), PathMatch::Any, Action::status(404));
-        let mut routes = Vec::new();
+        let mut of_snippets = Routes::default();
+        for ingress in &self.host.ingresses {
+            self.add_server_snippet(*ingress, locations, &mut of_snippets);
+        }
+        let mut routes = self.class_snippet_routes(locations);
+        routes.extend(of_snippets.http);
         // Usually all Ingresses of a host agree, and one route redirects for them.
         let agree = self.host.ingresses.iter().all(|one| {
             // An alias or a fallback may have the routes of one namespace alone, which then need a redirect of their own.
@@ -49,7 +57,7 @@ impl Translation<'_> {
             let route = self.host_route(self.source(ingress, "app-root"), root, Action::status(302));
             routes.extend(self.redirect_to_https(ingress, route.clone()).filter(|_| !agree));
             let path = ingress.annotations.format("app-root").unwrap_or_default();
-            routes.push(with_location(route, format!("{}{path}", self.public_origin())));
+            routes.push(self.with_location(route, format!("%REQ(:scheme)%://%REQ(:authority)%{path}")));
         }
         for location in locations {
             if !agree {
@@ -62,12 +70,26 @@ impl Translation<'_> {
         routes
     }
 
-    /// The format of the scheme and the authority that the client has used.
-    fn public_origin(self) -> &'static str {
+    /// Makes a fixed response a redirect to a whole URL. The URL is a format, which a [`Redirect`] cannot express.
+    fn with_location(self, mut route: HttpRoute, mut url: String) -> HttpRoute {
+        if !self.host.name.starts_with('*') {
+            url = url.replace(SERVER_NAME, self.host.name);
+        }
         if self.host.class.settings().flag("use-forwarded-headers", false) {
-            "%REQ(:scheme)%://%REQ(x-forwarded-host?:authority)%"
-        } else {
-            "%REQ(:scheme)%://%REQ(:authority)%"
+            // The gateway has then removed this header, unless it has the host of the public URL.
+            url = url.replace("%REQ(:authority)%", "%REQ(x-forwarded-host?:authority)%");
+        }
+        let changes = HeaderChanges { set: [("location".to_owned(), url)].into(), ..HeaderChanges::default() };
+        route.policies.push(Policy::new(route.source.clone(), PolicyKind::ResponseHeaders(changes)));
+        route
+    }
+
+    /// Makes the gateway itself respond to the requests of a route.
+    pub(super) fn with_reply(self, mut route: HttpRoute, reply: Reply) -> HttpRoute {
+        route.action = reply.action;
+        match reply.location {
+            Some(url) => self.with_location(route, url),
+            None => route,
         }
     }
 
@@ -92,7 +114,7 @@ impl Translation<'_> {
     }
 
     /// Redirects the requests of `route`, except for ACME challenges and for those whose TLS a trusted proxy has terminated.
-    fn redirect_to_https(self, ingress: ServedIngress<'_>, route: HttpRoute) -> Option<HttpRoute> {
+    pub(super) fn redirect_to_https(self, ingress: ServedIngress<'_>, route: HttpRoute) -> Option<HttpRoute> {
         let keeps_slash = self.https_redirect(ingress)?;
         let mut exempt = ingress.annotations.list("no-tls-redirect-locations", "");
         exempt.push(ACME_CHALLENGES.to_owned());
@@ -100,9 +122,9 @@ impl Translation<'_> {
             is_inverted: true,
             ..HeaderMatch::new(":path", StringMatch::Prefix(prefix))
         };
-        let plaintext = |matched| HttpMatch {
+        let plaintext = |matched: HttpMatch| HttpMatch {
             scheme: Some(StringMatch::Exact("http".to_owned())),
-            headers: exempt.iter().cloned().map(outside).collect(),
+            headers: exempt.iter().cloned().map(outside).chain(matched.headers).collect(),
             ..matched
         };
         let redirect = Redirect {
@@ -128,28 +150,17 @@ impl Translation<'_> {
             return Some(HttpRoute { action, ..route.clone() });
         }
         let annotations = location.ingress.annotations;
-        [("temporal-redirect", 302), ("permanent-redirect", 301)].into_iter().find_map(|(name, status)| {
-            let url = annotations.format(name)?;
+        let fixed = [("temporal-redirect", 302), ("permanent-redirect", 301)].into_iter().find_map(|(name, status)| {
             let action = Action::status(annotations.parse(&format!("{name}-code")).unwrap_or(status));
-            Some(with_location(HttpRoute { source: self.source(location.ingress, name), action, ..route.clone() }, url))
-        })
+            Some((name, Reply { action, location: Some(annotations.format(name)?) }))
+        });
+        let (name, reply) = fixed.or_else(|| Some(("rewrite-target", rewrite_to_url(location)?)))?;
+        Some(self.with_reply(HttpRoute { source: self.source(location.ingress, name), ..route.clone() }, reply))
     }
 
     /// The policies that change a location's requests and responses, and that decide how the requests are forwarded.
     pub(super) fn traffic_policies(self, location: &Location<'_>) -> Vec<Policy> {
         let ServedIngress { stored, annotations, .. } = location.ingress;
-        let of_server = self.host.shared(location.ingress.namespace()).server_snippets.clone();
-        let of_location =
-            ["location-snippet", "configuration-snippet"].into_iter().filter_map(|name| annotations.text(name));
-        let Snippet { mut request, response, .. } = of_location.fold(of_server, Snippet::read);
-        if let Some(prefix) = annotations.format("x-forwarded-prefix") {
-            request.set.insert("x-forwarded-prefix".to_owned(), prefix);
-        }
-        // The snippets of several Ingresses may have added to these changes, so their source is the location that they apply to.
-        let headers = |changes: HeaderChanges, kind: fn(_) -> _| {
-            let source = source_of(stored.id()).at(&location.field);
-            (changes != HeaderChanges::default()).then(|| Policy::new(source, kind(changes)))
-        };
         let host = annotations.text("upstream-vhost");
         let host = host.map(|host| {
             host.replace("$service_name", location.service()).replace("$namespace", &stored.id().namespace)
@@ -173,10 +184,9 @@ impl Translation<'_> {
                 (&["proxy-read-timeout", "proxy-send-timeout"], idle_timeout.map(PolicyKind::IdleTimeout)),
             ],
         );
-        policies.extend(self.header_policies(location.ingress));
+        policies.extend(self.class_headers());
+        policies.extend(self.own_headers(location.ingress));
         policies.extend(self.error_pages(location));
-        policies.extend(headers(request, PolicyKind::RequestHeaders));
-        policies.extend(headers(response, PolicyKind::ResponseHeaders));
         policies.extend(self.affinity(location));
         policies
     }
@@ -238,13 +248,6 @@ impl Translation<'_> {
     }
 }
 
-/// Makes a fixed response a redirect to a whole URL. The URL is a format, which a [`Redirect`] cannot express.
-fn with_location(mut route: HttpRoute, url: String) -> HttpRoute {
-    let changes = HeaderChanges { set: [("location".to_owned(), url)].into(), ..HeaderChanges::default() };
-    route.policies.push(Policy::new(route.source.clone(), PolicyKind::ResponseHeaders(changes)));
-    route
-}
-
 /// The route of the name with or without `www.` that redirects to `host`.
 pub(crate) fn www_redirect(host: &str) -> HttpRoute {
     HttpRoute::new(
@@ -259,18 +262,27 @@ pub(crate) fn health_route() -> HttpRoute {
     HttpRoute { matches, ..HttpRoute::new("healthz", Action::status(200)) }
 }
 
-/// `rewrite-target` replaces the whole path. A group that the path lacks is empty.
-fn rewrite(location: &Location<'_>) -> Option<PathRewrite> {
+/// The `rewrite-target` of a location, without the groups that its path lacks. nginx takes those to be empty.
+fn rewrite_target(location: &Location<'_>) -> Option<String> {
     let target = location.ingress.annotations.text("rewrite-target");
     let target = target.filter(|target| *target != location.path && !location.path.starts_with(ACME_CHALLENGES))?;
-    let pattern = location.regex();
-    let substitution =
-        (1..=9).filter(|group| target.contains(&format!("${group}"))).fold(target.to_owned(), |text, group| {
-            let reference = format!("\\{group}");
-            let exists = types::Substitution::new(&pattern, &reference).is_ok();
-            text.replace(&format!("${group}"), if exists { &reference } else { "" })
-        });
-    Some(PathRewrite::Regex { pattern, substitution })
+    let is_missing = |group: &u8| {
+        target.contains(&format!("${group}"))
+            && types::Substitution::new(&location.regex(), &format!("\\{group}")).is_err()
+    };
+    Some((1..=9).filter(is_missing).fold(target.to_owned(), |text, group| text.replace(&format!("${group}"), "")))
+}
+
+/// A `rewrite-target` that is a path replaces the whole path.
+fn rewrite(location: &Location<'_>) -> Option<PathRewrite> {
+    let target = rewrite_target(location).filter(|target| !is_url(target))?;
+    Some(PathRewrite::Regex { pattern: location.regex(), substitution: target.replace('$', "\\") })
+}
+
+/// A `rewrite-target` that is a URL redirects.
+pub(super) fn rewrite_to_url(location: &Location<'_>) -> Option<Reply> {
+    location.ingress.annotations.text("rewrite-target").filter(|target| is_url(target))?;
+    Reply::of_rewrite(&location.regex(), &rewrite_target(location)?, &[])
 }
 
 /// Source: nginx's `proxy_next_upstream`. Unlike there, a status is retried only with `non_idempotent`.

@@ -11,8 +11,8 @@ use crate::{
         Mesh,
         gateway_api::Resolver,
         ingress::{
-            Annotations, CONTROLLER_ANNOTATION, Class, Dialect, Finding, Location, NGINX_CONTROLLER, PathKind,
-            REFERENCES, ServedIngress, class_name, has_certificate,
+            Annotations, CONTROLLER_ANNOTATION, Class, Dialect, Finding, IngressHost, Location, NGINX_CONTROLLER,
+            PathKind, REFERENCES, ServedIngress, class_name, has_certificate,
         },
         namespace_trust::is_confined_in,
     },
@@ -45,7 +45,9 @@ pub(super) fn check<'a>(stored: &'a StoredResource, translator: &Translator<'a>,
     let closures = routes.iter().filter(|route| is_from(&route.source, id)).flat_map(HttpRoute::closures);
     for closed in closures.filter(|closed| closed.cause == Cause::Unenforceable) {
         let Reason { source, message, suggestion, .. } = &closed.reason;
-        found.insert(Finding::closing(&source.field, message, suggestion));
+        if !found.iter().any(|known| known.is_of_block && known.message == *message) {
+            found.insert(Finding::closing(&source.field, message, suggestion));
+        }
     }
     let fallback = ingress.annotations.text("default-backend").map(|name| Id::new(Kind::Service, &id.namespace, name));
     found.extend(missing_default_backend(mesh, fallback, &Annotations::field("default-backend")));
@@ -106,6 +108,7 @@ fn findings<'a>(translator: &Translator<'a>, class: Class<'a>, ingress: ServedIn
                 format!("this has no effect on the host {:?}, which another namespace decides about", merged.host.name);
             found.insert(Finding::warning(Annotations::field(name), message, ""));
         }
+        found.extend(displaced_snippet(&merged.host, ingress));
         // The default backend of an Ingress with hosts still serves those.
         let matters = |one: &Location<'_>| {
             merged.host.name != "*" || one.kind != PathKind::Default || ingress.spec.rules.is_empty()
@@ -131,6 +134,18 @@ fn findings<'a>(translator: &Translator<'a>, class: Class<'a>, ingress: ServedIn
         }
     }
     found
+}
+
+/// Warns if an older Ingress of the same namespace has another `server-snippet` for the host.
+fn displaced_snippet(host: &IngressHost<'_>, ingress: ServedIngress<'_>) -> Option<Finding> {
+    let own = ingress.server_snippet()?;
+    let mut of_namespace = host.ingresses.iter().filter(|other| host.author_of(**other) == host.author_of(ingress));
+    let oldest = of_namespace.find(|other| other.server_snippet().is_some())?;
+    (oldest.server_snippet() != Some(own)).then(|| {
+        let message =
+            format!("as in ingress-nginx, only the snippet of {} applies to {:?}", oldest.stored.id(), host.name);
+        Finding::warning(Annotations::field("server-snippet"), message, "join the two snippets in that Ingress")
+    })
 }
 
 /// The backends to which another Ingress speaks another protocol. A port has one cluster, so one of the two fails.

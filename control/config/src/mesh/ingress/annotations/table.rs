@@ -15,7 +15,7 @@ use self::{
     Place::{Annotation, AnyClass, Both, Global, Key},
     Syntax::{Choice, Harmless, Lenient, Snippet, Subset, Unsupported, Value},
 };
-use super::{AuthUrl, format_of, has_word, hash_key, is_token, list, size};
+use super::{AuthUrl, format_of, has_word, hash_key, is_token, list, size, snippet::is_url};
 
 /// Settings that are treated alike.
 #[derive(Clone, Copy)]
@@ -117,10 +117,9 @@ const HASH_KEY: Syntax =
 const AUTH_URL: Syntax =
     Value("an HTTP or HTTPS URL on another machine", |text| AuthUrl::parse(text, "host").is_some());
 const REWRITE_TARGET: Syntax = Value("a URL, or a path with groups such as $1", |text| {
-    let is_url = text.starts_with("http://") || text.starts_with("https://");
     let has_only_groups = text.split('$').skip(1).all(|rest| matches!(rest.as_bytes(), [b'1'..=b'9', ..]));
     let is_path = has_only_groups && !text.contains("://") && !text.contains('\\');
-    text.bytes().all(|byte| byte.is_ascii_graphic()) && (is_url || is_path)
+    text.bytes().all(|byte| byte.is_ascii_graphic()) && (is_url(text) || is_path)
 });
 
 pub(super) const SETTINGS: &[Row] = &[
@@ -187,7 +186,8 @@ pub(super) const SETTINGS: &[Row] = &[
     guard(Global, "auth-response-headers", NAMES),
     guard(Annotation, "auth-proxy-set-headers", REFERENCE),
     plain(Key, "no-auth-locations", PATHS).note("ACME challenges are always exempt."),
-    plain(Annotation, "satisfy", Lenient(&SATISFY)),
+    plain(Annotation, "satisfy", Lenient(&SATISFY))
+        .note("With `any`, a request with a wrong password is not passed to the `auth-url`."),
     guard(Annotation, "auth-tls-secret auth-tls-error-page", TEXT)
         .note("A certificate of an unknown CA fails the handshake, and gets no error page."),
     guard(Annotation, "auth-tls-verify-client", Lenient(&VERIFY_CLIENT)),
@@ -196,7 +196,8 @@ pub(super) const SETTINGS: &[Row] = &[
     guard(Both, "whitelist-source-range denylist-source-range", RANGES),
     guard(Annotation, "allowlist-source-range", RANGES),
     guard(Key, "block-cidrs", RANGES),
-    guard(Key, "block-user-agents block-referers", Value("a list with commas", |_| true)),
+    guard(Key, "block-user-agents block-referers", Snippet)
+        .note("Each entry is a whole value, or an expression after `~` or `~*`. Commas separate them."),
     guard(Annotation, "limit-rps limit-rpm limit-connections", NUMBER),
     guard(Annotation, "limit-burst-multiplier", Lenient(&NUMBER)),
     plain(Annotation, "limit-whitelist limit-allowlist", RANGES),

@@ -1,4 +1,4 @@
-# A server-snippet that may restrict access closes all Ingresses of its host.
+# Outside of a block, an unknown directive of a server-snippet closes all Ingresses of its host.
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata: {name: api}
@@ -12,7 +12,7 @@ kind: Ingress
 metadata:
   name: shop
   annotations:
-    nginx.ingress.kubernetes.io/server-snippet: location /api { deny all; }
+    nginx.ingress.kubernetes.io/server-snippet: access_by_lua_file check.lua;
 spec:
   rules:
   - host: shop.test

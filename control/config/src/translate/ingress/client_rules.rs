@@ -1,0 +1,105 @@
+//! Which addresses the routes of an Ingress allow, and how `satisfy` combines that with passwords and the `auth-url`.
+
+use std::sync::Arc;
+
+use model::{HeaderMatch, HttpRoute, Policy, PolicyKind, SourceRanges, StringMatch};
+
+use super::Translation;
+use crate::mesh::ingress::{ServedIngress, snippet::AccessRule};
+
+/// The settings with rules for the addresses of one path.
+const SETTINGS: [&str; 5] = [
+    "allowlist-source-range",
+    "whitelist-source-range",
+    "denylist-source-range",
+    "configuration-snippet",
+    "server-snippet",
+];
+
+impl Translation<'_> {
+    /// The rules of the paths of an Ingress, in the order of ingress-nginx. Only a path without any rule inherits the
+    /// rules of the `server-snippet`.
+    fn access_rules(self, ingress: ServedIngress<'_>) -> Vec<AccessRule> {
+        let listed = |name, allows| {
+            ingress.annotations.list(name, "").into_iter().map(move |range| AccessRule { range, allows })
+        };
+        let mut rules: Vec<_> = listed("denylist-source-range", false).collect();
+        let allow_lists = ["allowlist-source-range", "whitelist-source-range"];
+        if let Some(name) = allow_lists.into_iter().find(|name| ingress.annotations.text(name).is_some()) {
+            rules.extend(listed(name, true));
+            rules.push(AccessRule { range: "all".to_owned(), allows: false });
+        }
+        rules.extend(ingress.location_snippet().access);
+        if rules.is_empty() { self.host.shared(ingress.namespace()).snippet_access.clone() } else { rules }
+    }
+
+    /// The policies for the client's address, followed by the checks of its `credentials`.
+    pub(super) fn client_policies(self, ingress: ServedIngress<'_>, mut credentials: Vec<Policy>) -> Vec<Policy> {
+        let mut rules = self.access_rules(ingress);
+        if satisfies_any(ingress) && !credentials.is_empty() {
+            // An allowed address needs no credentials, and any other address may still present them.
+            let exempt = ranges(&std::mem::take(&mut rules), true);
+            for policy in &mut credentials {
+                match Arc::make_mut(&mut policy.kind) {
+                    PolicyKind::BasicAuth(auth) => auth.exempt_ranges.clone_from(&exempt),
+                    PolicyKind::ExternalAuth(auth) => auth.exempt_ranges.clone_from(&exempt),
+                    _ => {}
+                }
+            }
+        }
+        // The class blocks these clients, so no setting of an Ingress lets them in.
+        let blocked = SourceRanges { ranges: ingress.annotations.list("block-cidrs", ""), denies: true };
+        let blocked = (!blocked.ranges.is_empty()).then_some(PolicyKind::SourceRanges(blocked));
+        [self.policies(ingress, [(&[], blocked), (&SETTINGS, denied(&rules))]), credentials].concat()
+    }
+}
+
+fn satisfies_any(ingress: ServedIngress<'_>) -> bool {
+    ingress.annotations.text("satisfy") == Some("any")
+}
+
+/// The policy that enforces the rules. A client that no rule names is allowed.
+pub(super) fn denied(rules: &[AccessRule]) -> Option<PolicyKind> {
+    // No rule after the first rule for all addresses has an effect.
+    let end = rules.iter().position(|rule| rule.range == "all").unwrap_or(rules.len());
+    let denies = rules.get(end).is_none_or(|rule| rule.allows);
+    (end > 0 || !denies)
+        .then(|| PolicyKind::SourceRanges(SourceRanges { ranges: ranges(&rules[..end], !denies), denies }))
+}
+
+/// The addresses that the rules allow, or the addresses that they deny. Each opposite rule is an exception.
+fn ranges(rules: &[AccessRule], allowed: bool) -> Vec<String> {
+    let mut ranges = Vec::new();
+    for rule in rules {
+        let sign = if rule.allows == allowed { "" } else { "!" };
+        match rule.range.as_str() {
+            "all" => ranges.extend([format!("{sign}0.0.0.0/0"), format!("{sign}::/0")]),
+            range => ranges.push(format!("{sign}{range}")),
+        }
+    }
+    ranges
+}
+
+/// Splits a route for which either a password or the `auth-url` suffices. The password file decides about a request
+/// with a password, and the `auth-url` decides about all other requests.
+pub(super) fn by_credentials(ingress: ServedIngress<'_>, mut route: HttpRoute) -> Vec<HttpRoute> {
+    let is_password = |policy: &Policy| matches!(*policy.kind, PolicyKind::BasicAuth(_));
+    let is_service = |policy: &Policy| matches!(*policy.kind, PolicyKind::ExternalAuth(_));
+    if !(satisfies_any(ingress) && route.policies.iter().any(is_password) && route.policies.iter().any(is_service)) {
+        return vec![route];
+    }
+    let mut with_password = route.clone();
+    with_password.policies.retain(|policy| !is_service(policy));
+    for matched in &mut with_password.matches {
+        matched.headers.push(HeaderMatch::new("authorization", StringMatch::SmallRegex("(?i)basic .*".to_owned())));
+    }
+    for policy in &mut route.policies {
+        if let PolicyKind::BasicAuth(auth) = &*policy.kind {
+            // A browser sends a password only after a challenge.
+            let challenge = format!("Basic realm={:?}", auth.realm.replace('%', "%%"));
+            let headers = vec![("www-authenticate".to_owned(), challenge)];
+            policy.kind = Arc::new(PolicyKind::StatusHeaders { statuses: &[401], headers });
+        }
+    }
+    vec![with_password, route]
+}
