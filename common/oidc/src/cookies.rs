@@ -11,6 +11,8 @@ const CHUNKS_MAX: usize = 8;
 const PREFIX: &str = "meshstore-login-";
 /// Browsers let neither a sibling domain nor a plaintext response set a cookie with this prefix.
 const HOST_ONLY: &str = "__Host-";
+/// Browsers let no plaintext response set a cookie with this prefix.
+const SECURE_ONLY: &str = "__Secure-";
 
 /// Where browsers reach a site, such as `https://shop.example.com`.
 #[derive(Clone, Debug)]
@@ -26,6 +28,9 @@ pub struct Cookies {
 }
 
 impl Cookies {
+    /// Begins the name of a cookie that the browser sends to all hosts of a domain, after the browser's own prefix.
+    pub const DOMAIN_PREFIX: &str = "meshstore-login-domain-";
+
     /// `headers`: the values of the request's `Cookie` headers.
     pub fn new<'a>(origin: Origin, headers: impl Iterator<Item = &'a [u8]>) -> Self {
         let pairs = headers.flat_map(|header| header.split(|byte| *byte == b';')).filter(|pair| Self::is_own(pair));
@@ -36,35 +41,47 @@ impl Cookies {
 
     /// Whether a `NAME=VALUE` of a `Cookie` header belongs to a login.
     pub fn is_own(pair: &[u8]) -> bool {
-        let pair = pair.trim_ascii();
-        pair.strip_prefix(HOST_ONLY.as_bytes()).unwrap_or(pair).starts_with(PREFIX.as_bytes())
+        has_prefix(pair, HOST_ONLY, PREFIX) || Self::is_of_domain(pair)
     }
 
-    /// The value that the browser has sent. Empty if it has none.
-    pub fn get(&self, name: &str) -> String {
-        (0..CHUNKS_MAX).map_while(|index| self.chunk(name, index)).collect()
+    /// Whether a `NAME=VALUE` of a `Cookie` header belongs to a login that spans a domain.
+    pub fn is_of_domain(pair: &[u8]) -> bool {
+        has_prefix(pair, SECURE_ONLY, Self::DOMAIN_PREFIX)
+    }
+
+    /// The value of any cookie of this host whose name begins with `start`.
+    pub(crate) fn find(&self, start: &str) -> Option<&str> {
+        let start = self.prefixed(start, None);
+        let found = self.received.iter().find(|(name, value)| name.starts_with(&start) && !value.is_empty());
+        found.map(|(_, value)| value.as_str())
+    }
+
+    /// The value that the browser has sent. Empty if it has none. Without a `domain`, a cookie is for this host only.
+    pub fn get(&self, name: &str, domain: Option<&str>) -> String {
+        (0..CHUNKS_MAX).map_while(|index| self.chunk(name, domain, index)).collect()
     }
 
     /// Stores a value in base64 for this many seconds. An empty value deletes the cookie.
     ///
     /// # Errors
     /// [`LoginError::TooLarge`].
-    pub fn set(&mut self, name: &str, mut value: &str, seconds: u64) -> Result<(), LoginError> {
+    pub fn set(&mut self, name: &str, domain: Option<&str>, mut value: &str, seconds: u64) -> Result<(), LoginError> {
         if value.len() > CHUNK_BYTES * CHUNKS_MAX {
             return Err(LoginError::TooLarge);
         }
         let secure = if self.is_secure() { "; Secure" } else { "" };
+        let scope = domain.map(|domain| format!("; Domain={domain}")).unwrap_or_default();
         for index in 0..CHUNKS_MAX {
             let (chunk, rest) = value.split_at_checked(CHUNK_BYTES).unwrap_or((value, ""));
             value = rest;
-            if chunk.is_empty() && self.chunk(name, index).is_none() {
+            if chunk.is_empty() && self.chunk(name, domain, index).is_none() {
                 continue;
             }
             let seconds = if chunk.is_empty() { 0 } else { seconds };
             // With `Strict`, the browser would not send the cookie when the provider redirects it back.
             let header = format!(
-                "{}={chunk}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}",
-                self.full_name(name, index)
+                "{}-{index}={chunk}{scope}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}",
+                self.prefixed(name, domain)
             );
             if let Ok(header) = HeaderValue::try_from(header) {
                 self.changes.append(SET_COOKIE, header);
@@ -73,18 +90,25 @@ impl Cookies {
         Ok(())
     }
 
-    fn chunk(&self, name: &str, index: usize) -> Option<&str> {
-        let wanted = self.full_name(name, index);
+    fn chunk(&self, name: &str, domain: Option<&str>, index: usize) -> Option<&str> {
+        let wanted = format!("{}-{index}", self.prefixed(name, domain));
         self.received.iter().find(|(name, _)| *name == wanted).map(|(_, value)| value.as_str())
     }
 
-    fn full_name(&self, name: &str, index: usize) -> String {
-        format!("{}{PREFIX}{name}-{index}", if self.is_secure() { HOST_ONLY } else { "" })
+    fn prefixed(&self, name: &str, domain: Option<&str>) -> String {
+        let (of_browser, own) = if domain.is_some() { (SECURE_ONLY, Self::DOMAIN_PREFIX) } else { (HOST_ONLY, PREFIX) };
+        format!("{}{own}{name}", if self.is_secure() { of_browser } else { "" })
     }
 
-    fn is_secure(&self) -> bool {
+    /// Whether the browser uses HTTPS.
+    pub fn is_secure(&self) -> bool {
         self.origin.0.starts_with("https://")
     }
+}
+
+fn has_prefix(pair: &[u8], of_browser: &str, own: &str) -> bool {
+    let pair = pair.trim_ascii();
+    pair.strip_prefix(of_browser.as_bytes()).unwrap_or(pair).starts_with(own.as_bytes())
 }
 
 #[cfg(test)]
@@ -107,13 +131,13 @@ mod tests {
     fn a_long_value_is_split_and_a_shorter_one_deletes_the_rest() {
         let long = "x".repeat(10_000);
         let mut first = Cookies::of_new_browser();
-        first.set("a", &long, 60).unwrap();
+        first.set("a", None, &long, 60).unwrap();
         assert!(first.changes.values().all(|header| header.len() < 4096 && header.as_bytes().starts_with(b"__Host-")));
         let mut second = first.returned();
-        assert_eq!(second.get("a"), long);
-        second.set("a", "short", 60).unwrap();
+        assert_eq!(second.get("a", None), long);
+        second.set("a", None, "short", 60).unwrap();
         let is_deleted = second.changes.values().map(|header| header.to_str().unwrap().contains("Max-Age=0"));
         assert_eq!(is_deleted.collect::<Vec<_>>(), [false, true, true]);
-        assert!(second.set("a", &long.repeat(4), 60).is_err());
+        assert!(second.set("a", None, &long.repeat(4), 60).is_err());
     }
 }

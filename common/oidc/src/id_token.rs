@@ -8,7 +8,7 @@ use jsonwebtoken::{
 use proto::route::OidcClient;
 use serde_json::Value;
 
-use crate::{Claims, LoginError};
+use crate::{Claims, LoginError, provider::GOOGLE};
 
 /// The claims of a token that a key of `jwks` has signed for this client, and that has the `expected` value in one more claim.
 pub(crate) fn verify(
@@ -22,7 +22,12 @@ pub(crate) fn verify(
     let mut validation = Validation::new(header.alg);
     validation.validate_nbf = true;
     validation.set_required_spec_claims(&["iss", "sub", "aud", "exp"]);
-    validation.set_issuer(&[&client.issuer]);
+    if client.issuer == GOOGLE {
+        // Google's guide to OpenID Connect allows both spellings.
+        validation.set_issuer(&[GOOGLE, "accounts.google.com"]);
+    } else {
+        validation.set_issuer(&[&client.issuer]);
+    }
     validation.set_audience(&[&client.client_id]);
     // A JWKS may have keys of unknown types. A symmetric key is useless once it is published.
     let keys =

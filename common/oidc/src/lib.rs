@@ -14,6 +14,8 @@ mod flow;
 mod id_token;
 mod provider;
 mod sealing;
+mod sign_outs;
+mod tokens;
 
 use std::time::SystemTime;
 
@@ -21,9 +23,11 @@ use http::StatusCode;
 
 pub use self::{
     cookies::{Cookies, Origin},
-    flow::{Client, Redirect, Tokens},
+    flow::{Client, Redirect},
     provider::Providers,
     sealing::{CookieKey, Seal},
+    sign_outs::{SignOutList, SignOuts, logout_token},
+    tokens::Tokens,
 };
 
 /// The claims about a user, by name.
@@ -33,7 +37,7 @@ pub type Claims = serde_json::Map<String, serde_json::Value>;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LoginError {
     /// The `state` is forged or too old, or it belongs to another browser.
-    #[error("this login has expired, or it was not started in this browser")]
+    #[error("this login has expired, or it was not started in this browser: allow cookies, and try again")]
     State,
     /// The provider has refused the user, the code, or this client. It has the provider's error code.
     #[error("the identity provider has refused the login: {0}")]
@@ -50,6 +54,11 @@ pub enum LoginError {
 }
 
 impl LoginError {
+    /// Whether a new login may succeed at once, because only the `state` or the code of a callback was outdated.
+    pub fn is_outdated_callback(&self) -> bool {
+        matches!(self, Self::State) || matches!(self, Self::Refused(code) if code == "invalid_grant")
+    }
+
     /// The status of the response that reports it.
     pub fn status(&self) -> StatusCode {
         match self {
@@ -63,4 +72,9 @@ impl LoginError {
 /// Seconds of Unix time.
 pub fn now() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// Nanoseconds of Unix time.
+pub fn now_nanos() -> u64 {
+    u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
 }

@@ -10,20 +10,23 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Response, header};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use net::{AddressFilter, Connector, HttpClient, read_body};
 use oauth2::url::Url;
 use proto::route::{AddressLimits, OidcClient};
 use quick_cache::sync::Cache;
 use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 use tls::web::{self, ServerVerification};
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::timeout,
 };
 
-use crate::LoginError;
+use crate::{Claims, LoginError};
 
+/// The issuer of Google's accounts.
+pub(crate) const GOOGLE: &str = "https://accounts.google.com";
 const PROVIDERS_MAX: usize = 1_000;
 const METADATA_TTL: Duration = Duration::from_mins(10);
 /// For this long, a failed discovery is not repeated.
@@ -71,6 +74,7 @@ pub(crate) struct Metadata {
     pub(crate) jwks_uri: Url,
     pub(crate) userinfo_endpoint: Option<Url>,
     pub(crate) revocation_endpoint: Option<Url>,
+    pub(crate) introspection_endpoint: Option<Url>,
     pub(crate) end_session_endpoint: Option<Url>,
     pub(crate) token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
@@ -80,7 +84,7 @@ impl Provider {
         let issuer = &registration.issuer;
         let transport = Transport::new(registration)?;
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-        let metadata: Metadata = transport.get(&url, None).await?;
+        let metadata: Metadata = transport.get(&url).await?;
         if metadata.issuer != *issuer {
             return Err(unavailable(format!("its issuer is {:?}, but {issuer:?} is configured", metadata.issuer)));
         }
@@ -126,16 +130,18 @@ impl Transport {
         permit.ok_or_else(|| unavailable("too many logins are in progress"))
     }
 
+    /// The claims of a `UserInfo` endpoint. `None` if the endpoint refuses the token, or does not respond in JSON.
+    pub(crate) async fn user_info(&self, url: &Url, access_token: &str) -> Result<Option<Claims>, LoginError> {
+        let request = Request::get(url.as_str())
+            .header(header::ACCEPT, "application/json")
+            .header(header::AUTHORIZATION, format!("Bearer {access_token}"));
+        let response = self.send(request.body(Vec::new()).map_err(unavailable)?).await?;
+        Ok(serde_json::from_slice(response.body()).ok().filter(|_| response.status().is_success()))
+    }
+
     /// Fetches a JSON document.
-    pub(crate) async fn get<T: DeserializeOwned>(
-        &self,
-        url: &str,
-        access_token: Option<&str>,
-    ) -> Result<T, LoginError> {
-        let mut request = Request::get(url).header(header::ACCEPT, "application/json");
-        if let Some(token) = access_token {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
-        }
+    pub(crate) async fn get<T: DeserializeOwned>(&self, url: &str) -> Result<T, LoginError> {
+        let request = Request::get(url).header(header::ACCEPT, "application/json");
         let response = self.send(request.body(Vec::new()).map_err(unavailable)?).await?;
         if !response.status().is_success() {
             return Err(unavailable(format!("{url} responds with status {}", response.status())));
@@ -153,7 +159,9 @@ impl Transport {
             let _permit = self.calls.acquire().await;
             let (head, body) = self.client.send(request.map(Bytes::from)).await.map_err(unavailable)?.into_parts();
             // Otherwise its body could pass for a refusal, which ends a session.
-            if head.status.is_server_error() {
+            if head.status.is_server_error()
+                || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&head.status)
+            {
                 return Err(unavailable(format!("{url} responds with status {}", head.status)));
             }
             let body = read_body(Response::new(body), RESPONSE_BYTES_MAX).await.map_err(unavailable)?;
@@ -170,10 +178,56 @@ impl<'a> oauth2::AsyncHttpClient<'a> for Transport {
     type Future = std::pin::Pin<Box<dyn Future<Output = Result<Response<Vec<u8>>, LoginError>> + Send + 'a>>;
 
     fn call(&'a self, request: Request<Vec<u8>>) -> Self::Future {
-        Box::pin(self.send(request))
+        Box::pin(async move {
+            let mut response = self.send(request).await?;
+            if let Ok(body) = serde_json::from_slice::<Value>(response.body()) {
+                *response.body_mut() = normalized(&body).to_string().into_bytes();
+                response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+            }
+            Ok(response)
+        })
     }
+}
+
+/// Reduces an OAuth response to the fields that we read. The crate `oauth2` rejects a whole response if any field
+/// deviates from the RFCs. For example, Entra ID's v1 endpoint sends `expires_in` as a string.
+fn normalized(body: &Value) -> Value {
+    let text = |name: &str| body[name].as_str().filter(|text| !text.is_empty());
+    let seconds = body["expires_in"].as_u64().or_else(|| text("expires_in")?.parse().ok());
+    json!({
+        "token_type": "bearer",
+        "access_token": text("access_token"),
+        "id_token": text("id_token"),
+        "refresh_token": text("refresh_token"),
+        "expires_in": seconds.filter(|seconds| *seconds > 0),
+        "active": body["active"],
+        "error": text("error"),
+    })
 }
 
 pub(crate) fn unavailable(reason: impl Display) -> LoginError {
     LoginError::Unavailable(format!("{reason:.300}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use oauth2::{TokenResponse as _, basic::BasicTokenResponse};
+
+    use super::*;
+
+    #[test]
+    fn the_token_responses_of_real_providers_are_accepted() {
+        for (mut body, seconds) in [
+            (json!({"token_type": "Bearer", "expires_in": 3599, "scope": "openid email"}), Some(3599)),
+            (json!({"token_type": "BEARER", "expires_in": "3599", "ext_expires_in": "3599"}), Some(3599)),
+            (json!({"expires_in": 300, "refresh_expires_in": 0, "not-before-policy": 0}), Some(300)),
+            (json!({"scope": ["openid"], "expires_in": 0, "refresh_token": ""}), None),
+            (json!({"token_type": null, "scope": null, "expires_in": null, "refresh_token": null}), None),
+        ] {
+            body["access_token"] = json!("a");
+            let response: BasicTokenResponse = serde_json::from_value(normalized(&body)).unwrap();
+            assert_eq!(response.expires_in(), seconds.map(Duration::from_secs), "{body}");
+            assert!(response.refresh_token().is_none(), "{body}");
+        }
+    }
 }

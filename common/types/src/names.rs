@@ -38,6 +38,12 @@ pub const IDENTITY_HEADERS_KEY: &str = "identity_headers";
 pub const PATH_WITHOUT_QUERY: &str = ":path-without-query";
 /// A pseudo-header for the matches of the built-in proxy: the authority without its port and without a final dot.
 pub const HOST_WITHOUT_PORT: &str = ":host-without-port";
+/// The claim whose keys name the claims that a token leaves out. Entra ID lists `groups` there for a user with more
+/// than 200 groups. Source: OIDC Core 1.0, section 5.6.2.
+pub const WITHHELD_CLAIMS: &str = "_claim_names";
+/// Our own key in [`WITHHELD_CLAIMS`], which stands for all names.
+pub const ANY_CLAIM: &str = "*";
+
 /// The headers that name the user of a login. Source: oauth2-proxy, whose headers many applications read.
 pub const LOGIN_HEADERS: [&str; 4] =
     ["x-forwarded-user", "x-forwarded-email", "x-forwarded-preferred-username", "x-forwarded-groups"];
