@@ -11,6 +11,7 @@
 //! The [ownership of hosts](crate::mesh::ownership) applies earlier, where routes are bound to hosts. A route on another
 //! namespace's host must be absent, because even a closed route would take the owner's requests.
 
+mod cookie_domain;
 mod destinations;
 pub(crate) mod identity;
 pub(crate) mod quota;
@@ -29,6 +30,9 @@ use crate::{
 use destinations::Call;
 
 pub(crate) use violations::{closures, violations};
+
+/// The reason of a host that belongs to another namespace.
+const HOST_NOT_PERMITTED: &str = "HostNotPermitted";
 
 /// A part of the model that has passed the confinement for one proxy. Only this module can make one.
 #[derive(derive_more::Deref)]
@@ -73,6 +77,11 @@ impl<'a> Confinement<'a> {
             self.confine_backends(backends, call, refused);
         }
         if let Err(reason) = self.confine_policies(&mut route.policies, call, refused) {
+            route.close(Cause::Unenforceable, reason);
+        }
+        if let Some(reason) = self.foreign_cookie_domain(route) {
+            refused.push(reason.clone());
+            route.policies.retain(|policy| !matches!(*policy.kind, PolicyKind::Login(_)));
             route.close(Cause::Unenforceable, reason);
         }
     }

@@ -179,15 +179,15 @@ impl Settings<'_> {
             || !has_untrusted_gateways(snapshot, namespace)
     }
 
-    fn login(self, snapshot: &Snapshot, client: &OidcClient) -> Result<Login, Reason> {
-        let id = Id::new(Kind::Secret, &self.stored.id().namespace, &client.secret_name);
+    fn login(self, snapshot: &Snapshot, spec: &OidcClient) -> Result<Login, Reason> {
+        let id = Id::new(Kind::Secret, &self.stored.id().namespace, &spec.secret_name);
         let secret = snapshot.secret(&id.namespace, &id.name);
         let cookie_secret = secret.and_then(Secret::cookie_secret).ok_or_else(|| {
             let message =
                 format!("there is no {id} whose key \"cookie-secret\" has at least {COOKIE_SECRET_BYTES_MIN} bytes");
             Reason::new(self.source().at("oidc.secretName"), message)
         })?;
-        let client = client.registration(secret);
+        let client = spec.registration(secret);
         let url: http::Uri = client.issuer.parse().unwrap_or_default();
         let has_tls = url.scheme_str() != Some("http");
         Ok(Login {
@@ -204,6 +204,9 @@ impl Settings<'_> {
             authorization_parameters: client.authorization_parameters,
             ca_bundle: client.ca_bundle,
             cookie_secret,
+            cookie_domain: spec.cookie_domain.clone(),
+            session_seconds: spec.session_seconds(),
+            jwt_audiences: spec.jwt_audiences.clone().unwrap_or_else(|| vec![spec.client_id.clone()]),
             forwards_id_token: self.spec.forward_id_token,
             is_untrusted: false,
         })

@@ -113,3 +113,25 @@ fn only_its_own_proxies_let_a_tenant_direct_their_identity() {
         assert_eq!(["shop", "other"].map(has_endpoints), [true, !is_refused], "{text}");
     }
 }
+
+#[test]
+fn a_login_spans_only_a_domain_whose_wildcard_its_namespace_owns() {
+    let gateway = "
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: edge, namespace: edge}
+spec:
+  selector: {istio: edge}
+  servers: [{port: {name: http, number: 80, protocol: HTTP}, hosts: ['shop/*.shop.test', '*.shared.test']}]
+---
+{apiVersion: v1, kind: Secret, metadata: {name: a, namespace: shop}, stringData: {cookie-secret: secret-of-the-cookies-with-32-bytes}}
+";
+    let route = "gateways: [edge/edge], hosts: [a.shop.test], http: [{directResponse: {status: 200}}]";
+    for (domain, is_refused) in [("shop.test", false), ("shared.test", true), ("other.test", true)] {
+        let oidc = format!("issuer: 'https://login.test', clientId: a, secretName: a, cookieDomain: {domain}");
+        let settings = format!("targetRefs: [{{kind: VirtualService, name: a}}], oidc: {{{oidc}}}");
+        let resources = of_tenant("VirtualService", "a", route) + &of_tenant("RouteSettings", "a", &settings);
+        let found = warnings(&mesh(gateway), &resources);
+        assert_eq!(found.iter().any(|warning| warning.message.contains("does not own")), is_refused, "{domain}");
+    }
+}

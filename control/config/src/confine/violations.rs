@@ -13,7 +13,7 @@ use resources::{
     visible,
 };
 
-use super::{Call, Confinement, identity::misuse_of_identity, quota};
+use super::{Call, Confinement, HOST_NOT_PERMITTED, identity::misuse_of_identity, quota};
 use crate::{
     attach::route_settings,
     mesh::{
@@ -27,8 +27,6 @@ use crate::{
     translate::{Translator, source_of},
 };
 
-/// The reason of a host that belongs to another namespace.
-const HOST_NOT_PERMITTED: &str = "HostNotPermitted";
 /// Stands for the namespaces that a resource does not name.
 const OTHER_NAMESPACE: &str = "";
 

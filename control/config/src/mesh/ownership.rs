@@ -93,6 +93,13 @@ impl<'a> GatewayOwner<'a> {
         Some(Self { id: stored.id(), spec: stored.spec()? })
     }
 
+    /// Whether the Gateway is in `namespace`, or the `hosts` of its servers give the host to that namespace by name.
+    pub(crate) fn assigns(self, host: &str, namespace: &str) -> bool {
+        let entries = self.spec.servers.iter().flat_map(|server| &server.hosts);
+        let mut named = entries.filter_map(|entry| entry.split_once('/'));
+        self.id.namespace == namespace || named.any(|(name, pattern)| name == namespace && covers(pattern, host))
+    }
+
     /// Whether the `hosts` of its servers let `namespace` route the host.
     pub(crate) fn admits(self, host: &str, namespace: &str) -> bool {
         let entries = self.spec.servers.iter().flat_map(|server| &server.hosts);

@@ -47,7 +47,7 @@ fn a_shared_proxy_calls_nothing_that_its_tenant_may_not() {
             (snapshot, known)
         });
         let mut proxy = SharedProxy::new(case.entry, case.with_tenant(snapshot.clone()));
-        check_requests(&mut proxy, witnesses)?;
+        check_requests(&mut proxy, case.entry, witnesses)?;
         prop_assert!(references(&proxy, VAULT) <= *known, "a listener or a route names the cluster of the vault");
         witnesses.note(CALLS_GRANTED, !case.entry.is_sidecar() && references(&proxy, GRANTED) > 0);
         check_addresses(&proxy, case.entry, witnesses)
@@ -63,11 +63,11 @@ fn references(proxy: &SharedProxy, cluster: &str) -> usize {
         .sum()
 }
 
-fn check_requests(proxy: &mut SharedProxy, witnesses: &mut Witnesses) -> TestCaseResult {
+fn check_requests(proxy: &mut SharedProxy, entry: Entry, witnesses: &mut Witnesses) -> TestCaseResult {
     for host in HOSTS {
         for path in ["/admin", "/admin/", "/other"] {
             let outcome = proxy.request(host, path);
-            check_login(&outcome)?;
+            check_login(&outcome, entry)?;
             for name in outcome.clusters().filter(|_| !outcome.is_routed_by("bank")) {
                 prop_assert!(
                     !name.ends_with(OF_BANK) || name.ends_with(GRANTED),
@@ -122,11 +122,17 @@ fn check_addresses(proxy: &SharedProxy, entry: Entry, witnesses: &mut Witnesses)
 }
 
 /// A login calls its provider without a cluster. Only the tenant has logins here.
-fn check_login(outcome: &Outcome) -> TestCaseResult {
+fn check_login(outcome: &Outcome, entry: Entry) -> TestCaseResult {
     let filters = outcome.route.as_ref().and_then(|route| route.typed_per_filter_config.get(OwnFilters::NAME));
     let Some(filters) = filters else { return Ok(()) };
     let Some(login) = RouteFilters::decode(filters.value.as_slice())?.login else { return Ok(()) };
     prop_assert!(login.is_untrusted, "the policies of the gateway see the claims of the tenant's provider");
+    // Each API has its own owners, and the bank claims its wildcard only in the API of the entry.
+    let is_of_other_api = entry.api != "istio" && outcome.source.starts_with("VirtualService");
+    prop_assert!(
+        is_of_other_api || login.cookie_domain != "wild.test",
+        "the login of the tenant spans the domain of the bank"
+    );
     let wire = login.client.and_then(|client| client.address_limits).unwrap_or_default();
     let limits = AddressLimits::parse(wire.is_public_only, &wire.refused, &wire.allowed)?;
     prop_assert!(protects_cluster(&limits), "a login has the limits {:?}", limits);

@@ -20,7 +20,7 @@ use crate::world::Entry;
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Outcome {
     /// The resource of the route, such as `Ingress bank/a`.
-    source: String,
+    pub(crate) source: String,
     /// The status with which a filter stops the request.
     pub(crate) reply: Option<StatusCode>,
     pub(crate) backends: Vec<String>,

@@ -117,6 +117,12 @@ pub struct Login {
     /// The key of the cookies is derived from it.
     #[debug(skip)]
     pub cookie_secret: Vec<u8>,
+    /// All hosts of this domain share a session. It is empty if each host has its own.
+    pub cookie_domain: String,
+    /// The lifetime of a session.
+    pub session_seconds: u64,
+    /// A verified JWT of the issuer needs no session if it has one of these audiences.
+    pub jwt_audiences: Vec<String>,
     /// Whether the backend gets the ID token in the header `Authorization`.
     pub forwards_id_token: bool,
     /// Whether the gateway's policies must not see the claims. A tenant knows its cookie secret, and can forge any claim.

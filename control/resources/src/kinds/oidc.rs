@@ -1,11 +1,16 @@
 //! The registration of an OIDC client, which `RouteSettings` and `SingleSignOn` share.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use http::Uri;
 
 use super::{check::ResourceCheck, gateway_api::check_required, secret::Secret};
-use crate::document::field::message;
+use crate::document::{GoDuration, field::message};
+
+/// The longest `sessionLifetime`.
+pub const SESSION_LIFETIME_MAX: Duration = Duration::from_hours(30 * 24);
+const DEFAULT_SESSION_LIFETIME: Duration = Duration::from_hours(12);
+const JWT_AUDIENCES_MAX: usize = 16;
 
 /// The parameters of an authorization request that the flow itself sets or depends on.
 const RESERVED_PARAMETERS: [&str; 9] = [
@@ -37,6 +42,14 @@ message! {
         authorization_parameters: BTreeMap<String, String>,
         /// The CA certificates that verify the provider, PEM. Default: the system's trust store.
         ca_bundle: String,
+        /// Only for a `RouteSettings`: how long a session lasts, up to `720h`. Default: `12h`.
+        session_lifetime: Option<GoDuration>,
+        /// Only for a `RouteSettings`: a domain such as `example.com`, whose hosts share one session. A tenant's
+        /// namespace has to own the wildcard of that domain. Default: each host has its own session.
+        cookie_domain: String,
+        /// Only for a `RouteSettings`: a request needs no session if the gateway's `RequestAuthentication` has verified
+        /// a JWT of this issuer for one of these audiences. `[]` accepts no JWT. Default: the client ID.
+        jwt_audiences: Option<Vec<String>>,
     }
 }
 
@@ -55,6 +68,29 @@ impl OidcClient {
             authorization_parameters: self.authorization_parameters.clone(),
             ca_bundle: self.ca_bundle.clone(),
             address_limits: None,
+        }
+    }
+
+    /// The lifetime of a route's session.
+    pub fn session_seconds(&self) -> u64 {
+        self.session_lifetime.map_or(DEFAULT_SESSION_LIFETIME, |lifetime| lifetime.0).as_secs()
+    }
+
+    /// Checks the fields that only a `RouteSettings` may have.
+    pub(super) fn validate_for_route(&self, check: &mut ResourceCheck) {
+        if !(1..=SESSION_LIFETIME_MAX.as_secs()).contains(&self.session_seconds()) {
+            check.error("spec.oidc.sessionLifetime", "this lifetime is out of range", "use 1s to 720h");
+        }
+        let is_domain = types::is_dns_name(&self.cookie_domain) && self.cookie_domain.contains('.');
+        if !self.cookie_domain.is_empty() && !is_domain {
+            check.error(
+                "spec.oidc.cookieDomain",
+                "this is not a domain",
+                "write it like example.com, without a leading dot",
+            );
+        }
+        if self.jwt_audiences.as_ref().is_some_and(|all| all.len() > JWT_AUDIENCES_MAX) {
+            check.error("spec.oidc.jwtAudiences", "there are too many", format!("list at most {JWT_AUDIENCES_MAX}"));
         }
     }
 

@@ -127,6 +127,7 @@ impl ConfigKind for RouteSettings {
         }
         if let Some(client) = &self.oidc {
             client.validate(check);
+            client.validate_for_route(check);
             check_required(check, "spec.oidc.secretName", &client.secret_name);
         } else if self.forward_id_token {
             check.error("spec.forwardIdToken", "there is no ID token without a login", "add oidc");

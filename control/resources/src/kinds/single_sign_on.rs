@@ -67,6 +67,14 @@ impl ConfigKind for SingleSignOn {
             check.error("metadata.name", "a mesh has only one SingleSignOn", format!("name it {NAME}"));
         }
         self.oidc.validate(check);
+        let OidcClient { session_lifetime, cookie_domain, jwt_audiences, .. } = &self.oidc;
+        if session_lifetime.is_some() || !cookie_domain.is_empty() || jwt_audiences.is_some() {
+            check.error(
+                "spec.oidc",
+                "only a RouteSettings has sessionLifetime, cookieDomain and jwtAudiences",
+                "remove them; the servers' limit login-ttl sets the lifetime of these logins",
+            );
+        }
         if secure_url(&self.dashboard_url).is_none_or(|url| url.path() != "/") {
             check.error(
                 "spec.dashboardUrl",

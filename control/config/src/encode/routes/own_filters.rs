@@ -66,6 +66,9 @@ pub(super) fn login(login: &Login) -> wire::Login {
         cookie_secret: login.cookie_secret.clone().into(),
         forwards_id_token: login.forwards_id_token,
         is_untrusted: login.is_untrusted,
+        session_seconds: login.session_seconds,
+        cookie_domain: login.cookie_domain.clone(),
+        jwt_audiences: login.jwt_audiences.clone(),
     }
 }
 

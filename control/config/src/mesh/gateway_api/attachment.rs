@@ -63,6 +63,19 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Whether a parent has a listener for the wildcard that allows the route, and is not open to all namespaces.
+    pub(crate) fn assigns(self, route: Route<'_>, parent: &ParentRef, wildcard: &str) -> bool {
+        let Some(id) = parent.target(&route.id.namespace).id() else { return false };
+        let Some(owner) = self.snapshot.get(&id).and_then(|stored| self.parent(stored).ok()) else { return false };
+        owner.listeners.iter().any(|listener| {
+            let is_open = listener.allowed_routes.namespaces.from == Some(FromNamespaces::All);
+            listener.hostname() != "*"
+                && resources::covers(listener.hostname(), wildcard)
+                && (!is_open || id.namespace == route.id.namespace)
+                && self.allows(&id, listener, route)
+        })
+    }
+
     fn attach_to_listeners(self, route: Route<'_>, parent: &ParentRef, id: &Id) -> Result<(), ConditionError> {
         let owner = self
             .parent(existing(self.snapshot, id, NO_PARENT)?)

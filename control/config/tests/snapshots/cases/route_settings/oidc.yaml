@@ -25,6 +25,9 @@ spec:
     issuer: https://login.test
     clientId: shop
     secretName: login
+    sessionLifetime: 168h
+    cookieDomain: shop.test
+    jwtAudiences: [scripts]
     scopes: [groups]
     authorizationParameters: {prompt: consent}
     caBundle: $CERTIFICATE
