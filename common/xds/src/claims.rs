@@ -8,6 +8,7 @@ use proto::envoy::r#type::matcher::v3::{
     value_matcher::MatchPattern,
 };
 use serde_json::Value;
+use types::names::{ANY_CLAIM, WITHHELD_CLAIMS};
 
 use super::{
     matcher::{Claims, StringMatcher, VALUE_STEPS},
@@ -63,6 +64,15 @@ impl ClaimMatch {
         }
     }
 
+    /// As [`Self::matches`], but `None` if the provider has withheld the claim, so that its value is unknown.
+    pub(crate) fn decide(&self, claims: Option<&Claims>) -> Option<bool> {
+        let is_withheld = claims.zip(self.path.first()).is_some_and(|(Claims(claims), name)| {
+            let is_listed = |name: &str| claims[WITHHELD_CLAIMS].get(name).is_some();
+            find(claims, &self.path).is_none_or(Value::is_null) && (is_listed(name) || is_listed(ANY_CLAIM))
+        });
+        (!is_withheld).then(|| self.matches(claims))
+    }
+
     /// Without a JWT, no claim matches.
     pub(crate) fn matches(&self, claims: Option<&Claims>) -> bool {
         let claim = claims.and_then(|Claims(claims)| find(claims, &self.path));
@@ -101,4 +111,26 @@ impl ValueMatcher {
 /// The claim at the end of a path of names.
 pub(crate) fn find<'a>(claims: &'a Value, path: &[String]) -> Option<&'a Value> {
     path.iter().try_fold(claims, |claims, name| claims.get(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_withheld_claim_is_unknown() {
+        let matcher = ClaimMatch { path: vec!["groups".into()], value: ValueMatcher::Any(Vec::new()), invert: false };
+        for (claims, expected) in [
+            (json!({}), Some(false)),
+            (json!({"_claim_names": {"groups": "src1"}}), None),
+            (json!({"_claim_names": {"roles": "src1"}}), Some(false)),
+            (json!({"_claim_names": {"*": "userinfo"}}), None),
+            (json!({"_claim_names": {"*": "userinfo"}, "groups": null}), None),
+            (json!({"_claim_names": {"*": "userinfo"}, "groups": []}), Some(false)),
+        ] {
+            assert_eq!(matcher.decide(Some(&Claims(claims.clone().into()))), expected, "{claims}");
+        }
+    }
 }

@@ -90,6 +90,11 @@ pub trait HttpFilter: Debug + Send + Sync {
     /// Removes credentials from a gateway's request, so that they are not logged. This comes first, before normalization.
     fn take_credentials(&self, _head: &mut RequestHead, _find_namespace: &FindNamespace<'_>) {}
 
+    /// The claims of the first JWT that it would verify. They are not verified yet, so they must allow nothing.
+    fn unverified_claims(&self, _head: &RequestHead) -> Option<serde_json::Value> {
+        None
+    }
+
     /// Processes a request. It may change the request's head for all that follows.
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision;
 

@@ -2,6 +2,7 @@
 //!
 //! - The same rules serve HTTP requests and connections. On a connection, HTTP matchers never match.
 //! - If the match of a path depends on the server, an `ALLOW` rule does not match, and any other rule does.
+//!   The same holds for a claim that the provider has withheld.
 //! - Shadow rules have two uses, as in Istio. Those of a dry-run policy only report what they would deny. The others
 //!   set [`DynamicMetadata`], which enables a later `ext_authz` filter.
 
@@ -392,7 +393,7 @@ impl Condition {
         }
     }
 
-    /// Whether it matches. `None` if that depends on an unrecorded attribute, or on how the server interprets the path.
+    /// Whether it matches. `None` if that depends on an unrecorded attribute, a withheld claim, or an ambiguous path.
     fn decide(&self, input: RbacInput<'_>, recorded: RecordedAttributes) -> Option<bool> {
         let RbacInput { connection, request } = input;
         if recorded < self.needs(connection) {
@@ -418,7 +419,7 @@ impl Condition {
             Self::ServerName(matcher) => {
                 matcher.matches(connection.server_name.as_deref().unwrap_or_default().as_bytes())
             }
-            Self::Claim(matcher) => matcher.matches(request.and_then(|(request, _)| request.claims)),
+            Self::Claim(matcher) => matcher.decide(request.and_then(|(request, _)| request.claims))?,
             Self::Identity(matcher) => {
                 let external = connection.certificate.iter().flat_map(|certificate| certificate.principals.iter());
                 let mut principals =

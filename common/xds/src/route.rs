@@ -316,11 +316,17 @@ impl RouteTable {
         self.virtual_host(authority).map(|host| &*host.name)
     }
 
+    /// The login of each route that has one.
+    pub fn all_logins(&self) -> impl Iterator<Item = &Arc<crate::Login>> {
+        self.virtual_hosts.iter().flat_map(|host| &host.routes).filter_map(|(_, route)| route.filters.login())
+    }
+
     /// The distinct logins of the routes of a host.
     pub fn logins(&self, authority: &str) -> Vec<Arc<crate::Login>> {
         let routes = self.virtual_host(authority).into_iter().flat_map(|host| &host.routes);
         let mut logins: Vec<_> = routes.filter_map(|(_, route)| route.filters.login().cloned()).collect();
-        logins.sort_by_key(|login| login.secret);
+        // Routes that share a session may differ in its lifetime. The cookie has to last for the longest.
+        logins.sort_by_key(|login| (login.secret, std::cmp::Reverse(login.session_seconds)));
         logins.dedup_by_key(|login| login.secret);
         logins
     }

@@ -31,7 +31,7 @@ use super::{Decision, FilterRequest, HttpFilter, LocalReply, cors::is_preflight}
 use crate::{
     DenialReason,
     claims::{CLAIMS, find},
-    matcher::Claims,
+    matcher::{Claims, VerifiedJwt},
     query::edited,
     sanitizer::Sanitizer,
     source_of_rule,
@@ -198,9 +198,11 @@ impl JwtAuthn {
                 location.remove(head);
             }
             provider.set_claim_headers(&claims, &token, &mut head.headers);
+            let claims = Arc::new(claims);
+            head.extensions.insert(VerifiedJwt(claims.clone()));
             // Otherwise a user could hide the claims of its login from a DENY policy, by adding any valid JWT.
             if !head.extensions.get().is_some_and(crate::LoggedIn::is_trusted) {
-                head.extensions.insert(Claims(Arc::new(claims)));
+                head.extensions.insert(Claims(claims));
             }
         }
         Ok(clears_route_cache)
@@ -238,6 +240,11 @@ impl HttpFilter for JwtAuthn {
             let names = provider.payload_header.iter().chain(provider.claim_headers.iter().map(|(name, _)| name));
             names.for_each(|name| sanitizer.reserve(name.as_str()));
         }
+    }
+
+    fn unverified_claims(&self, head: &RequestHead) -> Option<Value> {
+        let token = self.locations.keys().flat_map(|location| location.tokens(head)).next()?;
+        insecure_decode_claims(token.as_str()).ok()
     }
 
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {

@@ -2,6 +2,8 @@
 //!
 //! The proxy finds the user before any filter runs, so that the listener's policies see the claims. This filter then checks that the
 //! user has logged in for the request's final route, and tells the endpoint who the user is.
+//! A JWT of the same provider can replace the session. Only the listener's JWT filter verifies it, which no tenant of a
+//! shared gateway can configure.
 
 use std::{sync::Arc, time::SystemTime};
 
@@ -16,8 +18,9 @@ use sha2::{Digest, Sha256};
 use types::names::LOGIN_HEADERS;
 
 use crate::{
-    CredentialExpiry, Decision, DenialReason, FilterRequest, LocalReply, Sanitizer, http_filters::HttpFilter,
-    matcher::Claims,
+    CredentialExpiry, Decision, DenialReason, FilterRequest, LocalReply, Sanitizer,
+    http_filters::HttpFilter,
+    matcher::{Claims, VerifiedJwt},
 };
 
 /// The headers that name the user, each with its claim.
@@ -33,14 +36,23 @@ const USER_HEADERS: [(HeaderName, &str); 4] = [
 pub struct Login {
     /// The provider, and the gateway's client there.
     pub client: OidcClient,
-    /// The key material of its cookies. Routes with the same issuer, client ID and cookie secret have the same, and share their sessions.
+    /// The key material of its cookies. Routes share it and their sessions if they have the same issuer, client ID,
+    /// cookie domain and cookie secret.
     #[debug(skip)]
     pub secret: [u8; 32],
     /// Names its cookies, without revealing the secret.
     pub name: String,
     /// The resource that requires the login, as `KIND NAMESPACE/NAME`.
     pub source: Option<String>,
-    forwards_id_token: bool,
+    /// The configured secret. Logins with the same one share their list of logouts.
+    #[debug(skip)]
+    pub cookie_secret: bytes::Bytes,
+    /// The lifetime of a session.
+    pub session_seconds: u64,
+    /// Whether the endpoint gets the ID token.
+    pub forwards_id_token: bool,
+    cookie_domain: String,
+    jwt_audiences: Vec<String>,
     is_untrusted: bool,
 }
 
@@ -76,15 +88,48 @@ impl LoggedIn {
 }
 
 impl Login {
-    pub(super) fn compile(
-        wire::Login { client, cookie_secret, forwards_id_token, is_untrusted }: wire::Login,
-        source: Option<String>,
-    ) -> Arc<Self> {
-        let client = client.unwrap_or_default();
-        let context = format!("{:?} {:?}", client.issuer, client.client_id);
-        let secret: [u8; 32] = Sha256::new().chain_update(context).chain_update(cookie_secret).finalize().into();
-        let name = format!("{:016x}", crate::xxhash(0, &Sha256::digest(secret)));
-        Arc::new(Self { client, secret, name, source, forwards_id_token, is_untrusted })
+    pub(super) fn compile(wire: wire::Login, source: Option<String>) -> Arc<Self> {
+        let client = wire.client.unwrap_or_default();
+        let context = format!("{:?} {:?} {:?}", client.issuer, client.client_id, wire.cookie_domain);
+        let secret: [u8; 32] = Sha256::new().chain_update(context).chain_update(&wire.cookie_secret).finalize().into();
+        Arc::new(Self {
+            client,
+            secret,
+            name: format!("{:016x}", crate::xxhash(0, &Sha256::digest(secret))),
+            source,
+            cookie_secret: wire.cookie_secret,
+            session_seconds: wire.session_seconds,
+            forwards_id_token: wire.forwards_id_token,
+            cookie_domain: wire.cookie_domain,
+            jwt_audiences: wire.jwt_audiences,
+            is_untrusted: wire.is_untrusted,
+        })
+    }
+
+    /// The namespace of its resource. It is empty if that is unknown.
+    pub fn namespace(&self) -> &str {
+        self.source.as_deref().and_then(|source| source.split([' ', '/']).nth(1)).unwrap_or_default()
+    }
+
+    /// The domain of the session's cookie at an origin such as `https://a.example.com:8443`. `None` if the cookie is
+    /// only for that host. That includes a host outside the domain, for which a browser would reject the cookie.
+    pub fn cookie_domain(&self, origin: &str) -> Option<&str> {
+        let domain = Some(self.cookie_domain.as_str()).filter(|domain| !domain.is_empty())?;
+        let host = origin.split_once("://")?.1.split(':').next()?;
+        let labels = host.strip_suffix(domain)?;
+        (labels.is_empty() || labels.ends_with('.')).then_some(domain)
+    }
+
+    /// Names a user in the list of logouts, without revealing its `subject` to the readers of the store.
+    pub fn pseudonym(&self, subject: &str) -> String {
+        const_hex::encode(&Sha256::new().chain_update(self.secret).chain_update(subject).finalize()[..12])
+    }
+
+    /// Whether a JWT with these claims replaces a session, once it is verified.
+    pub fn accepts_jwt(&self, claims: &Value) -> bool {
+        let claim = &claims["aud"];
+        let mut audiences = claim.as_array().into_iter().flatten().chain([claim]).filter_map(Value::as_str);
+        claims["iss"] == self.client.issuer && audiences.any(|one| self.jwt_audiences.iter().any(|own| own == one))
     }
 
     /// The response to a request without a session, if it is not redirected.
@@ -104,12 +149,15 @@ impl HttpFilter for Login {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         let RequestHead { headers, extensions, .. } = request.head;
         let is_valid = |user: &&LoggedIn| user.login.secret == self.secret && SystemTime::now() < user.ends;
-        let Some(user) = extensions.get().filter(is_valid) else {
+        let user = extensions.get::<LoggedIn>();
+        // The policies may have seen the claims of a session, so a JWT counts only for a request without any session.
+        let jwt = extensions.get::<VerifiedJwt>().filter(|jwt| user.is_none() && self.accepts_jwt(&jwt.0));
+        let Some(claims) = user.filter(is_valid).map(|user| &user.claims).or(jwt.map(|jwt| &jwt.0)) else {
             return Decision::LocalReply(self.denial());
         };
-        let token = self.forwards_id_token.then(|| (AUTHORIZATION, format!("Bearer {}", user.id_token)));
-        for (name, text) in USER_HEADERS.map(|(name, claim)| (name, text(&user.claims[claim]))).into_iter().chain(token)
-        {
+        let token =
+            user.filter(|_| self.forwards_id_token).map(|user| (AUTHORIZATION, format!("Bearer {}", user.id_token)));
+        for (name, text) in USER_HEADERS.map(|(name, claim)| (name, text(&claims[claim]))).into_iter().chain(token) {
             if let Some(value) = HeaderValue::try_from(text).ok().filter(|value| !value.is_empty()) {
                 headers.insert(&name, value);
             }
@@ -154,5 +202,28 @@ mod tests {
             user.attach(&mut head);
             assert_eq!(head.extensions.get::<Claims>().is_none(), is_untrusted);
         }
+    }
+
+    #[test]
+    fn a_jwt_needs_the_issuer_and_an_audience_of_the_login() {
+        let client = Some(OidcClient { issuer: "idp".into(), ..OidcClient::default() });
+        let login =
+            Login::compile(wire::Login { client, jwt_audiences: vec!["shop".into()], ..wire::Login::default() }, None);
+        for (claims, expected) in [
+            (r#"{"iss": "idp", "aud": "shop"}"#, true),
+            (r#"{"iss": "idp", "aud": ["bank", "shop"]}"#, true),
+            (r#"{"iss": "idp", "aud": "bank"}"#, false),
+            (r#"{"iss": "other", "aud": "shop"}"#, false),
+            (r#"{"iss": "idp"}"#, false),
+        ] {
+            assert_eq!(login.accepts_jwt(&serde_json::from_str(claims).unwrap()), expected, "{claims}");
+        }
+    }
+
+    #[test]
+    fn only_the_hosts_of_the_domain_share_a_cookie() {
+        let login = Login::compile(wire::Login { cookie_domain: "shop.test".into(), ..wire::Login::default() }, None);
+        let origins = ["https://shop.test", "https://a.shop.test:8443", "https://myshop.test", "https://[::1]"];
+        assert_eq!(origins.map(|origin| login.cookie_domain(origin).is_some()), [true, true, false, false]);
     }
 }
