@@ -13,7 +13,7 @@ use axum::{extract::RawQuery, handler::HandlerWithoutStateExt};
 use control::Namespaces;
 use http::{Request, Uri, header};
 use net::{Connector, HttpClient, read_body};
-use observe::{CertificateRequest, CertificateResponse, csr_hash};
+use observe::{CertificateRequest, CertificateResponse, confirmation_code, csr_hash};
 use rcgen::KeyPair;
 use resources::kinds::oidc::secure_url;
 use serde::de::DeserializeOwned;
@@ -108,7 +108,8 @@ impl LoginArgs {
                 .hint("give another --port")
         })?;
         let link = format!("{start}?port={}&csr={}", listener.local_addr()?.port(), csr_hash(&csr));
-        writeln!(io::stderr(), "Log in with a browser on this machine:")?;
+        let code = confirmation_code(&csr_hash(&csr));
+        writeln!(io::stderr(), "Log in with a browser on this machine, and then type the code {code} there:")?;
         writeln!(io::stdout(), "{link}")?;
         if !self.no_open {
             browser::open(&link);

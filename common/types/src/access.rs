@@ -104,7 +104,7 @@ pub const METHODS: &[(&str, &[&str], Callers)] = &[
     ),
     ("opentelemetry.proto.collector.trace.v1.TraceService", &["Export"], Workloads),
     ("meshstore.ca.v1.JwtSvids", &["CreateJwtSvid", "GetBundle"], Workloads),
-    ("meshstore.mesh.v1.Observe", &["Report", "LogRequests"], Workloads),
+    ("meshstore.mesh.v1.Observe", &["Report", "LogRequests", "SyncLogouts"], Workloads),
     (
         "meshstore.mesh.v1.Workloads",
         &["Register", "RegistrationEntries", "Probes", "Standby", "AwaitProxies", "AwaitTermination"],

@@ -60,6 +60,7 @@ pub(crate) use self::{
     changes::viewer,
     health::Symptom,
     incidents::enumerate,
+    login::refresh_logins,
     response_cache::ResponseCache,
     service_page::ServiceHealth,
     source::BaselineCache,
@@ -67,7 +68,7 @@ pub(crate) use self::{
     view::{MeshView, too_many_queries},
 };
 pub use self::{
-    login::{CertificateRequest, CertificateResponse, csr_hash},
+    login::{CertificateRequest, CertificateResponse, confirmation_code, csr_hash},
     peer::PeerDescription,
     types::Alerts,
 };
@@ -149,6 +150,7 @@ impl Dashboard {
             .route("/v1/login", get(login::start))
             .route("/v1/login/url", get(login::url))
             .route(login::CALLBACK_PATH, get(login::finish))
+            .route("/v1/login/confirm", post(login::confirm))
             .route("/v1/login/certificate", post(login::certificate))
             .route("/v1/session", post(access::sign_in));
         let for_prometheus = Router::new()

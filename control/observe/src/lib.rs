@@ -25,6 +25,7 @@ pub mod fuzzing;
 mod history;
 #[cfg(test)]
 mod load_test;
+mod logouts;
 mod metrics;
 mod objectives;
 mod persistence;
@@ -51,10 +52,11 @@ use tasks::Supervisor;
 use tls::Credentials;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
-use types::TrustDomain;
+use types::{RateLimiter, TrustDomain};
 
 pub use api::{
-    Alerts, CertificateRequest, CertificateResponse, Dashboard, PeerDescription, csr_hash, is_dashboard_path,
+    Alerts, CertificateRequest, CertificateResponse, Dashboard, PeerDescription, confirmation_code, csr_hash,
+    is_dashboard_path,
 };
 pub use counts::{error_percent, mean_latency, quantile, refused_connections, requests, was_connected};
 pub use explain_service::ExplainService;
@@ -75,6 +77,9 @@ use self::{
     requests::RequestTelemetry,
     sessions::Sessions,
 };
+
+/// How often a person can run `meshstore login` through one member. Each time is a write to the store.
+const LOGINS_PER_MINUTE: u64 = 10;
 
 types::limits! {
     /// The limits of one member.
@@ -237,6 +242,9 @@ struct ObserveState {
     supervisor: Supervisor,
     evaluations: Evaluations,
     sessions: Sessions,
+    logouts: Arc<logouts::Logouts>,
+    /// The logins of the command line that each person has begun.
+    login_rate: Mutex<RateLimiter<String>>,
     response_cache: ResponseCaches,
 }
 
@@ -294,6 +302,8 @@ pub fn service(config: Config) -> ObserveService {
             clients.store.clone(),
             limits.sessions_max,
         ),
+        logouts: Arc::new(logouts::Logouts::new(clients.store.clone())),
+        login_rate: Mutex::new(RateLimiter::new(LOGINS_PER_MINUTE, Duration::from_mins(1), limits.sessions_max)),
         clients,
         response_cache: ResponseCaches::new(limits.dashboard_queries_max),
     }))

@@ -8,7 +8,7 @@ use proto::mesh::{
     DeleteSilenceResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest, ListSegmentsResponse,
     ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport, RecordedRequestsRequest,
     ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, Silence,
-    TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse,
+    SyncLogoutsRequest, SyncLogoutsResponse, TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse,
     observe_server::{Observe, ObserveServer},
 };
 use tasks::TaskGroup;
@@ -52,6 +52,15 @@ impl Observe for ObserveService {
     async fn trace(&self, request: Request<TraceRequest>) -> Result<Response<TraceResponse>, Status> {
         let user = control::caller(&request)?;
         Ok(Response::new(TraceResponse { spans: self.0.trace(request.into_inner(), Some(&user)).await? }))
+    }
+
+    async fn sync_logouts(
+        &self,
+        request: Request<SyncLogoutsRequest>,
+    ) -> Result<Response<SyncLogoutsResponse>, Status> {
+        let snapshot = self.0.clients.config_store.snapshot();
+        let snapshot = snapshot.ok_or_else(|| Status::unavailable("this member has not read the configuration yet"))?;
+        self.0.logouts.sync(&snapshot, request.into_inner()).await.map(Response::new)
     }
 
     async fn sign_in(&self, request: Request<SignInRequest>) -> Result<Response<SignInResponse>, Status> {
@@ -182,6 +191,10 @@ impl ObserveService {
         tasks.spawn_restarting("problem-monitor", move || alerts::monitor(Arc::clone(&shared)));
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("audit-export", move || export_audit_log(Arc::clone(&shared)));
+        let shared = Arc::clone(&self.0);
+        tasks.spawn_restarting("login-refresh", move || crate::api::refresh_logins(Arc::clone(&shared)));
+        let logouts = Arc::clone(&self.0.logouts);
+        tasks.spawn_restarting("logout-expiry", move || Arc::clone(&logouts).sweep());
     }
 
     /// Writes this member's metrics of the telemetry backends.

@@ -11,13 +11,14 @@
 //! - The store has one key for each user who has signed out. Its size is bounded: beyond that, the oldest sessions are invalidated, too.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     time::{Duration, Instant},
 };
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use client::{Client, ClientError, Compare, Get, Op, Txn};
+use client::{Client, ClientError, Compare, Get, KeyValue, Op, Txn};
 use control::{Caller, Cipher, SharedCertificateLog};
+use oidc::SignOuts;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tls::{Credentials, PeerInfo, RootId};
@@ -36,8 +37,6 @@ const PURPOSE: &str = "dashboard session";
 const CSRF_PURPOSE: &str = "dashboard CSRF token";
 /// The key prefix of the sessions that were ended before their expiry.
 pub const SIGN_OUTS_PREFIX: &str = "/mesh/sign-outs/";
-/// Unexpired sessions of one user that are recorded one by one as signed out.
-const SIGN_OUTS_MAX: usize = 100;
 /// How often a user can sign out through one member. Each time is a write to the store.
 const SIGN_OUTS_PER_MINUTE: u64 = 10;
 const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,32 +59,6 @@ struct Claims {
 impl Claims {
     fn sign_outs_key(&self) -> String {
         format!("{SIGN_OUTS_PREFIX}{}", self.user.trim_start_matches("spiffe://"))
-    }
-}
-
-/// The sessions that one user has signed out of.
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct SignOuts {
-    /// All that were issued up to this time are invalid.
-    issued_until: u64,
-    /// The expiry of each later one, by [`Claims::issued`].
-    sessions: BTreeMap<u64, u64>,
-}
-
-impl SignOuts {
-    fn contains(&self, issued: u64) -> bool {
-        issued <= self.issued_until || self.sessions.contains_key(&issued)
-    }
-
-    /// `expires` and `now` are seconds of Unix time.
-    fn insert(&mut self, issued: u64, expires: u64, now: u64) {
-        self.sessions.retain(|_, expires| *expires > now);
-        self.sessions.insert(issued, expires);
-        if self.sessions.len() > SIGN_OUTS_MAX
-            && let Some((oldest, _)) = self.sessions.pop_first()
-        {
-            self.issued_until = self.issued_until.max(oldest);
-        }
     }
 }
 
@@ -136,7 +109,7 @@ impl Sessions {
         };
         let lifetime = ttl.min(not_after.duration_since(std::time::SystemTime::now()).unwrap_or_default());
         let now = unix_time();
-        let issued = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+        let issued = oidc::now_nanos();
         let claims = Claims {
             user: user.to_string(),
             serial,
@@ -174,7 +147,7 @@ impl Sessions {
                 .credentials
                 .watch_revocation_of(user.trust_domain(), claims.serial, RootId(claims.root))
                 .is_revoked()
-            || self.sign_outs(&claims, true).await.ok()?.0.contains(claims.issued);
+            || sign_outs(&self.store, &claims.sign_outs_key(), true).await.ok()?.0.contains(claims.issued);
         (!is_invalid).then_some(user)
     }
 
@@ -193,34 +166,39 @@ impl Sessions {
     pub(crate) async fn end(&self, session: &str) -> Result<(), SignOutError> {
         let Some(claims) = self.claims(session) else { return Ok(()) };
         self.sign_out_rate.lock().take(&claims.user, 1, Instant::now()).map_err(|_| SignOutError::RateLimited)?;
-        let stored = async {
-            loop {
-                let (mut sign_outs, revision) = self.sign_outs(&claims, false).await?;
-                sign_outs.insert(claims.issued, claims.expires, unix_time().as_secs());
-                let value = serde_json::to_vec(&sign_outs).expect("numbers are written as JSON");
-                let unchanged = Compare::mod_revision(claims.sign_outs_key()).equal(revision);
-                let txn = Txn::new().when(unchanged).then(Op::put(claims.sign_outs_key(), value));
-                if self.store.txn(txn).await?.succeeded {
-                    return Ok(());
-                }
-            }
-        };
-        timeout(SIGN_OUT_TIMEOUT, stored).await.map_err(|_| SignOutError::Timeout)?
-    }
-
-    /// The user's sign-outs, and the revision of their last change, or 0. A `serializable` read needs no quorum.
-    async fn sign_outs(&self, claims: &Claims, serializable: bool) -> Result<(SignOuts, i64), ClientError> {
-        let found = self.store.get(Get { serializable, ..Get::key(claims.sign_outs_key()) }).await?;
-        let Some(stored) = found.kvs.first() else { return Ok((SignOuts::default(), 0)) };
-        // An unreadable record fails closed.
-        let all = || SignOuts { issued_until: u64::MAX, ..SignOuts::default() };
-        Ok((serde_json::from_slice(&stored.value).unwrap_or_else(|_| all()), stored.mod_revision.get()))
+        let ended = SignOuts::of(claims.issued, claims.expires);
+        let stored = timeout(SIGN_OUT_TIMEOUT, add_sign_outs(&self.store, &claims.sign_outs_key(), &ended)).await;
+        Ok(stored.map_err(|_| SignOutError::Timeout)??)
     }
 
     fn claims(&self, session: &str) -> Option<Claims> {
         let encrypted = BASE64_URL_SAFE_NO_PAD.decode(session).ok()?;
         serde_json::from_slice(&self.cipher.decrypt(PURPOSE, &encrypted).ok()?).ok()
     }
+}
+
+/// The sign-outs under a key, and the revision of their last change, or 0. A `serializable` read needs no quorum.
+async fn sign_outs(store: &Client, key: &str, serializable: bool) -> Result<(SignOuts, i64), ClientError> {
+    let found = store.get(Get { serializable, ..Get::key(key.to_owned()) }).await?;
+    Ok(found.kvs.first().map(|kv| (SignOuts::decode(&kv.value), kv.mod_revision.get())).unwrap_or_default())
+}
+
+/// Adds sessions to the sign-outs under a key.
+pub(crate) async fn add_sign_outs(store: &Client, key: &str, ended: &SignOuts) -> Result<(), ClientError> {
+    loop {
+        let (mut all, revision) = sign_outs(store, key, false).await?;
+        all.merge(ended, unix_time().as_secs());
+        let unchanged = Compare::mod_revision(key.to_owned()).equal(revision);
+        if store.txn(Txn::new().when(unchanged).then(Op::put(key.to_owned(), all.encode()))).await?.succeeded {
+            return Ok(());
+        }
+    }
+}
+
+/// Performs an operation unless a key has changed since it was read. Returns whether it was performed.
+pub(crate) async fn if_unchanged(store: &Client, read: &KeyValue, op: Op) -> Result<bool, ClientError> {
+    let unchanged = Compare::mod_revision(read.key.clone()).equal(read.mod_revision.get());
+    Ok(store.txn(Txn::new().when(unchanged).then(op)).await?.succeeded)
 }
 
 /// Any member can finish a login that another one has started.
@@ -248,24 +226,5 @@ impl Links {
             self.entries.remove(&first.clone());
         }
         self.entries.insert(token, (session, expires));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_number_of_sign_outs_revives_a_session() {
-        let mut sign_outs = SignOuts::default();
-        sign_outs.insert(10, 100, 0);
-        assert!(sign_outs.contains(10) && !sign_outs.contains(9));
-        for issued in 11..1_000 {
-            sign_outs.insert(issued, 100, 0);
-        }
-        assert!((10..1_000).all(|issued| sign_outs.contains(issued)) && !sign_outs.contains(1_000));
-        assert_eq!(sign_outs.sessions.len(), SIGN_OUTS_MAX);
-        sign_outs.insert(1_000, 200, 100);
-        assert_eq!(sign_outs.sessions.len(), 1, "the expired ones are pruned");
     }
 }

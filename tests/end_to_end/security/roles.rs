@@ -54,7 +54,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.mesh.v1.Mesh", "Apply Delete Rollback UpdateRollout", "ea"),
     ("meshstore.mesh.v1.Mesh", "Get Watch History Diff", "vea"),
     ("meshstore.mesh.v1.Observe", "Calls ListSegments GetSegment CreateSilence DeleteSilence", "a"),
-    ("meshstore.mesh.v1.Observe", "Report LogRequests", "wa"),
+    ("meshstore.mesh.v1.Observe", "Report LogRequests SyncLogouts", "wa"),
     (
         "meshstore.mesh.v1.Observe",
         "Proxies Traffic Services Tap RecordedRequests Trace SignIn Objectives Rollouts Alerts",
@@ -75,6 +75,7 @@ const PATHS: &[(&str, &str)] = &[
     ("/dashboard/{*path}", "lrvea"),
     ("/v1/login", "lrvea"),
     ("/v1/login/certificate", "lrvea"),
+    ("/v1/login/confirm", "lrvea"),
     ("/v1/login/url", "lrvea"),
     ("/v1/mesh/alerts", "vea"),
     ("/v1/mesh/api-usage", "vea"),

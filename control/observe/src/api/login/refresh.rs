@@ -1,0 +1,88 @@
+//! Revokes the certificate of a login when the provider has removed the person, or one of the person's groups.
+//!
+//! - The store has the tokens of each certificate, encrypted, until the certificate expires.
+//! - A provider may accept a refresh token only once. So a member first postpones the refresh in a transaction, and
+//!   only the member whose transaction succeeds calls the provider.
+//! - While the provider is unavailable, logins stay valid.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use client::{Get, KeyValue, Op, Put};
+use control::{Login, RevokeTarget, store_status};
+use futures_util::{StreamExt, stream};
+use oidc::{LoginError, Seal, Tokens, now};
+use tls::PeerInfo;
+use tonic::Status;
+use types::SpiffeId;
+
+use super::{Settings, store_sealed};
+use crate::{ObserveState, sessions::if_unchanged};
+
+const PREFIX: &str = "/mesh/login-tokens/";
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// When a failed refresh is repeated. All calls of one refresh time out sooner.
+const RETRY_SECONDS: u64 = 60;
+const CONCURRENT_REFRESHES: usize = 8;
+
+/// The serial number of a certificate, and the tokens of its login.
+type Record = ([u8; 16], Tokens);
+
+/// Stores the tokens of a new certificate, if they can be refreshed.
+pub(super) async fn keep(shared: &ObserveState, certificate: &PeerInfo, tokens: Tokens) -> Result<(), Status> {
+    if tokens.refresh_token.is_none() {
+        return Ok(());
+    }
+    let (Some(serial), Some(not_after)) = (certificate.serial, certificate.not_after) else {
+        return Err(Status::internal("the new certificate has no serial number of the mesh"));
+    };
+    let ttl = Duration::from_secs(not_after.duration_since(SystemTime::now()).unwrap_or_default().as_secs() + 1);
+    store_sealed(shared, &format!("{PREFIX}{}", const_hex::encode(serial)), &(serial, tokens), ttl).await
+}
+
+/// Refreshes each login when it is due. Every member runs this.
+pub(crate) async fn refresh_logins(shared: Arc<ObserveState>) {
+    let shared = &*shared;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Ok(settings) = &Settings::of(shared) else { continue };
+        let Ok(found) = shared.clients.store.get(Get::prefix(PREFIX)).await else { continue };
+        let refresh_one = |kv: KeyValue| async move {
+            if let Err(status) = Box::pin(refresh_if_due(shared, settings, &kv)).await {
+                tracing::warn!(error = status.message(), "cannot refresh a login, will try again");
+            }
+        };
+        stream::iter(found.kvs).for_each_concurrent(CONCURRENT_REFRESHES, refresh_one).await;
+    }
+}
+
+async fn refresh_if_due(shared: &ObserveState, settings: &Settings, kv: &KeyValue) -> Result<(), Status> {
+    let key = String::from_utf8_lossy(&kv.key).into_owned();
+    let record = shared.sessions.open::<Record>(&key, &String::from_utf8_lossy(&kv.value));
+    let Some((serial, mut tokens)) = record.filter(|(_, tokens)| tokens.is_due(now())) else { return Ok(()) };
+    // After a change of the issuer, the new provider must not get the tokens of the old one.
+    let is_valid = |login: &Login| !shared.ca_log.is_revoked(&serial) && login.is_granted_by(&settings.snapshot);
+    let Some(login) = shared.ca_log.login(&serial).filter(is_valid) else { return Ok(()) };
+    let put = |tokens: &Tokens| Put {
+        lease: kv.lease,
+        ..Put::new(key.clone(), shared.sessions.seal(&key, &(serial, tokens), u64::MAX))
+    };
+    let store = &shared.clients.store;
+    tokens.refresh_at = now() + RETRY_SECONDS;
+    if !if_unchanged(store, kv, Op::Put(put(&tokens))).await.map_err(|error| store_status(&error))? {
+        return Ok(());
+    }
+    let refreshed = async { shared.identity_providers.client(&settings.client).await?.refresh(&tokens).await };
+    let reason = match refreshed.await {
+        Ok(new) if settings.person(&new.claims()).is_ok_and(|(_, groups)| login.groups.is_subset(&groups)) => {
+            return store.put(put(&new)).await.map(drop).map_err(|error| store_status(&error));
+        }
+        Ok(_) => "the identity provider has removed the person from a group".to_owned(),
+        Err(error @ LoginError::Unavailable(_)) => return Err(Status::unavailable(error.to_string())),
+        Err(error) => error.to_string(),
+    };
+    let server = SpiffeId::server(shared.trust_domain.clone());
+    shared.ca_log.revoke(RevokeTarget::Serial(serial), reason, &server).await.map(drop)
+}
