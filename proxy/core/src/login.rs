@@ -1,45 +1,70 @@
 //! The sessions of routes that require a login by OIDC.
 //!
-//! Owns: the providers' metadata, and the results of recent refreshes.
+//! Owns: the providers' metadata, the newest tokens of sessions, and the lists of logouts.
 //!
-//! - A session is an encrypted cookie, so each replica of a gateway accepts it. The gateway calls the provider itself, and needs no control plane.
-//! - A session is valid at one origin. It ends when its tokens expire and cannot be refreshed, or after [`SESSION_SECONDS`].
+//! - A session is an encrypted cookie, so each replica of a gateway accepts it. The gateway calls the provider itself,
+//!   and needs the control plane only to spread logouts.
+//! - A session is valid at one origin, or in its cookie domain.
+//! - A session ends after its lifetime, by a logout, or when the provider refuses to refresh it. So do its streams.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+mod logouts;
+mod refreshes;
+mod session;
 
-use oidc::{CookieKey, Cookies, LoginError, Origin, Providers, Redirect, Seal, Tokens, now};
-use quick_cache::sync::Cache;
-use xds::Login;
+use std::{sync::Arc, time::Duration};
+
+use agent::ServerConnections;
+use bytes::Bytes;
+use http::HeaderMap;
+use message::RequestHead;
+use oidc::{CookieKey, Cookies, LoginError, Origin, Providers, Redirect, Seal, now, now_nanos};
+use xds::{LoggedIn, Login};
+
+pub(crate) use self::session::Session;
+use self::{logouts::Logouts, refreshes::Refreshes, session::SessionId};
 
 /// These paths belong to the gateway at each host that has a route with a login, whichever route matches them.
 pub(crate) const CALLBACK_PATH: &str = "/.login/callback";
 pub(crate) const LOGOUT_PATH: &str = "/.login/logout";
 
-const SESSION_SECONDS: u64 = 12 * 3600;
+/// How often the session of an open stream is checked.
+pub(crate) const STREAM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest [`Login::pseudonym`]. A tenant can forge a cookie with a longer one, which the lists must not keep.
+const USER_BYTES_MAX: usize = 32;
 /// The longest request target to which a user returns. It is a part of the `state` parameter, whose length providers limit.
 const TARGET_BYTES_MAX: usize = 1024;
-const REFRESHES_MAX: usize = 1_000;
-/// For this long, requests with the old cookie get the result of its refresh.
-const REFRESH_TTL: Duration = Duration::from_secs(10);
-
-/// The tokens, and the end of the session in seconds of Unix time.
-type Session = (Tokens, u64);
-/// The result of a refresh, and its time.
-type Refresh = (Result<Tokens, LoginError>, Instant);
 
 /// What all logins of a gateway share.
+#[derive(Default)]
 pub(crate) struct Logins {
     providers: Providers,
-    /// By the old cookie. The requests of a page arrive together, and a provider may end a session whose refresh token is used twice.
-    refreshes: Cache<String, Refresh>,
+    refreshes: Refreshes,
+    logouts: Logouts,
 }
 
-impl Default for Logins {
-    fn default() -> Self {
-        Self { providers: Providers::default(), refreshes: Cache::new(REFRESHES_MAX) }
+impl Logins {
+    /// Refreshes sessions, and exchanges logouts. `configured` returns the cookie secrets of the current routes.
+    pub(crate) async fn run(&self, connections: ServerConnections, configured: impl Fn() -> Vec<Bytes>) {
+        tokio::join!(self.refreshes.run(&self.providers), self.logouts.run(connections, configured));
+    }
+
+    /// Gives the head of an open stream the current claims of its user, or removes the user if the session has ended.
+    /// Returns whether the head has changed, so that it has to pass the filters again.
+    pub(crate) fn update_stream(&self, head: &mut RequestHead) -> bool {
+        let (Some(user), Some(old)) = (head.extensions.get::<LoggedIn>(), head.extensions.get::<Arc<Session>>()) else {
+            return false;
+        };
+        let login = user.login.clone();
+        let mut session = Session::clone(old);
+        if self.logouts.contains(&login, &session) || !self.refreshes.check_stream(&login, &mut session) {
+            head.extensions.remove::<LoggedIn>();
+            return true;
+        }
+        let is_refreshed = session.tokens.obtained != old.tokens.obtained;
+        if is_refreshed {
+            session.attach(login, HeaderMap::new(), head);
+        }
+        is_refreshed
     }
 }
 
@@ -53,23 +78,19 @@ pub(crate) struct Browser<'a> {
 
 impl Browser<'_> {
     /// Its session, whose tokens are refreshed if necessary. `None` if the user has to log in.
-    pub(crate) async fn valid_session(&mut self, login: &Login) -> Result<Option<Session>, LoginError> {
-        let Some((tokens, ends)) = self.session(login) else { return Ok(None) };
-        if now() < tokens.expires {
-            return Ok(Some((tokens, ends)));
+    pub(crate) async fn valid_session(&mut self, login: &Arc<Login>) -> Result<Option<Session>, LoginError> {
+        self.shared.logouts.loaded(login).await;
+        let Some(mut session) = self.session(login).filter(|session| now() < session.ends(login)) else {
+            return Ok(None);
+        };
+        let of_cookie = session.tokens.obtained;
+        if !self.shared.refreshes.check_request(login, &mut session).await {
+            return Ok(None);
         }
-        let Logins { providers, refreshes } = self.shared;
-        let cookie = self.cookies.get(&login.name);
-        refreshes.remove_if(&cookie, |(_, time)| time.elapsed() > REFRESH_TTL);
-        let refresh = Box::pin(async {
-            let client = providers.client(&login.client).await?;
-            Ok((client.refresh(&tokens).await, Instant::now()))
-        });
-        match refreshes.get_or_insert_async(&cookie, refresh).await?.0 {
-            Ok(tokens) => self.store(login, &tokens, ends).map(|()| Some((tokens, ends))),
-            Err(error @ LoginError::Unavailable(_)) => Err(error),
-            Err(_) => Ok(None),
+        if session.tokens.obtained != of_cookie {
+            self.store(login, &session)?;
         }
+        Ok(Some(session))
     }
 
     /// The URL of the provider's login page. Afterwards the user returns to `target`.
@@ -79,24 +100,51 @@ impl Browser<'_> {
         self.shared.providers.client(&login.client).await?.start(CALLBACK_PATH, target, &mut self.cookies, &key)
     }
 
-    /// Starts the session of the login that this callback belongs to. Returns the URL that the user has requested at first.
+    /// Whether the query of a callback has a `state` of this login.
+    pub(crate) fn is_callback_of(&self, login: &Login, query: &str) -> bool {
+        Redirect::<String>::parse(query, &self.cookies, &self.key(login)).into_context().is_some()
+    }
+
+    /// Starts the session of the login that this callback belongs to. Returns the URL that the user has requested at
+    /// first. For an outdated callback, it returns the provider's login page instead, once.
     pub(crate) async fn finish(&mut self, logins: &[Arc<Login>], query: &str) -> Result<String, LoginError> {
-        let found = logins
-            .iter()
-            .find_map(|login| Some((login, Redirect::<String>::parse(query, &self.cookies, &self.key(login))?)));
-        let (login, redirect) = found.ok_or(LoginError::State)?;
-        let (tokens, target) = self.shared.providers.client(&login.client).await?.finish(redirect).await?;
-        self.store(login, &tokens, now() + SESSION_SECONDS)?;
+        let login = logins.iter().find(|login| self.is_callback_of(login, query));
+        let login = login.or(logins.first()).ok_or(LoginError::State)?;
+        let client = self.shared.providers.client(&login.client).await?;
+        let redirect = Redirect::<String>::parse(query, &self.cookies, &self.key(login));
+        let finished = Box::pin(client.finish(&redirect)).await;
+        let tokens = match finished {
+            Err(error) if error.is_outdated_callback() => {
+                let key = self.key(login);
+                return client.restart(CALLBACK_PATH, redirect, &mut self.cookies, &key).ok_or(error);
+            }
+            result => result?,
+        };
+        let user = login.pseudonym(&tokens.subject().to_string());
+        // The session keeps the ID of the one that it replaces, so that a logout also ends copies of the older cookie.
+        let replaced = self.session(login).map(|session| session.id).filter(|id| id.user == user);
+        let id = replaced.unwrap_or_else(|| SessionId { user, issued: now_nanos() });
+        let started = now();
+        self.store(login, &Session { id, started, expires: started.saturating_add(login.session_seconds), tokens })?;
+        let target = redirect.into_context().filter(|target| target.starts_with('/')).unwrap_or_else(|| "/".to_owned());
         // With the origin in front, a target such as `//evil.example` stays on this host.
         Ok(format!("{}{target}", self.cookies.origin.0))
     }
 
     /// Ends all its sessions, even if a provider is down. Returns the URL of a provider's logout page, if there is one.
     pub(crate) async fn log_out(&mut self, logins: &[Arc<Login>]) -> Result<Option<String>, LoginError> {
-        let mut url = None;
+        // All sessions end before the first call, during which the browser may cancel the request.
+        let mut ended = Vec::new();
         for login in logins {
-            self.cookies.set(&login.name, "", 0)?;
-            let Some((tokens, _)) = self.session(login) else { continue };
+            let domain = self.domain(login);
+            self.cookies.set(&login.name, domain, "", 0)?;
+            let Some(mut session) = self.session(login) else { continue };
+            self.shared.logouts.add(login, &session);
+            self.shared.refreshes.update(login, &mut session);
+            ended.push((login, session.tokens));
+        }
+        let mut url = None;
+        for (login, tokens) in ended {
             let revoked = async {
                 let client = self.shared.providers.client(&login.client).await?;
                 url = client.logout_url(&tokens);
@@ -109,17 +157,29 @@ impl Browser<'_> {
         Ok(url)
     }
 
-    fn session(&self, login: &Login) -> Option<Session> {
-        self.key(login).open("session", &self.cookies.get(&login.name))
+    /// The session in its cookie, unless that has expired or the user has logged out.
+    pub(crate) fn session(&self, login: &Login) -> Option<Session> {
+        let session: Session = self.key(login).open("session", &self.cookies.get(&login.name, self.domain(login)))?;
+        (session.id.user.len() <= USER_BYTES_MAX && !self.shared.logouts.contains(login, &session)).then_some(session)
     }
 
-    fn store(&mut self, login: &Login, tokens: &Tokens, ends: u64) -> Result<(), LoginError> {
-        let sealed = self.key(login).seal("session", &(tokens, ends), ends);
-        self.cookies.set(&login.name, &sealed, ends.saturating_sub(now()))
+    fn store(&mut self, login: &Login, session: &Session) -> Result<(), LoginError> {
+        let sealed = self.key(login).seal("session", session, session.expires);
+        let domain = self.domain(login);
+        self.cookies.set(&login.name, domain, &sealed, session.expires.saturating_sub(now()))
     }
 
+    fn domain<'a>(&self, login: &'a Login) -> Option<&'a str> {
+        login.cookie_domain(&self.routed_origin.0)
+    }
+
+    /// The key depends on the scheme, so that a cookie which was sent in plaintext opens no site with HTTPS.
     fn key(&self, login: &Login) -> CookieKey {
-        let Origin(origin) = &self.routed_origin;
-        CookieKey::derive(&login.secret, origin)
+        let scope = match self.domain(login) {
+            Some(_) if self.cookies.is_secure() => "domain with HTTPS",
+            Some(_) => "domain with HTTP",
+            None => self.routed_origin.0.as_str(),
+        };
+        CookieKey::derive(&login.secret, scope)
     }
 }

@@ -8,7 +8,8 @@ use std::{
 };
 
 use agent::{
-    Agent, Config, Identity, ProxyError, Role, StateDir, WorkloadNetwork, cannot, parent_processes::serve_child_socket,
+    Agent, Config, Identity, ProxyError, Role, ServerConnections, StateDir, WorkloadNetwork, cannot,
+    parent_processes::serve_child_socket,
 };
 use dns::{DnsClusters, Resolver};
 use futures_util::{FutureExt, future::OptionFuture};
@@ -91,6 +92,7 @@ pub async fn run_captured(
     rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);
     if config.role != Role::Sidecar {
         rate_limits::spawn_saved_usage(shared.clone(), usage_dir.clone(), agent.connections.clone(), &exclusive);
+        spawn_logins(shared.clone(), agent.connections.clone(), &tasks);
     }
     shared.authz_cache.clone().connect(agent.connections.clone(), &tasks);
     let stopping = stop.child_token();
@@ -165,6 +167,20 @@ pub async fn run_captured(
     tracing::info!(aborted, "stopped");
     // A task may also have failed while the proxy drained.
     failure.or_else(|| agent.failure().now_or_never()).map_or(Ok(()), Err)
+}
+
+/// Starts the task that refreshes the sessions of logins, and exchanges their logouts.
+fn spawn_logins(shared: Arc<ProxyShared>, connections: ServerConnections, tasks: &TaskGroup) {
+    tasks.spawn_restarting("logins", move || {
+        let shared = shared.clone();
+        let connections = connections.clone();
+        async move { shared.logins.run(connections, || cookie_secrets(&shared)).await }
+    });
+}
+
+fn cookie_secrets(shared: &ProxyShared) -> Vec<bytes::Bytes> {
+    let snapshot = shared.snapshot.load();
+    snapshot.routes.values().flat_map(|table| table.all_logins()).map(|login| login.cookie_secret.clone()).collect()
 }
 
 /// Stops the tasks of a replaced proxy that would compete with its child process, and waits until its last connection has closed.

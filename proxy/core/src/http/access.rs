@@ -1,4 +1,4 @@
-//! Re-authorizes an in-flight request when policies or routes change, or its API key expires.
+//! Re-authorizes an in-flight request when policies or routes change, its API key expires, or its session ends.
 //!
 //! - When the listener or the route's own filters change, the request's original head passes the new filters that control access. The request pauses
 //!   meanwhile, and is aborted if they deny it. The other requests of its connection are not affected.
@@ -11,7 +11,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use tokio::task::unconstrained;
 use types::{names::ClusterName, rate::Charge};
 use xds::{
     ApiProducts, Authorizer, AuthzError, AuthzResponse, BufferedBody, ClientLimits, CredentialExpiry, Decision,
-    Effects, ExtAuthzCheck, FilterContext, FilterRequest, HttpFilter, LocalReply, PasswordCheck, RateLimits,
+    Effects, ExtAuthzCheck, FilterContext, FilterRequest, HttpFilter, LocalReply, LoggedIn, PasswordCheck, RateLimits,
     RequestAge, RequestView, ResponseFlags, Route, run_filters,
 };
 
@@ -31,6 +31,7 @@ use super::{
     ext_authz::check_request,
     reply::Failure,
 };
+use crate::login::STREAM_CHECK_INTERVAL;
 
 /// The authorization state of one request in flight.
 pub(super) struct RequestAuthorization {
@@ -119,12 +120,11 @@ impl RequestAuthorization {
             return Ok(part.await);
         }
         loop {
-            let key_expiry = self.grant.authorized.as_ref().and_then(|authorized| authorized.key_expiry);
-            let mut expiry = key_expiry.map(|CredentialExpiry(time)| Box::pin(net::expiry(Some(time))));
-            let mut has_expired = false;
+            let next_check = self.grant.authorized.as_deref().and_then(AuthorizedRequest::next_check);
+            let mut expiry = next_check.map(|time| Box::pin(net::expiry(Some(time))));
             let done = poll_fn(|cx| {
-                has_expired = expiry.as_mut().is_some_and(|expiry| expiry.as_mut().poll(cx).is_ready());
-                if has_expired || self.versions.has_changed().unwrap_or(false) {
+                let is_due = expiry.as_mut().is_some_and(|expiry| expiry.as_mut().poll(cx).is_ready());
+                if is_due || self.versions.has_changed().unwrap_or(false) {
                     return Poll::Ready(None);
                 }
                 let polled = part.as_mut().poll(cx);
@@ -137,7 +137,7 @@ impl RequestAuthorization {
                 return Ok(done);
             }
             // Boxed, so that the future of every request does not grow by it.
-            Box::pin(self.check(has_expired)).await?;
+            Box::pin(self.check()).await?;
         }
     }
 
@@ -151,7 +151,7 @@ impl RequestAuthorization {
         }
     }
 
-    async fn check(&mut self, has_expired: bool) -> Result<(), Failure> {
+    async fn check(&mut self) -> Result<(), Failure> {
         self.wakeup = None;
         let policy_version = self.policy_version;
         let connection = self.begin();
@@ -163,7 +163,9 @@ impl RequestAuthorization {
             .as_mut()
             .zip(forwarded.as_ref())
             .is_some_and(|(authorized, forwarded)| authorized.follow_route(&connection, forwarded));
-        let needs_filters = has_expired || has_other_filters || connection.policy_version != policy_version;
+        let has_other_credentials =
+            self.grant.authorized.as_mut().is_some_and(|authorized| authorized.update_credentials(&connection));
+        let needs_filters = has_other_credentials || has_other_filters || connection.policy_version != policy_version;
         if let Some(authorized) = self.grant.authorized.as_mut().filter(|_| needs_filters) {
             authorized.authorize(&connection).await?;
         }
@@ -199,6 +201,26 @@ impl ForwardedRequest {
 }
 
 impl AuthorizedRequest {
+    /// When its credentials have to be checked again. A session can end before its expiry.
+    fn next_check(&self) -> Option<SystemTime> {
+        let CredentialExpiry(expiry) = self.key_expiry?;
+        let has_session = self.head.extensions.get::<LoggedIn>().is_some();
+        Some(if has_session { expiry.min(SystemTime::now() + STREAM_CHECK_INTERVAL) } else { expiry })
+    }
+
+    /// Returns whether a credential has expired, or its session has changed.
+    fn update_credentials(&mut self, connection: &HttpConnection) -> bool {
+        let Some(CredentialExpiry(expiry)) = self.key_expiry else { return false };
+        if expiry <= SystemTime::now() {
+            // If the route has lost its login, the filters allow the request. Its timer must not fire again then.
+            if self.head.extensions.get::<CredentialExpiry>().is_some_and(|of_session| of_session.0 <= expiry) {
+                self.head.extensions.remove::<CredentialExpiry>();
+            }
+            return true;
+        }
+        connection.shared.logins.update_stream(&mut self.head)
+    }
+
     /// Takes the route that the request would get now, if that route has other filters of its own. Returns whether it has.
     ///
     /// If the backends of its rule have a route each, the request follows its own backend. Another backend's filters apply only

@@ -51,10 +51,12 @@ impl Role {
 
 /// Serves clients that may be anywhere, so it believes nothing that they say about themselves.
 ///
-/// API keys are taken first, so that nothing logs them. The login precedes the copy of the head and the filters, so that policies
+/// The cookies of domains and API keys are taken first, so that nothing logs them.
+/// The login precedes the copy of the head and the filters, so that policies
 /// see its claims, also in a recheck. The count of hops is set after the rewrites, so that no route can hide a loop.
 static GATEWAY: Role = Role {
     steps: &[
+        login::take_domain_cookies,
         filters::take_credentials,
         receive::record_arrival,
         receive::normalize,

@@ -9,8 +9,8 @@ use proto::{
         DeleteSilenceRequest, DeleteSilenceResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest,
         ListSegmentsResponse, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
         RecordedRequestsRequest, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest,
-        SignInResponse, Silence, TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse,
-        observe_server::Observe,
+        SignInResponse, Silence, SyncLogoutsRequest, SyncLogoutsResponse, TapConfig, TapRequest, TraceRequest,
+        TraceResponse, TrafficResponse, observe_server::Observe,
     },
     opentelemetry::{
         collector::trace::v1::{
@@ -130,6 +130,10 @@ impl Observe for FakeControlPlane {
 
     async fn trace(&self, _: Request<TraceRequest>) -> Result<Response<TraceResponse>, Status> {
         Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn sync_logouts(&self, _: Request<SyncLogoutsRequest>) -> Result<Response<SyncLogoutsResponse>, Status> {
+        Ok(Response::new(SyncLogoutsResponse::default()))
     }
 
     async fn sign_in(&self, _: Request<SignInRequest>) -> Result<Response<SignInResponse>, Status> {

@@ -1,17 +1,18 @@
 //! Finds the user of a route that requires a login, or sends the browser to the identity provider.
 
-use std::{
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::sync::{Arc, LazyLock};
 
 use http::{
     HeaderName, HeaderValue, Method, StatusCode,
-    header::{CACHE_CONTROL, COOKIE, LOCATION},
+    header::{CACHE_CONTROL, LOCATION},
 };
-use message::{Headers, RequestHead, known::HOST};
+use memchr::memmem::Finder;
+use message::{
+    Headers, RequestHead,
+    known::{COOKIE, HOST},
+};
 use oidc::{Cookies, LoginError, Origin};
-use xds::{DenialReason, LocalReply, LoggedIn, Login, RequestView, is_preflight};
+use xds::{DenialReason, LocalReply, LoggedIn, Login, RequestView, Route, is_preflight};
 
 use crate::{
     http::{
@@ -23,8 +24,25 @@ use crate::{
 };
 
 const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
 /// The response code details of a redirect to or from the identity provider.
 const REDIRECT_DETAILS: &str = "login_redirect";
+
+/// Stored in a request's extensions: the cookies of logins that span a domain, as in a `Cookie` header.
+#[derive(Clone)]
+struct DomainCookies(Vec<u8>);
+
+/// A browser sends the cookie of a domain to the hosts of other namespaces, too. This step removes such cookies before
+/// any route, log, mirror or authorization service can read them.
+pub(in crate::http) fn take_domain_cookies(exchange: &mut Exchange) -> Flow<'_> {
+    static PREFIX: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(Cookies::DOMAIN_PREFIX));
+    let head = &mut exchange.head;
+    if head.headers.get_all(COOKIE).any(|header| PREFIX.find(header).is_some()) {
+        let taken = take_cookies(&mut head.headers, Cookies::is_of_domain);
+        head.extensions.insert(DomainCookies(taken));
+    }
+    Flow::Continue
+}
 
 /// This step comes before the filters, so that authorization policies see the user's claims.
 pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
@@ -32,7 +50,10 @@ pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
     if [CALLBACK_PATH, LOGOUT_PATH].contains(&head.uri.path()) {
         let host = head.headers.get_str(HOST).unwrap_or_default();
         let logins = snapshot.route_table(&connection.config.routes, host).map(|table| table.logins(host));
-        if let Some(logins) = logins.filter(|logins| !logins.is_empty()) {
+        let mut logins = logins.unwrap_or_default();
+        let route = routed.as_ref().map(|routed| &*routed.route);
+        logins.retain(|login| may_serve_own_path(connection, head, login, route));
+        if !logins.is_empty() {
             return Flow::Wait(Box::pin(serve_own_path(connection, head, logins)));
         }
     }
@@ -57,6 +78,21 @@ pub(super) fn check_new_route(Exchange { head, routed, .. }: &Exchange) -> Resul
     }
 }
 
+/// On a shared host, a login takes a request from another namespace's route only if the request is for that login.
+fn may_serve_own_path(connection: &HttpConnection, head: &RequestHead, login: &Login, route: Option<&Route>) -> bool {
+    let is_own = |route: &Route| {
+        ["", login.namespace()].contains(&route.namespace())
+            || route.filters.login().is_some_and(|own| own.secret == login.secret)
+    };
+    if route.is_none_or(is_own) {
+        true
+    } else if head.uri.path() == CALLBACK_PATH {
+        browser(connection, head).is_callback_of(login, head.uri.query().unwrap_or_default())
+    } else {
+        browser(connection, head).session(login).is_some()
+    }
+}
+
 async fn serve_own_path(
     connection: &HttpConnection,
     head: &RequestHead,
@@ -65,49 +101,69 @@ async fn serve_own_path(
     let mut browser = browser(connection, head);
     let next = if head.uri.path() == CALLBACK_PATH {
         Some(browser.finish(&logins, head.uri.query().unwrap_or_default()).await?)
-    } else {
+    } else if matches!(head.headers.get_str(SEC_FETCH_DEST), None | Some("document" | "empty")) {
         browser.log_out(&logins).await?
+    } else {
+        // Otherwise an image in a user's post would log all its readers out.
+        return Err(with_cookies(LocalReply::new(StatusCode::FORBIDDEN, "Follow a link to log out."), browser));
     };
     Err(with_cookies(next.map_or_else(|| LocalReply::new(StatusCode::OK, "You are logged out."), redirect), browser))
 }
 
 async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: Arc<Login>) -> Result<(), Failure> {
     let mut browser = browser(connection, head);
-    if let Some((tokens, ends)) = browser.valid_session(&login).await.map_err(|error| failure(&error, Some(&login)))? {
-        remove_own_cookies(&mut head.headers);
-        let claims = Arc::new(tokens.claims().into());
-        let ends = UNIX_EPOCH.checked_add(Duration::from_secs(ends)).unwrap_or(UNIX_EPOCH);
-        LoggedIn { login, claims, ends, id_token: tokens.id_token, cookies: browser.cookies.changes }.attach(head);
+    let session = browser.valid_session(&login).await.map_err(|error| failure(&error, Some(&login)))?;
+    remove_own_cookies(&mut head.headers);
+    if session.is_none() && presents_jwt(connection, head, &login) {
+        // The route's filter denies the request unless the listener's filter has verified that JWT.
         return Ok(());
     }
     // A script cannot show the provider's page, and a redirect would lose the body of a form.
     let is_navigation = [Method::GET, Method::HEAD].contains(&head.method)
         && head.headers.get_str(SEC_FETCH_MODE).is_none_or(|mode| mode == "navigate");
-    if !is_navigation {
-        return Err(Failure::Filter(Box::new(login.denial())));
+    if is_navigation && session.as_ref().is_none_or(|session| session.prefers_new_login(&login)) {
+        let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
+        let started = Box::pin(browser.start(&login, target)).await;
+        if started.is_ok() || session.is_none() {
+            let url = started.map_err(|error| failure(&error, Some(&login)))?;
+            let reply = redirect(url).denying(DenialReason::LoginRequired, REDIRECT_DETAILS);
+            return Err(with_cookies(reply.with_source(login.source.clone()), browser));
+        }
     }
-    let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
-    let url = Box::pin(browser.start(&login, target)).await.map_err(|error| failure(&error, Some(&login)))?;
-    let reply = redirect(url).denying(DenialReason::LoginRequired, REDIRECT_DETAILS);
-    Err(with_cookies(reply.with_source(login.source.clone()), browser))
+    let session = session.ok_or_else(|| Failure::Filter(Box::new(login.denial())))?;
+    session.attach(login, browser.cookies.changes, head);
+    Ok(())
+}
+
+fn presents_jwt(connection: &HttpConnection, head: &RequestHead, login: &Login) -> bool {
+    let claims = connection.config.filters.of_route(None).find_map(|filter| filter.unverified_claims(head));
+    claims.is_some_and(|claims| login.accepts_jwt(&claims))
 }
 
 fn browser<'a>(connection: &'a HttpConnection, head: &RequestHead) -> Browser<'a> {
     let RequestView { scheme, authority, .. } = RequestView::new(head, &connection.downstream.info);
     let origin = |authority: &str| Origin(format!("{scheme}://{}", authority.to_ascii_lowercase()));
-    let cookies = Cookies::new(origin(xds::PublicAuthority::of(head)), head.headers.get_all(COOKIE));
+    let of_domains = head.extensions.get::<DomainCookies>().map(|cookies| cookies.0.as_slice());
+    let cookies = Cookies::new(origin(xds::PublicAuthority::of(head)), head.headers.get_all(COOKIE).chain(of_domains));
     Browser { shared: &connection.shared.logins, cookies, routed_origin: origin(authority) }
 }
 
 /// An endpoint could replay them on another route, and many servers reject headers of their size.
 fn remove_own_cookies(headers: &mut Headers) {
+    take_cookies(headers, Cookies::is_own);
+}
+
+/// Removes the cookies whose `NAME=VALUE` passes the test, and returns them.
+fn take_cookies(headers: &mut Headers, is_taken: fn(&[u8]) -> bool) -> Vec<u8> {
     let pairs = headers.get_all(COOKIE).flat_map(|header| header.split(|byte| *byte == b';'));
-    let others =
-        pairs.filter(|pair| !Cookies::is_own(pair)).map(<[u8]>::trim_ascii).collect::<Vec<_>>().join(&b"; "[..]);
+    let (taken, others): (Vec<_>, Vec<_>) = pairs.map(<[u8]>::trim_ascii).partition(|pair| is_taken(pair));
+    let taken = taken.join(&b"; "[..]);
+    let others = others.join(&b"; "[..]);
     headers.remove(COOKIE);
     if !others.is_empty() {
         headers.insert(COOKIE, others);
     }
+    taken
 }
 
 fn redirect(url: String) -> LocalReply {
@@ -138,4 +194,19 @@ fn failure(error: &LoginError, login: Option<&Arc<Login>>) -> Failure {
     let reply = LocalReply { status: error.status(), body: body.into(), ..LocalReply::default() };
     let source = login.and_then(|login| login.source.clone());
     Failure::Filter(Box::new(reply.denying(DenialReason::LoginFailed, details).with_source(source)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::testing::*, *};
+
+    #[tokio::test]
+    async fn only_the_login_sees_the_cookie_of_a_domain() {
+        let head = "GET / HTTP/1.1\nhost: a\ncookie: b=1; meshstore-login-domain-c-0=2\n\
+                    cookie: __Secure-meshstore-login-domain-d-0=3";
+        let mut request = exchange(TestListener::gateway().connection(), head);
+        pass(&mut request, &[take_domain_cookies]).await;
+        assert_eq!(lines(&request.head.headers), "host: a|cookie: b=1");
+        assert_eq!(browser(&request.connection, &request.head).cookies.get("c", Some("a")), "2");
+    }
 }
