@@ -4,14 +4,17 @@ import { once } from "node:events";
 import { setTimeout } from "node:timers/promises";
 import { checkAccessibility, step } from "../steps.mjs";
 import { control, groups } from "./provider.mjs";
-import { apply, balancer, browser, call, dashboard, eventually, logIn, meshstore, open, text, wiki } from "./stage.mjs";
+import { apply, balancer, browser, call, consent, dashboard, eventually, logIn, meshstore, open, text, wiki } from "./stage.mjs";
 
 /** The names of the other team. */
 const FOREIGN = /treasury|vault/;
 
 await apply();
 await logsInToAnApplication();
+await restoresThreeTabs();
 await refreshesAndLogsOut();
+await endsCopiesAndStreams();
+await endsTheLoginsOfARemovedPerson();
 await refusesAttacks(`${wiki}/`);
 await refusesAttacks(`${dashboard}/v1/login`);
 const ann = await logsInToTheDashboard();
@@ -49,8 +52,10 @@ async function refreshesAndLogsOut() {
   const other = await logIn(await open(wiki), "bob");
   await setTimeout(control.tokenSeconds * 1000);
   control.omitsIdToken = true;
-  match(await call(other, "/staff"), /^401/);
-  step("a refresh without an ID token does not keep the old claims");
+  groups.bob.shift();
+  match(await call(other, "/staff"), /^403/);
+  match(await call(other, "/"), /^200/);
+  step("a refresh without an ID token keeps the session, and takes the current groups from UserInfo");
   Object.assign(control, { omitsIdToken: false, tokenSeconds: 3600, refreshes: 0 });
   groups.eve.push("staff");
   balancer.pinned = true;
@@ -67,17 +72,64 @@ async function refreshesAndLogsOut() {
   step("a logout revokes the refresh token, and leads to the provider");
 }
 
+async function restoresThreeTabs() {
+  const context = (await logIn(await open(wiki), "eve")).context();
+  await context.clearCookies({ domain: "wiki.localhost" });
+  const tabs = await Promise.all([0, 1, 2].map(() => context.newPage()));
+  await Promise.all(tabs.map((tab, index) => tab.goto(`${wiki}/tab-${index}`)));
+  for (const [index, tab] of tabs.entries()) equal(JSON.parse(await text(await consent(tab))).url, `/tab-${index}`);
+  await context.close();
+  step("three tabs log in at once, and each returns to its page");
+}
+
+async function endsCopiesAndStreams() {
+  // Otherwise the route's timeout would end the stream.
+  await apply("20s", "1h");
+  const page = await logIn(await open(wiki), "eve");
+  const otherDevice = await logIn(await open(wiki), "eve");
+  const copy = await open(`${wiki}/public`);
+  await copy.context().addCookies(await page.context().cookies(wiki));
+  await copy.evaluate("window.events = new EventSource('/events'); undefined");
+  await eventually(async () => equal(await copy.evaluate("events.readyState === EventSource.OPEN"), true));
+  await page.goto(`${wiki}/.login/logout`);
+  await eventually(async () => equal(await copy.evaluate("events.readyState === EventSource.CLOSED"), true));
+  await eventually(async () => {
+    for (const _gateway of [0, 1]) match(await call(copy, "/"), /^401/);
+  });
+  for (const _gateway of [0, 1]) match(await call(otherDevice, "/"), /^200/);
+  await apply();
+  step("a logout ends a copy of the cookie at both gateways, and its stream, but no other session");
+}
+
+async function endsTheLoginsOfARemovedPerson() {
+  control.tokenSeconds = 5;
+  const application = await logIn(await open(wiki), "joe");
+  const page = await logIn(await open(`${dashboard}/v1/login`), "joe");
+  match(await call(page, "/v1/mesh/services"), /^200/);
+  groups.joe = undefined;
+  await eventually(async () => match(await call(application, "/"), /^401/));
+  await eventually(async () => match(await call(page, "/v1/mesh/services"), /^401/));
+  control.tokenSeconds = 3600;
+  await page.close();
+  step("a person whom the provider removes loses the application and the dashboard");
+}
+
 async function refusesAttacks(start) {
   const page = await logIn(await open(start), "ann");
   const callback = balancer.callback;
-  match(await call(page, callback.replace("state=", "state=AAAA")), /^400 .*not started in this browser/);
-  match(await text(await open(new URL(callback, start).href)), /not started in this browser/);
-  match(await call(page, callback), /^403 .*invalid_grant/);
+  const replayed = new URL(callback, start).href;
+  const forged = replayed.replace("state=", "state=AAAA");
+  match(await text(await open(replayed)), /Sign-in/);
+  for (const url of [replayed, forged]) {
+    await page.goto(url);
+    await page.getByRole("button", { name: "Continue" }).waitFor();
+  }
+  equal((await page.goto(forged)).status(), 400);
   control.audience = "another-client";
   match(await text(await logIn(await open(start), "ann")), /another audience/);
   control.audience = undefined;
   await page.close();
-  step(`${start} refuses a forged state, a replayed code, and a token for another audience`);
+  step(`${start} starts again after a forged state or a replayed code, and refuses a token for another audience`);
 }
 
 async function logsInToTheDashboard() {
@@ -122,8 +174,19 @@ async function rollsBackOnlyItsOwn(page) {
 
 async function logsInToTheCommandLine() {
   const login = meshstore(`login ${dashboard} --cacert web-ca.pem --no-open --name ann`);
+  let prompt = "";
+  login.child.stderr.on("data", (chunk) => {
+    prompt += chunk;
+  });
   const [link] = await once(login.child.stdout, "data");
-  match(await text(await logIn(await open(link), "ann")), /return to the terminal/);
+  const page = await logIn(await open(link), "ann");
+  const confirm = async (code, expected) => {
+    await page.getByLabel("Code").fill(code);
+    await page.getByRole("button", { name: "Confirm" }).click();
+    await page.getByText(expected).waitFor();
+  };
+  await confirm("0000-0000-0000", /not the code/);
+  await confirm(prompt.match(/code (\S+)/)[1].toLowerCase(), /return to the terminal/);
   match((await login).stderr, /ann@example.com .* Role: editor. Namespaces: cart./);
   for (const command of ["get all -A", "graph --since 15m", "history"]) {
     const { stdout } = await meshstore(`mesh ${command} --context ann`);

@@ -113,7 +113,13 @@ metadata: {name: default}
 spec:
   dashboardUrl: $DASHBOARD
   administrators: [platform]
-  oidc: {issuer: "$ISSUER", clientId: mesh, secretName: login, scopes: [email, groups], caBundle: $CA_BUNDLE}
+  oidc:
+    issuer: $ISSUER
+    clientId: mesh
+    secretName: login
+    scopes: [email, groups, offline_access]
+    authorizationParameters: {prompt: consent}
+    caBundle: $CA_BUNDLE
 ---
 apiVersion: meshstore.io/v1
 kind: EditorGrant

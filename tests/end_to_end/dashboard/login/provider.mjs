@@ -7,6 +7,7 @@ export const groups = {
   ann: ["cart-team"],
   bob: ["staff", ...Array.from({ length: 150 }, (_, index) => `a-group-with-a-long-name-${index}`)],
   eve: ["guests"],
+  joe: ["platform"],
   pat: ["platform"],
 };
 
@@ -29,7 +30,7 @@ export function provider(issuer, clients) {
     pkce: { required: () => true },
     rotateRefreshToken: true,
     ttl: { IdToken: () => control.tokenSeconds },
-    findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, email: `${sub}@example.com`, groups: groups[sub] }) }),
+    findAccount: (_, sub) => groups[sub] && { accountId: sub, claims: () => ({ sub, email: `${sub}@example.com`, groups: groups[sub] }) },
   });
   oidc.use(async (context, next) => {
     await next();

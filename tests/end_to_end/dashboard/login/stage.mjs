@@ -36,10 +36,13 @@ function balance(request, response) {
   const port = gateways[balancer.pinned ? 0 : balancer.requests++ % 2];
   const upstream = http.request({ host: "127.0.0.1", port, path: request.url, method: request.method, headers, ...COOKIES });
   upstream.on("response", (reply) => reply.pipe(response.writeHead(reply.statusCode, reply.rawHeaders)));
+  upstream.on("response", (reply) => reply.on("error", () => response.destroy()));
   request.pipe(upstream).on("error", () => response.destroy());
 }
 
 function echo(request, response) {
+  // This response never ends.
+  if (request.url === "/events") return response.writeHead(200, { "content-type": "text/event-stream" }).write("data: a\n\n");
   response.writeHead(200, { "content-type": "text/plain" }).end(JSON.stringify({ url: request.url, ...request.headers }));
 }
 
@@ -89,7 +92,8 @@ export const browser = await chromium.launch({ executablePath, args: ["--host-re
 
 /** Opens a URL in a browser without cookies. */
 export async function open(url) {
-  const page = await browser.newPage({ ignoreHTTPSErrors: true });
+  const context = await browser.newContext({ ignoreHTTPSErrors: true });
+  const page = await context.newPage();
   await page.goto(url);
   return page;
 }
@@ -99,6 +103,11 @@ export async function logIn(page, user) {
   await page.locator("[name=login]").fill(user);
   await page.locator("[name=password]").fill("any");
   await page.getByRole("button", { name: "Sign-in" }).click();
+  return consent(page);
+}
+
+/** As `logIn`, for a user who has a session at the provider. */
+export async function consent(page) {
   await page.getByRole("button", { name: "Continue" }).click();
   await page.waitForURL((url) => url.origin !== issuer);
   return page;
