@@ -4584,6 +4584,37 @@ pub struct DeleteSilenceRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteSilenceResponse {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SyncLogoutsRequest {
+    /// Names the login, and proves that the caller has its cookie secret.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// The revision of the last response, or 0 for the whole list.
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    #[prost(message, repeated, tag = "3")]
+    pub unreported: ::prost::alloc::vec::Vec<UserLogouts>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SyncLogoutsResponse {
+    /// The store revision up to which the caller now has the list.
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    #[prost(message, repeated, tag = "2")]
+    pub changed: ::prost::alloc::vec::Vec<UserLogouts>,
+    /// Whether the logouts of the request are stored. Otherwise the caller sends them again.
+    #[prost(bool, tag = "3")]
+    pub is_stored: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UserLogouts {
+    /// A hash of the user's subject, in hexadecimal. Empty for all users.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// The type SignOuts of common/oidc, as JSON.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub sessions: ::prost::bytes::Bytes,
+}
 /// Generated client implementations.
 pub mod observe_client {
     #![allow(
@@ -4956,6 +4987,31 @@ pub mod observe_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "SignIn"));
             self.inner.unary(req, path, codec).await
         }
+        /// Stores the logouts that a gateway has seen for one login, and returns those of all gateways.
+        pub async fn sync_logouts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SyncLogoutsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SyncLogoutsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Observe/SyncLogouts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "SyncLogouts"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the state of all SLOs. Callers need the certificate of the administrator or of a member.
         pub async fn objectives(
             &mut self,
@@ -5179,6 +5235,14 @@ pub mod observe_server {
             &self,
             request: tonic::Request<super::SignInRequest>,
         ) -> std::result::Result<tonic::Response<super::SignInResponse>, tonic::Status>;
+        /// Stores the logouts that a gateway has seen for one login, and returns those of all gateways.
+        async fn sync_logouts(
+            &self,
+            request: tonic::Request<super::SyncLogoutsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SyncLogoutsResponse>,
+            tonic::Status,
+        >;
         /// Returns the state of all SLOs. Callers need the certificate of the administrator or of a member.
         async fn objectives(
             &self,
@@ -5807,6 +5871,51 @@ pub mod observe_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SignInSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Observe/SyncLogouts" => {
+                    #[allow(non_camel_case_types)]
+                    struct SyncLogoutsSvc<T: Observe>(pub Arc<T>);
+                    impl<
+                        T: Observe,
+                    > tonic::server::UnaryService<super::SyncLogoutsRequest>
+                    for SyncLogoutsSvc<T> {
+                        type Response = super::SyncLogoutsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SyncLogoutsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Observe>::sync_logouts(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SyncLogoutsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -8,6 +8,8 @@ pub struct RouteFilters {
     pub cors: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "1")]
     pub forwarded_headers: ::core::option::Option<ForwardedHeaders>,
+    #[prost(message, optional, tag = "18")]
+    pub error_pages: ::core::option::Option<ErrorPages>,
     #[prost(message, optional, tag = "2")]
     pub client_certificate: ::core::option::Option<ClientCertificate>,
     #[prost(message, repeated, tag = "3")]
@@ -29,6 +31,8 @@ pub struct RouteFilters {
     pub external_auth: ::prost::alloc::vec::Vec<ExternalAuth>,
     #[prost(message, optional, tag = "8")]
     pub location_rewrite: ::core::option::Option<LocationRewrite>,
+    #[prost(message, repeated, tag = "17")]
+    pub status_headers: ::prost::alloc::vec::Vec<StatusHeaders>,
     /// The endpoint gets escaped and repeated slashes as the client has sent them, although routes match the normalized path.
     #[prost(bool, tag = "9")]
     pub keeps_path_spelling: bool,
@@ -60,9 +64,6 @@ pub struct ForwardedHeaders {
     /// The port as clients name it.
     #[prost(uint32, tag = "1")]
     pub port: u32,
-    /// A trusted proxy in front has set X-Forwarded-Host and X-Forwarded-Port.
-    #[prost(bool, tag = "2")]
-    pub trusts_proxy: bool,
     /// X-Forwarded-For keeps all hops.
     #[prost(bool, tag = "3")]
     pub keeps_hops: bool,
@@ -99,7 +100,7 @@ pub struct ClientCertificate {
 /// Allows or denies clients by their addresses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SourceRanges {
-    /// IP addresses and CIDR ranges.
+    /// IP addresses and CIDR ranges. The first entry that contains an address decides, and "!" begins an exception.
     #[prost(string, repeated, tag = "1")]
     pub ranges: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "2")]
@@ -128,6 +129,9 @@ pub struct BasicAuth {
     /// Lines of USER:HASH.
     #[prost(string, tag = "2")]
     pub htpasswd: ::prost::alloc::string::String,
+    /// The clients that pass without this check, in the form of SourceRanges.ranges.
+    #[prost(string, repeated, tag = "3")]
+    pub exempt_ranges: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A login by OpenID Connect.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -144,6 +148,15 @@ pub struct Login {
     /// A tenant of a shared gateway knows the cookie secret, and can forge any claim. So the gateway's policies do not see the claims.
     #[prost(bool, tag = "4")]
     pub is_untrusted: bool,
+    /// The lifetime of a session.
+    #[prost(uint64, tag = "5")]
+    pub session_seconds: u64,
+    /// All hosts of this domain share a session. Empty if each host has its own.
+    #[prost(string, tag = "6")]
+    pub cookie_domain: ::prost::alloc::string::String,
+    /// A verified JWT of the same issuer needs no session if it has one of these audiences.
+    #[prost(string, repeated, tag = "7")]
+    pub jwt_audiences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The registration of a client at an identity provider.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -172,7 +185,7 @@ pub struct OidcClient {
     pub address_limits: ::core::option::Option<AddressLimits>,
 }
 /// External authorization.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExternalAuth {
     /// An encoded envoy.extensions.filters.http.ext_authz.v3.ExtAuthz.
     #[prost(bytes = "bytes", tag = "1")]
@@ -185,6 +198,15 @@ pub struct ExternalAuth {
     pub copies_all_headers: bool,
     #[prost(message, optional, tag = "4")]
     pub subrequest: ::core::option::Option<Subrequest>,
+    /// The clients that pass without this check, in the form of SourceRanges.ranges.
+    #[prost(string, repeated, tag = "5")]
+    pub exempt_ranges: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// They overwrite the headers of an allowed request. In their formats, %RESP(NAME)% reads the service's response.
+    #[prost(message, repeated, tag = "6")]
+    pub derived_request_headers: ::prost::alloc::vec::Vec<Header>,
+    /// They are appended to the response of an allowed request, and have the same kind of formats.
+    #[prost(message, repeated, tag = "7")]
+    pub derived_response_headers: ::prost::alloc::vec::Vec<Header>,
 }
 /// A check as nginx's auth_request makes it. Any status 2xx allows, 401 and 403 deny, and all others are errors.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -196,6 +218,39 @@ pub struct Subrequest {
     /// A format for the path and the query.
     #[prost(string, tag = "3")]
     pub target: ::prost::alloc::string::String,
+}
+/// Appends headers to the responses that have one of these statuses.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StatusHeaders {
+    #[prost(uint32, repeated, tag = "1")]
+    pub statuses: ::prost::alloc::vec::Vec<u32>,
+    #[prost(message, repeated, tag = "2")]
+    pub headers: ::prost::alloc::vec::Vec<Header>,
+}
+/// A header whose value is computed for each request.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Header {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub format: ::prost::alloc::string::String,
+}
+/// Replaces error responses by the pages of a cluster, which gets a request for "/" without a body.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ErrorPages {
+    #[prost(uint32, repeated, tag = "1")]
+    pub statuses: ::prost::alloc::vec::Vec<u32>,
+    /// The responses of endpoints are not replaced.
+    #[prost(bool, tag = "2")]
+    pub is_local_only: bool,
+    #[prost(string, tag = "3")]
+    pub cluster: ::prost::alloc::string::String,
+    /// The name of the header that tells the cluster the status.
+    #[prost(string, tag = "4")]
+    pub status_header: ::prost::alloc::string::String,
+    /// Of the client's own headers, the cluster gets only Host.
+    #[prost(message, repeated, tag = "5")]
+    pub headers: ::prost::alloc::vec::Vec<Header>,
 }
 /// Replaces the beginning of a response's Location header. Both fields are formats.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
