@@ -248,20 +248,7 @@ impl AcceptLoop {
         let http_drain = self.stop_accepting.child_token();
         // The control plane notifies callers with a proxy that the pod terminates.
         let is_plain_inbound = identity.is_none() && generation.config.direction == Direction::Inbound;
-        let node_agent = self.shared.node_agent.as_deref();
-        let app_stopping =
-            self.shared.app_stopping.as_deref().filter(|_| is_plain_inbound || node_agent.is_some()).map(|stopping| {
-                // Boxed, so that the future of every connection does not grow by it.
-                Box::pin(async {
-                    stopping.notified().await;
-                    // The node agent also calls the hook when the pod leaves the mesh, which concerns all connections.
-                    while !is_plain_inbound && !node_agent.is_some_and(NodeAgent::is_in_transition) {
-                        stopping.notified().await;
-                    }
-                    http_drain.cancel();
-                    std::future::pending::<Infallible>().await
-                })
-            });
+        let app_stopping = self.drain_when_app_stops(is_plain_inbound, &http_drain);
         let mut active = ActiveConnection {
             listener: self,
             slot,
@@ -285,6 +272,26 @@ impl AcceptLoop {
             Some(never) = OptionFuture::from(app_stopping.map(PollOnWake::new)) => match never {},
             served = active.serve(io) => served,
         }
+    }
+
+    /// Cancels `http_drain` once the application stops. `None` if that does not concern the connection.
+    fn drain_when_app_stops(
+        &self,
+        is_plain_inbound: bool,
+        http_drain: &CancellationToken,
+    ) -> Option<impl Future<Output = Infallible> + Unpin> {
+        let node_agent = self.shared.node_agent.as_deref();
+        let stopping = self.shared.app_stopping.as_deref().filter(|_| is_plain_inbound || node_agent.is_some())?;
+        // Boxed, so that the future of every connection does not grow by it.
+        Some(Box::pin(async move {
+            stopping.notified().await;
+            // The node agent also calls the hook when the pod leaves the mesh, which concerns all connections.
+            while !is_plain_inbound && !node_agent.is_some_and(NodeAgent::is_in_transition) {
+                stopping.notified().await;
+            }
+            http_drain.cancel();
+            std::future::pending().await
+        }))
     }
 
     /// Reads what the listener's filter chains depend on.
