@@ -166,7 +166,8 @@ impl StringMatcher {
             Pattern::Contains(part) => {
                 part.is_empty() || text.windows(part.len()).any(|window| same(window, part.as_bytes()))
             }
-            Pattern::Regex(regex) => regex.is_match(text),
+            // A dot matches no invalid byte, so one such byte in a header would evade an expression such as `.*bot.*`.
+            Pattern::Regex(regex) => regex.is_match(String::from_utf8_lossy(text).as_bytes()),
         }
     }
 }
@@ -554,5 +555,11 @@ mod tests {
         assert!((0..1_000).all(|_| fraction(100, 0).sample() && !fraction(0, 0).sample()));
         let sampled = (0..10_000).filter(|_| fraction(10, 0).sample()).count();
         assert!((800..1_200).contains(&sampled), "{sampled}");
+    }
+
+    #[test]
+    fn an_invalid_byte_evades_no_regex() {
+        let pattern = Pattern::Regex(types::full_match_regex(".*bot.*").unwrap());
+        assert!(StringMatcher { pattern, ignore_case: false }.matches(b"bot\xff"));
     }
 }
