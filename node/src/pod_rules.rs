@@ -97,15 +97,21 @@ impl PodRules {
             .is_some_and(|one| found.is_empty() || (one.release == self.context.release && one.listing != found));
         state.were_changed |= were_changed;
         state.installed = None;
-        files::remove(&file)?;
-        self.install(rules, were_changed || (is_in_mesh && found.is_empty()))?;
-        let listing = block_in_place(|| rules.redirect.listing(&network.resolv_conf, rules.node_proxy.as_ref()))?;
-        let record = RulesRecord {
+        let mut record = RulesRecord {
             network: network.id,
             addresses: network.addresses.clone(),
             release: self.context.release.clone(),
-            listing,
+            listing: String::new(),
         };
+        let was_open = were_changed || (is_in_mesh && found.is_empty());
+        if was_open {
+            // No rules have this empty listing. So a retry after a failure still knows that the pod was open.
+            files::save(&file, &record)?;
+        } else {
+            files::remove(&file)?;
+        }
+        self.install(rules, was_open)?;
+        record.listing = block_in_place(|| rules.redirect.listing(&network.resolv_conf, rules.node_proxy.as_ref()))?;
         files::save(&file, &record)?;
         state.installed = Some((rules.clone(), record.listing));
         Ok(())
