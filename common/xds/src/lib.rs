@@ -47,6 +47,7 @@ mod proxy_protocol;
 pub mod proxyless;
 mod public_url;
 mod query;
+mod ranges;
 mod rate_limits;
 mod rbac;
 mod request;
@@ -95,7 +96,7 @@ pub use htpasswd::{Htpasswd, HtpasswdError};
 pub use http_filters::{
     AuditedRules, ClientLimits, Compressor, ContentCoding, Decision, ErrorPageRequest, ExtAuthzCheck, GrpcWebCall,
     HeaderMutation, HttpFilter, LoggedIn, Login, OwnFilters, PasswordCheck, RequestAge, RequestBodyLimit, WebEncoding,
-    is_preflight, parse_range,
+    is_preflight,
 };
 pub use listener::{
     Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, TcpConfig, TerminalFilter,
@@ -111,6 +112,7 @@ pub use peer::{PeerLabels, Service, Workload};
 pub use proxy_headers::GatewayHeaders;
 pub use proxy_protocol::ProxyProtocol;
 pub use public_url::{ProxiedConnection, PublicAuthority, PublicUrlRules};
+pub use ranges::parse_range;
 pub use rate_limits::{LimitAttribute, RateLimits, bucket_key};
 pub use request::{DryRun, FilterRequest, LocalReply, forwarded_address};
 pub use retry::RetryPolicy;

@@ -8,13 +8,12 @@
 use std::collections::BTreeMap;
 
 use http::uri::Authority;
-use ipnet::IpNet;
 use message::{
     Headers, RequestHead,
     known::{HOST, KnownHeader, X_FORWARDED_HOST, X_FORWARDED_PORT, X_FORWARDED_PROTO},
 };
 
-use crate::{ConnectionInfo, XdsError, parse_range, without_port};
+use crate::{ConnectionInfo, XdsError, ranges::Ranges, without_port};
 
 /// What a header of the PROXY protocol says about the client's connection to the load balancer.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +29,7 @@ pub struct ProxiedConnection {
 pub struct PublicUrlRules {
     https_port: Option<u16>,
     trusts_forwarded_host: bool,
-    trusted_ranges: Vec<IpNet>,
+    trusted_ranges: Ranges,
 }
 
 impl PublicUrlRules {
@@ -46,11 +45,10 @@ impl PublicUrlRules {
     pub(crate) fn compile(fields: &BTreeMap<String, String>) -> Result<Self, XdsError> {
         let https_port = fields.get(Self::HTTPS_PORT).map(|port| port.parse::<u16>()).transpose();
         let ranges = fields.get(Self::TRUSTED_RANGES).into_iter().flat_map(|all| all.split(','));
-        let ranges = ranges.map(|text| parse_range(text).ok_or_else(|| XdsError::invalid(Self::TRUSTED_RANGES, text)));
         Ok(Self {
             https_port: https_port.map_err(|error| XdsError::invalid(Self::HTTPS_PORT, error))?,
             trusts_forwarded_host: fields.contains_key(Self::FORWARDED_HOST),
-            trusted_ranges: ranges.collect::<Result<_, _>>()?,
+            trusted_ranges: Ranges::compile(&ranges.map(str::to_owned).collect::<Vec<_>>())?,
         })
     }
 
@@ -62,9 +60,8 @@ impl PublicUrlRules {
         proxied: Option<ProxiedConnection>,
         has_trusted_hops: bool,
     ) {
-        let peer = connection.load_balancer.unwrap_or(connection.peer_address.ip()).to_canonical();
-        let is_load_balancer =
-            self.trusted_ranges.is_empty() || self.trusted_ranges.iter().any(|range| range.contains(&peer));
+        let peer = connection.load_balancer.unwrap_or(connection.peer_address.ip());
+        let is_load_balancer = self.trusted_ranges.is_empty() || self.trusted_ranges.contain(peer);
         let proxied = proxied.filter(|_| is_load_balancer);
         let trusts_headers = has_trusted_hops && is_load_balancer;
         let headers = &mut head.headers;

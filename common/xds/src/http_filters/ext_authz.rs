@@ -5,10 +5,11 @@ use std::sync::Arc;
 use prost::Message;
 use proto::{authz::CachingExtAuthz, envoy::extensions::filters::http::ext_authz::v3::ExtAuthz, google::protobuf::Any};
 
-use super::{Decision, ExtAuthzCheck, FilterRequest, HttpFilter, of_route::Ranges};
+use super::{Decision, ExtAuthzCheck, FilterRequest, HttpFilter};
 use crate::{
     AuthzResponse, Sanitizer,
     ext_authz::{Authorizer, CachePolicy},
+    ranges::Ranges,
     rbac::{DynamicMetadata, MetadataMatcher},
     wire::{ErrorContext, XdsError, unpack},
 };

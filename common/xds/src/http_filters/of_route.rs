@@ -22,8 +22,7 @@ use crate::{
 };
 
 pub use basic_auth::PasswordCheck;
-pub(crate) use clients::Ranges;
-pub use clients::{ClientLimits, parse_range};
+pub use clients::ClientLimits;
 pub use error_pages::ErrorPageRequest;
 pub use login::{LoggedIn, Login};
 

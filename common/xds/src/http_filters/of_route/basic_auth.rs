@@ -9,8 +9,8 @@ use http::{HeaderValue, StatusCode, header::WWW_AUTHENTICATE};
 use message::known::AUTHORIZATION;
 use proto::route as wire;
 
-use super::{Decision, FilterRequest, HttpFilter, Ranges};
-use crate::{DenialReason, Htpasswd, LocalReply, XdsError};
+use super::{Decision, FilterRequest, HttpFilter};
+use crate::{DenialReason, Htpasswd, LocalReply, XdsError, ranges::Ranges};
 
 #[derive(Clone, Debug)]
 struct BasicAuth {

@@ -3,42 +3,17 @@
 use std::{net::IpAddr, sync::Arc};
 
 use http::StatusCode;
-use ipnet::IpNet;
 use proto::route as wire;
 use types::rate::{Charge, Enforcement, FailureMode, Rate};
 
 use super::{Decision, FilterRequest, HttpFilter};
 use crate::{
     DenialReason, LocalReply, RecordedAttributes, ResponseFlags,
+    ranges::Ranges,
     rate_limits::{bucket_key, network_of},
     request::{RealClient, forwarded_address},
     wire::{XdsError, status_code},
 };
-
-/// Parses an IP address or a CIDR range.
-pub fn parse_range(text: &str) -> Option<IpNet> {
-    text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok()
-}
-
-/// An ordered list of ranges, each with whether it includes its addresses or is an exception.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Ranges(Arc<[(IpNet, bool)]>);
-
-impl Ranges {
-    pub(crate) fn compile(texts: &[String]) -> Result<Self, XdsError> {
-        let entry = |text: &String| {
-            let exception = text.strip_prefix('!');
-            let range = parse_range(exception.unwrap_or(text)).ok_or_else(|| XdsError::invalid("range", text))?;
-            Ok((range, exception.is_none()))
-        };
-        texts.iter().map(entry).collect::<Result<_, _>>().map(Self)
-    }
-
-    pub(crate) fn contain(&self, address: IpAddr) -> bool {
-        let first = self.0.iter().find(|(range, _)| range.contains(&address.to_canonical()));
-        first.is_some_and(|(_, is_included)| *is_included)
-    }
-}
 
 /// Finds the client behind trusted proxies, for the filters that follow. Source: nginx's `real_ip_recursive`.
 #[derive(Debug)]
@@ -68,7 +43,7 @@ impl HttpFilter for RealIp {
             .rev()
             .skip(self.header.as_ref().is_some_and(|name| name == "x-forwarded-for").into());
         let mut client = direct;
-        if self.trusted.0.is_empty() || self.trusted.contain(direct) {
+        if self.trusted.is_empty() || self.trusted.contain(direct) {
             client = peer;
             for hop in hops {
                 client = forwarded_address(hop);
