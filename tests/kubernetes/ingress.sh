@@ -13,7 +13,7 @@ address() { field "$1" ".status.loadBalancer.ingress[*]['ip','hostname']"; } # O
 await_address() { k wait --timeout "${TIMEOUT}s" --for 'jsonpath={.status.loadBalancer.ingress[0]}' "$@"; } # OBJECT...
 upsert() { k create "$@" --dry-run=client -o yaml | k apply -f -; } # KUBECTL-CREATE-ARGUMENT...
 set_password() { upsert secret generic users --from-literal "auth=alice:$(openssl passwd -apr1 "$1")"; }
-analyze() { kubectl get ingress,ingressclass -A -o yaml | "$MESHSTORE" mesh analyze -; }
+analyze() { kubectl get ingress,ingressclass,configmap -A -o yaml | "$MESHSTORE" mesh analyze -; }
 
 # The certificate's common name is the name of its Secret.
 create_certificate() { # SECRET HOST
@@ -169,6 +169,22 @@ check status=401 request --user alice:old http://admin.test/
 step "no request has been lost since the adoption"
 stop_load client nginx
 stop_load client public
+
+step "the headers of a class follow their ConfigMap"
+k create configmap headers --from-literal X-Cluster=west
+k create configmap nginx --from-literal "add-headers=$NAMESPACE/headers"
+kubectl patch ingressclass nginx --type merge --patch "spec: {parameters: {kind: ConfigMap, scope: Namespace, namespace: $NAMESPACE, name: nginx}}"
+expect "x-cluster: west" request --verbose http://shop.test/
+
+step "the CA of another namespace needs the ReferenceGrant that analyze prints"
+kubectl -n default create secret generic clients --from-file "ca.crt=$WORK/crt"
+k create ingress partners --class nginx --rule 'partners.test/*=red:80' --annotation $NGINX/auth-tls-secret=default/clients
+expect status=503 request https://partners.test/
+analyze >"$WORK/analysis" || true
+grep -m1 -o '{apiVersion: gateway.*}' "$WORK/analysis" >"$WORK/grant"
+kubectl apply -f "$WORK/grant"
+expect status=400 request https://partners.test/
+kubectl -n default delete secret/clients "referencegrant/clients-for-$NAMESPACE"
 
 step "deleting a class removes its gateway"
 kubectl delete ingressclass public nginx
