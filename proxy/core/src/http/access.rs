@@ -33,6 +33,9 @@ use super::{
 };
 use crate::login::STREAM_CHECK_INTERVAL;
 
+/// For this long, a request may finish although its new route denies it. So such a route truncates no short response.
+const ROUTE_GRACE: Duration = Duration::from_secs(1);
+
 /// The authorization state of one request in flight.
 pub(super) struct RequestAuthorization {
     versions: ConnectionVersions,
@@ -64,6 +67,8 @@ pub(super) struct AuthorizedRequest {
     pub(super) started: Instant,
     pub(super) checks: Vec<ExtAuthzResult>,
     pub(super) key_expiry: Option<CredentialExpiry>,
+    /// The end of [`ROUTE_GRACE`], if the configuration has changed within that time.
+    pub(super) grace_end: Option<SystemTime>,
 }
 
 /// The response of an external authorization service. Later filters may depend on the headers that it sets.
@@ -169,7 +174,11 @@ impl RequestAuthorization {
         if let Some(authorized) = self.grant.authorized.as_mut().filter(|_| needs_filters) {
             authorized.authorize(&connection).await?;
         }
-        let original = self.grant.authorized.as_ref().map(|authorized| &authorized.head);
+        if let Some(authorized) = &mut self.grant.authorized {
+            authorized.grace_end =
+                ROUTE_GRACE.checked_sub(authorized.started.elapsed()).map(|left| SystemTime::now() + left);
+        }
+        let original = self.grant.authorized.as_deref();
         if forwarded.as_ref().is_some_and(|forwarded| forwarded.is_revoked(&connection, original)) {
             return Err(Failure::Filter(Box::new(LocalReply {
                 flags: ResponseFlags::NO_ROUTE_FOUND,
@@ -183,14 +192,20 @@ impl RequestAuthorization {
 }
 
 impl ForwardedRequest {
-    fn is_revoked(&self, connection: &HttpConnection, original: Option<&RequestHead>) -> bool {
+    fn is_revoked(&self, connection: &HttpConnection, original: Option<&AuthorizedRequest>) -> bool {
+        let is_long_lived = original.is_some_and(|request| request.grace_end.is_none());
         let snapshot = connection.shared.snapshot.load();
         let routes = &connection.config.routes;
         let revokes = |head: &RequestHead| {
-            snapshot.revokes_request(routes, &RequestView::new(head, &connection.downstream.info), &self.cluster)
+            snapshot.revokes_request(
+                routes,
+                &RequestView::new(head, &connection.downstream.info),
+                &self.cluster,
+                is_long_lived,
+            )
         };
         match &self.routed_by {
-            RoutedBy::OriginalHead => original.is_some_and(revokes),
+            RoutedBy::OriginalHead => original.is_some_and(|request| revokes(&request.head)),
             RoutedBy::FilteredHead(head) => revokes(head),
             RoutedBy::Authority { is_connect, authority } => {
                 let method = if *is_connect { Method::CONNECT } else { Method::GET };
@@ -201,11 +216,11 @@ impl ForwardedRequest {
 }
 
 impl AuthorizedRequest {
-    /// When its credentials have to be checked again. A session can end before its expiry.
+    /// When it has to be checked again without a change of the configuration. A session can end before its expiry.
     fn next_check(&self) -> Option<SystemTime> {
-        let CredentialExpiry(expiry) = self.key_expiry?;
-        let has_session = self.head.extensions.get::<LoggedIn>().is_some();
-        Some(if has_session { expiry.min(SystemTime::now() + STREAM_CHECK_INTERVAL) } else { expiry })
+        let Some(CredentialExpiry(expiry)) = self.key_expiry else { return self.grace_end };
+        let of_session = self.head.extensions.get::<LoggedIn>().map(|_| SystemTime::now() + STREAM_CHECK_INTERVAL);
+        [Some(expiry), of_session, self.grace_end].into_iter().flatten().min()
     }
 
     /// Returns whether a credential has expired, or its session has changed.
@@ -252,6 +267,7 @@ impl AuthorizedRequest {
     async fn authorize(&mut self, connection: &HttpConnection) -> Result<(), Failure> {
         // After a denial, the expiry must not interrupt the local reply, too.
         self.key_expiry = None;
+        self.grace_end = None;
         let mut head = self.head.clone();
         // The new filters may reserve other headers.
         connection.config.sanitizer.sanitize(&mut head, connection.downstream.is_gateway);

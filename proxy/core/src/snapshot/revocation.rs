@@ -51,9 +51,16 @@ impl Snapshot {
     }
 
     /// Whether a gateway's request, which uses `cluster`, must be aborted.
-    pub(crate) fn revokes_request(&self, routes: &Routes, request: &RequestView<'_>, cluster: &str) -> bool {
+    /// A route that responds with a client error aborts only a request that `is_long_lived`.
+    pub(crate) fn revokes_request(
+        &self,
+        routes: &Routes,
+        request: &RequestView<'_>,
+        cluster: &str,
+        is_long_lived: bool,
+    ) -> bool {
         let Some((_, table)) = self.active_tables(routes, request.authority) else { return false };
-        let Some(route) = table.route(request).filter(|route| !route.denies()) else { return true };
+        let Some(route) = table.route(request).filter(|route| !(is_long_lived && route.denies())) else { return true };
         host_of_cluster(cluster).is_some_and(|host| route.revoked_hosts.iter().any(|revoked| revoked == host))
             || (table.clusters.contains(cluster) && self.lacks_external_host(cluster))
     }

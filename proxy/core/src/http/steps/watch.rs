@@ -21,6 +21,7 @@ pub(in crate::http) fn keep_head(exchange: &mut Exchange) -> Flow<'_> {
         route: None,
         checks: Vec::new(),
         key_expiry: None,
+        grace_end: None,
     }));
     Flow::Continue
 }
