@@ -23,7 +23,7 @@ pub struct AmbiguousPath {
 pub(crate) struct Interpretations {
     pub(crate) upper_case: String,
     pub(crate) without_parameters: String,
-    /// At most 16, each with its reserved characters decoded. `None` if it may be any path, as after a path traversal.
+    /// At most 32, each with its reserved characters decoded. `None` if it may be any path, as after a path traversal.
     decoded: Option<Vec<String>>,
     pub(crate) has_traversal: bool,
 }
@@ -58,7 +58,7 @@ impl Interpretations {
 
 /// Adds the results of each subset of the steps that a server, or a reverse proxy in front of it, may do.
 fn with_optional_steps(mut paths: Vec<String>) -> Option<Vec<String>> {
-    for step in [decode_slashes, strip_parameters, merge_slashes] {
+    for step in [decode_slashes, strip_parameters, merge_slashes, strip_newline] {
         paths.extend(paths.iter().map(|path| step(path)).collect::<Vec<_>>());
         paths.sort_unstable();
         paths.dedup();
@@ -106,6 +106,11 @@ fn decode_slashes(path: &str) -> String {
 
 pub(crate) fn strip_parameters(path: &str) -> String {
     path.split('/').filter_map(|segment| segment.split(';').next()).collect::<Vec<_>>().join("/")
+}
+
+/// In PCRE and in Python, `$` also matches before a final newline. So nginx and Starlette route `/admin%0A` as `/admin`.
+fn strip_newline(path: &str) -> String {
+    path.strip_suffix("%0A").unwrap_or(path).to_owned()
 }
 
 /// Also removes `.` segments.

@@ -89,6 +89,7 @@ mod tests {
             ("/admin", "/admin;x", None),
             ("/admin", "/admin;x%2Fy", None),
             ("/admin", "/admin%3bx", None),
+            ("/admin", "/admin%0a", None),
             ("/admin", "/;x/.%5cadmin", None),
             ("/admin", "/public/..%2fadmin", None),
             ("/admin", "/projects/a%2Fadmin", Some(false)),

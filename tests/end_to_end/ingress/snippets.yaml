@@ -22,6 +22,7 @@ locations.test:
     GET /a/b/c => 200 v2
     GET /a/bc => 410
     GET /a/b/c.PHP => 404
+    GET /c.php%0a => 404
     GET /cart?.php => 200 v1
     GET /robots.txt => 200 content-type:text/plain text:Disallow
     GET /state => 200 content-type:application/json <x-server
@@ -73,6 +74,7 @@ redirects.test:
     if ($scheme = http) { return https://new.test$request_uri; }
   requests: |
     GET /app?c => 302 location:http://redirects.test/app/?c
+    GET /app%0a => 302 location:http://redirects.test/app/
     GET /drop/c?d => 301 location:https://new.test/c
     GET /same/c?d => 302 location:https://redirects.test/same/c?d
     GET /whole?d => 301 location:https://new.test/whole?d

@@ -1,6 +1,9 @@
 //! Translates what selects the requests of a block: the condition of an `if`, and the path of a `location`.
 
+use std::sync::LazyLock;
+
 use model::{HeaderMatch, StringMatch};
+use regex::Regex;
 use types::names::{HOST_WITHOUT_PORT, PATH_WITHOUT_QUERY};
 
 use super::headers::header_of;
@@ -38,7 +41,7 @@ impl Condition {
     /// A PCRE expression that may match any part of a header.
     pub(super) fn of_regex(subject: &str, pattern: &str, ignores_case: bool) -> Self {
         let search = |pattern: &str| {
-            let whole = format!("^.*?(?{}:{}).*", if ignores_case { "i" } else { "" }, escaped(subject, pattern));
+            let whole = format!("^.*?(?{}:{}).*", if ignores_case { "i" } else { "" }, for_subject(subject, pattern));
             // The pattern is also checked alone, because `a)|(b` would be valid within the group.
             // The first test also refuses an expression that is slow to compile.
             let is_valid = types::is_anchored_regex(&whole)
@@ -135,6 +138,14 @@ fn subject(variable: &str) -> Option<String> {
         other => return header_of(other, "http_"),
     };
     Some(name.to_owned())
+}
+
+/// In PCRE, `$` also matches before a final newline. Only a path can have one, and the proxy sees it escaped.
+fn for_subject(subject: &str, pattern: &str) -> String {
+    static END: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"([^\\\[])(\$(?:[)|]|$))").expect("the expression is valid"));
+    let pattern = escaped(subject, pattern);
+    if subject == PATH_WITHOUT_QUERY { END.replace_all(&pattern, "$1(?i:%0a)?$2").into_owned() } else { pattern }
 }
 
 fn escaped(subject: &str, text: &str) -> String {
