@@ -92,6 +92,13 @@ impl OriginalPath {
         has_traversal(self.0.path())
     }
 
+    /// The target of a request as its client has spelled it, for a URL. A path with a `..` segment stays normalized.
+    pub fn target_of(head: &RequestHead) -> Uri {
+        let original =
+            head.extensions.get::<Self>().filter(|path| path.0.path().starts_with('/') && !path.has_traversal());
+        original.and_then(|path| path.in_place_of(&head.uri)).unwrap_or_else(|| head.uri.clone())
+    }
+
     /// `current` with the original path. It keeps its query, which a filter may have changed.
     pub fn in_place_of(&self, current: &Uri) -> Option<Uri> {
         let query = current.query().map(|query| format!("?{query}")).unwrap_or_default();

@@ -54,10 +54,9 @@ impl FilterRequest<'_> {
     /// As [`Self::stream_info`], with the path as the client has spelled it, unless that has a `..` segment.
     pub(crate) fn stream_info_as_sent(&self) -> StreamInfo {
         let mut record = self.stream_info();
-        let original = self.head.extensions.get::<crate::OriginalPath>().filter(|path| !path.has_traversal());
-        if let Some((http, uri)) = record.http.as_mut().zip(original.and_then(|path| path.in_place_of(&self.head.uri)))
-        {
-            http.path = uri.path_and_query().map(ToString::to_string).unwrap_or_default();
+        if let Some(http) = &mut record.http {
+            http.path =
+                crate::OriginalPath::target_of(self.head).path_and_query().map(ToString::to_string).unwrap_or_default();
         }
         record
     }

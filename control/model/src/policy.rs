@@ -43,7 +43,8 @@ pub enum PolicyKind {
     HostRewrite(String),
     /// The path that the backend gets.
     PathRewrite(PathRewrite),
-    /// The backend gets escaped and repeated slashes as the client has sent them, although routes match the normalized path.
+    /// A backend or a redirect gets escaped and repeated slashes as the client has sent them, although routes match the
+    /// normalized path.
     KeepPathSpelling,
     /// Replaces the beginning of a response's `Location`.
     LocationRewrite {
@@ -102,8 +103,7 @@ impl PolicyKind {
     /// The feature without which a client must not serve the route. `None` if a client that lacks the policy may skip it.
     pub(crate) fn required_feature(&self) -> Option<Feature> {
         match self {
-            Self::KeepPathSpelling
-            | Self::LocationRewrite { .. }
+            Self::LocationRewrite { .. }
             | Self::StatusHeaders { .. }
             | Self::ErrorPages(_)
             | Self::ForwardedHeaders(_)
@@ -128,6 +128,7 @@ impl PolicyKind {
             | Self::Cors(_)
             | Self::SessionPersistence(_)
             | Self::IdentityHeaders(_)
+            | Self::KeepPathSpelling
             | Self::RequestBuffering(_)
             | Self::BodyLimit(BodyLimit::Unlimited) => None,
         }

@@ -119,10 +119,12 @@ impl HttpRoute {
 
     /// Closes the route, or the backend, that has a policy which `client` must not skip and cannot enforce.
     ///
-    /// Request buffering keeps no request from a backend, so it is only removed for a client that lacks it.
+    /// Request buffering and the spelling of a path keep no request from a backend, so a client that lacks them only loses them.
     pub fn close_unsupported(&mut self, client: Client) {
         if !client.has(Feature::RouteFilters) {
-            self.policies.retain(|policy| !matches!(*policy.kind, PolicyKind::RequestBuffering(_)));
+            self.policies.retain(|policy| {
+                !matches!(*policy.kind, PolicyKind::RequestBuffering(_) | PolicyKind::KeepPathSpelling)
+            });
         }
         let lacks = |policy: &&Policy| policy.kind.required_feature().is_some_and(|feature| !client.has(feature));
         let reason = |policy: &Policy| Reason::new(policy.source.clone(), format!("{client} cannot enforce this"));

@@ -95,6 +95,7 @@ async fn a_block_holds_for_each_spelling_for_aliases_and_for_open_streams() {
           configuration-snippet: 'if ($uri = /home) { return 301 https://$server_name/; }'
           server-snippet: 'location = /metrics { deny all; } location /lua { content_by_lua_file a.lua; }'
         moved.test/(.*) v1: {rewrite-target: 'https://new.test/$1', type: ImplementationSpecific}
+        secure.test/ v1: {force-ssl-redirect: true}
         stream.test/ manual: {proxy-read-timeout: 3600}";
     let gateway = serve(table).await;
     gateway.apply(&[&settings("block-user-agents: 'OldBot,~*spider'")]).await;
@@ -106,6 +107,7 @@ async fn a_block_holds_for_each_spelling_for_aliases_and_for_open_streams() {
         GET alias.test/metrics;x => 403
         GET alias.test/ user-agent:oldbot => 403
         GET a.test/ user-agent:OldBot/2 => 200
+        GET secure.test/a%2Fb//c => 308 location:https://secure.test/a%2Fb//c
         GET moved.test/a?b => 302 location:https://new.test/a?b";
     gateway.expect(cases).await;
     let [mut client, _backend] = open_stream(&gateway, "stream.test", true).await;

@@ -71,15 +71,17 @@ redirects.test:
     rewrite ^/same https://$host$uri;
     rewrite ^/whole https://new.test$request_uri? permanent;
     if ($uri = /path) { return 307 /elsewhere; }
+    if ($http_x_again) { return 302 $request_uri; }
     if ($scheme = http) { return https://new.test$request_uri; }
   requests: |
     GET /app?c => 302 location:http://redirects.test/app/?c
+    GET //evil.test/ x-again:1 => 302 location:http://redirects.test//evil.test/
     GET /app%0a => 302 location:http://redirects.test/app/
     GET /drop/c?d => 301 location:https://new.test/c
     GET /same/c?d => 302 location:https://redirects.test/same/c?d
     GET /whole?d => 301 location:https://new.test/whole?d
     GET /path?d => 307 location:http://redirects.test/elsewhere
-    GET /c?d => 302 location:https://new.test/c?d
+    GET /c%2Fe//f?d => 302 location:https://new.test/c%2Fe//f?d
 headers.test:
   server-snippet: 'add_header X-Server yes; more_set_headers "X-Site: $host";'
   configuration-snippet: |

@@ -41,7 +41,8 @@ pub struct OwnFilters {
     pub(crate) status_headers: Vec<(Vec<u32>, Mutations)>,
     /// Whether they keep some clients out.
     pub(crate) restricts_access: bool,
-    pub(crate) keeps_path_spelling: bool,
+    /// Whether an endpoint or a redirect gets the path as the client has spelled it.
+    pub keeps_path_spelling: bool,
     /// Whether the proxy reads the whole body of a request before it chooses an endpoint.
     pub buffers_request: bool,
 }

@@ -145,11 +145,11 @@ impl RequestRecord {
         }
     }
 
-    fn begin_details(&mut self, RequestHead { method, uri, version, headers, .. }: &RequestHead) {
+    fn begin_details(&mut self, head @ RequestHead { method, uri, version, headers, .. }: &RequestHead) {
         let text = |value: Option<&[u8]>| String::from_utf8_lossy(value.unwrap_or_default()).into_owned();
         let http = HttpInfo {
             method: method.to_string(),
-            path: uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            path: xds::OriginalPath::target_of(head).path_and_query().map(ToString::to_string).unwrap_or_default(),
             authority: uri.authority().map_or_else(|| text(headers.get(HOST)), ToString::to_string),
             version: *version,
             user_agent: text(headers.get(USER_AGENT)),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{
     Action, Backend, Cors, Destination, HeaderChanges, HeaderMatch, HttpMatch, HttpRoute, PathMatch, PathRewrite,
-    Policy, PolicyKind, Redirect, Retry, Routes, SessionPersistence, StringMatch,
+    Policy, PolicyKind, Redirect, Retry, Routes, SessionPersistence, Source, StringMatch,
 };
 use resources::kinds::service::Service;
 use xds::RetryPolicy;
@@ -72,6 +72,10 @@ impl Translation<'_> {
 
     /// Makes a fixed response a redirect to a whole URL. The URL is a format, which a [`Redirect`] cannot express.
     fn with_location(self, mut route: HttpRoute, mut url: String) -> HttpRoute {
+        if url.starts_with("%REQ(:path)%") {
+            // Without an origin in front, a path such as `//evil.example` would name another site.
+            url.insert_str(0, "%REQ(:scheme)%://%REQ(:authority)%");
+        }
         if !self.host.name.starts_with('*') {
             url = url.replace(SERVER_NAME, self.host.name);
         }
@@ -138,7 +142,7 @@ impl Translation<'_> {
             source: route.source,
             hosts: route.hosts,
             matches: route.matches.into_iter().map(plaintext).collect(),
-            ..HttpRoute::new("https-redirect", Action::Redirect(redirect))
+            ..same_path_redirect("https-redirect", redirect)
         })
     }
 
@@ -250,10 +254,13 @@ impl Translation<'_> {
 
 /// The route of the name with or without `www.` that redirects to `host`.
 pub(crate) fn www_redirect(host: &str) -> HttpRoute {
-    HttpRoute::new(
-        "www-redirect",
-        Action::Redirect(Redirect { status: 308, host: host.to_owned(), ..Redirect::default() }),
-    )
+    same_path_redirect("www-redirect", Redirect { status: 308, host: host.to_owned(), ..Redirect::default() })
+}
+
+/// A redirect that keeps the spelling of the path. For GitLab, `a%2Fb` and `a/b` are different URLs.
+fn same_path_redirect(name: &str, redirect: Redirect) -> HttpRoute {
+    let policies = vec![Policy::new(Source::default(), PolicyKind::KeepPathSpelling)];
+    HttpRoute { policies, ..HttpRoute::new(name, Action::Redirect(redirect)) }
 }
 
 /// ingress-nginx serves `/healthz`, and Azure's guide for it points the load balancer's probe there.

@@ -176,6 +176,8 @@ fn applies_to_replies(policy: &Policy) -> bool {
     match &*policy.kind {
         // The `Location` of a base route that redirects does not belong to the reply.
         PolicyKind::ResponseHeaders(changes) => !changes.set.contains_key("location"),
+        // The expression of a `rewrite` has matched the normalized path, so it has to rewrite that path.
+        PolicyKind::KeepPathSpelling => false,
         PolicyKind::ClientCertificate(_) => true,
         kind => !kind.restricts_access(),
     }

@@ -122,7 +122,8 @@ async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: A
     let is_navigation = [Method::GET, Method::HEAD].contains(&head.method)
         && head.headers.get_str(SEC_FETCH_MODE).is_none_or(|mode| mode == "navigate");
     if is_navigation && session.as_ref().is_none_or(|session| session.prefers_new_login(&login)) {
-        let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
+        let uri = xds::OriginalPath::target_of(head);
+        let target = uri.path_and_query().map_or("/", |target| target.as_str());
         let started = Box::pin(browser.start(&login, target)).await;
         if started.is_ok() || session.is_none() {
             let url = started.map_err(|error| failure(&error, Some(&login)))?;

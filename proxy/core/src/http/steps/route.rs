@@ -137,7 +137,12 @@ pub(in crate::http) fn respond_locally(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Respond(match &route.action {
         Action::Forward(_) => return Flow::Continue,
         Action::Redirect(to) => {
-            redirect(to, PublicAuthority::of(head), &RequestView::new(head, &connection.downstream.info))
+            let mut request = RequestView::new(head, &connection.downstream.info);
+            let as_sent = xds::OriginalPath::target_of(head);
+            if route.filters.own.as_ref().is_some_and(|own| own.keeps_path_spelling) {
+                request.path = as_sent.path();
+            }
+            redirect(to, PublicAuthority::of(head), &request)
         }
         Action::DirectResponse(direct) => {
             Ok(direct_reply(direct.status, direct_body(route, direct, head), is_grpc(&head.headers)))

@@ -211,6 +211,12 @@ impl<'a> Reader<'a> {
 
     fn read_if(&mut self, arguments: &[&str], directives: &[Directive]) {
         let condition = Condition::of_if(arguments);
+        let text = arguments.concat();
+        if text.contains("$request_uri") && ["%", "//", r"\.\."].iter().any(|spelling| text.contains(spelling)) {
+            let warning =
+                "$request_uri has the normalized path in a condition, so a test for its spelling may not hold";
+            self.block.warnings.insert(warning.to_owned());
+        }
         let mut inner = Reader::read(directives, Context::If, condition.path_pattern());
         self.block.warnings.append(&mut inner.warnings);
         if matches!(condition, Condition::Wider(_)) {

@@ -27,6 +27,7 @@ fn a_directive_outside_the_subset_closes_at_most_its_block() {
         ("rewrite ^(/app)$ $1/ redirect; # lua;", Verdict::Works),
         ("location /admin { deny all; }", Verdict::Works),
         ("if ( $http_a = '' ){return 403}", Verdict::Works),
+        ("if ($request_uri ~* %2f) { return 403; }", Verdict::Warns),
         ("gzip on; expires 1h;", Verdict::Warns),
         ("proxy_set_header X-User $user;", Verdict::Warns),
         ("if ($cookie_a) { add_header A b; }", Verdict::Warns),
