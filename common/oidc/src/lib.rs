@@ -27,7 +27,7 @@ pub use self::{
     provider::Providers,
     sealing::{CookieKey, Seal},
     sign_outs::{SignOutList, SignOuts, logout_token},
-    tokens::Tokens,
+    tokens::{Tokens, without_user_info},
 };
 
 /// The claims about a user, by name.

@@ -42,10 +42,10 @@ impl Tokens {
         let mut claims = self.signed_claims();
         if let UserInfo::Known(more) = &self.user_info {
             claims.extend(more.clone());
+            remove_unverified_email(&mut claims);
         } else {
-            claims.insert(WITHHELD_CLAIMS.to_owned(), json!({ANY_CLAIM: "userinfo"}));
+            without_user_info(&mut claims);
         }
-        remove_unverified_email(&mut claims);
         claims
     }
 
@@ -94,6 +94,13 @@ impl Tokens {
     fn signed_claims(&self) -> Claims {
         insecure_decode_claims::<Claims>(&self.id_token).unwrap_or_default()
     }
+}
+
+/// Makes the claims of a token the claims of a user whose `UserInfo` is unknown. Any further claim counts as withheld,
+/// and an email address that the provider marks as unverified is left out.
+pub fn without_user_info(claims: &mut Claims) {
+    claims.insert(WITHHELD_CLAIMS.to_owned(), json!({ANY_CLAIM: "userinfo"}));
+    remove_unverified_email(claims);
 }
 
 fn remove_unverified_email(claims: &mut Claims) {

@@ -55,7 +55,7 @@ pub use cors::is_preflight;
 pub use grpc_web::{GrpcWebCall, WebEncoding};
 pub use header_mutation::HeaderMutation;
 pub use jwt_authn::RequestAge;
-pub use of_route::{ClientLimits, ErrorPageRequest, LoggedIn, Login, OwnFilters, PasswordCheck};
+pub use of_route::{BearerLogin, ClientLimits, ErrorPageRequest, LoggedIn, Login, OwnFilters, PasswordCheck};
 pub use rbac::AuditedRules;
 pub(crate) use rbac::MatchedRules;
 

@@ -94,9 +94,9 @@ pub use grpc::is_grpc;
 pub use hosts::without_port;
 pub use htpasswd::{Htpasswd, HtpasswdError};
 pub use http_filters::{
-    AuditedRules, ClientLimits, Compressor, ContentCoding, Decision, ErrorPageRequest, ExtAuthzCheck, GrpcWebCall,
-    HeaderMutation, HttpFilter, LoggedIn, Login, OwnFilters, PasswordCheck, RequestAge, RequestBodyLimit, WebEncoding,
-    is_preflight,
+    AuditedRules, BearerLogin, ClientLimits, Compressor, ContentCoding, Decision, ErrorPageRequest, ExtAuthzCheck,
+    GrpcWebCall, HeaderMutation, HttpFilter, LoggedIn, Login, OwnFilters, PasswordCheck, RequestAge, RequestBodyLimit,
+    WebEncoding, is_preflight,
 };
 pub use listener::{
     Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, TcpConfig, TerminalFilter,

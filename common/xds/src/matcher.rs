@@ -403,10 +403,6 @@ impl Fraction {
 #[derive(Clone, Debug)]
 pub struct Claims(pub Arc<Value>);
 
-/// Stored in a request's extensions: the claims of its first JWT. Unlike [`Claims`], no login or API key sets them.
-#[derive(Clone, Debug)]
-pub(crate) struct VerifiedJwt(pub(crate) Arc<Value>);
-
 /// A condition on the path, without its query string.
 #[derive(Clone, Debug)]
 pub enum PathMatch {

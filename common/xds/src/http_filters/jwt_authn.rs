@@ -27,11 +27,11 @@ use proto::{
 };
 use serde_json::Value;
 
-use super::{Decision, FilterRequest, HttpFilter, LocalReply, cors::is_preflight};
+use super::{BearerLogin, Decision, FilterRequest, HttpFilter, LocalReply, cors::is_preflight};
 use crate::{
     DenialReason,
     claims::{CLAIMS, find},
-    matcher::{Claims, VerifiedJwt},
+    matcher::Claims,
     query::edited,
     sanitizer::Sanitizer,
     source_of_rule,
@@ -193,16 +193,18 @@ impl JwtAuthn {
             }
         }
         let clears_route_cache = accepted.iter().any(|(_, (provider, _), _)| provider.clears_route_cache);
-        for (location, (provider, claims), token) in accepted.into_iter().rev() {
+        for (location, (provider, mut claims), token) in accepted.into_iter().rev() {
             if !provider.forward {
                 location.remove(head);
             }
             provider.set_claim_headers(&claims, &token, &mut head.headers);
-            let claims = Arc::new(claims);
-            head.extensions.insert(VerifiedJwt(claims.clone()));
+            if let (Some(bearer), Value::Object(fields)) = (head.extensions.get_mut::<BearerLogin>(), &mut claims) {
+                (bearer.restrict_claims)(fields);
+                bearer.verified = Some(Arc::new(claims.clone()));
+            }
             // Otherwise a user could hide the claims of its login from a DENY policy, by adding any valid JWT.
             if !head.extensions.get().is_some_and(crate::LoggedIn::is_trusted) {
-                head.extensions.insert(Claims(claims));
+                head.extensions.insert(Claims(Arc::new(claims)));
             }
         }
         Ok(clears_route_cache)

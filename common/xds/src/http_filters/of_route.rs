@@ -24,7 +24,7 @@ use crate::{
 pub use basic_auth::PasswordCheck;
 pub use clients::ClientLimits;
 pub use error_pages::ErrorPageRequest;
-pub use login::{LoggedIn, Login};
+pub use login::{BearerLogin, LoggedIn, Login};
 
 /// A route's own filters.
 #[derive(Clone, Debug, Default)]

@@ -106,6 +106,17 @@ fn only_valid_tokens_pass() {
 }
 
 #[test]
+fn policies_see_only_the_restricted_claims_of_a_token_that_replaces_a_session() {
+    let token = token("secret", &json!({"iss": "id", "email": "ann@example.com"}));
+    let login = BearerLogin { restrict_claims: |claims| drop(claims.remove("email")), verified: None };
+    let request = http::Request::get("/").header("authorization", format!("Bearer {token}")).extension(login);
+    let head = pass(&*filter(vec![provider("id")]), request).unwrap();
+    let Claims(claims) = head.extensions.get().unwrap();
+    assert_eq!(**claims, json!({"iss": "id"}));
+    assert_eq!(head.extensions.get::<BearerLogin>().unwrap().verified.as_ref(), Some(claims));
+}
+
+#[test]
 fn audiences_may_differ_in_a_trailing_slash_only() {
     for (configured, claimed, is_accepted) in [
         ("https://a", "https://a/", true),

@@ -18,9 +18,8 @@ use sha2::{Digest, Sha256};
 use types::names::LOGIN_HEADERS;
 
 use crate::{
-    CredentialExpiry, Decision, DenialReason, FilterRequest, LocalReply, Sanitizer,
-    http_filters::HttpFilter,
-    matcher::{Claims, VerifiedJwt},
+    CredentialExpiry, Decision, DenialReason, FilterRequest, LocalReply, Sanitizer, http_filters::HttpFilter,
+    matcher::Claims,
 };
 
 /// The headers that name the user, each with its claim.
@@ -87,6 +86,15 @@ impl LoggedIn {
     }
 }
 
+/// Stored in the extensions of a request that presents a JWT in place of a session.
+#[derive(Clone)]
+pub struct BearerLogin {
+    /// Applies the rules of a login to the claims of a token, before any policy sees them.
+    pub restrict_claims: fn(&mut serde_json::Map<String, Value>),
+    /// The claims of the first JWT, once the listener's JWT filter has verified that JWT.
+    pub verified: Option<Arc<Value>>,
+}
+
 impl Login {
     pub(super) fn compile(wire: wire::Login, source: Option<String>) -> Arc<Self> {
         let client = wire.client.unwrap_or_default();
@@ -150,9 +158,9 @@ impl HttpFilter for Login {
         let RequestHead { headers, extensions, .. } = request.head;
         let is_valid = |user: &&LoggedIn| user.login.secret == self.secret && SystemTime::now() < user.ends;
         let user = extensions.get::<LoggedIn>();
-        // The policies may have seen the claims of a session, so a JWT counts only for a request without any session.
-        let jwt = extensions.get::<VerifiedJwt>().filter(|jwt| user.is_none() && self.accepts_jwt(&jwt.0));
-        let Some(claims) = user.filter(is_valid).map(|user| &user.claims).or(jwt.map(|jwt| &jwt.0)) else {
+        let jwt = extensions.get::<BearerLogin>().and_then(|bearer| bearer.verified.as_ref());
+        let Some(claims) = user.filter(is_valid).map(|user| &user.claims).or(jwt.filter(|jwt| self.accepts_jwt(jwt)))
+        else {
             return Decision::LocalReply(self.denial());
         };
         let token =

@@ -12,7 +12,7 @@ use message::{
     known::{COOKIE, HOST},
 };
 use oidc::{Cookies, LoginError, Origin};
-use xds::{DenialReason, LocalReply, LoggedIn, Login, RequestView, Route, is_preflight};
+use xds::{BearerLogin, DenialReason, LocalReply, LoggedIn, Login, RequestView, Route, is_preflight};
 
 use crate::{
     http::{
@@ -116,6 +116,7 @@ async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: A
     remove_own_cookies(&mut head.headers);
     if session.is_none() && presents_jwt(connection, head, &login) {
         // The route's filter denies the request unless the listener's filter has verified that JWT.
+        head.extensions.insert(BearerLogin { restrict_claims: oidc::without_user_info, verified: None });
         return Ok(());
     }
     // A script cannot show the provider's page, and a redirect would lose the body of a form.
