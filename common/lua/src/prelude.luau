@@ -1,0 +1,215 @@
+-- Prepares the globals of a VM, and builds the objects of Envoy's API from the functions of api.rs.
+--
+-- This part is written in Luau because a Rust function cannot yield. A script may replace any global, so the prelude keeps
+-- those that it needs in locals.
+local host, top_level = ...
+local globals, error, getmetatable, rawget, select, setmetatable = _G, error, getmetatable, rawget, select, setmetatable
+local raw_pairs, tonumber, tostring, type = pairs, tonumber, tostring, type
+local concat, info, raw_sort, sub, yield = table.concat, debug.info, table.sort, string.sub, coroutine.yield
+
+-- mlua's `require` reads files. The others would let a script compile code, or reach into this prelude.
+for _, name in { "require", "loadstring", "getfenv", "setfenv", "debug", "coroutine" } do
+	globals[name] = nil
+end
+
+-- A function of the host, and the host's response to a yield, begin with a flag for success. So each error is a plain string.
+local function checked(is_ok, ...)
+	if not is_ok then
+		error((...), 0)
+	end
+	return ...
+end
+
+-- Luau cannot interrupt a plain search or the repetition of a set, whose time grows with the product of both lengths.
+for _, name in { "find", "match", "gmatch", "gsub", "split" } do
+	local search = string[name]
+	string[name] = function(text, pattern, ...)
+		if type(text) == "string" and type(pattern) == "string" and #text * #pattern > 2 ^ 28 then
+			error(`string.{name}: a pattern of {#pattern} bytes is too long for a text of {#text} bytes`, 0)
+		end
+		return search(text, pattern, ...)
+	end
+end
+
+-- Luau can interrupt a sort only in its comparison function.
+function table.sort(list, precedes)
+	raw_sort(list, precedes or function(a, b)
+		return a < b
+	end)
+end
+
+-- Envoy's objects are iterated through `__pairs`, which Luau lacks.
+function pairs(value)
+	local class = getmetatable(value)
+	return (type(class) == "table" and rawget(class, "__pairs") or raw_pairs)(value)
+end
+
+function print(...)
+	local parts = { ... }
+	for index = 1, select("#", ...) do
+		parts[index] = tostring(parts[index])
+	end
+	checked(host.logInfo(concat(parts, "\t")))
+end
+
+-- The state of the current run: the objects that it has created, and the body once the script has asked for it.
+local live, body, is_body_read
+
+-- Returns a constructor. `of_host` names the methods that are functions of the host, and `methods` has the others.
+local function class(class_name, of_host, methods, iterate)
+	for _, name in of_host do
+		methods[name] = function(...)
+			return checked(host[name](...))
+		end
+	end
+	local function guarded(name, method)
+		return function(object, ...)
+			if not live[object] then
+				error(`{name}() needs a {class_name} of the current request, as in {class_name}:{name}()`, 0)
+			end
+			return method(...)
+		end
+	end
+	for name, method in methods do
+		methods[name] = guarded(name, method)
+	end
+	setmetatable(methods, {
+		__index = function(_, name)
+			error(`the method {class_name}:{name}() is not supported`, 0)
+		end,
+	})
+	local metatable = { __index = methods, __pairs = iterate and guarded("pairs", iterate) }
+	return function()
+		local object = setmetatable({}, metatable)
+		live[object] = true
+		return object
+	end
+end
+
+-- Iterates over a list in which names and values alternate.
+local function each_header(list)
+	local index = 0
+	return function()
+		index += 2
+		return list[index - 1], list[index]
+	end
+end
+
+local new_headers = class("headers", { "get", "getAtIndex", "getNumValues", "add", "replace", "remove" }, {}, function()
+	return each_header(checked(host.all_headers()))
+end)
+
+local new_buffer = class("body", {}, {
+	length = function()
+		return #body
+	end,
+	getBytes = function(index, length)
+		index, length = tonumber(index), tonumber(length)
+		if not (index and length and index >= 0 and length >= 0 and index + length <= #body) then
+			error(`getBytes(index, length) needs a range within the body's {#body} bytes`, 0)
+		end
+		return sub(body, index + 1, index + length)
+	end,
+	setBytes = function(bytes)
+		body = checked(host.set_body(bytes))
+		return #body
+	end,
+})
+
+local new_metadata = class("dynamicMetadata", { "set" }, {
+	get = function(filter)
+		return checked(host.metadata(filter))[filter]
+	end,
+}, function()
+	return raw_pairs(checked(host.metadata()))
+end)
+
+local new_connection = class("downstreamSslConnection", { "subjectPeerCertificate", "uriSanPeerCertificate" }, {})
+
+local new_stream_info = class("streamInfo", { "requestedServerName" }, {
+	dynamicMetadata = new_metadata,
+	downstreamSslConnection = function()
+		return if checked(host.has_tls()) then new_connection() else nil
+	end,
+})
+
+local function read_body(always_wrap)
+	if not is_body_read then
+		body = checked(yield("body"))
+		is_body_read = true
+	end
+	if always_wrap then
+		body = body or ""
+	end
+	return body and new_buffer()
+end
+
+local function http_call(cluster, headers, request_body, options, asynchronous)
+	if type(options) ~= "table" then
+		options = { timeout_ms = options, asynchronous = asynchronous }
+	end
+	for name in raw_pairs(options) do
+		if name ~= "timeout_ms" and name ~= "asynchronous" and name ~= "return_duplicate_headers" then
+			error(`the option {name} of httpCall() is not supported`, 0)
+		end
+	end
+	local list, response_body = checked(yield("call", cluster, headers, request_body, options.timeout_ms, options.asynchronous))
+	if not list then
+		return
+	end
+	local response_headers = {}
+	for name, value in each_header(list) do
+		local earlier = options.return_duplicate_headers and response_headers[name]
+		if type(earlier) == "table" then
+			earlier[#earlier + 1] = value
+		else
+			response_headers[name] = if earlier then { earlier, value } else value
+		end
+	end
+	return response_headers, response_body
+end
+
+local new_handle = class("handle", { "base64Escape", "logTrace", "logDebug", "logInfo", "logWarn", "logErr", "logCritical" }, {
+	headers = new_headers,
+	streamInfo = new_stream_info,
+	httpCall = http_call,
+	body = read_body,
+	-- The whole body is the only chunk.
+	bodyChunks = function()
+		local chunk = read_body()
+		return function()
+			local next_chunk = chunk
+			chunk = nil
+			return next_chunk
+		end
+	end,
+	-- The host resumes the run only to raise an error.
+	respond = function(headers, response_body)
+		checked(yield("respond", headers, response_body))
+	end,
+})
+
+local function run(entry_point)
+	live, body, is_body_read = {}, nil, false
+	if top_level then
+		top_level()
+		top_level = nil
+	end
+	local entry = rawget(globals, entry_point)
+	if entry ~= nil then
+		entry(new_handle())
+	end
+end
+
+-- The innermost line of the script on the stack of a run that has failed.
+local function current_line(thread)
+	for level = 0, 20 do
+		local source, line = info(thread, level, "sl")
+		if source == "script" then
+			return line
+		end
+	end
+	return nil
+end
+
+return run, current_line
