@@ -34,7 +34,10 @@ use resources::{
         secret::{Certificate, Secret as StoredSecret},
     },
 };
-use types::names::ROOTS_SECRET;
+use types::{
+    SYSTEM_NAMESPACE, ServiceAccount,
+    names::{ROOTS_SECRET, STORE_SNI},
+};
 
 use super::{
     resource::EncodedResource,
@@ -58,10 +61,23 @@ pub(crate) enum SanPolicy {
     Prefixes(Vec<String>),
 }
 
-/// The upstream TLS context.
+impl SanPolicy {
+    /// Whether a server of the control plane is among the accepted servers, in any trust domain.
+    fn accepts_control_plane(&self) -> bool {
+        let of_server = format!("ns/{SYSTEM_NAMESPACE}/sa/{}", ServiceAccount::server());
+        let (Self::OneOf(uris) | Self::Prefixes(uris)) = self;
+        let mut paths = uris.iter().map(|uri| uri.splitn(4, '/').nth(3).unwrap_or_default());
+        paths.any(|path| path == of_server || (matches!(self, Self::Prefixes(_)) && of_server.starts_with(path)))
+    }
+}
+
+/// The upstream TLS context for the traffic of applications, with the proxy's own certificate.
+///
+/// With that certificate, the control plane port gives out certificates and secrets. An application must not get those through a
+/// `ServiceEntry` for the port. So each connection that could reach the port has the SNI for which it serves only the store.
 pub(crate) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protocol) -> TransportSocket {
+    let mut sni = if accept.accepts_control_plane() { STORE_SNI.to_owned() } else { server_name };
     // The names of a subset and its host can add up to more, and Envoy would reject the cluster.
-    let mut sni = server_name;
     sni.truncate(sni.floor_char_boundary(types::names::SNI_BYTES_MAX));
     let names = match accept {
         SanPolicy::OneOf(uris) => uris.iter().map(|uri| san(exact_matcher(uri))).collect(),

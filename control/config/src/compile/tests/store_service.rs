@@ -74,3 +74,20 @@ fn proxies_resolve_a_member_that_advertises_a_name() {
     assert!(by_eds.is_none());
     assert!(format!("{:?}", cluster.load_assignment).contains("server-1.example"));
 }
+
+#[test]
+fn a_service_entry_for_the_control_plane_port_reaches_only_the_store() {
+    for (account, sni) in [("meshstore-system/sa/server", STORE_SNI), ("default/sa/server", "chosen")] {
+        let entry = format!(
+            "hosts: [ca.example], ports: [{{number: 15012, name: grpc, protocol: GRPC}}], resolution: STATIC, \
+             endpoints: [{{address: 10.0.0.1}}], subjectAltNames: ['spiffe://cluster.local/ns/{account}']"
+        );
+        let rule = "host: ca.example, trafficPolicy: {tls: {mode: ISTIO_MUTUAL, sni: chosen}}";
+        let snapshot = with(&mesh(&istio("ServiceEntry", "a", &entry)), &istio("DestinationRule", "a", rule));
+        let config = CompiledMesh::new(snapshot, &trust_domain(), None).for_proxy(&sidecar("a"), None);
+        let cluster: Cluster =
+            unpack(&config.resources(ResourceType::Cluster).get("outbound|15012||ca.example").unwrap().body).unwrap();
+        let ConfigType::TypedConfig(tls) = cluster.transport_socket.unwrap().config_type.unwrap();
+        assert_eq!(unpack::<UpstreamTlsContext>(&tls).unwrap().sni, sni);
+    }
+}
