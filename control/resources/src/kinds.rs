@@ -69,6 +69,7 @@ mod strings;
 mod table;
 pub mod telemetry;
 pub mod telemetry_backend;
+pub mod traffic_extension;
 pub mod virtual_service;
 pub mod workload_entry;
 pub mod workload_group;
@@ -82,8 +83,8 @@ pub use check::{FieldError, ResourceCheck, is_dns_label};
 pub(crate) use envoy_filter::replacements;
 pub use names::KindFilter;
 pub(crate) use names::{KindNames, OWN_GROUP, SECURITY};
-pub use other_kinds::UnsupportedKind;
 pub(crate) use other_kinds::other_kind;
+pub use other_kinds::{NO_WEBASSEMBLY, UnsupportedKind};
 pub(crate) use redaction::redact_document;
 pub use redaction::{jwks_name, redacted_url};
 pub use resource::{
@@ -171,6 +172,7 @@ table::kinds! {
     authorization_policy::AuthorizationPolicy
     sidecar::Sidecar
     proxy_settings::ProxySettings
+    traffic_extension::TrafficExtension
     config_map::ConfigMap
     registration_entry::RegistrationEntry
     host_grant::HostGrant

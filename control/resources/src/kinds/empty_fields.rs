@@ -52,6 +52,7 @@ pub(super) fn validate(resource: &Resource, document: &Node, check: &mut Resourc
             fields.reject("spec.jwtRules.*.audiences", "accepts any audience");
             fields.scope(policy.scope());
         }
+        Spec::TrafficExtension(extension) => fields.scope(extension.scope()),
         // The first rule that matches sets the cost, which may be 0.
         Spec::RateLimit(_) => fields.conditions(),
         Spec::ApiProduct(product) => {

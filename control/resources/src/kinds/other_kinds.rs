@@ -8,6 +8,8 @@ use super::Kind;
 use crate::document::Unsupported;
 
 const NOT_NEEDED: &str = "the mesh does not need it";
+/// Why the mesh supports neither a `WasmPlugin` nor a `TrafficExtension` with `wasm`. The text follows a colon.
+pub const NO_WEBASSEMBLY: &str = "the built-in proxy runs no WebAssembly, only the Lua of a TrafficExtension";
 
 /// By API group.
 pub(super) const OTHER_KINDS: &[Unsupported] = &[
@@ -40,11 +42,7 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
         &["EnvoyFilter"],
         "it patches Envoy's internals, which the built-in proxy lacks",
     ),
-    Unsupported::rejected(
-        "extensions.istio.io",
-        &["TrafficExtension", "WasmPlugin"],
-        "the built-in proxy runs neither WebAssembly nor Lua",
-    ),
+    Unsupported::rejected("extensions.istio.io", &["WasmPlugin"], NO_WEBASSEMBLY),
     Unsupported::rejected(
         "rbac.istio.io",
         &["ClusterRbacConfig", "RbacConfig", "ServiceRole", "ServiceRoleBinding"],
@@ -101,12 +99,6 @@ impl UnsupportedKind {
         Self { group: "networking.istio.io", name: "EnvoyFilter", plural: "envoyfilters", version: "v1alpha3" },
         Self { group: "networking.istio.io", name: "ProxyConfig", plural: "proxyconfigs", version: "v1beta1" },
         Self { group: "extensions.istio.io", name: "WasmPlugin", plural: "wasmplugins", version: "v1alpha1" },
-        Self {
-            group: "extensions.istio.io",
-            name: "TrafficExtension",
-            plural: "trafficextensions",
-            version: "v1alpha1",
-        },
     ];
 
     /// Why it is not supported. The text follows a colon.

@@ -20,6 +20,9 @@ impl Record {
     /// The resource that is enforced in place of this one, which is unreadable. `None` if its absence fails closed.
     pub fn substitute(&self) -> Option<Resource> {
         let known = self.key.id();
+        if known.as_ref().is_some_and(|id| id.kind == Kind::TrafficExtension) {
+            return self.failing_script();
+        }
         let is_policy = self.key.group == SECURITY || known.as_ref().is_some_and(|id| id.kind == Kind::RouteSettings);
         // A route that was never valid has never protected anything, and must not take a host from other routes.
         if !is_policy && matches!(self.content, Err(UnreadableResource::NeverValid(_))) {
@@ -111,6 +114,23 @@ impl Record {
         })
     }
 
+    /// A `TrafficExtension` without code, which fails its requests. Unlike a DENY policy, it also covers outbound requests.
+    fn failing_script(&self) -> Option<Resource> {
+        let candidates: [&[&str]; 3] = [&["selector", "targetRefs", "match"], &["selector", "targetRefs"], &[]];
+        candidates.into_iter().find_map(|kept| {
+            let mut spec = json!({"phase": "AUTHN"});
+            for (field, value) in kept.iter().filter_map(|field| Some((field, self.raw_json["spec"].get(field)?))) {
+                spec[field] = value.clone();
+            }
+            let resource = self.with_spec(Kind::TrafficExtension, &spec)?;
+            let [errors, _] = resource.validate();
+            // An invalid target or port would select nothing.
+            let selects =
+                errors.iter().all(|error| error.field.starts_with("spec.lua") || error.field.starts_with("metadata"));
+            selects.then_some(resource)
+        })
+    }
+
     /// The hosts and paths of an Ingress, without their backends. Otherwise a shorter path of another Ingress would get their requests.
     fn closed_ingress(&self) -> Value {
         let backend = json!({"service": {"name": UNRESOLVABLE, "port": {"number": 1}}});
@@ -181,7 +201,7 @@ mod tests {
         names.sort_unstable();
         let expected = "ApiProduct AuthorizationPolicy BackendTLSPolicy DestinationRule GRPCRoute HTTPRoute Ingress \
                         PeerAuthentication ProxySettings RequestAuthentication RouteSettings Service ServiceEntry Sidecar \
-                        TCPRoute TLSRoute UDPRoute VirtualService WorkloadGroup";
+                        TCPRoute TLSRoute TrafficExtension UDPRoute VirtualService WorkloadGroup";
         assert_eq!(names.join(" "), expected);
     }
 
@@ -229,6 +249,20 @@ mod tests {
             let found = substitute(Kind::RequestAuthentication, &spec).unwrap();
             assert_eq!((found.get("selector"), found.get("targetRefs")), (kept, None), "{spec}");
             assert_eq!((&found["action"], &found["rules"]), (&json!("DENY"), &json!([{}])));
+        }
+    }
+
+    #[test]
+    fn a_script_loses_its_code_and_keeps_the_valid_part_of_its_scope() {
+        let selector = json!({"matchLabels": {"app": "a"}});
+        for (spec, kept) in [
+            (json!({"selector": selector, "match": [{"mode": "CLIENT"}], "lua": {"inlineCode": "a"}}), [true, true]),
+            (json!({"selector": selector, "match": [{"mode": "SERVER", "ports": [{}]}]}), [true, false]),
+            (json!({"selector": 7}), [false, false]),
+        ] {
+            let found = substitute(Kind::TrafficExtension, &spec).unwrap();
+            assert_eq!(["selector", "match"].map(|field| found.get(field).is_some()), kept, "{spec}");
+            assert_eq!(found.get("lua"), None);
         }
     }
 }

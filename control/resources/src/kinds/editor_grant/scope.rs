@@ -365,6 +365,7 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         | Kind::AuthorizationPolicy
         | Kind::Sidecar
         | Kind::ProxySettings
+        | Kind::TrafficExtension
         | Kind::ConfigMap
         | Kind::RateLimit
         | Kind::ApiProduct
