@@ -11,8 +11,14 @@ use tokio::time::{sleep, timeout};
 
 use super::status::proxy_name;
 
-const SECURITY_KINDS: [&str; 5] =
-    ["ApiProduct", "AuthorizationPolicy", "PeerAuthentication", "RateLimit", "RequestAuthentication"];
+const SECURITY_KINDS: [&str; 6] = [
+    "ApiProduct",
+    "AuthorizationPolicy",
+    "PeerAuthentication",
+    "RateLimit",
+    "RequestAuthentication",
+    "TrafficExtension",
+];
 /// How long the proxies get to respond to the change.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The initial backoff between queries. It doubles each time.

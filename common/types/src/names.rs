@@ -11,6 +11,8 @@ pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 53);
 pub const VHDS_FEATURE: &str = "meshstore.vhds";
 /// The route configuration of the outbound HTTP proxy.
 pub const HTTP_PROXY_ROUTES: &str = "http_proxy";
+/// An empty listener in the compiler's output for proxyless gRPC. While it exists, all outbound calls have to fail.
+pub const CLOSED_OUTBOUND_LISTENER: &str = "closed_outbound";
 /// The route for unknown hosts, under `ALLOW_ANY`.
 pub const ALLOW_ANY_ROUTE: &str = "allow_any";
 /// The route of a host that no routing resource names. Source: Istio.

@@ -43,7 +43,7 @@ use crate::{
     encode::{
         MeshContext, clusters,
         filters::authorization::Authorization,
-        listeners::{east_west, gateway_trust, inbound, pod, proxy_settings, rate_limits, telemetry},
+        listeners::{east_west, gateway_trust, inbound, pod, proxy_settings, rate_limits, scripts, telemetry},
         resource::{EncodedResource, ResourceMap, Resources, named},
         tls, udp,
     },
@@ -53,6 +53,7 @@ use crate::{
         mutual_tls::PeerAuthentications,
         proxy_settings::AppliedSettings,
         recording,
+        scripts::scripts_of,
         sidecars::{selector_labels, sidecar_of},
     },
     proxy::{NodeType, Pod, Proxy},
@@ -118,7 +119,7 @@ impl ProxyConfig {
         self.proxy_scope.tables.iter().filter(|tables| tables.content.is_unknown).count()
     }
 
-    /// The first three resources with a route that is closed only because this client cannot enforce one of its policies.
+    /// The first three resources with a route or a script that is closed only because this client cannot enforce it.
     pub fn unenforced(&self) -> Vec<String> {
         let all = self.reads().flat_map(|reads| {
             reads
@@ -332,6 +333,7 @@ impl CompiledMesh {
         let authorization =
             Authorization::of(self, namespace, labels, *node_type, proxy.client, |name| authorizer(self, name));
         let settings = AppliedSettings::of(&self.snapshot, namespace, labels);
+        let scripts = scripts_of(&self.snapshot, namespace, labels);
         let (clusters, mut listeners, mut secrets) = match proxy.node_type {
             NodeType::Sidecar => {
                 let mut listeners = outbound::listeners(&self.mesh, proxy);
@@ -347,6 +349,7 @@ impl CompiledMesh {
             NodeType::Gateway => {
                 let gateways = Gateways { compiled: self, proxy };
                 let mut listeners = gateways.listeners(&authorization);
+                gateways.pipeline().refer_to_called_clusters(&scripts);
                 let of_class = gateways.ingress_proxy_settings();
                 proxy_settings::apply(&mut listeners, &settings.with_defaults(of_class.as_ref()), proxy);
                 gateways.trust_load_balancer(&mut listeners, &settings);
@@ -362,11 +365,13 @@ impl CompiledMesh {
         secrets.extend(Peer::all(&self.snapshot).iter().filter(|peer| peer.is_trusted()).map(tls::peer_bundle_secret));
         secrets.extend(tls::external_cas_secret(&self.snapshot.mesh_config.external_cas(&self.trust_domain)));
         clusters::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
+        scripts::add(&mut listeners, &scripts, proxy);
         let api = (*node_type == NodeType::Gateway).then(|| self.api());
         let (api_secrets, filters) = rate_limits::add(&mut listeners, proxy, self, &authorization, api.as_deref());
         telemetry::add(&mut listeners, proxy, self);
         pod::merge_inbound(&mut listeners, proxy);
         udp::adapt_to_client(&mut listeners, proxy);
+        listeners.extend(scripts::closed_outbound(&scripts, proxy));
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
         let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
         let secrets = secrets.iter().map(|secret| EncodedResource::new(&secret.name, secret, self.revision()));

@@ -32,6 +32,7 @@ mod reads;
 mod referenced_objects;
 pub(crate) mod rollouts;
 pub(crate) mod route_quota;
+pub(crate) mod scripts;
 mod service_registry;
 pub(crate) mod sidecars;
 mod snapshot;

@@ -157,7 +157,9 @@ impl Proxy {
         let text = |name| metadata.fields.get(name).and_then(as_string);
         let http_proxy_port = metadata.fields.get("HTTP_PROXY_PORT").map(as_port);
         let is_grpc = text("GENERATOR") == Some("grpc") || node.user_agent_name.starts_with("gRPC");
-        let client = match (is_grpc, node.user_agent_name == "envoy") {
+        // An Envoy with another user agent still lists its extensions. It must not get scripts that need a sandbox.
+        let is_envoy = node.user_agent_name == "envoy" || !node.extensions.is_empty();
+        let client = match (is_grpc, is_envoy) {
             (false, false) => Client::BuiltIn,
             (false, true) => Client::Envoy,
             (true, false) if node_type == NodeType::Sidecar => Client::Grpc,

@@ -22,7 +22,10 @@ use types::ClusterDomain;
 
 use crate::{
     confine::violations,
-    mesh::{ByAge, Mesh, Snapshot},
+    mesh::{
+        ByAge, Mesh, Snapshot,
+        scripts::{SCRIPT_BYTES_MAX, SCRIPTS_MAX},
+    },
     translate::{Translator, field_error},
 };
 
@@ -54,6 +57,8 @@ struct Usage {
     /// The size of the JSON of all `ProxySettings`.
     settings_bytes: usize,
     header_operations: usize,
+    scripts: usize,
+    script_bytes: usize,
 }
 
 /// What the destination rules for one host add up to.
@@ -88,6 +93,7 @@ pub fn has_cost(resource: &Resource) -> bool {
         Kind::KubernetesGateway,
         Kind::ListenerSet,
         Kind::ProxySettings,
+        Kind::TrafficExtension,
         Kind::RateLimit,
         Kind::ApiProduct,
         Kind::ApiClient,
@@ -205,6 +211,10 @@ impl Usage {
                     usage.settings_bytes += resource.to_json().len();
                     usage.header_operations += settings.header_operations();
                 }
+                Spec::TrafficExtension(extension) => {
+                    usage.scripts += 1;
+                    usage.script_bytes += extension.code().len();
+                }
                 Spec::ServiceEntry(entry) => {
                     let names: usize = entry.subject_alt_names.iter().map(String::len).sum();
                     usage.bytes +=
@@ -242,6 +252,8 @@ impl Usage {
             (self.clusters, before.clusters, CLUSTERS_MAX, "xDS clusters, one for each port and subset of a host"),
             (self.settings_bytes, before.settings_bytes, SETTINGS_BYTES_MAX, "bytes of ProxySettings"),
             (self.header_operations, before.header_operations, HEADER_OPERATIONS_MAX, "header operations"),
+            (self.scripts, before.scripts, SCRIPTS_MAX, "scripts"),
+            (self.script_bytes, before.script_bytes, SCRIPT_BYTES_MAX, "bytes of scripts"),
             (self.hash_entries, before.hash_entries, HASH_ENTRIES_MAX, "entries of consistent hashing tables"),
             (
                 self.bytes,
@@ -353,6 +365,7 @@ mod tests {
                     return format!("{{apiVersion: v1, kind: {kind}, metadata: {metadata}, {field}: {spec}}}\n");
                 }
                 "Service" => "v1",
+                "TrafficExtension" => "extensions.istio.io/v1alpha1",
                 "ProxySettings" => "meshstore.io/v1",
                 "BackendTLSPolicy" | "HTTPRoute" | "GRPCRoute" => "gateway.networking.k8s.io/v1",
                 "RequestAuthentication" => "security.istio.io/v1",
@@ -542,5 +555,14 @@ mod tests {
         let settings = ("ProxySettings", format!("{{headers: {{request: {{set: {{a: {}}}}}}}}}", "x".repeat(10_000)));
         assert_eq!(excess(&vec![settings.clone(); 6]), None);
         assert!(excess(&vec![settings; 7]).is_some_and(|excess| excess.contains("bytes of ProxySettings")));
+    }
+
+    #[test]
+    fn scripts_count_together() {
+        for (bytes, allowed) in [(1, SCRIPTS_MAX), (60_000, 2)] {
+            let script = ("TrafficExtension", format!("{{lua: {{inlineCode: {}}}}}", "a".repeat(bytes)));
+            assert_eq!(excess(&vec![script.clone(); allowed]), None);
+            assert!(excess(&vec![script; allowed + 1]).is_some_and(|excess| excess.contains("scripts")));
+        }
     }
 }

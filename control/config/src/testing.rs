@@ -101,6 +101,12 @@ pub fn istio(kind: &str, name: &str, spec: &str) -> String {
     format!("---\n{{apiVersion: networking.istio.io/v1, kind: {kind}, metadata: {metadata}, spec: {{{spec}}}}}\n")
 }
 
+/// A `TrafficExtension` whose `envoy_on_request` has this `body`. Each of the other `fields` ends with a comma.
+pub fn script(name: &str, fields: &str, body: &str) -> String {
+    let spec = format!("{fields} lua: {{inlineCode: 'function envoy_on_request(handle) {body} end'}}");
+    istio("TrafficExtension", name, &spec).replace("networking.istio.io/v1", "extensions.istio.io/v1alpha1")
+}
+
 pub(crate) fn labels(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }

@@ -149,10 +149,18 @@ fn namespace_of(key: &Key) -> &str {
 
 fn is_essential(key: &Key) -> bool {
     use Kind::{
-        AuthorizationPolicy, EndpointSlice, Namespace, PeerAuthentication, RequestAuthentication, WorkloadEntry,
+        AuthorizationPolicy, EndpointSlice, Namespace, PeerAuthentication, RequestAuthentication, TrafficExtension,
+        WorkloadEntry,
     };
-    let essential =
-        [WorkloadEntry, EndpointSlice, Namespace, AuthorizationPolicy, PeerAuthentication, RequestAuthentication];
+    let essential = [
+        WorkloadEntry,
+        EndpointSlice,
+        Namespace,
+        AuthorizationPolicy,
+        PeerAuthentication,
+        RequestAuthentication,
+        TrafficExtension,
+    ];
     key.id().is_some_and(|id| essential.contains(&id.kind))
 }
 

@@ -53,6 +53,10 @@ pub enum Feature {
     Capture,
     /// Network filters and weights for UDP sessions. Otherwise a UDP listener that needs them is closed.
     UdpFilterChains,
+    /// Lua scripts. Otherwise the requests that a script applies to fail.
+    Scripts,
+    /// A sandbox for Lua scripts. Otherwise the client gets no code of a tenant, and the requests of such a script fail.
+    ScriptSandbox,
 }
 
 impl Client {
@@ -67,8 +71,13 @@ impl Client {
             | Feature::AddressLimits
             | Feature::PartialUpdates
             | Feature::UdpFilterChains
+            | Feature::ScriptSandbox
             | Feature::SelfSignedCertificate => &[BuiltIn],
-            Feature::PathRewrite | Feature::LimitDryRun | Feature::TlsDetection | Feature::Capture => &[BuiltIn, Envoy],
+            Feature::PathRewrite
+            | Feature::LimitDryRun
+            | Feature::TlsDetection
+            | Feature::Capture
+            | Feature::Scripts => &[BuiltIn, Envoy],
             Feature::AuthorizationCache
             | Feature::LimitFilters
             | Feature::StreamingBodyLimit

@@ -172,7 +172,7 @@ impl ProxyReports {
             .map(|(key, reported)| ((key.spiffe_id.to_string(), key.node.clone()), reported))
             .collect();
         let closed = |resource: &String| {
-            format!("routes of {resource} are closed, because only the built-in proxy enforces their settings")
+            format!("requests that depend on {resource} fail, because only the built-in proxy enforces its settings")
         };
         let observed = |state: ProxyState, reported: Option<&LastReport>| ObservedProxy {
             problems: reported

@@ -1,6 +1,7 @@
 //! The listener and the routes of a gRPC channel to `xds:///HOST[:PORT]`. Source: gRFC A27.
 //!
 //! - A route whose action gRPC lacks keeps its match, and fails its calls. They do not fall through to a later route.
+//! - All calls fail while a Lua script applies to them, because gRPC cannot run it.
 
 use config::messages::{any, from_ads, http_filter};
 use proto::{
@@ -30,7 +31,7 @@ use proto::{
     },
     google::protobuf::Duration,
 };
-use types::names::{BLACK_HOLE_CLUSTER, HTTP_PROXY_ROUTES};
+use types::names::{BLACK_HOLE_CLUSTER, CLOSED_OUTBOUND_LISTENER, HTTP_PROXY_ROUTES};
 
 use crate::{
     route_match,
@@ -56,7 +57,8 @@ pub(crate) fn host(target: &str) -> Option<String> {
 pub(crate) fn translate(target: &str, is_c_core: bool, mut builder: TranslationBuilder<'_>) -> Option<Translation> {
     let tables = [format!("{HTTP_PROXY_ROUTES}/{}", host(target)?), HTTP_PROXY_ROUTES.to_owned()];
     let found = tables.iter().find_map(|table| virtual_host(builder.read(table)?, &target.to_ascii_lowercase()));
-    let mut sidecar = found.unwrap_or_default().routes;
+    let is_open = builder.read::<Listener>(CLOSED_OUTBOUND_LISTENER).is_none();
+    let mut sidecar = found.filter(|_| is_open).unwrap_or_default().routes;
     make_fractions_independent(&mut sidecar);
     if is_c_core {
         sidecar.iter_mut().for_each(extend_timeout);

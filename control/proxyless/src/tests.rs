@@ -1,6 +1,6 @@
 use config::{
     CompiledMesh,
-    testing::{istio, mesh, sidecar, trust_domain, warnings},
+    testing::{istio, mesh, script, sidecar, trust_domain, warnings},
 };
 use prost::Name;
 use proto::envoy::{
@@ -260,5 +260,15 @@ fn a_cluster_stays_until_the_client_unsubscribes() {
 fn names_that_are_no_listeners_get_nothing() {
     for name in ["", "*", &"a".repeat(300), "xdstp://a/b", &SERVER.replace("7000", "0"), &SERVER.replace("[::]", "a")] {
         assert_eq!(translate(&mut subscribed(name), "").resources(ResourceType::Listener).iter().count(), 0, "{name}");
+    }
+}
+
+#[test]
+fn the_calls_that_a_script_applies_to_fail() {
+    let spec = "lua: {inlineCode: 'function envoy_on_request() end'}";
+    assert_serves("extensions.istio.io/v1alpha1", "TrafficExtension", spec, "", true);
+    for (mode, cluster) in [("CLIENT", BLACK_HOLE_CLUSTER), ("SERVER", CLUSTER)] {
+        let routes = routes(TARGET, &script("a", &format!("match: [{{mode: {mode}}}],"), ""));
+        assert_eq!(cluster_of(&routes[0]), cluster, "{mode}");
     }
 }

@@ -107,7 +107,7 @@ impl<'a> Gateways<'a> {
         (tables.collect(), encoder.finish())
     }
 
-    fn pipeline(self) -> Pipeline<'a> {
+    pub(super) fn pipeline(self) -> Pipeline<'a> {
         Pipeline { mesh: self.compiled, proxy: self.proxy }
     }
 

@@ -5,16 +5,22 @@
 //! 3. The caller orders the routes, and assigns them to virtual hosts.
 //! 4. [`Pipeline::encode`] closes what the proxy cannot enforce, applies rollouts, confines the routes, and calls the back end.
 
-use model::{Action, Backend, Cause, Hosts, HttpMatch, HttpRoute, Placement, Routes, TcpRoute};
+use model::{Action, Backend, Cause, Destination, Hosts, HttpMatch, HttpRoute, Placement, Routes, TcpRoute};
 use proto::envoy::config::route::v3::Route;
+use types::names::ClusterName;
 
 use crate::{
     attach::{rollouts, route_settings},
     confine::Confinement,
-    encode::routes::{self, RouteDefaults, WeightedClusters},
-    mesh::{Mesh, Read, gateway_api::Resolver, record_read, virtual_services::BoundVirtualService},
+    encode::{
+        names::cluster_of,
+        routes::{self, RouteDefaults, WeightedClusters},
+    },
+    mesh::{
+        Mesh, Read, gateway_api::Resolver, record_read, scripts::AppliedScript, virtual_services::BoundVirtualService,
+    },
     proxy::{NodeType, Proxy},
-    translate::istio,
+    translate::{istio, source_of},
 };
 
 /// Compiles routes for one proxy. In its methods, `gateway` and `port` are the fields of a [`Placement`].
@@ -90,6 +96,21 @@ impl<'a> Pipeline<'a> {
     pub(super) fn encode_tcp(self, hosts: &[String], mut backends: Vec<Backend>) -> WeightedClusters {
         rollouts::apply(&mut backends, self.mesh, &self.proxy.namespace);
         routes::encode_tcp(&Confinement::of(self.mesh, self.proxy).tcp(hosts, backends))
+    }
+
+    /// Gives the proxy the clusters whose names occur literally in its scripts, so that `httpCall` finds them.
+    pub(super) fn refer_to_called_clusters(self, scripts: &[AppliedScript<'_>]) {
+        for script in scripts.iter().filter(|script| !script.is_beyond_quota) {
+            for name in script.spec.code().split(['"', '\'', '[', ']']).filter_map(ClusterName::parse) {
+                // Naming one cluster of a host gives the proxy the clusters of all its subsets.
+                if let ClusterName::Outbound { port, host, .. } = name {
+                    let called = Destination::new(source_of(script.id), host, port);
+                    if let Some(confined) = Confinement::of(self.mesh, self.proxy).destination(called) {
+                        cluster_of(&confined);
+                    }
+                }
+            }
+        }
     }
 
     fn istio(self, service: &BoundVirtualService<'a>, hosts: Hosts, port: u16) -> istio::Translation<'a> {

@@ -72,6 +72,9 @@ impl<'a> DescribedService<'a> {
             }),
             Spec::Sidecar(sidecar) => self.sidecar(stored, sidecar),
             Spec::ProxySettings(settings) => self.proxy_settings(stored, settings),
+            Spec::TrafficExtension(extension) => {
+                self.applies(stored, extension.scope()).then(|| "Runs a Lua script on matching requests.".to_owned())
+            }
             Spec::Telemetry(telemetry) => self.telemetry(stored, telemetry),
             Spec::Rollout(_) => state_of_host(&self.compiled.snapshot, self.host)
                 .filter(|_| stored.fqdn(&stored.id().name) == self.host.name)

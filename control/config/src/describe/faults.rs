@@ -15,8 +15,13 @@ use crate::{
 };
 
 /// The kinds that may protect their `targetRefs`.
-const PROTECTIONS: [Kind; 4] =
-    [Kind::RouteSettings, Kind::AuthorizationPolicy, Kind::RequestAuthentication, Kind::RateLimit];
+const PROTECTIONS: [Kind; 5] = [
+    Kind::RouteSettings,
+    Kind::AuthorizationPolicy,
+    Kind::RequestAuthentication,
+    Kind::RateLimit,
+    Kind::TrafficExtension,
+];
 /// The causes that are kept for one resource.
 const CAUSES_MAX: usize = 3;
 

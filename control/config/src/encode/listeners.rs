@@ -10,6 +10,7 @@ mod protocol_detection;
 mod proxy_headers;
 pub(crate) mod proxy_settings;
 pub(crate) mod rate_limits;
+pub(crate) mod scripts;
 pub(crate) mod telemetry;
 
 use std::net::IpAddr;
@@ -40,6 +41,8 @@ use super::{
     wire::{any, boolean, edit, from_ads, ip_socket, listener_filter},
 };
 use crate::mesh::Snapshot;
+
+const HTTP_CONNECTION_MANAGER: &str = "envoy.filters.network.http_connection_manager";
 
 /// How long the TLS inspector waits for a client's first bytes.
 const LISTENER_FILTERS_TIMEOUT: Duration = Duration { seconds: 15, nanos: 0 };
@@ -107,7 +110,7 @@ pub(crate) fn http(
     snapshot: &Snapshot,
 ) -> Filter {
     let manager = connection_manager(stat_prefix, routes, class, authorization, snapshot);
-    network_filter("envoy.filters.network.http_connection_manager", any(&manager))
+    network_filter(HTTP_CONNECTION_MANAGER, any(&manager))
 }
 
 /// Envoy checks a certificate only in the handshake, and keeps a connection's original policies. So its callers must

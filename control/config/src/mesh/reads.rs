@@ -82,8 +82,8 @@ pub(crate) enum Read {
     VirtualIp(String),
     /// The services that select workloads of a namespace by a label.
     Selector { namespace: String, label: String, value: String },
-    /// A resource with a route that is closed for the client. Like [`Self::Clusters`], it never changes. It is recorded as a read
-    /// so that it passes through all caches. It sorts last.
+    /// A resource with a route or a script that is closed for the client. Like [`Self::Clusters`], it never changes. It is
+    /// recorded as a read so that it passes through all caches. It sorts last.
     Unenforced(String),
 }
 

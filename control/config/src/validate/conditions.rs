@@ -122,6 +122,7 @@ impl<'a> Conditions<'a> {
             }
             Some(Spec::AuthorizationPolicy(spec)) => spec.scope(),
             Some(Spec::RequestAuthentication(spec)) => spec.scope(),
+            Some(Spec::TrafficExtension(spec)) => spec.scope(),
             Some(Spec::RateLimit(spec)) => spec.targets(),
             _ => return false,
         };

@@ -26,6 +26,9 @@ pub(super) fn warnings(id: &Id, snapshot: &Snapshot) -> Vec<FieldError> {
         Spec::ProxySettings(settings) if settings.headers.as_ref().is_some_and(|headers| headers.request.is_some()) => {
             whole(settings.scope(), "spec.headers.request")
         }
+        Spec::TrafficExtension(extension) => {
+            (extension.scope(), vec!["spec.lua".to_owned()], "the calls that the script applies to")
+        }
         _ => return Vec::new(),
     };
     if fields.is_empty() {

@@ -124,6 +124,9 @@ fn check_resource<'a>(stored: &'a Arc<StoredResource>, translator: &Translator<'
         Spec::ProxySettings(settings) => {
             policies::check_targets(settings.scope(), stored.id(), &mesh.snapshot, references);
         }
+        Spec::TrafficExtension(extension) => {
+            policies::check_targets(extension.scope(), stored.id(), &mesh.snapshot, references);
+        }
         Spec::Objective(objective) => telemetry::check_objective(objective, stored, mesh, references),
         Spec::Ingress(_) => ingress::check(stored, translator, references),
         Spec::IngressClass(_) => ingress::check_class(stored, mesh, references),
@@ -149,6 +152,7 @@ fn check_kind(kind: Kind, mesh: &Mesh, trust_domain: &TrustDomain, references: &
         Kind::AcmeIssuer => acme::check_hosts(&mesh.snapshot, references),
         Kind::ApiClient => api::check_jwts(&mesh.snapshot, references),
         Kind::AuthorizationPolicy => policies::check_providers(mesh, references),
+        Kind::TrafficExtension => policies::check_script_quota(&mesh.snapshot, references),
         Kind::ConfigMap => mesh_config::check(mesh, trust_domain, references),
         Kind::Telemetry => telemetry::check(mesh, references),
         Kind::TelemetryBackend => telemetry::check_backends(mesh, references),

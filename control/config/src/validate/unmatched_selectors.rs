@@ -20,6 +20,7 @@ pub(super) fn warning(resource: &Resource, snapshot: &Snapshot) -> Option<FieldE
     let selector = match &resource.spec {
         Spec::AuthorizationPolicy(policy) => policy.scope().selector,
         Spec::RequestAuthentication(policy) => policy.scope().selector,
+        Spec::TrafficExtension(extension) => extension.scope().selector,
         Spec::PeerAuthentication(policy) => policy.selector.as_ref(),
         _ => None,
     };

@@ -12,14 +12,18 @@ use proto::envoy::config::route::v3::{
 use resources::{covers, kinds::acme_certificate::AcmeCertificate, more_specific};
 
 use super::{Gateways, Hosts, encoder::encoded};
-use crate::encode::{
-    filters::{authorization, ext_authz, jwt::JWT_AUTHN},
-    listeners::{
-        proxy_settings::BUFFER,
-        rate_limits::{API_CREDENTIALS, API_PRODUCTS, ENVOY_RATE_LIMIT, RATE_LIMITS, discovered_name},
+use crate::{
+    encode::{
+        filters::{authorization, ext_authz, jwt::JWT_AUTHN},
+        listeners::{
+            proxy_settings::BUFFER,
+            rate_limits::{API_CREDENTIALS, API_PRODUCTS, ENVOY_RATE_LIMIT, RATE_LIMITS, discovered_name},
+            scripts::filter_name,
+        },
+        routes::{every_path, plain_route},
+        wire::{any, exact_matcher, inline, match_header},
     },
-    routes::{every_path, plain_route},
-    wire::{any, exact_matcher, inline, match_header},
+    mesh::scripts::scripts_of,
 };
 
 /// The filters that a challenge skips. It must include every filter that clears the route cache, as JWT and `ext_authz` do: Envoy
@@ -50,7 +54,7 @@ pub(super) fn challenged_hosts(
     let pending = certificates.filter_map(|stored| stored.spec::<AcmeCertificate>()).flat_map(|one| &one.challenges);
     let mut challenged = Hosts::new();
     for (host, key_authorization) in pending.filter(|(host, _)| serves(host)) {
-        challenged.entry(host.clone()).or_default().push(encoded(&challenge_route(key_authorization, port)));
+        challenged.entry(host.clone()).or_default().push(encoded(&challenge_route(gateways, key_authorization, port)));
     }
     for (host, routes) in &mut challenged {
         let covering = hosts.iter().filter(|(domain, _)| covers(domain, host));
@@ -63,13 +67,16 @@ pub(super) fn challenged_hosts(
 }
 
 /// A key authorization is `TOKEN.THUMBPRINT`.
-fn challenge_route(key_authorization: &str, port: u16) -> Route {
+fn challenge_route(Gateways { compiled, proxy }: Gateways<'_>, key_authorization: &str, port: u16) -> Route {
     let token = key_authorization.split('.').next().unwrap_or_default();
     let path = PathSpecifier::Path(format!("/.well-known/acme-challenge/{token}"));
     let matched = RouteMatch { path_specifier: Some(path), ..Default::default() };
     let response = DirectResponseAction { status: 200, body: inline(key_authorization.into()), ..Default::default() };
     let disabled = any(&FilterConfig { disabled: true, ..Default::default() });
     let names = DISABLED_FILTERS.into_iter().map(str::to_owned).chain([discovered_name(&[port])]);
+    // A script may deny the request, and may clear the route cache.
+    let scripts = scripts_of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
+    let names = names.chain(scripts.iter().map(|script| filter_name(script.id)));
     let typed_per_filter_config = names.map(|name| (name, disabled.clone())).collect();
     Route { typed_per_filter_config, ..plain_route("acme-challenge", matched, Action::DirectResponse(response)) }
 }
@@ -88,7 +95,7 @@ mod tests {
     use super::*;
     use crate::{
         compile::CompiledMesh,
-        testing::{gateway, istio, mesh, trust_domain},
+        testing::{gateway, istio, mesh, script, trust_domain},
     };
 
     #[test]
@@ -105,6 +112,7 @@ mod tests {
         let text = [
             istio("Gateway", "web", servers),
             istio("VirtualService", "all", routes),
+            script("a", "", ""),
             certificate("default", "a.example.com: t.k, tls.example.com: t.k, a.example.org: t.k"),
             certificate("other", "b.example.com: t.k"),
         ];
@@ -114,7 +122,9 @@ mod tests {
         let mut found = Vec::new();
         for host in &table.virtual_hosts {
             for route in &host.routes {
-                assert_eq!(route.typed_per_filter_config.contains_key(API_PRODUCTS), route.name == "acme-challenge");
+                for filter in [API_PRODUCTS, "extensions.istio.io/trafficextension/default.a"] {
+                    assert_eq!(route.typed_per_filter_config.contains_key(filter), route.name == "acme-challenge");
+                }
             }
             let routes: Vec<_> = host.routes.iter().map(|route| route.name.as_str()).collect();
             found.push(format!("{} {} {}", host.domains[0], host.require_tls, routes.join(",")));

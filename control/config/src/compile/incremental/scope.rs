@@ -72,6 +72,7 @@ fn a_change_in_one_namespace_wakes_no_proxy_of_another() {
         ("security.istio.io/v1/PeerAuthentication", "mtls: {mode: STRICT}"),
         ("security.istio.io/v1/AuthorizationPolicy", "rules: [{}]"),
         ("security.istio.io/v1/RequestAuthentication", ""),
+        ("extensions.istio.io/v1alpha1/TrafficExtension", "lua: {inlineCode: 'function envoy_on_request() end'}"),
         ("telemetry.istio.io/v1/Telemetry", "accessLogging: [{providers: [{name: envoy}]}]"),
     ] {
         for (key, proxy) in (0..).zip(&proxies) {

@@ -164,9 +164,8 @@ impl Authorization {
         let custom = self.custom_rules(port).into_iter().flat_map(custom_filters);
         // A caller could evade the JWT filter, and forge its headers, by posing as another protocol.
         let evades_jwt = declared == Protocol::Unknown && self.jwt.is_some();
-        let deny_tcp =
-            evades_jwt.then(|| Rules::denying(deny(UNDECLARED_WITH_JWT, vec![principal(Condition::Always(true))])));
-        custom.chain(self.rules(port).chain(deny_tcp).map(filter)).collect()
+        let deny_tcp = evades_jwt.then(|| deny_connections(UNDECLARED_WITH_JWT));
+        custom.chain(self.rules(port).map(filter)).chain(deny_tcp).collect()
     }
 
     pub(crate) fn port<'a>(&'a self, numbers: &'a [u16], is_http: bool) -> Port<'a> {
@@ -207,11 +206,13 @@ impl Rules {
     }
 }
 
-/// One rule with this name, which denies everything to `principals`.
-fn deny(name: &str, principals: Vec<Principal>) -> Rbac {
+/// A filter that denies every connection, by one rule with this name.
+pub(crate) fn deny_connections(name: &str) -> Filter {
+    let principals = vec![principal(Condition::Always(true))];
     let permissions = vec![permission(Condition::Always(true))];
     let policies = [(name.to_owned(), Policy { permissions, principals, ..Policy::default() })].into();
-    Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() }
+    let rules = Some(Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() });
+    network_filter(NETWORK, any(&NetworkRbac { rules, stat_prefix: "tcp.".to_owned(), ..NetworkRbac::default() }))
 }
 
 fn prefix(name: &str, dry_run: Option<&Rbac>) -> String {

@@ -1,7 +1,8 @@
 //! What differs for the sidecar of a Kubernetes pod: its inbound listener, and its routes to the addresses of other pods.
 //!
 //! - All inbound ports share one listener, as in Istio's `virtualInbound`. A port has filter chains of its own if a Service targets it,
-//!   or if its mTLS mode differs. The chains for all other ports detect the protocol, and their policies test the port of each connection.
+//!   if a script names it, or if its mTLS mode differs. The chains for all other ports detect the protocol, and
+//!   their policies test the port of each connection.
 //! - The route to a pod's address always comes by on-demand xDS. It accepts only that pod's identity, and no route of a Service applies.
 
 use std::net::Ipv4Addr;
@@ -34,6 +35,7 @@ use crate::{
         Host, Port, Read, ResolvedTargetPort,
         mutual_tls::{mode, port_level_overrides},
         record_read,
+        scripts::{AppliedScript, scripts_of},
         sidecars::SidecarScope,
     },
     proxy::{Inbound, Pod, Proxy},
@@ -53,6 +55,7 @@ pub(crate) fn with_ports(context: &MeshContext, proxy: &Proxy) -> Proxy {
     let mut ports = port_level_overrides(&context.peer_authentications.of(&proxy.namespace), &proxy.labels);
     let hosts = context.registry.serving(&proxy.namespace, &proxy.labels);
     ports.extend(hosts.iter().flat_map(|host| &host.ports).filter_map(|port| target_port(pod, port)));
+    ports.extend(scripts_of(&context.snapshot, &proxy.namespace, &proxy.labels).iter().flat_map(AppliedScript::ports));
     ports.retain(|port| ![ANY_PORT, INBOUND_PORT].contains(port));
     let inbound = |(port, app_port)| Inbound {
         name: String::new(),

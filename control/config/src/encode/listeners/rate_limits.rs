@@ -153,7 +153,7 @@ fn insert(listener: &mut Listener, first: &[HttpFilter], last: &[HttpFilter], ne
 }
 
 /// The numbers by which a rule may name a listener's port. `None` for an outbound listener of a sidecar.
-fn ports(listener: &Listener, proxy: &Proxy) -> Option<Vec<u16>> {
+pub(super) fn ports(listener: &Listener, proxy: &Proxy) -> Option<Vec<u16>> {
     if proxy.node_type == NodeType::Sidecar {
         let is_inbound = listener.traffic_direction == i32::from(TrafficDirection::Inbound);
         let port = proxy.inbound.iter().find(|port| names::listener(port.bind, port.port) == listener.name);
