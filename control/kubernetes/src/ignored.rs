@@ -2,7 +2,7 @@
 //!
 //! Every key in one of Istio's domains counts as ignored, unless this module knows better. So a key that Istio adds later is reported, too.
 
-use resources::kinds::{UnsupportedKind, service::EXPORT_TO};
+use resources::kinds::{NO_WEBASSEMBLY, UnsupportedKind, service::EXPORT_TO};
 use serde_json::Value;
 use types::pod::{CONTAINER, ISTIO_MODE_LABEL, MODE_LABEL};
 
@@ -49,7 +49,7 @@ pub(crate) struct HonouredLabels {
 /// What the mesh ignores of an object of the kind `kind`. `own_namespace`: that of the servers.
 pub(crate) fn ignored_settings(
     kind: &str,
-    metadata: &Value,
+    object: &Value,
     own_namespace: &str,
     labels: HonouredLabels,
 ) -> Vec<Ignored> {
@@ -57,6 +57,11 @@ pub(crate) fn ignored_settings(
         let message = format!("meshstore ignores every {kind}: {}", unsupported.reason());
         return vec![Ignored { message, may_guard_access: unsupported.may_guard_access() }];
     }
+    if is_wasm_extension(kind, object) {
+        let message = format!("meshstore ignores every {kind} with wasm: {NO_WEBASSEMBLY}");
+        return vec![Ignored { message, may_guard_access: true }];
+    }
+    let metadata = &object["metadata"];
     let name = text(&metadata["name"]);
     let is_never_injected = kind == "Namespace" && (name == own_namespace || NEVER_INJECTED.contains(&name));
     let is_injected = labels.istio_injection || metadata["labels"].get(INJECT_LABEL).is_some();
@@ -122,6 +127,12 @@ pub(crate) fn ignored_settings(
         .collect()
 }
 
+/// Whether an object is a `TrafficExtension` for WebAssembly. The mesh ignores it, like a `WasmPlugin`. As an invalid
+/// resource, it would fail all requests of its workloads.
+pub(crate) fn is_wasm_extension(kind: &str, object: &Value) -> bool {
+    kind == "TrafficExtension" && !object["spec"]["wasm"].is_null() && object["spec"]["lua"].is_null()
+}
+
 fn is_setting_of_istio(key: &str) -> bool {
     key.split_once('/').is_some_and(|(domain, _)| domain == "istio.io" || domain.ends_with(".istio.io"))
         && !DESCRIPTIVE.iter().any(|prefix| key.starts_with(prefix))
@@ -154,8 +165,8 @@ mod tests {
             ("Service", "a", "annotations", EXPORT_TO, ".", None),
             ("PeerAuthentication", "a", "annotations", "istio.io/dry-run", "true", Some(false)),
         ] {
-            let found =
-                ignored_settings(kind, &json!({"name": name, field: {key: value}}), "mesh", HonouredLabels::default());
+            let object = json!({"metadata": {"name": name, field: {key: value}}});
+            let found = ignored_settings(kind, &object, "mesh", HonouredLabels::default());
             assert_eq!(found.first().map(|one| one.may_guard_access), may_guard_access, "{kind} {name} {key}");
         }
     }

@@ -32,8 +32,8 @@ pub struct Settings {
 
 impl Settings {
     /// The warnings about the settings of Istio that the mesh ignores in an object.
-    pub(crate) fn warnings(&self, kind: &str, metadata: &Value) -> Vec<String> {
-        let ignored = ignored_settings(kind, metadata, &self.namespace, self.proxies.labels());
+    pub(crate) fn warnings(&self, kind: &str, object: &Value) -> Vec<String> {
+        let ignored = ignored_settings(kind, object, &self.namespace, self.proxies.labels());
         ignored.into_iter().map(|setting| setting.message).collect()
     }
 }

@@ -44,7 +44,7 @@ impl Precheck {
                     let namespace = text(&object["metadata"]["namespace"]);
                     found.has_workloads |=
                         source == Source::Pod && !namespace.starts_with("kube-") && namespace != own_namespace;
-                    for setting in ignored_settings(source.name(), &object["metadata"], own_namespace, labels) {
+                    for setting in ignored_settings(source.name(), object, own_namespace, labels) {
                         found.ignored.entry(setting).or_default().push(object_ref(object));
                     }
                     let errors = syncer::review(object, &ClusterDomain::default()).errors;

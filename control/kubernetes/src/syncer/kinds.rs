@@ -124,6 +124,7 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::AuthorizationPolicy
         | Kind::Sidecar
         | Kind::ProxySettings
+        | Kind::TrafficExtension
         | Kind::RouteSettings
         | Kind::RateLimit
         | Kind::ApiProduct
@@ -168,7 +169,7 @@ pub(crate) fn custom_kinds() -> impl Iterator<Item = Kind> {
 }
 
 /// What must be listed before the first commit. Without these a Service would lack its policies or its endpoints.
-pub(super) const LISTED_FIRST: [Source; 13] = [
+pub(super) const LISTED_FIRST: [Source; 14] = [
     Source::Pod,
     Source::Node,
     Source::Kind(Kind::Namespace),
@@ -177,6 +178,7 @@ pub(super) const LISTED_FIRST: [Source; 13] = [
     Source::Kind(Kind::AuthorizationPolicy),
     Source::Kind(Kind::Sidecar),
     Source::Kind(Kind::ProxySettings),
+    Source::Kind(Kind::TrafficExtension),
     Source::Kind(Kind::RouteSettings),
     Source::Kind(Kind::RateLimit),
     Source::Kind(Kind::ApiProduct),

@@ -17,6 +17,7 @@ use super::{
     kinds::{Access, Source, access, is_custom, stored_id},
 };
 use crate::{
+    ignored::is_wasm_extension,
     json::{pick, text},
     settings::Settings,
 };
@@ -150,7 +151,7 @@ impl Object {
         let ignored = match source {
             // Istio reads no settings from these. Slices have a copy of the labels of their Service.
             Source::Node | Source::Kind(Kind::EndpointSlice | Kind::Secret | Kind::ConfigMap) => String::new(),
-            _ => settings.warnings(source.name(), &object["metadata"]).join("; "),
+            _ => settings.warnings(source.name(), object).join("; "),
         };
         Some(Self { version, uid, resource, errors, ignored, details })
     }
@@ -208,6 +209,9 @@ pub(super) struct ParsedObject {
 }
 
 pub(super) fn parse(kind: Kind, object: &Value) -> ParsedObject {
+    if is_wasm_extension(kind.name(), object) {
+        return ParsedObject::default();
+    }
     let id = id(kind, object);
     if access(kind) == Access::RootNamespace && id.namespace != ROOT_NAMESPACE {
         let message = format!("a {} affects the whole mesh, so it is valid only in {ROOT_NAMESPACE}", kind.name());

@@ -90,7 +90,7 @@ impl Injector<'_> {
         if matches!(standard, "baseline" | "restricted") && !is_proxyless && !has_node_agent {
             return Err(InjectionError::PodSecurity(standard.to_owned()));
         }
-        let mut warnings = self.settings.warnings("Pod", &pod["metadata"]);
+        let mut warnings = self.settings.warnings("Pod", &pod);
         if !items(&pod["spec"]["initContainers"]).iter().any(|container| container["name"] == CONTAINER) {
             self.add_sidecar(&mut pod, &annotations, &mut warnings)?;
         }
@@ -147,7 +147,7 @@ impl Injector<'_> {
             return Ok(InjectedPod { pod, warnings: vec![HOST_NETWORK_WARNING.to_owned()] });
         }
         check_supported(&pod)?;
-        let mut warnings = self.settings.warnings("Pod", &pod["metadata"]);
+        let mut warnings = self.settings.warnings("Pod", &pod);
         if !Annotations::of_pod(&pod["metadata"]["annotations"])?.resources.limits.is_empty() {
             warnings.push(
                 "the node agent takes the limits of a proxy only from the annotations of its namespace".to_owned(),

@@ -69,7 +69,7 @@ pub(super) fn validate(request: &Value, settings: &Settings) -> AdmissionRespons
         let invalid = Annotations::of_namespace(&object["metadata"]["annotations"]).err();
         review.errors.extend(invalid.map(|error| error.to_string()));
     }
-    review.warnings.extend(settings.warnings(text(&object["kind"]), &object["metadata"]));
+    review.warnings.extend(settings.warnings(text(&object["kind"]), object));
     let denial = (!review.errors.is_empty()).then(|| review.errors.join("\n"));
     AdmissionResponse { denial, warnings: review.warnings, patch: None }
 }
@@ -205,6 +205,18 @@ mod tests {
         for spec in [json!({"jobTemplate": {"spec": spec}}), spec] {
             let response = warn_of_template(&json!({"object": {"spec": spec}}), &injector);
             assert!(response.denial.is_none() && response.warnings[0].contains("baseline"), "{response:?}");
+        }
+    }
+
+    #[test]
+    fn webassembly_is_ignored_with_a_warning_and_invalid_lua_is_denied() {
+        for (spec, is_ignored) in [(json!({"wasm": {"url": "a"}}), true), (json!({"lua": {"inlineCode": "("}}), false)]
+        {
+            let mut object = route(&spec);
+            object["apiVersion"] = json!("extensions.istio.io/v1alpha1");
+            object["kind"] = json!("TrafficExtension");
+            let response = validate(&json!({"operation": "CREATE", "object": object}), &Settings::default());
+            assert_eq!([response.denial.is_none(), response.warnings.len() == 1], [is_ignored; 2], "{response:?}");
         }
     }
 }

@@ -25,6 +25,7 @@ kinds:
 - {group: security.istio.io, plural: authorizationpolicies, crd: istio, kind: AuthorizationPolicy, versions: [v1, v1beta1], shortNames: [ap]}
 - {group: networking.istio.io, plural: sidecars, crd: istio, kind: Sidecar, versions: [v1, v1beta1, v1alpha3], shortNames: []}
 - {group: meshstore.io, plural: proxysettings, crd: meshstore, kind: ProxySettings, versions: [v1], shortNames: []}
+- {group: extensions.istio.io, plural: trafficextensions, crd: istio, kind: TrafficExtension, versions: [v1alpha1], shortNames: []}
 - {group: meshstore.io, plural: storegrants, crd: meshstore, kind: StoreGrant, versions: [v1], shortNames: []}
 - {group: meshstore.io, plural: singlesignons, scope: Cluster, crd: meshstore, kind: SingleSignOn, versions: [v1], shortNames: [sso]}
 - {group: meshstore.io, plural: ratelimits, crd: meshstore, kind: RateLimit, versions: [v1], shortNames: [rl]}
@@ -40,4 +41,3 @@ kinds:
 - {group: networking.istio.io, plural: envoyfilters}
 - {group: networking.istio.io, plural: proxyconfigs}
 - {group: extensions.istio.io, plural: wasmplugins}
-- {group: extensions.istio.io, plural: trafficextensions}

@@ -82,7 +82,9 @@ impl Planner<'_> {
             return Plan { events: Event::all_of(name, entry), ..Plan::default() };
         };
         let ignored = truncated(&entry.object.ignored);
-        let Source::Kind(kind) = name.source else {
+        // An object without a resource and without errors is ignored as a whole.
+        let is_read = entry.object.resource.is_some() || !entry.object.errors.is_empty();
+        let (Source::Kind(kind), true) = (name.source, is_read) else {
             let ours = json!({"conditions": [condition(custom, ACCEPTED, "False", "Unsupported", ignored)]});
             return Plan {
                 write: self.update(name, entry, custom, ours),

@@ -87,7 +87,7 @@ impl Injector<'_> {
         add_named(&mut spec["securityContext"]["sysctls"], proxy_container::low_ports_sysctl());
         self.add_pull_secrets(spec);
         annotate(&mut pod["metadata"]["annotations"], proxy_flags::merges_metrics(original, &annotations));
-        warnings.extend(self.settings.warnings("Pod", &pod["metadata"]));
+        warnings.extend(self.settings.warnings("Pod", &pod));
         Ok(InjectedPod { pod, warnings })
     }
 }
