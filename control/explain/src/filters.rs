@@ -34,6 +34,10 @@ impl Walk<'_> {
             let text = format!("{name} consults the ext_authz provider {}", provider_of_rule(rule).unwrap_or(rule));
             self.step(Stage::Authorization, Outcome::Indeterminate, text, policy(rule));
         }
+        for script in &result.scripts {
+            let text = format!("{name} passes it to a Lua script, which may change or deny it. The script was not run");
+            self.step(Stage::Authorization, Outcome::Indeterminate, text, format!("TrafficExtension {script}"));
+        }
         if let Some(reply) = &result.reply {
             match &reply.denial {
                 Some(denial) => self.denied(xds, reply, denial, connection),

@@ -461,3 +461,13 @@ fn a_change_that_a_replay_does_not_show_is_not_evaluated() {
     let calls = plan(&narrow, &wide, &reported(), &|| false).calls;
     assert!(calls.iter().any(|call| call.reason.contains("rewrite.uri")), "{calls:?}");
 }
+
+#[test]
+fn a_script_is_named_and_not_run() {
+    let script = config::testing::script("a", "match: [{mode: SERVER}],", "error()");
+    let steps = steps(&script, "shop orders:80 GET /").unwrap();
+    let named = steps.iter().filter(|step| step.resource == "TrafficExtension default/a");
+    assert_eq!(named.map(ExplainStep::outcome).collect::<Vec<_>>(), [Outcome::Indeterminate]);
+    let calls = plan(&compile(""), &compile(&script), &reported(), &|| false).calls;
+    assert!(calls.iter().any(|call| call.effect() == Effect::NotEvaluated), "{calls:?}");
+}

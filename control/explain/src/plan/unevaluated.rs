@@ -46,6 +46,7 @@ fn change(id: &Id, sides: [&Snapshot; 2]) -> Option<UnevaluatedChange> {
         Kind::Ingress => ("ingressClassName rules defaultBackend", &[]),
         Kind::DestinationRule => (DESTINATION_FIELDS, &[]),
         Kind::Gateway | Kind::KubernetesGateway | Kind::ListenerSet => (GATEWAY_FIELDS, &[Listener]),
+        Kind::TrafficExtension => ("", &[Listener]),
         Kind::Secret => ("", &[Secret, Route]),
         Kind::RouteSettings | Kind::IngressClass | Kind::ProxySettings | Kind::ConfigMap | Kind::BackendTlsPolicy => {
             ("", &[Listener, ExtensionConfig, Route, Cluster, Secret])

@@ -28,6 +28,7 @@ pub(crate) struct Outcome {
     mirrors: Vec<String>,
     error_pages: Option<String>,
     rate_limits: usize,
+    scripts: Vec<String>,
     /// The header `x-user` after the filters.
     user: Option<String>,
     tls: Option<DownstreamTls>,
@@ -125,6 +126,7 @@ impl SharedProxy {
             reply: result.reply.map(|reply| reply.status),
             authorizers: result.ext_authz,
             rate_limits: result.charges.len(),
+            scripts: result.scripts,
             user: head.headers.get_str(HeaderName::from_static("x-user")).map(str::to_owned),
             ..Outcome::default()
         };
