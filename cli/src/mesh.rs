@@ -24,6 +24,7 @@ mod slo;
 mod status;
 mod tap;
 mod top;
+mod try_script;
 mod wait;
 mod watch;
 
@@ -415,6 +416,7 @@ pub(crate) enum Mesh {
     Slo(slo::SloArgs),
     Explain(explain::ExplainArgs),
     Plan(plan::PlanArgs),
+    TryScript(try_script::TryScriptArgs),
     #[command(subcommand)]
     Policy(policy::Policy),
 }
@@ -546,6 +548,7 @@ impl Mesh {
             Self::Slo(arguments) => arguments.run().await,
             Self::Explain(arguments) => arguments.run().await,
             Self::Plan(arguments) => arguments.run().await,
+            Self::TryScript(arguments) => arguments.run().await,
             Self::Policy(command) => command.run().await,
         }
     }

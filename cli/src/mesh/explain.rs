@@ -75,7 +75,7 @@ impl ExplainArgs {
 }
 
 /// Parses `METHOD /PATH`. Policies match methods case-sensitively, so `get` would match none of them.
-fn request_line(text: &str) -> Result<(String, String), &'static str> {
+pub(super) fn request_line(text: &str) -> Result<(String, String), &'static str> {
     match text.split_once(' ') {
         None if text == "TCP" => Ok((text.to_owned(), String::new())),
         Some((method, path)) if !method.is_empty() && method == method.to_uppercase() && path.starts_with('/') => {

@@ -1,0 +1,158 @@
+//! Takes the proxy's part: passes one request and its response through the scripts, and records what they do.
+
+use std::{future::ready, mem, sync::Arc};
+
+use bytes::Bytes;
+use http::{HeaderName, StatusCode, header};
+use lua::{
+    Head, Host, HttpCall, Limits, LogLevel, Metadata, Outcome, Reply, Sandbox, Script, ScriptError, Stream, Target,
+    TlsPeer,
+};
+use message::RequestHead;
+use parking_lot::Mutex;
+use serde_json::Value;
+use xds::Sanitizer;
+
+use super::report::{Action, Direction, Report, Run};
+
+/// A script at its position in the filter chain.
+pub(super) struct Filter {
+    pub(super) script: Arc<Script>,
+    /// Whether a request reaches it before JWT validation, and therefore without claims.
+    pub(super) is_before_jwt: bool,
+}
+
+/// The messages and the connection that the scripts see.
+pub(super) struct Simulation {
+    pub(super) request: RequestHead,
+    pub(super) request_body: Bytes,
+    /// The upstream's response, until a script responds in its place.
+    pub(super) response: Reply,
+    /// The response to each `httpCall`.
+    pub(super) call_reply: Reply,
+    pub(super) claims: Option<Value>,
+    /// The SNI, or empty.
+    pub(super) server_name: String,
+    pub(super) tls_peer: Option<TlsPeer>,
+}
+
+impl Simulation {
+    /// Runs the filters on the request, and in reverse order on the response. Stops at the first error.
+    pub(super) async fn run(mut self, filters: &[Filter]) -> Report {
+        let sandbox = Sandbox::new(Limits::default());
+        let mut metadata = Metadata::default();
+        let mut report = Report { runs: Vec::new(), is_forwarded: true, status: 0 };
+        let requests = filters.iter().map(|filter| (filter, Direction::Request));
+        let responses = filters.iter().rev().map(|filter| (filter, Direction::Response));
+        for (filter, on) in requests.chain(responses) {
+            if on == Direction::Request && !report.is_forwarded {
+                continue;
+            }
+            let recorder = Arc::new(self.recorder(filter, on));
+            let result =
+                sandbox.run(&filter.script, self.head(on), recorder.clone(), &mut metadata, &mut &*recorder).await;
+            let mut actions = mem::take(&mut *recorder.actions.lock());
+            actions.extend(Action::of_result(&result));
+            report.runs.push(Run { script: filter.script.name().to_owned(), on, actions });
+            let Ok(outcome) = result else {
+                report.is_forwarded &= on == Direction::Response;
+                self.response.head.status = StatusCode::INTERNAL_SERVER_ERROR;
+                break;
+            };
+            report.is_forwarded &= outcome.reply.is_none();
+            self.apply(outcome, on);
+        }
+        Report { status: self.response.head.status.as_u16(), ..report }
+    }
+
+    fn head(&self, on: Direction) -> Head<'_> {
+        let scheme = if self.server_name.is_empty() { "http" } else { "https" };
+        match on {
+            Direction::Request => Head::Request { head: &self.request, scheme },
+            Direction::Response => Head::Response(&self.response.head),
+        }
+    }
+
+    fn recorder(&self, filter: &Filter, on: Direction) -> Recorder {
+        let is_request = on == Direction::Request;
+        Recorder {
+            body: if is_request { self.request_body.clone() } else { self.response.body.clone() },
+            call_reply: self.call_reply.clone(),
+            claims: if is_request && filter.is_before_jwt { None } else { self.claims.clone() },
+            server_name: self.server_name.clone(),
+            tls_peer: self.tls_peer.clone(),
+            actions: Mutex::default(),
+        }
+    }
+
+    fn apply(&mut self, outcome: Outcome, on: Direction) {
+        let (headers, body) = if on == Direction::Request {
+            outcome.edits.apply_to_request(&mut self.request);
+            (&mut self.request.headers, &mut self.request_body)
+        } else {
+            outcome.edits.apply_to_response(&mut self.response.head);
+            (&mut self.response.head.headers, &mut self.response.body)
+        };
+        if let Some(written) = outcome.body {
+            headers.insert_number(header::CONTENT_LENGTH, written.len());
+            *body = written;
+        }
+        if let Some(reply) = outcome.reply {
+            self.response = reply;
+        }
+    }
+}
+
+/// Serves one run of a script, and records its calls and log entries in their order.
+struct Recorder {
+    body: Bytes,
+    call_reply: Reply,
+    claims: Option<Value>,
+    server_name: String,
+    tls_peer: Option<TlsPeer>,
+    actions: Mutex<Vec<Action>>,
+}
+
+impl Stream for Recorder {
+    fn claims(&self) -> Option<&Value> {
+        self.claims.as_ref()
+    }
+
+    fn server_name(&self) -> &str {
+        &self.server_name
+    }
+
+    fn tls_peer(&self) -> Option<TlsPeer> {
+        self.tls_peer.clone()
+    }
+
+    fn may_set(&self, name: &HeaderName, target: Target) -> bool {
+        Sanitizer::default().script_may_set(name, target)
+    }
+
+    fn log(&self, level: LogLevel, message: &str) {
+        self.actions
+            .lock()
+            .push(Action::Log { level: format!("{level:?}").to_lowercase(), message: message.to_owned() });
+    }
+}
+
+impl Host for &Recorder {
+    type Error = ScriptError;
+
+    fn read_body(&mut self) -> impl Future<Output = Result<Option<Bytes>, ScriptError>> + Send {
+        ready(Ok((!self.body.is_empty()).then(|| self.body.clone())))
+    }
+
+    fn call(&mut self, call: HttpCall) -> impl Future<Output = Result<Option<Reply>, String>> + Send {
+        let reply = (!call.is_asynchronous).then(|| self.call_reply.clone());
+        self.actions.lock().push(Action::of_call(call));
+        ready(Ok(reply))
+    }
+
+    fn pause(&mut self) -> impl Future<Output = ()> + Send {
+        ready(())
+    }
+
+    fn reserve(&mut self, _bytes: usize) {}
+}
