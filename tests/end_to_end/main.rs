@@ -44,6 +44,7 @@ mod ingress;
 mod kubectl_style;
 mod large_mesh;
 mod leader;
+mod lua;
 #[cfg(target_os = "linux")]
 mod memory;
 mod observe;

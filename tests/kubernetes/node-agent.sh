@@ -100,6 +100,24 @@ check /sa/sidecar call sidecar http://web/
 check /sa/client call client http://sidecar/
 check status=000 call plain http://web/
 
+step "the proxy runs a Lua script under its seccomp filter, and survives the script's failure"
+k apply -f - <<YAML
+apiVersion: extensions.istio.io/v1alpha1
+kind: TrafficExtension
+metadata: {name: web}
+spec:
+  selector: {matchLabels: {app: web}}
+  lua:
+    inlineCode: |
+      function envoy_on_request(handle)
+        while handle:headers():get(":path") == "/loop" do end
+        handle:headers():add("x-script", os.date("%Y", 1e9))
+      end
+YAML
+expect status=500 call client http://web/loop
+check X-Script:2001 call client http://web/
+k delete trafficextension web
+
 step "only the kubelet's probes pass in plaintext"
 WEB=$(field pod/web .status.podIP)
 refused curl: curl -sS -m 5 "http://$WEB:8080/ready"
