@@ -1,19 +1,29 @@
 """Starts meshstore, Envoy, nginx or HAProxy in front of an upstream server, with one worker for each proxy."""
 
+import json
 import sys
 from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 
-from processes import Sandbox, extract, free_port
+from processes import TEMPLATES, Sandbox, extract, free_port
+
+# The script of a Lua gateway, quoted for YAML.
+SCRIPT = json.dumps((TEMPLATES / "headers.lua").read_text())
 
 
 class Topology(Enum):
     """The proxies between the client and the upstream. The two sidecars of a pair use mTLS."""
 
     GATEWAY = auto()
+    LUA_GATEWAY = auto()
     HTTP_PAIR = auto()
     TCP_PAIR = auto()
+
+    @property
+    def is_gateway(self) -> bool:
+        """Whether there is only one proxy."""
+        return self in (Topology.GATEWAY, Topology.LUA_GATEWAY)
 
 
 @dataclass
@@ -39,10 +49,13 @@ class Meshstore:
         port = free_port()
         server = self.start_control_plane(sandbox)
         protocol = "tcp" if topology is Topology.TCP_PAIR else "http"
-        template = "meshstore-gateway.yaml" if topology is Topology.GATEWAY else "meshstore-pair.yaml"
+        template = "meshstore-gateway.yaml" if topology.is_gateway else "meshstore-pair.yaml"
         resources = sandbox.render(template, port=port, upstream=upstream, protocol=protocol)
         sandbox.eventually(lambda: sandbox.run(self.binary, "mesh", "apply", "-f", resources, "--server", server))
-        if topology is Topology.GATEWAY:
+        if topology is Topology.LUA_GATEWAY:
+            extension = sandbox.render("meshstore-script.yaml", script=SCRIPT)
+            sandbox.run(self.binary, "mesh", "apply", "-f", extension, "--server", server)
+        if topology.is_gateway:
             return Deployment(sandbox, [self.start_proxy(sandbox, server, "gateway", "edge")], port)
         inbound = f"--inbound={protocol}=127.0.0.1:{free_port()}:{upstream}:{protocol}"
         outbound = f"--tcp-outbound=127.0.0.1:{port}=web:80" if protocol == "tcp" else f"--http-outbound={port}"
@@ -88,13 +101,15 @@ class Meshstore:
 def envoy(sandbox: Sandbox, topology: Topology, upstream: int) -> Deployment:
     """Starts Envoy with a static configuration."""
     mode = "tcp" if topology is Topology.TCP_PAIR else "http"
+    filters = "*lua, *router" if topology is Topology.LUA_GATEWAY else "*router"
+    common = {"mode": mode, "filters": filters, "script": SCRIPT}
 
     def start(port: int, to: int, accept: str = "plaintext", connect: str = "plaintext", codec: str = "http1") -> int:
-        config = sandbox.render("envoy.yaml", mode=mode, port=port, to=to, accept=accept, connect=connect, codec=codec)
+        config = sandbox.render("envoy.yaml", port=port, to=to, accept=accept, connect=connect, codec=codec, **common)
         return sandbox.start("envoy", "-c", config, "--concurrency", 1, "--disable-hot-restart", "-l", "warn")
 
     port = free_port()
-    if topology is Topology.GATEWAY:
+    if topology.is_gateway:
         return Deployment(sandbox, [start(port, upstream)], port)
     create_certificates(sandbox)
     inbound = free_port()

@@ -9,8 +9,8 @@ from functools import partial
 
 import workloads
 from processes import Sandbox, find_program, free_port
-from proxies import Deployment, Meshstore, Topology, nginx
-from workloads import HTTP, HTTP_BY_HTTP2, IPERF, REDIS, Upstream
+from proxies import Deployment, Meshstore, Topology, envoy, nginx
+from workloads import HTTP, HTTP_BY_HTTP2, HTTP_WITH_SCRIPT, IPERF, REDIS, Upstream
 
 Proxy = Callable[[Sandbox, Topology, int], Deployment]
 # The values of one row, by column.
@@ -28,6 +28,8 @@ class Plan:
 
     def proxies(self, topology: Topology) -> dict[str, Proxy]:
         """Returns the columns that support the topology."""
+        if topology is Topology.LUA_GATEWAY:
+            return self.builds | {name: proxy for name, proxy in self.peers.items() if proxy is envoy}
         columns = self.builds | self.peers
         return {name: proxy for name, proxy in columns.items() if proxy is not nginx or topology is Topology.GATEWAY}
 
@@ -139,6 +141,7 @@ def binary_size(plan: Plan) -> Values:
 ROWS = {
     "gateway-h1": cpu("Gateway, HTTP/1.1", Topology.GATEWAY, workloads.http1_load),
     "gateway-h2": cpu("Gateway, HTTP/2", Topology.GATEWAY, workloads.http2_load),
+    "gateway-lua": cpu("Gateway, HTTP/1.1, Lua script", Topology.LUA_GATEWAY, workloads.http1_load, HTTP_WITH_SCRIPT),
     "pair-h1": cpu("Two sidecars, HTTP/1.1", Topology.HTTP_PAIR, workloads.http1_load),
     "pair-h2": cpu("Two sidecars, HTTP/2", Topology.HTTP_PAIR, workloads.http2_load),
     "tcp-bulk": bulk("Two sidecars, bulk TCP"),

@@ -46,6 +46,10 @@ HTTP = Upstream(
 )
 # An HTTP/1.1 probe would leave an idle connection between two sidecars, which a single stream would then use.
 HTTP_BY_HTTP2 = Upstream(start=HTTP.start, probe=lambda deployment: h2load(deployment, "-n1"))
+# Envoy forwards a request after a script's error, so the probe looks for the script's header.
+HTTP_WITH_SCRIPT = Upstream(
+    start=HTTP.start, probe=lambda deployment: extract("(x-frame-options)", http_get(connect(deployment)))
+)
 REDIS = Upstream(start=start_redis, probe=lambda deployment: redis_ping(connect(deployment)))
 IPERF = Upstream(
     start=lambda sandbox, port: sandbox.start("iperf3", "--server", "--bind=127.0.0.1", f"--port={port}"),
@@ -58,13 +62,14 @@ def connect(deployment: Deployment) -> socket.socket:
     return socket.create_connection(("127.0.0.1", deployment.port), timeout=10)
 
 
-def http_get(connection: socket.socket) -> None:
-    """Sends one request, and leaves the connection open."""
+def http_get(connection: socket.socket) -> str:
+    """Sends one request, and leaves the connection open. Returns the response's headers."""
     connection.sendall(b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
     with http.client.HTTPResponse(connection) as response:
         response.begin()
         if (body := response.read().decode()) != BODY:
             raise BenchmarkError(f"GET failed with status {response.status}: {body}")
+        return str(response.headers)
 
 
 def redis_ping(connection: socket.socket) -> None:
@@ -140,7 +145,7 @@ def idle_cpu(pid: int) -> float:
     return (sum(map(cpu_seconds, pids)) - before) / IDLE_SECONDS * 1e6
 
 
-def connection_memory(request: Callable[[socket.socket], None], deployment: Deployment) -> float:
+def connection_memory(request: Callable[[socket.socket], object], deployment: Deployment) -> float:
     """Returns what a connection that is idle after one request adds to one proxy's private memory, in KiB."""
     before = settled_memory_kib(deployment, "Anonymous")
     with ExitStack() as stack:

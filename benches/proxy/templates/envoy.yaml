@@ -1,6 +1,15 @@
 # One listener and one cluster. The placeholders choose among the anchors in the node's metadata, which Envoy ignores.
 node:
   metadata:
+    http_filters:
+    - &lua
+      name: lua
+      typed_config:
+        "@type": type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
+        default_source_code: {inline_string: $script}
+    - &router
+      name: router
+      typed_config: {"@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router}
     network_filters:
     - &http
       "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
@@ -9,9 +18,7 @@ node:
       route_config:
         virtual_hosts:
         - {name: all, domains: ["*"], routes: [{match: {prefix: /}, route: {cluster: upstream}}]}
-      http_filters:
-      - name: router
-        typed_config: {"@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router}
+      http_filters: [$filters]
     - &tcp
       "@type": type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy
       stat_prefix: tcp

@@ -1,0 +1,7 @@
+# A Lua script for the gateway.
+apiVersion: extensions.istio.io/v1alpha1
+kind: TrafficExtension
+metadata: {name: headers}
+spec:
+  selector: {matchLabels: {istio: ingressgateway}}
+  lua: {inlineCode: $script}
