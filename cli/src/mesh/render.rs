@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 use std::io::Write;
 
 /// Formats `file:line: field: message (suggestion)`, without unknown parts. A stored resource has a name, but no file.
+///
+/// Further lines of the suggestion, such as YAML to apply, follow unchanged.
 pub(super) fn diagnostic(diagnostic: &Diagnostic) -> String {
     let mut text = if diagnostic.source.is_empty() { diagnostic.resource.clone() } else { diagnostic.source.clone() };
     let mut part = |separator: &str, part: &str| {
@@ -27,9 +29,11 @@ pub(super) fn diagnostic(diagnostic: &Diagnostic) -> String {
     );
     part(": ", &diagnostic.field);
     part(": ", &diagnostic.message);
-    if !diagnostic.suggestion.is_empty() {
-        part(" ", &format!("({})", diagnostic.suggestion));
+    let (suggestion, more_lines) = diagnostic.suggestion.split_once('\n').unwrap_or((&diagnostic.suggestion, ""));
+    if !suggestion.is_empty() {
+        part(" ", &format!("({suggestion})"));
     }
+    part("\n", more_lines);
     text
 }
 
@@ -186,6 +190,8 @@ mod tests {
         assert_eq!(diagnostic(&bare), "stdin: is empty");
         let named = Diagnostic { message: "not found".into(), ..Diagnostic::default() };
         assert_eq!(diagnostic(&named), "not found");
+        let with_yaml = Diagnostic { suggestion: "apply this\n---\na: b".into(), ..named };
+        assert_eq!(diagnostic(&with_yaml), "not found (apply this)\n---\na: b");
     }
 
     #[test]

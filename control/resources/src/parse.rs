@@ -243,7 +243,7 @@ impl Parser<'_> {
             let display_name = display_name(text("kind"), &document, self.default_namespace);
             let line = document.line_of("kind");
             let message = other.message(&display_name);
-            let suggestion = replacements(text("kind"), &document);
+            let suggestion = replacements(text("kind"), &document, self.default_namespace);
             let issue =
                 DocumentIssue { line, field: "kind".to_owned(), message, suggestion, is_warning: other.is_ignored };
             let list = if other.is_ignored { &mut self.found.skipped } else { &mut self.found.errors };

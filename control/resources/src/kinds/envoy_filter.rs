@@ -1,9 +1,12 @@
 //! Names the replacements of an `EnvoyFilter`, which the mesh rejects, by the `@type`s in its patches.
 
+mod inline_lua;
+
 use crate::document::{Node, Value};
 
 /// A part of a type URL, and what replaces such a filter.
 const REPLACEMENTS: &[(&[&str], &str)] = &[
+    (&[".lua."], "for Lua, use a TrafficExtension"),
     (&[".lua.", ".header_mutation."], "for headers, use headers of a ProxySettings"),
     (&[".compressor."], "use compression of a ProxySettings"),
     (&[".http.buffer."], "use maxRequestBodyBytes of a ProxySettings"),
@@ -17,8 +20,16 @@ const REPLACEMENTS: &[(&[&str], &str)] = &[
 ];
 
 /// What to use instead of the document. Empty if it is no `EnvoyFilter`, or if nothing replaces it.
-pub(crate) fn replacements(kind: &str, document: &Node) -> String {
-    let is_used = |parts: &[&str]| kind == "EnvoyFilter" && parts.iter().any(|part| has_type(document, part));
+///
+/// If the document can be converted, the lines after the first are the resulting YAML.
+pub(crate) fn replacements(kind: &str, document: &Node, default_namespace: &str) -> String {
+    if kind != "EnvoyFilter" {
+        return String::new();
+    }
+    if let Some(yaml) = inline_lua::convert(document, default_namespace) {
+        return format!("use a TrafficExtension as follows, and test it: scripts get a subset of Envoy's API\n{yaml}");
+    }
+    let is_used = |parts: &[&str]| parts.iter().any(|part| has_type(document, part));
     let found: Vec<_> = REPLACEMENTS.iter().filter(|(parts, _)| is_used(parts)).map(|(_, advice)| *advice).collect();
     found.join("; ")
 }
@@ -42,6 +53,7 @@ mod tests {
     #[test]
     fn a_rejected_envoy_filter_names_its_replacement() {
         for (key, filter, expected) in [
+            ("'@type'", "http.lua.v3.Lua", Some("a TrafficExtension")),
             ("'@type'", "http.lua.v3.Lua", Some("headers of a ProxySettings")),
             ("'@type'", "listener.proxy_protocol.v3.ProxyProtocol", Some("connection.proxyProtocol")),
             ("type_url", "http.local_ratelimit.v3.LocalRateLimit", Some("a RateLimit")),
