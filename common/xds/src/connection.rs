@@ -2,6 +2,8 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use lua::TlsPeer;
+
 use crate::ClientCertificate;
 
 /// Which side of the workload a listener is on.
@@ -55,5 +57,18 @@ impl ConnectionInfo {
             tls: false,
             server_name: None,
         }
+    }
+
+    /// The client's certificate as a script sees it. `None` without TLS.
+    ///
+    /// It has only verified names, because a listener may accept any certificate, and a script cannot verify one.
+    pub fn tls_peer(&self) -> Option<TlsPeer> {
+        let is_of_mesh = self.peer_identity.is_some();
+        let verified = self.certificate.as_ref().filter(|leaf| is_of_mesh || !leaf.principals.is_empty());
+        let peer = verified.map(|leaf| TlsPeer {
+            subject: leaf.subject(),
+            uri_sans: leaf.uri_sans().into_iter().filter(|uri| is_of_mesh || leaf.principals.contains(uri)).collect(),
+        });
+        self.tls.then(|| peer.unwrap_or_default())
     }
 }

@@ -68,6 +68,9 @@ pub enum DenialReason {
     /// The login at the identity provider has failed.
     #[display("login_failed")]
     LoginFailed,
+    /// A script has responded with an error status.
+    #[display("script_denied")]
+    ScriptDenied,
 }
 
 /// The resource of this `kind` that has a rule. Istio names a rule `ns[default]-policy[reviews]-rule[0]`.

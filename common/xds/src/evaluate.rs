@@ -2,6 +2,7 @@
 //! and `meshstore mesh plan`.
 //!
 //! - External authorization services are not called, no token is taken from a rate limit, and no fault is injected.
+//! - Scripts are named, and never run. So later filters see the request without the changes of a script.
 //! - Any password counts as right. Otherwise a viewer could guess passwords without any limit.
 //! - The request's own headers stand for those that an authorization service or a gateway in front would set.
 
@@ -13,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use lua::Script;
 use message::RequestHead;
 use types::rate::{ApiCall, Charge};
 
@@ -34,6 +36,8 @@ pub struct FilterChainResult {
     pub rules: Vec<String>,
     /// The `CUSTOM` rules that matched. Their names include the provider, which may still deny the request.
     pub ext_authz: Vec<String>,
+    /// The scripts that the request reaches, as `NAMESPACE/NAME`. Each may still change or deny the request.
+    pub scripts: Vec<String>,
     /// The rules that audit the request.
     pub auditing: Vec<String>,
     /// Why a dry-run policy would deny it.
@@ -132,6 +136,12 @@ impl Effects for Evaluation<'_> {
             self.head.headers.extend(self.head.extensions.remove::<WithheldHeaders>().unwrap_or_default().0);
         }
         ready(Ok(Decision::Continue))
+    }
+
+    fn run_script(&mut self, script: &Arc<Script>) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        self.result.scripts.push(script.name().to_owned());
+        self.result.is_indeterminate |= self.is_replayed();
+        ready(Ok(()))
     }
 
     fn verify_password(&mut self, _check: PasswordCheck) -> impl Future<Output = bool> + Send {

@@ -7,8 +7,9 @@
 //! - Rate limits take their tokens after the last filter, so that a request which a policy denies costs none. They take them
 //!   earlier if a filter checks credentials, because they have to count wrong guesses.
 
-use std::{mem, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
+use lua::Script;
 use types::rate::Charge;
 
 use crate::{
@@ -43,6 +44,9 @@ pub trait Effects {
 
     /// Gets the decision of an external authorization service. It fails if the request's body cannot be read.
     fn call_authorizer(&mut self, check: &ExtAuthzCheck) -> impl Future<Output = Result<Decision, Self::Error>> + Send;
+
+    /// Lets a script change the request. It fails if the script responds or fails.
+    fn run_script(&mut self, script: &Arc<Script>) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Returns whether the password is right.
     fn verify_password(&mut self, check: PasswordCheck) -> impl Future<Output = bool> + Send;
@@ -115,6 +119,7 @@ impl FilterRun {
                     take_tokens(effects, &mut charges).await?;
                     pending = Some(effects.call_authorizer(&check).await?);
                 }
+                Decision::Script(script) => effects.run_script(&script).await?,
                 Decision::Password(check) => {
                     take_tokens(effects, &mut charges).await?;
                     let challenge = check.challenge();

@@ -18,6 +18,7 @@ mod grpc_web;
 mod header_mutation;
 mod jwt_authn;
 mod limits;
+mod lua;
 mod of_route;
 mod rbac;
 
@@ -28,6 +29,7 @@ use std::{
     time::Duration,
 };
 
+use ::lua::Script;
 use http::Extensions;
 use message::{Headers, RequestHead};
 use prost::Name;
@@ -49,6 +51,7 @@ use super::{
     wire::{ErrorContext, XdsError, reject_unread_fields, unpack},
 };
 
+pub(crate) use self::lua::ValuesBeforeScripts;
 pub use buffer::RequestBodyLimit;
 pub use compressor::{Compressor, ContentCoding};
 pub use cors::is_preflight;
@@ -76,6 +79,7 @@ const FILTERS: &[(&str, Compile)] = &[
     ("type.googleapis.com/envoy.extensions.filters.http.grpc_web.v3.GrpcWeb", |_| Ok(Arc::new(grpc_web::GrpcWeb))),
     ("type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation", header_mutation::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication", jwt_authn::compile),
+    ("type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua", lua::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC", rbac::compile),
     ("type.googleapis.com/meshstore.authz.v1.CachingExtAuthz", ext_authz::compile_caching),
     ("type.googleapis.com/meshstore.ratelimit.v1.ApiProductsFilter", limits::api_products),
@@ -104,6 +108,11 @@ pub trait HttpFilter: Debug + Send + Sync {
 
     /// Its header operations. The proxy applies those for responses after [`Self::response`] of all filters.
     fn header_mutation(&self) -> Option<&HeaderMutation> {
+        None
+    }
+
+    /// Its script, which the proxy also runs for the response.
+    fn script(&self) -> Option<&Arc<Script>> {
         None
     }
 
@@ -154,6 +163,8 @@ pub enum Decision {
     Delay(Duration, Box<Decision>),
     /// An external authorization service decides.
     ExtAuthz(ExtAuthzCheck),
+    /// This script may change the request, or respond to it.
+    Script(Arc<Script>),
     /// These API products decide, with the API clients in the proxy's secrets.
     ApiProducts(crate::ApiProducts),
     /// The request is charged to these limits, once it has passed all filters.
@@ -195,6 +206,8 @@ pub struct HttpFilters {
     filters: Vec<(String, Arc<dyn HttpFilter>)>,
     /// Whether the router, which is the last filter, adds its `x-envoy-` headers.
     pub envoy_headers: bool,
+    /// Whether any of the filters is a script.
+    pub has_scripts: bool,
 }
 
 /// The filters of one route.
@@ -226,7 +239,8 @@ impl HttpFilters {
             }
             filters.push((name.clone(), compile(&config).within(location)?));
         }
-        Ok(Self { filters, envoy_headers: !router.suppress_envoy_headers })
+        let has_scripts = filters.iter().any(|(_, filter)| filter.script().is_some());
+        Ok(Self { filters, envoy_headers: !router.suppress_envoy_headers, has_scripts })
     }
 
     /// The filters that a request passes. `route`: the overrides of its route.

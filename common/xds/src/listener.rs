@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use lua::{Edits, Script};
 use message::RequestHead;
 use prost::Name;
 use proto::{
@@ -38,10 +39,10 @@ use proto::{
 use types::names::{DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY};
 
 use super::{
-    Action, ConnectionInfo, Direction, EscapedSlashes, LogConfig, Malformed, MetricOverrides, OriginalPath, PathRules,
-    PublicUrlRules, RequestRules, Tracing, access_log,
+    Action, AmbiguousPath, ConnectionInfo, Direction, EscapedSlashes, LogConfig, Malformed, MetricOverrides,
+    OriginalPath, PathRules, PublicAuthority, PublicUrlRules, RequestRules, Tracing, access_log,
     ambiguous_path::has_traversal,
-    http_filters::{HttpFilter, HttpFilters},
+    http_filters::{HttpFilter, HttpFilters, ValuesBeforeScripts},
     network_filters::{self, NetworkFilter},
     proxy_headers::{GatewayHeaders, ProxyHeaders},
     route::{Route, RouteTable},
@@ -359,6 +360,12 @@ impl ListenerConfig {
         };
         self.chains.iter().chain(&self.default_chain).filter_map(named).collect()
     }
+
+    /// Whether one of its filter chains has a script with the same name and the same code.
+    pub fn has_script(&self, script: &Script) -> bool {
+        let configs = self.chains.iter().chain(&self.default_chain).filter_map(|chain| chain.http());
+        configs.flat_map(|http| http.filters.of_route(None)).filter_map(HttpFilter::script).any(|own| **own == *script)
+    }
 }
 
 /// Parses a listener filter. Inspectors have no effect: the proxy detects protocols where the filter chains need it.
@@ -578,6 +585,31 @@ impl HttpConfig {
         }
         let is_ambiguous = self.normalizes_internally && head.extensions.get().is_some_and(OriginalPath::is_ambiguous);
         if is_ambiguous && !self.forwards_original_path(route) { Err(Malformed::AmbiguousSegments) } else { Ok(()) }
+    }
+
+    /// Applies a script's edits to a normalized request. A changed method, path or authority is normalized again.
+    ///
+    /// # Errors
+    /// The listener would reject the result from a client, or the edits would hide a path from [`Self::check_path`].
+    pub fn apply_edits(&self, edits: &Edits, head: &mut RequestHead, uri_bytes_max: usize) -> Result<(), Malformed> {
+        if self.is_edge_proxy {
+            ValuesBeforeScripts::keep(head, edits);
+        }
+        let keeps_path = edits.path.as_ref().is_none_or(|target| target.path() == head.uri.path());
+        edits.apply_to_request(head);
+        if edits.authority.is_some() {
+            PublicAuthority::forget_host(head);
+        } else if edits.method.is_none() && edits.path.is_none() {
+            return Ok(());
+        }
+        if !keeps_path {
+            head.extensions.remove::<AmbiguousPath>();
+            let original = head.extensions.remove::<OriginalPath>();
+            if self.normalizes_internally && original.is_some_and(|path| path.is_ambiguous()) {
+                return Err(Malformed::AmbiguousSegments);
+            }
+        }
+        crate::normalize(head, self.request_rules(uri_bytes_max))
     }
 
     /// Whether a filter of this route decides by the path.

@@ -110,6 +110,13 @@ impl PublicAuthority {
         head.extensions.get::<Self>()?.port
     }
 
+    /// Lets URLs follow the `Host` header again, after a script has replaced that header.
+    pub(crate) fn forget_host(head: &mut RequestHead) {
+        if let Some(public) = head.extensions.get_mut::<Self>() {
+            public.host = None;
+        }
+    }
+
     fn read_headers(&mut self, headers: &Headers) {
         let port = first(headers, X_FORWARDED_PORT).and_then(|port| port.parse::<u16>().ok());
         self.port = port.or(self.port);

@@ -11,6 +11,7 @@
 //! A filter declares its headers in `HttpFilter::reserve_headers`.
 
 use http::{HeaderMap, HeaderName, header::VARY};
+use lua::Target;
 use message::{
     Header, Headers, RequestHead,
     known::{self, KnownHeader, KnownHeaders},
@@ -42,6 +43,10 @@ const HANDLED: [KnownHeader; 19] = [
     known::X_REQUEST_ID,
     known::HOPS,
 ];
+
+/// The headers by which a proxy names the peer of a connection.
+const PEER_IDENTITY: KnownHeaders =
+    KnownHeaders::of(&[known::X_ENVOY_PEER_METADATA, known::X_ENVOY_PEER_METADATA_ID, known::X_FORWARDED_CLIENT_CERT]);
 
 const ENVOY_PREFIX: &str = "x-envoy-";
 /// What follows `x-envoy-` in the headers by which a client could change how Envoy treats its request. Envoy trusts
@@ -171,6 +176,24 @@ impl Sanitizer {
         if response.get_list(VARY).any(names_client) {
             vary::make_private(response);
         }
+    }
+
+    /// Whether a script may set a header. It may set what a client outside the mesh may send, such as credentials.
+    ///
+    /// A call may also have the headers that this listener's filters set, so that a script can pass a user's claims on.
+    /// A script may set `x-forwarded-for`, as a route may. That does not change the address which this proxy's policies see.
+    pub fn script_may_set(&self, name: &HeaderName, target: Target) -> bool {
+        let known = HANDLED.into_iter().find(|handled| handled.name() == name.as_str());
+        let header = Header { name: name.as_str().as_bytes(), value: &[], known };
+        let passes =
+            |rules: &Self| matches!(rules.treatment(header, false), Treatment::Forward | Treatment::KeepInHead);
+        let at_edge = Self { is_edge_proxy: true, has_api_products: true, ..Self::default() };
+        !PEER_IDENTITY.contains(known)
+            && match target {
+                Target::Request => passes(&at_edge) && passes(self),
+                Target::Call => passes(&at_edge),
+                Target::Response => true,
+            }
     }
 
     fn treatment(&self, header: Header<'_>, is_from_gateway: bool) -> Treatment {
@@ -322,6 +345,24 @@ mod tests {
         sanitizer.reserve_all_trailers();
         sanitizer.sanitize_trailers(&mut trailers);
         assert!(trailers.is_empty());
+    }
+
+    #[test]
+    fn a_script_sets_credentials_but_no_identity() {
+        let mut sanitizer = with_provider("auth");
+        sanitizer.reserve("x-user");
+        sanitizer.reserve_aliases(&HeaderName::from_static("x-role"));
+        for (all, expected) in [
+            ("authorization cookie x-role x-forwarded-for x-envoy-external-address x_other", [true, true, true]),
+            ("x-user x_user auth-user x_role", [false, true, true]),
+            ("x-api-client x-envoy-retry-on x-envoy-original-path x_forwarded_client_cert", [false, false, true]),
+            ("x-forwarded-client-cert x-envoy-peer-metadata", [false, false, false]),
+        ] {
+            for name in all.split(' ').map(HeaderName::from_static) {
+                let targets = [Target::Request, Target::Call, Target::Response];
+                assert_eq!(targets.map(|target| sanitizer.script_may_set(&name, target)), expected, "{name}");
+            }
+        }
     }
 
     proptest! {

@@ -212,7 +212,7 @@ mod tests {
             });
             (String::new(), compressor)
         };
-        HttpFilters { filters: vec![filter(Br), filter(Gz)], envoy_headers: false }
+        HttpFilters { filters: vec![filter(Br), filter(Gz)], envoy_headers: false, has_scripts: false }
     }
 
     fn header(name: &'static str, value: &'static str) -> Headers {

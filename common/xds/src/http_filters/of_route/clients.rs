@@ -9,6 +9,7 @@ use types::rate::{Charge, Enforcement, FailureMode, Rate};
 use super::{Decision, FilterRequest, HttpFilter};
 use crate::{
     DenialReason, LocalReply, RecordedAttributes, ResponseFlags,
+    http_filters::ValuesBeforeScripts,
     ranges::Ranges,
     rate_limits::{bucket_key, network_of},
     request::{RealClient, forwarded_address},
@@ -36,7 +37,7 @@ impl HttpFilter for RealIp {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         let peer = request.connection.peer_address.ip();
         let direct = request.connection.load_balancer.unwrap_or(peer);
-        let lines = self.header.iter().flat_map(|name| request.head.headers.get_all(name));
+        let lines = self.header.iter().flat_map(|name| ValuesBeforeScripts::of(request.head, name));
         // The gateway has appended its peer to `X-Forwarded-For`.
         let hops = lines
             .flat_map(|line| line.split(|byte| *byte == b','))
