@@ -516,7 +516,7 @@ types::limits! {
         pub request_buffer_memory_bytes_max: usize = 64 << 10,
         /// Bytes in all temporary files of request buffering. One client address gets at most half of what the others leave free.
         pub request_buffer_disk_bytes_max: u64 = 8 << 30,
-        /// Mirrored requests in flight. Further requests are not mirrored.
+        /// Mirrored requests and asynchronous calls of scripts in flight. Further ones are not sent.
         pub mirrored_requests_max: usize = 512,
         /// Bytes buffered for all mirrored requests. A mirrored request that needs more is aborted.
         pub mirrored_bytes_max: usize = 32 << 20,
@@ -529,6 +529,12 @@ types::limits! {
         /// Bytes of cached responses of external authorization services, a quarter of them for denials. Beyond that, the
         /// least used are evicted.
         pub ext_authz_cache_bytes_max: u64 = 8 << 20,
+        /// CPU time of one script for one request or response. A script that needs more fails with status 500.
+        pub script_cpu_time: Duration = Duration::from_millis(200),
+        /// Memory of one script for one request or response. A script that needs more fails with status 500.
+        pub script_memory_bytes_max: usize = 16 << 20,
+        /// Maximum size of a body that a script reads. A longer request gets status 413, and a longer response 500.
+        pub script_body_bytes_max: usize = 1 << 20,
         /// Maximum size of one xDS message.
         pub xds_message_bytes_max: usize = 64 << 20,
         /// Warming: a resource waits this long for the resources that it refers to, then applies without them.

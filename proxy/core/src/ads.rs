@@ -246,6 +246,7 @@ impl Client {
             );
         }
         self.shared.telemetry.problems.set(ProblemSource::Service, unselected.into_iter().map(unused));
+        self.shared.scripts.retain(|script| built.listeners.iter().any(|listener| listener.has_script(script)));
         let rebind_at = self.listeners.apply(&self.workers, &built.listeners);
         self.awaits_dns.send_replace(built.awaits_dns);
         self.reapply_at = built.rebuild_at.into_iter().chain(rebind_at).min();

@@ -352,6 +352,14 @@ impl StreamingBody {
         Ok((self.read_ahead.counted(start), is_whole))
     }
 
+    /// Replaces the data of a body that is empty, or that [`Self::peek`] has read completely. The trailers stay.
+    pub(crate) fn replace(&mut self, data: Bytes) {
+        self.read_ahead.take_chunks();
+        self.read_ahead.append(&Frame::data(data));
+        self.upload.received(&self.account, None, true);
+        self.ended = true;
+    }
+
     /// Reads the whole body ahead, and returns its length in bytes. A long body takes a part of the disk budget of `client`.
     ///
     /// # Errors
@@ -470,7 +478,14 @@ impl Body for StreamingBody {
         if self.base64.is_some() {
             return SizeHint::default();
         }
-        let rest = if self.ended { SizeHint::with_exact(0) } else { self.body.size_hint() };
+        let rest = if !self.ended {
+            self.body.size_hint()
+        } else if self.read_ahead.has_trailers() && self.buffering != Buffering::Done {
+            // HTTP/1.1 has trailers only after a body of unknown length.
+            SizeHint::default()
+        } else {
+            SizeHint::with_exact(0)
+        };
         self.read_ahead.size_hint() + rest
     }
 }

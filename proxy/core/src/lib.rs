@@ -49,6 +49,7 @@ mod reports;
 mod run;
 mod saved_quotas;
 mod saved_usage;
+mod scripts;
 mod snapshot;
 mod tcp;
 mod upstream;

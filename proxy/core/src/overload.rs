@@ -46,8 +46,8 @@ pub(crate) const COVERED_BYTES: usize = 4 << 10;
 pub(crate) const RELAY_BUFFER_BYTES: usize = 128 << 10;
 /// What the kernel may queue for a peer that does not read. The default is megabytes, which count against the cgroup.
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
-/// How long the proxy reports a problem after it has shed load.
-const PROBLEM_TIME: Duration = Duration::from_mins(5);
+/// How long the proxy reports a problem after it has shed load, or after a script has failed.
+pub(crate) const PROBLEM_TIME: Duration = Duration::from_mins(5);
 
 /// What all clients together may hold.
 pub(crate) fn budget(limits: &Limits, role: Role) -> Usage {
@@ -91,9 +91,39 @@ impl RequestReservation {
     }
 }
 
-/// Counts a request that the proxy sends to a mirror or an authorizer for a client. `bytes` is the size of its message.
+/// Counts a request that the proxy sends for a client: to a mirror, to an authorizer, or as the call of a script.
+/// `bytes` is the size of its message.
 pub(crate) fn reserve_copy(account: &Account, bytes: usize) -> Reservation {
     account.reserve(Usage::bytes(request_bytes(bytes)))
+}
+
+/// Counts memory that scripts hold for a request: a run that waits, metadata, recorded edits or a body.
+///
+/// It does not touch the account until it has bytes, because most runs hold none of these.
+#[derive(Default)]
+pub(crate) struct ScriptReservation(Option<Reservation>);
+
+impl ScriptReservation {
+    pub(crate) fn resize(&mut self, account: &Account, bytes: usize) {
+        match &mut self.0 {
+            Some(reservation) => reservation.resize(bytes),
+            None => self.0 = (bytes > 0).then(|| account.reserve(Usage::bytes(bytes))),
+        }
+    }
+}
+
+/// Counts a whole body until its last reader has dropped it.
+pub(crate) fn reserve_body(account: &Account, body: Bytes) -> Bytes {
+    let reservation = account.reserve(Usage::bytes(body.len()));
+    with_guard(body, reservation)
+}
+
+/// The size of a script's edits, which a request keeps for its rechecks.
+pub(crate) fn edits_bytes(edits: &lua::Edits) -> usize {
+    let names = edits.headers.iter().map(|(name, _)| name.as_str().len());
+    let values = edits.headers.iter().flat_map(|(_, values)| values).map(Vec::len);
+    let target = edits.path.iter().map(|path| path.as_str().len()).chain(edits.authority.iter().map(String::len));
+    names.chain(values).chain(target).map(|bytes| bytes + size_of::<Vec<u8>>()).sum()
 }
 
 /// Detects an HPACK bomb (CVE-2016-6581): requests that name one large entry of the dynamic table many times.

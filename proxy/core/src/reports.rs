@@ -141,7 +141,7 @@ impl ProxyShared {
             node: own.node.clone(),
             workload: Some(self.telemetry.local_workload()),
             certificate_not_after: not_after.map_or(0, |time| i64::try_from(time.as_secs()).unwrap_or(i64::MAX)),
-            problems: down.chain(self.telemetry.problems.all()).collect(),
+            problems: down.chain(self.telemetry.problems.all()).chain(self.scripts.problems(Instant::now())).collect(),
             stopping,
             edges: Vec::new(),
             metrics_address: own.metrics_address.clone(),

@@ -28,6 +28,7 @@ use crate::{
     overload,
     password_checks::PasswordChecks,
     reauthentication::InboundBindings,
+    scripts::Scripts,
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},
     upstream::{ClusterBuilder, DynamicForwardProxy, HostFailure},
 };
@@ -51,6 +52,7 @@ pub(crate) struct ProxyShared {
     pub(crate) logins: std::sync::LazyLock<Logins>,
     pub(crate) usage: UsageCounters,
     pub(crate) authz_cache: Arc<AuthzCache>,
+    pub(crate) scripts: Scripts,
     pub(crate) mirrors: MirrorBudget,
     pub(crate) retry_buffers: RetryBufferBudget,
     pub(crate) disk_budget: Arc<DiskBudget>,
@@ -106,6 +108,7 @@ impl ProxyShared {
             limiter: Limiter::new(limits.buckets_max),
             usage: UsageCounters::default(),
             authz_cache: Arc::new(AuthzCache::new(limits.ext_authz_cache_bytes_max)),
+            scripts: Scripts::default(),
             mirrors: MirrorBudget::new(limits),
             retry_buffers: RetryBufferBudget::new(limits),
             disk_budget: DiskBudget::new(limits, std::env::temp_dir()),

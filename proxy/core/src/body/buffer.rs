@@ -67,6 +67,10 @@ impl BodyBuffer {
         self.memory_bytes
     }
 
+    pub(super) fn has_trailers(&self) -> bool {
+        self.trailers.is_some()
+    }
+
     /// The unread data that is in memory.
     pub(super) fn chunks(&mut self) -> &[Bytes] {
         self.sealed.extend(self.open.take().map(Chunk::seal));

@@ -39,7 +39,7 @@ use crate::{
     worker::ProxyShared,
 };
 
-/// The name of the one cluster.
+/// The cluster that the default route names.
 const CLUSTER: &str = "backend";
 
 /// A listener that allows upgrades, with one route for all requests, and a cluster with one endpoint.
@@ -50,6 +50,8 @@ pub(crate) struct TestListener {
     /// The configurations of the HTTP filters before the router.
     pub(crate) filters: Vec<Any>,
     pub(crate) route: Route,
+    /// The name of the cluster.
+    pub(crate) cluster: &'static str,
     pub(crate) endpoint: SocketAddr,
 }
 
@@ -77,6 +79,7 @@ impl TestListener {
             manager: HttpConnectionManager { upgrade_configs: vec![websocket], ..Default::default() },
             filters: Vec::new(),
             route,
+            cluster: CLUSTER,
             endpoint: ([127, 0, 0, 1], 1).into(),
         }
     }
@@ -86,9 +89,9 @@ impl TestListener {
         let config = Config::default();
         let shared = ProxyShared::new(&config, CREDENTIALS.clone(), TELEMETRY.clone(), resolver(), cluster_builder());
         let mut snapshots = builder();
-        let cluster = pack(&cluster(self.endpoint));
+        let cluster = pack(&cluster(self.cluster, self.endpoint));
         let clusters = ResourceType::find(&cluster.type_url).expect("a type of xDS");
-        snapshots.accept(clusters, CLUSTER, &cluster, Instant::now()).expect("a valid cluster");
+        snapshots.accept(clusters, self.cluster, &cluster, Instant::now()).expect("a valid cluster");
         shared.snapshot.store(snapshots.build(Instant::now()).snapshot);
         let listener = ListenerConfig::compile(self.into_wire()).expect("a valid listener");
         let config = listener.only_chain().and_then(|chain| chain.http()).expect("one chain for HTTP").clone();
@@ -135,13 +138,13 @@ pub(crate) fn pack<M: Message + Name>(message: &M) -> Any {
     Any { type_url: M::type_url(), value: message.encode_to_vec() }
 }
 
-fn cluster(endpoint: SocketAddr) -> Cluster {
+fn cluster(name: &str, endpoint: SocketAddr) -> Cluster {
     let endpoint = Endpoint { address: Some(address(endpoint)), ..Default::default() };
     let endpoint =
         LbEndpoint { host_identifier: Some(lb_endpoint::HostIdentifier::Endpoint(endpoint)), ..Default::default() };
     let endpoints = vec![LocalityLbEndpoints { lb_endpoints: vec![endpoint], ..Default::default() }];
     let load_assignment = Some(ClusterLoadAssignment { endpoints, ..Default::default() });
-    Cluster { name: CLUSTER.to_owned(), load_assignment, ..Default::default() }
+    Cluster { name: name.to_owned(), load_assignment, ..Default::default() }
 }
 
 fn address(socket: SocketAddr) -> Address {

@@ -4,7 +4,10 @@
 //!   meanwhile, and is aborted if they deny it. The other requests of its connection are not affected.
 //! - An external authorization service is called again only if it did not check the request before, or if its
 //!   settings have changed. It then gets no body.
+//! - A script never runs again, because it may have side effects. `scripted` has its recorded edits.
 //! - When routes change, an outbound request is aborted if they have revoked its access: see `Snapshot::revokes_request`.
+
+mod scripted;
 
 use std::{
     future::{poll_fn, ready},
@@ -17,21 +20,23 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
+use lua::Script;
 use message::RequestHead;
 use tokio::task::unconstrained;
 use types::{names::ClusterName, rate::Charge};
 use xds::{
-    ApiProducts, Authorizer, AuthzError, AuthzResponse, BufferedBody, ClientLimits, CredentialExpiry, Decision,
-    Effects, ExtAuthzCheck, FilterContext, FilterRequest, HttpFilter, LocalReply, LoggedIn, PasswordCheck, RateLimits,
+    ApiProducts, AuthzError, AuthzResponse, BufferedBody, ClientLimits, CredentialExpiry, Decision, Effects,
+    ExtAuthzCheck, FilterContext, FilterRequest, HttpFilter, LocalReply, LoggedIn, PasswordCheck, RateLimits,
     RequestAge, RequestView, ResponseFlags, Route, run_filters,
 };
 
+use self::scripted::ScriptedRequest;
 use super::{
     connection::{ConnectionVersions, HttpConnection},
-    ext_authz::check_request,
+    ext_authz::{body_for, check_request},
     reply::Failure,
 };
-use crate::login::STREAM_CHECK_INTERVAL;
+use crate::{body::RequestBody, login::STREAM_CHECK_INTERVAL, upstream::InterimResponses};
 
 /// For this long, a request may finish although its new route denies it. So such a route truncates no short response.
 const ROUTE_GRACE: Duration = Duration::from_secs(1);
@@ -69,11 +74,14 @@ pub(super) struct AuthorizedRequest {
     pub(super) key_expiry: Option<CredentialExpiry>,
     /// The end of [`ROUTE_GRACE`], if the configuration has changed within that time.
     pub(super) grace_end: Option<SystemTime>,
+    /// `None` if no script has changed the head.
+    pub(super) scripted: Option<Box<ScriptedRequest>>,
 }
 
 /// The response of an external authorization service. Later filters may depend on the headers that it sets.
+#[derive(Clone)]
 pub(super) struct ExtAuthzResult {
-    pub(super) authorizer: Arc<Authorizer>,
+    pub(super) check: ExtAuthzCheck,
     pub(super) response: Result<AuthzResponse, AuthzError>,
 }
 
@@ -268,12 +276,6 @@ impl AuthorizedRequest {
         // After a denial, the expiry must not interrupt the local reply, too.
         self.key_expiry = None;
         self.grace_end = None;
-        let mut head = self.head.clone();
-        // The new filters may reserve other headers.
-        connection.config.sanitizer.sanitize(&mut head, connection.downstream.is_gateway);
-        head.extensions.insert(RequestAge(self.started.elapsed()));
-        let client = (connection.role.client_address)(connection, &head.headers);
-        let request = FilterRequest { head: &mut head, connection: &connection.downstream.info, client };
         let of_route = self.route.as_ref().map(|route| &route.filters);
         // A new policy on paths cannot know how the endpoint has interpreted the original one.
         if (self.has_original_path || self.head.method == Method::CONNECT)
@@ -287,8 +289,10 @@ impl AuthorizedRequest {
             let denial = LocalReply { details, ..LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied") };
             return Err(Failure::Filter(Box::new(denial)));
         }
+        let mut head = self.head.clone();
         let earlier = std::mem::take(&mut self.checks);
-        run_filters(&mut Recheck { connection, authorized: self, request, earlier }).await?;
+        self.checks = Recheck::new(connection, self, &mut head, earlier).run().await?;
+        self.authorize_move(connection, &mut head, None).await?;
         self.key_expiry = head.extensions.get().copied();
         Ok(())
     }
@@ -297,22 +301,62 @@ impl AuthorizedRequest {
 /// A request in flight that passes the filters again. Limits have counted it when it began, so they do not count it now.
 struct Recheck<'a> {
     connection: &'a HttpConnection,
-    authorized: &'a mut AuthorizedRequest,
+    authorized: &'a AuthorizedRequest,
     request: FilterRequest<'a>,
     /// The responses that authorization services have already given for this request.
     earlier: Vec<ExtAuthzResult>,
+    /// The responses that this recheck has used.
+    checks: Vec<ExtAuthzResult>,
+    /// The body for authorization services, if the request is not forwarded yet.
+    upload: Option<(&'a mut RequestBody, &'a InterimResponses)>,
+    scope: Scope<'a>,
+}
+
+/// The filters that a recheck has yet to run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope<'a> {
+    All,
+    /// Those before the script of this name. The head has its final target, so scripts replay only their header edits.
+    Before(&'a str),
+    Finished,
+}
+
+impl<'a> Recheck<'a> {
+    /// A recheck by all filters. `head` is a copy of the request's original head.
+    fn new(
+        connection: &'a HttpConnection,
+        authorized: &'a AuthorizedRequest,
+        head: &'a mut RequestHead,
+        earlier: Vec<ExtAuthzResult>,
+    ) -> Self {
+        // The new filters may reserve other headers.
+        connection.config.sanitizer.sanitize(head, connection.downstream.is_gateway);
+        head.extensions.insert(RequestAge(authorized.started.elapsed()));
+        let client = (connection.role.client_address)(connection, &head.headers);
+        let request = FilterRequest { head, connection: &connection.downstream.info, client };
+        Self { connection, authorized, request, earlier, checks: Vec::new(), upload: None, scope: Scope::All }
+    }
+
+    /// Returns the responses of authorization services, for the next recheck.
+    async fn run(mut self) -> Result<Vec<ExtAuthzResult>, Failure> {
+        run_filters(&mut self).await?;
+        Ok(self.checks)
+    }
 }
 
 impl Effects for Recheck<'_> {
     type Error = Failure;
 
     fn context(&mut self) -> FilterContext<'_, impl FnMut(&dyn HttpFilter, &mut FilterRequest<'_>) -> bool> {
+        let is_finished = self.scope == Scope::Finished;
         let request = &mut self.request;
         FilterContext {
             config: &self.connection.config,
             route: self.authorized.route.as_deref(),
             request: FilterRequest { head: request.head, connection: request.connection, client: request.client },
-            prepare: |filter: &dyn HttpFilter, _: &mut FilterRequest<'_>| filter.controls_access(),
+            prepare: move |filter: &dyn HttpFilter, _: &mut FilterRequest<'_>| {
+                !is_finished && (filter.controls_access() || filter.script().is_some())
+            },
         }
     }
 
@@ -321,16 +365,25 @@ impl Effects for Recheck<'_> {
     }
 
     async fn call_authorizer(&mut self, check: &ExtAuthzCheck) -> Result<Decision, Failure> {
-        let authorizer = check.authorizer.clone();
-        let response = if let Some(earlier) = self.earlier.iter().find(|earlier| earlier.authorizer == authorizer) {
+        let authorizer = &check.authorizer;
+        let earlier = self.earlier.iter().find(|earlier| earlier.check.authorizer == *authorizer);
+        let response = if let Some(earlier) = earlier {
             earlier.response.clone()
         } else {
-            let is_missing = self.authorized.has_body && authorizer.body.is_some();
-            let body = is_missing.then(|| BufferedBody { bytes: Bytes::new(), received: 0, is_partial: true });
-            check_request(self.connection, &authorizer, &self.request, body).await
+            let body = if let Some((body, interim)) = &mut self.upload {
+                body_for(authorizer, body, interim).await?
+            } else {
+                let is_missing = self.authorized.has_body && authorizer.body.is_some();
+                is_missing.then(|| BufferedBody { bytes: Bytes::new(), received: 0, is_partial: true })
+            };
+            check_request(self.connection, authorizer, &self.request, body).await
         };
-        self.authorized.checks.push(ExtAuthzResult { authorizer, response: response.clone() });
+        self.checks.push(ExtAuthzResult { check: check.clone(), response: response.clone() });
         Ok(check.decide(&mut self.request, response))
+    }
+
+    fn run_script(&mut self, script: &Arc<Script>) -> impl Future<Output = Result<(), Failure>> + Send {
+        ready(self.replay(script.name()))
     }
 
     async fn verify_password(&mut self, check: PasswordCheck) -> bool {

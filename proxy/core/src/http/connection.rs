@@ -3,11 +3,13 @@
 use std::{io, sync::Arc, time::Duration};
 
 use codecs::BufferedSocket;
+use lua::Edits;
+use message::RequestHead;
 use net::Activity;
 use telemetry::TagsId;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
-use xds::{Codec, HttpConfig};
+use xds::{Codec, HttpConfig, Malformed};
 
 use super::{Role, http1_server, http2_server};
 use crate::{body::BodyError, downstream::Downstream, upstream::PinnedConnections, worker::ProxyShared};
@@ -36,6 +38,11 @@ pub(crate) struct HttpConnection {
 }
 
 impl HttpConnection {
+    /// [`HttpConfig::apply_edits`] with this proxy's limits.
+    pub(super) fn apply_edits(&self, edits: &Edits, head: &mut RequestHead) -> Result<(), Malformed> {
+        self.config.apply_edits(edits, head, self.shared.limits.uri_bytes_max)
+    }
+
     /// How long the connection may be without a request, or its client may read nothing of a response.
     pub(crate) fn idle_timeout(&self) -> Duration {
         self.config.idle_timeout.unwrap_or(self.shared.limits.downstream_idle_timeout)

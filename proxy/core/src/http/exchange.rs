@@ -19,7 +19,7 @@ use super::{
     record::RequestRecord,
     reply::{Failure, Outcome, Response, plain},
     role::RESPONSE_STEPS,
-    steps::{body, upstream},
+    steps::{body, scripts::ScriptState, upstream},
 };
 use crate::{
     body::{BodyStats, ClientBody, RequestBody, StreamingBody},
@@ -71,16 +71,18 @@ pub(super) struct Exchange {
     pub(super) upgrade: Option<Vec<u8>>,
     /// The `cookie` metadata of a gRPC call, if it has several values. Routes and policies see them concatenated.
     pub(super) cookies: Vec<Vec<u8>>,
-    /// The number of gateways that the request has passed, with this one. Only gateways count.
+    /// The number of gateways that the request has passed, with this one. An inbound listener with scripts counts as one.
     pub(super) hops: Option<u8>,
     pub(super) routed: Option<Routed>,
-    /// Whether a filter has changed the request so that it has another route.
+    /// Whether a filter has changed the request so that it has another route, or a script has changed its target.
     pub(super) is_rerouted: bool,
     /// What has to stay true for the request to continue.
     pub(super) grant: Grant,
     /// Whether the request must not share an upstream HTTP/2 connection with other clients.
     pub(super) is_exclusive: bool,
     pub(super) multiplexing: Multiplexing,
+    /// `None` until a script has run.
+    pub(super) scripts: Option<Box<ScriptState>>,
 }
 
 /// The route of a request, and the cluster that was chosen among those of the route.
@@ -138,6 +140,7 @@ impl Exchange {
             grant: Grant::default(),
             is_exclusive: false,
             multiplexing: Multiplexing::Off,
+            scripts: None,
         })
     }
 
@@ -204,7 +207,7 @@ impl Exchange {
     }
 
     /// Records a failure, and returns its response.
-    fn local_reply(&mut self, failure: &Failure) -> Box<Response> {
+    pub(super) fn local_reply(&mut self, failure: &Failure) -> Box<Response> {
         tracing::debug!(?failure, "request not forwarded");
         self.record.failed(failure);
         failure.reply(self.record.grpc)

@@ -1,18 +1,48 @@
 //! Calls external authorization services (Envoy's `ext_authz`) through their clusters, unless a response is cached.
 
 use bytes::Bytes;
-use http::Request;
+use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use message::known::KnownHeaders;
 use tokio::time::Instant;
-use xds::{Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheKey, FilterRequest};
+use xds::{
+    Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheKey, DenialReason, FilterRequest,
+    LocalReply,
+};
 
 use super::{
     connection::HttpConnection,
     forward::send_once,
     reply::{Failure, Response},
 };
-use crate::{body::RequestBody, overload, worker::ProxyShared};
+use crate::{body::RequestBody, overload, upstream::InterimResponses, worker::ProxyShared};
+
+/// Reads the beginning of a request's body, if the service wants that.
+///
+/// # Errors
+/// The body is broken. [`Failure::Filter`] if the service needs the whole body, and that is too long.
+pub(super) async fn body_for(
+    authorizer: &Authorizer,
+    body: &mut RequestBody,
+    interim: &InterimResponses,
+) -> Result<Option<BufferedBody>, Failure> {
+    let (Some(rules), RequestBody::Streaming(upload)) = (authorizer.body, body) else { return Ok(None) };
+    interim.send_continue();
+    let read = upload.peek(rules.bytes_max, rules.allow_partial).await;
+    let (bytes, is_whole) = read.map_err(|_| upload.client_error().map_or(Failure::Reset, Failure::Body))?;
+    if !is_whole && !rules.allow_partial {
+        return Err(body_too_large(None));
+    }
+    Ok(Some(BufferedBody { bytes, received: upload.received(), is_partial: !is_whole }))
+}
+
+/// The denial of a body that is too long for a filter to read. `source` is the filter's resource.
+pub(super) fn body_too_large(source: Option<String>) -> Failure {
+    let reply = LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large");
+    Failure::Filter(Box::new(
+        reply.denying(DenialReason::BodyTooLarge, "request_payload_too_large").with_source(source),
+    ))
+}
 
 /// Calls an authorization service for a request.
 pub(super) async fn check_request(

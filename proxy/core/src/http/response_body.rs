@@ -10,6 +10,7 @@ use bytes::Bytes;
 use codecs::{ByteStream, http2::Incoming};
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{
@@ -36,7 +37,7 @@ pub(crate) struct ResponseBody {
     encoder: Option<Box<ResponseEncoder>>,
     /// Until the end of a compressed body.
     compressor: Option<Box<BodyCompressor>>,
-    /// They wait for the end of a compressed body.
+    /// They wait for the end of a body that is compressed, or that was read ahead.
     trailers: Option<Box<HeaderMap>>,
     /// See [`Self::count_backlog`].
     backlog: Option<net::Reservation>,
@@ -185,6 +186,39 @@ impl ResponseBody {
         }
     }
 
+    /// Reads the whole body ahead, and counts it against `account`. It is sent as if nothing had been read.
+    ///
+    /// # Errors
+    /// The body is broken, or longer than `bytes_max`. What was read is lost, so the body must not be sent.
+    pub(super) async fn read_whole(&mut self, bytes_max: usize, account: &net::Account) -> Result<Bytes, BodyError> {
+        let mut whole = Vec::new();
+        let mut trailers = None;
+        let mut reserved = overload::ScriptReservation::default();
+        while let Some(frame) = self.frame().await {
+            match frame?.into_data() {
+                Ok(data) if whole.len() + data.len() > bytes_max => return Err(BodyError::TooLarge),
+                Ok(data) => whole.extend_from_slice(&data),
+                Err(frame) => trailers = frame.into_trailers().ok().map(Box::new),
+            }
+            reserved.resize(account, whole.capacity());
+        }
+        drop(reserved);
+        let whole = overload::reserve_body(account, whole.into_boxed_slice().into());
+        self.replace(whole.clone());
+        self.trailers = trailers;
+        Ok(whole)
+    }
+
+    /// Replaces the data. The trailers stay if the body was read completely. Otherwise the endpoint's response is cancelled.
+    pub(super) fn replace(&mut self, data: Bytes) {
+        let full = Self::full(data);
+        if self.is_streaming() {
+            *self = full;
+        } else {
+            self.inner = full.inner;
+        }
+    }
+
     /// Translates the body to gRPC-Web while it is sent.
     pub(super) fn encode(&mut self, encoder: ResponseEncoder) {
         self.encoder = Some(Box::new(encoder));
@@ -232,7 +266,7 @@ impl ResponseBody {
     }
 
     fn poll_upstream(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        if let Some(trailers) = self.trailers.take() {
+        if let Some(trailers) = self.trailers.take_if(|_| !matches!(self.inner, Inner::Full(_))) {
             return Poll::Ready(Some(Ok(Frame::trailers(*trailers))));
         }
         match &mut self.inner {
@@ -352,6 +386,8 @@ impl Body for ResponseBody {
 
     fn size_hint(&self) -> SizeHint {
         match &self.inner {
+            // HTTP/1.1 has trailers only after a body of unknown length.
+            _ if self.trailers.is_some() => SizeHint::default(),
             Inner::Empty | Inner::Tunnel(_) => SizeHint::with_exact(0),
             _ if self.encoder.is_some() || self.compressor.is_some() => SizeHint::default(),
             Inner::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
@@ -367,11 +403,21 @@ impl Body for ResponseBody {
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::BodyExt;
     use net::{ConnectionTable, Resource, Usage};
 
     use super::*;
     use crate::{fuzzing::TestListener, http::connection::HttpConnection};
+
+    #[tokio::test]
+    async fn trailers_follow_a_body_that_was_read_and_replaced() {
+        let mut body = ResponseBody { trailers: Some(Box::default()), ..ResponseBody::full("old".into()) };
+        assert_eq!(body.read_whole(3, &net::Account::default()).await.unwrap(), "old");
+        body.replace("new".into());
+        assert_eq!(body.size_hint().exact(), None);
+        assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "new");
+        assert!(body.frame().await.unwrap().unwrap().is_trailers());
+        assert!(body.is_end_stream());
+    }
 
     #[tokio::test]
     async fn the_window_of_the_endpoint_counts_while_the_client_is_blocked() {

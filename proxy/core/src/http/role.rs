@@ -21,7 +21,7 @@ use xds::{Direction, HttpConfig};
 use super::{
     connection::HttpConnection,
     exchange::{ResponseStep, Step},
-    steps::{body, error_page, filters, forwarded, login, mirror, receive, rewrite, route, upstream, watch},
+    steps::{body, error_page, filters, forwarded, login, mirror, receive, rewrite, route, scripts, upstream, watch},
 };
 
 /// How a listener treats its HTTP clients.
@@ -99,7 +99,7 @@ static INBOUND: Role = Role {
         receive::record_arrival,
         receive::normalize,
         receive::sanitize,
-        forwarded::remove_hops,
+        forwarded::count_hops_of_scripts,
         forwarded::find_client,
         forwarded::add_missing,
         receive::begin_trace,
@@ -164,7 +164,14 @@ static OUTBOUND: Role = Role {
 /// if the request has not come far enough for it, for example if the request has no route.
 ///
 /// An error page comes first, so that it gets the same headers as any other response.
+/// Scripts precede the other filters, so that the response to a failed script still gets CORS headers and gRPC-Web framing.
 /// As in Envoy, the route changes the response before the filters do. The listener's header operations follow, so that no route can
 /// undo them. Compression follows those, because it depends on the final headers.
-pub(super) const RESPONSE_STEPS: &[ResponseStep] =
-    &[error_page::replace, rewrite::response, filters::respond, filters::mutate_response, filters::compress];
+pub(super) const RESPONSE_STEPS: &[ResponseStep] = &[
+    error_page::replace,
+    rewrite::response,
+    scripts::respond,
+    filters::respond,
+    filters::mutate_response,
+    filters::compress,
+];

@@ -9,6 +9,7 @@ pub(super) mod mirror;
 pub(super) mod receive;
 pub(super) mod rewrite;
 pub(super) mod route;
+pub(super) mod scripts;
 #[cfg(test)]
 mod testing;
 pub(super) mod upstream;

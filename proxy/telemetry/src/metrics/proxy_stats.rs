@@ -36,6 +36,8 @@ pub struct ProxyStats {
     pub authz_misses: Counter,
     /// Failed checks for which a stale cached response was used.
     pub authz_masked_failures: Counter,
+    /// Runs of scripts that failed or exceeded a limit.
+    pub script_errors: Counter,
     /// The proxy's client connections, with their budgets.
     pub budgets: OnceLock<Arc<ConnectionTable>>,
 }
@@ -98,6 +100,11 @@ impl Telemetry {
                 "meshstore_ext_authz_masked_failures_total",
                 "Failed ext_authz checks for which a stale cached response was used.",
                 proxy_stats.authz_masked_failures.get(),
+            ),
+            (
+                "meshstore_proxy_script_errors_total",
+                "Runs of scripts that failed or exceeded a limit.",
+                proxy_stats.script_errors.get(),
             ),
             ("meshstore_access_log_dropped_total", "Access log lines dropped.", self.logs.dropped()),
             (

@@ -42,7 +42,9 @@ pub(in crate::http) fn apply_policies(exchange: &mut Exchange) -> Flow<'_> {
         upload.limit_idle_time(shared.limits.body_timeout);
     }
     match bytes_max {
-        Some(bytes) if upload.size_hint().lower() > bytes => return Failure::Body(ClientBodyError::TooLarge).into(),
+        Some(bytes) if upload.size_hint().lower().max(upload.received()) > bytes => {
+            return Failure::Body(ClientBodyError::TooLarge).into();
+        }
         Some(bytes) => upload.limit(bytes),
         None => {}
     }

@@ -1,24 +1,24 @@
 //! Runs the HTTP filters of a request, and performs their effects. `xds` has the filters and their runner, and says how to add one.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use http::StatusCode;
+use lua::Script;
 use message::known::SERVER;
 use types::rate::Charge;
 use xds::{
-    ApiProducts, BufferedBody, ClientLimits, Decision, DenialReason, EXPANDED_BYTES_MAX, Effects, ExtAuthzCheck,
-    FilterContext, FilterRequest, FilterRun, GrpcWebCall, HeaderMutation, HttpFilter, LocalReply, PasswordCheck,
-    RateLimits, ResponseFlags, apply_response_mutations,
+    ApiProducts, ClientLimits, Decision, EXPANDED_BYTES_MAX, Effects, ExtAuthzCheck, FilterContext, FilterRequest,
+    FilterRun, GrpcWebCall, HeaderMutation, HttpFilter, LocalReply, PasswordCheck, RateLimits, ResponseFlags,
+    apply_response_mutations,
 };
 
-use super::{login, route};
+use super::{login, route, scripts};
 use crate::{
     body::RequestBody,
     http::{
         access::ExtAuthzResult,
         compression,
         exchange::{Exchange, Flow, Routed},
-        ext_authz::check_request,
+        ext_authz::{body_for, check_request},
         grpc_web, limits,
         record::RequestRecord,
         reply::{Failure, Response},
@@ -44,7 +44,10 @@ pub(in crate::http) fn run(exchange: &mut Exchange) -> Flow<'_> {
     match FilterRun::begin(exchange) {
         None => conclude(exchange, Ok(())).into(),
         Some(begun) => Flow::Wait(Box::pin(async move {
-            let result = begun.finish(exchange).await;
+            let mut result = begun.finish(exchange).await;
+            if scripts::needs_authorization(exchange, result.as_ref().err()) {
+                result = Box::pin(scripts::authorize_move(exchange)).await.and(result);
+            }
             conclude(exchange, result)
         })),
     }
@@ -76,6 +79,10 @@ impl Effects for Exchange {
 
     async fn call_authorizer(&mut self, check: &ExtAuthzCheck) -> Result<Decision, Failure> {
         Box::pin(ask_authorizer(self, check)).await
+    }
+
+    async fn run_script(&mut self, script: &Arc<Script>) -> Result<(), Failure> {
+        Box::pin(scripts::on_request(self, script)).await
     }
 
     async fn verify_password(&mut self, check: PasswordCheck) -> bool {
@@ -137,25 +144,15 @@ fn mutate_request(
 async fn ask_authorizer(exchange: &mut Exchange, check: &ExtAuthzCheck) -> Result<Decision, Failure> {
     let Exchange { connection, head, body, interim, record, grant, .. } = exchange;
     let authorizer = &check.authorizer;
-    let buffered = match (authorizer.body, body) {
-        (Some(rules), RequestBody::Streaming(upload)) => {
-            interim.send_continue();
-            let read = upload.peek(rules.bytes_max, rules.allow_partial).await;
-            let (bytes, is_whole) = read.map_err(|_| upload.client_error().map_or(Failure::Reset, Failure::Body))?;
-            if !is_whole && !rules.allow_partial {
-                let reply = LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large");
-                return Ok(Decision::LocalReply(
-                    reply.denying(DenialReason::BodyTooLarge, "request_payload_too_large"),
-                ));
-            }
-            Some(BufferedBody { bytes, received: upload.received(), is_partial: !is_whole })
-        }
-        _ => None,
+    let buffered = match body_for(authorizer, body, interim).await {
+        // The runner names the source of this denial.
+        Err(Failure::Filter(reply)) => return Ok(Decision::LocalReply(*reply)),
+        read => read?,
     };
     let mut request = FilterRequest { head, connection: &connection.downstream.info, client: record.client };
     let response = check_request(connection, authorizer, &request, buffered).await;
     if let Some(authorized) = &mut grant.authorized {
-        authorized.checks.push(ExtAuthzResult { authorizer: authorizer.clone(), response: response.clone() });
+        authorized.checks.push(ExtAuthzResult { check: check.clone(), response: response.clone() });
     }
     Ok(check.decide(&mut request, response))
 }

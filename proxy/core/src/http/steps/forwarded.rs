@@ -31,8 +31,13 @@ pub(in crate::http) fn count_hops(exchange: &mut Exchange) -> Flow<'_> {
     if hops > HOPS_MAX { Failure::Loop.into() } else { remove_hops(exchange) }
 }
 
+/// Counts a listener with scripts as a hop, because a script that calls its own service makes a loop without any gateway.
+pub(in crate::http) fn count_hops_of_scripts(exchange: &mut Exchange) -> Flow<'_> {
+    if exchange.connection.config.filters.has_scripts { count_hops(exchange) } else { remove_hops(exchange) }
+}
+
 /// Neither a workload nor an authorization service gets the hop count.
-pub(in crate::http) fn remove_hops(exchange: &mut Exchange) -> Flow<'_> {
+fn remove_hops(exchange: &mut Exchange) -> Flow<'_> {
     exchange.head.headers.remove(HOPS);
     Flow::Continue
 }

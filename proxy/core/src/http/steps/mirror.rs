@@ -68,7 +68,8 @@ pub(in crate::http) fn send(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-async fn send_and_discard(
+/// Sends a request that no client waits for. It holds a permit of the mirrors, and its memory, until it ends.
+pub(super) async fn send_and_discard(
     cluster: Arc<Cluster>,
     worker: usize,
     request: (RequestHead, RequestBody),
@@ -78,7 +79,9 @@ async fn send_and_discard(
     match send_once(&cluster, worker, request, Some(timeout)).await {
         // After the whole response, the connection can carry another request.
         Ok(mut response) => while let Some(Ok(_)) = response.body.frame().await {},
-        Err(failure) => tracing::debug!(?failure, "the mirror did not respond"),
+        Err(failure) => {
+            tracing::debug!(?failure, cluster = %cluster.config.name, "a mirrored request or an asynchronous call failed")
+        }
     }
 }
 

@@ -22,6 +22,7 @@ pub(in crate::http) fn keep_head(exchange: &mut Exchange) -> Flow<'_> {
         checks: Vec::new(),
         key_expiry: None,
         grace_end: None,
+        scripted: None,
     }));
     Flow::Continue
 }

@@ -1,0 +1,270 @@
+//! Runs the scripts of `TrafficExtension`s, and applies what they have changed. The crate `lua` has the sandbox and the API.
+//!
+//! - A script that fails gives status 500. The message that it has worked on is never forwarded.
+//! - A body is read only if a script asks for it. The proxy alone decides how a message is framed.
+//! - A changed request is routed again. If a script has moved it, the filters before that script check it again.
+
+mod call;
+mod host;
+#[cfg(test)]
+mod tests;
+
+use std::{sync::Arc, time::Instant};
+
+use bytes::Bytes;
+use codecs::http1::ResponseContext;
+use http::{Method, StatusCode};
+use lua::{Edits, Head, Metadata, Outcome, Reply, Script, ScriptError};
+use message::known::{CONTENT_LENGTH, EXPECT, KnownHeaders};
+use xds::{DenialReason, Effects, FilterRequest, HttpFilter, LocalReply, RequestView};
+
+use self::host::{MessageBody, ScriptHost, ScriptStream};
+use super::{forwarded::HOPS_MAX, route};
+use crate::{
+    body::{ClientBody, RequestBody, StreamingBody},
+    http::{
+        access::AuthorizedRequest,
+        exchange::{Exchange, Flow},
+        ext_authz::body_too_large,
+        reply::{Failure, Response},
+        response_body::ResponseBody,
+    },
+    overload::{self, ScriptReservation},
+    worker::ProxyShared,
+};
+
+/// What scripts keep from a request to its response.
+#[derive(Default)]
+pub(in crate::http) struct ScriptState {
+    metadata: Metadata,
+    reserved: ScriptReservation,
+}
+
+/// Why a message does not pass a script.
+enum Stop {
+    /// The script is at fault.
+    Script(ScriptError),
+    /// The script has asked for a request body that exceeds the limit.
+    BodyTooLarge,
+    /// The script has responded, or the client or the endpoint is at fault.
+    Other(Failure),
+}
+
+impl From<ScriptError> for Stop {
+    fn from(error: ScriptError) -> Self {
+        Self::Script(error)
+    }
+}
+
+impl Stop {
+    /// A fault of the script that has no line.
+    fn script(message: &str) -> Self {
+        Self::Script(ScriptError { line: None, message: message.to_owned() })
+    }
+
+    /// Reports a fault of the script. The client learns nothing about that fault.
+    fn report(self, shared: &ProxyShared, script: &Arc<Script>) -> Failure {
+        match self {
+            Self::Script(error) => {
+                shared.telemetry.proxy_stats.script_errors.add();
+                shared.scripts.record_failure(script, error, Instant::now());
+                let reply = LocalReply::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error");
+                Failure::Filter(Box::new(LocalReply { details: Some("lua_error".into()), ..reply }))
+            }
+            Self::BodyTooLarge => body_too_large(Some(source(script))),
+            Self::Other(failure) => failure,
+        }
+    }
+}
+
+fn source(script: &Script) -> String {
+    format!("TrafficExtension {}", script.name())
+}
+
+/// Runs a script for the response, or for the request if there is no response.
+async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mut Response>) -> Result<Outcome, Stop> {
+    let Exchange { connection, head: request, body, interim, hops, scripts, .. } = exchange;
+    let RequestView { scheme, claims, .. } = RequestView::new(request, &connection.downstream.info);
+    let claims = claims.map(|claims| claims.0.clone());
+    let stream = Arc::new(ScriptStream { connection: connection.clone(), script: script.clone(), claims });
+    let to = ResponseContext { method: request.method.clone(), version: request.version };
+    let (head, body) = match (response, body) {
+        (Some(Response { head, body, .. }), _) => {
+            let body = to.has_body(head.status).then_some(MessageBody::Response(body));
+            (Head::Response(head), body)
+        }
+        (None, RequestBody::Streaming(upload)) => {
+            (Head::Request { head: request, scheme }, Some(MessageBody::Request(upload, interim)))
+        }
+        (None, _) => (Head::Request { head: request, scheme }, None),
+    };
+    let hops = hops.unwrap_or_default();
+    let mut host = ScriptHost { connection, body, hops, reserved: ScriptReservation::default() };
+    let ScriptState { metadata, reserved } = &mut **scripts.get_or_insert_default();
+    let sandbox = connection.shared.scripts.sandbox(connection.worker, &connection.shared.limits);
+    let outcome = sandbox.run(script, head, stream, metadata, &mut host).await;
+    reserved.resize(&connection.account, metadata.bytes());
+    outcome
+}
+
+/// Runs a script's `envoy_on_request`. An error is the local reply, which may be the script's own.
+pub(super) async fn on_request(exchange: &mut Exchange, script: &Arc<Script>) -> Result<(), Failure> {
+    let edits = run(exchange, script, None).await.and_then(|Outcome { edits, body, reply }| {
+        if let Some(reply) = reply {
+            return Err(local_reply(exchange, script, reply));
+        }
+        if let Some(body) = body {
+            replace_request_body(exchange, body)?;
+        }
+        Ok(edits)
+    });
+    let edits = edits.map_err(|stop| stop.report(&exchange.connection.shared, script))?;
+    if edits.is_empty() { Ok(()) } else { edit_request(exchange, script, edits).await }
+}
+
+/// The result of `respond`.
+fn local_reply(exchange: &Exchange, script: &Script, Reply { mut head, mut body }: Reply) -> Stop {
+    /// Envoy's response code details.
+    const DETAILS: &str = "lua_response";
+    let status = head.status;
+    if exchange.head.method == Method::CONNECT && status.is_success() {
+        return Stop::script("respond cannot accept a CONNECT request");
+    }
+    if exchange.head.method == Method::HEAD && !body.is_empty() {
+        head.headers.insert_number(CONTENT_LENGTH, body.len());
+        body = Bytes::new();
+    }
+    let Ok(headers) = head.headers.to_map(KnownHeaders::default()) else {
+        return Stop::script("the headers of respond are not valid");
+    };
+    let body = overload::reserve_body(&exchange.connection.account, body);
+    let mut reply = LocalReply { status, body, headers, details: Some(DETAILS.into()), ..LocalReply::default() };
+    if status.as_u16() >= 400 {
+        reply = reply.denying(DenialReason::ScriptDenied, DETAILS).with_source(Some(source(script)));
+    }
+    Stop::Other(Failure::Filter(Box::new(reply)))
+}
+
+/// Makes `data` look like the client's own body, so that limits, retries, mirrors and later filters need no special case.
+fn replace_request_body(exchange: &mut Exchange, data: Bytes) -> Result<(), Stop> {
+    let Exchange { connection, head, body, record, upgrade, grant, .. } = exchange;
+    head.headers.remove(EXPECT);
+    head.headers.insert_number(CONTENT_LENGTH, data.len());
+    if let RequestBody::Streaming(upload) = body {
+        upload.replace(data);
+        return Ok(());
+    }
+    if head.method == Method::CONNECT || upgrade.is_some() {
+        return Err(Stop::script("setBytes cannot add a body to a request for a tunnel"));
+    }
+    let stats = record.body_stats.get_or_insert_default().clone();
+    let sanitizer = connection.config.sanitizer.clone();
+    let timeout = connection.shared.limits.body_timeout;
+    let mut upload =
+        StreamingBody::new(ClientBody::Empty, stats, sanitizer, connection.account.clone(), timeout, false);
+    upload.replace(data);
+    *body = RequestBody::Streaming(Box::new(upload));
+    if let Some(authorized) = &mut grant.authorized {
+        authorized.has_body = true;
+    }
+    Ok(())
+}
+
+/// Changes the request's head, and routes the request again. With its old route, it would evade the filters of its new path.
+async fn edit_request(exchange: &mut Exchange, script: &Arc<Script>, edits: Edits) -> Result<(), Failure> {
+    let Exchange { connection, head, record, .. } = exchange;
+    let has_other_path = edits.path.as_ref().is_some_and(|target| target.path() != head.uri.path());
+    let has_other_target = has_other_path || edits.method.is_some() || edits.authority.is_some();
+    connection.apply_edits(&edits, head).map_err(Failure::Malformed)?;
+    record.reserved.cover_head(overload::head_bytes(head));
+    // As in Envoy, access logs see the changed headers.
+    record.with_request(&head.headers);
+    if edits.authority.is_some()
+        && !connection.config.is_inbound_or_gateway()
+        && let Flow::Wait(loading) = route::load_host(exchange)
+    {
+        loading.await?;
+    }
+    let was_rerouted = std::mem::take(&mut exchange.is_rerouted);
+    exchange.route_again()?;
+    let is_moved = has_other_target || exchange.is_rerouted;
+    exchange.is_rerouted = was_rerouted || is_moved;
+    if let Some(authorized) = &mut exchange.grant.authorized {
+        authorized.record_edits(script, edits, &exchange.connection.account);
+        if is_moved {
+            authorized.record_move(script, &exchange.head).map_err(Failure::Malformed)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a script has moved the request, and the filters have not denied it anyway. `failure` is their local reply.
+pub(super) fn needs_authorization(exchange: &Exchange, failure: Option<&Failure>) -> bool {
+    exchange.grant.authorized.as_deref().is_some_and(AuthorizedRequest::is_moved)
+        && failure.is_none_or(|failure| failure.status_and_text().0.as_u16() < 400)
+}
+
+/// Lets the filters before a script check the target to which that script has moved the request.
+pub(super) async fn authorize_move(exchange: &mut Exchange) -> Result<(), Failure> {
+    let Exchange { connection, head, body, interim, record, routed, grant, .. } = exchange;
+    let Some(authorized) = &mut grant.authorized else { return Ok(()) };
+    authorized.route = routed.as_ref().map(|routed| routed.route.clone());
+    authorized.authorize_move(connection, head, Some((body, &**interim))).await?;
+    // The endpoint of the final target trusts the headers of these services, so they have to replace the client's.
+    let mut request = FilterRequest { head, connection: &connection.downstream.info, client: record.client };
+    for result in authorized.checks_only_of_move() {
+        let _allowed = result.check.decide(&mut request, result.response.clone());
+    }
+    Ok(())
+}
+
+/// Runs each script's `envoy_on_response`, in reverse order. If a script fails, the remaining ones see the local reply.
+pub(in crate::http) fn respond<'a>(exchange: &'a mut Exchange, response: &'a mut Response) -> Flow<'a> {
+    let config = &exchange.connection.config;
+    if !config.filters.has_scripts || !exchange.record.reserved.is_admitted {
+        return Flow::Continue;
+    }
+    // A script's call could continue a loop. That includes a malformed request, which is rejected before its hops are counted.
+    if config.is_inbound_or_gateway() && exchange.hops.is_none_or(|hops| hops > HOPS_MAX) {
+        return Flow::Continue;
+    }
+    let filters = config.filters.of_route(exchange.routed.as_ref().map(|routed| &routed.route.filters));
+    let scripts: Vec<_> = filters.rev().filter_map(HttpFilter::script).cloned().collect();
+    Flow::Wait(Box::pin(async move {
+        for script in scripts {
+            let outcome = run(exchange, &script, Some(&mut *response)).await;
+            if let Err(stop) = outcome.and_then(|outcome| edit_response(exchange, response, outcome)) {
+                let failure = stop.report(&exchange.connection.shared, &script);
+                *response = *exchange.local_reply(&failure);
+            }
+            exchange.record.reserved.cover_head(response.head.headers.http1_bytes_max());
+        }
+        Ok(())
+    }))
+}
+
+/// Changes a response, and makes its framing agree with its new status and body.
+fn edit_response(exchange: &Exchange, response: &mut Response, outcome: Outcome) -> Result<(), Stop> {
+    let Response { head, body, .. } = response;
+    let method = &exchange.head.method;
+    let opens_tunnel =
+        |status: StatusCode| status.is_informational() || (method == Method::CONNECT && status.is_success());
+    let forbids_body = |status: StatusCode| matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+    let old_status = head.status;
+    outcome.edits.apply_to_response(head);
+    if head.status != old_status {
+        if opens_tunnel(old_status) || opens_tunnel(head.status) {
+            return Err(Stop::script("a change of :status cannot open or close a tunnel"));
+        }
+        if forbids_body(old_status) || forbids_body(head.status) {
+            head.headers.remove(CONTENT_LENGTH);
+            *body = ResponseBody::full(Bytes::new());
+        }
+    }
+    if let Some(data) = outcome.body.filter(|_| !opens_tunnel(head.status) && !forbids_body(head.status)) {
+        head.headers.insert_number(CONTENT_LENGTH, data.len());
+        let sent = if method == Method::HEAD { Bytes::new() } else { data };
+        body.replace(overload::reserve_body(&exchange.connection.account, sent));
+    }
+    Ok(())
+}

@@ -1,0 +1,164 @@
+//! Runs scripts through all steps of a role.
+
+use std::{future::ready, pin::pin};
+
+use http_body_util::BodyExt;
+use proto::{
+    envoy::{
+        config::{
+            core::v3::{DataSource, data_source::Specifier},
+            rbac::v3::{
+                Permission, Policy, Principal, Rbac as Rules, permission::Rule, principal::Identifier, rbac::Action,
+            },
+        },
+        extensions::filters::http::{buffer::v3::Buffer, lua::v3::Lua, rbac::v3::Rbac},
+        r#type::matcher::v3::{PathMatcher, StringMatcher, path_matcher, string_matcher::MatchPattern},
+    },
+    google::protobuf::{Any, UInt32Value},
+};
+
+use super::{super::testing::*, *};
+use crate::{
+    body::tests::upload,
+    http::{HttpConnection, access::RequestAuthorization, reply::direct_reply},
+};
+
+const GET: &str = "GET /public HTTP/1.1\nhost: a";
+
+/// The script `shop/NAME`, whose function `envoy_on_ENTRY` has the handle `h`.
+fn script(name: &str, entry: &str, code: &str) -> Any {
+    let specifier = Some(Specifier::InlineString(format!("function envoy_on_{entry}(h) {code} end")));
+    let default_source_code = Some(DataSource { specifier, ..Default::default() });
+    pack(&Lua { default_source_code, stat_prefix: format!("shop/{name}"), ..Default::default() })
+}
+
+fn move_to(path: &str) -> Any {
+    script("move", "request", &format!("h:headers():replace(':path', '{path}')"))
+}
+
+fn deny(path: &str) -> Any {
+    let exact = StringMatcher { match_pattern: Some(MatchPattern::Exact(path.to_owned())), ignore_case: false };
+    let rule = Some(Rule::UrlPath(PathMatcher { rule: Some(path_matcher::Rule::Path(exact)) }));
+    let principals = vec![Principal { identifier: Some(Identifier::Any(true)) }];
+    let policy = Policy { permissions: vec![Permission { rule }], principals, ..Default::default() };
+    let rules =
+        Rules { action: Action::Deny.into(), policies: [("a".to_owned(), policy)].into(), ..Default::default() };
+    pack(&Rbac { rules: Some(rules), ..Default::default() })
+}
+
+fn inbound(filters: Vec<Any>) -> HttpConnection {
+    TestListener { filters, ..TestListener::inbound() }.connection()
+}
+
+async fn pass_all(request: &mut Exchange) -> Option<u16> {
+    let steps = request.connection.role.steps;
+    pass(request, steps).await
+}
+
+#[tokio::test]
+async fn a_script_moves_no_request_past_a_policy() {
+    for (filters, status) in [
+        (vec![deny("/admin"), move_to("/a/../admin")], Some(403)),
+        (vec![move_to("/a/../admin"), deny("/admin")], Some(403)),
+        (vec![deny("/public"), move_to("/other")], Some(403)),
+        (vec![deny("/admin"), move_to("/other"), deny("/public")], None),
+    ] {
+        assert_eq!(pass_all(&mut exchange(inbound(filters), GET)).await, status);
+    }
+}
+
+#[tokio::test]
+async fn a_recheck_replays_edits_and_runs_no_script() {
+    let failing = |name: &str| script(name, "request", "error('ran')");
+    for (filters, is_allowed) in [
+        (vec![failing("new"), failing("move"), deny("/public")], true),
+        (vec![failing("move"), deny("/admin")], false),
+        (vec![deny("/admin"), failing("move")], false),
+        (vec![deny("/admin")], false),
+        (vec![], true),
+    ] {
+        let mut request = exchange(inbound(vec![move_to("/admin")]), GET);
+        assert_eq!(pass_all(&mut request).await, None);
+        let (sender, versions) = tokio::sync::watch::channel(request.connection.clone());
+        let mut access = RequestAuthorization::of_connection(versions);
+        access.watch(request.grant);
+        sender.send_replace(Arc::new(HttpConnection { policy_version: 1, ..inbound(filters) }));
+        assert_eq!(access.guard(pin!(ready(()))).await.is_ok(), is_allowed);
+    }
+}
+
+#[tokio::test]
+async fn later_filters_see_a_replaced_body() {
+    let append = "local b = h:body(true) b:setBytes(b:getBytes(0, b:length()) .. '!')";
+    for (sent, expected) in [("", Some("!!")), ("ab", Some("ab!!")), ("abc", None)] {
+        let limit = pack(&Buffer { max_request_bytes: Some(UInt32Value { value: 4 }) });
+        let filters = vec![script("a", "request", append), script("b", "request", append), limit];
+        let mut request = exchange(inbound(filters), GET);
+        if !sent.is_empty() {
+            request.body = RequestBody::Streaming(upload(sent.as_bytes(), 1).into());
+        }
+        assert_eq!(pass_all(&mut request).await, expected.is_none().then_some(413));
+        if let Some(expected) = expected {
+            assert_eq!(request.head.headers.get_number::<usize>(CONTENT_LENGTH), Some(expected.len()));
+            assert_eq!(request.body.collect().await.unwrap().to_bytes(), expected);
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_proxy_frames_a_changed_response_and_the_next_script_sees_it() {
+    for (method, code, status, length, body) in [
+        ("GET", "h:body()", "200", Some("3"), "old"),
+        ("GET", "h:body():setBytes('newer')", "200", Some("5"), "newer"),
+        ("HEAD", "h:body(true):setBytes('newer')", "200", Some("5"), ""),
+        ("GET", "h:headers():replace(':status', '204')", "204", None, ""),
+        ("GET", "error('secret')", "500", None, "Internal Server Error"),
+    ] {
+        let next = script("a", "response", "h:headers():add('x-saw', h:headers():get(':status'))");
+        let connection = inbound(vec![next, script("b", "response", code)]);
+        let mut request = exchange(connection, &format!("{method} / HTTP/1.1\nhost: a"));
+        assert_eq!(pass_all(&mut request).await, None);
+        let response = request.finish(Ok(direct_reply(StatusCode::OK, "old".into(), false))).await;
+        let headers = ["x-saw", "content-length"].map(|name| response.head.headers.get_str(name));
+        assert_eq!(headers, [Some(status), length], "{code}");
+        assert_eq!(response.body.collect().await.unwrap().to_bytes(), body, "{code}");
+    }
+}
+
+#[tokio::test]
+async fn no_script_runs_in_a_loop_or_beyond_the_budget() {
+    for (hops, is_admitted, status) in [(4, true, 500), (5, true, 508), (0, false, 503)] {
+        let filters = vec![script("a", "request", "error('ran')"), script("b", "response", "error('ran')")];
+        let mut request = exchange(inbound(filters), &format!("{GET}\nx-meshstore-hops: {hops}"));
+        request.record.reserved.is_admitted = is_admitted;
+        let steps = request.connection.role.steps;
+        let outcome = request.pass_steps(steps).await.unwrap();
+        assert_eq!(request.finish(outcome).await.head.status.as_u16(), status);
+    }
+}
+
+#[tokio::test]
+async fn an_error_status_is_a_denial_by_the_resource() {
+    for (status, expected) in [(302, None), (401, Some("TrafficExtension shop/a"))] {
+        let code = format!("h:respond({{[':status'] = '{status}'}}, 'no')");
+        let mut request = exchange(inbound(vec![script("a", "request", &code)]), GET);
+        let steps = request.connection.role.steps;
+        let failure = request.pass_steps(steps).await.and_then(Result::err).unwrap();
+        assert_eq!(failure.denial().and_then(|denial| denial.source).as_deref(), expected);
+    }
+}
+
+#[tokio::test]
+async fn only_a_gateway_calls_an_outbound_cluster_without_a_route() {
+    for (listener, cluster, status) in [
+        (TestListener::gateway(), "outbound|80||b", None),
+        (TestListener::gateway(), "provider", Some(500)),
+        (TestListener::inbound(), "outbound|80||b", Some(500)),
+        (TestListener::inbound(), "inbound|80||", Some(500)),
+    ] {
+        let headers = "{[':method'] = 'GET', [':path'] = '/', [':authority'] = 'b'}";
+        let filters = vec![script("a", "request", &format!("h:httpCall('{cluster}', {headers}, '', 100, true)"))];
+        let mut request = exchange(TestListener { filters, cluster, ..listener }.connection(), GET);
+        assert_eq!(pass_all(&mut request).await, status, "{cluster}");
+    }
+}
