@@ -32,8 +32,14 @@ pub(in crate::http) fn count_hops(exchange: &mut Exchange) -> Flow<'_> {
 }
 
 /// Counts a listener with scripts as a hop, because a script that calls its own service makes a loop without any gateway.
+///
+/// The listener rejects no request. At the limit, the script's own call fails instead. Otherwise a client could forge the
+/// count, and silently suppress a call that reports its request.
 pub(in crate::http) fn count_hops_of_scripts(exchange: &mut Exchange) -> Flow<'_> {
-    if exchange.connection.config.filters.has_scripts { count_hops(exchange) } else { remove_hops(exchange) }
+    if exchange.connection.config.filters.has_scripts {
+        exchange.hops = Some(exchange.head.headers.get_number::<u8>(HOPS).unwrap_or_default().min(HOPS_MAX - 1) + 1);
+    }
+    remove_hops(exchange)
 }
 
 /// Neither a workload nor an authorization service gets the hop count.

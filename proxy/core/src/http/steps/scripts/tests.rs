@@ -129,7 +129,10 @@ async fn the_proxy_frames_a_changed_response_and_the_next_script_sees_it() {
 async fn no_script_runs_in_a_loop_or_beyond_the_budget() {
     for (hops, is_admitted, status) in [(4, true, 500), (5, true, 508), (0, false, 503)] {
         let filters = vec![script("a", "request", "error('ran')"), script("b", "response", "error('ran')")];
-        let mut request = exchange(inbound(filters), &format!("{GET}\nx-meshstore-hops: {hops}"));
+        let mut request = exchange(
+            TestListener { filters, ..TestListener::gateway() }.connection(),
+            &format!("{GET}\nx-meshstore-hops: {hops}"),
+        );
         request.record.reserved.is_admitted = is_admitted;
         let steps = request.connection.role.steps;
         let outcome = request.pass_steps(steps).await.unwrap();
@@ -149,16 +152,20 @@ async fn an_error_status_is_a_denial_by_the_resource() {
 }
 
 #[tokio::test]
-async fn only_a_gateway_calls_an_outbound_cluster_without_a_route() {
-    for (listener, cluster, status) in [
-        (TestListener::gateway(), "outbound|80||b", None),
-        (TestListener::gateway(), "provider", Some(500)),
-        (TestListener::inbound(), "outbound|80||b", Some(500)),
-        (TestListener::inbound(), "inbound|80||", Some(500)),
+async fn a_call_needs_an_outbound_cluster_a_spare_hop_and_at_a_sidecar_a_route() {
+    for (listener, cluster, hops, status) in [
+        (TestListener::gateway(), "outbound|80||b", 3, None),
+        (TestListener::gateway(), "outbound|80||b", 4, Some(500)),
+        (TestListener::gateway(), "provider", 0, Some(500)),
+        (TestListener::inbound(), "outbound|80||b", 0, Some(500)),
+        (TestListener::inbound(), "inbound|80||", 0, Some(500)),
     ] {
         let headers = "{[':method'] = 'GET', [':path'] = '/', [':authority'] = 'b'}";
         let filters = vec![script("a", "request", &format!("h:httpCall('{cluster}', {headers}, '', 100, true)"))];
-        let mut request = exchange(TestListener { filters, cluster, ..listener }.connection(), GET);
+        let mut request = exchange(
+            TestListener { filters, cluster, ..listener }.connection(),
+            &format!("{GET}\nx-meshstore-hops: {hops}"),
+        );
         assert_eq!(pass_all(&mut request).await, status, "{cluster}");
     }
 }
