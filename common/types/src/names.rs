@@ -13,6 +13,9 @@ pub const VHDS_FEATURE: &str = "meshstore.vhds";
 pub const HTTP_PROXY_ROUTES: &str = "http_proxy";
 /// An empty listener in the compiler's output for proxyless gRPC. While it exists, all outbound calls have to fail.
 pub const CLOSED_OUTBOUND_LISTENER: &str = "closed_outbound";
+/// A key in the `filter_context` of a Lua filter. Its value lists ports, separated by commas. The script gets only the
+/// requests to those ports, because one outbound listener serves all ports.
+pub const CALLED_PORTS_KEY: &str = "meshstore.called_ports";
 /// The route for unknown hosts, under `ALLOW_ANY`.
 pub const ALLOW_ANY_ROUTE: &str = "allow_any";
 /// The route of a host that no routing resource names. Source: Istio.

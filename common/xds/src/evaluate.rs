@@ -139,8 +139,10 @@ impl Effects for Evaluation<'_> {
     }
 
     fn run_script(&mut self, script: &Arc<Script>) -> impl Future<Output = Result<(), Self::Error>> + Send {
-        self.result.scripts.push(script.name().to_owned());
-        self.result.is_indeterminate |= self.is_replayed();
+        if !self.config.filters.skips(script, self.authority) {
+            self.result.scripts.push(script.name().to_owned());
+            self.result.is_indeterminate |= self.is_replayed();
+        }
         ready(Ok(()))
     }
 

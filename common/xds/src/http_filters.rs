@@ -116,6 +116,11 @@ pub trait HttpFilter: Debug + Send + Sync {
         None
     }
 
+    /// The ports whose outbound requests its script gets. Empty for all ports.
+    fn called_ports(&self) -> &[u16] {
+        &[]
+    }
+
     /// Its settings for response compression, which is the last change to a response.
     fn compressor(&self) -> Option<&Compressor> {
         None
@@ -255,6 +260,13 @@ impl HttpFilters {
             .map(move |(name, filter)| route.and_then(|route| route.overrides.get(name)).unwrap_or(filter));
         let own = route.and_then(|route| route.own.as_ref()).map_or(&[][..], |own| &own.filters);
         of_listener.chain(own).map(Arc::as_ref)
+    }
+
+    /// Whether one of the listener's scripts is limited to other ports than the port of `authority`.
+    pub fn skips(&self, script: &Arc<Script>, authority: &str) -> bool {
+        let port = || authority.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(80);
+        let filter = self.of_route(None).find(|filter| filter.script().is_some_and(|own| Arc::ptr_eq(own, script)));
+        filter.map(HttpFilter::called_ports).is_some_and(|ports| !ports.is_empty() && !ports.contains(&port()))
     }
 
     /// The clusters that filters call.

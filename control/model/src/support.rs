@@ -57,6 +57,8 @@ pub enum Feature {
     Scripts,
     /// A sandbox for Lua scripts. Otherwise the client gets no code of a tenant, and the requests of such a script fail.
     ScriptSandbox,
+    /// A script for the outbound requests to some ports. Otherwise all outbound requests fail.
+    ScriptPorts,
 }
 
 impl Client {
@@ -72,6 +74,7 @@ impl Client {
             | Feature::PartialUpdates
             | Feature::UdpFilterChains
             | Feature::ScriptSandbox
+            | Feature::ScriptPorts
             | Feature::SelfSignedCertificate => &[BuiltIn],
             Feature::PathRewrite
             | Feature::LimitDryRun

@@ -8,19 +8,26 @@ use http::HeaderName;
 use lua::{CODE_BYTES_MAX, Edits, Script};
 use message::RequestHead;
 use proto::{envoy::extensions::filters::http::lua::v3::Lua, google::protobuf::Any};
+use types::names::CALLED_PORTS_KEY;
 
 use super::{Decision, FilterRequest, HttpFilter};
-use crate::wire::{XdsError, inline, reject_unread_fields, unpack};
+use crate::wire::{XdsError, inline, reject_unread_fields, struct_strings, unpack};
 
 const CODE_FIELD: &str = "default_source_code";
 
 #[derive(Debug)]
-struct ScriptFilter(Arc<Script>);
+struct ScriptFilter {
+    script: Arc<Script>,
+    called_ports: Vec<u16>,
+}
 
 pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let mut wire: Lua = unpack(config)?;
     let code = inline(CODE_FIELD, wire.default_source_code.take())?;
     let name = mem::take(&mut wire.stat_prefix);
+    let context = struct_strings(&wire.filter_context.take().unwrap_or_default());
+    let ports = context.get(CALLED_PORTS_KEY).into_iter().flat_map(|list| list.split(',')).map(str::parse::<u16>);
+    let called_ports = ports.collect::<Result<_, _>>().map_err(|error| XdsError::invalid("filter_context", error))?;
     reject_unread_fields(&wire)?;
     if name.is_empty() {
         return Err(XdsError::Missing("stat_prefix"));
@@ -29,16 +36,20 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
         return Err(XdsError::invalid(CODE_FIELD, format!("is longer than {CODE_BYTES_MAX} bytes")));
     }
     let code = String::from_utf8(code.into()).map_err(|error| XdsError::invalid(CODE_FIELD, error))?;
-    Ok(Arc::new(ScriptFilter(Arc::new(Script::new(name, code)))))
+    Ok(Arc::new(ScriptFilter { script: Arc::new(Script::new(name, code)), called_ports }))
 }
 
 impl HttpFilter for ScriptFilter {
     fn request(&self, _request: &mut FilterRequest<'_>) -> Decision {
-        Decision::Script(self.0.clone())
+        Decision::Script(self.script.clone())
     }
 
     fn script(&self) -> Option<&Arc<Script>> {
-        Some(&self.0)
+        Some(&self.script)
+    }
+
+    fn called_ports(&self) -> &[u16] {
+        &self.called_ports
     }
 
     fn reads_path(&self) -> bool {

@@ -42,6 +42,15 @@ impl AppliedScript<'_> {
         !self.spec.scope().has_targets() && self.spec.matches(WorkloadMode::Client, |_| true)
     }
 
+    /// The ports to which its outbound requests are limited. Empty if it applies to all ports.
+    pub(crate) fn called_ports(&self) -> Vec<u32> {
+        let is_limited = !self.spec.matches(WorkloadMode::Client, |_| false);
+        self.spec
+            .ports()
+            .filter(|port| is_limited && self.spec.matches(WorkloadMode::Client, |own| own == *port))
+            .collect()
+    }
+
     /// The ports of a pod that need filter chains of their own for it.
     pub(crate) fn ports(&self) -> impl Iterator<Item = u16> {
         self.spec.ports().filter(|_| !self.is_beyond_quota).filter_map(|port| u16::try_from(port).ok())

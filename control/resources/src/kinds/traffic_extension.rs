@@ -55,8 +55,8 @@ message! {
     TrafficSelector {
         /// The direction of the requests.
         mode: WorkloadMode,
-        /// The ports on which the workload or the gateway listens, at most 16 in all entries. A sidecar cannot select
-        /// its outbound requests by port. Default: all ports.
+        /// The ports on which the workload or the gateway listens, or which the workload calls. All entries may have 16
+        /// ports. An Envoy sidecar cannot select outbound requests by port, and fails all of them. Default: all ports.
         ports: Vec<PortSelector>,
     }
 }
@@ -127,26 +127,13 @@ impl TrafficExtension {
             for (at, port) in selector.ports.iter().enumerate() {
                 check.port(format_args!("{field}[{at}].number"), port.number);
             }
-            if selector.ports.is_empty() || selector.mode == WorkloadMode::Server || self.scope().has_targets() {
-                continue;
-            }
-            // Labels do not show whether they belong to a gateway.
-            if selector.mode == WorkloadMode::Client && self.has_labels() {
-                let message = "a sidecar cannot select outbound requests by port, so it would fail all of them";
-                check.warn(field, message, "make sure that the selector matches only gateways");
-            } else {
-                let message = "a sidecar cannot select outbound requests by port";
-                check.error(field, message, "set mode: SERVER, or select a gateway and set mode: CLIENT");
-            }
         }
     }
 
     fn validate_code(&self, check: &mut ResourceCheck) {
         let field = "spec.lua.inlineCode";
         let code = self.code();
-        if code.len() > lua::CODE_BYTES_MAX {
-            check.error(field, format!("the script has more than {} bytes", lua::CODE_BYTES_MAX), "");
-        } else if let Err(error) = lua::check_syntax(code) {
+        if let Err(error) = lua::check_syntax(code) {
             check.error(field, format!("the script does not compile: {error}"), "");
         } else if !ENTRY_POINTS.iter().any(|name| code.contains(name)) {
             let suggestion = format!("define the function {}", ENTRY_POINTS.join(" or "));
@@ -180,10 +167,7 @@ impl ConfigKind for TrafficExtension {
 
 #[cfg(test)]
 mod tests {
-    use crate::{
-        SourceText, parse,
-        testing::{error_fields, parsed},
-    };
+    use crate::{SourceText, parse, testing::parsed};
 
     const KIND: &str = "TrafficExtension";
 
@@ -194,26 +178,10 @@ mod tests {
             (r"function envoy_on_request()\n\nlocal = 1\nend", Some("line 3")),
             ("function on_request() end", Some("no entry point")),
             ("", Some("no entry point")),
-            (&"-".repeat(lua::CODE_BYTES_MAX + 1), Some("more than")),
+            (&"-".repeat(lua::CODE_BYTES_MAX + 1), Some("the limit")),
         ] {
             let [errors, _] = parsed(KIND, &format!("{{lua: {{inlineCode: \"{code}\"}}}}")).validate();
             assert!(expected.map_or(errors.is_empty(), |part| errors[0].message.contains(part)), "{errors:?}");
-        }
-    }
-
-    #[test]
-    fn ports_are_rejected_where_they_would_select_outbound_requests() {
-        let labels = "selector: {matchLabels: {a: b}},";
-        for (scope, mode, is_valid) in [
-            ("", "SERVER", true),
-            ("", "CLIENT", false),
-            (labels, "CLIENT", true),
-            (labels, "CLIENT_AND_SERVER", false),
-            ("targetRefs: [{kind: Service, name: a}],", "CLIENT_AND_SERVER", true),
-        ] {
-            let code = "lua: {inlineCode: 'function envoy_on_request() end'}";
-            let spec = format!("{{{scope} match: [{{mode: {mode}, ports: [{{number: 80}}]}}], {code}}}");
-            assert_eq!(error_fields(KIND, &spec).is_empty(), is_valid, "{spec}");
         }
     }
 

@@ -19,7 +19,7 @@ use resources::{
     Id,
     kinds::{telemetry::WorkloadMode, traffic_extension::ExecutionPhase},
 };
-use types::names::CLOSED_OUTBOUND_LISTENER;
+use types::names::{CALLED_PORTS_KEY, CLOSED_OUTBOUND_LISTENER};
 
 use super::{
     HTTP_CONNECTION_MANAGER,
@@ -29,7 +29,7 @@ use super::{
 use crate::{
     encode::{
         filters::{FAULT, GRPC_WEB, ROUTER, authorization, filter, jwt::JWT_AUTHN},
-        wire::{any, edit},
+        wire::{any, edit, fields, string_value},
     },
     mesh::{Read, record_read, scripts::AppliedScript},
     proxy::{NodeType, Proxy},
@@ -85,9 +85,11 @@ impl ScriptEncoder<'_> {
         });
         let mut added = Vec::new();
         for script in matching {
-            let refusal = self.refusal(script, ports.is_none());
+            let called_ports = if ports.is_none() { script.called_ports() } else { Vec::new() };
+            let refusal = self.refusal(script, &called_ports);
             let code = refusal.map_or_else(|| script.spec.code().to_owned(), |reason| self.failing_code(reason));
-            added.push((script.spec.phase, lua_filter(script.id, code)));
+            let called_ports = if refusal.is_some() { &[][..] } else { &called_ports };
+            added.push((script.spec.phase, lua_filter(script.id, code, called_ports)));
             // No request gets further. Leaving out the rest bounds what the scripts beyond a quota cost.
             if refusal.is_some() {
                 break;
@@ -108,7 +110,7 @@ impl ScriptEncoder<'_> {
     }
 
     /// Why the proxy does not get the code of a script.
-    fn refusal(&self, script: &AppliedScript<'_>, is_outbound: bool) -> Option<&'static str> {
+    fn refusal(&self, script: &AppliedScript<'_>, called_ports: &[u32]) -> Option<&'static str> {
         let needed = if script.is_by_tenant { Feature::ScriptSandbox } else { Feature::Scripts };
         if !self.proxy.client.has(needed) {
             record_read(|| Read::Unenforced(script.id.to_string()));
@@ -119,9 +121,9 @@ impl ScriptEncoder<'_> {
             Some("the script exceeds the quota of its namespace")
         } else if script.is_by_tenant && self.has_too_many_copies {
             Some("the scripts of the namespace are too large for a proxy with so many ports or TLS hosts")
-        } else if is_outbound && !script.spec.matches(WorkloadMode::Client, |_| false) {
-            // One listener gets the requests for all ports.
-            Some("a sidecar cannot select outbound requests by port")
+        } else if !called_ports.is_empty() && !self.proxy.client.has(Feature::ScriptPorts) {
+            record_read(|| Read::Unenforced(script.id.to_string()));
+            Some("this proxy cannot select outbound requests by port")
         } else {
             None
         }
@@ -157,10 +159,15 @@ fn insert(filters: &mut Vec<HttpFilter>, scripts: &[(ExecutionPhase, HttpFilter)
     }
 }
 
-fn lua_filter(id: &Id, code: String) -> HttpFilter {
+fn lua_filter(id: &Id, code: String, called_ports: &[u32]) -> HttpFilter {
+    let list = called_ports.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
+    let filter_context = (!list.is_empty()).then(|| fields([(CALLED_PORTS_KEY, string_value(&list))]));
     let source = DataSource { specifier: Some(Specifier::InlineString(code)), ..Default::default() };
     let stat_prefix = format!("{}/{}", id.namespace, id.name);
-    filter(&filter_name(id), any(&Lua { default_source_code: Some(source), stat_prefix, ..Default::default() }))
+    filter(
+        &filter_name(id),
+        any(&Lua { default_source_code: Some(source), stat_prefix, filter_context, ..Default::default() }),
+    )
 }
 
 fn chains(listener: &mut Listener) -> impl Iterator<Item = &mut FilterChain> {

@@ -58,7 +58,7 @@ fn convert_patch(patch: &Node, index: i64, scope: &TrafficExtension) -> Option<T
     let mode = match &*text("match.context") {
         "" | "ANY" => WorkloadMode::ClientAndServer,
         "SIDECAR_INBOUND" => WorkloadMode::Server,
-        "SIDECAR_OUTBOUND" if scope.has_labels() && port.is_none() => WorkloadMode::Client,
+        "SIDECAR_OUTBOUND" if scope.has_labels() => WorkloadMode::Client,
         "GATEWAY" if scope.has_labels() || scope.scope().has_targets() => WorkloadMode::Client,
         _ => return None,
     };
@@ -185,8 +185,6 @@ spec:
         for (from, to) in [
             ("workloadSelector: {labels: {app: web}}", ""),
             ("configPatches:", "priority: 1\n  configPatches:"),
-            ("GATEWAY", "SIDECAR_OUTBOUND"),
-            ("GATEWAY", "ANY"),
             ("portNumber: 80", "portNumber: [80]"),
             ("filterChain: {", "filterChain: {sni: a.test, "),
             ("INSERT_BEFORE", "INSERT_FIRST"),

@@ -36,6 +36,8 @@ use crate::{
 /// What scripts keep from a request to its response.
 #[derive(Default)]
 pub(in crate::http) struct ScriptState {
+    /// The authority that selects scripts by its port. A route may rewrite the request's host before the response arrives.
+    called: String,
     metadata: Metadata,
     reserved: ScriptReservation,
 }
@@ -84,7 +86,14 @@ fn source(script: &Script) -> String {
 /// Runs a script for the response, or for the request if there is no response.
 async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mut Response>) -> Result<Outcome, Stop> {
     let Exchange { connection, head: request, body, interim, hops, scripts, .. } = exchange;
-    let RequestView { scheme, claims, .. } = RequestView::new(request, &connection.downstream.info);
+    let RequestView { scheme, authority, claims, .. } = RequestView::new(request, &connection.downstream.info);
+    let ScriptState { called, metadata, reserved } = &mut **scripts.get_or_insert_default();
+    if response.is_none() {
+        route::called_authority(connection, authority).clone_into(called);
+    }
+    if connection.config.filters.skips(script, called) {
+        return Ok(Outcome::default());
+    }
     let claims = claims.map(|claims| claims.0.clone());
     let stream = Arc::new(ScriptStream { connection: connection.clone(), script: script.clone(), claims });
     let to = ResponseContext { method: request.method.clone(), version: request.version };
@@ -100,7 +109,6 @@ async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mu
     };
     let hops = hops.unwrap_or_default();
     let mut host = ScriptHost { connection, body, hops, reserved: ScriptReservation::default() };
-    let ScriptState { metadata, reserved } = &mut **scripts.get_or_insert_default();
     let sandbox = connection.shared.scripts.sandbox(connection.worker, &connection.shared.limits);
     let outcome = sandbox.run(script, head, stream, metadata, &mut host).await;
     reserved.resize(&connection.account, metadata.bytes());

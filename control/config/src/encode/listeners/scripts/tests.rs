@@ -6,7 +6,6 @@ use resources::StoredResource;
 use super::*;
 use crate::{
     compile::{CompiledMesh, ProxyConfig, ResourceType},
-    encode::wire::{fields, string_value},
     mesh::{Snapshot, scripts::SCRIPTS_MAX},
     proxy::{OnDemandState, Pod},
     testing::{gateway, istio, mesh, read, script, sidecar, trust_domain},
@@ -88,8 +87,9 @@ fn a_pod_runs_a_script_only_where_it_matches() {
         ("", CODE, vec!["", "plain-http", "tls-http"]),
         ("match: [{mode: CLIENT}],", CODE, vec![""]),
         (by_port, CODE, vec!["81-plain-http", "81-tls-http"]),
-        (outbound_port, CODE, vec![]),
-        (outbound_port, "cannot select outbound requests", vec![""]),
+        (outbound_port, CODE, vec![""]),
+        ("", CALLED_PORTS_KEY, vec![]),
+        (outbound_port, CALLED_PORTS_KEY, vec![""]),
         ("", UNDECLARED_WITH_SCRIPT, vec![]),
         ("phase: AUTHZ,", UNDECLARED_WITH_SCRIPT, vec!["own-tls", "plain", "tls"]),
     ] {

@@ -14,8 +14,9 @@ use proto::{
         extensions::filters::http::{buffer::v3::Buffer, lua::v3::Lua, rbac::v3::Rbac},
         r#type::matcher::v3::{PathMatcher, StringMatcher, path_matcher, string_matcher::MatchPattern},
     },
-    google::protobuf::{Any, UInt32Value},
+    google::protobuf::{Any, Struct, UInt32Value, Value, value::Kind},
 };
+use types::names::CALLED_PORTS_KEY;
 
 use super::{super::testing::*, *};
 use crate::{
@@ -167,5 +168,20 @@ async fn a_call_needs_an_outbound_cluster_a_spare_hop_and_at_a_sidecar_a_route()
             &format!("{GET}\nx-meshstore-hops: {hops}"),
         );
         assert_eq!(pass_all(&mut request).await, status, "{cluster}");
+    }
+}
+
+#[tokio::test]
+async fn an_outbound_script_gets_only_the_requests_to_its_ports() {
+    let ports = Value { kind: Some(Kind::StringValue("80,8080".to_owned())) };
+    let filter_context = Some(Struct { fields: [(CALLED_PORTS_KEY.to_owned(), ports)].into() });
+    let failing = pack(&Lua { filter_context, ..xds::unpack(&script("a", "request", "error()")).unwrap() });
+    for (host, status) in [("a", Some(500)), ("a:8080", Some(500)), ("a:81", None)] {
+        let connection = TestListener { filters: vec![failing.clone()], ..TestListener::outbound() }.connection();
+        assert_eq!(
+            pass_all(&mut exchange(connection, &format!("GET / HTTP/1.1\nhost: {host}"))).await,
+            status,
+            "{host}"
+        );
     }
 }
