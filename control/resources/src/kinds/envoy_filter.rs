@@ -27,7 +27,9 @@ pub(crate) fn replacements(kind: &str, document: &Node, default_namespace: &str)
         return String::new();
     }
     if let Some(yaml) = inline_lua::convert(document, default_namespace) {
-        return format!("use a TrafficExtension as follows, and test it: scripts get a subset of Envoy's API\n{yaml}");
+        return format!(
+            "for fixed headers, use headers of a ProxySettings; otherwise test this TrafficExtension by `mesh try-script`\n{yaml}"
+        );
     }
     let is_used = |parts: &[&str]| parts.iter().any(|part| has_type(document, part));
     let found: Vec<_> = REPLACEMENTS.iter().filter(|(parts, _)| is_used(parts)).map(|(_, advice)| *advice).collect();

@@ -51,7 +51,8 @@ fn convert_patch(patch: &Node, index: i64, scope: &TrafficExtension) -> Option<T
     let port = fields.take("match.listener.portNumber").map(|number| PortSelector { number });
     let mut text = |path: &str| fields.take::<String>(path).unwrap_or_default();
     let is_lua = text("applyTo") == "HTTP_FILTER"
-        && ["", CONNECTION_MANAGER].contains(&&*text("match.listener.filterChain.filter.name"))
+        && ["", CONNECTION_MANAGER, "envoy.http_connection_manager"]
+            .contains(&&*text("match.listener.filterChain.filter.name"))
         && !text("patch.value.name").is_empty()
         && text("patch.value.typedConfig.@type") == LUA_TYPE;
     // `CLIENT` covers both gateways and sidecars, so the scope has to tell them apart.
@@ -65,8 +66,10 @@ fn convert_patch(patch: &Node, index: i64, scope: &TrafficExtension) -> Option<T
     let neighbour = text("match.listener.filterChain.filter.subFilter.name");
     // Of several patches with the same neighbour, the last one ends up next to it.
     let (phase, priority) = match (&*text("patch.operation"), &*neighbour) {
-        ("INSERT_BEFORE", "envoy.filters.http.router") => (ExecutionPhase::Unspecified, -index),
+        ("INSERT_BEFORE", "envoy.filters.http.router" | "envoy.router") => (ExecutionPhase::Unspecified, -index),
         ("INSERT_BEFORE", JWT_AUTHN) => (ExecutionPhase::Authn, -index),
+        // Without a neighbour, Istio inserts at the front. So these scripts precede those that are next to the JWT filter.
+        ("INSERT_FIRST" | "INSERT_BEFORE", "") => (ExecutionPhase::Authn, index + 1),
         ("INSERT_AFTER", JWT_AUTHN) => (ExecutionPhase::Authz, index),
         _ => return None,
     };
@@ -84,7 +87,7 @@ fn differences(extension: &TrafficExtension) -> String {
     let mut comments = String::from(if extension.phase == ExecutionPhase::Unspecified {
         "# The script also gets the requests to which a CORS policy or an injected fault responds.\n"
     } else {
-        "# The script also runs where no RequestAuthentication applies.\n"
+        "# The script follows CUSTOM policies, and runs whether or not a RequestAuthentication applies.\n"
     });
     if extension.has_labels() && !extension.matches(WorkloadMode::Server, |_| true) {
         comments.push_str("# CLIENT applies to both the gateways and the sidecars that the selector matches.\n");
@@ -178,6 +181,8 @@ spec:
         assert!(found[0].has_labels() && found[0].order() < found[1].order());
         let found = converted(&text.replace("router", "jwt_authn").replace("BEFORE", "AFTER")).unwrap();
         assert!(found[0].phase == ExecutionPhase::Authz && found[0].order() > found[1].order());
+        let found = converted(&text.replace("envoy.filters.http.router", "''")).unwrap();
+        assert!(found[0].phase == ExecutionPhase::Authn && found[0].order() > found[1].order());
     }
 
     #[test]
