@@ -31,6 +31,16 @@ for _, name in { "find", "match", "gmatch", "gsub", "split" } do
 	end
 end
 
+-- In Envoy, `%s` formats any value. Scripts rely on that when they log a header that may be missing.
+local raw_format, unpack = string.format, unpack
+function string.format(template, ...)
+	local values, count = { ... }, select("#", ...)
+	for index = 1, count do
+		values[index] = if type(values[index]) == "number" then values[index] else tostring(values[index])
+	end
+	return raw_format(template, unpack(values, 1, count))
+end
+
 -- Luau can interrupt a sort only in its comparison function.
 function table.sort(list, precedes)
 	raw_sort(list, precedes or function(a, b)

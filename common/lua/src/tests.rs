@@ -52,6 +52,7 @@ fn a_script_reads_its_request() {
         ),
         ("print(pcall(h.httpCall, h, 'other', CALL, '', 5))", "false no cluster other"),
         ("function string.twice(s) return s .. s end print(h:base64Escape(('a'):twice()))", "YWE="),
+        ("print(('%s %d %s'):format(nil, 7, true))", "nil 7 true"),
         ("h:logErr('a\\nb@c')", "a\\nb@c"),
     ] {
         let mut fixture = fixture();
