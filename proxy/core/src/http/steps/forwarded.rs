@@ -19,6 +19,9 @@ use crate::{
 
 /// The most gateways that a request may pass. Without a limit, a route back to its gateway would exhaust that gateway's connections.
 pub(super) const HOPS_MAX: u8 = 5;
+/// The most hops with which a script may make a call. It covers the sidecar behind the last gateway, so that the script
+/// can also call for a mirrored request, and for a request whose client has sent a count to the gateway.
+pub(super) const CALLING_HOPS_MAX: u8 = HOPS_MAX + 1;
 /// Only the first gateways retry a request: an ingress and an egress gateway. In a routing loop, retries after a timeout would multiply at each hop.
 pub(super) const RETRYING_HOPS_MAX: u8 = 2;
 /// How the SNI of a proxy of the mesh begins. Source: Istio.
@@ -37,7 +40,7 @@ pub(in crate::http) fn count_hops(exchange: &mut Exchange) -> Flow<'_> {
 /// count, and silently suppress a call that reports its request.
 pub(in crate::http) fn count_hops_of_scripts(exchange: &mut Exchange) -> Flow<'_> {
     if exchange.connection.config.filters.has_scripts {
-        exchange.hops = Some(exchange.head.headers.get_number::<u8>(HOPS).unwrap_or_default().min(HOPS_MAX - 1) + 1);
+        exchange.hops = Some(exchange.head.headers.get_number::<u8>(HOPS).unwrap_or_default().saturating_add(1));
     }
     remove_hops(exchange)
 }

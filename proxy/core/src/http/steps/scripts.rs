@@ -233,7 +233,7 @@ pub(in crate::http) fn respond<'a>(exchange: &'a mut Exchange, response: &'a mut
         return Flow::Continue;
     }
     // A script's call could continue a loop. That includes a malformed request, which is rejected before its hops are counted.
-    if config.is_inbound_or_gateway() && exchange.hops.is_none_or(|hops| hops > HOPS_MAX) {
+    if config.is_inbound_or_gateway() && exchange.hops.is_none_or(|hops| config.is_edge_proxy && hops > HOPS_MAX) {
         return Flow::Continue;
     }
     let filters = config.filters.of_route(exchange.routed.as_ref().map(|routed| &routed.route.filters));

@@ -18,7 +18,10 @@ use crate::{
         connection::HttpConnection,
         forward::send_once,
         reply::Failure,
-        steps::{forwarded::HOPS_MAX, mirror::send_and_discard},
+        steps::{
+            forwarded::{CALLING_HOPS_MAX, HOPS_MAX},
+            mirror::send_and_discard,
+        },
     },
     overload,
     snapshot::Snapshot,
@@ -34,7 +37,7 @@ const HOST_BYTES_MAX: usize = 253;
 /// The message to raise in the script: the destination is unknown or forbidden, or the response is too long.
 pub(super) async fn send(connection: &HttpConnection, hops: u8, mut call: HttpCall) -> Result<Option<Reply>, String> {
     let (host, port) = destination(&call.cluster).ok_or("httpCall needs a cluster outbound|PORT|SUBSET|HOST")?;
-    if hops >= HOPS_MAX {
+    if hops > CALLING_HOPS_MAX {
         return Err("httpCall cannot continue what may be a loop: the request has passed too many gateways or scripts"
             .to_owned());
     }
@@ -52,8 +55,8 @@ pub(super) async fn send(connection: &HttpConnection, hops: u8, mut call: HttpCa
     let cluster =
         cluster.filter(|to| to.config.dynamic_forward_proxy_family().is_none() && !to.config.is_for_any_port());
     let cluster = cluster.ok_or_else(|| format!("httpCall cannot use the cluster {}", call.cluster))?;
-    // The call may pass two more hops. Otherwise the calls of a script that reaches itself would multiply at each hop.
-    call.head.headers.insert_number(HOPS, hops.max(HOPS_MAX - 2));
+    // The call may pass one more gateway. Otherwise the calls of a script that reaches itself would multiply at each hop.
+    call.head.headers.insert_number(HOPS, hops.max(HOPS_MAX - 1));
     let reserved = overload::reserve_copy(&connection.account, overload::head_bytes(&call.head) + call.body.len());
     if call.is_asynchronous {
         spawn(connection, cluster, call, reserved);

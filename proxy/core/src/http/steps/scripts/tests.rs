@@ -153,10 +153,9 @@ async fn an_error_status_is_a_denial_by_the_resource() {
 }
 
 #[tokio::test]
-async fn a_call_needs_an_outbound_cluster_a_spare_hop_and_at_a_sidecar_a_route() {
+async fn a_call_needs_an_outbound_cluster_and_at_a_sidecar_a_route() {
     for (listener, cluster, hops, status) in [
-        (TestListener::gateway(), "outbound|80||b", 3, None),
-        (TestListener::gateway(), "outbound|80||b", 4, Some(500)),
+        (TestListener::gateway(), "outbound|80||b", 4, None),
         (TestListener::gateway(), "provider", 0, Some(500)),
         (TestListener::inbound(), "outbound|80||b", 0, Some(500)),
         (TestListener::inbound(), "inbound|80||", 0, Some(500)),
@@ -183,5 +182,16 @@ async fn an_outbound_script_gets_only_the_requests_to_its_ports() {
             status,
             "{host}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_sidecar_refuses_the_call_that_continues_a_loop() {
+    let call = "h:httpCall('outbound|80||b', {[':method'] = 'GET', [':path'] = '/', host = 'b'}, '', 100)";
+    for (hops, is_loop) in [(5, false), (6, true), (255, true)] {
+        let mut request =
+            exchange(inbound(vec![script("a", "request", call)]), &format!("{GET}\nx-meshstore-hops: {hops}"));
+        pass_all(&mut request).await;
+        assert_eq!(request.connection.shared.scripts.problems(Instant::now())[0].contains("loop"), is_loop, "{hops}");
     }
 }
