@@ -28,7 +28,8 @@ pub(crate) fn replacements(kind: &str, document: &Node, default_namespace: &str)
     }
     if let Some(yaml) = inline_lua::convert(document, default_namespace) {
         return format!(
-            "for fixed headers, use headers of a ProxySettings; otherwise test this TrafficExtension by `mesh try-script`\n{yaml}"
+            "use a TrafficExtension as follows, and test it by `mesh try-script`, because it gets only a subset of \
+             Envoy's API; for fixed headers, use headers of a ProxySettings\n{yaml}"
         );
     }
     let is_used = |parts: &[&str]| parts.iter().any(|part| has_type(document, part));

@@ -55,8 +55,8 @@ message! {
     TrafficSelector {
         /// The direction of the requests.
         mode: WorkloadMode,
-        /// The ports on which the workload or the gateway listens, or which the workload calls. All entries may have 16
-        /// ports. An Envoy sidecar cannot select outbound requests by port, and fails all of them. Default: all ports.
+        /// The ports on which the workload or the gateway listens, or which the workload calls. At most 16 in all
+        /// entries together. An Envoy sidecar cannot select outbound requests by port, and fails all of them. Default: all ports.
         ports: Vec<PortSelector>,
     }
 }

@@ -92,6 +92,12 @@ fn differences(extension: &TrafficExtension) -> String {
     if extension.has_labels() && !extension.matches(WorkloadMode::Server, |_| true) {
         comments.push_str("# CLIENT applies to both the gateways and the sidecars that the selector matches.\n");
     }
+    if extension.phase != ExecutionPhase::Unspecified && extension.matches(WorkloadMode::Server, |_| true) {
+        comments.push_str("# In this phase, an inbound port without a declared protocol accepts only HTTP.\n");
+    }
+    if extension.ports().next().is_some() && extension.matches(WorkloadMode::Client, |_| true) {
+        comments.push_str("# An Envoy sidecar cannot select outbound requests by port, and would fail all of them.\n");
+    }
     comments
 }
 

@@ -36,7 +36,7 @@ use crate::{
 /// What scripts keep from a request to its response.
 #[derive(Default)]
 pub(in crate::http) struct ScriptState {
-    /// The authority that selects scripts by its port. A route may rewrite the request's host before the response arrives.
+    /// The authority that the client has called. Its port selects the scripts, even after a script or a route has changed the host.
     called: String,
     metadata: Metadata,
     reserved: ScriptReservation,
@@ -88,7 +88,7 @@ async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mu
     let Exchange { connection, head: request, body, interim, hops, scripts, .. } = exchange;
     let RequestView { scheme, authority, claims, .. } = RequestView::new(request, &connection.downstream.info);
     let ScriptState { called, metadata, reserved } = &mut **scripts.get_or_insert_default();
-    if response.is_none() {
+    if called.is_empty() {
         route::called_authority(connection, authority).clone_into(called);
     }
     if connection.config.filters.skips(script, called) {
