@@ -41,10 +41,17 @@ function string.format(template, ...)
 	return raw_format(template, unpack(values, 1, count))
 end
 
--- Luau can interrupt a sort only in its comparison function.
+-- Envoy has all of `strftime`. Luau lacks these conversions, which timestamps often use.
+local raw_date, gsub, time = os.date, string.gsub, os.time
+function os.date(template, seconds)
+	seconds = seconds or time()
+	return raw_date(gsub(template or "%c", "%%(.)", { F = "%Y-%m-%d", T = "%H:%M:%S", s = seconds }), seconds)
+end
+
+-- Luau can interrupt a sort only in a comparison function that is written in Lua.
 function table.sort(list, precedes)
-	raw_sort(list, precedes or function(a, b)
-		return a < b
+	raw_sort(list, function(a, b)
+		return if precedes then precedes(a, b) else a < b
 	end)
 end
 
@@ -204,6 +211,9 @@ local function run(entry_point)
 	if top_level then
 		top_level()
 		top_level = nil
+		if rawget(globals, "envoy_on_request") == nil and rawget(globals, "envoy_on_response") == nil then
+			error("the script defines no global function envoy_on_request or envoy_on_response", 0)
+		end
 	end
 	local entry = rawget(globals, entry_point)
 	if entry ~= nil then

@@ -53,6 +53,7 @@ fn a_script_reads_its_request() {
         ("print(pcall(h.httpCall, h, 'other', CALL, '', 5))", "false no cluster other"),
         ("function string.twice(s) return s .. s end print(h:base64Escape(('a'):twice()))", "YWE="),
         ("print(('%s %d %s'):format(nil, 7, true))", "nil 7 true"),
+        ("print(os.date('!%F %T %s %%F', 61))", "1970-01-01 00:01:01 61 %F"),
         ("h:logErr('a\\nb@c')", "a\\nb@c"),
     ] {
         let mut fixture = fixture();
@@ -138,12 +139,19 @@ fn no_loop_outlasts_the_cpu_time() {
         "pcall(string.find, ('a'):rep(40), ('a?'):rep(40) .. ('a'):rep(40) .. 'b')",
         "local s = ('a'):rep(1e6) local t = {} for i = 1, 9999 do t[i] = s end t[9] = s .. 'b' while true do table.sort(t) end",
         "error(setmetatable({}, {__tostring = function() while true do end end}))",
+        "table.sort(table.create(2e4, table.create(2e5, 1)), table.find)",
         "end while true do",
     ] {
         let error = run(&mut fixture, statements).expect_err(statements);
         assert!(error.line.is_some() && error.message.contains("CPU time"), "{statements}: {error}");
     }
     assert!(fixture.host.pauses > 0);
+}
+
+#[test]
+fn a_script_with_only_a_local_entry_point_fails() {
+    let error = run(&mut fixture(), "end envoy_on_request = nil local function envoy_on_request()").unwrap_err();
+    assert!(error.message.contains("no global function"), "{error}");
 }
 
 #[test]
