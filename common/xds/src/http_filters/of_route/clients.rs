@@ -37,15 +37,15 @@ impl HttpFilter for RealIp {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         let peer = request.connection.peer_address.ip();
         let direct = request.connection.load_balancer.unwrap_or(peer);
-        let lines = self.header.iter().flat_map(|name| ValuesBeforeScripts::of(request.head, name));
-        // The gateway has appended its peer to `X-Forwarded-For`.
-        let hops = lines
-            .flat_map(|line| line.split(|byte| *byte == b','))
-            .rev()
-            .skip(self.header.as_ref().is_some_and(|name| name == "x-forwarded-for").into());
         let mut client = direct;
         if self.trusted.is_empty() || self.trusted.contain(direct) {
             client = peer;
+            let lines = self.header.iter().flat_map(|name| ValuesBeforeScripts::of(request.head, name));
+            // The gateway has appended its peer to `X-Forwarded-For`.
+            let hops = lines
+                .flat_map(|line| line.split(|byte| *byte == b','))
+                .rev()
+                .skip(self.header.as_ref().is_some_and(|name| name == "x-forwarded-for").into());
             for hop in hops {
                 client = forwarded_address(hop);
                 if !self.trusted.contain(client) {

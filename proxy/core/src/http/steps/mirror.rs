@@ -80,7 +80,7 @@ pub(super) async fn send_and_discard(
         // After the whole response, the connection can carry another request.
         Ok(mut response) => while let Some(Ok(_)) = response.body.frame().await {},
         Err(failure) => {
-            tracing::debug!(?failure, cluster = %cluster.config.name, "a mirrored request or an asynchronous call failed")
+            tracing::debug!(?failure, cluster = %cluster.config.name, "a mirrored request or an asynchronous call failed");
         }
     }
 }

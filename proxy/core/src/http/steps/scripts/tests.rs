@@ -155,15 +155,15 @@ async fn an_error_status_is_a_denial_by_the_resource() {
 #[tokio::test]
 async fn a_call_needs_an_outbound_cluster_and_at_a_sidecar_a_route() {
     for (listener, cluster, hops, status) in [
-        (TestListener::gateway(), "outbound|80||b", 4, None),
-        (TestListener::gateway(), "provider", 0, Some(500)),
-        (TestListener::inbound(), "outbound|80||b", 0, Some(500)),
-        (TestListener::inbound(), "inbound|80||", 0, Some(500)),
+        (TestListener::gateway as fn() -> TestListener, "outbound|80||b", 4, None),
+        (TestListener::gateway, "provider", 0, Some(500)),
+        (TestListener::inbound, "outbound|80||b", 0, Some(500)),
+        (TestListener::inbound, "inbound|80||", 0, Some(500)),
     ] {
         let headers = "{[':method'] = 'GET', [':path'] = '/', [':authority'] = 'b'}";
         let filters = vec![script("a", "request", &format!("h:httpCall('{cluster}', {headers}, '', 100, true)"))];
         let mut request = exchange(
-            TestListener { filters, cluster, ..listener }.connection(),
+            TestListener { filters, cluster, ..listener() }.connection(),
             &format!("{GET}\nx-meshstore-hops: {hops}"),
         );
         assert_eq!(pass_all(&mut request).await, status, "{cluster}");
