@@ -6,6 +6,8 @@ use mlua::chunk::Compiler;
 
 /// The size limit of a script's source. Source: Istio's `LuaConfig`.
 pub const CODE_BYTES_MAX: usize = 64 << 10;
+/// The compiler recurses through up to 1,000 levels of nesting, which would take most of a thread's own stack.
+const COMPILER_STACK_BYTES: usize = 16 << 20;
 /// An error is shown as a problem of the proxy, and a script chooses its text.
 const MESSAGE_BYTES_MAX: usize = 300;
 
@@ -61,8 +63,11 @@ fn compile(code: &str) -> Result<Vec<u8>, ScriptError> {
         let message = format!("the script has {} bytes, and the limit is {CODE_BYTES_MAX}", code.len());
         return Err(ScriptError { line: None, message });
     }
-    // With an empty block in front, no comment precedes the first statement.
-    let compile = |code: &str| Compiler::new().set_optimization_level(0).compile(format!("do end {code}"));
+    let compile = |code: &str| {
+        // With an empty block in front, no comment precedes the first statement.
+        let code = format!("do end {code}");
+        stacker::grow(COMPILER_STACK_BYTES, || Compiler::new().set_optimization_level(0).compile(code))
+    };
     if code.contains('@') {
         // `$` is valid only in strings and comments. So the changed source compiles only if the script has no attribute.
         compile(&code.replace('@', "$"))

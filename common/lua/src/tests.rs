@@ -203,9 +203,8 @@ fn the_syntax_check_runs_nothing_and_names_the_line() {
     }
 }
 
-/// The server and the proxy compile on threads with a stack of 2 MiB.
 #[test]
-fn deep_nesting_fits_half_of_a_stack() {
+fn deep_nesting_overflows_no_stack() {
     let nestings = [
         ("x=", "(", "a", ")"),
         ("x=", "{", "a", "}"),
@@ -233,7 +232,7 @@ fn deep_nesting_fits_half_of_a_stack() {
             }
         }
     };
-    std::thread::Builder::new().stack_size(1 << 20).spawn(compile_all).unwrap().join().unwrap();
+    std::thread::Builder::new().stack_size(64 << 10).spawn(compile_all).unwrap().join().unwrap();
 }
 
 proptest! {
