@@ -10,6 +10,7 @@ use http::{
 };
 use message::{Headers, RequestHead, ResponseHead, known};
 use mlua::{BString, Error, Result};
+use types::names::fold_header_name;
 
 use crate::{
     host::{Stream, Target},
@@ -249,6 +250,7 @@ impl HeadCopy {
             Write::Add => self.headers.append(&name, value),
             Write::Replace => self.headers.insert(&name, value),
         }
+        self.remove_aliases(&name, |_| true);
         self.touch(name);
         Ok(())
     }
@@ -274,9 +276,30 @@ impl HeadCopy {
     pub(crate) fn remove(&mut self, name: &[u8]) {
         if let Some(index) = self.find_pseudo(name) {
             self.pseudo[index].value = None;
-        } else if let Some(name) = HeaderName::from_bytes(name).ok().filter(|name| self.headers.contains(name)) {
-            self.headers.remove(&name);
-            self.touch(name);
+        } else if let Ok(name) = HeaderName::from_bytes(name) {
+            // A script that removes `x_user` wants to get rid of that alias, and to keep `x-user`.
+            self.remove_aliases(&name, |alias| fold_header_name(alias) != alias);
+            if self.headers.contains(&name) {
+                self.headers.remove(&name);
+                self.touch(name);
+            }
+        }
+    }
+
+    /// Removes the client's other spellings of a request header, because many servers read `x_user` as `x-user`.
+    fn remove_aliases(&mut self, name: &HeaderName, is_removed: fn(&str) -> bool) {
+        let candidates = self
+            .headers
+            .iter()
+            .filter(|header| self.target == Target::Request && header.name.len() == name.as_str().len());
+        let aliases: Vec<_> = candidates
+            .filter_map(|header| HeaderName::from_bytes(header.name).ok())
+            .filter(|other| other != name && fold_header_name(other.as_str()) == fold_header_name(name.as_str()))
+            .filter(|alias| is_removed(alias.as_str()) && !self.touched.contains(alias))
+            .collect();
+        for alias in aliases {
+            self.headers.remove(&alias);
+            self.touch(alias);
         }
     }
 

@@ -86,6 +86,25 @@ fn edits_have_only_real_changes_and_no_framing() {
 }
 
 #[test]
+fn a_client_keeps_no_alias_of_a_header_that_a_script_controls() {
+    for (statements, expected) in [
+        ("s:replace('x-a', 1)", r#"{"x-a": "1"}"#),
+        ("s:replace('x_a', 1)", r#"{"X_a": "1"}"#),
+        ("s:replace('x-a', 1) s:replace('x_a', 2)", r#"{"x-a": "1", "X_a": "2"}"#),
+        ("s:remove('x-a')", "{}"),
+        ("s:remove('x_a')", r#"{"x-a": "sent"}"#),
+    ] {
+        let mut head = request();
+        head.headers = [("x-a", "sent"), ("X_a", "sent")].into_iter().collect();
+        let code = format!("function envoy_on_request(h) local s = h:headers() {statements} end");
+        let outcome =
+            fixture().run(&Arc::new(Script::new(String::new(), code)), Head::Request { head: &head, scheme: "http" });
+        outcome.unwrap().edits.apply_to_request(&mut head);
+        assert_eq!(format!("{:?}", head.headers), expected, "{statements}");
+    }
+}
+
+#[test]
 fn respond_ends_the_run_even_inside_pcall() {
     let statements =
         "pcall(h.respond, h, {[':status'] = 403, a = {'1', '2'}, ['content-length'] = 9}, 'no') error('continued')";
