@@ -26,6 +26,8 @@ pub struct Outcome {
     pub body: Option<Bytes>,
     /// The response, if the script has called `respond`. Only a run for a request can do that.
     pub reply: Option<Reply>,
+    /// Whether the script has read a pseudo-header, so that it may have allowed the request because of its target.
+    pub has_read_target: bool,
 }
 
 /// It is the application data of a VM while the run lasts.
@@ -62,9 +64,10 @@ impl RunState {
         reply: Option<Reply>,
         metadata: &mut Metadata,
     ) -> std::result::Result<Outcome, ScriptError> {
+        let has_read_target = self.head.has_read_pseudo;
         let edits = self.head.edits(original)?;
         *metadata = self.metadata;
-        Ok(Outcome { edits, body: self.body, reply })
+        Ok(Outcome { edits, body: self.body, reply, has_read_target })
     }
 
     /// Copies a body out of the VM.

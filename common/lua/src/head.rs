@@ -159,6 +159,7 @@ pub(crate) struct HeadCopy {
     pseudo: Vec<Pseudo>,
     /// The pseudo-headers of a tunnel say how the bytes after the head are framed, so they cannot change.
     is_tunnel: bool,
+    pub(crate) has_read_pseudo: bool,
     headers: Headers,
     /// The headers that the script has written or removed.
     touched: Vec<HeaderName>,
@@ -197,7 +198,15 @@ impl HeadCopy {
         let names: &[_] =
             if target == Target::Response { &[":status"] } else { &[":authority", ":path", ":method", ":scheme"] };
         let pseudo = names.iter().map(|name| Pseudo { name, original: None, value: None }).collect();
-        Self { target, pseudo, is_tunnel: false, headers: Headers::default(), touched: Vec::new(), written_bytes: 0 }
+        Self {
+            target,
+            pseudo,
+            is_tunnel: false,
+            has_read_pseudo: false,
+            headers: Headers::default(),
+            touched: Vec::new(),
+            written_bytes: 0,
+        }
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -209,8 +218,10 @@ impl HeadCopy {
         self.pseudo.iter().position(|pseudo| name.eq_ignore_ascii_case(pseudo.name.as_bytes()))
     }
 
-    pub(crate) fn values(&self, name: &[u8]) -> Vec<&[u8]> {
-        match self.find_pseudo(name) {
+    pub(crate) fn values(&mut self, name: &[u8]) -> Vec<&[u8]> {
+        let pseudo = self.find_pseudo(name);
+        self.has_read_pseudo |= pseudo.is_some();
+        match pseudo {
             Some(index) => self.pseudo[index].value.as_deref().into_iter().collect(),
             None => self
                 .headers
@@ -222,7 +233,8 @@ impl HeadCopy {
     }
 
     /// A list in which names and values alternate. The pseudo-headers come first, and all names are in lower case.
-    pub(crate) fn names_and_values(&self) -> Vec<BString> {
+    pub(crate) fn names_and_values(&mut self) -> Vec<BString> {
+        self.has_read_pseudo = true;
         let pseudo =
             self.pseudo.iter().filter_map(|pseudo| Some([pseudo.name.into(), pseudo.value.as_deref()?.into()]));
         pseudo

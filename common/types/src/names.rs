@@ -9,6 +9,8 @@ pub const INBOUND_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 53);
 /// The entry in `client_features` of an xDS node by which the built-in proxy says that it can get virtual hosts by VHDS.
 pub const VHDS_FEATURE: &str = "meshstore.vhds";
+/// Policies of this namespace apply to the whole mesh.
+pub const ROOT_NAMESPACE: &str = "istio-system";
 /// The route configuration of the outbound HTTP proxy.
 pub const HTTP_PROXY_ROUTES: &str = "http_proxy";
 /// An empty listener in the compiler's output for proxyless gRPC. While it exists, all outbound calls have to fail.

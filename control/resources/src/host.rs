@@ -6,8 +6,7 @@ use std::{cmp::Ordering, collections::BTreeMap};
 
 pub use subnet::Subnet;
 
-/// Policies of this namespace apply to the whole mesh.
-pub const ROOT_NAMESPACE: &str = "istio-system";
+pub use types::names::ROOT_NAMESPACE;
 
 /// The reserved name for all sidecars in a list of gateways.
 pub const MESH: &str = "mesh";

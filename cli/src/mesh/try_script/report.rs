@@ -90,7 +90,7 @@ impl Action {
 
     /// The changes of a run, or its error.
     pub(super) fn of_result(result: &Result<Outcome, ScriptError>) -> Vec<Self> {
-        let Outcome { edits, body, reply } = match result {
+        let Outcome { edits, body, reply, .. } = match result {
             Ok(outcome) => outcome,
             Err(error) => return vec![Self::Fail { line: error.line, message: error.message.clone() }],
         };

@@ -16,6 +16,7 @@ use codecs::http1::ResponseContext;
 use http::{Method, StatusCode};
 use lua::{Edits, Head, Metadata, Outcome, Reply, Script, ScriptError};
 use message::known::{CONTENT_LENGTH, EXPECT, KnownHeaders};
+use types::names::ROOT_NAMESPACE;
 use xds::{DenialReason, Effects, FilterRequest, HttpFilter, LocalReply, RequestView};
 
 use self::host::{MessageBody, ScriptHost, ScriptStream};
@@ -40,6 +41,27 @@ pub(in crate::http) struct ScriptState {
     called: String,
     metadata: Metadata,
     reserved: ScriptReservation,
+    /// A mesh-wide script that has let the request pass after reading its target.
+    guard: Option<Arc<Script>>,
+}
+
+impl ScriptState {
+    /// Keeps a namespace's script from moving a request past a mesh-wide script. Unlike a policy, the mesh-wide script cannot
+    /// check the new target, because a second run would repeat its side effects.
+    fn check_move(&mut self, script: &Arc<Script>, outcome: &Outcome) -> Result<(), Stop> {
+        let keeps_target = matches!(outcome.edits, Edits { method: None, path: None, authority: None, .. });
+        if script.namespace() == ROOT_NAMESPACE {
+            if outcome.has_read_target {
+                self.guard.get_or_insert_with(|| script.clone());
+            }
+        } else if let Some(guard) = self.guard.as_ref().filter(|_| !keeps_target && outcome.reply.is_none()) {
+            return Err(Stop::script(&format!(
+                "the method, the path and the host cannot change after {} has read them: use an earlier phase or a higher priority",
+                guard.name()
+            )));
+        }
+        Ok(())
+    }
 }
 
 /// Why a message does not pass a script.
@@ -87,7 +109,7 @@ fn source(script: &Script) -> String {
 async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mut Response>) -> Result<Outcome, Stop> {
     let Exchange { connection, head: request, body, interim, hops, scripts, .. } = exchange;
     let RequestView { scheme, authority, claims, .. } = RequestView::new(request, &connection.downstream.info);
-    let ScriptState { called, metadata, reserved } = &mut **scripts.get_or_insert_default();
+    let ScriptState { called, metadata, reserved, .. } = &mut **scripts.get_or_insert_default();
     if called.is_empty() {
         route::called_authority(connection, authority).clone_into(called);
     }
@@ -117,7 +139,9 @@ async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mu
 
 /// Runs a script's `envoy_on_request`. An error is the local reply, which may be the script's own.
 pub(super) async fn on_request(exchange: &mut Exchange, script: &Arc<Script>) -> Result<(), Failure> {
-    let edits = run(exchange, script, None).await.and_then(|Outcome { edits, body, reply }| {
+    let edits = run(exchange, script, None).await.and_then(|outcome| {
+        exchange.scripts.get_or_insert_default().check_move(script, &outcome)?;
+        let Outcome { edits, body, reply, .. } = outcome;
         if let Some(reply) = reply {
             return Err(local_reply(exchange, script, reply));
         }

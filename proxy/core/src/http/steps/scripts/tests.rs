@@ -195,3 +195,18 @@ async fn a_sidecar_refuses_the_call_that_continues_a_loop() {
         assert_eq!(request.connection.shared.scripts.problems(Instant::now())[0].contains("loop"), is_loop, "{hops}");
     }
 }
+
+#[tokio::test]
+async fn a_script_moves_no_request_past_a_mesh_wide_script_that_has_read_its_target() {
+    for (namespace, header, status) in
+        [(ROOT_NAMESPACE, ":path", Some(500)), (ROOT_NAMESPACE, "x-key", None), ("shop", ":path", None)]
+    {
+        let reading = xds::unpack(&script("a", "request", &format!("h:headers():get('{header}')"))).unwrap();
+        let guard = pack(&Lua { stat_prefix: format!("{namespace}/guard"), ..reading });
+        assert_eq!(
+            pass_all(&mut exchange(inbound(vec![guard, move_to("/admin")]), GET)).await,
+            status,
+            "{namespace} {header}"
+        );
+    }
+}
