@@ -44,9 +44,14 @@ const HANDLED: [KnownHeader; 19] = [
     known::HOPS,
 ];
 
-/// The headers by which a proxy names the peer of a connection.
-const PEER_IDENTITY: KnownHeaders =
-    KnownHeaders::of(&[known::X_ENVOY_PEER_METADATA, known::X_ENVOY_PEER_METADATA_ID, known::X_FORWARDED_CLIENT_CERT]);
+/// The headers by which a proxy names its client. A sidecar's policies trust the `x-forwarded-for` of a gateway.
+const PEER_IDENTITY: KnownHeaders = KnownHeaders::of(&[
+    known::X_ENVOY_PEER_METADATA,
+    known::X_ENVOY_PEER_METADATA_ID,
+    known::X_FORWARDED_CLIENT_CERT,
+    known::X_FORWARDED_FOR,
+    known::X_ENVOY_EXTERNAL_ADDRESS,
+]);
 
 const ENVOY_PREFIX: &str = "x-envoy-";
 /// What follows `x-envoy-` in the headers by which a client could change how Envoy treats its request. Envoy trusts
@@ -181,19 +186,14 @@ impl Sanitizer {
     /// Whether a script may set a header. It may set what a client outside the mesh may send, such as credentials.
     ///
     /// A call may also have the headers that this listener's filters set, so that a script can pass a user's claims on.
-    /// A script may set `x-forwarded-for`, as a route may. That does not change the address which this proxy's policies see.
     pub fn script_may_set(&self, name: &HeaderName, target: Target) -> bool {
         let known = HANDLED.into_iter().find(|handled| handled.name() == name.as_str());
         let header = Header { name: name.as_str().as_bytes(), value: &[], known };
         let passes =
             |rules: &Self| matches!(rules.treatment(header, false), Treatment::Forward | Treatment::KeepInHead);
         let at_edge = Self { is_edge_proxy: true, has_api_products: true, ..Self::default() };
-        !PEER_IDENTITY.contains(known)
-            && match target {
-                Target::Request => passes(&at_edge) && passes(self),
-                Target::Call => passes(&at_edge),
-                Target::Response => true,
-            }
+        target == Target::Response
+            || (!PEER_IDENTITY.contains(known) && passes(&at_edge) && (target == Target::Call || passes(self)))
     }
 
     fn treatment(&self, header: Header<'_>, is_from_gateway: bool) -> Treatment {
@@ -353,10 +353,13 @@ mod tests {
         sanitizer.reserve("x-user");
         sanitizer.reserve_aliases(&HeaderName::from_static("x-role"));
         for (all, expected) in [
-            ("authorization cookie x-role x-forwarded-for x-envoy-external-address x_other", [true, true, true]),
+            ("authorization cookie x-role x_other", [true, true, true]),
             ("x-user x_user auth-user x_role", [false, true, true]),
             ("x-api-client x-envoy-retry-on x-envoy-original-path x_forwarded_client_cert", [false, false, true]),
-            ("x-forwarded-client-cert x-envoy-peer-metadata", [false, false, false]),
+            (
+                "x-forwarded-client-cert x-envoy-peer-metadata x-forwarded-for x-envoy-external-address",
+                [false, false, true],
+            ),
         ] {
             for name in all.split(' ').map(HeaderName::from_static) {
                 let targets = [Target::Request, Target::Call, Target::Response];

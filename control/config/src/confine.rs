@@ -11,6 +11,7 @@
 //! The [ownership of hosts](crate::mesh::ownership) applies earlier, where routes are bound to hosts. A route on another
 //! namespace's host must be absent, because even a closed route would take the owner's requests.
 
+mod client_address;
 mod cookie_domain;
 mod destinations;
 pub(crate) mod identity;
@@ -77,6 +78,10 @@ impl<'a> Confinement<'a> {
             self.confine_backends(backends, call, refused);
         }
         if let Err(reason) = self.confine_policies(&mut route.policies, call, refused) {
+            route.close(Cause::Unenforceable, reason);
+        }
+        if let Some(reason) = self.forged_client_address(route) {
+            refused.push(reason.clone());
             route.close(Cause::Unenforceable, reason);
         }
         if let Some(reason) = self.foreign_cookie_domain(route) {

@@ -51,6 +51,14 @@ spec: {from: [{group: networking.istio.io, kind: VirtualService, namespace: shop
         assert_eq!(refused(&before, "hosts: [web], exportTo: [.]"), [""; 0]);
         assert_eq!(refused(&before, "hosts: [pay.bank.svc.cluster.local]"), [""; 0]);
     }
+    // The grant does not let the tenant choose the client's address.
+    for (backend, is_refused) in [(pay, true), ("{destination: {host: web}}", false)] {
+        let spec = format!(
+            "hosts: [web], http: [{{headers: {{request: {{set: {{X-Forwarded-For: a}}}}}}, route: [{backend}]}}]"
+        );
+        let found = warnings(&with(&before, grant), &of_tenant("VirtualService", "a", &spec));
+        assert_eq!(found.iter().any(|warning| warning.message.contains("x-forwarded-for")), is_refused, "{found:?}");
+    }
 }
 
 #[test]
