@@ -73,8 +73,8 @@ async fn a_runaway_script_fails_only_its_own_request() {
     assert_eq!(status, 500);
     assert!(!body.contains("runaway"), "the client learns nothing about the script: {body}");
     eventually("a problem that names the resource and the line", || async {
-        let alerts = workload.mesh.json("mesh", &["alerts"]).await.to_string();
-        alerts.contains("TrafficExtension default/runaway failed: line 2: ").then_some(())
+        let status = workload.mesh.json("mesh", &["status"]).await.to_string();
+        status.contains("TrafficExtension default/runaway failed: line 2: ").then_some(())
     })
     .await;
 

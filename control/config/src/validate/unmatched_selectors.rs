@@ -6,7 +6,10 @@ use std::collections::BTreeSet;
 
 use resources::{
     Code, FieldError, ROOT_NAMESPACE, Resource, Spec,
-    kinds::{service::Service, workload_entry::WorkloadEntry},
+    kinds::{
+        gateway::Gateway, service::Service, telemetry::WorkloadMode, traffic_extension::TrafficExtension,
+        workload_entry::WorkloadEntry,
+    },
     selects,
 };
 
@@ -20,6 +23,10 @@ pub(super) fn warning(resource: &Resource, snapshot: &Snapshot) -> Option<FieldE
     let selector = match &resource.spec {
         Spec::AuthorizationPolicy(policy) => policy.scope().selector,
         Spec::RequestAuthentication(policy) => policy.scope().selector,
+        Spec::TrafficExtension(extension) if misses_its_gateway(extension, snapshot) => {
+            let message = "the script does not run at a gateway, because a gateway's requests have the mode CLIENT";
+            return Some(FieldError::new(&resource.id, "spec.match", message, "set mode: CLIENT"));
+        }
         Spec::TrafficExtension(extension) => extension.scope().selector,
         Spec::PeerAuthentication(policy) => policy.selector.as_ref(),
         _ => None,
@@ -53,9 +60,38 @@ pub(super) fn warning(resource: &Resource, snapshot: &Snapshot) -> Option<FieldE
     })
 }
 
+/// Whether a script is meant for a gateway, by its targets or by the labels of a Gateway, and matches only inbound requests.
+fn misses_its_gateway(extension: &TrafficExtension, snapshot: &Snapshot) -> bool {
+    let scope = extension.scope();
+    let is_of_gateway = |(key, value): (&String, &String)| {
+        key.starts_with("gateway.networking.k8s.io/")
+            || snapshot.all::<Gateway>().any(|(_, gateway)| gateway.selector.get(key) == Some(value))
+    };
+    !extension.matches(WorkloadMode::Client, |_| true)
+        && (scope.targets().any(|target| target.kind.starts_with("Gateway"))
+            || scope.selector.iter().flat_map(|selector| &selector.match_labels).any(is_of_gateway))
+}
+
 #[cfg(test)]
 mod tests {
-    use crate::testing::{istio, mesh, warnings, with};
+    use crate::testing::{istio, mesh, script, warnings, with};
+
+    #[test]
+    fn an_inbound_script_for_a_gateway_is_reported() {
+        let before = mesh(&istio(
+            "Gateway",
+            "a",
+            "selector: {app: edge}, servers: [{port: {number: 80, protocol: HTTP}, hosts: ['*']}]",
+        ));
+        for (app, mode, is_reported) in [("edge", "SERVER", true), ("edge", "CLIENT", false), ("web", "SERVER", false)]
+        {
+            let found = warnings(
+                &before,
+                &script("a", &format!("selector: {{matchLabels: {{app: {app}}}}}, match: [{{mode: {mode}}}],"), ""),
+            );
+            assert_eq!(found.iter().any(|warning| warning.field == "spec.match"), is_reported, "{app} {mode}");
+        }
+    }
 
     #[test]
     fn a_selector_without_workloads_or_a_service_is_reported() {
