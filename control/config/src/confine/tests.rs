@@ -4,7 +4,7 @@ use resources::{Id, Kind, UID_ANNOTATION};
 
 use crate::{
     CompiledMesh, Mesh, Proxy, ResourceType,
-    testing::{mesh, sidecar, trust_domain, warnings, with},
+    testing::{istio, mesh, sidecar, trust_domain, warnings, with},
 };
 
 /// A resource that a user of the untrusted namespace `shop` has written.
@@ -52,7 +52,12 @@ spec: {from: [{group: networking.istio.io, kind: VirtualService, namespace: shop
         assert_eq!(refused(&before, "hosts: [pay.bank.svc.cluster.local]"), [""; 0]);
     }
     // The grant does not let the tenant choose the client's address.
-    for (backend, is_refused) in [(pay, true), ("{destination: {host: web}}", false)] {
+    let entry = "hosts: [pay.test], ports: [{number: 80, name: http, protocol: HTTP}], resolution: STATIC, endpoints: [{address: 10.0.0.1}]";
+    let before = with(&before, &istio("ServiceEntry", "bank/pay", entry));
+    let grant = &grant.replace("kind: Service}", "kind: Service}, {group: networking.istio.io, kind: ServiceEntry}");
+    for (backend, is_refused) in
+        [(pay, true), ("{destination: {host: pay.test}}", true), ("{destination: {host: web}}", false)]
+    {
         let spec = format!(
             "hosts: [web], http: [{{headers: {{request: {{set: {{X-Forwarded-For: a}}}}}}, route: [{backend}]}}]"
         );
