@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 
-from processes import TEMPLATES, Sandbox, extract, free_port
+from processes import TEMPLATES, Sandbox, extract, find_program, free_port
 
 # The script of a Lua gateway, quoted for YAML.
 SCRIPT = json.dumps((TEMPLATES / "headers.lua").read_text())
@@ -117,13 +117,13 @@ def envoy(sandbox: Sandbox, topology: Topology, upstream: int) -> Deployment:
     return Deployment(sandbox, pids, port)
 
 
-def haproxy(sandbox: Sandbox, topology: Topology, upstream: int) -> Deployment:
+def haproxy(sandbox: Sandbox, topology: Topology, upstream: int, wrapper: tuple[str, ...] = ()) -> Deployment:
     """Starts HAProxy. Like Envoy's, its HTTP pair uses HTTP/2 between the proxies."""
     mode = "tcp" if topology is Topology.TCP_PAIR else "http"
 
     def start(port: int, to: int, accept: str = "", connect: str = "") -> int:
         config = sandbox.render("haproxy.cfg", mode=mode, port=port, to=to, accept=accept, connect=connect)
-        return sandbox.start("haproxy", "-db", "-f", config)
+        return sandbox.start(*wrapper, find_program("haproxy"), "-db", "-f", config)
 
     port = free_port()
     if topology is Topology.GATEWAY:
@@ -141,6 +141,11 @@ def nginx(sandbox: Sandbox, topology: Topology, upstream: int) -> Deployment:
     http2_port = free_port()
     pid = start_nginx(sandbox, "nginx-gateway.conf", port=port, http2_port=http2_port, to=upstream)
     return Deployment(sandbox, [pid], port, http2_port)
+
+
+def no_proxy(sandbox: Sandbox, _topology: Topology, upstream: int) -> Deployment:
+    """Lets the client call the upstream directly."""
+    return Deployment(sandbox, [], upstream)
 
 
 def start_nginx(sandbox: Sandbox, template: str, **values: object) -> int:

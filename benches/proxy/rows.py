@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 import workloads
-from processes import Sandbox, find_program, free_port
-from proxies import Deployment, Meshstore, Topology, envoy, nginx
+from processes import Sandbox, free_port
+from proxies import Deployment, Meshstore, Topology, envoy, haproxy, nginx, no_proxy
 from workloads import HTTP, HTTP_BY_HTTP2, HTTP_WITH_SCRIPT, IPERF, REDIS, Upstream
 
 Proxy = Callable[[Sandbox, Topology, int], Deployment]
@@ -32,6 +32,11 @@ class Plan:
             return self.builds | {name: proxy for name, proxy in self.peers.items() if proxy is envoy}
         columns = self.builds | self.peers
         return {name: proxy for name, proxy in columns.items() if proxy is not nginx or topology is Topology.GATEWAY}
+
+    def wrapped(self, wrapper: tuple[str, ...]) -> dict[str, Proxy]:
+        """Returns our builds and HAProxy, each run by the command `wrapper`."""
+        peers = {name: partial(proxy, wrapper=wrapper) for name, proxy in self.peers.items() if proxy is haproxy}
+        return {name: replace(build, wrapper=wrapper) for name, build in self.builds.items()} | peers
 
 
 @dataclass
@@ -72,7 +77,7 @@ def interleave(topology: Topology, upstream: Upstream, sample: Callable, plan: P
 
 
 def once(topology: Topology, upstream: Upstream, sample: Callable, proxies: dict[str, Proxy]) -> Values:
-    """Takes one sample for each column, of a quantity that the machine's load does not affect."""
+    """Takes one sample for each column, of a quantity that the machine's load hardly affects."""
     values = {}
     for name, proxy in proxies.items():
         with deploy(name, proxy, topology, upstream) as deployment:
@@ -122,15 +127,34 @@ def idle_run(plan: Plan) -> Values:
     return values
 
 
-def instructions(subject: str, topology: Topology, *flags: str, upstream: Upstream = HTTP) -> Row:
-    """User-space instructions of our builds. The flags are h2load's."""
+def added_latency(percentile: int) -> Row:
+    """A percentile of the latency through a pair, minus the same percentile without any proxy."""
 
     def measure(plan: Plan) -> Values:
-        find_program("valgrind")
-        builds = {name: replace(build, wrapper=workloads.CALLGRIND) for name, build in plan.builds.items()}
-        return once(topology, upstream, lambda proxies: workloads.instructions_per_request(proxies, *flags), builds)
+        # A shorter round has too few requests above its p99.
+        with_direct = replace(plan, peers=plan.peers | {"direct": no_proxy}, seconds=max(plan.seconds, 5))
+        values = interleave(Topology.HTTP_PAIR, HTTP, partial(workloads.latency, percentile), with_direct)
+        direct = values.pop("direct")
+        return {name: value - direct for name, value in values.items()}
 
-    return Row(subject, "instructions per request", measure)
+    return Row(f"Two sidecars, added p{percentile}", "µs", measure)
+
+
+def counts(name: str, subject: str, topology: Topology, upstream: Upstream, *flags: str) -> dict[str, Row]:
+    """The rows that count instructions and system calls. The last of h2load's `flags` puts 32 requests in flight."""
+
+    def row(subject: str, unit: str, wrapper: tuple[str, ...], sample: Callable) -> Row:
+        return Row(subject, f"{unit} per request", lambda plan: once(topology, upstream, sample, plan.wrapped(wrapper)))
+
+    def instructions(subject: str, flags: tuple[str, ...]) -> Row:
+        return row(subject, "instructions", workloads.CALLGRIND, partial(workloads.instructions_per_request, flags))
+
+    system_calls = partial(workloads.system_calls_per_request, flags)
+    return {
+        f"instructions-{name}": instructions(subject, flags),
+        f"lone-{name}": instructions(f"{subject}, lone request", flags[:-1]),
+        f"syscalls-{name}": row(subject, "system calls", workloads.STRACE, system_calls),
+    }
 
 
 def binary_size(plan: Plan) -> Values:
@@ -144,6 +168,8 @@ ROWS = {
     "gateway-lua": cpu("Gateway, HTTP/1.1, Lua script", Topology.LUA_GATEWAY, workloads.http1_load, HTTP_WITH_SCRIPT),
     "pair-h1": cpu("Two sidecars, HTTP/1.1", Topology.HTTP_PAIR, workloads.http1_load),
     "pair-h2": cpu("Two sidecars, HTTP/2", Topology.HTTP_PAIR, workloads.http2_load),
+    "latency-p50": added_latency(50),
+    "latency-p99": added_latency(99),
     "tcp-bulk": bulk("Two sidecars, bulk TCP"),
     "tcp-connect": cpu("New mTLS connection", Topology.TCP_PAIR, workloads.connection_load, REDIS, per="connection"),
     "idle-tcp": idle_connection("Idle TCP connection, sidecar", Topology.TCP_PAIR, REDIS, workloads.redis_ping),
@@ -152,8 +178,8 @@ ROWS = {
     "idle-resident": idle_process("Idle sidecar, resident memory", "Rss"),
     "idle-cpu": Row("Idle sidecar of meshstore run", "CPU µs per second", idle_run),
     "binary": Row("Stripped binary", "MB", binary_size),
-    "instructions-gateway-h1": instructions("Gateway, HTTP/1.1", Topology.GATEWAY, "--h1"),
-    "instructions-gateway-h2": instructions("Gateway, HTTP/2", Topology.GATEWAY),
-    "instructions-pair-h1": instructions("Two sidecars, HTTP/1.1", Topology.HTTP_PAIR, "--h1"),
-    "instructions-pair-h2": instructions("Two sidecars, HTTP/2", Topology.HTTP_PAIR, upstream=HTTP_BY_HTTP2),
+    **counts("gateway-h1", "Gateway, HTTP/1.1", Topology.GATEWAY, HTTP, "--h1", "-c32"),
+    **counts("gateway-h2", "Gateway, HTTP/2", Topology.GATEWAY, HTTP, "-m32"),
+    **counts("pair-h1", "Two sidecars, HTTP/1.1", Topology.HTTP_PAIR, HTTP, "--h1", "-c32"),
+    **counts("pair-h2", "Two sidecars, HTTP/2", Topology.HTTP_PAIR, HTTP_BY_HTTP2, "-m32"),
 }

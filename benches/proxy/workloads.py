@@ -4,6 +4,7 @@ import http.client
 import json
 import re
 import socket
+import statistics
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -18,10 +19,16 @@ IDLE_CONNECTIONS = 2000
 # Time for a proxy to release its buffers, before its memory is read.
 SETTLE_SECONDS = 2
 IDLE_SECONDS = 30
-COUNTED_REQUESTS = 1000
+# The warm-up opens the upstream connections, so that their handshakes are not counted.
+WARM_UP_REQUESTS = 640
+COUNTED_REQUESTS = 3200
+FIXED_REQUESTS_PER_SECOND = 1000
+GET = b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"
 # Valgrind counts each byte of `rep movsb` and `rep stosb` as an instruction, so glibc must copy with vector loops.
 NO_REP = "GLIBC_TUNABLES=glibc.cpu.x86_rep_movsb_threshold=0x10000000:glibc.cpu.x86_rep_stosb_threshold=0x10000000"
 CALLGRIND = ("env", NO_REP, "valgrind", "--tool=callgrind", "--separate-threads=yes", "--instr-atstart=no")
+# Each thread gets a file with one line for each system call. The proxy keeps the PID of the command.
+STRACE = ("strace", "--daemonize", "-ff", "--output=strace")
 
 
 @dataclass
@@ -64,7 +71,7 @@ def connect(deployment: Deployment) -> socket.socket:
 
 def http_get(connection: socket.socket) -> str:
     """Sends one request, and leaves the connection open. Returns the response's headers."""
-    connection.sendall(b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+    connection.sendall(GET)
     with http.client.HTTPResponse(connection) as response:
         response.begin()
         if (body := response.read().decode()) != BODY:
@@ -119,6 +126,30 @@ def cpu_per_operation(load: Callable[[Deployment, int], int], deployment: Deploy
     return (sum(map(cpu_seconds, deployment.pids)) - before) / operations * 1e6
 
 
+def latency(percentile: int, deployment: Deployment, seconds: int) -> float:
+    """Returns a percentile of the latency of one HTTP/1.1 connection at a fixed rate, in µs.
+
+    A request that has to wait for the previous response counts from the time when it was due. Otherwise one long pause
+    would count as only one slow request (coordinated omission).
+    """
+    latencies = []
+    with connect(deployment) as connection:
+        first = time.perf_counter()
+        for number in range(FIXED_REQUESTS_PER_SECOND * seconds):
+            start = first + number / FIXED_REQUESTS_PER_SECOND
+            if (pause := start - time.perf_counter()) > 0:
+                time.sleep(pause)
+                start = time.perf_counter()
+            connection.sendall(GET)
+            response = b""
+            while not response.endswith(BODY.encode()):
+                if not (received := connection.recv(4096)):
+                    raise BenchmarkError(f"the connection closed after the response {response!r}")
+                response += received
+            latencies.append(time.perf_counter() - start)
+    return statistics.quantiles(latencies, n=100)[percentile - 1] * 1e6
+
+
 def bulk_throughput(deployment: Deployment, seconds: int) -> float:
     """Returns the throughput of one connection, in Gbit/s."""
     # The server of iperf3 reopens its listener after each test, and a probe would count as the next test.
@@ -160,18 +191,27 @@ def connection_memory(request: Callable[[socket.socket], object], deployment: De
     return (after - before) / IDLE_CONNECTIONS
 
 
-def instructions_per_request(deployment: Deployment, *flags: str) -> float:
-    """Returns the user-space instructions of the worker threads, for proxies that run under CALLGRIND.
+def system_calls_per_request(flags: tuple[str, ...], deployment: Deployment) -> float:
+    """Returns the system calls of all threads, for proxies that run under STRACE. The flags are h2load's."""
 
-    Only one request is in flight, because the size of any batch would depend on the machine's load.
-    """
+    def calls() -> int:
+        return sum(path.read_bytes().count(b"\n") for path in deployment.sandbox.directory.glob("strace.*"))
+
+    h2load(deployment, f"-n{WARM_UP_REQUESTS}", *flags)
+    before = calls()
+    requests = h2load(deployment, f"-n{COUNTED_REQUESTS}", *flags)
+    return (calls() - before) / requests
+
+
+def instructions_per_request(flags: tuple[str, ...], deployment: Deployment) -> float:
+    """Returns the user-space instructions of the workers, for proxies that run under CALLGRIND. The flags are h2load's."""
 
     def command(*words: str) -> None:
         for pid in deployment.pids:
             deployment.sandbox.run("vgdb", f"--pid={pid}", *words)
 
     command("instrumentation", "on")
-    h2load(deployment, "-n100", *flags)
+    h2load(deployment, f"-n{WARM_UP_REQUESTS}", *flags)
     command("zero")
     requests = h2load(deployment, f"-n{COUNTED_REQUESTS}", *flags)
     command("dump")
@@ -179,10 +219,10 @@ def instructions_per_request(deployment: Deployment, *flags: str) -> float:
 
 
 def worker_instructions(sandbox: Sandbox, pid: int) -> int:
-    """Reads the count of the thread `proxy-0` from the first dump, whose files have Valgrind's own thread numbers."""
-    threads = sandbox.run("vgdb", f"--pid={pid}", "v.info", "scheduler")
-    for number, task in re.findall(r"Thread (\d+): .*lwpid (\d+)", threads):
-        if Path(f"/proc/{pid}/task/{task}/comm").read_text() == "proxy-0\n":
+    """Reads the count of the worker thread from the first dump, whose files have Valgrind's own thread numbers."""
+    threads = re.findall(r"Thread (\d+): .*lwpid (\d+)", sandbox.run("vgdb", f"--pid={pid}", "v.info", "scheduler"))
+    for number, task in threads:
+        if len(threads) == 1 or Path(f"/proc/{pid}/task/{task}/comm").read_text() == "proxy-0\n":
             dump = sandbox.directory / f"callgrind.out.{pid}.1-{int(number):02}"
             return int(extract(r"^totals: (\d+)", dump.read_text()))
     raise BenchmarkError("the proxy has no thread named proxy-0")
