@@ -113,7 +113,7 @@ test-upgrade: setup-test-all $(dashboard) ## Builds the previous release, and up
 	  $(nextest) --ignore-default-filter --run-ignored all upgrades:: previous_release::
 
 bench: PROFILE := release
-bench: export ETCD := $(or $(ETCD),$(TOOLS)/etcd)
+bench: export ETCD := $(or $(ETCD),$(TOOLS)/etcd-bench)
 bench: setup-bench $(dashboard) ## Runs the benchmarks beside etcd and other proxies; one alone by BENCH=proxy, or BENCH=store BENCH_ARGS='--cluster put:64'
 ifneq ($(BENCH),proxy)
 	cargo bench --workspace $(if $(BENCH),--bench $(BENCH)) $(if $(BENCH_ARGS),-- $(BENCH_ARGS))

@@ -1,4 +1,5 @@
 //! Reads the whole store, in every way that the API offers. Values have 16 KiB. Measures the growth of resident memory.
+//! `RangeStream` needs etcd 3.7.
 
 use std::time::{Duration, Instant};
 
@@ -59,10 +60,6 @@ pub(crate) async fn measure(program: &Program, mib: usize) -> anyhow::Result<()>
         ReadMethod::Whole,
         ReadMethod::Sorted,
     ] {
-        // Only etcd 3.7 supports it.
-        if matches!((method, program), (ReadMethod::Streamed, Program::Etcd(_))) {
-            continue;
-        }
         tokio::time::sleep(SETTLE_TIME).await;
         let client = server.client().await?;
         let before = server.resident_mib()?;
@@ -71,7 +68,7 @@ pub(crate) async fn measure(program: &Program, mib: usize) -> anyhow::Result<()>
         let bytes = method.read(&client).await?;
         ensure!(bytes >= keys * VALUE_BYTES, "{} of {} bytes arrived", bytes, keys * VALUE_BYTES);
         println!(
-            "{:10} {:24} {mib} MiB in {:5.1} s: memory {before} MiB before, {} MiB more at its peak",
+            "{:10} {:24} {mib} MiB in {:5.2} s: memory {before} MiB before, {} MiB more at its peak",
             program.name(),
             method.name(),
             begun.elapsed().as_secs_f64(),
