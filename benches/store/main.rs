@@ -4,6 +4,7 @@
 //! 256 bytes, and both servers use fsync. `range` reads 1,000 keys, `txn` is a compare-and-swap, `lease` renews a lease
 //! on a stream. `watch` has CLIENTS watchers of one key, which eight tasks write in a tight loop. The servers alternate
 //! after each round, so that noise affects them equally.
+//! - `watch:1000@50` sends 50 puts a second to each server, so that their latencies are those of the same load.
 //! - `--cluster` measures three members of each implementation. Writes go to all members, reads to the followers.
 //! - `--slow-follower MS` measures two clusters of each implementation. In the second one, each sync of one follower takes
 //!   this many milliseconds longer. Clients do not use that follower. The ratio compares the two clusters of an implementation.
@@ -13,6 +14,7 @@
 //! microseconds of CPU time for an operation, of server and clients. All figures are medians of the rounds.
 //!
 //! `cargo bench --bench store -- --help`. Without an etcd in the PATH or in `ETCD`, only meshstore is measured.
+//! `MESHSTORE` names another build than that of this run, for a single member.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints what it measured")]
 
@@ -40,10 +42,11 @@ use self::{
 /// Compares the store with etcd.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Workloads as NAME:CLIENTS, with put, get, serializable, range, txn, lease or watch.
+    /// Workloads as NAME:CLIENTS, with put, get, serializable, range, txn, lease or watch. A suffix such as `@50`
+    /// fixes the number of requests a second.
     #[arg(default_values = [
         "put:1", "put:64", "put:256", "put:1024", "get:1", "get:64", "get:256", "serializable:64", "range:8", "txn:64",
-        "lease:64", "watch:1000",
+        "lease:64", "watch:1000", "watch:1000@50",
     ])]
     workloads: Vec<Workload>,
     /// Rounds for each workload.

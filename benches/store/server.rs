@@ -48,7 +48,8 @@ impl Server {
 
     pub(crate) async fn meshstore() -> anyhow::Result<Self> {
         Self::start("meshstore", |endpoint, other, data| {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_meshstore"));
+            let program = std::env::var_os("MESHSTORE").unwrap_or_else(|| env!("CARGO_BIN_EXE_meshstore").into());
+            let mut command = Command::new(program);
             command.arg("server").args(["--listen-mesh-addr", other]).arg("--data-dir").arg(data);
             listening(command, endpoint)
         })

@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    num::NonZeroU32,
     str::FromStr,
     time::{Duration, Instant},
 };
@@ -30,6 +31,8 @@ pub(crate) struct Workload {
     operation: Operation,
     /// Number of tasks; for `watch`, of watchers.
     clients: usize,
+    /// Requests a second, of all tasks together. `None`: as many as the server can handle.
+    rate: Option<NonZeroU32>,
 }
 
 /// The operation that each task repeats.
@@ -58,17 +61,22 @@ impl FromStr for Workload {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
+        let (text, rate) = match text.split_once('@') {
+            Some((text, rate)) => (text, Some(rate.parse()?)),
+            None => (text, None),
+        };
         let (name, clients) = text.split_once(':').context("write OPERATION:CLIENTS, for example put:64")?;
         let operation = OPERATIONS.iter().find(|(known, _)| *known == name).map(|&(_, operation)| operation);
         let known = || format!("{name:?} is none of {:?}", OPERATIONS.map(|(name, _)| name));
-        Ok(Self { operation: operation.with_context(known)?, clients: clients.parse()? })
+        Ok(Self { operation: operation.with_context(known)?, clients: clients.parse()?, rate })
     }
 }
 
 impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = OPERATIONS.iter().find(|(_, operation)| *operation == self.operation).map_or("", |(name, _)| name);
-        write!(f, "{name}:{}", self.clients)
+        write!(f, "{name}:{}", self.clients)?;
+        self.rate.map_or(Ok(()), |rate| write!(f, "@{rate}"))
     }
 }
 
@@ -87,7 +95,8 @@ impl Workload {
         if is_reading {
             fill(&connections).await?;
         }
-        let begin = Instant::now() + WARM_UP;
+        let start = Instant::now();
+        let begin = start + WARM_UP;
         let end = begin + span;
         let mut loops = JoinSet::new();
         let mut watching = JoinSet::new();
@@ -101,7 +110,9 @@ impl Workload {
         let client_tasks = if self.operation == Operation::Watch { WRITERS } else { self.clients };
         for number in 0..client_tasks {
             let connection = number % connections.len();
-            let client_loop = closed_loop(connections[connection].clone(), self.operation, number, begin, end);
+            let schedule = self.rate.map(|rate| Schedule::new(start, rate, number, client_tasks)).transpose()?;
+            let client_loop =
+                closed_loop(connections[connection].clone(), self.operation, number, schedule, begin, end);
             loops.spawn_on(client_loop, threads.of(connection));
         }
         tokio::time::sleep_until(begin.into()).await;
@@ -140,11 +151,37 @@ async fn fill(connections: &[Client]) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// When one task sends its requests, in a workload with a fixed rate. The tasks take turns.
+struct Schedule {
+    next: Instant,
+    period: Duration,
+}
+
+impl Schedule {
+    fn new(start: Instant, rate: NonZeroU32, task: usize, tasks: usize) -> anyhow::Result<Self> {
+        let gap = Duration::from_secs(1) / rate.get();
+        Ok(Self { next: start + gap * u32::try_from(task)?, period: gap * u32::try_from(tasks)? })
+    }
+
+    /// Waits until the next request is due, and returns the start of its latency. If a slow response has delayed the
+    /// request, that delay counts, which avoids coordinated omission. The timer's own delay does not count.
+    async fn wait(&mut self) -> Instant {
+        let due = self.next;
+        self.next += self.period;
+        if due <= Instant::now() {
+            return due;
+        }
+        tokio::time::sleep_until(due.into()).await;
+        Instant::now()
+    }
+}
+
 /// Repeats an operation until `end`. Returns the latencies of those that started after `begin`.
 async fn closed_loop(
     client: Client,
     operation: Operation,
     number: usize,
+    mut schedule: Option<Schedule>,
     begin: Instant,
     end: Instant,
 ) -> anyhow::Result<Vec<Duration>> {
@@ -156,7 +193,10 @@ async fn closed_loop(
     let mut counter = if operation == Operation::Txn { client.counter(number).await? } else { 0 };
     while Instant::now() < end {
         at = (at + STRIDE) % KEYS;
-        let started = Instant::now();
+        let started = match &mut schedule {
+            Some(schedule) => schedule.wait().await,
+            None => Instant::now(),
+        };
         match operation {
             Operation::Put => client.put(at).await?,
             Operation::Watch => client.put(watchers::KEY).await?,
@@ -166,7 +206,7 @@ async fn closed_loop(
             Operation::Txn => counter = client.increment(number, counter).await?,
             Operation::KeepAlive => lease.as_mut().context("granted above")?.renew().await?,
         }
-        if started >= begin {
+        if (begin..end).contains(&started) {
             latencies.push(started.elapsed());
         }
     }
