@@ -13,6 +13,7 @@ mod client;
 mod keys;
 mod leases;
 mod overwrites;
+mod puts;
 mod range;
 mod server;
 mod small_requests;
@@ -48,6 +49,8 @@ struct Args {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Scenario {
+    /// Memory of a small store under puts.
+    Puts,
     /// Memory, disk and restart with many small keys.
     Keys,
     /// Disk space and latency after all keys were overwritten many times and the history is compacted.
@@ -68,6 +71,7 @@ async fn main() -> anyhow::Result<()> {
         println!("\n{scenario:?}");
         for program in &programs {
             match scenario {
+                Scenario::Puts => puts::measure(program).await?,
                 Scenario::Keys => keys::measure(program, args.keys).await?,
                 Scenario::Overwrites => overwrites::measure(program, args.keys).await?,
                 Scenario::Range => range::measure(program, args.range_mib).await?,
