@@ -101,6 +101,17 @@ fn many_keys_make_a_tree_of_several_levels() {
 }
 
 #[test]
+fn large_values_leave_little_of_the_file_empty() {
+    for value_bytes in [2100, 4096, 16 << 10] {
+        let entries = (0..500_u32).map(|key| (key.to_be_bytes().to_vec(), vec![1; value_bytes])).collect();
+        let buckets = Buckets::from([(b"large".to_vec(), entries)]);
+        let file = write(&buckets);
+        assert!(file.len() < 550 * value_bytes, "{} bytes for values of {value_bytes}", file.len());
+        assert_eq!(read(&file).expect("intact"), buckets);
+    }
+}
+
+#[test]
 fn the_newer_meta_page_is_used_and_one_is_enough() {
     let file = write(&Buckets::from([(b"key".to_vec(), BTreeMap::from([(b"a".to_vec(), b"b".to_vec())]))]));
     let expected = read(&file).expect("intact");

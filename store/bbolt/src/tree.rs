@@ -2,8 +2,8 @@
 //!
 //! Owns: the page that is being filled on each tree level.
 //!
-//! - A page is full when the next element does not fit. An element that is longer than a page gets its own page with
-//!   overflow pages.
+//! - A page is full when the next element does not fit, and little of the page is unused. Until then it grows by
+//!   overflow pages, so that large values do not leave much of the file empty.
 //! - A full page is written, and its first key is added to the level above. The last page of the top level is the root.
 
 use std::io::Write;
@@ -17,6 +17,8 @@ use crate::{
 
 /// A bucket with a single page of at most this size is stored inline. Source: bbolt `Bucket.maxInlineBucketSize`.
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
+/// A full page uses at least this many bytes for each byte of padding. So a page stops growing at 256 KiB.
+const USED_BYTES_PER_PADDING: usize = 64;
 
 /// Appends pages to the file.
 pub(crate) struct PageWriter<W> {
@@ -163,7 +165,9 @@ impl Level {
     /// A branch takes at least two elements, whatever their size. Otherwise the tree would never get a root.
     fn fits(&self, bytes: usize) -> bool {
         let least = if self.kind == BRANCH { 2 } else { 1 };
-        self.elements.len() < least || self.bytes() + ELEMENT_BYTES + bytes <= PAGE_BYTES
+        let used = self.bytes();
+        let padding = used.next_multiple_of(PAGE_BYTES) - used;
+        self.elements.len() < least || ELEMENT_BYTES + bytes <= padding || used < padding * USED_BYTES_PER_PADDING
     }
 
     fn push(&mut self, element: Element, key: &[u8], value: &[u8]) {
@@ -210,5 +214,5 @@ impl Level {
 }
 
 fn u32_of(length: usize) -> u32 {
-    u32::try_from(length).expect("a page holds one element that is too long for it, and no value is 2^31 bytes")
+    u32::try_from(length).expect("a page stops growing at 256 KiB, and no value is 2^31 bytes")
 }
