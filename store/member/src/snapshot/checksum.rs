@@ -8,7 +8,7 @@ use std::{
     io::{self, Read, Seek, SeekFrom},
 };
 
-use sha2::{Digest, Sha256};
+use aws_lc_rs::digest::{Context, Digest, SHA256};
 
 use crate::snapshot::SnapshotError;
 
@@ -38,18 +38,18 @@ fn compare(mut file: &File, bytes: u64, on_progress: &mut impl FnMut(u64)) -> io
     let digest = digest(file.take(bytes), on_progress)?;
     let mut expected = [0; DIGEST_BYTES];
     file.read_exact(&mut expected)?;
-    Ok(digest == expected)
+    Ok(digest.as_ref() == expected)
 }
 
 /// Computes the checksum of everything that `from` returns.
-pub(crate) fn digest(mut from: impl Read, on_progress: &mut impl FnMut(u64)) -> io::Result<[u8; DIGEST_BYTES]> {
-    let mut sha = Sha256::new();
+pub(crate) fn digest(mut from: impl Read, on_progress: &mut impl FnMut(u64)) -> io::Result<Digest> {
+    let mut sha = Context::new(&SHA256);
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut total = 0;
     loop {
         let read = from.read(&mut chunk)?;
         if read == 0 {
-            return Ok(sha.finalize().into());
+            return Ok(sha.finish());
         }
         sha.update(&chunk[..read]);
         total += read as u64;

@@ -3,13 +3,14 @@
 //! - The snapshot is first written to a temporary file in the data directory. The file disappears with the stream, or
 //!   with the process.
 //! - A slow client occupies disk space and a little memory, but no thread.
+//! - The checksum is the slowest step. So one thread hashes a chunk while others send it and read the next one.
 
 use std::{fs::File, os::unix::fs::FileExt, sync::Arc};
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
 use engine::EngineDir;
 use proto::etcdserverpb::SnapshotResponse;
-use sha2::{Digest, Sha256};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::spawn_blocking,
@@ -32,8 +33,8 @@ use crate::{
 
 /// Bytes of one message. Source: etcd `snapshotSendBufferSize`.
 const MESSAGE_BYTES: usize = 32 << 10;
-/// Messages in the queue of a slow client.
-const QUEUE_MAX: usize = 16;
+/// Messages in the queue of a slow client. A whole chunk fits, so that the next one is read while it is sent.
+const QUEUE_MAX: usize = CHUNK_BYTES / MESSAGE_BYTES;
 /// Maximum number of snapshots that are sent at a time, since each needs as much disk space as the store. More wait.
 const STREAMS_MAX: usize = 4;
 
@@ -71,7 +72,7 @@ pub(crate) fn stream(
     response_stream::start(core, QUEUE_MAX, response)
 }
 
-/// Sends the file and its checksum.
+/// Writes the temporary file, and sends it.
 async fn send(
     core: &Core,
     state: EngineDir,
@@ -84,39 +85,51 @@ async fn send(
     let stop = stop.clone();
     // The thread holds the slot, even if the client disconnects meanwhile.
     let writing = spawn_blocking(move || (slot, write(&state, &info, &stop, || temporary_file(&dir))));
-    let (_slot, written) = writing.await.map_err(|_| SnapshotError::Interrupted)?;
+    let (slot, written) = writing.await.map_err(|_| SnapshotError::Interrupted)?;
     let (file, total) = written?;
     info!(bytes = total, "sending a snapshot");
     let file = Arc::new(file);
-    let mut sha = Sha256::new();
+    let outcome = send_file(&file, total, sender).await;
+    // Closing the file frees all of its pages, which would delay the other calls of this thread.
+    core.tasks.spawn_blocking(move || drop((file, slot)));
+    outcome
+}
+
+/// Sends the file and its checksum.
+async fn send_file(file: &Arc<File>, total: u64, sender: &Sender) -> Result<(), SnapshotError> {
+    let mut sha = Context::new(&SHA256);
     let mut sent = 0;
-    while sent < total {
-        let file = Arc::clone(&file);
-        let at = sent;
-        let hashed = sha;
-        let reading = spawn_blocking(move || chunk(&file, at, total, hashed));
-        let (chunk, hashed) = reading.await.map_err(|_| SnapshotError::Interrupted)??;
-        sha = hashed;
-        for start in (0..chunk.len()).step_by(MESSAGE_BYTES) {
-            let blob = chunk.slice(start..chunk.len().min(start + MESSAGE_BYTES));
+    let mut chunk = read_chunk(file, sent, total).await?;
+    while !chunk.is_empty() {
+        let hashed = chunk.clone();
+        let hashing = spawn_blocking(move || {
+            sha.update(&hashed);
+            sha
+        });
+        for blob in chunk.chunks(MESSAGE_BYTES) {
             sent += blob.len() as u64;
-            if sender.send(Ok(message(total - sent, blob))).await.is_err() {
+            if sender.send(Ok(message(total - sent, chunk.slice_ref(blob)))).await.is_err() {
                 return Ok(());
             }
         }
+        chunk = read_chunk(file, sent, total).await?;
+        sha = hashing.await.map_err(|_| SnapshotError::Interrupted)?;
     }
+    let checksum = Bytes::copy_from_slice(sha.finish().as_ref());
     // Ignored if the client has disconnected.
-    let _ = sender.send(Ok(message(0, Bytes::copy_from_slice(&sha.finalize())))).await;
+    let _ = sender.send(Ok(message(0, checksum))).await;
     Ok(())
 }
 
-/// Reads the next chunk, and adds it to the checksum.
-fn chunk(file: &File, at: u64, total: u64, mut sha: Sha256) -> Result<(Bytes, Sha256), SnapshotError> {
+/// Reads the chunk that starts at the offset `at`. It is empty at the end of the file.
+async fn read_chunk(file: &Arc<File>, at: u64, total: u64) -> Result<Bytes, SnapshotError> {
     let length = usize::try_from(total - at).map_or(CHUNK_BYTES, |rest| rest.min(CHUNK_BYTES));
-    let mut chunk = vec![0; length];
-    file.read_exact_at(&mut chunk, at).map_err(bbolt::Error::Io)?;
-    sha.update(&chunk);
-    Ok((chunk.into(), sha))
+    let file = Arc::clone(file);
+    let reading = spawn_blocking(move || {
+        let mut chunk = vec![0; length];
+        file.read_exact_at(&mut chunk, at).map(|()| Bytes::from(chunk)).map_err(bbolt::Error::Io)
+    });
+    Ok(reading.await.map_err(|_| SnapshotError::Interrupted)??)
 }
 
 fn message(remaining_bytes: u64, blob: Bytes) -> SnapshotResponse {

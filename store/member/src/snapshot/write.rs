@@ -22,7 +22,7 @@ use crate::{
     core::Core,
     snapshot::{
         SnapshotError,
-        checksum::digest,
+        checksum::{DIGEST_BYTES, digest},
         format::{self, meta},
         io_error, users,
     },
@@ -205,9 +205,9 @@ fn append_checksum(file: &mut File, bytes: u64) -> io::Result<u64> {
     file.seek(SeekFrom::Start(0))?;
     let digest = digest(&mut *file, &mut |_| {})?;
     file.seek(SeekFrom::Start(bytes))?;
-    file.write_all(&digest)?;
+    file.write_all(digest.as_ref())?;
     file.sync_all()?;
-    Ok(bytes + digest.len() as u64)
+    Ok(bytes + DIGEST_BYTES as u64)
 }
 
 /// An unlinked temporary file, which is freed when it is closed.
