@@ -9,7 +9,7 @@ pub(crate) mod range_stream;
 use std::sync::Arc;
 
 use proto::etcdserverpb::{self as pb, kv_server::Kv, request_op};
-use store::{Command, CommandResponse, Compact, Principal, Range, RangeResponse};
+use store::{Command, CommandResponse, Compact, KeyValue, Principal, Range, RangeResponse};
 use tonic::{Request, Response, Status};
 
 use crate::{
@@ -129,6 +129,8 @@ impl Kv for KvService {
 /// The result of a `Range`.
 pub(crate) enum RangeResult {
     Whole(pb::RangeResponse),
+    /// The response is in memory, but a second copy of it would need too much. Encode it while it is sent.
+    Long(pb::RangeResponse),
     /// The response needs too much memory. Read it in pages.
     TooLong(Principal, Range),
 }
@@ -137,13 +139,20 @@ impl KvService {
     /// Like `Range`, for a response of any length.
     pub(crate) async fn range_of_any_length(&self, request: Request<pb::RangeRequest>) -> Result<RangeResult, Status> {
         let (principal, range) = self.check_range(request).await?;
-        let bytes_max =
-            if range.is_in_key_order() { long_range::IN_MEMORY_BYTES_MAX } else { self.limits.sorted_bytes_max };
-        let response = self.core.read_range(&principal, &range, bytes_max).await?;
-        Ok(response.map_or_else(
-            || RangeResult::TooLong(principal, range),
-            |response| RangeResult::Whole(self.range_response(response)),
-        ))
+        // An application keeps the lower limit, because its budget of unread responses counts only encoded bytes.
+        let is_page = range.limit.is_some() && principal.service_account().is_none();
+        let bytes_max = match (range.is_in_key_order(), is_page) {
+            (true, true) => long_range::CLIENT_PAGE_BYTES_MAX,
+            (true, false) => long_range::IN_MEMORY_BYTES_MAX,
+            (false, _) => self.limits.sorted_bytes_max,
+        };
+        let Some(response) = self.core.read_range(&principal, &range, bytes_max).await? else {
+            return Ok(RangeResult::TooLong(principal, range));
+        };
+        let is_long =
+            is_page && response.kvs.iter().map(KeyValue::bytes).sum::<usize>() > long_range::IN_MEMORY_BYTES_MAX;
+        let response = self.range_response(response);
+        Ok(if is_long { RangeResult::Long(response) } else { RangeResult::Whole(response) })
     }
 
     /// Checks a request, and waits until the read is linearizable.

@@ -68,6 +68,19 @@ async fn a_long_response_is_one_message_in_several_frames() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_long_page_is_encoded_in_small_parts() {
+    let server = Server::start().await;
+    let request = pb::RangeRequest { limit: 90, ..all() };
+    let (mut bytes, frame_bytes_max, trailers) = drained(call(&server, &request).await).await;
+    assert!(frame_bytes_max < 512 << 10, "{frame_bytes_max} bytes arrived at once");
+    assert_eq!(trailers["grpc-status"], "0");
+    assert_eq!((bytes.get_u8(), bytes.get_u32() as usize), (0, bytes.len()));
+    let page = pb::RangeResponse::decode(bytes).expect("a message");
+    assert_eq!((page.kvs.len(), page.count, page.more), (90, i64::from(KEYS), true));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_long_response_can_be_sorted() {
     let bytes_max = 1 << 20;
     let server = Server::with(|config| config.store.sorted_bytes_max = bytes_max).await;

@@ -88,6 +88,7 @@ impl Service<Request<Body>> for KvFastPath {
             Some("Range") => Box::pin(handle(request, bytes_max, None, |request| async move {
                 match service.range_of_any_length(request).await? {
                     RangeResult::Whole(response) => respond(tonic::Response::new(response)),
+                    RangeResult::Long(response) => long_range::from_memory(response),
                     RangeResult::TooLong(principal, range) => long_range::handle(&service.core, principal, range).await,
                 }
             })),

@@ -3,13 +3,14 @@
 //! - A message starts with its length, so the range is read twice: to measure it, and to send it.
 //! - At most two pages of the response are in memory, even if the client is slow.
 //! - If reading fails halfway, the call fails with that error and without a complete message.
+//! - The exception is a page that a client has requested with a limit. It is read once, and sent by [`from_memory`].
 //!
 //! Source of the encoding: Protocol Buffers, "Encoding": consecutive partial messages are merged into one.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, iter, mem, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream};
 use http::{HeaderMap, Response};
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -26,10 +27,35 @@ use crate::{
 
 /// Maximum number of bytes of keys in memory for a response that is sorted by key.
 pub(crate) const IN_MEMORY_BYTES_MAX: usize = 4 << 20;
+/// The same for a request with a limit. Clients limit a page by its keys, so large values make long pages.
+pub(crate) const CLIENT_PAGE_BYTES_MAX: usize = 32 << 20;
+/// Bytes that [`from_memory`] encodes at a time. They stay in the CPU cache until they are sent.
+const PART_BYTES: usize = 256 << 10;
 /// Pages in the queue of a slow client.
 const QUEUE_MAX: usize = 1;
 
 type Frames = response_stream::ResponseSender<Frame<Bytes>>;
+
+/// Sends a response that is in memory. Encodes each part when the connection can take it, and then frees its keys.
+pub(crate) fn from_memory(mut response: pb::RangeResponse) -> Result<Response<Body>, Status> {
+    let mut begin = BytesMut::new();
+    frame::write_prefix(&mut begin, response.encoded_len())?;
+    let mut kvs = mem::take(&mut response.kvs).into_iter();
+    response.encode(&mut begin).expect("the buffer grows");
+    let parts = iter::from_fn(move || {
+        let mut part = pb::RangeResponse::default();
+        let mut bytes = 0;
+        while bytes < PART_BYTES
+            && let Some(kv) = kvs.next()
+        {
+            bytes += kv.encoded_len();
+            part.kvs.push(kv);
+        }
+        (!part.kvs.is_empty()).then(|| Bytes::from(part.encode_to_vec()))
+    });
+    let frames = iter::once(begin.freeze()).chain(parts).map(Frame::data).chain([trailers(&Status::ok(""))]);
+    Ok(frame::response(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>))))))
+}
 
 /// Measures the response and starts to send it.
 pub(crate) async fn handle(core: &Arc<Core>, principal: Principal, range: Range) -> Result<Response<Body>, Status> {
