@@ -14,7 +14,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use engine::Engine;
+use engine::{Cursor, Engine, EngineError, Keyspace};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use types::{LeaseId, Revision};
@@ -133,10 +133,18 @@ impl StoreState {
     /// The cursor is created before the compaction is read. So every row that a physical compaction deleted before belongs to a
     /// revision that this compaction makes unreadable.
     pub(crate) fn reader(&self) -> Result<RevisionReader<'_>, StoreError> {
+        self.reader_with(Engine::cursor)
+    }
+
+    /// Like [`StoreState::reader`], with the function that creates the cursor.
+    pub(crate) fn reader_with(
+        &self,
+        create_cursor: fn(&Engine, Keyspace) -> Result<Cursor<'_>, EngineError>,
+    ) -> Result<RevisionReader<'_>, StoreError> {
         let published = self.published();
         // Read before the cursor is created: once a cleanup is removed from the list, its tombstones are on the engine.
         let lease_cleanups = self.lease_cleanups.borrow().clone();
-        let cursor = self.engine.cursor(layout::KEYS)?;
+        let cursor = create_cursor(&self.engine, layout::KEYS)?;
         let compacted = self.published().compacted;
         Ok(RevisionReader::published(cursor, published.revision, compacted, lease_cleanups))
     }

@@ -4,6 +4,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use arc_swap::Guard;
 use bytes::Bytes;
+use engine::Engine;
 use types::{KeyRange, LeaseId, Revision};
 
 use crate::{
@@ -69,7 +70,9 @@ impl View {
         if let Some(outcome) = indexed_read::range_at_latest(&shared, range, bytes_max)? {
             return Ok(outcome.whole());
         }
-        let mut reader = shared.reader()?;
+        // A paginated read visits each block once, so caching its blocks would only evict those of other reads.
+        let is_later_page = range.revision.is_some() && range.limit.is_some();
+        let mut reader = if is_later_page { shared.reader_with(Engine::uncached_cursor)? } else { shared.reader()? };
         let at = reader.at(range.revision)?;
         let count = if range.may_end_early() { indexed_read::count(&shared, &range.keys, at)? } else { None };
         Ok(reader.range_within(range, bytes_max, count)?.whole())

@@ -186,6 +186,17 @@ impl Engine {
         }
     }
 
+    /// Like [`Engine::cursor`], for rows that are read only once. It adds no blocks to the block cache.
+    ///
+    /// # Errors
+    /// The errors of [`Engine::cursor`].
+    pub fn uncached_cursor(&self, keyspace: Keyspace) -> Result<Cursor<'_>, EngineError> {
+        match &self.0 {
+            Kind::Rocks(rocks) => rocks.uncached_cursor(keyspace).map(CursorKind::Rocks).map(Cursor),
+            Kind::Journal(_) | Kind::Memory(_) => self.cursor(keyspace),
+        }
+    }
+
     /// Creates a snapshot of all keyspaces.
     pub fn snapshot(&self) -> Snapshot<'_> {
         Snapshot(match &self.0 {

@@ -136,6 +136,12 @@ impl Rocks {
         Ok(self.0.db.raw_iterator_cf(self.column_family(keyspace)?))
     }
 
+    pub(crate) fn uncached_cursor(&self, keyspace: Keyspace) -> Result<RocksCursor<'_>, EngineError> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        Ok(self.0.db.raw_iterator_cf_opt(self.column_family(keyspace)?, options))
+    }
+
     pub(crate) fn snapshot(&self) -> RocksSnapshot<'_> {
         RocksSnapshot { rocks: self, snapshot: self.0.db.snapshot() }
     }
