@@ -62,7 +62,7 @@ pub struct Config {
     pub snapshot_chunk_bytes: usize,
     /// Maximum number of bytes of a snapshot that are sent in a second. Default 64 MiB.
     pub snapshot_bytes_per_second: u64,
-    /// Memory for recent entries, so that replication and apply need not read the disk. Default 32 MiB.
+    /// Memory for recent entries, so that replication and apply need not read the disk. Default 8 MiB.
     pub cache_bytes_max: usize,
     /// After this many entries a snapshot is taken, and the log is purged. Default 10 000.
     pub snapshot_count: u64,
@@ -97,7 +97,7 @@ impl Config {
             append_bytes_max: 1 << 20,
             snapshot_chunk_bytes: 512 << 10,
             snapshot_bytes_per_second: 64 << 20,
-            cache_bytes_max: 32 << 20,
+            cache_bytes_max: 8 << 20,
             snapshot_count: 10_000,
             snapshot_catchup_entries: 5_000,
         }
