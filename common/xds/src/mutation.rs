@@ -145,6 +145,11 @@ impl Mutations {
         self.add.iter().map(|(name, ..)| name)
     }
 
+    /// Keeps only the additions to the headers that pass the test.
+    pub(crate) fn retain_added(&mut self, is_kept: impl Fn(&HeaderName) -> bool) {
+        self.add.retain(|(name, ..)| is_kept(name));
+    }
+
     /// Applies mutations that have no command operators.
     pub fn apply(&self, headers: &mut Headers) {
         self.apply_with(headers, |_| None);

@@ -45,13 +45,13 @@ const HANDLED: [KnownHeader; 19] = [
 ];
 
 /// The headers by which a proxy names its client. A sidecar's policies trust the `x-forwarded-for` of a gateway.
-const PEER_IDENTITY: KnownHeaders = KnownHeaders::of(&[
+const PEER_IDENTITY: [KnownHeader; 5] = [
     known::X_ENVOY_PEER_METADATA,
     known::X_ENVOY_PEER_METADATA_ID,
     known::X_FORWARDED_CLIENT_CERT,
     known::X_FORWARDED_FOR,
     known::X_ENVOY_EXTERNAL_ADDRESS,
-]);
+];
 
 const ENVOY_PREFIX: &str = "x-envoy-";
 /// What follows `x-envoy-` in the headers by which a client could change how Envoy treats its request. Envoy trusts
@@ -193,7 +193,7 @@ impl Sanitizer {
             |rules: &Self| matches!(rules.treatment(header, false), Treatment::Forward | Treatment::KeepInHead);
         let at_edge = Self { is_edge_proxy: true, has_api_products: true, ..Self::default() };
         target == Target::Response
-            || (!PEER_IDENTITY.contains(known) && passes(&at_edge) && (target == Target::Call || passes(self)))
+            || (!is_peer_identity(name) && passes(&at_edge) && (target == Target::Call || passes(self)))
     }
 
     fn treatment(&self, header: Header<'_>, is_from_gateway: bool) -> Treatment {
@@ -231,6 +231,11 @@ impl Sanitizer {
             Treatment::Forward
         }
     }
+}
+
+/// Whether a proxy names its client in this header, or in an alias of it.
+pub(crate) fn is_peer_identity(name: &HeaderName) -> bool {
+    PEER_IDENTITY.iter().any(|own| folds_to(name.as_str().as_bytes(), own.name()))
 }
 
 /// Whether [`fold_header_name`] gives `folded` for this name. It allocates nothing, and most names differ in their lengths.

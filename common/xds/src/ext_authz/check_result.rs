@@ -4,7 +4,13 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header::HOST};
 use message::RequestHead;
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
-use crate::{AmbiguousPath, mutation::Mutations, query::with_parameters, sanitizer::remove_aliases, wire::XdsError};
+use crate::{
+    AmbiguousPath,
+    mutation::Mutations,
+    query::with_parameters,
+    sanitizer::{is_peer_identity, remove_aliases},
+    wire::XdsError,
+};
 
 /// A valid decision of the authorization service.
 #[derive(Debug)]
@@ -66,6 +72,13 @@ impl CheckMutations {
             self.remove.extend(Some(name).filter(|name| *name != HOST));
         }
         Ok(())
+    }
+
+    /// Drops the mutations of the headers in which the proxy names its client.
+    pub(super) fn keep_peer_identity(&mut self) {
+        self.set.retain_added(|name| !is_peer_identity(name));
+        self.joined.retain(|(name, _)| !is_peer_identity(name));
+        self.remove.retain(|name| !is_peer_identity(name));
     }
 
     pub(super) fn set_parameter(&mut self, name: String, value: &str) {

@@ -49,7 +49,7 @@ pub struct Authorizer {
     /// Where a client is redirected that the service denies with status 401.
     sign_in_url: Option<Format>,
     derived_headers: DerivedHeaders,
-    /// What it was compiled from.
+    /// What it was compiled from. Only the authorizer of a route has the second part.
     settings: Box<(ExtAuthz, Option<ExternalAuth>)>,
 }
 
@@ -223,6 +223,10 @@ impl Authorizer {
             let mut result = self.check_result(response)?;
             if let (CheckResult::Allowed(mutations), Some(input)) = (&mut result, input) {
                 self.derived_headers.add_to(mutations, &input)?;
+            }
+            // A tenant may choose the service of a route, and the sidecars of other namespaces trust these headers.
+            if let (CheckResult::Allowed(mutations), Some(_)) = (&mut result, &self.settings.1) {
+                mutations.keep_peer_identity();
             }
             Ok(result)
         });

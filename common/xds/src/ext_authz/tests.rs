@@ -350,3 +350,45 @@ fn the_status_of_an_http_service_decides() {
     }
     assert_eq!(denial(&authorizer, Ok(reply(500))).map(|(status, ..)| status), Some(403));
 }
+
+#[test]
+fn the_service_of_a_route_cannot_change_the_client_address() {
+    const NAME: &str = "x-forwarded-for";
+    let target = TargetSpecifier::EnvoyGrpc(EnvoyGrpc { cluster_name: "a".to_owned(), ..EnvoyGrpc::default() });
+    let grpc = Services::GrpcService(GrpcService { target_specifier: Some(target), ..GrpcService::default() });
+    let server = HttpUri { http_upstream_type: Some(HttpUpstreamType::Cluster("a".to_owned())), ..HttpUri::default() };
+    let http = Services::HttpService(HttpService { server_uri: Some(server), ..HttpService::default() });
+    let of_grpc = |name, append| {
+        let allowed = OkHttpResponse { headers: vec![option(name, "6.6.6.6", append)], ..OkHttpResponse::default() };
+        reply(&CheckResponse { http_response: Some(HttpResponse::OkResponse(allowed)), ..CheckResponse::default() })
+    };
+    let of_http = |name: &'static str, value| {
+        let mut response = AuthzResponse::default();
+        response.headers.insert(name, http::HeaderValue::from_static(value));
+        response
+    };
+    for (services, response) in [
+        (&grpc, of_grpc(NAME, None)),
+        (&grpc, of_grpc(NAME, Some(true))),
+        (&grpc, of_grpc("x_forwarded_for", None)),
+        (&http, of_http(NAME, "6.6.6.6")),
+        (&http, of_http("x-envoy-auth-headers-to-remove", NAME)),
+    ] {
+        let settings = ExtAuthz { services: Some(services.clone()), ..ExtAuthz::default() };
+        let wire = proto::route::ExternalAuth {
+            ext_authz: prost::Message::encode_to_vec(&settings).into(),
+            copies_all_headers: true,
+            derived_request_headers: vec![proto::route::Header { name: NAME.to_owned(), format: "7.7.7.7".to_owned() }],
+            ..Default::default()
+        };
+        let derives_nothing = proto::route::ExternalAuth { derived_request_headers: Vec::new(), ..wire.clone() };
+        for wire in [wire, derives_nothing] {
+            let (decision, head) = with_request(|request| {
+                request.head.headers.insert(NAME, "10.0.0.7");
+                Authorizer::for_route(&wire).expect("valid").decide(request, None, Ok(response.clone()))
+            });
+            decision.expect("allowed");
+            assert_eq!(values(&head.headers, NAME), ["10.0.0.7"]);
+        }
+    }
+}
