@@ -148,3 +148,40 @@ spec:
         assert_eq!(found.iter().any(|warning| warning.message.contains("does not own")), is_refused, "{domain}");
     }
 }
+
+#[test]
+fn a_tenant_does_not_choose_the_client_address_of_a_check_by_another_namespace() {
+    let shared = "
+{apiVersion: v1, kind: Service, metadata: {name: pay, namespace: bank}, spec: {ports: [{port: 80}]}}
+---
+{apiVersion: networking.k8s.io/v1, kind: IngressClass, metadata: {name: nginx}, spec: {controller: meshstore.io/ingress-nginx}}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: ReferenceGrant
+metadata: {name: shop, namespace: bank}
+spec: {from: [{group: networking.k8s.io, kind: Ingress, namespace: shop}], to: [{group: '', kind: Service}]}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: sent, namespace: shop}, data: {X-Forwarded-For: 6.6.6.6}}";
+    let before = with(&mesh(shared), &of_tenant("Service", "web", "ports: [{port: 80}]"));
+    for (service, is_refused) in [("pay.bank", true), ("web.shop", false)] {
+        let ingress = format!(
+            "
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: a
+  namespace: shop
+  annotations:
+    {UID_ANNOTATION}: u
+    nginx.ingress.kubernetes.io/auth-url: http://{service}.svc.cluster.local/
+    nginx.ingress.kubernetes.io/auth-proxy-set-headers: shop/sent
+spec:
+  ingressClassName: nginx
+  rules:
+  - host: shop.test
+    http: {{paths: [{{path: /, pathType: Prefix, backend: {{service: {{name: web, port: {{number: 80}}}}}}}}]}}"
+        );
+        let found = warnings(&before, &ingress);
+        assert_eq!(found.iter().any(|warning| warning.message.contains("x-forwarded-for")), is_refused, "{found:?}");
+    }
+}
