@@ -24,7 +24,7 @@ use crate::{
     confine::violations,
     mesh::{
         ByAge, Mesh, Snapshot,
-        scripts::{SCRIPT_BYTES_MAX, SCRIPTS_MAX},
+        scripts::{SCRIPT_BYTES_MAX, SCRIPTS_MAX, beyond_quota},
     },
     translate::{Translator, field_error},
 };
@@ -57,8 +57,6 @@ struct Usage {
     /// The size of the JSON of all `ProxySettings`.
     settings_bytes: usize,
     header_operations: usize,
-    scripts: usize,
-    script_bytes: usize,
 }
 
 /// What the destination rules for one host add up to.
@@ -107,7 +105,11 @@ pub fn refusals(before: &Mesh, after: Snapshot, namespaces: &[String], written: 
     let Some(last) = written.last() else { return Vec::new() };
     let [earlier, now] = [&before.snapshot, &after].map(resources_of);
     let excesses = namespaces.iter().filter_map(|name| {
-        let excess = Usage::of(name, &now, &after.domain).excess(&Usage::of(name, &earlier, &after.domain))?;
+        let excess = Usage::of(name, &now, &after.domain).excess(&Usage::of(name, &earlier, &after.domain));
+        let excess = excess.or_else(|| {
+            let fails_more = !beyond_quota(&after, name).is_subset(&beyond_quota(&before.snapshot, name));
+            fails_more.then(|| format!("more than its quota of {SCRIPTS_MAX} scripts with {SCRIPT_BYTES_MAX} bytes"))
+        })?;
         Some(FieldError::new(
             last,
             "spec",
@@ -211,10 +213,6 @@ impl Usage {
                     usage.settings_bytes += resource.to_json().len();
                     usage.header_operations += settings.header_operations();
                 }
-                Spec::TrafficExtension(extension) => {
-                    usage.scripts += 1;
-                    usage.script_bytes += extension.code().len();
-                }
                 Spec::ServiceEntry(entry) => {
                     let names: usize = entry.subject_alt_names.iter().map(String::len).sum();
                     usage.bytes +=
@@ -252,8 +250,6 @@ impl Usage {
             (self.clusters, before.clusters, CLUSTERS_MAX, "xDS clusters, one for each port and subset of a host"),
             (self.settings_bytes, before.settings_bytes, SETTINGS_BYTES_MAX, "bytes of ProxySettings"),
             (self.header_operations, before.header_operations, HEADER_OPERATIONS_MAX, "header operations"),
-            (self.scripts, before.scripts, SCRIPTS_MAX, "scripts"),
-            (self.script_bytes, before.script_bytes, SCRIPT_BYTES_MAX, "bytes of scripts"),
             (self.hash_entries, before.hash_entries, HASH_ENTRIES_MAX, "entries of consistent hashing tables"),
             (
                 self.bytes,
