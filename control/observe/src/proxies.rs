@@ -9,7 +9,7 @@ mod propagation;
 mod state;
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     time::{Duration, Instant},
 };
 
@@ -31,7 +31,7 @@ const PROBLEM_LENGTH_MAX: usize = 512;
 const UNHEALTHY_MAX: usize = 100;
 
 /// A proxy, by its certificate and the ID of its xDS node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ProxyKey {
     /// The service account, or the joined host, whose limits it uses.
     pub(crate) quota_identity: SpiffeId,
@@ -65,12 +65,23 @@ pub(crate) struct ProxyReports {
     service_account_max: usize,
     last_stream: u64,
     proxies: HashMap<ProxyKey, LastReport>,
+    /// The number of proxies of each quota identity.
+    counts: HashMap<SpiffeId, usize>,
+    /// The disconnected proxies, in the order in which they expire or are evicted.
+    disconnected: BTreeSet<(Instant, ProxyKey)>,
 }
 
 impl ProxyReports {
     /// `service_account_max`: the maximum number of proxies of one service account.
     pub(crate) fn new(max: usize, service_account_max: usize) -> Self {
-        Self { max, service_account_max, last_stream: 0, proxies: HashMap::new() }
+        Self {
+            max,
+            service_account_max,
+            last_stream: 0,
+            proxies: HashMap::new(),
+            counts: HashMap::new(),
+            disconnected: BTreeSet::new(),
+        }
     }
 
     /// The ID of a new stream.
@@ -110,7 +121,11 @@ impl ProxyReports {
             received: Instant::now(),
             disconnected: None,
         };
-        self.proxies.insert(key.clone(), reported);
+        match self.proxies.insert(key.clone(), reported) {
+            None => *self.counts.entry(key.quota_identity.clone()).or_default() += 1,
+            Some(LastReport { disconnected: Some(since), .. }) => _ = self.disconnected.remove(&(since, key.clone())),
+            Some(_) => {}
+        }
     }
 
     /// Records that the last report is from the proxy of a Kubernetes pod.
@@ -136,21 +151,33 @@ impl ProxyReports {
 
     /// Whether the service account may have one more proxy. At a limit, the proxy that has been disconnected for longest is evicted.
     fn has_capacity(&mut self, quota_identity: &SpiffeId) -> bool {
-        let is_own = |key: &ProxyKey| key.quota_identity == *quota_identity;
-        let is_account_full = self.proxies.keys().filter(|key| is_own(key)).count() >= self.service_account_max;
+        let is_account_full = self.counts.get(quota_identity).copied().unwrap_or_default() >= self.service_account_max;
         if !is_account_full && self.proxies.len() < self.max {
             return true;
         }
-        let candidates = self.proxies.iter().filter(|(key, _)| !is_account_full || is_own(key));
-        let disconnected = candidates.filter_map(|(key, reported)| Some((reported.disconnected?, key)));
-        let oldest = disconnected.min_by_key(|(since, _)| *since).map(|(_, key)| key.clone());
-        oldest.is_some_and(|key| self.proxies.remove(&key).is_some())
+        let oldest =
+            self.disconnected.iter().find(|(_, key)| !is_account_full || key.quota_identity == *quota_identity);
+        let Some(oldest) = oldest.cloned() else { return false };
+        self.evict(&oldest);
+        true
+    }
+
+    /// Forgets a disconnected proxy.
+    fn evict(&mut self, entry: &(Instant, ProxyKey)) {
+        let (_, key) = entry;
+        self.disconnected.remove(entry);
+        self.proxies.remove(key);
+        match self.counts.get_mut(&key.quota_identity) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = self.counts.remove(&key.quota_identity),
+        }
     }
 
     /// The stream has closed. If the proxy has another one, nothing changes.
     pub(crate) fn end(&mut self, key: &ProxyKey, stream: u64) {
         if let Some(reported) = self.proxies.get_mut(key).filter(|reported| reported.stream == stream) {
             reported.disconnected = Some(reported.received);
+            self.disconnected.insert((reported.received, key.clone()));
         }
     }
 
@@ -163,9 +190,11 @@ impl ProxyReports {
         member: &str,
         disconnected_proxy_retention: Duration,
     ) -> Vec<ObservedProxy> {
-        self.proxies.retain(|_, reported| {
-            reported.disconnected.is_none_or(|disconnected| disconnected.elapsed() < disconnected_proxy_retention)
-        });
+        while let Some(oldest) = self.disconnected.first().cloned()
+            && oldest.0.elapsed() >= disconnected_proxy_retention
+        {
+            self.evict(&oldest);
+        }
         let mut reports: HashMap<_, _> = self
             .proxies
             .iter()
@@ -306,5 +335,25 @@ mod tests {
             reports.put(&other(node), 1, "", &ProxyReport::default());
         }
         assert_eq!(reports.proxies.len(), 3);
+    }
+
+    /// A new proxy is admitted by these indexes alone, without a scan of the others.
+    #[test]
+    fn the_indexes_follow_reconnects_evictions_and_expiry() {
+        let indexed = |reports: &ProxyReports| (reports.counts.values().sum::<usize>(), reports.disconnected.len());
+        let mut reports = ProxyReports::new(10, 2);
+        for node in ["a", "b"] {
+            reports.put(&key(node), 1, "", &ProxyReport::default());
+            reports.end(&key(node), 1);
+        }
+        assert_eq!(indexed(&reports), (2, 2));
+        for (node, expected) in [("a", (2, 1)), ("a", (2, 1)), ("evicts-b", (2, 0)), ("refused", (2, 0))] {
+            reports.put(&key(node), 2, "", &ProxyReport::default());
+            assert_eq!(indexed(&reports), expected, "{node}");
+        }
+        reports.end(&key("a"), 2);
+        reports.end(&key("evicts-b"), 2);
+        assert_eq!(reports.observed_proxies(Vec::new(), Vec::new(), "m", Duration::ZERO).len(), 0);
+        assert!(reports.proxies.is_empty() && reports.counts.is_empty() && reports.disconnected.is_empty());
     }
 }
