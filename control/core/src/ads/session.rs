@@ -539,7 +539,7 @@ impl Subscription {
     fn stale<'a>(&'a self, resources: &'a Resources) -> impl Iterator<Item = &'a Name> {
         let dirty = self.compared.iter().flat_map(|compared| &compared.dirty);
         let dirty = dirty.filter(|name| self.client_resources.contains_key(*name));
-        let all = self.client_resources.keys().filter(|_| self.compared.is_none());
+        let all = self.compared.is_none().then(|| self.client_resources.keys()).into_iter().flatten();
         dirty.chain(all).filter(|name| resources.get(name).is_none())
     }
 
