@@ -87,6 +87,9 @@ pub(crate) enum Read {
     Unenforced(String),
 }
 
+/// The hash of reads is keyed, since proxies choose some of the names.
+static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
 thread_local! {
     static RECORD: RefCell<Option<BTreeSet<Read>>> = const { RefCell::new(None) };
 }
@@ -159,9 +162,8 @@ impl ReadSet {
         self.0.reads.binary_search(read).is_ok()
     }
 
-    /// Identifies equal sets within this process. The hash is keyed, since proxies choose some of the names.
+    /// Identifies equal sets within this process.
     pub(crate) fn fingerprint(&self) -> u64 {
-        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         *self.0.fingerprint.get_or_init(|| HASHER.hash_one(&self.0.reads))
     }
 }
@@ -259,12 +261,14 @@ pub(crate) struct ChangeSet {
 #[derive(Debug)]
 pub(crate) struct ReadSetIndex<K> {
     reads: HashMap<K, ReadSet>,
-    readers: HashMap<Read, BTreeSet<K>>,
+    /// The hash of each read, with its reader. Most reads have one reader, so a set for each would be mostly empty.
+    /// A collision only repeats a computation. No entry has `None`, which is the lower bound of a lookup.
+    readers: BTreeSet<(u64, Option<K>)>,
 }
 
 impl<K> Default for ReadSetIndex<K> {
     fn default() -> Self {
-        Self { reads: HashMap::new(), readers: HashMap::new() }
+        Self { reads: HashMap::new(), readers: BTreeSet::new() }
     }
 }
 
@@ -272,7 +276,7 @@ impl<K: Clone + Ord + Hash> ReadSetIndex<K> {
     /// Adds a computation that is not in the index.
     pub(crate) fn insert(&mut self, key: K, reads: ReadSet) {
         for read in reads.iter().filter(|read| !matches!(read, Read::Clusters(_))) {
-            self.readers.entry(read.clone()).or_default().insert(key.clone());
+            self.readers.insert((HASHER.hash_one(read), Some(key.clone())));
         }
         self.reads.insert(key, reads);
     }
@@ -280,21 +284,21 @@ impl<K: Clone + Ord + Hash> ReadSetIndex<K> {
     pub(crate) fn remove(&mut self, key: &K) {
         let Some(reads) = self.reads.remove(key) else { return };
         for read in reads.iter() {
-            let Some(readers) = self.readers.get_mut(read) else { continue };
-            readers.remove(key);
-            if readers.is_empty() {
-                self.readers.remove(read);
-            }
+            self.readers.remove(&(HASHER.hash_one(read), Some(key.clone())));
         }
     }
 
     /// The computations that have read any of `changed`.
     pub(crate) fn of(&self, changed: &ChangeSet) -> BTreeSet<K> {
-        // A wildcard has no entry of its own, so this scans them. Such changes are rare.
-        let covered = changed.patterns.iter().flat_map(|pattern| {
-            self.readers.keys().filter(|read| matches!(read, Read::Host(host) if covers(pattern, host)))
+        let named = changed.parts.iter().map(|read| HASHER.hash_one(read)).flat_map(|hash| {
+            self.readers.range((hash, None)..).map_while(move |(other, key)| key.as_ref().filter(|_| *other == hash))
         });
-        changed.parts.iter().chain(covered).filter_map(|read| self.readers.get(read)).flatten().cloned().collect()
+        // A wildcard has no entry of its own, so this scans all reads. Such changes are rare.
+        let covered = changed.patterns.iter().flat_map(|pattern| {
+            let is_covered = move |read: &Read| matches!(read, Read::Host(host) if covers(pattern, host));
+            self.reads.iter().filter(move |(_, reads)| reads.iter().any(is_covered)).map(|(key, _)| key)
+        });
+        named.chain(covered).cloned().collect()
     }
 }
 
