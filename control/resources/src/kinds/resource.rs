@@ -264,7 +264,8 @@ impl Resource {
         if named != *id {
             return Err(UnreadableResource::NameMismatch(named));
         }
-        Ok(Self { id: named, labels: metadata.labels, annotations: metadata.annotations, spec })
+        // serde gives each list room for at least four items, and a route takes a kilobyte. A clone has no spare capacity.
+        Ok(Self { id: named, labels: metadata.labels, annotations: metadata.annotations, spec: spec.clone() })
     }
 
     /// Decodes a document of the mesh API, for analysis. Also returns whether it has redacted values, which do not validate.
