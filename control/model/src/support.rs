@@ -59,6 +59,8 @@ pub enum Feature {
     ScriptSandbox,
     /// A script for the outbound requests to some ports. Otherwise all outbound requests fail.
     ScriptPorts,
+    /// A sidecar reads the metadata of its outbound routes. Otherwise a route table that is sent whole leaves it out.
+    RouteMetadata,
 }
 
 impl Client {
@@ -89,6 +91,7 @@ impl Client {
             | Feature::HeaderTrust
             | Feature::ClusterTcpSettings
             | Feature::Instances
+            | Feature::RouteMetadata
             | Feature::OwnTelemetry => &[BuiltIn, Grpc],
         };
         clients.contains(&self)

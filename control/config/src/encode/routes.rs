@@ -1,4 +1,4 @@
-//! Encodes the routes of the [`model`] as Envoy's routes. Nothing changes a route after that.
+//! Encodes the routes of the [`model`] as Envoy's routes. Nothing changes what a route does after that.
 //!
 //! - Each match becomes a route of its own. A prefix of segments becomes two: the path itself, and the prefix with a slash.
 //! - Backends become weighted clusters, which can differ only in their headers and their host.
@@ -202,6 +202,18 @@ fn source_metadata(route: &HttpRoute) -> Option<Metadata> {
     own.extend((!reserved.is_empty()).then(|| (IDENTITY_HEADERS_KEY, string_value(&reserved.join(",")))));
     let own = (!own.is_empty()).then(|| (DISCOVERY_METADATA, fields(own)));
     Some(metadata([("istio", fields([("config", string_value(&path))]))].into_iter().chain(own)))
+}
+
+/// Removes what an Envoy sidecar does not read of an outbound route, which is a fifth of a route table.
+///
+/// None of its filters or log formats uses the metadata. Envoy finds a retry predicate by its type, and not by its name.
+pub(crate) fn compact(route: &mut Route) {
+    route.metadata = None;
+    if let Some(WireAction::Route(RouteAction { retry_policy: Some(policy), .. })) = &mut route.action {
+        for predicate in &mut policy.retry_host_predicate {
+            predicate.name = predicate.name.replace("envoy.retry_host_predicates.", "");
+        }
+    }
 }
 
 /// The route from a sidecar to its own workload.

@@ -95,10 +95,10 @@ impl AppliedMesh {
         let status = snapshot.iter().map(|one| (one.id().to_string(), conditions.status_of(one.id(), 1))).collect();
         let proxies = NODES
             .iter()
-            .map(|(name, node)| ProxyXds {
-                name,
-                built_in: compile(&compiled, node),
-                envoy: compile(&compiled, &as_envoy(node)),
+            .map(|(name, node)| {
+                let built_in = compile(&compiled, node);
+                let envoy = without_compaction(compile(&compiled, &as_envoy(node)), &built_in);
+                ProxyXds { name, built_in, envoy }
             })
             .collect();
         Ok(Self { snapshot, unresolved: result.unresolved, warnings: result.warnings, status, proxies })
@@ -108,6 +108,27 @@ impl AppliedMesh {
 fn as_envoy(node: &Node) -> Node {
     let filter_chain = Extension { name: "envoy.filters.http.filter_chain".to_owned(), ..Extension::default() };
     Node { user_agent_name: "envoy".to_owned(), extensions: vec![filter_chain], ..node.clone() }
+}
+
+/// The outbound routes of an Envoy sidecar have no metadata, and a short name for their retry predicate. Each snapshot would
+/// repeat that. So a virtual host that differs in nothing else is replaced by that of the built-in proxy.
+fn without_compaction(mut envoy: Xds, built_in: &Xds) -> Xds {
+    for (label, host) in envoy.iter_mut().filter(|(label, _)| label.starts_with("rds http_proxy ")) {
+        let text = host.to_string();
+        assert!(!text.contains("filterMetadata") && !text.contains("envoy.retry_host_predicates."), "{label}");
+        let Some(full) = built_in.get(label) else { continue };
+        let mut compact = Value::clone(full);
+        for route in compact.get_mut("routes").and_then(Value::as_array_mut).into_iter().flatten() {
+            route.as_object_mut().unwrap().shift_remove("metadata");
+            if let Some(name) = route.pointer_mut("/route/retryPolicy/retryHostPredicate/0/name") {
+                *name = "previous_hosts".into();
+            }
+        }
+        if compact == **host {
+            *host = Arc::clone(full);
+        }
+    }
+    envoy
 }
 
 fn compile(compiled: &CompiledMesh, node: &Node) -> Xds {

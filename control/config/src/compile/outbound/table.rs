@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use model::{HttpRoute, StringMatch};
+use model::{Feature, HttpRoute, StringMatch};
 use prost::{Message, encoding};
 use proto::envoy::config::route::v3::{RouteConfiguration, Vhds, VirtualHost};
 use resources::Subnet;
@@ -27,7 +27,7 @@ use crate::{
     compile::{CompiledMesh, Dependencies, pipeline::Pipeline},
     encode::{
         resource::EncodedResource,
-        routes::{VIRTUAL_HOSTS_FIELD, route_table},
+        routes::{VIRTUAL_HOSTS_FIELD, compact, route_table},
         wire,
     },
     mesh::Changes,
@@ -112,6 +112,9 @@ impl EncodedVirtualHost {
         if proxy.uses_vhds {
             // VHDS needs unique names, which start with that of the table.
             host.name = format!("{HTTP_PROXY_ROUTES}/{domain}");
+        } else if !proxy.client.has(Feature::RouteMetadata) {
+            // Each change of a route sends the whole table again.
+            host.routes.iter_mut().for_each(compact);
         }
         Some(Self { resource: EncodedResource::new(&host.name, &host, revision), domains: host.domains })
     }
