@@ -95,6 +95,8 @@ impl<'a> Bench<'a> {
     }
 
     async fn connect(&mut self, profiles: impl Iterator<Item = Profile>) -> anyhow::Result<()> {
+        let lacks_vhds = self.args.without_vhds;
+        let profiles = profiles.map(|profile| Profile { lacks_vhds, ..profile });
         let added = Subscriber::issue_all(&self.admin, profiles).await?;
         let title = format!("first sync of {}", added.len());
         let before = self.settle().await?;

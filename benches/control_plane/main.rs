@@ -48,6 +48,9 @@ struct Args {
     /// In `unreached` and `storm`, the proxies are Envoys with a Sidecar resource, instead of ours.
     #[arg(long)]
     envoy: bool,
+    /// The Envoys are older than 1.40, and get whole route tables. It does not apply to `storm`.
+    #[arg(long)]
+    without_vhds: bool,
     /// Given by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,

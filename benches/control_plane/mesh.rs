@@ -36,6 +36,7 @@ pub(crate) fn proxy(service: usize, instance: usize, is_envoy: bool) -> Profile 
         namespace: namespace(service),
         service_account: name(service),
         hosts: if is_envoy { Vec::new() } else { called(service).map(host).collect() },
+        lacks_vhds: false,
     }
 }
 

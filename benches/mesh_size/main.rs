@@ -126,6 +126,7 @@ async fn with_subscribers(mesh: &Mesh, admin: &Client, args: &Args, services: us
             namespace: "default".to_owned(),
             service_account: "subscriber".to_owned(),
             hosts: called.map(|service| format!("s{service}")).collect(),
+            lacks_vhds: false,
         }
     });
     let mut subscribers = Subscribers::default();

@@ -43,8 +43,10 @@ pub(crate) struct Profile {
     pub(crate) namespace: String,
     /// Also its label `app`.
     pub(crate) service_account: String,
-    /// The hosts that it subscribes to by on-demand xDS, as our proxy. Without any, it subscribes to everything, as Envoy 1.40.
+    /// The hosts that it subscribes to by on-demand xDS, as our proxy. Without any, it subscribes to everything, as Envoy.
     pub(crate) hosts: Vec<String>,
+    /// Whether that Envoy is 1.39 instead of 1.40, and so gets no VHDS.
+    pub(crate) lacks_vhds: bool,
 }
 
 impl Profile {
@@ -69,7 +71,8 @@ impl Profile {
         let mut node = agent::node(&config, bind.ip());
         if self.hosts.is_empty() {
             "envoy".clone_into(&mut node.user_agent_name);
-            let version = Some(SemanticVersion { major_number: 1, minor_number: 40, patch: 0 });
+            let minor_number = if self.lacks_vhds { 39 } else { 40 };
+            let version = Some(SemanticVersion { major_number: 1, minor_number, patch: 0 });
             node.user_agent_version_type =
                 Some(UserAgentVersionType::UserAgentBuildVersion(BuildVersion { version, metadata: None }));
         }
