@@ -10,6 +10,8 @@ from processes import TEMPLATES, Sandbox, extract, find_program, free_port
 
 # The script of a Lua gateway, quoted for YAML.
 SCRIPT = json.dumps((TEMPLATES / "headers.lua").read_text())
+# The Gateway API selects the proxies of a Gateway by this label.
+GATEWAY_LABEL = "gateway.networking.k8s.io/gateway-name=edge"
 
 
 class Topology(Enum):
@@ -85,7 +87,7 @@ class Meshstore:
 
     def start_proxy(self, sandbox: Sandbox, server: str, role: str, service_account: str, *flags: str) -> int:
         """Returns the PID of a new sidecar or gateway."""
-        labels = "istio=ingressgateway" if role == "gateway" else f"app={service_account}"
+        labels = GATEWAY_LABEL if role == "gateway" else f"app={service_account}"
         common = [f"--server={server}", f"--labels={labels}"]
         create_token = ["cluster", "token", "create", f"default/{service_account}", "--output-dir", service_account]
         sandbox.run(self.binary, *create_token, *common)

@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
+import large_gateway
 import workloads
 from processes import Sandbox, free_port
 from proxies import Deployment, Meshstore, Topology, envoy, haproxy, nginx, no_proxy
@@ -115,6 +116,11 @@ def idle_process(subject: str, field: str) -> Row:
     return Row(subject, "MiB", measure)
 
 
+def many_routes(plan: Plan) -> Values:
+    """Returns the private memory of our gateways with 5,000 routes and Services, in MiB."""
+    return {name: large_gateway.private_memory(build) for name, build in plan.builds.items()}
+
+
 def idle_run(plan: Plan) -> Values:
     """Returns the CPU time of `meshstore run` with one port and no traffic. The application does not count."""
     values = {}
@@ -176,6 +182,7 @@ ROWS = {
     "idle-h1": idle_connection("Idle HTTP/1.1 connection, gateway", Topology.GATEWAY, HTTP, workloads.http_get),
     "idle-private": idle_process("Idle sidecar, private memory", "Anonymous"),
     "idle-resident": idle_process("Idle sidecar, resident memory", "Rss"),
+    "gateway-routes": Row("Gateway with 5,000 routes, private memory", "MiB", many_routes),
     "idle-cpu": Row("Idle sidecar of meshstore run", "CPU µs per second", idle_run),
     "binary": Row("Stripped binary", "MB", binary_size),
     **counts("gateway-h1", "Gateway, HTTP/1.1", Topology.GATEWAY, HTTP, "--h1", "-c32"),

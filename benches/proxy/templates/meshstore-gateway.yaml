@@ -3,7 +3,7 @@ apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata: {name: edge}
 spec:
-  selector: {istio: ingressgateway}
+  selector: {gateway.networking.k8s.io/gateway-name: edge}
   servers: [{bind: 127.0.0.1, port: {number: $port, name: http, protocol: HTTP}, hosts: ["*"]}]
 ---
 apiVersion: networking.istio.io/v1

@@ -3,5 +3,5 @@ apiVersion: extensions.istio.io/v1alpha1
 kind: TrafficExtension
 metadata: {name: headers}
 spec:
-  selector: {matchLabels: {istio: ingressgateway}}
+  selector: {matchLabels: {gateway.networking.k8s.io/gateway-name: edge}}
   lua: {inlineCode: $script}
