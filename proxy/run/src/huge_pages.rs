@@ -7,7 +7,7 @@ use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_
 /// Whether the process has started with them.
 static WERE_ENABLED: OnceLock<bool> = OnceLock::new();
 
-/// Disables them. Call it before the first allocation: the allocator spreads small objects over a wide range of addresses, and
+/// Disables them. Call it first in `main`: the allocator spreads small objects over a wide range of addresses, and
 /// each huge page that it has touched stays resident. A proxy would use four times the memory.
 pub fn disable() {
     let is_enabled = transparent_huge_pages_are_disabled() == Ok(false);
