@@ -128,7 +128,7 @@ impl TaskGroup {
     /// Runs a task without which the process must not continue: its failure is [fatal](Supervisor::fatal). It is
     /// dropped when the group stops.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_graceful(name, self.stop.clone().run_until_cancelled_owned(task));
+        self.spawn_graceful(name, self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
     }
 
     /// Runs such a task that has work to finish: it watches the [stop token](Self::stop_token) itself, and is never
@@ -139,6 +139,8 @@ impl TaskGroup {
         name: &'static str,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<Option<T>> {
+        // Each async function that wraps a future reserves room for further copies of it, on the heap and on the stack.
+        let task = Box::pin(task);
         let group = self.clone();
         self.supervisor.update(name, |_| ());
         self.tracker.spawn(async move {
@@ -177,7 +179,7 @@ impl TaskGroup {
             let mut backoff = RESTART;
             while !group.stop.is_cancelled() {
                 let started = Instant::now();
-                let run = group.run(name, async { start().await });
+                let run = group.run(name, async { Box::pin(start()).await });
                 let Some((_, Some(failure))) = group.stop.run_until_cancelled(run).await else { return };
                 backoff.reset_if_stable(started.elapsed());
                 let delay = backoff.next_delay();
