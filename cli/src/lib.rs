@@ -51,7 +51,7 @@ mod token;
 
 use ::run::{HELPER_COMMAND, HelperProcess};
 use clap::{
-    CommandFactory, FromArgMatches, Parser,
+    Args as _, CommandFactory, FromArgMatches, Parser, Subcommand as _,
     error::{ContextKind, ContextValue, ErrorKind},
 };
 use connection::ConnectionFlags;
@@ -181,7 +181,26 @@ fn exit_code(outcome: Result<(), Failure>) -> ExitCode {
 }
 
 fn command() -> clap::Command {
-    let command = Cli::command()
+    with_conventions(Cli::command())
+}
+
+/// The parser for a command line that starts with `name`. A proxy builds only its own command, because the allocator
+/// would keep the pages of all the others for as long as the proxy runs.
+fn command_for(name: &str) -> clap::Command {
+    let own = match name {
+        "proxy" => proxy::Proxy::augment_subcommands(clap::Command::new("proxy"))
+            .subcommand_required(true)
+            .arg_required_else_help(true),
+        "run" => run::Args::augment_args(clap::Command::new("run")),
+        _ => return command(),
+    };
+    let root = ConnectionFlags::augment_args(clap::Command::new("meshstore"));
+    with_conventions(root.infer_subcommands(true).subcommand(own))
+}
+
+/// Adds what clap cannot derive: the flags of etcdctl, the syntax of values, and plain help texts.
+fn with_conventions(root: clap::Command) -> clap::Command {
+    let command = root
         .mut_args(|flag| flag.hide(true))
         .mut_subcommands(|command| etcd::hide_below_store(etcd::with_connection_flags(command)))
         .override_help(help::OVERVIEW);
@@ -194,7 +213,7 @@ fn parse<T: Into<OsString> + Clone>(line: impl IntoIterator<Item = T>) -> Result
     if name.starts_with("se") && "server".starts_with(&name) {
         words = server::without_empty_flags(words);
     }
-    let matches = command().try_get_matches_from(&words);
+    let matches = command_for(&name).try_get_matches_from(&words);
     Cli::from_arg_matches(&matches.map_err(|error| with_kubectl_hint(with_suggestion(error, &words), &words))?)
 }
 
@@ -468,6 +487,15 @@ mod tests {
         listed.sort_unstable();
         visible.sort_unstable();
         assert_eq!(listed, visible);
+    }
+
+    #[test]
+    fn the_parser_of_a_proxy_prints_what_the_whole_parser_prints() {
+        for line in ["proxy", "proxy --help", "proxy side --help", "proxy gateway --tokn", "run --help"] {
+            let words: Vec<_> = ["meshstore"].into_iter().chain(line.split(' ')).collect();
+            let printed = |parser: clap::Command| parser.try_get_matches_from(&words).unwrap_err().to_string();
+            assert_eq!(printed(command_for(words[1])), printed(command()), "{line}");
+        }
     }
 
     #[test]
