@@ -133,26 +133,33 @@ impl StateDir {
 
     /// Replaces a file. This blocks, so never call it on a worker.
     pub fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        self.write_parts(name, [bytes])
+        self.write_with(name, |file| file.write_all(bytes)).map(drop)
     }
 
-    /// As [`Self::write`], for content that is produced in parts.
-    pub fn write_parts(&self, name: &str, parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> io::Result<()> {
+    /// As [`Self::write`], for content that is produced in parts. Returns the new file, open for reading, or `None` if
+    /// this handle ignores writes.
+    pub fn write_with(
+        &self,
+        name: &str,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<Option<File>> {
         // During a hot restart, two processes write.
         let dir = File::open(&self.path)?;
         dir.lock()?;
         if self.handed_over.is_cancelled() {
-            return Ok(());
+            return Ok(None);
         }
         let temporary = format!(".{name}.new");
         self.remove(&temporary)?;
         let temporary = self.path.join(temporary);
-        let mut file =
-            io::BufWriter::new(OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?);
-        parts.into_iter().try_for_each(|part| file.write_all(part.as_ref()))?;
-        file.into_inner()?.sync_all()?;
+        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&temporary)?;
+        let mut buffered = io::BufWriter::new(file);
+        write(&mut buffered)?;
+        let file = buffered.into_inner()?;
+        file.sync_all()?;
         fs::rename(&temporary, self.path.join(name))?;
-        dir.sync_all()
+        dir.sync_all()?;
+        Ok(Some(file))
     }
 }
 

@@ -1,10 +1,13 @@
 //! Keeps the accepted configuration on disk: resources as received, with their versions.
 //!
 //! - The file holds the private keys of secrets. As every file of the state directory, only its owner can read it.
+//! - The bytes of a resource leave the memory once they are saved. The next save copies them from the previous file.
+//!   That file stays open, so deleting or replacing it loses nothing.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{fs::File, io, os::unix::fs::FileExt, sync::Arc, time::Duration};
 
 use agent::StateDir;
+use parking_lot::Mutex;
 use prost::Message;
 use proto::envoy::service::discovery::v3::{DeltaDiscoveryResponse, Resource as WireResource};
 use tokio_util::sync::CancellationToken;
@@ -32,18 +35,48 @@ pub(crate) fn load(dir: &StateDir) -> io::Result<Vec<NamedResource>> {
     Ok(saved.resources.into_iter().filter_map(resource).collect())
 }
 
-/// Concatenating encoded messages merges them. So the resources are encoded one by one, and a large configuration is never copied whole.
-fn save(dir: &StateDir, resources: &[Arc<NamedResource>]) -> io::Result<()> {
-    let encode = |resource: &Arc<NamedResource>| {
-        let wire = WireResource {
-            name: resource.name.clone(),
-            version: resource.version.clone(),
-            resource: Some(resource.any.clone()),
-            ..WireResource::default()
-        };
-        DeltaDiscoveryResponse { resources: vec![wire], ..DeltaDiscoveryResponse::default() }.encode_to_vec()
-    };
-    dir.write_parts(FILE, resources.iter().map(encode))
+/// One resource as a part of the file. It is a whole response, because concatenating encoded messages merges them.
+pub(super) enum Record {
+    Unsaved(Box<[u8]>),
+    Saved { file: Arc<File>, offset: u64, length: usize },
+}
+
+impl Record {
+    pub(super) fn new(NamedResource { name, version, any, .. }: NamedResource) -> Self {
+        let wire = WireResource { name, version, resource: Some(any), ..WireResource::default() };
+        let response = DeltaDiscoveryResponse { resources: vec![wire], ..DeltaDiscoveryResponse::default() };
+        Self::Unsaved(response.encode_to_vec().into())
+    }
+
+    fn read(&self) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Unsaved(bytes) => Ok(bytes.to_vec()),
+            Self::Saved { file, offset, length } => {
+                let mut bytes = vec![0; *length];
+                file.read_exact_at(&mut bytes, *offset)?;
+                Ok(bytes)
+            }
+        }
+    }
+}
+
+/// Replaces the file, and points the records to the new one. After an error they are unchanged.
+fn save(dir: &StateDir, records: &[Arc<Mutex<Record>>]) -> io::Result<()> {
+    let mut lengths = Vec::with_capacity(records.len());
+    let written = dir.write_with(FILE, |file| {
+        records.iter().try_for_each(|record| {
+            let bytes = record.lock().read()?;
+            lengths.push(bytes.len());
+            file.write_all(&bytes)
+        })
+    })?;
+    let Some(file) = written.map(Arc::new) else { return Ok(()) };
+    let mut offset = 0;
+    for (record, length) in records.iter().zip(lengths) {
+        *record.lock() = Record::Saved { file: file.clone(), offset, length };
+        offset += length as u64;
+    }
+    Ok(())
 }
 
 /// Saves each change until `stop`, then what is not saved yet.
@@ -63,7 +96,7 @@ pub(crate) async fn persist(dir: StateDir, resources: Resources, stop: Cancellat
         }
         changes.mark_unchanged();
         let dir = dir.clone();
-        let all = resources.all();
+        let all = resources.records();
         let written = tokio::task::spawn_blocking(move || save(&dir, &all)).await;
         if let Ok(Err(error)) = written {
             tracing::warn!(%error, "cannot save the configuration to the state directory");
@@ -71,5 +104,34 @@ pub(crate) async fn persist(dir: StateDir, resources: Resources, stop: Cancellat
         if stopped {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use agent::HotRestart;
+    use proto::google::protobuf::Any;
+
+    use super::*;
+    use crate::snapshot::RESOURCE_TYPES;
+
+    #[test]
+    fn unchanged_resources_are_copied_from_the_previous_file_even_if_it_is_deleted() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = StateDir::open(&parent.path().join("state"), &HotRestart::default()).unwrap();
+        let resources = Resources::default();
+        let resource_type = &RESOURCE_TYPES[0];
+        for (name, content) in [("b", "old"), ("c", "last"), ("a", "first"), ("b", "changed")] {
+            let any = Any { type_url: resource_type.type_url.to_owned(), value: content.into() };
+            resources.insert(NamedResource { resource_type, name: name.to_owned(), version: "1".to_owned(), any });
+            dir.remove(FILE).unwrap();
+            save(&dir, &resources.records()).unwrap();
+        }
+        assert!(resources.records().iter().all(|record| matches!(*record.lock(), Record::Saved { .. })));
+        let saved = load(&dir).unwrap();
+        let contents: Vec<_> = saved.iter().map(|resource| str::from_utf8(&resource.any.value).unwrap()).collect();
+        assert_eq!(contents, ["first", "changed", "last"]);
+        assert!(resources.contains(resource_type, "a", &saved[0].any));
+        assert!(!resources.contains(resource_type, "b", &saved[0].any));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    hash::{BuildHasher, RandomState},
     sync::Arc,
 };
 
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use types::names::ROOTS_SECRET;
 
+use super::disk::Record;
 use crate::snapshot::{RESOURCE_TYPES, ResourceType};
 
 /// Accepted resources by type URL and name. Clones share them. Requests never take the lock.
@@ -19,9 +21,17 @@ use crate::snapshot::{RESOURCE_TYPES, ResourceType};
 pub(crate) struct Resources {
     accepted: Arc<Mutex<BTreeMap<&'static str, ByName>>>,
     changed: watch::Sender<()>,
+    /// Its key is random, so a tenant cannot craft two contents with the same hash.
+    hasher: RandomState,
 }
 
-type ByName = BTreeMap<String, Arc<NamedResource>>;
+type ByName = BTreeMap<Box<str>, AcceptedResource>;
+
+struct AcceptedResource {
+    version: Box<str>,
+    content_hash: u64,
+    record: Arc<Mutex<Record>>,
+}
 
 /// One resource with its name and version.
 pub(crate) struct NamedResource {
@@ -45,7 +55,11 @@ impl Resources {
         accepted
             .get(resource_type.type_url)
             .and_then(|accepted| accepted.get(name))
-            .is_some_and(|old| !old.version.is_empty() && old.any == *any)
+            .is_some_and(|old| !old.version.is_empty() && old.content_hash == self.content_hash(any))
+    }
+
+    fn content_hash(&self, any: &Any) -> u64 {
+        self.hasher.hash_one((&any.type_url, &any.value))
     }
 
     /// Whether any version of a resource was accepted.
@@ -54,8 +68,14 @@ impl Resources {
     }
 
     pub(crate) fn insert(&self, resource: NamedResource) {
-        let mut accepted = self.accepted.lock();
-        accepted.entry(resource.resource_type.type_url).or_default().insert(resource.name.clone(), Arc::new(resource));
+        let type_url = resource.resource_type.type_url;
+        let name = resource.name.as_str().into();
+        let accepted = AcceptedResource {
+            version: resource.version.as_str().into(),
+            content_hash: self.content_hash(&resource.any),
+            record: Arc::new(Mutex::new(Record::new(resource))),
+        };
+        self.accepted.lock().entry(type_url).or_default().insert(name, accepted);
     }
 
     pub(crate) fn remove(&self, resource_type: &ResourceType, name: &str) {
@@ -68,14 +88,14 @@ impl Resources {
     pub(crate) fn versions(&self, resource_type: &ResourceType) -> HashMap<String, String> {
         let accepted = self.accepted.lock();
         let accepted = accepted.get(resource_type.type_url).into_iter().flatten();
-        accepted.map(|(name, resource)| (name.clone(), resource.version.clone())).collect()
+        accepted.map(|(name, resource)| (name.to_string(), resource.version.to_string())).collect()
     }
 
     /// All resources, for the disk.
-    pub(crate) fn all(&self) -> Vec<Arc<NamedResource>> {
+    pub(super) fn records(&self) -> Vec<Arc<Mutex<Record>>> {
         let accepted = self.accepted.lock();
         let by_type = RESOURCE_TYPES.iter().filter_map(|resource_type| accepted.get(resource_type.type_url));
-        by_type.flat_map(BTreeMap::values).cloned().collect()
+        by_type.flat_map(BTreeMap::values).map(|resource| resource.record.clone()).collect()
     }
 
     /// Names and versions by type URL, for the admin server.
