@@ -79,7 +79,6 @@ pub struct ClusterEntry {
 }
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most routes have one cluster")]
 enum Clusters {
     One(ClusterEntry),
     /// Clusters with cumulative weights; the total is not 0.

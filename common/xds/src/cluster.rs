@@ -98,7 +98,7 @@ pub struct ClusterConfig {
     /// Its circuit breakers.
     pub thresholds: Thresholds,
     /// `None` without outlier detection.
-    pub outlier: Option<OutlierDetection>,
+    pub outlier: Option<Box<OutlierDetection>>,
     /// `None` without active health checks.
     pub health_check: Option<Arc<HealthCheckConfig>>,
     /// The service that it belongs to.
@@ -240,7 +240,7 @@ impl ClusterConfig {
             proxy_protocol: ProxyProtocol::take(&mut wire.transport_socket)?,
             transport: wire.transport_socket.take().map_or(Ok(Transport::Plain), tls_context::upstream)?,
             thresholds: thresholds(wire.circuit_breakers.take())?,
-            outlier: wire.outlier_detection.take().map(outlier).transpose()?,
+            outlier: wire.outlier_detection.take().map(outlier).transpose()?.map(Box::new),
             service: services.into_iter().next().unwrap_or_default(),
             name,
         };
@@ -325,7 +325,8 @@ fn discovery(name: &Arc<str>, wire: &mut Cluster) -> Result<Discovery, XdsError>
     match kind {
         DiscoveryType::Eds => {
             let eds = wire.eds_cluster_config.take().unwrap_or_default();
-            let service = if eds.service_name.is_empty() { name.clone() } else { eds.service_name.into() };
+            let is_own_name = eds.service_name.is_empty() || *eds.service_name == **name;
+            let service = if is_own_name { name.clone() } else { eds.service_name.into() };
             Ok(Discovery::Eds(service))
         }
         DiscoveryType::Static => {

@@ -5,6 +5,8 @@
 //! - An empty value changes nothing, unless the configuration says to keep it.
 //! - If the command operators copy too much, their remaining headers are removed, so that none keeps what the client has sent.
 
+use std::sync::Arc;
+
 use http::{HeaderName, HeaderValue, header::HOST};
 use message::{Headers, known};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
@@ -34,9 +36,12 @@ macro_rules! take_mutations {
 }
 pub(crate) use take_mutations;
 
-/// Removals, then additions in order.
+/// Removals, then additions in order. Most routes have none, or share those of their virtual host.
 #[derive(Clone, Debug, Default)]
-pub struct Mutations {
+pub struct Mutations(Option<Arc<Operations>>);
+
+#[derive(Clone, Debug, Default)]
+struct Operations {
     remove: Vec<HeaderName>,
     /// They match the names of further headers to remove.
     remove_on_match: Vec<StringMatcher>,
@@ -55,7 +60,7 @@ impl Mutations {
     pub(crate) fn compile(add: Vec<HeaderValueOption>, remove: Vec<String>) -> Result<Self, XdsError> {
         let mut mutations = Self::default();
         for name in remove {
-            mutations.remove.push(header_name(&name)?);
+            mutations.operations_mut().remove.push(header_name(&name)?);
         }
         for option in add {
             mutations.push(option)?;
@@ -65,7 +70,15 @@ impl Mutations {
 
     /// Removes the headers whose names match, except for `host`.
     pub(crate) fn removing(names: StringMatcher) -> Self {
-        Self { remove_on_match: vec![names], ..Self::default() }
+        Self(Some(Arc::new(Operations { remove_on_match: vec![names], ..Operations::default() })))
+    }
+
+    fn operations_mut(&mut self) -> &mut Operations {
+        Arc::make_mut(self.0.get_or_insert_default())
+    }
+
+    fn additions(&self) -> &[(HeaderName, Value, HeaderAppendAction)] {
+        self.0.as_ref().map_or(&[], |operations| &operations.add)
     }
 
     fn push(&mut self, option: HeaderValueOption) -> Result<(), XdsError> {
@@ -94,7 +107,9 @@ impl Mutations {
         match format.as_literal() {
             Some("") if !keep_empty => {}
             Some(text) => self.add(name, text.as_bytes(), action)?,
-            None => self.add.push((header_name(name)?, Value::Variable { format, keep_empty }, action)),
+            None => {
+                self.operations_mut().add.push((header_name(name)?, Value::Variable { format, keep_empty }, action));
+            }
         }
         Ok(())
     }
@@ -103,51 +118,56 @@ impl Mutations {
     pub(crate) fn add(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), XdsError> {
         let value = HeaderValue::from_bytes(value).map_err(|error| XdsError::invalid("header value", error))?;
         if name.eq_ignore_ascii_case(":authority") || name.eq_ignore_ascii_case("host") {
-            self.host = Some(value);
+            self.operations_mut().host = Some(value);
         } else {
-            self.add.push((header_name(name)?, Value::Literal(value), action));
+            self.operations_mut().add.push((header_name(name)?, Value::Literal(value), action));
         }
         Ok(())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.remove.is_empty() && self.remove_on_match.is_empty() && self.add.is_empty() && self.host.is_none()
+        self.0.is_none()
     }
 
     /// These mutations, then those of the outer level. Envoy uses the same order.
     pub(crate) fn then(mut self, outer: &Self) -> Self {
-        self.remove.extend(outer.remove.iter().cloned());
-        self.remove_on_match.extend(outer.remove_on_match.iter().cloned());
-        self.add.extend(outer.add.iter().cloned());
-        self.host = self.host.or_else(|| outer.host.clone());
+        if self.is_empty() {
+            return outer.clone();
+        }
+        let Some(outer) = &outer.0 else { return self };
+        let own = self.operations_mut();
+        own.remove.extend(outer.remove.iter().cloned());
+        own.remove_on_match.extend(outer.remove_on_match.iter().cloned());
+        own.add.extend(outer.add.iter().cloned());
+        own.host = own.host.take().or_else(|| outer.host.clone());
         self
     }
 
     /// The new `host`, if it changes.
     pub fn host(&self) -> Option<&HeaderValue> {
-        self.host.as_ref()
+        self.0.as_ref()?.host.as_ref()
     }
 
     /// The added headers whose values have no command operators.
     pub(crate) fn literals(&self) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
-        self.add.iter().filter_map(|(name, value, _)| match value {
+        self.additions().iter().filter_map(|(name, value, _)| match value {
             Value::Literal(value) => Some((name, value)),
             Value::Variable { .. } => None,
         })
     }
 
     pub(crate) fn has_operators(&self) -> bool {
-        self.add.iter().any(|(_, value, _)| matches!(value, Value::Variable { .. }))
+        self.additions().iter().any(|(_, value, _)| matches!(value, Value::Variable { .. }))
     }
 
     /// The headers that it sets or adds to.
     pub(crate) fn added_names(&self) -> impl Iterator<Item = &HeaderName> + Clone {
-        self.add.iter().map(|(name, ..)| name)
+        self.additions().iter().map(|(name, ..)| name)
     }
 
     /// Keeps only the additions to the headers that pass the test.
     pub(crate) fn retain_added(&mut self, is_kept: impl Fn(&HeaderName) -> bool) {
-        self.add.retain(|(name, ..)| is_kept(name));
+        self.operations_mut().add.retain(|(name, ..)| is_kept(name));
     }
 
     /// Applies mutations that have no command operators.
@@ -171,18 +191,18 @@ impl Mutations {
         budget: &mut usize,
         stream_info: impl FnOnce(&Headers) -> Option<&'a StreamInfo>,
     ) {
-        if !self.remove.is_empty() {
-            headers.retain(|header| {
-                !self.remove.iter().any(|name| header.name.eq_ignore_ascii_case(name.as_str().as_bytes()))
-            });
+        let Some(Operations { remove, remove_on_match, add, .. }) = self.0.as_deref() else { return };
+        if !remove.is_empty() {
+            headers
+                .retain(|header| !remove.iter().any(|name| header.name.eq_ignore_ascii_case(name.as_str().as_bytes())));
         }
-        for names in &self.remove_on_match {
+        for names in remove_on_match {
             headers.retain(|header| {
                 header.known == Some(known::HOST) || !names.matches(header.lowercase_name().as_bytes())
             });
         }
         let stream_info = if *budget > 0 && self.has_operators() { stream_info(headers) } else { None };
-        for (name, value, action) in &self.add {
+        for (name, value, action) in add {
             let value = match (value, stream_info) {
                 (Value::Literal(value), _) => Some(value.clone()),
                 (Value::Variable { .. }, None) if *budget == 0 => {

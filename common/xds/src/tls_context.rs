@@ -45,7 +45,7 @@ pub enum Transport {
     /// Mutual TLS within the mesh.
     Tls(UpstreamTls),
     /// TLS origination to a server outside the mesh.
-    Origination(TlsOrigination),
+    Origination(Box<TlsOrigination>),
 }
 
 impl Transport {
@@ -178,7 +178,7 @@ fn tls_context<M: Message + Default + Name>(socket: TransportSocket) -> Result<O
 pub(crate) fn upstream(socket: TransportSocket) -> Result<Transport, XdsError> {
     let Some(mut context) = tls_context::<UpstreamTlsContext>(socket)? else { return Ok(Transport::Plain) };
     if context.common_tls_context.as_ref().is_some_and(is_origination) {
-        return origination(context).map(Transport::Origination);
+        return origination(context).map(Box::new).map(Transport::Origination);
     }
     // This proxy resumes no session within the mesh.
     context.max_session_keys = None;
@@ -343,7 +343,7 @@ fn common(mut wire: CommonTlsContext) -> Result<CommonContext, XdsError> {
         }
         Some(_) => return Err(XdsError::Unsupported("a validation context other than ROOTCA".to_owned())),
     };
-    let alpn = mem::take(&mut wire.alpn_protocols).into_iter().map(String::into_bytes).collect();
+    let alpn = wire.alpn_protocols.drain(..).map(String::into_bytes).collect();
     reject_unread_fields(&wire)?;
     Ok(CommonContext { certificate, validation, alpn })
 }
@@ -380,7 +380,7 @@ fn validation(secret: SdsSecretConfig) -> Result<Validation, XdsError> {
 }
 
 fn peers(mut wire: CertificateValidationContext) -> Result<PeerMatcher, XdsError> {
-    let mut exact = Vec::new();
+    let mut exact = Vec::with_capacity(wire.match_typed_subject_alt_names.len());
     let mut prefixes = Vec::new();
     for name in mem::take(&mut wire.match_typed_subject_alt_names) {
         let pattern = name.matcher.and_then(|matcher| matcher.match_pattern);
