@@ -102,7 +102,7 @@ pub struct ClusterConfig {
     /// `None` without active health checks.
     pub health_check: Option<Arc<HealthCheckConfig>>,
     /// The service that it belongs to.
-    pub service: Service,
+    pub service: Arc<Service>,
     /// The hosts of all its services. A port of the proxy's own workload may have several.
     pub hosts: Vec<String>,
     /// The name of the Service's port, for SRV records. It may be empty.
@@ -160,7 +160,7 @@ pub struct EndpointConfig<A = SocketAddr> {
     /// Its transport socket match metadata.
     pub transport_labels: BTreeMap<String, String>,
     /// The workload behind it.
-    pub workload: Workload,
+    pub workload: Arc<Workload>,
     /// The port of the workload itself, if its sidecar listens on another.
     pub app_port: Option<u16>,
     /// Whether the address is self-reported by the workload, and unverified.
@@ -241,7 +241,7 @@ impl ClusterConfig {
             transport: wire.transport_socket.take().map_or(Ok(Transport::Plain), tls_context::upstream)?,
             thresholds: thresholds(wire.circuit_breakers.take())?,
             outlier: wire.outlier_detection.take().map(outlier).transpose()?.map(Box::new),
-            service: services.into_iter().next().unwrap_or_default(),
+            service: Arc::new(services.into_iter().next().unwrap_or_default()),
             name,
         };
         wire.metadata = None;
@@ -461,7 +461,7 @@ fn endpoint_config<A>(
         locality,
         healthy: matches!(health, HealthStatus::Unknown | HealthStatus::Healthy | HealthStatus::Degraded),
         transport_labels: metadata_strings(metadata, "envoy.transport_socket_match"),
-        workload: Workload::parse(metadata_strings(metadata, "istio").remove("workload").as_deref()),
+        workload: Workload::parse(metadata_strings(metadata, "istio").remove("workload").as_deref()).into(),
         app_port: discovery.get("app_port").and_then(|port| port.parse().ok()),
         is_address_unverified: discovery.contains_key(types::names::UNVERIFIED_ADDRESS_LABEL),
         is_terminating: health == HealthStatus::Draining,

@@ -103,6 +103,7 @@ impl LoadBalancer {
         changes: Arc<HealthChanges>,
     ) -> Self {
         lb_endpoints.sort_by_key(|lb_endpoint| lb_endpoint.locality);
+        lb_endpoints.shrink_to_fit();
         Self { settings, lb_endpoints, changes, picker: ArcSwapOption::empty() }
     }
 

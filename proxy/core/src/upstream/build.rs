@@ -2,20 +2,22 @@
 
 use std::{
     collections::HashMap,
+    convert::Infallible,
     fmt,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::Instant,
 };
 
 use agent::{Limits, WorkloadNetwork};
 use codecs::http2::{WindowBudget, Windows};
 use net::AddressFilter;
+use quick_cache::sync::Cache;
 use telemetry::{PeerLabelsId, Telemetry};
 use tls::Credentials;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
-use xds::{ClusterConfig, Discovery, DnsType, EndpointConfig, EndpointId, PeerLabels, Transport, Workload, hash_of_ip};
+use xds::{ClusterConfig, Discovery, DnsType, EndpointConfig, EndpointId, PeerLabels, Service, Transport, hash_of_ip};
 
 use super::{
     CircuitBreakers, ClientAddresses, ConnectFailure, Endpoint, LoadBalancer,
@@ -28,6 +30,9 @@ use super::{
     tunnel,
 };
 use crate::{downstream::Instance, overload::UpstreamBudget};
+
+/// How many connectors without TLS are kept for further clusters. Most clusters have the default settings.
+const PLAINTEXT_CONNECTORS_MAX: usize = 32;
 
 /// One active xDS cluster.
 pub(crate) struct Cluster {
@@ -142,7 +147,7 @@ impl Cluster {
     /// Closes connections that have been idle for too long, on every worker.
     pub(crate) fn sweep(&self, now: Instant) {
         for endpoint in self.all_endpoints() {
-            endpoint.pools.iter().for_each(|pool| pool.sweep(now, &endpoint.connector));
+            endpoint.pools.iter().filter_map(LazyLock::get).for_each(|pool| pool.sweep(now, &endpoint.connector));
         }
     }
 
@@ -184,6 +189,7 @@ pub(crate) struct ClusterBuilder {
     epoch: Instant,
     /// The network namespace of the workload.
     app: WorkloadNetwork,
+    plaintext_connectors: Arc<Cache<ConnectionSettings, Arc<Connector>>>,
 }
 
 impl ClusterBuilder {
@@ -197,6 +203,7 @@ impl ClusterBuilder {
             limits,
             epoch: Instant::now(),
             app: WorkloadNetwork::default(),
+            plaintext_connectors: Arc::new(Cache::new(PLAINTEXT_CONNECTORS_MAX)),
         }
     }
 
@@ -233,7 +240,7 @@ impl ClusterBuilder {
         let changes = old.map(|old| old.balancer.changes.clone()).unwrap_or_default();
         let mut builder = EndpointBuilder::new(self, config, old.map(Arc::as_ref));
         let lb_endpoints = builder.lb_endpoints(endpoints, &changes);
-        let labels = PeerLabels { service: config.service.clone(), ..PeerLabels::default() };
+        let labels = PeerLabels { service: Service::clone(&config.service), ..PeerLabels::default() };
         Arc::new(Cluster {
             balancer: LoadBalancer::new(config.balancing, lb_endpoints, changes),
             terminating: if is_own() { builder.terminating_endpoints(endpoints) } else { HashMap::new() },
@@ -245,7 +252,8 @@ impl ClusterBuilder {
     }
 
     fn endpoint(&self, config: &ClusterConfig, wire: &EndpointConfig, connector: Arc<Connector>) -> Arc<Endpoint> {
-        let (service, workload): (_, Workload) = (config.service.clone(), wire.workload.clone());
+        let service = config.service.clone();
+        let workload = wire.workload.clone();
         Arc::new(Endpoint::new(wire.id(), connector, service, workload, self.telemetry.clone(), self.epoch))
     }
 
@@ -279,7 +287,17 @@ impl ClusterBuilder {
         }
     }
 
-    fn connector(&self, settings: ConnectionSettings, is_inbound: bool) -> Connector {
+    /// An outbound connector without TLS depends only on its settings, so clusters share it.
+    fn connector(&self, settings: ConnectionSettings, is_inbound: bool) -> Arc<Connector> {
+        if is_inbound || settings.transport != Transport::Plain {
+            return Arc::new(self.new_connector(settings, is_inbound));
+        }
+        let new = || Ok::<_, Infallible>(Arc::new(self.new_connector(settings.clone(), is_inbound)));
+        let Ok(shared) = self.plaintext_connectors.get_or_insert_with(&settings, new);
+        shared
+    }
+
+    fn new_connector(&self, settings: ConnectionSettings, is_inbound: bool) -> Connector {
         let tls = match &settings.transport {
             Transport::Plain => Ok(None),
             Transport::Origination(context) => tls_origination::connector(context, &self.certificates)
@@ -367,8 +385,7 @@ impl<'a> EndpointBuilder<'a> {
             Some(kept) => Arc::new(kept.with_address(wire.address, clusters.epoch)),
             None => {
                 let connector = self.connectors.entry(settings.clone());
-                let connector =
-                    connector.or_insert_with(|| Arc::new(clusters.connector(settings, config.is_inbound())));
+                let connector = connector.or_insert_with(|| clusters.connector(settings, config.is_inbound()));
                 clusters.endpoint(config, wire, connector.clone())
             }
         }

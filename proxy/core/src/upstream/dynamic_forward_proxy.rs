@@ -160,14 +160,14 @@ impl DynamicForwardProxy {
     }
 
     /// The service as telemetry names it: that of a pod, or else the host, as long as there are few.
-    fn service(&self, config: &ClusterConfig, host: &str) -> Service {
+    fn service(&self, config: &ClusterConfig, host: &str) -> Arc<Service> {
         if config.is_for_any_port() && !config.service.host.is_empty() {
             return config.service.clone();
         }
         let mut named = self.named.lock();
         let is_named = named.contains(host) || (named.len() < HOST_LABELS_MAX && named.insert(host.to_owned()));
         let host = if is_named { host } else { &config.name };
-        Service { host: host.to_owned(), name: config.name.to_string(), namespace: String::new() }
+        Arc::new(Service { host: host.to_owned(), name: config.name.to_string(), namespace: String::new() })
     }
 
     async fn addresses(&self, host: &str, family: LookupFamily) -> Result<(Vec<IpAddr>, Duration), HostFailure> {
@@ -209,7 +209,7 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
         locality: Locality::default(),
         healthy: true,
         transport_labels: std::collections::BTreeMap::new(),
-        workload: Workload::default(),
+        workload: Workload::default().into(),
         app_port: None,
         second_ip: None,
         is_address_unverified: false,

@@ -4,7 +4,7 @@ use std::{
     fmt,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc,
+        Arc, LazyLock,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -107,6 +107,9 @@ impl Connector {
     }
 }
 
+/// A pool is allocated on its first use, because a large gateway has many endpoints that a worker never calls.
+pub(crate) type LazyPool = LazyLock<Box<Pool>>;
+
 /// One endpoint of a cluster.
 pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
@@ -115,15 +118,15 @@ pub(crate) struct Endpoint {
     /// Names it in the cookie or header of a session, without showing its address. It is the same in every proxy.
     pub(crate) session_key: u64,
     pub(crate) connector: Arc<Connector>,
-    pub(crate) service: Service,
-    pub(crate) workload: Workload,
+    pub(crate) service: Arc<Service>,
+    pub(crate) workload: Arc<Workload>,
     /// Requests and connections from this proxy that it serves now.
     pub(crate) active: AtomicU32,
     pub(crate) health: OutlierState,
     /// Whether it has chosen HTTP/1.1 when it was offered HTTP/2, as an Envoy does for multiplexed HTTP/1.1.
     pub(super) declines_http2: AtomicBool,
     /// One for each worker.
-    pub(crate) pools: Arc<[Pool]>,
+    pub(crate) pools: Arc<[LazyPool]>,
     pub(super) tls_sessions: SessionCache<ClientConfig>,
     pub(crate) telemetry: Arc<Telemetry>,
     last_labels: parking_lot::Mutex<Option<PeerLabelsId>>,
@@ -139,12 +142,12 @@ impl Endpoint {
     pub(crate) fn new(
         EndpointId { address, instance }: EndpointId,
         connector: Arc<Connector>,
-        service: Service,
-        workload: Workload,
+        service: Arc<Service>,
+        workload: Arc<Workload>,
         telemetry: Arc<Telemetry>,
         epoch: Instant,
     ) -> Self {
-        let pools = (0..telemetry.workers()).map(|_| Pool::default()).collect();
+        let pools = (0..telemetry.workers()).map(|_| LazyPool::default()).collect();
         Self {
             address,
             instance,
@@ -198,8 +201,8 @@ impl Endpoint {
     }
 
     fn intern_labels(&self, mutual_tls: bool, principal: String) -> PeerLabelsId {
-        let workload = self.workload.clone();
-        let service = self.service.clone();
+        let workload = Workload::clone(&self.workload);
+        let service = Service::clone(&self.service);
         self.telemetry.peer_labels(PeerLabels { workload, service, principal, mutual_tls })
     }
 

@@ -32,7 +32,7 @@ use super::{
     BreakerResource, ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, Permit, PinnedConnections,
     SendFailure,
     connect::CertificateExpiry,
-    endpoint::{Connector, InFlightGuard, PoolKey},
+    endpoint::{Connector, InFlightGuard, LazyPool, PoolKey},
     http1_client::Client,
     http2_client,
 };
@@ -475,7 +475,7 @@ fn drive(
 /// Guard of an open connection, which the pool and the circuit breaker count.
 struct OpenConnectionGuard {
     /// Weak, because idle connections are stored in these pools: a strong reference would be a cycle.
-    pools: Weak<[Pool]>,
+    pools: Weak<[LazyPool]>,
     worker: usize,
     _permit: Permit,
     _budget: UpstreamPermit,

@@ -193,7 +193,7 @@ mod tests {
             locality: xds::Locality::default(),
             healthy: true,
             transport_labels: Map::new(),
-            workload: Workload::default(),
+            workload: Workload::default().into(),
             app_port: None,
             second_ip: None,
             is_address_unverified: false,

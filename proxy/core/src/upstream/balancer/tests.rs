@@ -35,7 +35,7 @@ fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Clus
         locality: *locality,
         healthy: true,
         transport_labels: BTreeMap::new(),
-        workload: Workload::default(),
+        workload: Workload::default().into(),
         app_port: None,
         second_ip: None,
         is_address_unverified: false,
