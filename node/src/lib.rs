@@ -37,22 +37,39 @@ pub use self::context::Settings;
 /// How long the pods may take to leave the mesh when it is uninstalled. The chart gives the agent a minute to stop.
 const UNINSTALL_TIMEOUT: Duration = Duration::from_secs(50);
 
-/// Runs the agent until `stop`. The proxies keep running, unless the mesh is being uninstalled.
-///
-/// # Errors
-/// The agent lacks a privilege, a volume or a kernel module, another agent runs on the node, or a task has panicked.
-pub async fn run(api: NodeApi, settings: Settings, stop: CancellationToken) -> anyhow::Result<()> {
-    let context = Arc::new(Context::new(api, settings)?);
-    info!(node = context.api.node, release = %context.release.display(), "started");
-    let (updates, pods) = watch::channel(Vec::new());
-    let stopped = async {
-        stop.cancelled().await;
-        if context.api.is_uninstalling().await { uninstall(&context).await } else { Ok(()) }
-    };
-    tokio::select! {
-        never = context.api.watch(updates) => match never {},
-        failed = supervise(&context, pods) => failed,
-        stopped = stopped => stopped,
+/// An agent that has prepared its node.
+pub struct Agent(Arc<Context>);
+
+impl Agent {
+    /// Copies this binary to the node, and executes the copy in place of this process.
+    /// Call it before handling signals, because a signal that was caught would be lost.
+    ///
+    /// # Errors
+    /// The agent lacks a privilege, a volume or a kernel module, or another agent runs on the node.
+    pub fn install(api: NodeApi, settings: Settings) -> anyhow::Result<Self> {
+        let context = Context::new(api, settings)?;
+        release::execute(&context.release, &context.api.settings.image)
+            .context("cannot execute the binary on the node")?;
+        Ok(Self(Arc::new(context)))
+    }
+
+    /// Runs the agent until `stop`. The proxies keep running, unless the mesh is being uninstalled.
+    ///
+    /// # Errors
+    /// A task has panicked, or the agent cannot clean up the node.
+    pub async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
+        let Self(context) = self;
+        info!(node = context.api.node, release = %context.release.display(), "started");
+        let (updates, pods) = watch::channel(Vec::new());
+        let stopped = async {
+            stop.cancelled().await;
+            if context.api.is_uninstalling().await { uninstall(&context).await } else { Ok(()) }
+        };
+        tokio::select! {
+            never = context.api.watch(updates) => match never {},
+            failed = supervise(&context, pods) => failed,
+            stopped = stopped => stopped,
+        }
     }
 }
 
