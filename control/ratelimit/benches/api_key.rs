@@ -22,9 +22,8 @@ use proto::{
 use types::names::{API_SHARDS, api_shard};
 use xds::{ApiProducts, Credential, Secrets};
 
-/// As in the binary.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+// The allocator of the binary.
+use mimalloc as _;
 
 const KEYS: usize = 100_000;
 /// The default of the proxy's `buckets-max`.
