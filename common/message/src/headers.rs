@@ -131,14 +131,14 @@ impl Headers {
         let offset = |part: &[u8]| part.as_ptr().addr().wrapping_sub(head.as_ptr().addr());
         for (name, value) in parsed {
             let start = offset(name);
-            let colon = start + name.len();
-            let end = colon + SEPARATOR.len() + value.len() + LINE_END.len();
-            let is_usual = offset(value) == colon + SEPARATOR.len()
-                && head.get(colon..end).is_some_and(|rest| rest.starts_with(SEPARATOR) && rest.ends_with(LINE_END));
-            if is_usual {
-                headers.push(Line { start, colon, end, known: KnownHeader::of(name), is_removed: false });
+            let known = KnownHeader::of(name);
+            let after_name = head.get(start..).and_then(|line| line.get(name.len()..));
+            let from_value = after_name.and_then(|rest| rest.strip_prefix(SEPARATOR));
+            let from_value = from_value.filter(|rest| rest.as_ptr() == value.as_ptr());
+            if let Some(next) = from_value.and_then(|rest| rest.get(value.len()..)?.strip_prefix(LINE_END)) {
+                headers.push(Line { start, colon: start + name.len(), end: offset(next), known, is_removed: false });
             } else {
-                headers.push_new(name, value, KnownHeader::of(name));
+                headers.push_new(name, value, known);
             }
         }
         headers
@@ -151,6 +151,7 @@ impl Headers {
         headers
     }
 
+    #[inline]
     fn with_capacity(lines: usize, bytes: usize) -> Self {
         let text = Vec::with_capacity(bytes + ADDED_BYTES);
         Self { text, lines: Vec::with_capacity(lines + ADDED_LINES), seen: KnownHeaders::default() }
@@ -243,13 +244,21 @@ impl Headers {
     /// Sets a header to one value. A header that the message has, or had, keeps its position.
     ///
     /// Whitespace around the value is dropped, and each control character in it becomes a space (RFC 9110, section 5.5).
+    #[inline]
     pub fn insert(&mut self, name: impl Name, value: impl AsRef<[u8]>) {
-        let Some(first) = self.position(&name) else { return self.append(name, value) };
+        match self.position(&name) {
+            Some(first) => self.replace(first, name, value.as_ref()),
+            None => self.append(name, value),
+        }
+    }
+
+    /// Replaces all lines of a header by one, at the index `first`.
+    fn replace(&mut self, first: usize, name: impl Name, value: &[u8]) {
         self.remove(name);
         let Line { start, colon, known, .. } = self.lines[first];
         let new_start = self.text.len();
         self.text.extend_from_within(start..colon);
-        self.lines[first] = self.end_line(new_start, value.as_ref(), known);
+        self.lines[first] = self.end_line(new_start, value, known);
     }
 
     /// Sets a header to a decimal number.
@@ -267,11 +276,13 @@ impl Headers {
     }
 
     /// Adds a line after all others. The value is treated as by [`Self::insert`].
+    #[inline]
     pub fn append(&mut self, name: impl Name, value: impl AsRef<[u8]>) {
         let text = name.text().as_bytes();
         self.push_new(text, value.as_ref(), name.known().or_else(|| KnownHeader::of(text)));
     }
 
+    #[inline]
     fn push_new(&mut self, name: &[u8], value: &[u8], known: Option<KnownHeader>) {
         let start = self.text.len();
         self.text.extend_from_slice(name);
@@ -280,19 +291,24 @@ impl Headers {
     }
 
     /// Completes the line whose name is at the end of the buffer, from `start` on.
+    #[inline]
     fn end_line(&mut self, start: usize, value: &[u8], known: Option<KnownHeader>) -> Line {
         let colon = self.text.len();
-        let value = value.trim_ascii();
         self.text.extend_from_slice(SEPARATOR);
-        if has_control(value) {
-            let printable: Vec<_> =
-                value.iter().map(|&byte| if byte.is_ascii_control() && byte != b'\t' { b' ' } else { byte }).collect();
-            self.text.extend_from_slice(printable.trim_ascii());
+        if has_control(value) || matches!(value, [b' ', ..] | [.., b' ']) {
+            self.write_repaired(value);
         } else {
             self.text.extend_from_slice(value);
         }
         self.text.extend_from_slice(LINE_END);
         Line { start, colon, end: self.text.len(), known, is_removed: false }
+    }
+
+    #[cold]
+    fn write_repaired(&mut self, value: &[u8]) {
+        let printable: Vec<_> =
+            value.iter().map(|&byte| if byte.is_ascii_control() && byte != b'\t' { b' ' } else { byte }).collect();
+        self.text.extend_from_slice(printable.trim_ascii());
     }
 
     #[inline]
@@ -360,9 +376,15 @@ impl Headers {
     }
 }
 
-/// Tests eight bytes at a time. Without an early exit among those, the compiler uses one vector instruction for them.
+/// Tests eight bytes at a time. Source: "Bit Twiddling Hacks", "Determine if a word has a byte less than n".
+#[inline]
 fn has_control(value: &[u8]) -> bool {
-    let in_chunk = |chunk: &[u8; 8]| chunk.iter().fold(false, |found, byte| found | byte.is_ascii_control());
+    let repeated = |byte| u64::from_ne_bytes([byte; 8]);
+    let below = |word: u64, limit| word.wrapping_sub(repeated(limit)) & !word & repeated(0x80);
+    let in_chunk = |chunk: &[u8; 8]| {
+        let word = u64::from_ne_bytes(*chunk);
+        below(word, b' ') | below(word ^ repeated(0x7f), 1) != 0
+    };
     match value.last_chunk() {
         Some(last) => in_chunk(last) || value.as_chunks().0.iter().any(in_chunk),
         None => value.iter().any(u8::is_ascii_control),
@@ -424,6 +446,17 @@ mod tests {
         let mut output = BytesMut::new();
         headers.write_http1(&mut output, KnownHeaders::default());
         output
+    }
+
+    #[test]
+    fn a_control_character_is_found_at_any_position() {
+        for (byte, at) in (0..=u8::MAX).flat_map(|byte| (0..19).map(move |at| (byte, at))) {
+            for mut value in [[b' '; 19], [b'~'; 19], [0x80; 19], [0xff; 19]] {
+                value[at] = byte;
+                assert_eq!(has_control(&value), byte.is_ascii_control(), "{value:?}");
+                assert_eq!(has_control(&value[..=at]), byte.is_ascii_control(), "{value:?}");
+            }
+        }
     }
 
     #[test]

@@ -47,6 +47,8 @@ known_headers! {
     TE = "te",
     TRANSFER_ENCODING = "transfer-encoding",
     UPGRADE = "upgrade",
+    USER_AGENT = "user-agent",
+    VARY = "vary",
     WORKLOAD_CLOSED = WORKLOAD_CLOSED_HEADER,
     X_ENVOY_ATTEMPT_COUNT = "x-envoy-attempt-count",
     X_ENVOY_EXPECTED_RQ_TIMEOUT_MS = "x-envoy-expected-rq-timeout-ms",
@@ -62,21 +64,28 @@ known_headers! {
     X_REQUEST_ID = "x-request-id",
 }
 
-/// The known headers, indexed by the length of their names. Few share a length, so recognizing a name takes few comparisons.
-const BY_LENGTH: [u64; 32] = {
-    let mut by_length = [0; 32];
+/// The known headers in each [`bucket`]. Few share a bucket, so recognizing a name takes about one comparison.
+static BY_BUCKET: [u64; 128] = {
+    let mut by_bucket = [0; 128];
     let mut index = 0;
     while index < NAMES.len() {
-        by_length[NAMES[index].len()] |= 1 << index;
+        by_bucket[bucket(NAMES[index].as_bytes())] |= 1 << index;
         index += 1;
     }
-    by_length
+    by_bucket
 };
+
+/// A hash of a name's length and of its first letter, in any case.
+const fn bucket(name: &[u8]) -> usize {
+    let [first, ..] = name else { return 0 };
+    (name.len() % 32 * 4 + (*first % 32) as usize) % 128
+}
 
 impl KnownHeader {
     /// Recognizes a valid header name, in any case.
-    pub(crate) fn of(name: &[u8]) -> Option<Self> {
-        let mut candidates = *BY_LENGTH.get(name.len())?;
+    #[inline]
+    pub fn of(name: &[u8]) -> Option<Self> {
+        let mut candidates = BY_BUCKET[bucket(name)];
         while candidates != 0 {
             let candidate = Self(candidates.trailing_zeros().try_into().ok()?);
             if is_spelling_of(name, candidate.name().as_bytes()) {
@@ -98,16 +107,25 @@ impl KnownHeader {
     }
 }
 
-/// Compares a valid name with a known one of the same length, eight bytes at a time. Known names consist of lower-case letters
-/// and hyphens. The only bytes of a valid name that become one of those by setting the bit 0x20 are the upper-case letters.
+/// Compares a valid name with a known one. Two words, which may overlap, cover a name of up to twice their size.
+#[inline]
 fn is_spelling_of(name: &[u8], known: &[u8]) -> bool {
-    let is_same = |(word, own): (&[u8; 8], &[u8; 8])| {
-        u64::from_ne_bytes(*word) | u64::from_ne_bytes([0x20; 8]) == u64::from_ne_bytes(*own)
-    };
-    match name.last_chunk().zip(known.last_chunk()) {
-        Some(last) => is_same(last) && name.as_chunks().0.iter().zip(known.as_chunks().0).all(is_same),
-        None => name.iter().zip(known).all(|(byte, own)| byte | 0x20 == *own),
-    }
+    name.len() == known.len()
+        && match name.len() {
+            4..8 => has_same_ends::<4>(name, known),
+            8..16 => has_same_ends::<8>(name, known),
+            16..32 => has_same_ends::<16>(name, known),
+            _ => name.eq_ignore_ascii_case(known),
+        }
+}
+
+/// Compares the first and the last `BYTES` bytes. Known names consist of lower-case letters and hyphens.
+/// The only other bytes of a valid name that become one of those by setting the bit 0x20 are the upper-case letters.
+#[inline]
+fn has_same_ends<const BYTES: usize>(name: &[u8], known: &[u8]) -> bool {
+    let lower_case = |word: &[u8; BYTES]| word.map(|byte| byte | 0x20);
+    name.first_chunk().map(lower_case) == known.first_chunk().copied()
+        && name.last_chunk().map(lower_case) == known.last_chunk().copied()
 }
 
 impl KnownHeaders {

@@ -8,7 +8,10 @@
 use std::sync::Arc;
 
 use http::{HeaderName, HeaderValue, header::HOST};
-use message::{Headers, known};
+use message::{
+    Headers,
+    known::{self, KnownHeader},
+};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
 use super::{
@@ -42,6 +45,8 @@ pub struct Mutations(Option<Arc<Operations>>);
 
 #[derive(Clone, Debug, Default)]
 struct Operations {
+    remove_known: Vec<KnownHeader>,
+    /// The other names to remove.
     remove: Vec<HeaderName>,
     /// They match the names of further headers to remove.
     remove_on_match: Vec<StringMatcher>,
@@ -60,7 +65,11 @@ impl Mutations {
     pub(crate) fn compile(add: Vec<HeaderValueOption>, remove: Vec<String>) -> Result<Self, XdsError> {
         let mut mutations = Self::default();
         for name in remove {
-            mutations.operations_mut().remove.push(header_name(&name)?);
+            let name = header_name(&name)?;
+            match KnownHeader::of(name.as_ref()) {
+                Some(known) => mutations.operations_mut().remove_known.push(known),
+                None => mutations.operations_mut().remove.push(name),
+            }
         }
         for option in add {
             mutations.push(option)?;
@@ -136,6 +145,7 @@ impl Mutations {
         }
         let Some(outer) = &outer.0 else { return self };
         let own = self.operations_mut();
+        own.remove_known.extend(&outer.remove_known);
         own.remove.extend(outer.remove.iter().cloned());
         own.remove_on_match.extend(outer.remove_on_match.iter().cloned());
         own.add.extend(outer.add.iter().cloned());
@@ -191,10 +201,13 @@ impl Mutations {
         budget: &mut usize,
         stream_info: impl FnOnce(&Headers) -> Option<&'a StreamInfo>,
     ) {
-        let Some(Operations { remove, remove_on_match, add, .. }) = self.0.as_deref() else { return };
+        let Some(Operations { remove_known, remove, remove_on_match, add, .. }) = self.0.as_deref() else { return };
+        for name in remove_known {
+            headers.remove(*name);
+        }
         if !remove.is_empty() {
-            headers
-                .retain(|header| !remove.iter().any(|name| header.name.eq_ignore_ascii_case(name.as_str().as_bytes())));
+            let is_listed = |name: &[u8]| remove.iter().any(|one| name.eq_ignore_ascii_case(one.as_str().as_bytes()));
+            headers.retain(|header| header.known.is_some() || !is_listed(header.name));
         }
         for names in remove_on_match {
             headers.retain(|header| {

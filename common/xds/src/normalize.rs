@@ -5,7 +5,7 @@
 //!   otherwise.
 //! - Normalization is idempotent. So each hop routes the same path.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, net::Ipv6Addr};
 
 use http::{Method, Uri, uri::PathAndQuery};
 use message::{RequestHead, known::HOST};
@@ -15,6 +15,17 @@ use crate::ambiguous_path::{AmbiguousPath, has_traversal, resolves_unambiguously
 
 /// The default limit of a request target, bytes.
 pub const URI_BYTES_MAX: usize = 32 << 10;
+
+/// For each byte, whether a host's name may have it. Source: `reg-name` in RFC 3986, section 3.2.2.
+static IS_IN_HOST_NAME: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut byte: u8 = 0;
+    while byte.is_ascii() {
+        table[byte as usize] = is_unreserved(byte) || is_sub_delimiter(byte) || byte == b'%';
+        byte += 1;
+    }
+    table
+};
 
 /// Why a request is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -184,42 +195,41 @@ fn normalize_authority(head: &mut RequestHead) -> Result<(), Malformed> {
         if head.version == http::Version::HTTP_2 && differ {
             return Err(Malformed::Host);
         }
-        head.headers.insert(HOST, &*normalize_host(target.as_str())?);
+        head.headers.insert(HOST, normalize_host(target.as_str().as_bytes())?);
         return Ok(());
     }
-    let text = str::from_utf8(header.ok_or(Malformed::NoHost)?).map_err(|_| Malformed::HostSyntax)?;
-    if let Cow::Owned(normal) = normalize_host(text)? {
+    if let Cow::Owned(normal) = normalize_host(header.ok_or(Malformed::NoHost)?)? {
         head.headers.insert(HOST, normal);
     }
     Ok(())
 }
 
 /// Converts `host`, `host:port`, `[v6]` or `[v6]:port` to lower case and removes one trailing dot from the host.
-fn normalize_host(text: &str) -> Result<Cow<'_, str>, Malformed> {
-    let (host, port) = match text.strip_prefix('[') {
-        Some(rest) => {
-            let end = rest.find(']').ok_or(Malformed::HostSyntax)? + 2;
-            (&text[..end], &text[end..])
-        }
-        None => text.split_at(text.bytes().position(|byte| byte == b':').unwrap_or(text.len())),
+fn normalize_host(text: &[u8]) -> Result<Cow<'_, [u8]>, Malformed> {
+    let mut has_upper_case = false;
+    let host_bytes = if let [b'[', rest @ ..] = text {
+        let address = &rest[..rest.iter().position(|byte| *byte == b']').ok_or(Malformed::HostSyntax)?];
+        String::from_utf8_lossy(address).parse::<Ipv6Addr>().map_err(|_| Malformed::HostSyntax)?;
+        has_upper_case = address.iter().any(u8::is_ascii_uppercase);
+        address.len() + "[]".len()
+    } else {
+        let name = text.iter().take_while(|byte| IS_IN_HOST_NAME[usize::from(**byte)]);
+        name.inspect(|byte| has_upper_case |= byte.is_ascii_uppercase()).count()
     };
-    let port_ok = port.is_empty() || port.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok());
-    let named = |byte: u8| is_unreserved(byte) || is_sub_delimiter(byte) || byte == b'%';
-    let host_ok = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        Some(v6) => v6.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.bytes().all(named),
-    };
-    if !port_ok || !host_ok || port.starts_with(":+") {
+    let (host, port) = text.split_at(host_bytes);
+    let bare = host.strip_suffix(b".").unwrap_or(host);
+    let is_port_valid = port.is_empty() || port.strip_prefix(b":").is_some_and(is_port);
+    if !is_port_valid || bare.is_empty() || bare.ends_with(b".") {
         return Err(Malformed::HostSyntax);
     }
-    let bare = host.strip_suffix('.').unwrap_or(host);
-    if bare.is_empty() || bare.ends_with('.') {
-        return Err(Malformed::HostSyntax);
-    }
-    if bare.len() == host.len() && !host.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return Ok(Cow::Borrowed(text));
-    }
-    Ok(Cow::Owned(format!("{}{port}", bare.to_ascii_lowercase())))
+    let is_normal = bare.len() == host.len() && !has_upper_case;
+    Ok(if is_normal { text.into() } else { [bare, port].concat().to_ascii_lowercase().into() })
+}
+
+fn is_port(digits: &[u8]) -> bool {
+    let append =
+        |port: u32, digit: &u8| Some(port * 10 + char::from(*digit).to_digit(10)?).filter(|port| *port < 1 << 16);
+    !digits.is_empty() && digits.iter().try_fold(0, append).is_some()
 }
 
 /// The normalized path.
@@ -288,12 +298,12 @@ pub fn escape_path(path: &str) -> Cow<'_, str> {
     utf8_percent_encode(path, ESCAPED).into()
 }
 
-fn is_unreserved(byte: u8) -> bool {
+const fn is_unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
 }
 
 /// Source: RFC 3986, section 2.2.
-fn is_sub_delimiter(byte: u8) -> bool {
+const fn is_sub_delimiter(byte: u8) -> bool {
     matches!(byte, b'!' | b'$' | b'&' | b'\'' | b'(' | b')' | b'*' | b'+' | b',' | b';' | b'=')
 }
 

@@ -10,11 +10,11 @@
 //!
 //! A filter declares its headers in `HttpFilter::reserve_headers`.
 
-use http::{HeaderMap, HeaderName, header::VARY};
+use http::{HeaderMap, HeaderName};
 use lua::Target;
 use message::{
     Header, Headers, RequestHead,
-    known::{self, KnownHeader, KnownHeaders},
+    known::{self, KnownHeader, KnownHeaders, VARY},
 };
 use types::names::{API_HEADERS, fold_header_name};
 
@@ -178,7 +178,7 @@ impl Sanitizer {
             folds_to(name, known::X_FORWARDED_CLIENT_CERT.name())
                 || !is_handled && matches!(treatment, Treatment::Remove | Treatment::Withhold)
         };
-        if response.get_list(VARY).any(names_client) {
+        if response.contains(VARY) && response.get_list(VARY).any(names_client) {
             vary::make_private(response);
         }
     }
@@ -208,7 +208,7 @@ impl Sanitizer {
         let is_internal =
             |names: &[&str]| after_envoy.is_some_and(|(_, rest)| names.iter().any(|one| folds_to(rest, one)));
         let is_of_api_product = self.has_api_products && API_HEADERS.iter().any(|reserved| folds_to(name, reserved));
-        let is_alias = name.iter().any(|byte| !byte.is_ascii_alphanumeric() && *byte != b'-');
+        let is_alias = header.known.is_none() && name.iter().any(|byte| !byte.is_ascii_alphanumeric() && *byte != b'-');
         if (is_alias && HANDLED.iter().any(|handled| folds_to(name, handled.name())))
             || is_internal(&INTERNAL)
             || (self.is_edge_proxy && is_internal(&INTERNAL_AT_EDGE))

@@ -12,6 +12,7 @@ use std::{
 };
 
 use foldhash::quality::RandomState;
+use message::{RequestHead, known::HOST};
 use parking_lot::Mutex;
 use proto::mesh::ReportedCall;
 use xds::{ConnectionInfo, Direction, PresentedKeys, RequestView};
@@ -36,7 +37,7 @@ pub struct Call<'a> {
     /// The xDS cluster that it was routed to.
     pub cluster: &'a str,
     /// `None` for TCP.
-    pub request: Option<RequestView<'a>>,
+    pub request: Option<&'a RequestHead>,
     /// The keys of a known API client.
     pub api_keys: Option<&'a PresentedKeys>,
     /// The proxy has denied it, or has no route.
@@ -94,8 +95,8 @@ impl CallTable {
         let edge = hasher.finish() | 1;
         (&info.server_name, destination).hash(&mut hasher);
         if let Some(request) = call.request {
-            (request.method, request.authority, call.api_keys).hash(&mut hasher);
-            ReportedCall::segments(request.path).for_each(|segment| segment.hash(&mut hasher));
+            (&request.method, request.headers.get(HOST), call.api_keys).hash(&mut hasher);
+            ReportedCall::segments(request.uri.path()).for_each(|segment| segment.hash(&mut hasher));
         }
         let key = hasher.finish() | 1;
         let Some(at) = self.find(key).or_else(|| self.insert(key, edge, call)) else {
@@ -127,7 +128,8 @@ impl CallTable {
 
     fn insert(&self, key: u64, edge: u64, call: Call<'_>) -> Option<usize> {
         let mut descriptions = self.descriptions.lock();
-        let is_short = |view: RequestView<'_>| {
+        let is_short = |head| {
+            let view = RequestView::new(head, call.info);
             [view.method.as_str(), view.authority, view.path]
                 .iter()
                 .all(|text| text.len() <= ReportedCall::TEXT_BYTES_MAX)
@@ -185,7 +187,7 @@ fn describe(call: Call<'_>, has_details: bool) -> ReportedCall {
     if has_details {
         info.server_name.as_deref().unwrap_or_default().clone_into(&mut described.server_name);
         destination.unwrap_or_default().clone_into(&mut described.destination);
-        if let Some(request) = call.request {
+        if let Some(request) = call.request.map(|head| RequestView::new(head, info)) {
             described.api_keys = call.api_keys.and_then(PresentedKeys::export).unwrap_or_default();
             described.method = request.method.to_string();
             request.authority.clone_into(&mut described.authority);
@@ -203,7 +205,7 @@ mod tests {
         let address = ([127, 0, 0, 1], 80).into();
         let info = ConnectionInfo::plaintext(address, address);
         let head = http::Request::get(path).body(()).unwrap().into_parts().0.into();
-        let request = Some(RequestView::new(&head, &info));
+        let request = Some(&head);
         table.begin(Call {
             direction: Direction::Inbound,
             info: &info,

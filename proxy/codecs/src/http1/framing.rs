@@ -84,12 +84,10 @@ impl BodyLength {
             }
             return if version == Version::HTTP_11 { Ok(Self::Chunked) } else { Err(Malformed::NotChunked) };
         }
-        let mut lengths = headers.get_all(CONTENT_LENGTH);
-        match (lengths.next(), lengths.next()) {
-            (None, _) => Ok(Self::Exact(0)),
-            (Some(length), None) => number(length).map(Self::Exact),
-            (Some(_), Some(_)) => Err(Malformed::ContentLength),
+        if !headers.contains(CONTENT_LENGTH) {
+            return Ok(Self::Exact(0));
         }
+        single_length(headers).map(Self::Exact).ok_or(Malformed::ContentLength)
     }
 
     /// The length of a response to a request with `method`.
@@ -102,11 +100,20 @@ impl BodyLength {
             // Transfer-Encoding overrides Content-Length.
             return chunked_only(headers).map(|()| Self::Chunked);
         }
+        if let Some(length) = single_length(headers) {
+            return Ok(Self::Exact(length));
+        }
         // Some servers repeat the same length.
         let mut lengths = headers.get_list(CONTENT_LENGTH).map(number);
         let Some(first) = lengths.next().transpose()? else { return Ok(Self::UntilClose) };
         if lengths.all(|other| other == Ok(first)) { Ok(Self::Exact(first)) } else { Err(Malformed::ContentLength) }
     }
+}
+
+/// The `Content-Length`, if the message has one line of it with one number.
+fn single_length(headers: &Headers) -> Option<u64> {
+    let mut lines = headers.get_all(CONTENT_LENGTH);
+    number(lines.next()?).ok().filter(|_| lines.next().is_none())
 }
 
 /// Checks that the transfer codings are `chunked` alone.

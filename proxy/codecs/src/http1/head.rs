@@ -203,7 +203,8 @@ fn parse_response(
         head.headers.remove(CONTENT_LENGTH);
     }
     // An HTTP/2 client would reject a length that is repeated (RFC 9110, section 8.6).
-    let repeated = head.headers.get_list(CONTENT_LENGTH).nth(1).map(<[u8]>::to_vec);
+    let is_repeated = head.headers.get_all(CONTENT_LENGTH).enumerate().any(|(at, line)| at > 0 || line.contains(&b','));
+    let repeated = is_repeated.then(|| head.headers.get_list(CONTENT_LENGTH).nth(1).map(<[u8]>::to_vec)).flatten();
     if let Some(repeated) = repeated {
         head.headers.insert(CONTENT_LENGTH, repeated);
     }

@@ -8,17 +8,17 @@ use std::{
 };
 
 use codecs::http1::OpenRequest;
-use http::{HeaderMap, Method, StatusCode, Uri, Version, header::USER_AGENT};
+use http::{HeaderMap, Method, StatusCode, Uri, Version};
 use message::{
     Headers, RequestHead,
-    known::{CONTENT_LENGTH, CONTENT_TYPE, GRPC_STATUS, GRPC_TIMEOUT, HOST, X_REQUEST_ID},
+    known::{CONTENT_LENGTH, CONTENT_TYPE, GRPC_STATUS, GRPC_TIMEOUT, HOST, USER_AGENT, X_REQUEST_ID},
 };
 use telemetry::{
     ActiveRequest, Call, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, StreamKey, TagsId,
     Telemetry, Trace, UploadProgress, trace_of,
 };
 use types::rate::ApiCall;
-use xds::{AuditedRules, Denial, DryRun, HttpInfo, RequestView, ResponseFlags, Route, StreamInfo, is_grpc};
+use xds::{AuditedRules, Denial, DryRun, HttpInfo, ResponseFlags, Route, StreamInfo, is_grpc};
 
 use super::{
     connection::HttpConnection,
@@ -260,7 +260,6 @@ impl RequestRecord {
     /// Records the verdict of the filters, and counts the request among the distinct calls.
     pub(super) fn filtered(&mut self, head: &RequestHead, cluster: &str, is_rejected: bool) {
         let HttpConnection { shared, worker, config, downstream, .. } = &*self.connection;
-        let request = Some(RequestView::new(head, &downstream.info));
         let destination = downstream.destination.as_ref().map(|to| &*to.authority);
         self.api_call = head.extensions.get().cloned().map(Box::new);
         // With unknown keys, any client could make each of its requests a distinct call.
@@ -270,7 +269,7 @@ impl RequestRecord {
             info: &downstream.info,
             destination,
             cluster,
-            request,
+            request: Some(head),
             api_keys,
             is_rejected,
         };

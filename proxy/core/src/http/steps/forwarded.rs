@@ -226,7 +226,8 @@ mod tests {
         for (sni, is_gateway, expected) in
             [("outbound_.80_._.web", false, "http"), ("outbound_.80_._.web", true, "https"), ("web", false, "https")]
         {
-            let mut client = Downstream { is_gateway, ..TestListener::inbound().connection().downstream };
+            let mut client =
+                Downstream { is_gateway, ..Downstream::clone(&TestListener::inbound().connection().downstream) };
             client.info.tls = true;
             client.info.server_name = Some(sni.into());
             assert_eq!(client_scheme(&client), expected, "{sni} {is_gateway}");
