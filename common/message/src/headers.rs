@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, fmt, ops::Range};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::known::{KnownHeader, KnownHeaders};
+use crate::known::{KnownHeader, KnownHeaders, X_REQUEST_ID};
 
 const SEPARATOR: &[u8] = b": ";
 const LINE_END: &[u8] = b"\r\n";
@@ -370,7 +370,10 @@ impl Headers {
                 Some(known) => known.header_name(),
                 None => HeaderName::from_bytes(&text[line.start..line.colon])?,
             };
-            map.try_append(name, HeaderValue::from_maybe_shared(text.slice(line.value()))?)?;
+            let mut value = HeaderValue::from_maybe_shared(text.slice(line.value()))?;
+            // HPACK does not index a sensitive value. Unique IDs would evict all other headers from its dynamic table.
+            value.set_sensitive(line.known == Some(X_REQUEST_ID));
+            map.try_append(name, value)?;
         }
         Ok(map)
     }
