@@ -43,10 +43,16 @@ impl BufferedSocket {
 
     /// Reads more bytes into the buffer. 0 means EOF.
     pub fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        self.shrink();
         with_read_buffer(READ_BYTES, |buffer| {
-            ready!(Pin::new(&mut self.io).poll_read(cx, buffer))?;
-            self.input.extend_from_slice(buffer.filled());
+            if Pin::new(&mut self.io).poll_read(cx, buffer)?.is_pending() {
+                self.shrink();
+                return Poll::Pending;
+            }
+            if self.input.is_empty() {
+                self.input = buffer.filled().into();
+            } else {
+                self.input.extend_from_slice(buffer.filled());
+            }
             for _ in 0..buffer.filled().len() / BYTES_PER_COOP_UNIT {
                 let Poll::Ready(unit) = coop::poll_proceed(cx) else { break };
                 unit.made_progress();

@@ -13,10 +13,10 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
 };
-use tokio_rustls::{TlsStream, rustls::pki_types::CertificateDer};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use types::sidecar_protocol::MULTIPLEXED_HTTP1_ALPN;
 
-use crate::ReadAhead;
+use crate::TlsSocket;
 
 /// A whole connection, or one stream of HTTP/2.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
@@ -42,7 +42,7 @@ pub enum Io {
     /// Without TLS.
     Plain(TcpStream),
     /// With TLS, as its client or its server.
-    Tls(Box<Revocable<TlsStream<ReadAhead>>>),
+    Tls(Box<Revocable<TlsSocket>>),
 }
 
 impl Io {
@@ -50,7 +50,7 @@ impl Io {
     pub fn socket(&self) -> SockRef<'_> {
         match self {
             Self::Plain(tcp) => SockRef::from(tcp),
-            Self::Tls(tls) => SockRef::from(&tls.get_ref().get_ref().0.socket),
+            Self::Tls(tls) => SockRef::from(&tls.get_ref().stream.get_ref().0.socket),
         }
     }
 
@@ -58,7 +58,7 @@ impl Io {
     pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         match self {
             Self::Plain(_) => &[],
-            Self::Tls(tls) => tls.get_ref().get_ref().1.peer_certificates().unwrap_or_default(),
+            Self::Tls(tls) => tls.get_ref().stream.get_ref().1.peer_certificates().unwrap_or_default(),
         }
     }
 
@@ -71,7 +71,7 @@ impl Io {
     pub fn alpn_protocol(&self) -> Option<&[u8]> {
         match self {
             Self::Plain(_) => None,
-            Self::Tls(tls) => tls.get_ref().get_ref().1.alpn_protocol(),
+            Self::Tls(tls) => tls.get_ref().stream.get_ref().1.alpn_protocol(),
         }
     }
 

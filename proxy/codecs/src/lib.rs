@@ -16,9 +16,11 @@ pub mod http2;
 mod io;
 mod read_ahead;
 mod read_buffer;
+mod tls_socket;
 
 pub use buffered_socket::BufferedSocket;
 pub use copy::copy_bidirectional;
 pub use guarded::with_guard;
 pub use io::{ByteStream, Io};
 pub use read_ahead::ReadAhead;
+pub use tls_socket::TlsSocket;

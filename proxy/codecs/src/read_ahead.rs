@@ -36,6 +36,11 @@ impl ReadAhead {
         Self { socket, unread: BytesMut::new(), expects_more: false, ignores_reset_on_write: false, was_reset: false }
     }
 
+    /// Whether it has no bytes, and has last found no more in the socket.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.unread.is_empty() && !self.expects_more
+    }
+
     fn poll_read_buffered(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { socket, unread, expects_more, .. } = self;
         if unread.is_empty() && !*expects_more {

@@ -18,8 +18,14 @@ use std::{
 /// its timeouts, that would be a dozen locks and timers on each read.
 pub(crate) struct PollOnWake<F> {
     future: F,
-    waker: Option<Arc<FlaggingWaker>>,
+    gate: WakeGate,
 }
+
+/// Skips the polls of a source that was pending, until that source has woken the task.
+///
+/// A socket stores only one waker for reading. So all reads of a socket must pass the same gate.
+#[derive(Default)]
+pub(crate) struct WakeGate(Option<Arc<FlaggingWaker>>);
 
 struct FlaggingWaker {
     is_woken: AtomicBool,
@@ -36,7 +42,7 @@ impl Wake for FlaggingWaker {
 impl<F> PollOnWake<F> {
     /// `future` must not share a source that stores only one waker, such as a socket, with other futures of the task.
     pub(crate) fn new(future: F) -> Self {
-        Self { future, waker: None }
+        Self { future, gate: WakeGate::default() }
     }
 }
 
@@ -44,17 +50,30 @@ impl<F: Future + Unpin> Future for PollOnWake<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let Self { future, waker } = self.get_mut();
+        let Self { future, gate } = self.get_mut();
+        gate.poll(cx, |cx| Pin::new(future).poll(cx))
+    }
+}
+
+impl WakeGate {
+    #[inline]
+    pub(crate) fn poll<T>(&mut self, cx: &Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+        match &self.0 {
+            Some(waker) if !waker.is_woken.load(Relaxed) && waker.task.will_wake(cx.waker()) => Poll::Pending,
+            _ => self.poll_source(cx, poll),
+        }
+    }
+
+    #[inline(never)]
+    fn poll_source<T>(&mut self, cx: &Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+        let Self(waker) = self;
         waker.take_if(|waker| !waker.task.will_wake(cx.waker()));
         let waker =
             waker.get_or_insert_with(|| Arc::new(FlaggingWaker { is_woken: true.into(), task: cx.waker().clone() }));
-        // The load spares the usual case an atomic write.
-        if !(waker.is_woken.load(Relaxed) && waker.is_woken.swap(false, Acquire)) {
-            return Poll::Pending;
-        }
-        let polled = Pin::new(future).poll(&mut Context::from_waker(&waker.clone().into()));
+        waker.is_woken.swap(false, Acquire);
+        let polled = poll(&mut Context::from_waker(&waker.clone().into()));
         if polled.is_ready() {
-            // Some futures may be polled again, and stay ready.
+            // A source that was ready has registered no waker.
             waker.is_woken.store(true, Relaxed);
         }
         polled

@@ -208,6 +208,7 @@ impl OutgoingMessage {
     }
 
     /// Whether all that was added has been written and flushed.
+    #[inline]
     pub fn is_flushed(&self) -> bool {
         self.is_empty() && !self.is_writing
     }
@@ -218,6 +219,9 @@ impl OutgoingMessage {
 
     /// Writes everything that was added.
     pub fn poll_write(&mut self, io: &mut (impl AsyncWrite + Unpin), cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.is_flushed() {
+            return Poll::Ready(Ok(()));
+        }
         self.is_writing = true;
         while !self.is_empty() {
             let parts = [IoSlice::new(&self.head), IoSlice::new(&self.data), IoSlice::new(self.tail)];
@@ -231,9 +235,14 @@ impl OutgoingMessage {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.begun = true;
-            (&mut self.head).chain(&mut self.data).chain(&mut self.tail).advance(written);
+            let mut unwritten = (&mut self.head).chain(&mut self.data).chain(&mut self.tail);
+            if written == unwritten.remaining() {
+                break;
+            }
+            unwritten.advance(written);
         }
-        // Although empty, they would keep their memory while the connection is idle.
+        // An idle connection keeps no buffers.
+        self.tail = b"";
         self.head = BytesMut::new();
         self.data = Bytes::new();
         let flushed = ready!(Pin::new(io).poll_flush(cx));

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWrite;
 
 use super::{BodyError, ClientBody};
+use crate::poll_on_wake::WakeGate;
 
 const INTERIM_BYTES_MAX: usize = 16 << 10;
 
@@ -26,6 +27,8 @@ pub(crate) struct SharedSocket(pub(crate) Mutex<SharedSocketState>);
 pub(crate) struct SharedSocketState {
     /// `None` after the connection has closed.
     pub(crate) socket: Option<BufferedSocket>,
+    /// The task checks for a disconnect each time that it runs. The gate spares those checks a read.
+    reads: WakeGate,
     /// The rest of the current request's body.
     decoder: Decoder,
     /// The number of the current request, by which the body of an earlier one knows that it has ended.
@@ -39,6 +42,17 @@ pub(crate) struct SharedSocketState {
 impl SharedSocketState {
     pub(crate) fn socket(&mut self) -> io::Result<&mut BufferedSocket> {
         self.socket.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+
+    /// [`BufferedSocket::poll_fill`]. While the socket is shared, nothing else may read it.
+    pub(crate) fn poll_fill(&mut self, cx: &Context<'_>) -> Poll<io::Result<usize>> {
+        let socket = self.socket.as_mut().ok_or(io::ErrorKind::NotConnected)?;
+        self.reads.poll(cx, |cx| socket.poll_fill(cx))
+    }
+
+    /// Consumes the next part of the request's body, as far as it has been read.
+    fn decode(&mut self) -> Result<Decoded, BodyError> {
+        Ok(self.decoder.decode(&mut self.socket.as_mut().ok_or(BodyError::Superseded)?.input)?)
     }
 
     /// Adds an interim response, unless the client has not read the earlier ones.
@@ -65,6 +79,7 @@ impl SharedSocket {
     pub(crate) fn new(socket: BufferedSocket) -> Arc<Self> {
         let state = SharedSocketState {
             socket: Some(socket),
+            reads: WakeGate::default(),
             decoder: Decoder::Exact(0),
             request: 0,
             interim: BytesMut::new(),
@@ -99,8 +114,11 @@ impl SharedSocket {
             }
             return Poll::Pending;
         }
-        let socket = state.socket()?;
-        if !socket.input.is_empty() || ready!(socket.poll_fill(cx))? > 0 { Poll::Pending } else { Poll::Ready(Ok(())) }
+        if !state.socket()?.input.is_empty() || ready!(state.poll_fill(cx))? > 0 {
+            Poll::Pending
+        } else {
+            Poll::Ready(Ok(()))
+        }
     }
 
     /// Discards what has arrived of the request's body. Returns whether that was all.
@@ -114,11 +132,10 @@ impl SharedSocket {
     /// Discards the rest of the request's body as it arrives. Ready also if the client disconnects, or the body is malformed.
     pub(crate) fn poll_discard(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.0.lock();
-        let SharedSocketState { socket: Some(socket), decoder, .. } = &mut *state else { return Poll::Ready(()) };
         loop {
-            match decoder.decode(&mut socket.input) {
+            match state.decode() {
                 Ok(Decoded::Data(_) | Decoded::Trailers(_)) => {}
-                Ok(Decoded::Incomplete) if ready!(socket.poll_fill(cx)).is_ok_and(|read| read > 0) => {}
+                Ok(Decoded::Incomplete) if ready!(state.poll_fill(cx)).is_ok_and(|read| read > 0) => {}
                 Ok(Decoded::Incomplete | Decoded::End) | Err(_) => return Poll::Ready(()),
             }
         }
@@ -146,23 +163,20 @@ impl Body for ClientStream {
         if state.request != self.request {
             return Poll::Ready(Some(Err(BodyError::Superseded)));
         }
-        let SharedSocketState { socket: Some(socket), decoder, connection_waker, .. } = &mut *state else {
-            return Poll::Ready(Some(Err(BodyError::Superseded)));
-        };
         let frame = loop {
-            match decoder.decode(&mut socket.input)? {
+            match state.decode()? {
                 Decoded::Data(data) => break Some(Ok(Frame::data(data))),
                 Decoded::Trailers(trailers) => break Some(Ok(Frame::trailers(trailers))),
                 Decoded::End => break None,
                 Decoded::Incomplete => {
-                    if ready!(socket.poll_fill(cx))? == 0 {
+                    if ready!(state.poll_fill(cx))? == 0 {
                         return Poll::Ready(Some(Err(io::Error::from(io::ErrorKind::UnexpectedEof).into())));
                     }
                 }
             }
         };
-        if decoder.is_done()
-            && let Some(connection_waker) = connection_waker.take()
+        if state.decoder.is_done()
+            && let Some(connection_waker) = state.connection_waker.take()
             && !connection_waker.will_wake(cx.waker())
         {
             connection_waker.wake();

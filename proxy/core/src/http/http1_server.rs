@@ -161,8 +161,8 @@ impl Server {
         self.timer.set(idle);
         poll_fn(|cx| {
             let mut state = shared.0.lock();
-            let socket = state.socket()?;
             loop {
+                let socket = state.socket()?;
                 match take_request(&mut socket.input, &mut self.searched, self.limits) {
                     Ok(Some(head)) => return Poll::Ready(Ok(NextRequest::Request(head))),
                     Ok(None) => {}
@@ -176,9 +176,9 @@ impl Server {
                     let reserve = || self.connection.account.begin_transfer(net::Awaits::Sender, 0);
                     partial_head.get_or_insert_with(reserve).resize(socket.input.capacity());
                 }
-                match socket.poll_fill(cx)? {
+                match state.poll_fill(cx)? {
                     Poll::Ready(0) if begun => {
-                        let head = socket.input.split().freeze();
+                        let head = state.socket()?.input.split().freeze();
                         return Poll::Ready(Ok(NextRequest::MalformedHead(MalformedHead {
                             why: Malformed::Syntax,
                             head,

@@ -11,7 +11,7 @@ use std::{
 
 use agent::{LocalUsers, UserRejected, node_agent::NodeAgent};
 use arc_swap::ArcSwap;
-use codecs::Io;
+use codecs::{Io, TlsSocket};
 use futures_util::future::OptionFuture;
 use net::{Revocable, Slot, expiry};
 use telemetry::peer_metadata;
@@ -413,7 +413,7 @@ impl AcceptLoop {
         } else {
             None
         };
-        let io = Io::Tls(Box::new(Revocable::new(stream.into(), None)));
+        let io = Io::Tls(Box::new(Revocable::new(TlsSocket::new(stream), None)));
         Ok(Some(SecuredConnection { io, identity, certificate, binding, server_name, metadata }))
     }
 

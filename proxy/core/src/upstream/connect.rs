@@ -8,7 +8,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use codecs::{Io, ReadAhead};
+use codecs::{Io, ReadAhead, TlsSocket};
 use futures_util::FutureExt;
 use net::{Revocable, expiry};
 use socket2::{SockRef, Socket, TcpKeepalive};
@@ -167,7 +167,7 @@ impl Endpoint {
         let mut tls = connector.connect(name.clone(), ReadAhead::new(tcp)).await.map_err(ConnectFailure::Tls)?;
         if let Transport::Origination(_) = self.connector.settings.transport {
             return Ok(Connected {
-                io: Io::Tls(Box::new(Revocable::new(tls.into(), None))),
+                io: Io::Tls(Box::new(Revocable::new(TlsSocket::new(tls), None))),
                 peer: None,
                 certificates: None,
             });
@@ -196,7 +196,7 @@ impl Endpoint {
         if let Some(metadata) = metadata.filter(|_| tls.get_ref().1.alpn_protocol() == Some(peer_metadata::ALPN)) {
             peer_metadata::send(&mut tls, metadata).await?;
         }
-        let stream = Revocable::new(tls.into(), revocation);
+        let stream = Revocable::new(TlsSocket::new(tls), revocation);
         let stream = if let Some(bound) = bound {
             let connector = self.connector.clone();
             let address = self.address;

@@ -126,7 +126,7 @@ impl Client {
         let mut searched = 0;
         let mut has_interim = false;
         let read = poll_fn(|cx| {
-            if let Poll::Ready(Err(error)) = self.poll_upload(cx) {
+            if let Err(error) = self.poll_progress(cx) {
                 return Poll::Ready(Err(ReadFailure::Other(SendFailure::Reset(error))));
             }
             if std::mem::take(&mut is_read_pending) {
