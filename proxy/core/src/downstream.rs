@@ -5,7 +5,6 @@ use std::{
     sync::Arc,
 };
 
-use http::HeaderValue;
 use parking_lot::Mutex;
 use telemetry::{PeerLabelsId, Telemetry};
 use types::names::{ClusterName, service_of_host};
@@ -17,8 +16,6 @@ pub(crate) struct Downstream {
     pub(crate) info: ConnectionInfo,
     /// Only if a header of the PROXY protocol has named the client.
     pub(crate) proxied: Option<ProxiedConnection>,
-    /// The `x-forwarded-client-cert` header, which passes the client's identity to endpoints.
-    pub(crate) client_cert: Option<HeaderValue>,
     /// Whether the client is a gateway of the mesh.
     pub(crate) is_gateway: bool,
     /// Whether the client is a sidecar that has negotiated multiplexed HTTP/1.1.
@@ -38,7 +35,6 @@ impl Downstream {
         Self {
             info,
             proxied: None,
-            client_cert: None,
             is_gateway: false,
             multiplexes_http1: false,
             labels,

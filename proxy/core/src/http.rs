@@ -29,8 +29,9 @@ mod reply;
 mod response_body;
 mod role;
 mod steps;
+mod stream_tasks;
 mod tunnel;
 
-pub(crate) use connection::{HttpConnection, serve};
+pub(crate) use connection::{ConnectionVersions, HttpConnection, handshake};
 pub(crate) use ext_authz::check_authorization;
 pub(crate) use role::Role;

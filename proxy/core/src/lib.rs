@@ -36,6 +36,7 @@ mod downstream;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod http;
+mod in_box;
 mod instance_check;
 mod listener;
 mod login;

@@ -80,6 +80,18 @@ impl WakeGate {
     }
 }
 
+/// Runs `work`, unless the `rare` event comes first. The error is the output of that event.
+pub(crate) fn unless<R: Future + Unpin, W: Future + Unpin>(
+    rare: R,
+    mut work: W,
+) -> impl Future<Output = Result<W::Output, R::Output>> + Unpin {
+    let mut rare = PollOnWake::new(rare);
+    std::future::poll_fn(move |cx| match Pin::new(&mut rare).poll(cx) {
+        Poll::Ready(event) => Poll::Ready(Err(event)),
+        Poll::Pending => Pin::new(&mut work).poll(cx).map(Ok),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;

@@ -22,7 +22,6 @@ use proto::envoy::extensions::filters::network::http_connection_manager::v3::htt
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::watch,
     task::{JoinSet, yield_now},
     time::timeout,
 };
@@ -55,9 +54,9 @@ pub fn http1_connection(bytes: &[u8]) {
         if mode & 0x30 == 0x30 {
             connection.drain.cancel();
         }
-        let (_versions, current) = watch::channel(Arc::new(connection));
+        let versions = crate::http::ConnectionVersions::new(Arc::new(connection));
         let (client, proxy) = socket_pair().await?;
-        let proxied = crate::http::serve(current, BufferedSocket::new(Io::Plain(proxy)));
+        let proxied = async { crate::http::handshake(versions, BufferedSocket::new(Io::Plain(proxy))).await?.await };
         let client = run_client(client, sent, [a, b, c], mode & 0xc0 == 0xc0);
         tokio::select! {
             ended = timeout(2 * HANG, join(client, proxied)) => Ok(ended.expect("the connection ends with its client").0),

@@ -13,16 +13,14 @@ use std::{
     future::{poll_fn, ready},
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::Poll,
     time::{Duration, Instant, SystemTime},
 };
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
 use lua::Script;
 use message::RequestHead;
-use tokio::task::unconstrained;
 use types::{names::ClusterName, rate::Charge};
 use xds::{
     ApiProducts, AuthzError, AuthzResponse, BufferedBody, ClientLimits, CredentialExpiry, Decision, Effects,
@@ -44,9 +42,6 @@ const ROUTE_GRACE: Duration = Duration::from_secs(1);
 /// The authorization state of one request in flight.
 pub(super) struct RequestAuthorization {
     versions: ConnectionVersions,
-    needs_waker: bool,
-    /// Wakes the request's task for the next version. It exists once the request has had to wait.
-    wakeup: Option<BoxFuture<'static, ()>>,
     /// The version of the filters that the request has passed last.
     policy_version: u64,
     grant: Grant,
@@ -102,19 +97,13 @@ pub(super) enum RoutedBy {
 }
 
 impl RequestAuthorization {
-    /// For requests that run in the task of their connection. That task sends each new version, and then polls them. So they need no waker.
-    pub(super) fn of_connection(versions: ConnectionVersions) -> Self {
-        Self { versions, needs_waker: false, wakeup: None, policy_version: 0, grant: Grant::default() }
-    }
-
-    /// For a request with a task of its own.
-    pub(super) fn of_stream(versions: ConnectionVersions) -> Self {
-        Self { needs_waker: true, ..Self::of_connection(versions) }
+    pub(super) fn new(versions: ConnectionVersions) -> Self {
+        Self { versions, policy_version: 0, grant: Grant::default() }
     }
 
     /// Begins a request. Returns its connection with the current configuration.
     pub(super) fn begin(&mut self) -> Arc<HttpConnection> {
-        let connection = self.versions.borrow_and_update().clone();
+        let connection = self.versions.latest();
         self.policy_version = connection.policy_version;
         connection
     }
@@ -137,14 +126,10 @@ impl RequestAuthorization {
             let mut expiry = next_check.map(|time| Box::pin(net::expiry(Some(time))));
             let done = poll_fn(|cx| {
                 let is_due = expiry.as_mut().is_some_and(|expiry| expiry.as_mut().poll(cx).is_ready());
-                if is_due || self.versions.has_changed().unwrap_or(false) {
+                if is_due || self.versions.has_changed() {
                     return Poll::Ready(None);
                 }
-                let polled = part.as_mut().poll(cx);
-                if polled.is_pending() && self.needs_waker && self.wakeup.is_none() {
-                    self.wake_on_change(cx);
-                }
-                polled.map(Some)
+                part.as_mut().poll(cx).map(Some)
             });
             if let Some(done) = done.await {
                 return Ok(done);
@@ -154,18 +139,7 @@ impl RequestAuthorization {
         }
     }
 
-    /// Registers the task's waker once. Polling the channel each time that the task runs would take a lock each time.
-    fn wake_on_change(&mut self, cx: &mut Context<'_>) {
-        let mut versions = self.versions.clone();
-        // Otherwise a task that has used up its cooperative budget would register nothing.
-        let changed = unconstrained(async move { versions.changed().await.unwrap_or_default() });
-        if self.wakeup.insert(Box::pin(changed)).as_mut().poll(cx).is_ready() && self.versions.has_changed().is_ok() {
-            cx.waker().wake_by_ref();
-        }
-    }
-
     async fn check(&mut self) -> Result<(), Failure> {
-        self.wakeup = None;
         let policy_version = self.policy_version;
         let connection = self.begin();
         // After a denial, new routes must not interrupt the local reply.

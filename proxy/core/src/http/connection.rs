@@ -1,21 +1,67 @@
 //! One HTTP connection of a client.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{
+            AtomicU64,
+            Ordering::{Acquire, Release},
+        },
+    },
+    time::Duration,
+};
 
 use codecs::BufferedSocket;
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
+use http::HeaderValue;
 use lua::Edits;
 use message::RequestHead;
 use net::Activity;
+use parking_lot::Mutex;
 use telemetry::TagsId;
-use tokio::{sync::watch, time::timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use xds::{Codec, HttpConfig, Malformed};
 
 use super::{Role, http1_server, http2_server};
-use crate::{body::BodyError, downstream::Downstream, upstream::PinnedConnections, worker::ProxyShared};
+use crate::{downstream::Downstream, upstream::PinnedConnections, worker::ProxyShared};
 
-/// A connection with the latest configuration of its listener.
-pub(super) type ConnectionVersions = watch::Receiver<Arc<HttpConnection>>;
+/// A connection with the latest configuration of its listener. Clones share it.
+///
+/// A new version wakes nobody. The connection's own task publishes the version, and then polls or wakes its requests.
+#[derive(Clone)]
+pub(crate) struct ConnectionVersions {
+    latest: Arc<LatestVersion>,
+    /// The number of the version that this clone has seen last.
+    seen: u64,
+}
+
+struct LatestVersion {
+    number: AtomicU64,
+    connection: Mutex<Arc<HttpConnection>>,
+}
+
+impl ConnectionVersions {
+    pub(crate) fn new(first: Arc<HttpConnection>) -> Self {
+        Self { latest: Arc::new(LatestVersion { number: AtomicU64::new(0), connection: Mutex::new(first) }), seen: 0 }
+    }
+
+    pub(crate) fn publish(&self, next: Arc<HttpConnection>) {
+        *self.latest.connection.lock() = next;
+        self.latest.number.fetch_add(1, Release);
+    }
+
+    pub(super) fn has_changed(&self) -> bool {
+        self.latest.number.load(Acquire) != self.seen
+    }
+
+    /// Returns the latest version, and marks it as seen.
+    pub(crate) fn latest(&mut self) -> Arc<HttpConnection> {
+        self.seen = self.latest.number.load(Acquire);
+        self.latest.connection.lock().clone()
+    }
+}
 
 /// A connection with one version of its listener's configuration, as its requests share it.
 pub(crate) struct HttpConnection {
@@ -25,7 +71,9 @@ pub(crate) struct HttpConnection {
     pub(crate) role: &'static Role,
     /// The version of its policies. It stays if only the routes change.
     pub(crate) policy_version: u64,
-    pub(crate) downstream: Downstream,
+    pub(crate) downstream: Arc<Downstream>,
+    /// The `x-forwarded-client-cert` header, which passes the client's identity to endpoints.
+    pub(crate) client_cert: Option<HeaderValue>,
     /// The client's address, formatted once for all requests.
     pub(crate) peer_ip: String,
     /// Cancelled when the connection should close after its current requests.
@@ -49,21 +97,20 @@ impl HttpConnection {
     }
 }
 
-/// Serves a connection until it closes.
-pub(crate) async fn serve(versions: ConnectionVersions, mut socket: BufferedSocket) -> Result<(), BodyError> {
-    let codec = versions.borrow().config.codec;
-    let idle = versions.borrow().idle_timeout();
-    let is_http2 = match codec {
+/// Finds out which version of HTTP the client speaks. The returned future serves the connection until it closes.
+pub(crate) async fn handshake(
+    mut versions: ConnectionVersions,
+    mut socket: BufferedSocket,
+) -> io::Result<BoxFuture<'static, io::Result<()>>> {
+    let connection = versions.latest();
+    let is_http2 = match connection.config.codec {
         Codec::Http1 => false,
         Codec::Http2 => true,
-        Codec::Auto => {
-            socket.negotiated_h2() || timeout(idle, socket.starts_http2()).await.map_err(io::Error::from)??
-        }
+        Codec::Auto => socket.negotiated_h2() || timeout(connection.idle_timeout(), socket.starts_http2()).await??,
     };
-    if is_http2 {
-        // Boxed, so that HTTP/1.1 connections do not grow by it.
-        Ok(Box::pin(http2_server::serve(versions, socket)).await?)
+    Ok(if is_http2 {
+        http2_server::serve(versions, socket).map_err(io::Error::other).boxed()
     } else {
-        Ok(http1_server::serve(versions, socket).await?)
-    }
+        http1_server::serve(versions, socket).boxed()
+    })
 }

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     body::{BodyStats, ClientBody, RequestBody, StreamingBody},
+    in_box::in_box,
     snapshot::Snapshot,
     upstream::{Cluster, InterimResponses, Multiplexing},
 };
@@ -124,8 +125,9 @@ impl Exchange {
                     .into(),
             )
         });
-        Box::new(Self {
-            snapshot: connection.shared.snapshot.load_full(),
+        let snapshot = connection.shared.snapshot.load_full();
+        in_box(|| Self {
+            snapshot,
             connection,
             head,
             body,

@@ -25,6 +25,7 @@ use codecs::{
         request_line, take_request, yield_before_write,
     },
 };
+use futures_util::{FutureExt, future::BoxFuture};
 use http::{Method, StatusCode, Version};
 use http_body::{Body, Frame};
 use message::{Headers, RequestHead};
@@ -38,20 +39,17 @@ use super::{
     response_body::ResponseBody,
     tunnel::Tunnel,
 };
-use crate::{body::SharedSocket, poll_on_wake::PollOnWake, upstream::InterimResponses};
+use crate::{body::SharedSocket, in_box::in_box, poll_on_wake::PollOnWake, upstream::InterimResponses};
 
 /// How long an idle connection that drains waits for a last request.
 const DRAIN_GRACE: Duration = Duration::from_secs(1);
 
 /// Serves requests until the connection closes.
-pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> io::Result<()> {
-    let mut access = RequestAuthorization::of_connection(versions);
+pub(super) fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> impl Future<Output = io::Result<()>> {
+    let mut access = RequestAuthorization::new(versions);
     let connection = access.begin();
     let drain = connection.drain.clone();
     let limits = &connection.shared.limits;
-    let linger = limits.lingering_close_timeout;
-    let drained = pin!(drain.cancelled());
-    let mut drained = pin!(PollOnWake::new(drained));
     let mut server = Server {
         shared: SharedSocket::new(socket),
         limits: HeadLimits {
@@ -70,32 +68,15 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         timer: DeadlineTimer::after(connection.idle_timeout()),
         connection,
     };
-    loop {
-        let request = server.read_head(drained.as_mut()).await?;
-        server.connection = access.begin();
-        let next = match request {
-            NextRequest::Request(request) => {
-                let keep_alive = request.keep_alive;
-                let body = server.shared.begin(request.length);
-                let exchange = Exchange::new(server.connection.clone(), request.head, body, server.interim.clone());
-                // Boxed, so that an idle connection does not hold the memory of a request.
-                Box::pin(server.respond_to(exchange, keep_alive, &mut access)).await?
-            }
-            NextRequest::MalformedHead(malformed) => server.reject_head(&malformed, &mut access).await?,
-            NextRequest::TimedOut => server.time_out(&mut access).await?,
-            NextRequest::Closed => AfterResponse::Close { sending: false },
-        };
-        match next {
-            AfterResponse::Request => access.watch(Grant::default()),
-            AfterResponse::Close { sending } => {
-                let Some(socket) = server.shared.0.lock().socket.take() else { return Ok(()) };
-                return socket.close(sending, linger).await;
-            }
-            AfterResponse::Tunnel(tunnel) => {
-                let Some(client) = server.shared.0.lock().socket.take() else { return Ok(()) };
-                Box::pin(tunnel.relay(&server.connection.shared, &server.connection.account, &mut access, client))
-                    .await;
-                return Ok(());
+    // An idle connection holds this future. So all that follows the wait for a head is boxed.
+    async move {
+        let drained = pin!(drain.cancelled());
+        let mut drained = PollOnWake::new(drained);
+        loop {
+            let request = server.read_head(&mut drained).await?;
+            match server.dispatch(request, &mut access).await? {
+                AfterResponse::Request => access.watch(Grant::default()),
+                last => return Box::pin(server.end(last, &mut access)).await,
             }
         }
     }
@@ -151,16 +132,13 @@ impl Drop for Server {
 }
 
 impl Server {
-    async fn read_head(&mut self, mut drained: Pin<&mut impl Future>) -> io::Result<NextRequest> {
-        let idle = self.connection.idle_timeout();
-        let limit = self.connection.shared.limits.request_headers_timeout;
-        let shared = self.shared.clone();
+    fn read_head(&mut self, drained: &mut (impl Future + Unpin)) -> impl Future<Output = io::Result<NextRequest>> {
         let mut begun = false;
         let mut is_draining = false;
         let mut partial_head = None;
-        self.timer.set(idle);
-        poll_fn(|cx| {
-            let mut state = shared.0.lock();
+        self.timer.set(self.connection.idle_timeout());
+        poll_fn(move |cx| {
+            let mut state = self.shared.0.lock();
             loop {
                 let socket = state.socket()?;
                 match take_request(&mut socket.input, &mut self.searched, self.limits) {
@@ -170,7 +148,7 @@ impl Server {
                 }
                 if !begun && !socket.input.is_empty() {
                     begun = true;
-                    self.timer.set(limit);
+                    self.timer.set(self.connection.shared.limits.request_headers_timeout);
                 }
                 if begun {
                     let reserve = || self.connection.account.begin_transfer(net::Awaits::Sender, 0);
@@ -186,7 +164,7 @@ impl Server {
                     }
                     Poll::Ready(0) => return Poll::Ready(Ok(NextRequest::Closed)),
                     Poll::Ready(_) => {}
-                    Poll::Pending if !begun && !is_draining && drained.as_mut().poll(cx).is_ready() => {
+                    Poll::Pending if !begun && !is_draining && drained.poll_unpin(cx).is_ready() => {
                         is_draining = true;
                         self.timer.set(DRAIN_GRACE);
                     }
@@ -199,7 +177,38 @@ impl Server {
                 }
             }
         })
-        .await
+    }
+
+    /// Responds to what has arrived, under the current configuration.
+    fn dispatch<'a>(
+        &'a mut self,
+        request: NextRequest,
+        access: &'a mut RequestAuthorization,
+    ) -> BoxFuture<'a, io::Result<AfterResponse>> {
+        self.connection = access.begin();
+        match request {
+            NextRequest::Request(Parsed { head, length, keep_alive, .. }) => {
+                let body = self.shared.begin(length);
+                let exchange = Exchange::new(self.connection.clone(), head, body, self.interim.clone());
+                Box::into_pin(in_box(|| self.respond_to(exchange, keep_alive, access))) as _
+            }
+            NextRequest::MalformedHead(malformed) => self.reject_head(malformed, access).boxed(),
+            NextRequest::TimedOut => self.time_out(access).boxed(),
+            NextRequest::Closed => async { Ok(AfterResponse::Close { sending: false }) }.boxed(),
+        }
+    }
+
+    /// Closes the connection after its last response, or relays it as a tunnel.
+    async fn end(&mut self, last: AfterResponse, access: &mut RequestAuthorization) -> io::Result<()> {
+        let Some(socket) = self.shared.0.lock().socket.take() else { return Ok(()) };
+        let HttpConnection { shared, account, .. } = &*self.connection;
+        if let AfterResponse::Tunnel(tunnel) = last {
+            Box::pin(tunnel.relay(shared, account, access, socket)).await;
+            return Ok(());
+        }
+        socket
+            .close(matches!(last, AfterResponse::Close { sending: true }), shared.limits.lingering_close_timeout)
+            .await
     }
 
     async fn respond_to(
@@ -245,7 +254,7 @@ impl Server {
     /// Sends a local reply to a request whose head cannot be parsed.
     async fn reject_head(
         &mut self,
-        malformed: &MalformedHead,
+        malformed: MalformedHead,
         access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
         self.reject(request_line(&malformed.head), malformed.why.status(), &malformed.why.to_string(), access).await

@@ -36,7 +36,6 @@ use message::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    task::JoinSet,
     time::{Sleep, sleep, timeout},
 };
 use xds::is_grpc;
@@ -48,10 +47,12 @@ use super::{
     hop_by_hop::strip_hop_by_hop,
     reply::{Failure, Response},
     response_body::ResponseBody,
+    stream_tasks::StreamTasks,
     tunnel::{from_connect, to_connect_response},
 };
 use crate::{
     body::{ClientBody, RequestBody},
+    in_box::in_box,
     overload,
     poll_on_wake::PollOnWake,
 };
@@ -73,8 +74,8 @@ const SHORT_BODY_BYTES_MAX: u64 = 16_384;
 const SHORT_BODY_WAIT: Duration = Duration::from_millis(250);
 
 /// Serves requests until the connection closes.
-pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> Result<(), h2::Error> {
-    let client = versions.borrow().clone();
+pub(super) async fn serve(mut versions: ConnectionVersions, socket: BufferedSocket) -> Result<(), h2::Error> {
+    let client = versions.latest();
     let limits = &client.shared.limits;
     let idle = client.idle_timeout();
     let streams_max = (client.role.h2_streams_max)(limits);
@@ -94,7 +95,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let mut drains = PollOnWake::new(drains);
     let ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
     let mut ignores_goaway = PollOnWake::new(ignores_goaway);
-    let mut streams = JoinSet::new();
+    let streams = StreamTasks::default();
     let mut buffers = client.account.reserve(net::Usage::default());
     let mut partial_head = None;
     // The queue in which `h2` keeps the frames to send never shrinks.
@@ -104,14 +105,14 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let mut is_bomb = |head: &RequestHead| client.shared.is_gateway && expansion.is_bomb(head, read_bytes);
     let ended = loop {
         let served = poll_fn(|cx| {
-            while streams.try_join_next().is_some() {}
+            announce_version(&mut versions, &streams);
             send_queue_bytes = send_queue_bytes.max(client.account.unread_transfers() * overload::FRAME_BYTES);
             flow_control.begin_poll(cork.read_bytes(), streams.len(), |connection_window, stream_window| {
                 connection.set_target_window_size(connection_window);
                 stream_window.is_none_or(|bytes| connection.set_initial_window_size(bytes).is_ok())
             });
             let polled = cork.batch(cx, |cx| {
-                poll_streams(cx, &mut connection, &flow_control, &versions, &mut streams, &mut is_bomb)
+                poll_streams(cx, &mut connection, &flow_control, &client, &versions, &streams, &mut is_bomb)
             });
             let ((in_h2, coalesces), has_partial_head) =
                 cork.with_stream(|socket| (socket.meter.end_poll(streams.len()), socket.meter.has_partial_head()));
@@ -135,8 +136,20 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     };
     drop((connection, cork));
     // A stream may still have bytes for its endpoint.
-    while streams.join_next().await.is_some() {}
+    poll_fn(|cx| {
+        announce_version(&mut versions, &streams);
+        streams.poll_ended(cx)
+    })
+    .await;
     ended
+}
+
+/// Wakes all streams if the configuration has changed, so that they are authorized again.
+fn announce_version(versions: &mut ConnectionVersions, streams: &StreamTasks) {
+    if versions.has_changed() {
+        versions.latest();
+        streams.wake_all();
+    }
 }
 
 /// Runs the connection for one poll, and starts a task for each new stream. Ready when it has closed.
@@ -144,12 +157,13 @@ fn poll_streams(
     cx: &mut Context<'_>,
     connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
     flow_control: &FlowControl,
+    client: &HttpConnection,
     versions: &ConnectionVersions,
-    streams: &mut JoinSet<()>,
+    streams: &StreamTasks,
     mut is_bomb: impl FnMut(&RequestHead) -> bool,
 ) -> Poll<Result<(), h2::Error>> {
     // Further uploads could stall each other. A proxy opens another connection for them; some applications would not.
-    if !flow_control.cover_streams(streams.len() + 1) && versions.borrow().downstream.info.peer_identity.is_some() {
+    if !flow_control.cover_streams(streams.len() + 1) && client.downstream.info.peer_identity.is_some() {
         connection.graceful_shutdown();
     }
     while let Poll::Ready(accepted) = connection.poll_accept(cx) {
@@ -160,7 +174,7 @@ fn poll_streams(
             let incoming = Incoming::new(stream, &head.headers, flow_control);
             let mut head = RequestHead::from(head);
             if is_bomb(&head) {
-                versions.borrow().account.count_as_shed();
+                client.account.count_as_shed();
                 return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
             }
             let (body, tunnel_input) = if head.method == Method::CONNECT {
@@ -169,12 +183,12 @@ fn poll_streams(
             } else {
                 (ClientBody::H2(incoming), None)
             };
-            let mut access = RequestAuthorization::of_stream(versions.clone());
+            let mut access = RequestAuthorization::new(versions.clone());
             let exchange = Exchange::new(access.begin(), head, body, Arc::default());
             let account = exchange.connection.account.clone();
             let turn = account.poll_turn(cx);
             // Boxed, since spawning and completing a task copy its future several times.
-            let mut served = Box::pin(serve_stream(exchange, access, tunnel_input, respond));
+            let mut served = Box::into_pin(in_box(|| serve_stream(exchange, access, tunnel_input, respond)));
             streams.spawn(poll_fn(move |cx| {
                 ready!(account.poll_turn(cx));
                 served.as_mut().poll(cx)

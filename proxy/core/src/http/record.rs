@@ -29,6 +29,7 @@ use super::{
 use crate::{
     body::{BodyStats, GrpcMessages},
     concurrency::ConcurrencyPermit,
+    in_box::in_box,
     overload,
 };
 
@@ -98,7 +99,7 @@ impl RequestRecord {
         head: &RequestHead,
         body_stats: Option<Arc<BodyStats>>,
     ) -> Box<Self> {
-        Box::new(Self {
+        in_box(|| Self {
             started: Instant::now(),
             source: connection.downstream.labels,
             client: None,

@@ -12,7 +12,10 @@ use std::{
 use agent::{LocalUsers, UserRejected, node_agent::NodeAgent};
 use arc_swap::ArcSwap;
 use codecs::{Io, TlsSocket};
-use futures_util::future::OptionFuture;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, OptionFuture},
+};
 use net::{Revocable, Slot, expiry};
 use telemetry::peer_metadata;
 use tokio::{
@@ -39,7 +42,7 @@ use crate::{
     capture::{ApplicationState, redirected_from},
     downstream::Downstream,
     overload,
-    poll_on_wake::PollOnWake,
+    poll_on_wake::unless,
     reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
     worker::ProxyShared,
 };
@@ -99,6 +102,8 @@ pub(super) enum CloseReason {
     TlsTimeout,
     #[error("the proxy is overloaded")]
     Overloaded,
+    #[error("the connection was evicted")]
+    Evicted,
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -140,21 +145,18 @@ impl AcceptLoop {
             };
             let accept = self.clone();
             let drain = drain.child_token();
-            self.connections.spawn(async move {
-                // Pinned here, the future is not copied. It is most of an idle connection's memory.
-                let mut served = pin!(accept.serve(stream, address, &slot, drain));
+            // Tokio aligns a task to 128 bytes, for which the allocator would pad a large future.
+            self.connections.spawn(Box::pin(async move {
+                let _reserved = slot.account().reserve(net::Usage::bytes(overload::CONNECTION_BYTES));
+                let mut served = pin!(serve(Box::pin(accept.establish(stream, address, &slot, drain))));
                 let served = std::future::poll_fn(|cx| {
                     std::task::ready!(slot.account().poll_turn(cx));
                     served.as_mut().poll(cx)
                 });
-                tokio::select! {
-                    biased;
-                    _ = PollOnWake::new(evicted) => tracing::debug!(peer = %address, "connection evicted"),
-                    served = served => if let Err(error) = served {
-                        tracing::debug!(peer = %address, %error, "connection closed");
-                    },
+                if let Err(error) = unless(evicted, served).await.unwrap_or(Err(CloseReason::Evicted)) {
+                    tracing::debug!(peer = %address, %error, "connection closed");
                 }
-            });
+            }));
         }
     }
 
@@ -167,18 +169,18 @@ impl AcceptLoop {
         users.check(client, net::canonical(stream.local_addr()?))
     }
 
-    async fn serve(
-        &self,
+    /// Inspects a new connection, and performs its handshake. `None` if nothing is left to serve.
+    async fn establish<'a>(
+        &'a self,
         mut stream: TcpStream,
         mut address: SocketAddr,
-        slot: &Slot,
+        slot: &'a Slot,
         drain: CancellationToken,
-    ) -> Result<(), CloseReason> {
+    ) -> Result<Option<Established<'a>>, CloseReason> {
         stream.set_nodelay(true)?;
         if self.shared.is_gateway {
             overload::limit_unsent(&stream)?;
         }
-        let _reserved = slot.account().reserve(net::Usage::bytes(overload::CONNECTION_BYTES));
         let mut local = net::canonical(stream.local_addr()?);
         let generation = self.current.load_full();
         if generation.config.use_original_dst {
@@ -186,13 +188,14 @@ impl AcceptLoop {
             let original = redirected_from(&stream).filter(|original| original.port() != local.port());
             local = original.ok_or(CloseReason::NotRedirected)?;
         }
-        // Boxed, so that the future of every connection does not grow by them.
+        // Boxed, because few connections take a bypass.
         if let Some(bypass) = &self.bypass
             && let Some(reason) = Box::pin(bypass.reason(&stream, address, local)).await
         {
             let _active = slot.activity().begin();
             let _relay = overload::reserve_relay(slot.account());
-            return Ok(Box::pin(bypass.serve(self, slot.account(), reason, stream, local)).await?);
+            Box::pin(bypass.serve(self, slot.account(), reason, stream, local)).await?;
+            return Ok(None);
         }
         let config = generation.config.for_port(local.port());
         let limit = self.shared.limits.protocol_detection_timeout;
@@ -204,7 +207,7 @@ impl AcceptLoop {
         }
         let mut inspected = match self.inspect(&stream, config).await {
             // Load balancers check a port by an empty connection.
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && has_mtls(config) => return Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && has_mtls(config) => return Ok(None),
             inspected => inspected?,
         };
         let chain = config.chain(&inspected);
@@ -222,10 +225,10 @@ impl AcceptLoop {
             .application
             .as_ref()
             .and_then(|state| Some(state.destination(&self.shared, state.original_dst(&stream)?)));
-        // Boxed, so that the future of every connection does not grow by the handshake.
+        // Boxed, because a bypassed connection keeps this future until it closes.
         let secured = Box::pin(self.tls_handshake(&generation, &chain, stream)).await?;
         let Some(SecuredConnection { io, identity, certificate, binding, server_name, metadata }) = secured else {
-            return Ok(());
+            return Ok(None);
         };
         if self.removed.is_cancelled() {
             return Err(CloseReason::Changed);
@@ -248,41 +251,43 @@ impl AcceptLoop {
         let http_drain = self.stop_accepting.child_token();
         // The control plane notifies callers with a proxy that the pod terminates.
         let is_plain_inbound = identity.is_none() && generation.config.direction == Direction::Inbound;
-        let app_stopping = self.drain_when_app_stops(is_plain_inbound, &http_drain);
-        let mut active = ActiveConnection {
+        let app_stopping = self.drain_when_app_stops(is_plain_inbound, http_drain.clone());
+        let mut deadline = match certificate {
+            Some(certificate) => {
+                self.certificate_deadline(drain.clone(), http_drain.clone(), certificate, binding).boxed()
+            }
+            None => self.drain_deadline(drain.clone(), http_drain.clone()).boxed(),
+        };
+        if let Some(app_stopping) = app_stopping {
+            deadline = unless(app_stopping, deadline).map(|Ok(reason)| reason).boxed();
+        }
+        let active = Box::new(ActiveConnection {
             listener: self,
             slot,
             inspected,
-            downstream,
+            downstream: Arc::new(downstream),
             identity,
             handshake: UnixTime::now(),
             generation,
             chain,
             admission: Admission::default(),
-            drain: drain.clone(),
-            http_drain: http_drain.clone(),
+            drain,
+            http_drain,
             versions: None,
             tcp_cluster: None,
             requested: None,
-        };
-        let deadline = pin!(self.deadline(&drain, &http_drain, certificate, binding));
-        tokio::select! {
-            biased;
-            reason = PollOnWake::new(deadline) => Err(reason),
-            Some(never) = OptionFuture::from(app_stopping.map(PollOnWake::new)) => match never {},
-            served = active.serve(io) => served,
-        }
+        });
+        Ok(Some(Established { active, io, deadline }))
     }
 
     /// Cancels `http_drain` once the application stops. `None` if that does not concern the connection.
     fn drain_when_app_stops(
         &self,
         is_plain_inbound: bool,
-        http_drain: &CancellationToken,
+        http_drain: CancellationToken,
     ) -> Option<impl Future<Output = Infallible> + Unpin> {
         let node_agent = self.shared.node_agent.as_deref();
         let stopping = self.shared.app_stopping.as_deref().filter(|_| is_plain_inbound || node_agent.is_some())?;
-        // Boxed, so that the future of every connection does not grow by it.
         Some(Box::pin(async move {
             stopping.notified().await;
             // The node agent also calls the hook when the pod leaves the mesh, which concerns all connections.
@@ -310,22 +315,24 @@ impl AcceptLoop {
         Ok(InspectedConnection { protocol, ..InspectedConnection::default() })
     }
 
+    /// Waits until a connection without a client certificate has drained for too long.
+    async fn drain_deadline(&self, drain: CancellationToken, http_drain: CancellationToken) -> CloseReason {
+        drain.cancelled().await;
+        http_drain.cancel();
+        Box::pin(self.drain_timeout()).await;
+        CloseReason::Drained
+    }
+
     /// Waits until a connection has drained for too long, or until its client's certificate is revoked or expires. Unless the client has
     /// reauthenticated it, it begins to drain before the expiry, so that the client sends its next requests on a new one.
-    async fn deadline(
+    async fn certificate_deadline(
         &self,
-        drain: &CancellationToken,
-        http_drain: &CancellationToken,
-        certificate: Option<PeerCertificate>,
+        drain: CancellationToken,
+        http_drain: CancellationToken,
+        mut certificate: PeerCertificate,
         binding: Option<BindingGuard<'_>>,
     ) -> CloseReason {
         let limit = self.shared.limits.drain_timeout;
-        let Some(mut certificate) = certificate else {
-            drain.cancelled().await;
-            http_drain.cancel();
-            self.drain_timeout().await;
-            return CloseReason::Drained;
-        };
         loop {
             let left = certificate.not_after.duration_since(SystemTime::now()).unwrap_or_default();
             certificate = tokio::select! {
@@ -465,6 +472,22 @@ impl AcceptLoop {
         };
         Downstream::new(info, self.shared.telemetry.peer_labels(PeerLabels::client(identity)))
     }
+}
+
+/// A connection whose client is known.
+struct Established<'a> {
+    active: Box<ActiveConnection<'a>>,
+    io: Io,
+    /// Completes when the connection has to close, whatever it is doing.
+    deadline: BoxFuture<'a, CloseReason>,
+}
+
+/// Takes a connection through its phases. Each phase is a boxed future, so an idle connection holds only the last one.
+async fn serve(establish: BoxFuture<'_, Result<Option<Established<'_>>, CloseReason>>) -> Result<(), CloseReason> {
+    let Some(Established { mut active, io, mut deadline }) = establish.await? else { return Ok(()) };
+    let Some(http_server) = unless(&mut deadline, Box::pin(active.begin(io))).await?? else { return Ok(()) };
+    let served = unless(deadline, pin!(active.watch(http_server))).await.flatten()?;
+    Ok(served?)
 }
 
 /// A connection after its TLS handshake, if there was one.

@@ -6,13 +6,11 @@
 //!   be served in another way.
 //! - An outbound TCP connection is closed if new routes revoke its access. Each HTTP request checks that itself.
 
-use std::{
-    pin::{Pin, pin},
-    sync::Arc,
-};
+use std::{io, pin::pin, sync::Arc};
 
 use codecs::{BufferedSocket, ByteStream, Io};
-use tokio::{sync::watch, time::timeout};
+use futures_util::future::BoxFuture;
+use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::sync::CancellationToken;
 use types::SpiffeId;
@@ -30,9 +28,9 @@ use super::{
 use crate::{
     capture::{CapturedRoutes, RequestedName},
     downstream::Downstream,
-    http::{self, HttpConnection},
+    http::{self, ConnectionVersions, HttpConnection},
     overload,
-    poll_on_wake::PollOnWake,
+    poll_on_wake::unless,
     tcp::{
         self, ConnectAttempt,
         request_line::{TcpClient, client_starts_http},
@@ -44,7 +42,7 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) listener: &'a AcceptLoop,
     pub(super) slot: &'a net::Slot,
     pub(super) inspected: InspectedConnection,
-    pub(super) downstream: Downstream,
+    pub(super) downstream: Arc<Downstream>,
     pub(super) identity: Option<SpiffeId>,
     pub(super) handshake: UnixTime,
     /// The last one that has allowed the connection.
@@ -57,16 +55,20 @@ pub(super) struct ActiveConnection<'a> {
     /// Follows `drain`. By itself it drains an HTTP connection, without a drain timeout.
     pub(super) http_drain: CancellationToken,
     /// Passes new configuration to its requests, if it carries HTTP.
-    pub(super) versions: Option<watch::Sender<Arc<HttpConnection>>>,
+    pub(super) versions: Option<ConnectionVersions>,
     /// The cluster that it is connected to, if it is outbound and carries TCP.
     pub(super) tcp_cluster: Option<Arc<str>>,
     /// The name that a captured client has requested, if it carries TCP.
     pub(super) requested: Option<RequestedName<String>>,
 }
 
+/// Serves the requests of an HTTP connection. It must run in [`ActiveConnection::watch`].
+pub(super) type HttpServer = BoxFuture<'static, io::Result<()>>;
+
 impl ActiveConnection<'_> {
-    /// Runs the network filters on the connection, and serves it until it closes.
-    pub(super) async fn serve(&mut self, mut io: Io) -> Result<(), CloseReason> {
+    /// Runs the network filters on the connection. If it carries HTTP, this returns its server.
+    /// Any other connection is relayed until it closes.
+    pub(super) async fn begin(&mut self, mut io: Io) -> Result<Option<HttpServer>, CloseReason> {
         let chain = self.chain.clone();
         self.run_network_filters(&chain).await?;
         let AcceptLoop { shared, application, .. } = self.listener;
@@ -75,19 +77,20 @@ impl ActiveConnection<'_> {
             && config.upgrades.connect
         {
             let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &self.downstream.info };
-            self.downstream.destination = Box::pin(connect::accept(routes, stream)).await?;
+            let destination = Box::pin(connect::accept(routes, stream)).await?;
+            Arc::make_mut(&mut self.downstream).destination = destination;
         }
         let socket = match (&chain.terminal, application.as_ref().zip(self.downstream.destination.as_ref()), &io) {
             (TerminalFilter::Http(config), Some((state, original_destination)), Io::Plain(stream)) => {
                 let client = self.downstream.info.clone();
                 let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &client };
-                // Boxed, so that the future of every connection does not grow by it.
+                // Boxed, because a TCP connection keeps this future until it closes.
                 let (destination, protocol) = Box::pin(captured::detect(routes, original_destination, stream)).await?;
-                self.downstream.destination = Some(destination.clone());
+                Arc::make_mut(&mut self.downstream).destination = Some(destination.clone());
                 if let DetectedProtocol::Tcp(attempt, requested) = protocol {
                     self.requested = requested;
                     let client = TcpClient::new(BufferedSocket::new(io), false);
-                    return self.serve_tcp(&TcpConfig::from_http(config), client, *attempt).await;
+                    return self.serve_tcp(&TcpConfig::from_http(config), client, *attempt).await.map(|()| None);
                 }
                 BufferedSocket::new(io)
             }
@@ -96,13 +99,13 @@ impl ActiveConnection<'_> {
                 let mut socket = BufferedSocket::new(io);
                 let is_undeclared = self.is_undeclared();
                 if let Some(attempt) = self.connect(config, &mut socket, is_undeclared).await? {
-                    return self.serve_tcp(config, TcpClient::new(socket, is_undeclared), attempt).await;
+                    return self.serve_tcp(config, TcpClient::new(socket, is_undeclared), attempt).await.map(|()| None);
                 }
                 self.switch_to_http().await?;
                 socket
             }
         };
-        self.serve_http(socket).await
+        self.begin_http(socket).await.map(Some)
     }
 
     /// The listener's configuration for the port of this connection.
@@ -136,7 +139,7 @@ impl ActiveConnection<'_> {
                 is_undeclared && timeout(limit, client_starts_http(client, &mut attempt)).await.unwrap_or(false);
             (!is_http).then_some(attempt)
         };
-        self.watch(Box::pin(connected).as_mut()).await
+        self.watch(Box::pin(connected)).await
     }
 
     async fn switch_to_http(&mut self) -> Result<(), CloseReason> {
@@ -147,20 +150,15 @@ impl ActiveConnection<'_> {
         Ok(())
     }
 
-    async fn serve_http(&mut self, socket: BufferedSocket) -> Result<(), CloseReason> {
+    async fn begin_http(&mut self, socket: BufferedSocket) -> Result<HttpServer, CloseReason> {
         let config = self.chain.http().ok_or(CloseReason::Changed)?;
-        let (versions, current) = watch::channel(self.http_connection(config, None));
-        self.versions = Some(versions);
+        let versions = ConnectionVersions::new(self.http_connection(config, None));
+        self.versions = Some(versions.clone());
         if self.inspected.application_protocols.is_empty() {
             // A later version of the listener may match by it.
             self.inspected = as_http(&self.inspected);
         }
-        // Boxed, so that TCP connections do not grow by it.
-        let served = self.watch(Box::pin(http::serve(current, socket)).as_mut()).await?;
-        if let Err(error) = served {
-            tracing::debug!(peer = %self.downstream.info.peer_address, %error, "client connection closed");
-        }
-        Ok(())
+        Ok(self.watch(Box::pin(http::handshake(versions, socket))).await??)
     }
 
     /// A version of the connection. It keeps the upstream connections of the `previous` one.
@@ -174,7 +172,8 @@ impl ActiveConnection<'_> {
             config: config.clone(),
             role: http::Role::of(config),
             policy_version: self.generation.policy_version,
-            downstream: Downstream { client_cert, ..self.downstream.clone() },
+            downstream: self.downstream.clone(),
+            client_cert,
             peer_ip: self.downstream.info.peer_address.ip().to_canonical().to_string(),
             drain: self.http_drain.clone(),
             activity: self.slot.activity().clone(),
@@ -204,20 +203,15 @@ impl ActiveConnection<'_> {
             // The routes may have changed while it connected.
             self.check_route().await?;
         }
-        // Boxed, so that HTTP connections do not grow by it.
-        let mut served =
-            Box::pin(tcp::serve(&listener.shared, account, listener.worker, config, &downstream, client, attempt));
-        self.watch(served.as_mut()).await
+        let served = tcp::serve(&listener.shared, account, listener.worker, config, &downstream, client, attempt);
+        self.watch(Box::pin(served)).await
     }
 
     /// Runs `work` for as long as the listener allows the connection.
-    async fn watch<T>(&mut self, mut work: Pin<&mut impl Future<Output = T>>) -> Result<T, CloseReason> {
+    pub(super) async fn watch<T>(&mut self, mut work: impl Future<Output = T> + Unpin) -> Result<T, CloseReason> {
         loop {
-            let replaced = pin!(self.generation.replaced.clone().cancelled_owned());
-            tokio::select! {
-                biased;
-                () = PollOnWake::new(replaced) => {}
-                done = work.as_mut() => return Ok(done),
+            if let Ok(done) = unless(pin!(self.generation.replaced.cancelled()), &mut work).await {
+                return Ok(done);
             }
             Box::pin(self.apply_listener_update()).await?;
         }
@@ -242,9 +236,9 @@ impl ActiveConnection<'_> {
             // The new chain allows any bytes of this client, so its requests may finish under the old one.
             (Some(_), None) => self.drain.cancel(),
             (Some(_), Some(config)) => {
-                if let Some(versions) = &self.versions {
-                    let previous = versions.borrow().clone();
-                    versions.send_replace(self.http_connection(config, Some(&previous)));
+                if let Some(mut versions) = self.versions.clone() {
+                    let previous = versions.latest();
+                    versions.publish(self.http_connection(config, Some(&previous)));
                 }
             }
             (None, None) => {}
@@ -257,10 +251,11 @@ impl ActiveConnection<'_> {
         let Some(cluster) = &self.tcp_cluster else { return Ok(()) };
         let AcceptLoop { shared, application, .. } = self.listener;
         let chain = self.config().chain(&self.inspected).ok_or(CloseReason::NoChain)?.clone();
-        let is_allowed = match (&chain.terminal, application.as_ref().zip(self.downstream.destination.as_mut())) {
+        let Downstream { info, destination, .. } = Arc::make_mut(&mut self.downstream);
+        let is_allowed = match (&chain.terminal, application.as_ref().zip(destination.as_mut())) {
             (TerminalFilter::Tcp(config), _) => !shared.snapshot.load().revokes_connection(config, cluster),
             (TerminalFilter::Http(config), Some((state, destination))) => {
-                let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &self.downstream.info };
+                let routes = CapturedRoutes { shared, state, routes: &config.routes, client: info };
                 let requested = self.requested.as_ref().map(RequestedName::as_deref);
                 // Boxed, so that the future of every connection does not grow by it.
                 Box::pin(routes.still_allows(destination, requested, cluster)).await
@@ -303,7 +298,9 @@ impl ActiveConnection<'_> {
     async fn run_network_filters(&mut self, chain: &FilterChain) -> Result<(), CloseReason> {
         let AcceptLoop { shared, worker, rejections, .. } = self.listener;
         // It remains a gateway: a gateway deregisters before it drains.
-        self.downstream.is_gateway |= self.generation.config.is_gateway(&self.downstream.info);
+        if self.generation.config.is_gateway(&self.downstream.info) {
+            Arc::make_mut(&mut self.downstream).is_gateway = true;
+        }
         let checked = self.admission.check(shared, *worker, chain, &self.downstream.info).await;
         checked.map_err(|reason| {
             rejections.report(shared, *worker, self.config(), &self.downstream, reason);

@@ -115,7 +115,7 @@ pub(in crate::http) fn add_missing(exchange: &mut Exchange) -> Flow<'_> {
         headers.insert(X_FORWARDED_PROTO, client_scheme(downstream));
     }
     let keeps_elements = downstream.is_gateway && config.gateway_headers.client_cert;
-    config.headers.client_cert.apply(headers, downstream.client_cert.as_ref(), keeps_elements);
+    config.headers.client_cert.apply(headers, exchange.connection.client_cert.as_ref(), keeps_elements);
     if config.headers.request_id && !headers.contains(X_REQUEST_ID) {
         // A version 4 UUID. It identifies the request in logs, and is not secret.
         let id = Builder::from_random_bytes(rand::random::<u128>().to_ne_bytes()).into_uuid();
@@ -175,7 +175,7 @@ mod tests {
             (TestListener::outbound(), false, true),
         ] {
             let mut connection = listener.connection();
-            connection.downstream.is_gateway = is_gateway;
+            std::sync::Arc::make_mut(&mut connection.downstream).is_gateway = is_gateway;
             let mut request = exchange(connection, FORWARDED);
             pass(&mut request, &[find_client, add_missing]).await;
             assert_eq!(request.record.client.is_some(), is_believed);

@@ -129,7 +129,7 @@ mod tests {
 
     fn captured() -> HttpConnection {
         let mut connection = TestListener::outbound().connection();
-        connection.downstream.destination = Some(Destination::of_host("docker", 2375));
+        std::sync::Arc::make_mut(&mut connection.downstream).destination = Some(Destination::of_host("docker", 2375));
         connection
     }
 

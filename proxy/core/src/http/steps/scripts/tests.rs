@@ -80,10 +80,10 @@ async fn a_recheck_replays_edits_and_runs_no_script() {
     ] {
         let mut request = exchange(inbound(vec![move_to("/admin")]), GET);
         assert_eq!(pass_all(&mut request).await, None);
-        let (sender, versions) = tokio::sync::watch::channel(request.connection.clone());
-        let mut access = RequestAuthorization::of_connection(versions);
+        let versions = crate::http::ConnectionVersions::new(request.connection.clone());
+        let mut access = RequestAuthorization::new(versions.clone());
         access.watch(request.grant);
-        sender.send_replace(Arc::new(HttpConnection { policy_version: 1, ..inbound(filters) }));
+        versions.publish(Arc::new(HttpConnection { policy_version: 1, ..inbound(filters) }));
         assert_eq!(access.guard(pin!(ready(()))).await.is_ok(), is_allowed);
     }
 }
