@@ -14,7 +14,7 @@ use tokio::{
     net::TcpStream,
 };
 use tokio_rustls::rustls::pki_types::CertificateDer;
-use types::sidecar_protocol::MULTIPLEXED_HTTP1_ALPN;
+use types::sidecar_protocol::{MULTIPLEXED_HTTP1_ALPN, PEER_METADATA_ALPN};
 
 use crate::TlsSocket;
 
@@ -75,9 +75,15 @@ impl Io {
         }
     }
 
+    /// As [`Self::alpn_protocol`], without the prefix that announces peer metadata before HTTP.
+    pub fn http_protocol(&self) -> Option<&[u8]> {
+        let protocol = self.alpn_protocol()?;
+        protocol.strip_prefix(PEER_METADATA_ALPN).map_or(Some(protocol), |rest| rest.strip_prefix(b"+"))
+    }
+
     /// Whether ALPN negotiated HTTP/2.
     pub fn negotiated_h2(&self) -> bool {
-        matches!(self.alpn_protocol(), Some(b"h2" | MULTIPLEXED_HTTP1_ALPN))
+        matches!(self.http_protocol(), Some(b"h2" | MULTIPLEXED_HTTP1_ALPN))
     }
 }
 

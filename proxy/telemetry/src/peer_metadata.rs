@@ -3,8 +3,8 @@
 //!
 //! - A proxy sends the header only by mutual TLS, and removes it before the workload sees the request.
 //! - The namespace is taken from the caller's certificate, not from the header.
-//! - A connection without HTTP begins with the header's value, if both sides have negotiated [`ALPN`]. Unlike Istio's
-//!   `istio-peer-exchange` it goes one way, so no client waits for it.
+//! - Between two of our proxies, a connection begins with the header's value, and its requests do not repeat it. ALPN
+//!   negotiates that. Unlike Istio's `istio-peer-exchange` the value goes one way, so no client waits for it.
 
 use std::io;
 
@@ -16,23 +16,32 @@ use message::{
 };
 use prost::Message;
 use proto::google::protobuf::{Struct, Value, value::Kind};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt};
 use xds::Workload;
 
 /// Longest header that is parsed, bytes.
 const BYTES_MAX: usize = 8 << 10;
-/// The ALPN protocol of a connection that begins with the metadata.
+/// The ALPN protocol of a TCP connection that begins with the metadata.
 pub const ALPN: &[u8] = types::sidecar_protocol::PEER_METADATA_ALPN;
 
-/// Writes the length in two bytes, and the metadata.
-pub async fn send(stream: &mut (impl AsyncWrite + Unpin), metadata: &HeaderValue) -> io::Result<()> {
-    let metadata = Some(metadata.as_bytes()).filter(|bytes| bytes.len() <= BYTES_MAX).unwrap_or_default();
-    let length = u16::try_from(metadata.len()).unwrap_or_default();
-    stream.write_all(&[&length.to_be_bytes(), metadata].concat()).await?;
-    stream.flush().await
+/// The ALPN protocol of a connection that begins with the metadata, and continues with this version of HTTP.
+pub fn alpn_before(http: &[u8]) -> Vec<u8> {
+    [ALPN, b"+", http].concat()
 }
 
-/// Reads what [`send`] has written, and nothing more.
+/// Whether a connection with this ALPN protocol begins with the metadata.
+pub fn is_negotiated(protocol: Option<&[u8]>) -> bool {
+    protocol.is_some_and(|protocol| protocol.starts_with(ALPN))
+}
+
+/// The first bytes of such a connection: the length in two bytes, and the metadata.
+pub fn preamble(metadata: &HeaderValue) -> Vec<u8> {
+    let metadata = Some(metadata.as_bytes()).filter(|bytes| bytes.len() <= BYTES_MAX).unwrap_or_default();
+    let length = u16::try_from(metadata.len()).unwrap_or_default();
+    [&length.to_be_bytes(), metadata].concat()
+}
+
+/// Reads the [`preamble`], and nothing more.
 pub async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let length = usize::from(stream.read_u16().await?);
     if length > BYTES_MAX {
@@ -97,8 +106,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_continues_after_its_metadata() {
-        let mut sent = Vec::new();
-        send(&mut sent, &HeaderValue::from_static("abc")).await.expect("written");
+        let mut sent = preamble(&HeaderValue::from_static("abc"));
         sent.extend(b"ping");
         let mut stream = &sent[..];
         assert_eq!(receive(&mut stream).await.expect("read"), b"abc");

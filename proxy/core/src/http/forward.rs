@@ -16,11 +16,11 @@ use std::{
 use http::StatusCode;
 use message::{
     RequestHead,
-    known::{UPGRADE, WORKLOAD_CLOSED, X_ENVOY_ATTEMPT_COUNT, X_ENVOY_PEER_METADATA},
+    known::{UPGRADE, WORKLOAD_CLOSED, X_ENVOY_ATTEMPT_COUNT},
 };
-use telemetry::{ClientSpans, InFlightId, PeerLabelsId, UploadProgress, peer_metadata};
+use telemetry::{ClientSpans, InFlightId, PeerLabelsId, UploadProgress};
 use types::sidecar_protocol::WORKLOAD_CLOSED_VALUE;
-use xds::{EndpointId, Protocol, ResponseFlags, RetryPolicy, Transport};
+use xds::{EndpointId, Protocol, ResponseFlags, RetryPolicy};
 
 use super::{
     hop_by_hop::strip_hop_by_hop,
@@ -232,7 +232,7 @@ impl<'a> UpstreamRequest<'a> {
             client.names_instance = self.cluster.checks_name(self.options.instance, &endpoint);
         }
         let endpoint = self.endpoint.insert(endpoint);
-        let request = (&*self.head, &mut self.body);
+        let request = (&mut *self.head, &mut self.body);
         match send(self.cluster, endpoint, self.worker, request, permit, &downstream).await {
             Ok(response) => self.accept_response(response, began),
             Err(failure) => {
@@ -280,13 +280,6 @@ impl<'a> UpstreamRequest<'a> {
         }
         if options.counts_attempts {
             headers.insert_number(X_ENVOY_ATTEMPT_COUNT, attempts.count);
-        }
-        // Only a sidecar of the mesh receives the peer metadata.
-        peer_metadata::remove(headers);
-        if let Transport::Tls(_) = endpoint.connector.settings.transport
-            && let Some(own) = endpoint.telemetry.own_metadata()
-        {
-            headers.insert(X_ENVOY_PEER_METADATA, own);
         }
         if let Some(spans) = &mut attempts.spans {
             spans.begin(headers, endpoint.address);

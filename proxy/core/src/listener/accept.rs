@@ -246,7 +246,7 @@ impl AcceptLoop {
             ..self.downstream((address, local), &io, identity.as_ref(), server_name)
         };
         downstream.labels = downstream.labels_of(metadata.as_deref(), &self.shared.telemetry);
-        downstream.multiplexes_http1 = io.alpn_protocol() == Some(MULTIPLEXED_HTTP1_ALPN);
+        downstream.multiplexes_http1 = io.http_protocol() == Some(MULTIPLEXED_HTTP1_ALPN);
         self.set_client_principals(&chain, &io, &mut downstream.info);
         let http_drain = self.stop_accepting.child_token();
         // The control plane notifies callers with a proxy that the pod terminates.
@@ -414,7 +414,7 @@ impl AcceptLoop {
         };
         let binding = identity.clone().and_then(|identity| Some(bindings.add(ChannelBinding::of(session)?, identity)));
         let server_name = session.server_name().map(Into::into);
-        let metadata = if is_in_mesh && session.alpn_protocol() == Some(peer_metadata::ALPN) {
+        let metadata = if is_in_mesh && peer_metadata::is_negotiated(session.alpn_protocol()) {
             let received = timeout(limits.tls_handshake_timeout, peer_metadata::receive(&mut stream)).await;
             Some(received.map_err(|_| CloseReason::TlsTimeout)??)
         } else {
@@ -499,7 +499,7 @@ struct SecuredConnection<'a> {
     binding: Option<BindingGuard<'a>>,
     /// The client's SNI.
     server_name: Option<Arc<str>>,
-    /// The peer metadata of a client that sends no HTTP.
+    /// The peer metadata with which one of our proxies has begun the connection.
     metadata: Option<Vec<u8>>,
 }
 

@@ -57,6 +57,8 @@ impl TlsServer {
                     // First, because the server's order decides, and a caller offers `http/1.1` with it.
                     alpn.insert(0, MULTIPLEXED_HTTP1_ALPN);
                 }
+                let after_metadata: Vec<_> = alpn.iter().copied().map(peer_metadata::alpn_before).collect();
+                alpn.splice(..0, after_metadata.iter().map(Vec::as_slice));
                 // An Istio sidecar that treats the port as TCP offers no version of HTTP.
                 if !alpn.is_empty() {
                     alpn.push(b"istio");

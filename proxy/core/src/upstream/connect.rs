@@ -1,7 +1,7 @@
 //! Opens connections to endpoints, in plaintext or with mutual TLS.
 
 use std::{
-    io,
+    io::{self, Write},
     net::SocketAddr,
     pin::pin,
     sync::Arc,
@@ -10,10 +10,11 @@ use std::{
 
 use codecs::{Io, ReadAhead, TlsSocket};
 use futures_util::FutureExt;
+use http::HeaderValue;
 use net::{Revocable, expiry};
 use socket2::{SockRef, Socket, TcpKeepalive};
 use telemetry::peer_metadata;
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::task::AbortOnDropHandle;
 use types::SpiffeId;
@@ -132,6 +133,11 @@ impl Endpoint {
         }
     }
 
+    /// The peer metadata to send. Only an endpoint with the mesh's mutual TLS gets it.
+    pub(super) fn own_metadata(&self) -> Option<&HeaderValue> {
+        self.telemetry.own_metadata().filter(|_| matches!(self.connector.settings.transport, Transport::Tls(_)))
+    }
+
     async fn handshake(
         &self,
         http: Option<HttpVersion>,
@@ -154,15 +160,19 @@ impl Endpoint {
         let own = credentials.svid();
         let mut offered = self.connector.alpn(connector, http);
         let settings = &self.connector.settings;
-        let is_mesh_tcp = offered.is_empty() && settings.is_proxy && matches!(settings.transport, Transport::Tls(_));
-        let metadata = self.telemetry.own_metadata().filter(|_| is_mesh_tcp);
-        offered.extend(metadata.map(|_| peer_metadata::ALPN.to_vec()));
+        let metadata = self.own_metadata().filter(|_| settings.is_proxy);
+        let is_mesh_tcp = offered.is_empty() && metadata.is_some();
+        if is_mesh_tcp {
+            offered.push(peer_metadata::ALPN.to_vec());
+        } else if metadata.is_some() && http.is_some() {
+            offered.extend(offered.clone().iter().map(|version| peer_metadata::alpn_before(version)));
+        }
         // A server may reject a client that offers only protocols that it does not know.
         if settings.is_proxy && !offered.is_empty() && client.is_some_and(|client| client.names_instance) {
             offered.push(instance_check::alpn(&self.workload.name));
         }
         let offered = [self.connector.istio_alpn(http), offered].concat();
-        let resuming = metadata.map(|_| self.tls_sessions.client_config(connector.config(), credentials).into());
+        let resuming = is_mesh_tcp.then(|| self.tls_sessions.client_config(connector.config(), credentials).into());
         let connector = resuming.as_ref().unwrap_or(connector).with_alpn(offered);
         let mut tls = connector.connect(name.clone(), ReadAhead::new(tcp)).await.map_err(ConnectFailure::Tls)?;
         if let Transport::Origination(_) = self.connector.settings.transport {
@@ -193,8 +203,12 @@ impl Endpoint {
         // The binding watches the CA, which reauthentication can change.
         let revocation =
             if bound.is_some() { Some(credentials.watch_crl(&peer)) } else { credentials.watch_revocation(presented) };
-        if let Some(metadata) = metadata.filter(|_| tls.get_ref().1.alpn_protocol() == Some(peer_metadata::ALPN)) {
-            peer_metadata::send(&mut tls, metadata).await?;
+        if let Some(metadata) = metadata.filter(|_| peer_metadata::is_negotiated(tls.get_ref().1.alpn_protocol())) {
+            tls.get_mut().1.writer().write_all(&peer_metadata::preamble(metadata))?;
+            // An HTTP client sends it with its first bytes. A TCP client may wait for the server's greeting.
+            if is_mesh_tcp {
+                tls.flush().await?;
+            }
         }
         let stream = Revocable::new(TlsSocket::new(tls), revocation);
         let stream = if let Some(bound) = bound {

@@ -21,7 +21,7 @@ use std::{
 
 use codecs::BufferedSocket;
 use parking_lot::Mutex;
-use telemetry::PeerLabelsId;
+use telemetry::{PeerLabelsId, peer_metadata};
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard},
     time::timeout,
@@ -83,6 +83,8 @@ pub(crate) struct Http1Connection {
     pub(crate) labels: PeerLabelsId,
     /// The address at the time of connecting. The endpoint's address may have changed since.
     pub(crate) address: SocketAddr,
+    /// Whether the connection has begun with the peer metadata, so that its requests need none.
+    pub(super) has_metadata: bool,
     /// The client that has authenticated on it. It never returns to the pool.
     pub(super) owner: Option<Weak<PinnedConnections>>,
     key: PoolKey,
@@ -98,6 +100,8 @@ pub(crate) struct Http2Connection {
     pub(super) client: http2_client::Client,
     pub(crate) labels: PeerLabelsId,
     pub(crate) address: SocketAddr,
+    /// Whether the connection has begun with the peer metadata, so that its requests need none.
+    pub(super) has_metadata: bool,
     key: PoolKey,
     certificates: Option<CertificateExpiry>,
     served: AtomicU32,
@@ -395,6 +399,7 @@ impl Endpoint {
         let address = self.address;
         let key = self.connector.pool_key(client);
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
+        let has_metadata = peer_metadata::is_negotiated(connected.io.alpn_protocol());
         let h2 = version == HttpVersion::H2 || (version == HttpVersion::Negotiated && connected.io.negotiated_h2());
         if version == HttpVersion::Negotiated {
             self.declines_http2.store(!h2, Relaxed);
@@ -412,6 +417,7 @@ impl Endpoint {
                 client,
                 labels,
                 address,
+                has_metadata,
                 key,
                 certificates: connected.certificates,
                 served: AtomicU32::new(0),
@@ -431,6 +437,7 @@ impl Endpoint {
             client,
             labels,
             address,
+            has_metadata,
             owner: None,
             key,
             certificates: connected.certificates,

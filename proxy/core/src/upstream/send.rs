@@ -4,8 +4,8 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 use codecs::{ByteStream, http1::Malformed, http2::Incoming};
 use http::{Method, StatusCode, Version};
-use message::{RequestHead, ResponseHead};
-use telemetry::PeerLabelsId;
+use message::{RequestHead, ResponseHead, known::X_ENVOY_PEER_METADATA};
+use telemetry::{PeerLabelsId, peer_metadata};
 use xds::Protocol;
 
 use super::{
@@ -49,7 +49,7 @@ pub(crate) async fn send(
     cluster: &Cluster,
     endpoint: &Arc<Endpoint>,
     worker: usize,
-    (head, body): (&RequestHead, &mut Option<RequestBody>),
+    (head, body): (&mut RequestHead, &mut Option<RequestBody>),
     permit: Permit,
     downstream: &DownstreamContext<'_>,
 ) -> Result<UpstreamResponse, SendFailure> {
@@ -90,6 +90,10 @@ pub(crate) async fn send(
                 }
             },
         };
+        peer_metadata::remove(&mut head.headers);
+        if let Some(own) = endpoint.own_metadata().filter(|_| !checkout.has_metadata()) {
+            head.headers.insert(X_ENVOY_PEER_METADATA, own);
+        }
         let is_reused = checkout.is_reused();
         let exchanged = match &mut checkout {
             // The request itself may have crashed the server. On the next pooled connection, it could crash the next worker.
@@ -133,6 +137,13 @@ impl Checkout {
         match self {
             Self::H1(connection) => connection.client.was_used(),
             Self::H2(_) => true,
+        }
+    }
+
+    fn has_metadata(&self) -> bool {
+        match self {
+            Self::H1(connection) => connection.has_metadata,
+            Self::H2(stream) => stream.connection.has_metadata,
         }
     }
 
