@@ -564,7 +564,9 @@ impl PooledConnection {
         let connector = &endpoint.connector;
         connection.served += 1;
         connection.since = Instant::now();
-        let draining = connector.should_drain(connection.served, connection.opened, connection.certificates.as_ref());
+        // The pool checks the certificates in its sweep and before each reuse. Nothing sweeps a pinned connection.
+        let certificates = connection.certificates.as_ref().filter(|_| connection.owner.is_some());
+        let draining = connector.should_drain(connection.served, connection.opened, certificates);
         let pool = &endpoint.pools[self.worker];
         // Bytes left over from an incomplete exchange would be read as the response to the next request.
         if !draining && connection.client.is_complete() {
