@@ -213,6 +213,8 @@ pub struct HttpFilters {
     pub envoy_headers: bool,
     /// Whether any of the filters is a script.
     pub has_scripts: bool,
+    /// Whether any of the filters compresses responses.
+    pub has_compressors: bool,
 }
 
 /// The filters of one route.
@@ -245,7 +247,8 @@ impl HttpFilters {
             filters.push((name.clone(), compile(&config).within(location)?));
         }
         let has_scripts = filters.iter().any(|(_, filter)| filter.script().is_some());
-        Ok(Self { filters, envoy_headers: !router.suppress_envoy_headers, has_scripts })
+        let has_compressors = filters.iter().any(|(_, filter)| filter.compressor().is_some());
+        Ok(Self { filters, envoy_headers: !router.suppress_envoy_headers, has_scripts, has_compressors })
     }
 
     /// The filters that a request passes. `route`: the overrides of its route.

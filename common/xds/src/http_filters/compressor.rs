@@ -169,7 +169,6 @@ impl HttpFilters {
         headers: &mut Headers,
         body_bytes: Option<u64>,
     ) -> Option<ContentCoding> {
-        self.compressors().next()?;
         let eligible: Vec<_> = self.compressors().filter(|one| one.can_compress(status, headers, body_bytes)).collect();
         if !eligible.is_empty() {
             vary::add(headers, "Accept-Encoding");
@@ -212,7 +211,12 @@ mod tests {
             });
             (String::new(), compressor)
         };
-        HttpFilters { filters: vec![filter(Br), filter(Gz)], envoy_headers: false, has_scripts: false }
+        HttpFilters {
+            filters: vec![filter(Br), filter(Gz)],
+            envoy_headers: false,
+            has_scripts: false,
+            has_compressors: true,
+        }
     }
 
     fn header(name: &'static str, value: &'static str) -> Headers {

@@ -90,7 +90,9 @@ pub(super) struct UpstreamRequest<'a> {
     attempts: &'a mut Attempts,
     /// The endpoint of the attempt that is under way.
     endpoint: Option<Arc<Endpoint>>,
+    /// The endpoints that a retry avoids. The last one joins them only then, so a first attempt allocates nothing.
     tried: Vec<EndpointId>,
+    last_tried: Option<EndpointId>,
     /// Whether the last response came from a sidecar that could not connect to its workload.
     is_workload_closed: bool,
 }
@@ -113,6 +115,7 @@ impl<'a> UpstreamRequest<'a> {
             attempts,
             endpoint: None,
             tried: Vec::new(),
+            last_tried: None,
             is_workload_closed: false,
         }
     }
@@ -177,6 +180,7 @@ impl<'a> UpstreamRequest<'a> {
                 return outcome;
             }
             retries += 1;
+            self.tried.extend(self.last_tried.take());
             // This is Envoy's full jitter, which route policies promise. `tasks::Backoff` uses equal jitter.
             Box::pin(tokio::time::sleep(policy.back_off(retries).mul_f64(rand::random()))).await;
         }
@@ -268,7 +272,7 @@ impl<'a> UpstreamRequest<'a> {
     fn begin_attempt(&mut self, endpoint: &Endpoint) {
         let Self { head: RequestHead { headers, .. }, attempts, options, .. } = self;
         if options.retry.is_some_and(|policy| policy.host_selection_attempts.is_some()) {
-            self.tried.push(endpoint.id());
+            self.last_tried = Some(endpoint.id());
         }
         let labels = endpoint.expected_labels();
         attempts.retried.extend(attempts.labels.replace(labels));

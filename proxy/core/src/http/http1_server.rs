@@ -226,9 +226,11 @@ impl Server {
                 let outcome = running.as_mut().poll(cx);
                 // An HTTP/1.0 client would mistake an interim response for the final one.
                 let takes_interim = to.version == Version::HTTP_11;
-                for mut head in self.interim.take().into_iter().filter(|_| takes_interim) {
-                    strip_hop_by_hop(&mut head.headers);
-                    self.shared.0.lock().add_interim(&OutgoingMessage::interim(&head));
+                while let Some(mut head) = self.interim.take_next() {
+                    if takes_interim {
+                        strip_hop_by_hop(&mut head.headers);
+                        self.shared.0.lock().add_interim(&OutgoingMessage::interim(&head));
+                    }
                 }
                 match outcome {
                     Poll::Ready(outcome) => Poll::Ready(Some(outcome)),

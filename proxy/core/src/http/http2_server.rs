@@ -219,7 +219,7 @@ async fn serve_stream(
                 return Poll::Ready(None);
             }
             let outcome = running.as_mut().poll(cx);
-            for (mut head, _) in interim.take().into_iter().zip(&mut interim_left) {
+            for mut head in std::iter::from_fn(|| interim.take_next()).filter(|_| interim_left.next().is_some()) {
                 strip_hop_by_hop(&mut head.headers);
                 // The final response fails for the same reason.
                 let _sent = to_h2(head, &account).map(|head| respond.send_informational(head));

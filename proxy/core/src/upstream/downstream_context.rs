@@ -1,6 +1,6 @@
 //! The downstream client of a request.
 
-use std::{mem, sync::Arc};
+use std::{collections::VecDeque, mem, sync::Arc};
 
 use http::StatusCode;
 use message::ResponseHead;
@@ -41,7 +41,7 @@ pub(crate) struct InterimResponses(Mutex<Interim>);
 
 #[derive(Default)]
 struct Interim {
-    waiting: Vec<ResponseHead>,
+    waiting: VecDeque<ResponseHead>,
     awaits_continue: bool,
 }
 
@@ -70,11 +70,12 @@ impl InterimResponses {
             interim.waiting.len() < WAITING_MAX
         };
         if is_wanted {
-            interim.waiting.push(head);
+            interim.waiting.push_back(head);
         }
     }
 
-    pub(crate) fn take(&self) -> Vec<ResponseHead> {
-        mem::take(&mut self.0.lock().waiting)
+    /// Takes the oldest response that waits.
+    pub(crate) fn take_next(&self) -> Option<ResponseHead> {
+        self.0.lock().waiting.pop_front()
     }
 }

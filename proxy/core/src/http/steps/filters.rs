@@ -224,7 +224,9 @@ pub(in crate::http) fn mutate_response<'a>(
 
 /// Compresses the body, if the listener's filters say so. This is the last change to a response.
 pub(in crate::http) fn compress<'a>(exchange: &'a mut Exchange, response: &'a mut Response) -> Flow<'a> {
-    compression::compress(&exchange.connection, exchange.coding, response);
+    if exchange.connection.config.filters.has_compressors {
+        compression::compress(&exchange.connection, exchange.coding, response);
+    }
     Flow::Continue
 }
 

@@ -19,8 +19,9 @@ use crate::http::{
 pub(in crate::http) fn record_arrival(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, record, .. } = exchange;
     record.arrived(head);
-    let gets_body = !matches!(head.method, Method::HEAD | Method::CONNECT);
-    exchange.coding = connection.config.filters.accepted_coding(&head.headers).filter(|_| gets_body);
+    if connection.config.filters.has_compressors && !matches!(head.method, Method::HEAD | Method::CONNECT) {
+        exchange.coding = connection.config.filters.accepted_coding(&head.headers);
+    }
     Flow::Continue
 }
 
