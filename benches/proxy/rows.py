@@ -182,7 +182,7 @@ ROWS = {
     "idle-h1": idle_connection("Idle HTTP/1.1 connection, gateway", Topology.GATEWAY, HTTP, workloads.http_get),
     "idle-private": idle_process("Idle sidecar, private memory", "Anonymous"),
     "idle-resident": idle_process("Idle sidecar, resident memory", "Rss"),
-    "gateway-routes": Row("Gateway with 5,000 routes, private memory", "MiB", many_routes),
+    "gateway-routes": Row("Idle gateway with 5,000 routes", "MiB", many_routes),
     "idle-cpu": Row("Idle sidecar of meshstore run", "CPU µs per second", idle_run),
     "binary": Row("Stripped binary", "MB", binary_size),
     **counts("gateway-h1", "Gateway, HTTP/1.1", Topology.GATEWAY, HTTP, "--h1", "-c32"),
