@@ -12,6 +12,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::read_buffer::{BULK_BYTES, with_read_buffer};
 
+/// The size of one read. It leaves room for the overhead of TLS, which would otherwise need a second, tiny segment.
+const READ_BYTES: usize = BULK_BYTES - (1 << 10);
 /// After this many reads, a bulk transfer yields to the other direction and to the other connections of its thread.
 const READS_PER_POLL: usize = 4;
 
@@ -80,7 +82,7 @@ impl Transfer {
         reader: &mut (impl AsyncRead + Unpin),
         writer: &mut (impl AsyncWrite + Unpin),
     ) -> Poll<io::Result<Self>> {
-        with_read_buffer(BULK_BYTES, |buffer| {
+        with_read_buffer(READ_BYTES, |buffer| {
             ready!(Pin::new(reader).poll_read(cx, buffer))?;
             let mut rest = buffer.filled();
             if rest.is_empty() {
