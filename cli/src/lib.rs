@@ -66,6 +66,9 @@ use std::{
 
 /// The threads of a proxy for xDS, DNS and its admin port. Its workers have their own runtimes.
 const PROXY_CONTROL_THREADS: usize = 2;
+/// How long the node agent keeps an idle thread for blocking calls. Pods that join together start a thread each, with a
+/// heap of its own. Tokio uses idle threads in turn, so the periodic checks of those pods would keep all of them alive.
+const NODE_AGENT_THREAD_KEEP_ALIVE: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// A service mesh in one binary, on a replicated etcd v3 store
 #[derive(Debug, Parser)]
@@ -147,7 +150,10 @@ fn run_command() -> ExitCode {
         Err(error) => return print_parse_error(&error),
     };
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    match cli.command {
+    match &cli.command {
+        Command::Proxy(role) if matches!(**role, proxy::Proxy::NodeAgent(_)) => {
+            runtime.worker_threads(PROXY_CONTROL_THREADS).thread_keep_alive(NODE_AGENT_THREAD_KEEP_ALIVE);
+        }
         Command::Proxy(_) | Command::Run(_) => {
             runtime.worker_threads(PROXY_CONTROL_THREADS);
         }
