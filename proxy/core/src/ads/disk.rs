@@ -2,7 +2,8 @@
 //!
 //! - The file holds the private keys of secrets. As every file of the state directory, only its owner can read it.
 //! - The bytes of a resource leave the memory once they are saved. The next save copies them from the previous file.
-//!   That file stays open, so deleting or replacing it loses nothing.
+//!   That file stays open, so deleting it loses nothing. If another program overwrites it in place, later saves are
+//!   invalid, and the next start needs the control plane.
 
 use std::{fs::File, io, os::unix::fs::FileExt, sync::Arc, time::Duration};
 
