@@ -2,10 +2,9 @@
 
 use std::process::ExitCode;
 
-// Linking mimalloc replaces `malloc`. It is faster than glibc's when one thread allocates a request and another frees it.
-// As the `#[global_allocator]` it would get each call by its slower API for aligned memory, and RocksDB and AWS-LC would
-// keep a second heap.
-use mimalloc as _;
+/// mimalloc is faster than the system's allocator when one thread allocates a request and another frees it.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     cli::main()

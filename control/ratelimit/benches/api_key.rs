@@ -22,8 +22,9 @@ use proto::{
 use types::names::{API_SHARDS, api_shard};
 use xds::{ApiProducts, Credential, Secrets};
 
-// The allocator of the binary.
-use mimalloc as _;
+/// As in the binary.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const KEYS: usize = 100_000;
 /// The default of the proxy's `buckets-max`.
