@@ -5,6 +5,8 @@
 
 /// The ALPN protocol of a TCP connection that begins with the caller's peer metadata.
 pub const PEER_METADATA_ALPN: &[u8] = b"meshstore-peer-metadata/1";
+/// The start of the ALPN protocol of an HTTP connection that begins with the peer metadata. The version of HTTP follows.
+pub const PEER_METADATA_ALPN_PREFIX: &[u8] = b"meshstore-peer-metadata/1+";
 /// The ALPN protocol of a connection that renews the authentication of another connection.
 pub const REAUTHENTICATION_ALPN: &[u8] = b"meshstore-reauth/1";
 /// The ALPN protocol of an HTTP/2 connection whose requests the server's application is to get as HTTP/1.1.

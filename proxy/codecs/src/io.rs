@@ -14,7 +14,7 @@ use tokio::{
     net::TcpStream,
 };
 use tokio_rustls::rustls::pki_types::CertificateDer;
-use types::sidecar_protocol::{MULTIPLEXED_HTTP1_ALPN, PEER_METADATA_ALPN};
+use types::sidecar_protocol::{MULTIPLEXED_HTTP1_ALPN, PEER_METADATA_ALPN_PREFIX};
 
 use crate::TlsSocket;
 
@@ -78,7 +78,7 @@ impl Io {
     /// As [`Self::alpn_protocol`], without the prefix that announces peer metadata before HTTP.
     pub fn http_protocol(&self) -> Option<&[u8]> {
         let protocol = self.alpn_protocol()?;
-        protocol.strip_prefix(PEER_METADATA_ALPN).map_or(Some(protocol), |rest| rest.strip_prefix(b"+"))
+        Some(protocol.strip_prefix(PEER_METADATA_ALPN_PREFIX).unwrap_or(protocol))
     }
 
     /// Whether ALPN negotiated HTTP/2.

@@ -26,7 +26,7 @@ pub const ALPN: &[u8] = types::sidecar_protocol::PEER_METADATA_ALPN;
 
 /// The ALPN protocol of a connection that begins with the metadata, and continues with this version of HTTP.
 pub fn alpn_before(http: &[u8]) -> Vec<u8> {
-    [ALPN, b"+", http].concat()
+    [types::sidecar_protocol::PEER_METADATA_ALPN_PREFIX, http].concat()
 }
 
 /// Whether a connection with this ALPN protocol begins with the metadata.
