@@ -14,7 +14,7 @@ mod http2_frames;
 mod preface_timeout;
 mod request_body;
 
-use std::{convert::Infallible, io, net::TcpListener, sync::Arc, thread, time::Duration};
+use std::{convert::Infallible, future::poll_fn, io, net::TcpListener, pin::Pin, sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -26,6 +26,7 @@ use hyper_util::{
 };
 use tls::{Credentials, RevocationWatch};
 use tokio::{
+    io::AsyncWrite,
     pin, runtime, select,
     sync::oneshot,
     task::JoinSet,
@@ -38,6 +39,7 @@ pub use self::request_body::{BodyKind, ConnectionBudget, RequestBody, RequestLim
 use self::{flood_protection::FloodProtection, preface_timeout::PrefaceTimeout, request_body::Budget};
 use crate::{
     balance::{AcceptThread, ConnectionBalancer},
+    cork::Cork,
     incoming::{Incoming, Limits, PortConnections, Security},
     revocable::expiry,
     stream::Connection,
@@ -297,24 +299,29 @@ async fn serve_connection<R: Router>(
         Some(frames_max) => Either::Left(FloodProtection::new(connection, frames_max)),
         None => Either::Right(connection),
     };
-    let served =
-        protocols.serve_connection_with_upgrades(TokioIo::new(PrefaceTimeout::new(io, HEADER_TIMEOUT)), service);
+    let cork = Cork::new(PrefaceTimeout::new(io, HEADER_TIMEOUT));
+    let served = protocols.serve_connection_with_upgrades(TokioIo::new(cork.clone()), service);
     pin!(served);
     let ended = select! {
-        ended = served.as_mut() => ended,
+        ended = corked(&cork, served.as_mut()) => ended,
         _ = evicted => return debug!(peer = %peer.addr, "connection evicted"),
         () = revoked => return debug!(peer = %peer.addr, "connection closed, the client's certificate is revoked"),
         () = expired => {
             served.as_mut().graceful_shutdown();
-            let finished = timeout(DRAIN_TIMEOUT, served).await;
+            let finished = timeout(DRAIN_TIMEOUT, corked(&cork, served)).await;
             return debug!(peer = %peer.addr, finished = finished.is_ok(), "connection closed, it reached its maximum age");
         }
         () = stop.cancelled() => {
             served.as_mut().graceful_shutdown();
-            served.await
+            corked(&cork, served).await
         }
     };
     if let Err(error) = ended {
         debug!(peer = %peer.addr, %error, "connection failed");
     }
+}
+
+/// Runs a connection, and writes the frames of each of its polls together.
+async fn corked<F: Future>(cork: &Cork<impl AsyncWrite + Unpin>, mut connection: Pin<&mut F>) -> F::Output {
+    poll_fn(|cx| cork.batch(cx, |cx| connection.as_mut().poll(cx))).await
 }

@@ -13,6 +13,7 @@ mod address;
 mod balance;
 mod connection_table;
 mod connector;
+mod cork;
 mod forward_proxy;
 mod free_ports;
 mod grpc_messages;
@@ -25,6 +26,7 @@ mod listen;
 mod listen_error;
 mod revocable;
 mod stream;
+mod write;
 
 pub use accept::accept_with_backoff;
 pub use activity::{ActiveRequestGuard, Activity};
@@ -33,6 +35,7 @@ pub use connection_table::{
     Account, Awaits, ClientKey, ConnectionTable, Evicted, Load, Reservation, Resource, Slot, Transfer, Usage,
 };
 pub use connector::{ClientStream, Connector, ConnectorError, call_error, connect_error};
+pub use cork::Cork;
 pub use free_ports::FreePorts;
 pub use grpc_messages::{DecodeLimit, LimitedMessages};
 pub use happy_eyeballs::happy_eyeballs;
@@ -44,6 +47,7 @@ pub use listen::{bind, bind_udp, canonical, listen};
 pub use listen_error::listen_error;
 pub use revocable::{Revocable, expiry};
 pub use stream::Connection;
+pub use write::{BULK_BYTES, poll_write_all};
 
 #[cfg(test)]
 mod testing;

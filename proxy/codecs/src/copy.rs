@@ -7,10 +7,11 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
+use net::{BULK_BYTES, poll_write_all};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::read_buffer::{BULK_BYTES, with_read_buffer};
+use crate::read_buffer::with_read_buffer;
 
 /// The size of one read. It leaves room for the overhead of TLS, which would otherwise need a second, tiny segment.
 const READ_BYTES: usize = BULK_BYTES - (1 << 10);
@@ -94,21 +95,6 @@ impl Transfer {
             }))
         })
     }
-}
-
-/// Writes and flushes `bytes`, and advances them past what the writer has accepted.
-pub(crate) fn poll_write_all(
-    cx: &mut Context<'_>,
-    writer: &mut (impl AsyncWrite + Unpin),
-    bytes: &mut impl Buf,
-) -> Poll<io::Result<()>> {
-    while bytes.has_remaining() {
-        match ready!(Pin::new(&mut *writer).poll_write(cx, bytes.chunk()))? {
-            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-            written => bytes.advance(written),
-        }
-    }
-    Pin::new(writer).poll_flush(cx)
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@
 //!   another stream.
 //! - One task drives both directions of a request. Dropping it resets the stream.
 
-mod cork;
 mod flow_control;
 mod frame_meter;
 mod incoming;
@@ -23,7 +22,6 @@ use message::{
 };
 
 pub use self::{
-    cork::Cork,
     flow_control::FlowControl,
     frame_meter::FrameMeter,
     incoming::Incoming,

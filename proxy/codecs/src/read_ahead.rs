@@ -7,13 +7,12 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
+use net::BULK_BYTES;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
 };
 use tokio_util::io::poll_read_buf;
-
-use crate::read_buffer::BULK_BYTES;
 
 /// Serves small reads from large ones: rustls reads 4 KiB at a time, so a full record would take five system calls.
 /// It has a buffer only while that holds data.

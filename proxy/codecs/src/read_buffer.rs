@@ -4,8 +4,6 @@ use std::cell::Cell;
 
 use tokio::io::ReadBuf;
 
-/// The size of a read or write during a bulk transfer: what rustls accepts in one write, and the kernel sends as one segment.
-pub(crate) const BULK_BYTES: usize = 64 << 10;
 /// Large allocations are page-aligned, and rustls copies to five bytes past the start of one. On AMD Zen, `memcpy` is several
 /// times slower between addresses that are so close within their pages. Source: glibc bug 30994.
 const OFFSET: usize = 1 << 10;

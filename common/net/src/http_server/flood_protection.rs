@@ -1,7 +1,7 @@
 //! Closes an HTTP/2 connection whose client floods it with control frames.
 
 use std::{
-    io::{self, IoSlice},
+    io,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -60,22 +60,8 @@ impl<T: AsyncRead + Unpin> AsyncRead for FloodProtection<T> {
 impl<T: AsyncWrite + Unpin> AsyncWrite for FloodProtection<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.io).poll_write(cx, bytes))?;
-        self.limit.count_sent(&[IoSlice::new(bytes)], written);
+        self.limit.count_sent(&bytes[..written]);
         Poll::Ready(Ok(written))
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        parts: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.io).poll_write_vectored(cx, parts))?;
-        self.limit.count_sent(parts, written);
-        Poll::Ready(Ok(written))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

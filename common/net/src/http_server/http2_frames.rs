@@ -2,7 +2,7 @@
 //!
 //! A client's control frames take tokens from a bucket. Time refills the bucket, and so does data that the client has to acknowledge.
 
-use std::{io::IoSlice, time::Duration};
+use std::time::Duration;
 
 /// The length of a client's connection preface.
 pub(super) const PREFACE_BYTES: usize = 24;
@@ -90,17 +90,13 @@ impl ControlFrameLimit {
         }
     }
 
-    /// Counts the first `written` bytes of `parts`.
-    pub(super) fn count_sent(&mut self, parts: &[IoSlice<'_>], mut written: usize) {
-        for part in parts {
-            let bytes = &part[..written.min(part.len())];
-            written -= bytes.len();
-            self.sent.scan(bytes, |head| {
-                if head.kind == DATA {
-                    self.tokens += TOKENS_PER_DATA_FRAME;
-                }
-            });
-        }
+    /// Counts the frames in bytes that the server has written.
+    pub(super) fn count_sent(&mut self, bytes: &[u8]) {
+        self.sent.scan(bytes, |head| {
+            if head.kind == DATA {
+                self.tokens += TOKENS_PER_DATA_FRAME;
+            }
+        });
     }
 
     /// Whether the client has sent too many control frames.

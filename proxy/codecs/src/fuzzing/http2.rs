@@ -6,13 +6,14 @@ use bytes::Bytes;
 use h2::{Reason, client::ResponseFuture, server::SendResponse};
 use http::{HeaderMap, Request, Response};
 use http_body::Body;
+use net::Cork;
 use tokio::{
     io::{AsyncWriteExt, BufWriter, DuplexStream, copy, duplex, sink, split},
     task::JoinSet,
     time::sleep,
 };
 
-use crate::http2::{Cork, FlowControl, Incoming, Outgoing, Pinger, WindowBudget, Windows};
+use crate::http2::{FlowControl, Incoming, Outgoing, Pinger, WindowBudget, Windows};
 
 const STREAMS: u8 = 4;
 

@@ -18,7 +18,7 @@ use codecs::{
     BufferedSocket,
     http1::date,
     http2::{
-        Cork, FlowControl, FrameMeter, Incoming, Outgoing, Pinger, SendBodyError, TunnelStream, Windows,
+        FlowControl, FrameMeter, Incoming, Outgoing, Pinger, SendBodyError, TunnelStream, Windows,
         strip_connection_headers,
     },
 };
@@ -34,6 +34,7 @@ use message::{
     RequestHead, ResponseHead,
     known::{CONTENT_LENGTH, DATE, KnownHeaders},
 };
+use net::Cork;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Sleep, sleep, timeout},

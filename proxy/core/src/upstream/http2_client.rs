@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use codecs::{
     Io,
-    http2::{CONNECTION_HEADERS, Cork, FlowControl, Incoming, Outgoing, Pinger, SendBodyError, TunnelStream},
+    http2::{CONNECTION_HEADERS, FlowControl, Incoming, Outgoing, Pinger, SendBodyError, TunnelStream},
 };
 use h2::client::{Builder, SendRequest};
 use http::{Method, Request, StatusCode, Uri, Version, header, uri::Scheme};
@@ -26,6 +26,7 @@ use message::{
     RequestHead, ResponseHead,
     known::{CONTENT_LENGTH, HOST, TE},
 };
+use net::Cork;
 
 use super::{
     InterimResponses, SendFailure, UpstreamBody,

@@ -17,7 +17,7 @@ use bytes::BytesMut;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::{copy::poll_write_all, read_buffer::BULK_BYTES};
+use crate::{BULK_BYTES, poll_write_all};
 
 /// `h2` reads nothing while a PING, a SETTINGS frame or their acknowledgement waits behind a DATA frame that it cannot write. Two
 /// peers in that state would deadlock. So the buffer grows up to this size for such a write, which `h2` makes before it reads.
