@@ -118,15 +118,13 @@ impl RequestAuthorization {
     /// # Errors
     /// [`Failure::Filter`] with the local reply that a new request would get from a policy, or with one for a revoked route.
     pub(super) async fn guard<T>(&mut self, mut part: Pin<&mut impl Future<Output = T>>) -> Result<T, Failure> {
-        if self.grant.authorized.is_none() && self.grant.forwarded.is_none() {
-            return Ok(part.await);
-        }
+        let is_watched = self.grant.authorized.is_some() || self.grant.forwarded.is_some();
         loop {
             let next_check = self.grant.authorized.as_deref().and_then(AuthorizedRequest::next_check);
             let mut expiry = next_check.map(|time| Box::pin(net::expiry(Some(time))));
             let done = poll_fn(|cx| {
                 let is_due = expiry.as_mut().is_some_and(|expiry| expiry.as_mut().poll(cx).is_ready());
-                if is_due || self.versions.has_changed() {
+                if is_due || (is_watched && self.versions.has_changed()) {
                     return Poll::Ready(None);
                 }
                 part.as_mut().poll(cx).map(Some)

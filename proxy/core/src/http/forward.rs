@@ -7,9 +7,11 @@
 //! 5. The load balancer chooses the attempt's endpoint.
 
 use std::{
+    future::poll_fn,
     net::SocketAddr,
     pin::{Pin, pin},
     sync::Arc,
+    task::Poll,
     time::{Duration, Instant},
 };
 
@@ -19,6 +21,7 @@ use message::{
     known::{UPGRADE, WORKLOAD_CLOSED, X_ENVOY_ATTEMPT_COUNT},
 };
 use telemetry::{ClientSpans, InFlightId, PeerLabelsId, UploadProgress};
+use tokio::task::unconstrained;
 use types::sidecar_protocol::WORKLOAD_CLOSED_VALUE;
 use xds::{EndpointId, Protocol, ResponseFlags, RetryPolicy};
 
@@ -346,7 +349,7 @@ async fn unless_idle(
     let mut outcome = tokio::select! {
         biased;
         outcome = attempt => outcome,
-        () = std::future::poll_fn(|cx| timer.poll_expired(cx, upload)) => return None,
+        () = poll_fn(|cx| timer.poll_expired(cx, upload)) => return None,
     };
     if let Ok(response) = &mut outcome {
         timer.restart();
@@ -367,9 +370,16 @@ pub(super) async fn send_once(
 }
 
 /// Runs `future` with an optional timeout. `None` if that expires. The caller pins the future, so that it is never copied.
-pub(super) async fn within<F: Future>(limit: Option<Duration>, future: Pin<&mut F>) -> Option<F::Output> {
-    match limit {
-        None => Some(future.await),
-        Some(limit) => Box::pin(tokio::time::timeout(limit, future)).await.ok(),
-    }
+///
+/// The future is polled in only one place, so that the compiler can inline it. A request passes several such layers on each poll.
+pub(super) fn within<F: Future>(
+    limit: Option<Duration>,
+    mut future: Pin<&mut F>,
+) -> impl Future<Output = Option<F::Output>> {
+    // The timer must expire even if the future always uses up the task's cooperative budget.
+    let mut timer = limit.map(|limit| Box::pin(unconstrained(tokio::time::sleep(limit))));
+    poll_fn(move |cx| match (future.as_mut().poll(cx), &mut timer) {
+        (Poll::Pending, Some(timer)) => timer.as_mut().poll(cx).map(|()| None),
+        (polled, _) => polled.map(Some),
+    })
 }
