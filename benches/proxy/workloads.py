@@ -104,9 +104,12 @@ def h2load(deployment: Deployment, *flags: str, timeout: int = 120) -> int:
     """Runs h2load, and returns the number of requests."""
     url = f"http://127.0.0.1:{deployment.http2_port or deployment.port}/"
     output = deployment.sandbox.run("h2load", *flags, url, timeout=timeout)
-    if " 0 failed, 0 errored, 0 timeout" not in output or " 0 3xx, 0 4xx, 0 5xx" not in output:
+    requests = int(extract(r"([1-9]\d*) done,", output))
+    # h2load counts a response without a reason phrase as failed. HAProxy 2.6 sends none after a hop over HTTP/2.
+    has_succeeded = " 0 failed," in output or f"({requests * len(BODY)}) data" in output
+    if not has_succeeded or " 0 errored, 0 timeout" not in output or " 0 3xx, 0 4xx, 0 5xx" not in output:
         raise BenchmarkError(f"requests failed:\n{output}")
-    return int(extract(r"([1-9]\d*) succeeded", output))
+    return requests
 
 
 def connection_load(deployment: Deployment, seconds: int) -> int:
