@@ -92,8 +92,8 @@ pub(super) enum RoutedBy {
     OriginalHead,
     /// At a gateway: the head for which a filter has chosen another route.
     FilteredHead(Box<RequestHead>),
-    /// At a sidecar, which keeps no copy of the head: the host that the workload has called.
-    Authority { is_connect: bool, authority: Box<str> },
+    /// At a sidecar, which keeps no copy of the head: the request's `host` header.
+    Authority { is_connect: bool, host: Box<[u8]> },
 }
 
 impl RequestAuthorization {
@@ -187,7 +187,8 @@ impl ForwardedRequest {
         match &self.routed_by {
             RoutedBy::OriginalHead => original.is_some_and(|request| revokes(&request.head)),
             RoutedBy::FilteredHead(head) => revokes(head),
-            RoutedBy::Authority { is_connect, authority } => {
+            RoutedBy::Authority { is_connect, host } => {
+                let authority = connection.called_authority(str::from_utf8(host).unwrap_or_default());
                 let method = if *is_connect { Method::CONNECT } else { Method::GET };
                 snapshot.revokes_egress(routes, &method, authority, &self.cluster)
             }

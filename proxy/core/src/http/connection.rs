@@ -86,6 +86,12 @@ pub(crate) struct HttpConnection {
 }
 
 impl HttpConnection {
+    /// The authority that chooses the service. On a captured connection, it comes from the address that the application
+    /// has connected to, because `Host` may be untrusted input. Otherwise it is `host`.
+    pub(super) fn called_authority<'a>(&'a self, host: &'a str) -> &'a str {
+        self.downstream.destination.as_ref().map_or(host, |called| &called.authority)
+    }
+
     /// [`HttpConfig::apply_edits`] with this proxy's limits.
     pub(super) fn apply_edits(&self, edits: &Edits, head: &mut RequestHead) -> Result<(), Malformed> {
         self.config.apply_edits(edits, head, self.shared.limits.uri_bytes_max)

@@ -15,7 +15,6 @@ use xds::{Action, ClusterEntry, DirectResponse, Malformed, PublicAuthority, Redi
 use crate::{
     downstream::Destination,
     http::{
-        connection::HttpConnection,
         exchange::{Exchange, Flow, Routed},
         reply::{Failure, Outcome, direct_reply, plain},
     },
@@ -25,7 +24,7 @@ use crate::{
 /// On-demand xDS: the first request to a host waits until the control plane has sent the host's routes.
 pub(in crate::http) fn load_host(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, snapshot, .. } = exchange;
-    let authority = called_authority(connection, head.headers.get_str(HOST).unwrap_or_default());
+    let authority = connection.called_authority(head.headers.get_str(HOST).unwrap_or_default());
     if !snapshot.needs_loading(authority) {
         return Flow::Continue;
     }
@@ -34,11 +33,6 @@ pub(in crate::http) fn load_host(exchange: &mut Exchange) -> Flow<'_> {
         *snapshot = loaded.await.map_err(Failure::Host)?;
         Ok(())
     }))
-}
-
-/// The address that a captured application has connected to chooses the service, because its `Host` may be untrusted input.
-pub(super) fn called_authority<'a>(connection: &'a HttpConnection, host: &'a str) -> &'a str {
-    connection.downstream.destination.as_ref().map_or(host, |called| &called.authority)
 }
 
 /// Matches the route and chooses its cluster. As in Envoy, that comes before the filters, so that a request with a filter's local
@@ -61,7 +55,7 @@ pub(super) fn find_again(exchange: &mut Exchange) {
 /// The backends of a rule may have a route each. A request then stays with the route that it already has, or that its session has.
 fn matching_route(Exchange { connection, head, snapshot, routed, .. }: &Exchange) -> Option<Arc<Route>> {
     let request = RequestView::new(head, &connection.downstream.info);
-    let authority = called_authority(connection, request.authority);
+    let authority = connection.called_authority(request.authority);
     let table = snapshot.route_table(&connection.config.routes, authority)?;
     let drawn = table.route_to(authority, &request)?;
     if !drawn.is_share {

@@ -111,7 +111,7 @@ async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mu
     let RequestView { scheme, authority, claims, .. } = RequestView::new(request, &connection.downstream.info);
     let ScriptState { called, metadata, reserved, .. } = &mut **scripts.get_or_insert_default();
     if called.is_empty() {
-        route::called_authority(connection, authority).clone_into(called);
+        connection.called_authority(authority).clone_into(called);
     }
     if connection.config.filters.skips(script, called) {
         return Ok(Outcome::default());

@@ -4,7 +4,6 @@ use http::Method;
 use message::known::HOST;
 use xds::OriginalPath;
 
-use super::route::called_authority;
 use crate::http::{
     access::{AuthorizedRequest, ForwardedRequest, RoutedBy},
     exchange::{Exchange, Flow, Routed},
@@ -51,9 +50,9 @@ pub(in crate::http) fn gateway_route(exchange: &mut Exchange) -> Flow<'_> {
 
 /// The request continues only while the workload may call its host.
 pub(in crate::http) fn egress(exchange: &mut Exchange) -> Flow<'_> {
-    let Exchange { connection, head, .. } = exchange;
-    let authority = called_authority(connection, head.headers.get_str(HOST).unwrap_or_default()).into();
-    let routed_by = RoutedBy::Authority { is_connect: head.method == Method::CONNECT, authority };
+    let head = &exchange.head;
+    let host = head.headers.get(HOST).unwrap_or_default().into();
+    let routed_by = RoutedBy::Authority { is_connect: head.method == Method::CONNECT, host };
     watch_cluster(exchange, routed_by)
 }
 
@@ -87,8 +86,6 @@ mod tests {
         let mut request = exchange(TestListener::outbound().connection(), "GET / HTTP/1.1\nhost: a:81");
         pass(&mut request, &[route::find, egress]).await;
         let ForwardedRequest { cluster, routed_by } = request.grant.forwarded.expect("routes apply");
-        assert!(
-            matches!(routed_by, RoutedBy::Authority { authority, .. } if (&*authority, &*cluster) == ("a:81", "backend"))
-        );
+        assert!(matches!(routed_by, RoutedBy::Authority { host, .. } if *host == *b"a:81" && &*cluster == "backend"));
     }
 }
