@@ -12,7 +12,6 @@ mod revoke;
 mod rotate;
 mod show;
 mod text;
-mod tokens;
 mod verify;
 
 use crate::failure::Failure;
@@ -27,7 +26,6 @@ pub(crate) enum Identity {
     Renew(rotate::RenewArgs),
     Show(show::ShowArgs),
     Issue(issue::IssueArgs),
-    Tokens(tokens::TokensArgs),
     Bundle(bundle::BundleArgs),
     Verify(verify::VerifyArgs),
 }
@@ -42,7 +40,6 @@ impl Identity {
             Self::Renew(arguments) => arguments.run().await,
             Self::Show(arguments) => arguments.run().await,
             Self::Issue(arguments) => arguments.run().await,
-            Self::Tokens(arguments) => arguments.run().await,
             Self::Bundle(arguments) => arguments.run().await,
             Self::Verify(arguments) => arguments.run().await,
         }

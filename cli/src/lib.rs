@@ -223,17 +223,19 @@ fn parse<T: Into<OsString> + Clone>(line: impl IntoIterator<Item = T>) -> Result
     Cli::from_arg_matches(&matches.map_err(|error| with_kubectl_hint(with_suggestion(error, &words), &words))?)
 }
 
-/// Commands of other CLIs, and what they are called here.
-const FOREIGN_COMMANDS: [(&str, &str); 24] = [
+/// Commands that a user may try, most of them from other CLIs, and what they are called here.
+const FOREIGN_COMMANDS: [(&str, &str); 26] = [
     ("analyze", "mesh analyze"),
     ("apply", "mesh apply"),
     ("bug-report", "doctor --bundle"),
+    ("cluster credential list", "identity list meshstore-system"),
     ("config", "context"),
     ("create", "mesh apply"),
     ("delete", "mesh delete"),
     ("describe", "mesh get"),
     ("diff", "mesh plan"),
     ("graph", "mesh graph"),
+    ("identity tokens", "cluster token list"),
     ("list", "get --prefix --keys-only"),
     ("logs", "mesh requests"),
     ("ls", "get --prefix --keys-only"),

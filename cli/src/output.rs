@@ -1,5 +1,6 @@
 //! Prints responses in etcdctl's formats, byte for byte.
 
+pub(crate) mod cell;
 mod json;
 mod quote;
 mod simple;

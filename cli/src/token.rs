@@ -1,9 +1,12 @@
-//! `cluster token create`.
+//! `cluster token`: the join tokens of proxies.
+
+mod list;
 
 use super::{
     duration, expiry,
     failure::{Failure, unwritable},
-    mesh::AdminFlags,
+    mesh::{AdminFlags, failed},
+    output::cell,
 };
 use client::ClientError;
 use proxy::{JoinToken, TokenSource};
@@ -17,7 +20,7 @@ use std::{
 use tonic::Status;
 use types::{Namespace, ServiceAccount};
 
-/// Creates join tokens, which proxies get their first certificate with
+/// Creates, lists and deletes join tokens, which proxies get their first certificate with
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Token {
     /// Creates a token for one proxy and prints it
@@ -27,6 +30,16 @@ pub(crate) enum Token {
   meshstore cluster token create default/orders --labels app=orders,tier=gold > token"
     )]
     Create(CreateArgs),
+    List(list::ListArgs),
+    /// Deletes join tokens, so that they cannot be used
+    #[command(after_help = "Example:\n  meshstore cluster token delete 0f61c9e2a7b54d3891d2c05be6f7a843")]
+    Delete {
+        /// The IDs that 'meshstore cluster token list' shows
+        #[arg(value_name = "ID", required = true)]
+        ids: Vec<String>,
+        #[command(flatten)]
+        admin: AdminFlags,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -50,7 +63,24 @@ pub(crate) struct CreateArgs {
 
 impl Token {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Self::Create(CreateArgs { identity: (namespace, service_account), ttl, labels, output_dir, admin }) = self;
+        match self {
+            Self::Create(arguments) => arguments.run().await,
+            Self::List(arguments) => arguments.run().await,
+            Self::Delete { ids, admin } => {
+                let client = admin.client().await?;
+                for id in &ids {
+                    let deleted = client.delete_join_token(id).await.map_err(failed)?;
+                    writeln!(io::stdout(), "join token {id} for {} deleted", cell::short_identity(&deleted.spiffe_id))?;
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+impl CreateArgs {
+    async fn run(self) -> Result<(), Failure> {
+        let Self { identity: (namespace, service_account), ttl, labels, output_dir, admin } = self;
         let labels = labels.into_iter().collect();
         let client = admin.client().await?;
         let token = client.create_join_token(&namespace, &service_account, &labels, ttl).await?;

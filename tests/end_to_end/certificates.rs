@@ -56,7 +56,7 @@ async fn a_third_party_can_verify_that_a_certificate_is_recorded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_listed_with_their_attestation() {
     let mut mesh = Mesh::start(&["reviews"]).await;
-    let tokens = identity(&mesh, &["tokens"]).await;
+    let tokens = mesh.command("cluster", &["token", "list"]).await.unwrap();
     assert!(tokens.contains("default/reviews"), "{tokens}");
     let listed = async |mesh: &Mesh, args: &[&str]| -> Vec<Value> {
         let text = identity(mesh, &[&["list", "-o", "json"], args].concat()).await;
@@ -70,7 +70,7 @@ async fn certificates_are_listed_with_their_attestation() {
     .await;
     let serial = reviews["serial"].as_str().unwrap();
     assert!(reviews["attestation"]["joinToken"].is_string(), "{reviews}");
-    assert_eq!(mesh.json("identity", &["tokens"]).await["tokens"], serde_json::json!([]));
+    assert_eq!(mesh.json("cluster", &["token", "list"]).await["tokens"], serde_json::json!([]));
     let shown = mesh.json("identity", &["show", serial]).await;
     assert!(shown["attestation"] == reviews["attestation"] && shown["proof"]["tree_size"].is_u64(), "{shown}");
     let attestation =
@@ -81,9 +81,9 @@ async fn certificates_are_listed_with_their_attestation() {
     let rejection = mesh.command("identity", &["issue", "meshstore-system/server", "--out", &mesh.path("s")]).await;
     assert!(rejection.unwrap_err().contains("servers and administrators"));
     mesh.create_token("default/orders", &["--labels", "tier=gold"]).await;
-    let tokens = mesh.json("identity", &["tokens"]).await;
+    let tokens = mesh.json("cluster", &["token", "list"]).await;
     let [token] = &tokens["tokens"].as_array().unwrap()[..] else { panic!("{tokens}") };
     assert_eq!(token["labels"]["tier"], "gold");
-    identity(&mesh, &["tokens", "--delete", token["id"].as_str().unwrap()]).await;
-    assert_eq!(identity(&mesh, &["tokens"]).await, "No unused join tokens\n");
+    mesh.command("cluster", &["token", "delete", token["id"].as_str().unwrap()]).await.unwrap();
+    assert_eq!(mesh.command("cluster", &["token", "list"]).await.unwrap(), "No unused join tokens\n");
 }

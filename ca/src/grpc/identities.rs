@@ -155,6 +155,6 @@ fn parse_serial(text: &str) -> Result<Option<[u8; 16]>, Status> {
 
 pub(super) fn parse_token(text: &str) -> Result<TokenId, Status> {
     let invalid =
-        || IssueError::Invalid(format!("{text:?} is not a join token ID: 'meshstore identity tokens' lists them"));
+        || IssueError::Invalid(format!("{text:?} is not a join token ID: 'meshstore cluster token list' lists them"));
     TokenId::parse(text).ok_or_else(|| status(invalid()))
 }

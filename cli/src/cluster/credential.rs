@@ -30,7 +30,8 @@ use crate::{
 pub(crate) enum Credential {
     /// Creates the credentials of a user, with a role
     ///
-    /// They are valid for a year. Each command that uses them renews them in time.
+    /// They are valid for a year. Each command that uses them renews them in time. Credentials are certificates:
+    /// 'meshstore identity list meshstore-system' lists them, and 'meshstore identity revoke' revokes them.
     #[command(
         after_help = "Examples: for alice, who then runs 'meshstore context import alice.yaml'; for the team of a namespace; for
 reading only; if all have expired

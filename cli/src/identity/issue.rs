@@ -20,8 +20,9 @@ use crate::{
     credentials::{csr, split, unusable_key},
     duration, expiry,
     failure::{Failure, unwritable},
-    identity::{show, text},
+    identity::show,
     mesh::{AdminFlags, failed},
+    output::cell,
     token,
 };
 
@@ -85,7 +86,7 @@ async fn check_renewable(client: &Client, certificate: &Path, identity: &str) ->
     let chain = tls::certificates_in_file(certificate).map_err(Failure::bad_args)?;
     let owner =
         tls::peer_id(&chain).map_err(|error| Failure::bad_args(format!("{}: {error}", certificate.display())))?;
-    let owner = text::short_identity(&owner.to_string());
+    let owner = cell::short_identity(&owner.to_string());
     if owner != identity {
         let failure = Failure::bad_args(format!("{} is the certificate of {owner}", certificate.display()));
         return Err(failure.hint("give another --out"));

@@ -23,7 +23,7 @@ use crate::{
     document::{Output, pretty},
     failure::Failure,
     mesh::{AdminFlags, failed},
-    output::table,
+    output::{cell, table},
 };
 
 /// Certificates in one page.
@@ -126,16 +126,16 @@ fn print(
         }
         let row = |one: &IssuedCertificate| {
             let mut row = vec![
-                text::short_identity(&one.spiffe_id),
+                cell::short_identity(&one.spiffe_id),
                 one.serial.clone(),
-                text::timestamp(one.not_before),
+                cell::timestamp(one.not_before),
                 text::until(one, now),
                 text::attestation(one.attestation.as_ref()),
-                text::joined(proxies.of(one).iter().cloned()),
+                cell::joined(proxies.of(one).iter().cloned()),
             ];
             if wide {
                 row.push(if one.host.is_empty() { "-".to_owned() } else { one.host.clone() });
-                row.push(text::labels(&one.labels));
+                row.push(cell::labels(&one.labels));
                 row.extend([one.leaf_index.to_string(), one.log_index.to_string(), one.spiffe_id.clone()]);
             }
             row

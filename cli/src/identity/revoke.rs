@@ -14,6 +14,7 @@ use crate::{
     failure::Failure,
     federation::{await_acknowledgements, fail_if_lagging, has_peers},
     mesh::{AdminFlags, failed},
+    output::cell,
 };
 
 /// Revokes certificates: all proxies and servers reject them, and close connections with them
@@ -65,7 +66,7 @@ impl RevokeArgs {
         let is_federated = has_peers(&client).await?;
         let revoked = client.revoke(target, &reason).await.map_err(failed)?;
         let lagging = if is_federated { await_acknowledgements(&client, None).await } else { Ok(Vec::new()) };
-        let service_account = identity.as_deref().map(super::text::short_identity);
+        let service_account = identity.as_deref().map(cell::short_identity);
         revocation_warnings::warn_of_open_connections(&client).await?;
         if let Some(service_account) = &service_account {
             revocation_warnings::warn_of_grants(&client, service_account).await?;

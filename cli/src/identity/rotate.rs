@@ -13,12 +13,12 @@ use client::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{plugged_in::CaFiles, text::timestamp};
+use super::plugged_in::CaFiles;
 use crate::{
     document::Output,
     failure::Failure,
     mesh::{AdminFlags, failed},
-    output::table::columns,
+    output::{cell::timestamp, table::columns},
 };
 
 /// How often the progress is read.

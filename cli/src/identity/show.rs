@@ -21,6 +21,7 @@ use crate::{
     document::Output,
     failure::Failure,
     mesh::{AdminFlags, failed},
+    output::cell,
 };
 
 /// Maximum number of earlier certificates that are looked up.
@@ -57,7 +58,7 @@ fn selector(text: &str) -> Result<CertificateSelector, String> {
     }
     let service_account = if text.starts_with("spiffe://") {
         let id = SpiffeId::parse(text).map_err(|error| error.to_string())?;
-        text::short_identity(&id.to_string())
+        cell::short_identity(&id.to_string())
     } else {
         text.to_owned()
     };
@@ -183,11 +184,11 @@ fn lines(details: &CertificateDetails, proxies: &ProxiesByCertificate, now: Time
     let mut lines = vec![
         ("Identity", one.spiffe_id.clone()),
         ("Serial", one.serial.clone()),
-        ("Not before", text::timestamp(one.not_before)),
+        ("Not before", cell::timestamp(one.not_before)),
         ("Not after", text::until(one, now)),
         ("Attestation", attestation),
-        ("Labels", text::labels(&one.labels)),
-        ("Used by", text::joined(proxies.of(one).iter().cloned())),
+        ("Labels", cell::labels(&one.labels)),
+        ("Used by", cell::joined(proxies.of(one).iter().cloned())),
         ("Key", format!("SHA-256 {}", one.key_hash)),
         ("Signed by", format!("issuing key {}", one.authority_key_id)),
         ("CA log", format!("entry {}, at index {} of the Raft log", one.leaf_index, one.log_index)),
@@ -195,7 +196,7 @@ fn lines(details: &CertificateDetails, proxies: &ProxiesByCertificate, now: Time
     ];
     let renewed = |one: &IssuedCertificate| {
         let attestation = text::attestation(one.attestation.as_ref());
-        ("Replaced", format!("{} of {} ({attestation})", one.serial, text::timestamp(one.not_before)))
+        ("Replaced", format!("{} of {} ({attestation})", one.serial, cell::timestamp(one.not_before)))
     };
     lines.extend(details.renewed.iter().map(renewed));
     lines

@@ -1,4 +1,4 @@
-//! How identities, times and attestations are printed.
+//! How certificates and their attestations are printed.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use client::{
     identity::{Attestation, IssuedCertificate, Kind},
 };
 use serde_json::{Value, json};
-use types::SpiffeId;
 
 use crate::{
     failure::Failure,
     mesh::{failed, proxy_name},
+    output::cell::{expiry, short_identity, timestamp},
 };
 
 /// The connected proxies, by the certificates that they run with: an identity, and an expiry in Unix seconds.
@@ -37,44 +37,6 @@ impl ProxiesByCertificate {
     pub(super) fn of(&self, one: &IssuedCertificate) -> &[String] {
         self.0.get(&(one.spiffe_id.clone(), one.not_after)).map(Vec::as_slice).unwrap_or_default()
     }
-}
-
-/// `NAMESPACE/SERVICE_ACCOUNT` of a SPIFFE ID.
-pub(super) fn short_identity(spiffe_id: &str) -> String {
-    let id = SpiffeId::parse(spiffe_id).ok();
-    let service_account = id.as_ref().and_then(SpiffeId::service_account);
-    service_account
-        .map_or_else(|| spiffe_id.to_owned(), |(namespace, service_account)| format!("{namespace}/{service_account}"))
-}
-
-fn time(seconds: i64) -> Option<Time> {
-    u64::try_from(seconds).ok().and_then(Time::new)
-}
-
-pub(super) fn timestamp(seconds: i64) -> String {
-    time(seconds).map_or_else(|| "-".to_owned(), Time::rfc3339)
-}
-
-/// Formats `2026-11-24T14:12:00Z (23 h)`.
-pub(super) fn expiry(seconds: i64, now: Time) -> String {
-    match time(seconds) {
-        Some(expiry) if expiry > now => {
-            format!("{} ({})", expiry.rfc3339(), types::rounded_duration(expiry.since(now)))
-        }
-        _ => format!("{} (EXPIRED)", timestamp(seconds)),
-    }
-}
-
-/// Joins strings by commas; `-` for none.
-pub(super) fn joined(texts: impl IntoIterator<Item = String>) -> String {
-    let texts: Vec<_> = texts.into_iter().collect();
-    if texts.is_empty() { "-".to_owned() } else { texts.join(",") }
-}
-
-/// Labels as `KEY=VALUE,…`, in the order of their keys.
-pub(super) fn labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
-    let labels: BTreeMap<_, _> = labels.into_iter().collect();
-    joined(labels.into_iter().map(|(key, value)| format!("{key}={value}")))
 }
 
 /// The attestation method of the certificate, in few words.
