@@ -17,12 +17,8 @@ pub(crate) enum Federation {
     Manifest(peers::ManifestArgs),
     Export(exports::ExportArgs),
     Unexport(exports::UnexportArgs),
-    /// Lists the peers, and the services that are shared with each
-    #[command(after_help = "Example:\n  meshstore federation list")]
-    List(status::ListArgs),
-    /// Shows each peering: its state, its lag, and the peer's gateways
-    #[command(after_help = "Example:\n  meshstore federation status")]
-    Status(status::ListArgs),
+    #[command(visible_alias = "list")]
+    Status(status::StatusArgs),
     Verify(peers::VerifyArgs),
     Remove(peers::RemoveArgs),
 }
@@ -35,8 +31,7 @@ impl Federation {
             Self::Manifest(arguments) => arguments.run().await,
             Self::Export(arguments) => arguments.run().await,
             Self::Unexport(arguments) => arguments.run().await,
-            Self::List(arguments) => arguments.print(status::services).await,
-            Self::Status(arguments) => arguments.print(status::peerings).await,
+            Self::Status(arguments) => arguments.run().await,
             Self::Verify(arguments) => arguments.run().await,
             Self::Remove(arguments) => arguments.run().await,
         }

@@ -1,10 +1,10 @@
-//! `federation list` and `federation status`.
+//! `federation status`: the peerings, and the services that they share.
 
 use std::io::{self, Write};
 
-use client::federation::{ListPeersResponse, PeerStatus};
+use client::federation::ListPeersResponse;
 use observe::PeerDescription;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::{
     document::Output,
@@ -17,8 +17,10 @@ pub(super) fn no_gateway() -> String {
     format!("no peer reaches this cluster's services yet: {}", config::east_west_gateway::NO_GATEWAY_HINT)
 }
 
+/// Shows each peering: its state, its lag, the peer's gateways, and the shared services
 #[derive(Debug, clap::Args)]
-pub(crate) struct ListArgs {
+#[command(after_help = "Example:\n  meshstore federation status")]
+pub(crate) struct StatusArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -26,42 +28,30 @@ pub(crate) struct ListArgs {
     admin: AdminFlags,
 }
 
-impl ListArgs {
-    /// Prints everything as a document, or else a `table`.
-    pub(super) async fn print(
-        self,
-        table: fn(&ListPeersResponse, &mut dyn Write) -> io::Result<()>,
-    ) -> Result<(), Failure> {
-        let all = self.admin.reader().await?.federation_peers().await.map_err(failed)?;
-        let peers: Vec<_> = all.peers.iter().cloned().map(PeerDescription::from).collect();
-        let gateways: Vec<_> = all.gateways.iter().map(|gateway| &gateway.address).collect();
-        self.output.print(&json!({ "peers": peers, "gateways": gateways }), &mut io::stdout().lock(), |out| {
-            if peers.is_empty() {
-                return writeln!(
-                    io::stderr(),
-                    "No peers. 'meshstore federation generate-token NAME' creates a peering token."
-                );
-            }
-            table(&all, out)
-        })
+#[derive(Serialize)]
+struct FederationStatus {
+    peers: Vec<PeerDescription>,
+    /// The addresses of this cluster's east-west gateways.
+    gateways: Vec<String>,
+}
+
+impl StatusArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let ListPeersResponse { peers, gateways, .. } =
+            self.admin.reader().await?.federation_peers().await.map_err(failed)?;
+        let status = FederationStatus {
+            peers: peers.into_iter().map(Into::into).collect(),
+            gateways: gateways.into_iter().map(|gateway| gateway.address).collect(),
+        };
+        self.output.print(&serde_json::json!(status), &mut io::stdout().lock(), |out| print(&status, out))
     }
 }
 
-/// One row for each service that is shared with a peer.
-pub(super) fn services(all: &ListPeersResponse, out: &mut dyn Write) -> io::Result<()> {
-    let mut rows = Vec::new();
-    for PeerStatus { name, trust_domain, imports, exports, .. } in &all.peers {
-        let row = |direction: &str, service: &str| [name, trust_domain, direction, service].map(str::to_owned).to_vec();
-        rows.extend(exports.iter().map(|service| row("exported", service)));
-        rows.extend(imports.iter().map(|host| row("imported", host)));
-        rows.extend((imports.is_empty() && exports.is_empty()).then(|| row("nothing", "")));
+/// Prints one row for each peer, then the problems, and then the shared services.
+fn print(FederationStatus { peers, gateways }: &FederationStatus, out: &mut dyn Write) -> io::Result<()> {
+    if peers.is_empty() {
+        return writeln!(io::stderr(), "No peers. 'meshstore federation generate-token NAME' creates a peering token.");
     }
-    columns(&["PEER", "TRUST DOMAIN", "SHARED", "SERVICE"], &rows, out)
-}
-
-/// One row for each peer, and then the problems.
-pub(super) fn peerings(all: &ListPeersResponse, out: &mut dyn Write) -> io::Result<()> {
-    let peers: Vec<_> = all.peers.iter().cloned().map(PeerDescription::from).collect();
     let row = |peer: &PeerDescription| {
         vec![
             peer.name.clone(),
@@ -75,11 +65,23 @@ pub(super) fn peerings(all: &ListPeersResponse, out: &mut dyn Write) -> io::Resu
     };
     let header = ["PEER", "STATE", "LAG", "GATEWAYS", "IMPORTS", "EXPORTS", "CA LOG VERIFIED"];
     columns(&header, &peers.iter().map(row).collect::<Vec<_>>(), out)?;
-    for peer in &peers {
+    for peer in peers {
         peer.problems.iter().try_for_each(|problem| writeln!(out, "{}: {problem}", peer.name))?;
     }
-    if all.gateways.is_empty() && peers.iter().any(|peer| !peer.exports.is_empty()) {
+    if gateways.is_empty() && peers.iter().any(|peer| !peer.exports.is_empty()) {
         writeln!(out, "{}", no_gateway())?;
     }
-    Ok(())
+    writeln!(out)?;
+    print_services(peers, out)
+}
+
+fn print_services(peers: &[PeerDescription], out: &mut dyn Write) -> io::Result<()> {
+    let mut rows = Vec::new();
+    for PeerDescription { name, trust_domain, imports, exports, .. } in peers {
+        let row = |direction: &str, service: &str| [name, trust_domain, direction, service].map(str::to_owned).to_vec();
+        rows.extend(exports.iter().map(|service| row("exported", service)));
+        rows.extend(imports.iter().map(|host| row("imported", host)));
+        rows.extend((imports.is_empty() && exports.is_empty()).then(|| row("nothing", "")));
+    }
+    columns(&["PEER", "TRUST DOMAIN", "SHARED", "SERVICE"], &rows, out)
 }

@@ -21,7 +21,10 @@ async fn a_cluster_that_loses_a_peer_loses_nothing_else() {
     {
         west.expect_response(host, cluster).await;
     }
-    assert!(!north.admin("federation list").await.contains("east"), "the west does not re-export imported services");
+    assert!(
+        !north.admin("federation status").await.replace("east-west", "").contains("east"),
+        "the west does not re-export imported services"
+    );
 
     partition(&east, &mut west).await;
     moving_gateway(&mut east, &mut west).await;

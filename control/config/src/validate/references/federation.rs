@@ -40,7 +40,7 @@ pub(super) fn check_export(
     }
     for peer in spec.to.iter().filter(|peer| Peer::named(&mesh.snapshot, peer).is_none()) {
         let message = format!("there is no peer {peer}");
-        references.unresolved(None, stored.id(), "spec.to", message, "'meshstore federation list' shows the peers");
+        references.unresolved(None, stored.id(), "spec.to", message, "'meshstore federation status' shows the peers");
     }
 }
 
