@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use client::StatusResponse;
+use observe::MemberRole;
 use serde_json::{Value, json};
 
 use super::{
@@ -76,7 +77,7 @@ fn row(cluster: &ClusterStatus, report: &MemberReport, columns: usize) -> Vec<St
     let latency = report.response.as_ref().ok().map(|response| response.latency);
     let cells = [
         display_name(&report.member),
-        role(cluster, report).to_owned(),
+        role(cluster, report).to_string(),
         health(cluster, report),
         lag(cluster, report).map_or_else(dash, |lag| lag.to_string()),
         version(cluster, report).unwrap_or_else(dash),
@@ -103,11 +104,11 @@ fn dash() -> String {
     "-".to_owned()
 }
 
-fn role(cluster: &ClusterStatus, report: &MemberReport) -> &'static str {
+fn role(cluster: &ClusterStatus, report: &MemberReport) -> MemberRole {
     match () {
-        () if report.member.is_learner => "learner",
-        () if cluster.leader() == Some(report.member.id) => "leader",
-        () => "follower",
+        () if report.member.is_learner => MemberRole::Learner,
+        () if cluster.leader() == Some(report.member.id) => MemberRole::Leader,
+        () => MemberRole::Follower,
     }
 }
 

@@ -9,6 +9,7 @@ use client::{
     Client, ClientError,
     mesh::{ObservedMember, Problem, ProxiesResponse},
 };
+use observe::{MemberRole, Severity as ProblemSeverity, parse_state};
 use proto::mesh::JoinedHost;
 use proxy::ServerAddress;
 use tokio::time::timeout;
@@ -59,10 +60,10 @@ fn is_loopback(member: &ObservedMember) -> bool {
 }
 
 async fn problems(client: &Client) -> Vec<CheckResult> {
-    let finding = |problem: &Problem| match problem.severity.as_str() {
-        "critical" => CheckResult::error("mesh", problem_message(problem), &problem.next_step),
-        "warning" => CheckResult::warning("mesh", problem_message(problem), &problem.next_step),
-        _ => CheckResult::ok("mesh", problem_message(problem)),
+    let finding = |problem: &Problem| match parse_state::<ProblemSeverity>(&problem.severity) {
+        ProblemSeverity::Critical => CheckResult::error("mesh", problem_message(problem), &problem.next_step),
+        ProblemSeverity::Warning => CheckResult::warning("mesh", problem_message(problem), &problem.next_step),
+        ProblemSeverity::Info => CheckResult::ok("mesh", problem_message(problem)),
     };
     match client.mesh_alerts().await {
         Ok(alerts) => CheckResult::ok("mesh", "members, proxies, certificates and traffic have no problem")
@@ -78,7 +79,8 @@ fn members(members: &[ObservedMember], total: usize) -> Vec<CheckResult> {
         let message = format!("proxies cannot fail over to {name}: its control plane port is on loopback");
         findings.push(CheckResult::error("members", message, "restart it with --listen-mesh-addr 0.0.0.0:15012"));
     }
-    let voters = total.saturating_sub(members.iter().filter(|member| member.role == "learner").count());
+    let learners = members.iter().filter(|member| parse_state::<MemberRole>(&member.role) == MemberRole::Learner);
+    let voters = total.saturating_sub(learners.count());
     if voters < 3 {
         let message = format!("the control plane is not highly available: that needs 3 voters, and it has {voters}");
         findings.push(CheckResult::warning("members", message, "add members: meshstore cluster add NAME"));

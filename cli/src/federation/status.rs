@@ -55,7 +55,7 @@ fn print(FederationStatus { peers, gateways }: &FederationStatus, out: &mut dyn 
     let row = |peer: &PeerDescription| {
         vec![
             peer.name.clone(),
-            peer.state.to_owned(),
+            peer.state.to_string(),
             peer.lag_seconds.map_or_else(|| "-".to_owned(), |seconds| format!("{seconds}s")),
             format!("{}/{}", peer.reachable_gateways, peer.gateways.len()),
             peer.imports.len().to_string(),

@@ -70,7 +70,7 @@ impl ExplainArgs {
         // A rule may be the fallback for an unreadable resource, which no file has.
         print_warnings(&overview(&client).await?.unreadable)?;
         self.output.print(&document(&steps), &mut io::stdout().lock(), |out| print(&steps, out))?;
-        if verdict(&steps) == SUCCEEDS { Ok(()) } else { Err(Failure::already_printed(Exit::Error)) }
+        if verdict(&steps) == Verdict::Succeeds { Ok(()) } else { Err(Failure::already_printed(Exit::Error)) }
     }
 }
 
@@ -85,13 +85,19 @@ pub(super) fn request_line(text: &str) -> Result<(String, String), &'static str>
     }
 }
 
-const SUCCEEDS: &str = "succeeds";
+#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Verdict {
+    Succeeds,
+    Indeterminate,
+    Fails,
+}
 
-fn verdict(steps: &[ExplainStep]) -> &'static str {
+fn verdict(steps: &[ExplainStep]) -> Verdict {
     match steps.iter().map(ExplainStep::outcome).max() {
-        Some(Outcome::Failed) => "fails",
-        Some(Outcome::Indeterminate) => "indeterminate",
-        _ => SUCCEEDS,
+        Some(Outcome::Failed) => Verdict::Fails,
+        Some(Outcome::Indeterminate) => Verdict::Indeterminate,
+        _ => Verdict::Succeeds,
     }
 }
 
@@ -122,7 +128,7 @@ fn print(steps: &[ExplainStep], out: &mut dyn Write) -> io::Result<()> {
     match first_failure(steps) {
         Some(step) if step.fix.is_empty() => writeln!(out, "\nThe call fails: {}", printable(&step.text)),
         Some(step) => writeln!(out, "\nThe call fails: {}\nFix: {}", printable(&step.text), printable(&step.fix)),
-        None if verdict(steps) == SUCCEEDS => writeln!(out, "\nThe call succeeds."),
+        None if verdict(steps) == Verdict::Succeeds => writeln!(out, "\nThe call succeeds."),
         None => writeln!(out, "\nThe call succeeds if it passes the indeterminate steps."),
     }
 }

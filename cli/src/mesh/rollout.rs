@@ -166,13 +166,11 @@ impl StartArgs {
             return self.from.clone().ok_or(failure.hint("give the label `version` of the stable version by --from"));
         };
         let [stable, canary] = [last.stable, last.canary].map(|version| version.unwrap_or_default().version);
+        let phase: Phase = observe::parse_state(&last.phase);
         let is_new = canary != self.to;
-        let from = self.from.clone().unwrap_or(if is_new && last.phase == Phase::Promoted.name() {
-            canary
-        } else {
-            stable.clone()
-        });
-        if !is_new && from == stable && last.phase == Phase::RolledBack.name() {
+        let from =
+            self.from.clone().unwrap_or(if is_new && phase == Phase::Promoted { canary } else { stable.clone() });
+        if !is_new && from == stable && phase == Phase::RolledBack {
             let hint = format!("to try the same version again, use 'meshstore mesh rollout retry {service}'");
             return Err(Failure::error(printable(&last.message)).hint(hint));
         }

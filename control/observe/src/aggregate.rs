@@ -22,6 +22,7 @@ use crate::{
     history::{Archive, RAW_RESOLUTION, TrafficQuery},
     proxies::{RECONNECT_TIME, dedup_proxies, is_lost},
     report::unix_time,
+    states::MemberRole,
 };
 
 /// The timeout of a read that needs a quorum, if a response is useful without it.
@@ -56,13 +57,13 @@ impl ObserveState {
         let status = timeout(self.limits.member_query_timeout / 4, Box::pin(self.clients.store.status())).await;
         let Ok(Ok(status)) = status else { return member };
         let role = match (status.leader == status.header.member_id, status.is_learner) {
-            (true, _) => "leader",
-            (_, true) => "learner",
-            _ => "follower",
+            (true, _) => MemberRole::Leader,
+            (_, true) => MemberRole::Learner,
+            _ => MemberRole::Follower,
         };
         let database_bytes = u64::try_from(status.db_size_bytes).unwrap_or_default();
         ObservedMember {
-            role: role.to_owned(),
+            role: role.to_string(),
             applied_index: status.raft_applied_index,
             database_bytes,
             quota_bytes: u64::try_from(status.db_size_quota_bytes).unwrap_or_default(),

@@ -280,7 +280,7 @@ impl Backend {
         BackendState {
             name: self.name.clone(),
             member: member.to_owned(),
-            state: state.to_owned(),
+            state: state.to_string(),
             error,
             queued: queue.bytes as u64,
             queue_max: queue.bytes_max as u64,

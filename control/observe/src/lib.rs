@@ -37,6 +37,7 @@ mod rollouts;
 mod series;
 mod service;
 mod sessions;
+mod states;
 mod visibility;
 
 use std::{
@@ -64,6 +65,7 @@ pub use history::TRAFFIC_RETENTION;
 pub use objectives::StoreClients;
 pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, is_proxyless, proxy_problems};
 pub use sessions::SIGN_OUTS_PREFIX;
+pub use states::{MemberRole, PeeringState, Severity, parse_state};
 
 use self::{
     api::ResponseCaches,

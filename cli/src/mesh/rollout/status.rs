@@ -98,8 +98,9 @@ pub(super) async fn wait_for_completion(
                 if *awaited != canary {
                     return Err(Failure::error(format!("the rollout of {awaited} was replaced by one of {canary}")));
                 }
-                let is_rolled_back = rollout.phase == Phase::RolledBack.name();
-                if is_rolled_back || rollout.phase == Phase::Promoted.name() {
+                let phase: Phase = observe::parse_state(&rollout.phase);
+                let is_rolled_back = phase == Phase::RolledBack;
+                if is_rolled_back || phase == Phase::Promoted {
                     output.print(&document(&rollout), &mut io::stdout(), |out| {
                         writeln!(out, "{}", printable(&rollout.message))
                     })?;

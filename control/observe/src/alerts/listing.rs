@@ -13,6 +13,7 @@ use super::{
 use crate::{
     ObserveState,
     problems::{Problem, kinds::SUBJECT_LABELS},
+    states::{AlertState, parse_state},
 };
 
 impl ObserveState {
@@ -26,10 +27,10 @@ impl ObserveState {
             // A member that has restarted has not seen the problem begin, but its alert may have fired before.
             let firing = stored.values().find(|alert| alert.is_firing() && alert.labels == *labels);
             let alert = match kind.for_seconds {
-                None => "none",
-                _ if is_silenced(&silences, labels) => "silenced",
-                _ if firing.is_some() || problem.is_due(found.now) => "firing",
-                _ => "pending",
+                None => AlertState::None,
+                _ if is_silenced(&silences, labels) => AlertState::Silenced,
+                _ if firing.is_some() || problem.is_due(found.now) => AlertState::Firing,
+                _ => AlertState::Pending,
             };
             mesh::Problem {
                 name: kind.name.to_owned(),
@@ -39,7 +40,7 @@ impl ObserveState {
                 description: problem.description.clone(),
                 next_step: kind.next_step.to_owned(),
                 since: problem.onset.unwrap_or(firing.map_or(*first_seen, |alert| alert.starts_at.min(*first_seen))),
-                alert: alert.to_owned(),
+                alert: alert.to_string(),
                 node: problem.node.clone(),
             }
         };
@@ -71,10 +72,11 @@ impl ObserveState {
         let help =
             "1 for each problem of the mesh, or 0 while its alert is silenced. The label `problem` has its kind.";
         let mut gauge = exposition.gauge("meshstore_problem", help);
-        for problem in problems.iter().filter(|problem| problem.alert != "none") {
+        let alert = |problem: &mesh::Problem| parse_state::<AlertState>(&problem.alert);
+        for problem in problems.iter().filter(|problem| alert(problem) != AlertState::None) {
             let mut labels = vec![("problem", problem.name.as_str()), ("cluster", self.trust_domain.as_str())];
             labels.extend(problem.subject.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-            gauge.with(&labels, u8::from(problem.alert != "silenced"));
+            gauge.with(&labels, u8::from(alert(problem) != AlertState::Silenced));
         }
         let help = "1 for each peering that works, else 0. The label `reason` has the first step that fails.";
         let mut gauge = exposition.gauge("meshstore_peering_ready", help);

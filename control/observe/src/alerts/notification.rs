@@ -4,7 +4,10 @@ use resources::kinds::telemetry_backend::AlertProtocol;
 use serde_json::{Value, json};
 
 use super::tracker::{Alert, Alerts};
-use crate::problems::timestamp;
+use crate::{
+    problems::timestamp,
+    states::{Severity, parse_state},
+};
 
 /// Alertmanager resolves an alert that is not resent within this time. A shorter outage of the control plane resolves none.
 const VALID_SECONDS: u64 = 3600;
@@ -98,9 +101,9 @@ fn webhook_message(alert: &Alert, receiver: &str) -> Value {
 fn slack_attachment(alert: &Alert) -> Value {
     let title =
         format!("[{}] {} in {}", status(alert).to_uppercase(), alert.label("alertname"), alert.label("cluster"));
-    let color = match (alert.is_firing(), alert.label("severity")) {
+    let color = match (alert.is_firing(), parse_state::<Severity>(alert.label("severity"))) {
         (false, _) => "good",
-        (true, "critical") => "danger",
+        (true, Severity::Critical) => "danger",
         (true, _) => "warning",
     };
     let mut lines = vec![alert.summary.as_str(), &alert.description];

@@ -15,7 +15,7 @@ use super::{
     error::ApiError,
     types::{Alerts, Problem, Silence},
 };
-use crate::ObserveState;
+use crate::{ObserveState, states::parse_state};
 
 /// The response is not cached, so that it has a silence that was just created.
 pub(super) async fn list(
@@ -64,6 +64,8 @@ impl From<mesh::Problem> for Problem {
     fn from(problem: mesh::Problem) -> Self {
         let mesh::Problem { name, severity, subject, summary, description, next_step, since, alert, node } = problem;
         let node = Some(node).filter(|node| !node.is_empty());
+        let severity = parse_state(&severity);
+        let alert = parse_state(&alert);
         Self { name, severity, subject, summary, description, next_step, since, alert, node }
     }
 }

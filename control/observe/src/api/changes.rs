@@ -23,7 +23,9 @@ use super::{
     json::ApiQuery,
     types::{ConfigChange, ConfigChanges, FieldChange, ResourceDiff, RollbackResult, Rollout, RolloutVersion},
 };
-use crate::{ObserveState, Propagation, UnsyncedProxy, error_percent, mean_latency, requests, visibility};
+use crate::{
+    ObserveState, Propagation, UnsyncedProxy, error_percent, mean_latency, requests, states::parse_state, visibility,
+};
 
 /// The changes in one response.
 const PAGE_SIZE: u32 = 50;
@@ -90,6 +92,7 @@ fn rollout(status: mesh::RolloutStatus) -> Rollout {
             mean_ms,
         }
     };
+    let phase = parse_state(&phase);
     Rollout { namespace, name, phase, weight, steps, message, stable: version(stable), canary: version(canary) }
 }
 

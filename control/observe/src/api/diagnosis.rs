@@ -22,6 +22,7 @@ use super::{
 use crate::{
     counts::{failures, refused_connections, requests},
     edges::counted_once,
+    states::{SloState, parse_state},
 };
 
 /// The earlier time ranges that latencies are compared with: the age of the end, the length, and the multiple that the end is rounded
@@ -192,7 +193,8 @@ impl Diagnosis {
                 status.clone().map_reason(|reason| format!("at {instance}, {reason}")),
             );
         }
-        for ObjectiveState { name, service, state, .. } in objectives.iter().filter(|one| one.state.ends_with("burn")) {
+        let burning = objectives.iter().filter(|one| parse_state::<SloState>(&one.state).is_burning());
+        for ObjectiveState { name, service, state, .. } in burning {
             let reason = format!("the error budget of the SLO {name} is in a {state}");
             degrade(catalog.service_at(service), HealthStatus::new(Health::Degraded, Symptom::Slo, reason));
         }

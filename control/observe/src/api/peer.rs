@@ -3,6 +3,8 @@
 use proto::federation::PeerStatus;
 use serde::Serialize;
 
+use crate::states::PeeringState;
+
 /// A peer, as the command line and the dashboard show it.
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS), ts(rename = "Peer"))]
@@ -12,9 +14,8 @@ pub struct PeerDescription {
     pub name: String,
     /// Its trust domain.
     pub trust_domain: String,
-    /// `connected`, `unreachable`, or `connecting` if it has never responded.
-    #[cfg_attr(test, ts(type = r#""connected" | "connecting" | "unreachable""#))]
-    pub state: &'static str,
+    /// Whether it responds.
+    pub state: PeeringState,
     /// `Connected`, or the first step of the peering that fails, such as `Refused`.
     pub reason: String,
     /// The time since its last update; null if it has never responded.
@@ -43,9 +44,9 @@ impl From<PeerStatus> for PeerDescription {
         let unreachable = gateways.iter().filter(|gateway| gateway.unreachable && !lacks_trust);
         problems.extend(unreachable.map(|gateway| format!("its gateway {} is unreachable", gateway.address)));
         let state = match (peer.connected, lag_seconds) {
-            (true, _) => "connected",
-            (false, Some(_)) => "unreachable",
-            (false, None) => "connecting",
+            (true, _) => PeeringState::Connected,
+            (false, Some(_)) => PeeringState::Unreachable,
+            (false, None) => PeeringState::Connecting,
         };
         let reachable_gateways = gateways.iter().filter(|gateway| !gateway.unreachable).count();
         let gateways = gateways.into_iter().map(|gateway| gateway.address).collect();

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     ObserveState,
     proxies::{ProxyNode, SyncStatus, proxy_problems},
+    states::{ProxyConfigState, parse_state},
     visibility,
 };
 
@@ -25,7 +26,7 @@ pub(super) async fn status(shared: &ObserveState, visible: &Namespaces) -> Resul
     let members = members.iter().map(|member| Member {
         name: member.name.clone(),
         address: member.address.clone(),
-        role: member.role.clone(),
+        role: parse_state(&member.role),
         lag: (!member.role.is_empty()).then_some(max_applied_index - member.applied_index),
         database_bytes: (!member.role.is_empty()).then_some(member.database_bytes),
         problem: member.problem.clone(),
@@ -57,11 +58,11 @@ fn describe(proxy: &ObservedProxy, revisions: &[i64]) -> ProxyStatus {
         spiffe_id: state.spiffe_id.clone(),
         member: proxy.member.clone(),
         state: match SyncStatus::of(proxy, revisions) {
-            SyncStatus::Disconnected => "disconnected",
-            _ if proxy.stopping => "stopping",
-            SyncStatus::Rejected => "rejected",
-            SyncStatus::Synced => "synced",
-            SyncStatus::Starting | SyncStatus::Behind(_) => "updating",
+            SyncStatus::Disconnected => ProxyConfigState::Disconnected,
+            _ if proxy.stopping => ProxyConfigState::Stopping,
+            SyncStatus::Rejected => ProxyConfigState::Rejected,
+            SyncStatus::Synced => ProxyConfigState::Synced,
+            SyncStatus::Starting | SyncStatus::Behind(_) => ProxyConfigState::Updating,
         },
         problems: proxy_problems(proxy),
         revision: state.types.iter().map(|one| one.acknowledged).min().unwrap_or_default(),

@@ -3,13 +3,13 @@
 use proto::mesh::{BackendState, ObjectiveState};
 
 use super::types::{Backend, BurnRate, Objective};
-use crate::ObserveState;
+use crate::{ObserveState, states::parse_state};
 
 /// A backend at one member.
 pub(super) fn backend(state: &BackendState) -> Backend {
     let BackendState { name, member, state, error, queued, queue_max, sent, dropped } = state.clone();
     let error = Some(error).filter(|error| !error.is_empty());
-    Backend { name, member, state, error, queued, queue_max, sent, dropped }
+    Backend { name, member, state: parse_state(&state), error, queued, queue_max, sent, dropped }
 }
 
 /// All SLOs, or those of the service with this host name.
@@ -29,6 +29,6 @@ fn objective(state: ObjectiveState) -> Objective {
         name: state.name,
         service: state.service,
         description: state.description,
-        state: state.state,
+        state: parse_state(&state.state),
     }
 }

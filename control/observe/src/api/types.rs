@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use resources::kinds::rollout::Phase;
 use serde::Serialize;
+
+use crate::states::{AlertState, DeliveryState, MemberRole, ProxyConfigState, Severity, SloState};
 
 /// The traffic in a time range, of one edge or one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -92,8 +95,7 @@ pub struct Alerts {
 pub(crate) struct Problem {
     /// Its kind, which is the label `alertname` of its alert.
     pub(crate) name: String,
-    #[cfg_attr(test, ts(type = r#""info" | "warning" | "critical""#))]
-    pub(crate) severity: String,
+    pub(crate) severity: Severity,
     /// The labels that say what has the problem, such as `namespace` and `service`.
     pub(crate) subject: BTreeMap<String, String>,
     /// The cause, in a sentence.
@@ -102,9 +104,7 @@ pub(crate) struct Problem {
     pub(crate) description: String,
     pub(crate) next_step: String,
     pub(crate) since: u64,
-    /// "none": this kind of problem has no alert. "pending": it has not lasted long enough yet.
-    #[cfg_attr(test, ts(type = r#""none" | "pending" | "firing" | "silenced""#))]
-    pub(crate) alert: String,
+    pub(crate) alert: AlertState,
     /// The ID of the node that is its cause.
     pub(crate) node: Option<String>,
 }
@@ -429,8 +429,7 @@ pub(crate) struct Objective {
     /// Percent of the error budget; below 0 when it is exceeded.
     pub(crate) budget_remaining_percent: f64,
     pub(crate) burn_rates: Vec<BurnRate>,
-    #[cfg_attr(test, ts(type = r#""ok" | "slow burn" | "fast burn" | "no traffic""#))]
-    pub(crate) state: String,
+    pub(crate) state: SloState,
 }
 
 #[derive(Debug, Serialize)]
@@ -461,8 +460,7 @@ pub(crate) struct MeshStatus {
 pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) address: String,
-    /// "leader", "follower" or "learner"; empty if it does not respond.
-    pub(crate) role: String,
+    pub(crate) role: MemberRole,
     /// Entries of the Raft log by which it is behind the most up-to-date member.
     pub(crate) lag: Option<u64>,
     pub(crate) database_bytes: Option<u64>,
@@ -478,8 +476,7 @@ pub(crate) struct ProxyStatus {
     pub(crate) kind: String,
     pub(crate) spiffe_id: String,
     pub(crate) member: String,
-    /// "synced", "updating", "rejected", "stopping" or "disconnected".
-    pub(crate) state: &'static str,
+    pub(crate) state: ProxyConfigState,
     pub(crate) problems: Vec<String>,
     /// The revision of its configuration.
     pub(crate) revision: i64,
@@ -494,8 +491,7 @@ pub(crate) struct ProxyStatus {
 pub(crate) struct Backend {
     pub(crate) name: String,
     pub(crate) member: String,
-    #[cfg_attr(test, ts(type = r#""working" | "failing" | "paused""#))]
-    pub(crate) state: String,
+    pub(crate) state: DeliveryState,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
     pub(crate) error: Option<String>,
@@ -685,7 +681,8 @@ pub(crate) struct Rollout {
     /// Also that of its Service.
     pub(crate) name: String,
     /// `Pending`, `Progressing`, `Paused`, `Promoted` or `RolledBack`.
-    pub(crate) phase: String,
+    #[cfg_attr(test, ts(type = "string"))]
+    pub(crate) phase: Phase,
     /// The percentage of the traffic that goes to the canary.
     pub(crate) weight: u32,
     /// The weights of all steps.
@@ -730,7 +727,7 @@ mod tests {
     use ts_rs::{Config, TS};
 
     use super::*;
-    use crate::api::PeerDescription;
+    use crate::{api::PeerDescription, states::PeeringState};
 
     const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../dashboard/app/api.generated.ts");
     const REGENERATE: &str = "UPDATE_API_TYPES=1 cargo test -p meshstore-observe the_dashboards_types";
@@ -795,6 +792,13 @@ mod tests {
             declaration::<Rollout>(),
             declaration::<RolloutVersion>(),
             declaration::<PeerDescription>(),
+            declaration::<Severity>(),
+            declaration::<AlertState>(),
+            declaration::<SloState>(),
+            declaration::<DeliveryState>(),
+            declaration::<MemberRole>(),
+            declaration::<PeeringState>(),
+            declaration::<ProxyConfigState>(),
         ]
         .concat();
         if env::var_os("UPDATE_API_TYPES").is_some() {

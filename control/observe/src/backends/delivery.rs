@@ -15,6 +15,7 @@ use super::{
     Backend,
     exporter::{ExportAck, ExportError, Exporter, Signal},
 };
+use crate::states::DeliveryState;
 
 /// How long to wait for more data before a small batch is sent.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
@@ -34,13 +35,13 @@ struct LastOutcome {
 }
 
 impl DeliveryStatus {
-    /// The name of the state, and the last error.
-    pub(super) fn summary(&self) -> (&'static str, String) {
+    /// The state, and the last error.
+    pub(super) fn summary(&self) -> (DeliveryState, String) {
         let last = self.0.lock();
         let state = match last.failures {
-            0 if last.error.is_empty() => "working",
-            0..PAUSE_THRESHOLD => "failing",
-            _ => "paused",
+            0 if last.error.is_empty() => DeliveryState::Working,
+            0..PAUSE_THRESHOLD => DeliveryState::Failing,
+            _ => DeliveryState::Paused,
         };
         (state, last.error.clone())
     }
@@ -127,7 +128,7 @@ mod tests {
         let health = DeliveryStatus::default();
         let state = |failures| {
             health.set(failures, if failures > 0 { "rejected".to_owned() } else { String::new() });
-            health.summary().0
+            health.summary().0.to_string()
         };
         assert_eq!([0, 1, 4, 5, 0].map(state), ["working", "failing", "failing", "paused", "working"]);
     }

@@ -12,7 +12,10 @@ use super::{
     sli::{self, SliCounts},
     sums::RequestSums,
 };
-use crate::series::number;
+use crate::{
+    series::number,
+    states::SloState::{self, FastBurn, NoTraffic, SlowBurn},
+};
 
 const MINUTE: Duration = Duration::from_mins(1);
 const HOUR: Duration = Duration::from_hours(1);
@@ -25,16 +28,13 @@ struct BurnWindows {
     long: Duration,
     short: Duration,
     threshold: f64,
-    state: &'static str,
+    state: SloState,
 }
 
-/// The state of an SLO in a fast burn.
-const FAST: &str = "fast burn";
-
 const PAIRS: [BurnWindows; 3] = [
-    BurnWindows { long: HOUR, short: MINUTE.saturating_mul(5), threshold: 14.4, state: FAST },
-    BurnWindows { long: HOUR.saturating_mul(6), short: MINUTE.saturating_mul(30), threshold: 6.0, state: FAST },
-    BurnWindows { long: HOUR.saturating_mul(72), short: HOUR.saturating_mul(6), threshold: 1.0, state: "slow burn" },
+    BurnWindows { long: HOUR, short: MINUTE.saturating_mul(5), threshold: 14.4, state: FastBurn },
+    BurnWindows { long: HOUR.saturating_mul(6), short: MINUTE.saturating_mul(30), threshold: 6.0, state: FastBurn },
+    BurnWindows { long: HOUR.saturating_mul(72), short: HOUR.saturating_mul(6), threshold: 1.0, state: SlowBurn },
 ];
 
 /// The state of an SLO at a minute of Unix time.
@@ -70,7 +70,7 @@ pub(super) fn state(
         budget_remaining: 1.0 - rate(total),
         requests: total.all,
         burn_rates: burn_rates.collect(),
-        state: if total.all == 0 { "no traffic" } else { burns.map_or("ok", |pair| pair.state) }.to_owned(),
+        state: if total.all == 0 { NoTraffic } else { burns.map_or(SloState::Ok, |pair| pair.state) }.to_string(),
     }
 }
 

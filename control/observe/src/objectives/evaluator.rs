@@ -20,7 +20,12 @@ use super::{
     sli,
     sums::{MINUTES, RequestSums},
 };
-use crate::{ObserveState, history::HOUR, report::unix_time};
+use crate::{
+    ObserveState,
+    history::HOUR,
+    report::unix_time,
+    states::{SloState, parse_state},
+};
 
 /// The leader election lock of the SLO evaluator.
 const LOCK: &str = "/mesh/objectives-member";
@@ -173,7 +178,7 @@ fn record_state((namespace, name): &Id, state: &ObjectiveState, record: &mut Slo
     let before = std::mem::replace(&mut record.state, state.state.clone());
     let after = &state.state;
     let budget_remaining = format!("{:.1} %", state.budget_remaining * 100.0);
-    if after.ends_with("burn") {
+    if parse_state::<SloState>(after).is_burning() {
         warn!(%namespace, %name, service = %state.service, %before, %after, %budget_remaining, "SLO state changed");
     } else if !is_new {
         info!(%namespace, %name, service = %state.service, %before, %after, %budget_remaining, "SLO state changed");

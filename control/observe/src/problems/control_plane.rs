@@ -11,7 +11,7 @@ use super::{
     list::Problems,
     observations::Observations,
 };
-use crate::{api::enumerate, proxies::RECONNECT_TIME};
+use crate::{api::enumerate, proxies::RECONNECT_TIME, states::PeeringState};
 
 /// How long a backend has a problem after it has dropped something.
 const DROPPED_SECONDS: u64 = 60;
@@ -163,7 +163,7 @@ fn check_peers(observed: &Observations, previous: &Problems, found: &mut Problem
     for peer in peers {
         let subject = [("peer", peer.name.as_str())];
         let details = peer.problems.join("; ");
-        if peer.state == "unreachable" {
+        if peer.state == PeeringState::Unreachable {
             let problem =
                 found.add(kinds::PEER_UNREACHABLE, &subject, &format!("The peer {} is unreachable.", peer.name));
             problem.describe(&format!("Its services keep their last known endpoints. {details}"));

@@ -1,13 +1,6 @@
 //! The kinds of problems. The table in the book and the alerting rules for Prometheus are generated from this one.
 
-/// How urgent a problem is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
-#[display(rename_all = "lowercase")]
-pub(crate) enum Severity {
-    Info,
-    Warning,
-    Critical,
-}
+use crate::states::Severity;
 
 /// A kind of problem, and the timing of its alert.
 #[derive(Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use super::{kinds, list::Problems, observations::Observations};
 use crate::{
     api::{Health, Incident, MeshView, NodeKind, Symptom},
     history::MINUTE,
+    states::{SloState, parse_state},
 };
 
 /// After this time, the lack of traffic counts as the new normal.
@@ -103,10 +104,10 @@ fn check_slo(slo: &ObjectiveState, found: &mut Problems) {
     let ObjectiveState { namespace, name, state, description, .. } = slo;
     let service = service_of_host(&slo.service).map_or(slo.service.as_str(), |(name, _)| name);
     let subject = [("namespace", namespace.as_str()), ("service", service), ("objective", name.as_str())];
-    let kind = match state.as_str() {
-        "fast burn" => kinds::SLO_FAST_BURN,
-        "slow burn" => kinds::SLO_SLOW_BURN,
-        _ => return,
+    let kind = match parse_state::<SloState>(state) {
+        SloState::FastBurn => kinds::SLO_FAST_BURN,
+        SloState::SlowBurn => kinds::SLO_SLOW_BURN,
+        SloState::Ok | SloState::NoTraffic => return,
     };
     // A slow burn that becomes a fast one is not over.
     found.supersede(kinds::SLO_SLOW_BURN, &subject);

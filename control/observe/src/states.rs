@@ -1,0 +1,131 @@
+//! The states that the dashboard and the command line show. The gRPC API carries a state as the text that JSON has.
+
+use derive_more::Display;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+/// Parses a state in a gRPC message. A newer member may send an unknown state, which becomes the default.
+pub fn parse_state<State: DeserializeOwned + Default>(text: &str) -> State {
+    serde_json::from_value(text.into()).unwrap_or_default()
+}
+
+/// How urgent a problem is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+pub enum Severity {
+    /// The problem is worth knowing.
+    Info,
+    /// An operator should look at the problem.
+    #[default]
+    Warning,
+    /// An operator must act now.
+    Critical,
+}
+
+/// "none": this kind of problem has no alert. "pending": the problem has not lasted long enough yet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+pub(crate) enum AlertState {
+    None,
+    #[default]
+    Pending,
+    Firing,
+    Silenced,
+}
+
+/// How fast an SLO spends its error budget.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+pub(crate) enum SloState {
+    Ok,
+    #[serde(rename = "slow burn")]
+    #[display("slow burn")]
+    SlowBurn,
+    #[serde(rename = "fast burn")]
+    #[display("fast burn")]
+    FastBurn,
+    #[default]
+    #[serde(rename = "no traffic")]
+    #[display("no traffic")]
+    NoTraffic,
+}
+
+impl SloState {
+    pub(crate) fn is_burning(self) -> bool {
+        matches!(self, Self::SlowBurn | Self::FastBurn)
+    }
+}
+
+/// Whether the deliveries to a telemetry backend succeed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+pub(crate) enum DeliveryState {
+    Working,
+    #[default]
+    Failing,
+    Paused,
+}
+
+/// A member's role in the Raft group; empty if the member does not respond.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+pub enum MemberRole {
+    /// The member replicates the log to the others.
+    Leader,
+    /// The member receives the log, and votes.
+    Follower,
+    /// The member receives the log, but does not vote.
+    Learner,
+    /// The member does not respond.
+    #[default]
+    #[serde(rename = "")]
+    Unknown,
+}
+
+/// The state of the connection to a peer cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Display)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+pub enum PeeringState {
+    /// The peer responds.
+    Connected,
+    /// The peer has never responded.
+    Connecting,
+    /// The peer has stopped responding.
+    Unreachable,
+}
+
+/// Whether a proxy runs the newest configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ProxyConfigState {
+    Synced,
+    Updating,
+    Rejected,
+    Stopping,
+    Disconnected,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_slo_state_has_the_same_text_in_grpc_and_json() {
+        for state in [SloState::Ok, SloState::SlowBurn, SloState::FastBurn, SloState::NoTraffic] {
+            assert_eq!(serde_json::to_value(state).unwrap(), state.to_string());
+            assert_eq!(parse_state::<SloState>(&state.to_string()), state);
+        }
+    }
+}
