@@ -35,8 +35,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Checks this host and its mesh, and says how to fix each finding
 ///
 /// On any host, it checks the kernel, nft, DNS, ports and systemd units. On a joined host, it also checks the connection to each server,
-/// the clock and the host's certificate. With a user's credentials, it lists the problems of the whole mesh, and checks how the
-/// cluster is set up. The exit code is 1 if it finds an error.
+/// the clock and the host's certificate. With a user's credentials, it checks how the cluster is set up, and
+/// whether the mesh has problems. The exit code is 1 if it finds an error.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore doctor

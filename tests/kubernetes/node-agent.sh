@@ -146,7 +146,7 @@ other run broken --image "$BUSYBOX_IMAGE" -l $MODE=node --override-type strategi
   --overrides '{"spec": {"containers": [{"name": "broken", "readinessProbe": {"httpGet": {"port": 80, "path": "/bin"}, "periodSeconds": 1}}]}}' -- httpd -f
 other wait --for condition=Ready pod/clash
 other label pod clash $MODE=node
-expect "have no proxy" "$MESHSTORE" mesh status
+expect "have no proxy" "$MESHSTORE" mesh alerts
 expect 'statuscode: 503' other get events
 check false other get pod broken -o jsonpath='{.status.containerStatuses[0].ready}'
 other delete pods --all --grace-period 1

@@ -110,7 +110,7 @@ if is_own_cluster; then
   publish_alias vm 10.200.0.50
   expect status=200 request http://vm.test/README.md
   expect vm "$MESHSTORE" mesh top
-  lacks "vm.$TENANT is down" "$MESHSTORE" mesh status || fail "a working ExternalName counts as down"
+  lacks "vm.$TENANT is down" "$MESHSTORE" mesh alerts || fail "a working ExternalName counts as down"
 fi
 
 kubectl delete ingressclass shared

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::{CheckResult, output_of};
 use crate::{
     failure::{Failure, unwritable},
-    mesh::status_document,
+    mesh::{problem_message, status_document},
 };
 
 /// The journal of `meshstore-run@` also has the output of programs.
@@ -40,9 +40,11 @@ pub(super) async fn write(file: &Path, results: &[CheckResult], client: Option<&
         bundle["logs"][unit] = lines(output_of("journalctl", &arguments).await);
     }
     if let Some(client) = client {
-        let (status, stored) = tokio::join!(client.mesh_proxies(), client.mesh_get(GetRequest::default()));
+        let (status, alerts, stored) =
+            tokio::join!(client.mesh_proxies(), client.mesh_alerts(), client.mesh_get(GetRequest::default()));
         let failed = |error| json!({"error": format!("{error}")});
         bundle["status"] = status.map_or_else(failed, |status| status_document(&status));
+        bundle["problems"] = alerts.map_or_else(failed, |alerts| alerts.problems.iter().map(problem_message).collect());
         bundle["resources"] = stored.map_or_else(failed, |stored| {
             let public =
                 stored.resources.iter().filter(|resource| !CONFIDENTIAL_KINDS.contains(&resource.kind.as_str()));

@@ -1,13 +1,13 @@
-//! The checks of a whole cluster: the problems that the control plane lists, and how the cluster is set up.
+//! The checks of a whole cluster: how it is set up, and whether the control plane lists problems.
 //!
 //! A single member, mixed versions or an unused host do no harm now, so they are advice here and no problems of the mesh.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use ca::Time;
 use client::{
     Client, ClientError,
-    mesh::{ObservedMember, Problem, ProxiesResponse},
+    mesh::{ObservedMember, ProxiesResponse},
 };
 use observe::{MemberRole, Severity as ProblemSeverity, parse_state};
 use proto::mesh::JoinedHost;
@@ -34,7 +34,7 @@ pub(super) async fn check(admin: &AdminFlags, client: &Client) -> Vec<CheckResul
     match status {
         Ok(status) => {
             let (problems, hosts) = tokio::join!(problems(client), hosts(client));
-            results.extend(problems);
+            results.push(problems);
             // The status omits a member that has been down for a minute.
             let total = client.member_addresses().await.map_or(status.members.len(), |all| all.len());
             results.extend(members(&status.members, total));
@@ -59,16 +59,22 @@ fn is_loopback(member: &ObservedMember) -> bool {
     member.address.parse().is_ok_and(|address: ServerAddress| address.is_loopback())
 }
 
-async fn problems(client: &Client) -> Vec<CheckResult> {
-    let finding = |problem: &Problem| match parse_state::<ProblemSeverity>(&problem.severity) {
-        ProblemSeverity::Critical => CheckResult::error("mesh", problem_message(problem), &problem.next_step),
-        ProblemSeverity::Warning => CheckResult::warning("mesh", problem_message(problem), &problem.next_step),
-        ProblemSeverity::Info => CheckResult::ok("mesh", problem_message(problem)),
+/// One finding for all problems of the mesh. The most severe problem decides the exit code.
+async fn problems(client: &Client) -> CheckResult {
+    let problems = match client.mesh_alerts().await {
+        Ok(alerts) => alerts.problems,
+        Err(error) => return CheckResult::failed("mesh", failed(error)),
     };
-    match client.mesh_alerts().await {
-        Ok(alerts) => CheckResult::ok("mesh", "members, proxies, certificates and traffic have no problem")
-            .unless(alerts.problems.iter().map(finding)),
-        Err(error) => vec![CheckResult::failed("mesh", failed(error))],
+    let rated = problems.iter().map(|problem| (parse_state::<ProblemSeverity>(&problem.severity), problem));
+    let Some((severity, worst)) = rated.min_by_key(|(severity, _)| Reverse(*severity)) else {
+        return CheckResult::ok("mesh", "members, proxies, certificates and traffic have no problem");
+    };
+    let message = format!("problem 1 of {}: {}", problems.len(), problem_message(worst));
+    let fix = "'meshstore mesh alerts' lists each problem with its next step";
+    match severity {
+        ProblemSeverity::Critical => CheckResult::error("mesh", message, fix),
+        ProblemSeverity::Warning => CheckResult::warning("mesh", message, fix),
+        ProblemSeverity::Info => CheckResult::ok("mesh", message),
     }
 }
 

@@ -11,7 +11,7 @@ use client::{
     ClientError,
     mesh::{AlertsResponse, CreateSilenceRequest, Problem, Silence},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use types::printable;
 
 use super::{
@@ -75,7 +75,8 @@ impl AlertsArgs {
         match self.change {
             None => {
                 let alerts = self.admin.observer().await?.mesh_alerts().await.map_err(failed)?;
-                self.output.print(&document(&alerts), &mut io::stdout(), |out| print(&alerts, out))
+                let document = observe::Alerts::from(alerts.clone());
+                self.output.print(&json!(document), &mut io::stdout(), |out| print(&alerts, out))
             }
             Some(SilenceCommand::Silence { matchers: given, duration, message, admin }) => {
                 let matchers: BTreeMap<_, _> = given.iter().cloned().collect();
@@ -98,17 +99,14 @@ impl AlertsArgs {
     }
 }
 
-/// For a command that is also useful without the problems.
-pub(super) fn or_warn(alerts: Result<AlertsResponse, ClientError>) -> io::Result<AlertsResponse> {
-    if let Err(error) = &alerts {
-        writeln!(io::stderr(), "warning: cannot list the problems: {}", printable(&error.to_string()))?;
+/// Points to `mesh alerts` if the mesh has problems. The calling command is also useful if the query has failed.
+pub(super) fn print_count(alerts: &Result<AlertsResponse, ClientError>, out: &mut dyn Write) -> io::Result<()> {
+    match alerts.as_ref().map(|alerts| alerts.problems.len()) {
+        Ok(0) => Ok(()),
+        Ok(1) => writeln!(out, "The mesh has 1 problem. 'meshstore mesh alerts' shows it."),
+        Ok(count) => writeln!(out, "The mesh has {count} problems. 'meshstore mesh alerts' lists them."),
+        Err(error) => writeln!(io::stderr(), "warning: cannot count the problems: {}", printable(&error.to_string())),
     }
-    Ok(alerts.unwrap_or_default())
-}
-
-/// The same JSON as the dashboard's API has.
-pub(super) fn document(alerts: &AlertsResponse) -> Value {
-    json!(observe::Alerts::from(alerts.clone()))
 }
 
 /// The cause of a problem, followed by its details.

@@ -3,7 +3,10 @@
 use std::io::{self, Write};
 
 use ca::Time;
-use client::mesh::{AlertsResponse, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TypeStatus};
+use client::{
+    ClientError,
+    mesh::{AlertsResponse, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TypeStatus},
+};
 use observe::{ProxyNode, SyncStatus, proxy_problems as problems};
 use proto::mesh::BackendState;
 use serde_json::{Value, json};
@@ -18,7 +21,7 @@ use crate::{document::Output, failure::Failure, output::table};
   meshstore mesh status -o wide
 
 CONFIG is 'synced', how many revisions the proxy is behind, 'rejected' after a NACK, 'stopping' or 'disconnected'.
-Below the proxies, it lists the problems of the mesh, and recent plaintext calls that STRICT mTLS would reject.")]
+Below the proxies, it lists recent plaintext calls that STRICT mTLS would reject.")]
 pub(crate) struct StatusArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
@@ -37,7 +40,7 @@ impl StatusArgs {
             writeln!(io::stderr(), "warning: cannot list plaintext calls: {}", types::printable(&error.to_string()))?;
         }
         let plaintext = PlaintextCalls::of(traffic.unwrap_or_default().edges);
-        print(&response, &alerts::or_warn(alerts)?, &plaintext, self.output, Time::now(), &mut io::stdout().lock())
+        print(&response, &alerts, &plaintext, self.output, Time::now(), &mut io::stdout().lock())
     }
 }
 
@@ -48,14 +51,13 @@ pub(crate) fn proxy_name(id: &str) -> String {
 
 fn print(
     status: &ProxiesResponse,
-    alerts: &AlertsResponse,
+    alerts: &Result<AlertsResponse, ClientError>,
     plaintext: &PlaintextCalls,
     output: Output,
     now: Time,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
     let mut document = document(status);
-    document["problems"] = alerts::document(alerts)["problems"].take();
     document["plaintextCalls"] = plaintext.document();
     output.print(&document, out, |out| {
         if status.proxies.is_empty() {
@@ -63,9 +65,7 @@ fn print(
         } else {
             print_table(status, output == Output::Wide, now, out)?;
         }
-        for problem in &alerts.problems {
-            writeln!(out, "{}: {}", problem.severity, alerts::message(problem))?;
-        }
+        alerts::print_count(alerts, out)?;
         plaintext.print(out)
     })
 }
@@ -208,7 +208,7 @@ mod tests {
         let mut out = Vec::new();
         print(
             status,
-            &AlertsResponse::default(),
+            &Ok(AlertsResponse::default()),
             &PlaintextCalls::default(),
             output,
             Time::new(1_000_000).unwrap(),

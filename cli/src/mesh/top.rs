@@ -5,13 +5,13 @@ use std::{
     time::Duration,
 };
 
-use client::mesh::{AlertsResponse, Incident, ServiceState, ServicesResponse, Traffic};
+use client::mesh::{Incident, ServiceState, ServicesResponse, Traffic};
 use serde_json::{Value, json};
 
 use super::{AdminFlags, alerts, failed, watch::WatchFlags};
 use crate::{document::Output, failure::Failure, output::table};
 
-/// Shows what is wrong, and the services of the mesh, busiest first: health, rate, success and latency
+/// Shows the services of the mesh, busiest first: health, rate, success and latency
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore mesh top
@@ -35,7 +35,10 @@ impl TopArgs {
             let (response, alerts) = tokio::join!(client.mesh_services(request), client.mesh_alerts());
             let mut response = response.map_err(failed)?;
             response.services.sort_by_key(|service| std::cmp::Reverse(observe::requests(&counts(service))));
-            print(&response, &alerts::or_warn(alerts)?, self.output, out)
+            self.output.print(&document(&response), out, |out| {
+                print_table(&response, out)?;
+                alerts::print_count(&alerts, out)
+            })
         };
         self.watch.show(show).await
     }
@@ -43,25 +46,6 @@ impl TopArgs {
 
 fn counts(service: &ServiceState) -> Traffic {
     service.traffic.clone().unwrap_or_default()
-}
-
-fn print(
-    response: &ServicesResponse,
-    alerts: &AlertsResponse,
-    output: Output,
-    out: &mut dyn Write,
-) -> Result<(), Failure> {
-    let mut document = document(response);
-    document["problems"] = alerts::document(alerts)["problems"].take();
-    output.print(&document, out, |out| {
-        for problem in &alerts.problems {
-            writeln!(out, "{}: {}", problem.severity, types::printable(&problem.summary))?;
-        }
-        if !alerts.problems.is_empty() {
-            writeln!(out)?;
-        }
-        print_table(response, out)
-    })
 }
 
 fn print_table(response: &ServicesResponse, out: &mut dyn Write) -> io::Result<()> {
@@ -165,7 +149,7 @@ mod tests {
         let idle = ServiceState { name: "idle".into(), health: "idle".into(), ..ServiceState::default() };
         let response = ServicesResponse { services: vec![busy, idle], seconds: 10.0, ..ServicesResponse::default() };
         let mut out = Vec::new();
-        print(&response, &AlertsResponse::default(), Output::Table, &mut out).unwrap();
+        print_table(&response, &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         let lines: Vec<Vec<_>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert_eq!(lines[1][..10], ["default/orders", "degraded", "10.0", "98.0", "%", "0.8", "ms", "1.0", "ms", "3"]);

@@ -149,7 +149,7 @@ async fn a_route_to_a_missing_subset_or_host_is_reported_for_its_service() {
         ))
         .await;
         let calls = format!("meshstore run --service shop -- curl -s 'http://{service}:8080/?[1-20]'");
-        let reported = format!("meshstore mesh top | grep -c '{service} is failing.*missing service or subset'");
+        let reported = format!("meshstore mesh alerts | grep -c '{service} is failing.*missing service or subset'");
         host.expect(&format!("{calls}; {reported}"), "1").await;
     }
 }

@@ -170,7 +170,7 @@ impl Shop {
         alerts.map(|alert| (format!("{} {}", alert["startsAt"], alert["fingerprint"]), alert)).collect()
     }
 
-    /// Waits until the first page and `doctor` each list one problem, and the last alert has this name. All three
+    /// Waits until the first page lists one problem, and the last alert has this name. The page, the alert and `doctor`
     /// must mention the instances, hosts or members of `cause`.
     pub(super) async fn names(&self, alert_name: &str, cause: &[&str]) {
         let is_named = |problems: &[String]| matches!(problems, [only] if cause.iter().all(|text| only.contains(text)));
