@@ -52,6 +52,11 @@ impl Output {
     }
 }
 
+/// The document of a resource that a command has made.
+pub(crate) fn manifest(resource: &resources::Resource) -> Value {
+    serde_json::from_str(&resource.to_json()).unwrap_or_default()
+}
+
 /// Prints a stream of YAML documents.
 pub(crate) fn yaml(documents: &[Value], out: &mut dyn Write) -> Result<(), Failure> {
     for (index, document) in documents.iter().enumerate() {

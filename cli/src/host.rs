@@ -13,12 +13,14 @@ use std::{
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use client::{Client, mesh::GetRequest};
 use proxy::{Config, IdentityError, JoinToken, ServerAddress};
+use resources::{Id, Kind, Resource, Spec, kinds::host_grant::HostGrant};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tls::Credentials;
 use types::{HOSTS_NAMESPACE, Namespace, ServiceAccount};
 
 use super::{
+    document::manifest,
     duration, expiry,
     failure::{Failure, unreadable, unwritable},
     mesh::{AdminFlags, apply_one, failed},
@@ -153,16 +155,14 @@ impl AddArgs {
         // Only after a call has succeeded: a starting server has not opened its port.
         let servers = if advertised.is_empty() { self.admin.external_servers().await? } else { advertised };
         let drained = joined.iter().any(|host| host.name == self.host.as_str() && host.drained);
-        let grant = json!({
-            "apiVersion": "meshstore.io/v1",
-            "kind": "HostGrant",
-            "metadata": {"name": self.host.as_str(), "namespace": self.namespace.as_str()},
-            "spec": {"serviceAccounts": self.service_accounts, "labels": BTreeMap::from_iter(self.labels), "drained": drained},
-        });
+        let id = Id::new(Kind::HostGrant, self.namespace.as_str(), self.host.as_str());
+        let labels = BTreeMap::from_iter(self.labels);
+        let grant =
+            Resource::new(id, Spec::HostGrant(HostGrant { service_accounts: self.service_accounts, labels, drained }));
         if !self.replace {
-            check_unchanged(&client, &self.namespace, &self.host, &grant).await?;
+            check_unchanged(&client, &self.namespace, &self.host, &manifest(&grant)).await?;
         }
-        apply_one(&client, &format!("HostGrant {}", self.host), &grant).await?;
+        apply_one(&client, &grant).await?;
         let token = client.create_join_token(&hosts(), &self.host, &[].into(), self.ttl).await.map_err(failed)?;
         let bootstrap = HostBootstrap {
             host: self.host.to_string(),

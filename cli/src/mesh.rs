@@ -554,13 +554,10 @@ impl Mesh {
     }
 }
 
-/// Applies a resource that a command has made. `name`: how errors call it. Returns the warnings.
-pub(crate) async fn apply_one(
-    client: &Client,
-    name: &str,
-    resource: &serde_json::Value,
-) -> Result<Vec<Diagnostic>, Failure> {
-    let sources = vec![Source { name: name.to_owned(), text: resource.to_string() }];
+/// Applies a resource that a command has made. Returns the warnings.
+pub(crate) async fn apply_one(client: &Client, resource: &resources::Resource) -> Result<Vec<Diagnostic>, Failure> {
+    let name = format!("{} {}", resource.id.kind.name(), resource.id.name);
+    let sources = vec![Source { name: name.clone(), text: resource.to_json() }];
     let response = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await;
     let applied = ChangeResult::of_apply(response, false)?;
     let Some(diagnostic) = applied.errors.into_iter().next() else { return Ok(applied.warnings) };
@@ -711,8 +708,8 @@ pub(super) async fn overview(client: &Client) -> Result<GetResponse, Failure> {
 }
 
 /// Applies a resource that another command has made, and prints the result.
-pub(super) async fn apply_and_print(client: &Client, resource: &serde_json::Value) -> Result<(), Failure> {
-    let sources = vec![Source { name: String::new(), text: resource.to_string() }];
+pub(super) async fn apply_and_print(client: &Client, resource: &resources::Resource) -> Result<(), Failure> {
+    let sources = vec![Source { name: String::new(), text: resource.to_json() }];
     let response = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await;
     ChangeResult::of_apply(response, false)?.print(Output::Table)
 }

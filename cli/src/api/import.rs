@@ -14,11 +14,13 @@ use std::{
 
 use http::Uri;
 use resources::{
-    Documents, SourceText,
-    kinds::api::{OPERATION_NAME_BYTES_MAX, OPERATIONS_MAX},
+    Documents, Id, Kind, Resource, SourceText, Spec,
+    kinds::{
+        api::{ApiCredentials, ApiOperation, ApiProduct, OPERATION_NAME_BYTES_MAX, OPERATIONS_MAX},
+        rate_limit::{Period, Rate},
+    },
 };
 use serde_json::{Map, Value, json};
-use types::rate::Period;
 use xds::PathTemplate;
 
 use crate::{
@@ -47,10 +49,10 @@ pub(crate) struct ImportArgs {
     urls: Vec<String>,
     /// Rate limit of each client, per second, minute or hour
     #[arg(long, value_name = "REQUESTS/PERIOD", value_parser = rate)]
-    limit: Option<Value>,
+    limit: Option<Rate>,
     /// Quota of each client, per day or month
     #[arg(long, value_name = "REQUESTS/PERIOD", value_parser = rate)]
-    quota: Option<Value>,
+    quota: Option<Rate>,
 }
 
 impl ImportArgs {
@@ -88,35 +90,36 @@ impl ImportArgs {
         let name = name.ok_or("info.title: no name can be made of it; give --name")?;
         let (credentials, skipped_schemes) = credentials(&openapi, warnings);
         let api = Api { openapi: &openapi, hosts, base_path, has_url_flag: !self.urls.is_empty(), skipped_schemes };
-        let mut spec = json!({"hosts": api.hosts, "operations": api.operations(warnings)});
-        let optional = [("credentials", credentials), ("limit", self.limit.clone()), ("quota", self.quota.clone())];
-        for (field, value) in optional {
-            if let Some(value) = value {
-                spec[field] = value;
-            }
-        }
-        Ok(resource(&name, &spec))
+        let product = ApiProduct {
+            operations: Some(api.operations(warnings)),
+            hosts: api.hosts.into_iter().collect(),
+            credentials,
+            limit: self.limit.clone(),
+            quota: self.quota.clone(),
+            ..ApiProduct::default()
+        };
+        Ok(document::manifest(&resource(&name, product)))
     }
 }
 
-fn resource(name: &str, spec: &Value) -> Value {
-    json!({"apiVersion": "meshstore.io/v1", "kind": "ApiProduct", "metadata": {"name": name}, "spec": spec})
+fn resource(name: &str, product: ApiProduct) -> Resource {
+    Resource::new(Id::new(Kind::ApiProduct, "", name), Spec::ApiProduct(product))
 }
 
-/// Why `mesh apply` would reject a product with this field.
-fn rejection(field: &str, value: Value) -> Option<String> {
-    let mut spec = json!({"hosts": ["example.com"]});
-    spec[field] = value;
-    let source = SourceText { name: String::new(), text: resource("api", &spec).to_string() };
+/// Why `mesh apply` would reject a product with this host and these credentials.
+fn rejection(host: &str, credentials: Option<ApiCredentials>) -> Option<String> {
+    let product = ApiProduct { hosts: vec![host.to_owned()], credentials, ..ApiProduct::default() };
+    let source = SourceText { name: String::new(), text: resource("api", product).to_json() };
     Documents::parse(&[source], "default").all_errors().pop().map(|error| error.message)
 }
 
 /// Parses `100/minute`.
-fn rate(text: &str) -> Result<Value, &'static str> {
-    let parts = text.split_once('/').filter(|(_, per)| Period::parse(per).is_some());
-    let rate = parts.and_then(|(requests, per)| Some((requests.parse::<u32>().ok()?, per)));
-    let (requests, per) = rate.ok_or("write it as 100/minute, with second, minute, hour, day or month")?;
-    Ok(json!({"requests": requests, "per": per}))
+fn rate(text: &str) -> Result<Rate, &'static str> {
+    let rate = text.split_once('/').and_then(|(requests, per)| {
+        let per: Period = serde_json::from_value(per.into()).ok()?;
+        Some(Rate { requests: requests.parse().ok()?, per: Some(per), ..Rate::default() })
+    });
+    rate.ok_or("write it as 100/minute, with second, minute, hour, day or month")
 }
 
 fn name_of(title: &str) -> Option<String> {
@@ -130,6 +133,10 @@ fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 fn elements(array: &Value) -> &[Value] {
     array.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+fn is_empty_object(value: &Value) -> bool {
+    value.as_object().is_some_and(Map::is_empty)
 }
 
 /// Moves the server and the security schemes of a Swagger 2 document to where OpenAPI 3 has them.
@@ -159,7 +166,7 @@ fn split_url(url: &str) -> Option<(String, String)> {
     let rest = url.split_once("//").map(|(_, rest)| rest).or_else(|| url.contains('.').then_some(url))?;
     let uri: Uri = format!("https://{rest}").parse().ok()?;
     let host = uri.host()?.to_lowercase();
-    rejection("hosts", json!([host])).is_none().then(|| (host, uri.path().trim_end_matches('/').to_owned()))
+    rejection(&host, None).is_none().then(|| (host, uri.path().trim_end_matches('/').to_owned()))
 }
 
 /// A host with another base path than the first stays in the product, since it would be open otherwise.
@@ -190,8 +197,8 @@ struct Api<'a> {
 }
 
 impl Api<'_> {
-    fn operations(&self, warnings: &mut Vec<String>) -> Vec<Value> {
-        let mut operations = Vec::<Value>::new();
+    fn operations(&self, warnings: &mut Vec<String>) -> Vec<ApiOperation> {
+        let mut operations = Vec::<ApiOperation>::new();
         // The paths of the skipped operations that need a key.
         let mut protected = Vec::new();
         // The methods and paths that the product's key must not open, also not as a variant of another operation.
@@ -208,8 +215,8 @@ impl Api<'_> {
                 let security = operation.get("security").unwrap_or(&self.openapi["security"]);
                 let is_unresolved = operation.get("$ref").is_some();
                 // An empty requirement makes the others optional.
-                let is_anonymous =
-                    !is_unresolved && security.as_array().is_some_and(|all| all.is_empty() || all.contains(&json!({})));
+                let is_anonymous = !is_unresolved
+                    && security.as_array().is_some_and(|all| all.is_empty() || all.iter().any(is_empty_object));
                 if is_anonymous && key.contains('?') {
                     warnings.push(format!("paths.{key}: {path} may need no key with any other query either"));
                 }
@@ -222,9 +229,9 @@ impl Api<'_> {
                     closed.push((method.clone(), path.clone()));
                     Some("its security schemes were skipped".to_owned())
                 } else if let Some(earlier) = operations.iter_mut().find(|one| is_operation(one, &method, &path)) {
-                    if (earlier["anonymous"] == true) != is_anonymous {
+                    if earlier.anonymous != is_anonymous {
                         warnings.push(format!("paths: {path} needs a key, since one of its variants does"));
-                        earlier["anonymous"] = false.into();
+                        earlier.anonymous = false;
                     }
                     continue;
                 } else if operations.len() == OPERATIONS_MAX {
@@ -261,25 +268,20 @@ impl Api<'_> {
     /// Whether the alternatives name skipped schemes only. The product's key must not replace, say, an administrator's.
     fn needs_skipped_scheme(&self, alternatives: &[Value]) -> bool {
         let is_skipped =
-            |one: &Value| *one != json!({}) && entries(one).all(|(id, _)| self.skipped_schemes.contains(id));
+            |one: &Value| !is_empty_object(one) && entries(one).all(|(id, _)| self.skipped_schemes.contains(id));
         !alternatives.is_empty() && alternatives.iter().all(is_skipped)
     }
 }
 
-fn is_operation(operation: &Value, method: &str, path: &str) -> bool {
-    operation["path"] == path && operation["methods"][0] == method
+fn is_operation(operation: &ApiOperation, method: &str, path: &str) -> bool {
+    operation.path == path && operation.methods == [method]
 }
 
-fn api_operation(method: &str, path: &str, id: Option<&str>, is_anonymous: bool) -> Value {
-    let mut operation = json!({"methods": [method], "path": path});
-    let name = id.map_or_else(|| format!("{method} {path}"), |id| id.replace(char::is_control, " "));
-    if id.is_some() || name.len() > OPERATION_NAME_BYTES_MAX {
-        operation["name"] = name[..name.floor_char_boundary(OPERATION_NAME_BYTES_MAX)].into();
-    }
-    if is_anonymous {
-        operation["anonymous"] = true.into();
-    }
-    operation
+fn api_operation(method: &str, path: &str, id: Option<&str>, anonymous: bool) -> ApiOperation {
+    let mut name = id.map_or_else(|| format!("{method} {path}"), |id| id.replace(char::is_control, " "));
+    let needs_name = id.is_some() || name.len() > OPERATION_NAME_BYTES_MAX;
+    name.truncate(if needs_name { name.floor_char_boundary(OPERATION_NAME_BYTES_MAX) } else { 0 });
+    ApiOperation { name, methods: vec![method.to_owned()], path: path.to_owned(), anonymous, cost: None }
 }
 
 /// Some documents tell the variants of an operation apart by a query or a fragment, such as box/box-openapi.
@@ -295,32 +297,36 @@ fn covering_template(path: &str) -> Option<PathTemplate> {
 }
 
 /// Requires a key for each anonymous operation that may match a `protected` path.
-fn require_keys(operations: &mut [Value], protected: &[PathTemplate], warnings: &mut Vec<String>) {
-    for operation in operations.iter_mut().filter(|one| one.get("anonymous").is_some()) {
-        let path = operation["path"].as_str().unwrap_or_default();
+fn require_keys(operations: &mut [ApiOperation], protected: &[PathTemplate], warnings: &mut Vec<String>) {
+    for operation in operations.iter_mut().filter(|one| one.anonymous) {
+        let path = &operation.path;
         if PathTemplate::parse(path).is_ok_and(|own| protected.iter().any(|other| own.may_overlap(other))) {
             warnings.push(format!("paths: {path} needs a key, since it may match a skipped operation that does"));
-            operation["anonymous"] = false.into();
+            operation.anonymous = false;
         }
     }
 }
 
 /// The locations of the key, if the document has a usable scheme for API keys, and the IDs of the skipped schemes.
-fn credentials(openapi: &Value, warnings: &mut Vec<String>) -> (Option<Value>, BTreeSet<String>) {
+fn credentials(openapi: &Value, warnings: &mut Vec<String>) -> (Option<ApiCredentials>, BTreeSet<String>) {
     let schemes = entries(&openapi["components"]["securitySchemes"]);
     let mut schemes: Vec<_> =
         schemes.filter(|(_, scheme)| scheme["type"] == "apiKey" || scheme.get("$ref").is_some()).collect();
     let defaults = elements(&openapi["security"]);
     schemes.sort_by_key(|(id, _)| defaults.iter().position(|one| one.get(id.as_str()).is_some()).unwrap_or(usize::MAX));
-    let mut locations = Map::new();
+    let mut locations = ApiCredentials::default();
     let mut skipped = BTreeSet::new();
     for (id, scheme) in schemes {
         let problem = match (scheme["in"].as_str(), scheme["name"].as_str()) {
             (Some(location @ ("header" | "query" | "cookie")), Some(name)) => {
-                rejection("credentials", json!({location: name})).or_else(|| {
-                    let first = locations.entry(location).or_insert_with(|| name.into());
-                    (first.as_str() != Some(name))
-                        .then(|| format!("a product takes its key from one {location}, {first}"))
+                let mut alone = ApiCredentials::default();
+                key_name(&mut alone, location).push_str(name);
+                rejection("example.com", Some(alone)).or_else(|| {
+                    let first = key_name(&mut locations, location);
+                    if first.is_empty() {
+                        first.push_str(name);
+                    }
+                    (first.as_str() != name).then(|| format!("a product takes its key from one {location}, {first:?}"))
                 })
             }
             _ => Some("'name' is required, and 'in' with header, query or cookie".to_owned()),
@@ -330,7 +336,16 @@ fn credentials(openapi: &Value, warnings: &mut Vec<String>) -> (Option<Value>, B
             skipped.insert(id.clone());
         }
     }
-    ((!locations.is_empty()).then_some(Value::Object(locations)), skipped)
+    ((locations != ApiCredentials::default()).then_some(locations), skipped)
+}
+
+/// The field of `credentials` for the `in` of a security scheme.
+fn key_name<'a>(credentials: &'a mut ApiCredentials, location: &str) -> &'a mut String {
+    match location {
+        "header" => &mut credentials.header,
+        "query" => &mut credentials.query,
+        _ => &mut credentials.cookie,
+    }
 }
 
 #[cfg(test)]

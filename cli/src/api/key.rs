@@ -9,6 +9,7 @@ use std::{
 
 use ca::Time;
 use client::{Client, mesh::GetRequest};
+use resources::{Id, Kind, Resource, Spec, kinds::api::ApiKey};
 use serde_json::{Value, json};
 
 use crate::{
@@ -113,28 +114,23 @@ impl CreateArgs {
         }
         let key = format!("{PREFIX}{}", const_hex::encode(rand::random::<[u8; 32]>()));
         let expires = expires.map(|ttl| Time::now().saturating_add(ttl).rfc3339());
-        let (name, resource) = api_key(&key, &namespace, &client, expires.as_deref());
-        apply_one(&mesh, &format!("ApiKey {name}"), &resource).await?;
+        let resource = api_key(&key, &namespace, &client, expires.as_deref());
+        apply_one(&mesh, &resource).await?;
+        let name = resource.id.name;
         let until = expires.map(|time| format!(", valid until {time}")).unwrap_or_default();
         writeln!(io::stderr(), "Created the key {name}{until}. It cannot be shown again.")?;
         Ok(writeln!(io::stdout(), "{key}")?)
     }
 }
 
-/// The name of a key's `ApiKey`, and that resource.
-fn api_key(key: &str, namespace: &str, client: &str, expires: Option<&str>) -> (String, Value) {
+/// The `ApiKey` that has the hash of `key`.
+fn api_key(key: &str, namespace: &str, client: &str, expires: Option<&str>) -> Resource {
     let digest = xds::Credential::of_key(key.as_bytes()).digest;
-    let name = format!("{client}-{}", const_hex::encode(&digest[..4]));
-    let mut resource = json!({
-        "apiVersion": "meshstore.io/v1",
-        "kind": "ApiKey",
-        "metadata": {"name": name, "namespace": namespace, "annotations": {CREATED_BY: "meshstore api key create"}},
-        "spec": {"client": client, "sha256": const_hex::encode(digest)},
-    });
-    if let Some(time) = expires {
-        resource["spec"]["expires"] = time.into();
-    }
-    (name, resource)
+    let id = Id::new(Kind::ApiKey, namespace, &format!("{client}-{}", const_hex::encode(&digest[..4])));
+    let expires = expires.unwrap_or_default().to_owned();
+    let spec = Spec::ApiKey(ApiKey { client: client.to_owned(), sha256: const_hex::encode(digest), expires });
+    let annotations = [(CREATED_BY.to_owned(), "meshstore api key create".to_owned())].into();
+    Resource { annotations, ..Resource::new(id, spec) }
 }
 
 impl ListArgs {
@@ -196,9 +192,9 @@ mod tests {
 
     #[test]
     fn only_the_hash_of_a_key_is_stored() {
-        let (name, resource) = api_key("abc", "shop", "acme", Some("2030-01-31T00:00:00Z"));
+        let resource = crate::document::manifest(&api_key("abc", "shop", "acme", Some("2030-01-31T00:00:00Z")));
         let sha256 = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-        assert_eq!(name, "acme-ba7816bf");
+        assert_eq!(resource["metadata"]["name"], "acme-ba7816bf");
         assert_eq!(resource["spec"], json!({"client": "acme", "sha256": sha256, "expires": "2030-01-31T00:00:00Z"}));
     }
 }

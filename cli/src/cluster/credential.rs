@@ -14,6 +14,7 @@ use ca::Time;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use client::{Client, ClientError, mesh::GetRequest};
 use rcgen::KeyPair;
+use resources::{Id, Kind, Resource, Spec, kinds::editor_grant::EditorGrant};
 use tls::{Credentials, Svid};
 use types::UserRole;
 
@@ -139,14 +140,10 @@ impl CreateArgs {
                 )));
             }
         }
+        let spec = Spec::EditorGrant(EditorGrant { hostnames, jwks_hosts, ..EditorGrant::default() });
         for namespace in &namespaces {
-            let grant = serde_json::json!({
-                "apiVersion": "meshstore.io/v1",
-                "kind": "EditorGrant",
-                "metadata": {"name": name, "namespace": namespace},
-                "spec": {"hostnames": hostnames, "jwksHosts": jwks_hosts},
-            });
-            print_warnings(&apply_one(&client, &format!("EditorGrant {name}"), &grant).await?)?;
+            let grant = Resource::new(Id::new(Kind::EditorGrant, namespace, &name), spec.clone());
+            print_warnings(&apply_one(&client, &grant).await?)?;
         }
         let chain = client.create_credential(role, &name, &csr(&key)?, None).await?;
         if let Some((file, (servers, endpoints))) = export {

@@ -2,15 +2,13 @@
 
 use std::io::{self, Write};
 
-use serde_json::json;
+use resources::{Id, Kind, Resource, Spec, kinds::service_export::ServiceExport};
 
 use super::status::no_gateway;
 use crate::{
     failure::Failure,
     mesh::{AdminFlags, apply_and_print, delete_one, failed},
 };
-
-const KIND: &str = "ServiceExport";
 
 /// Lets the workloads of peers call a service; replaces its earlier export
 ///
@@ -36,12 +34,8 @@ pub(crate) struct ExportArgs {
 impl ExportArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let (namespace, name) = namespace_and_name(&self.service);
-        let export = json!({
-            "apiVersion": "meshstore.io/v1",
-            "kind": KIND,
-            "metadata": { "name": name, "namespace": namespace },
-            "spec": { "to": self.to, "merge": self.merge },
-        });
+        let spec = Spec::ServiceExport(ServiceExport { to: self.to, merge: self.merge });
+        let export = Resource::new(Id::new(Kind::ServiceExport, namespace, name), spec);
         let client = self.admin.client().await?;
         apply_and_print(&client, &export).await?;
         if client.federation_peers().await.map_err(failed)?.gateways.is_empty() {
@@ -65,7 +59,7 @@ pub(crate) struct UnexportArgs {
 impl UnexportArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let (namespace, name) = namespace_and_name(&self.service);
-        delete_one(self.admin, KIND, namespace, name).await
+        delete_one(self.admin, Kind::ServiceExport.name(), namespace, name).await
     }
 }
 

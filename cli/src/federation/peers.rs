@@ -11,12 +11,14 @@ use client::{
     federation::{Addresses, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, VerifyRequest, VerifyResponse},
 };
 use proxy::ServerAddress;
-use resources::kinds::cluster_peer::{ClusterPeer, PEERS_NAMESPACE};
-use serde_json::json;
+use resources::{
+    Id, Kind, Resource, Spec,
+    kinds::cluster_peer::{ClusterPeer, PEERS_NAMESPACE},
+};
 use tokio::time::sleep;
 
 use crate::{
-    document::Output,
+    document::{Output, manifest},
     duration,
     failure::{Exit, Failure},
     mesh::{AdminFlags, delete_one, failed},
@@ -136,13 +138,9 @@ impl ManifestArgs {
         let own = self.own.resolve(&mut self.admin)?;
         let cluster = self.admin.reader().await?.describe_cluster(own).await.map_err(failed)?;
         let Addresses { servers, gateways } = cluster.addresses.unwrap_or_default();
-        let manifest = json!({
-            "apiVersion": "meshstore.io/v1",
-            "kind": "ClusterPeer",
-            "metadata": {"name": self.name.unwrap_or(cluster.name), "namespace": PEERS_NAMESPACE},
-            "spec": ClusterPeer { trust_domain: cluster.trust_domain, roots: cluster.roots, servers, gateways },
-        });
-        self.output.print(&manifest, &mut io::stdout().lock(), |_| Ok(()))
+        let id = Id::new(Kind::ClusterPeer, PEERS_NAMESPACE, &self.name.unwrap_or(cluster.name));
+        let peer = ClusterPeer { trust_domain: cluster.trust_domain, roots: cluster.roots, servers, gateways };
+        self.output.print(&manifest(&Resource::new(id, Spec::ClusterPeer(peer))), &mut io::stdout().lock(), |_| Ok(()))
     }
 }
 

@@ -8,12 +8,19 @@ use client::{
     Client,
     mesh::{ApplyRequest, GetRequest, RolloutAction, RolloutsRequest, Source, UpdateRolloutRequest},
 };
-use resources::kinds::rollout::{Phase, Rollout as RolloutSpec};
+use resources::{
+    GoDuration, Id, Kind, Resource, Spec,
+    kinds::rollout::{Phase, Rollout as RolloutSpec, RolloutStep},
+};
 use serde_json::{Value, json};
-use types::{format_duration, printable};
+use types::printable;
 
 use super::{AdminFlags, CREATED_BY, failed, outcome::ChangeResult};
-use crate::{document::Output, duration, failure::Failure};
+use crate::{
+    document::{Output, manifest},
+    duration,
+    failure::Failure,
+};
 
 /// Shifts traffic to a new version in steps, and rolls back if the canary fails its analysis
 #[derive(Debug, clap::Subcommand)]
@@ -144,16 +151,17 @@ impl StartArgs {
         status::wait_for_completion(&client, self.common.request(), revision, self.timeout, output).await
     }
 
-    /// The stored Rollout, or a new one without a spec.
+    /// The stored Rollout, or a new one with an empty spec.
     async fn stored_document(&self, client: &Client) -> Result<Value, Failure> {
         let ActionArgs { service, namespace, .. } = &self.common;
         let request = GetRequest { kind: "Rollout".to_owned(), namespace: namespace.clone(), ..GetRequest::default() };
         let stored = client.mesh_get(request).await.map_err(failed)?.resources;
         let stored = stored.into_iter().find(|resource| resource.name == *service);
         Ok(stored.and_then(|resource| serde_json::from_str(&resource.json).ok()).unwrap_or_else(|| {
-            let metadata =
-                json!({"name": service, "namespace": namespace, "annotations": {CREATED_BY: "mesh rollout start"}});
-            json!({"apiVersion": "meshstore.io/v1", "kind": "Rollout", "metadata": metadata})
+            let mut new =
+                Resource::new(Id::new(Kind::Rollout, namespace, service), Spec::Rollout(RolloutSpec::default()));
+            new.annotations.insert(CREATED_BY.to_owned(), "mesh rollout start".to_owned());
+            manifest(&new)
         }))
     }
 
@@ -187,7 +195,7 @@ impl StartArgs {
         let weights = if self.steps.is_empty() { stored.weights() } else { self.steps.clone() };
         let step = |weight| {
             let duration = self.step_duration.unwrap_or_else(|| stored.step_duration(weight));
-            json!({"weight": weight, "duration": format_duration(duration)})
+            serde_json::to_value(RolloutStep { weight, duration: Some(GoDuration(duration)) }).unwrap_or_default()
         };
         spec["steps"] = weights.into_iter().map(step).collect();
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use client::{Client, mesh::GetRequest};
+use resources::{Id, Kind, Resource, kinds::service};
 use serde::Deserialize;
-use serde_json::json;
 
 use crate::{
     failure::Failure,
@@ -19,7 +19,7 @@ pub(super) struct Port {
     pub(super) protocol: String,
 }
 
-/// The parts of a Service that matter here.
+/// The parts of a Service that matter here. Unlike [`service::Service`], it ignores the fields of a newer server.
 #[derive(Debug, Deserialize)]
 struct Service {
     spec: Spec,
@@ -79,14 +79,13 @@ pub(super) async fn service_ports(
         return service.spec.ports(&format!("{namespace}/{name}"), labels, numbers, protocol);
     }
     let ports = default_ports(numbers, protocol);
-    let listed: Vec<_> = ports.iter().map(|port| json!({"name": port.name, "port": port.number})).collect();
-    let service = json!({
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": {"name": name, "namespace": namespace, "annotations": {CREATED_BY: "meshstore run"}},
-        "spec": {"selector": {"app": name}, "ports": listed},
-    });
-    apply_one(client, &format!("Service {name}"), &service).await?;
+    let listed =
+        |port: &Port| service::ServicePort { name: port.name.clone(), port: port.number.into(), ..Default::default() };
+    let id = Id::new(Kind::Service, &namespace, &name);
+    let selector = [("app".to_owned(), name)].into();
+    let spec = service::Service { selector, ports: ports.iter().map(listed).collect(), ..Default::default() };
+    let annotations = [(CREATED_BY.to_owned(), "meshstore run".to_owned())].into();
+    apply_one(client, &Resource { annotations, ..Resource::new(id, resources::Spec::Service(spec)) }).await?;
     Ok(ports)
 }
 
@@ -144,6 +143,8 @@ impl ServicePort {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn ports(spec: serde_json::Value, number: u16) -> Result<Vec<Port>, Failure> {
