@@ -156,7 +156,7 @@ fn list(file: &ConfigFile, output: Output) -> Result<(), Failure> {
             context.servers.join(","),
         ]
     };
-    output.print(&serde_json::to_value(&config).map_err(Failure::error)?, &mut io::stdout().lock(), |out| {
+    output.print(&config, &mut io::stdout().lock(), |out| {
         let rows: Vec<_> = config.contexts.iter().map(row).collect();
         columns(&["CURRENT", "NAME", "ROLE", "EXPIRES", "SERVERS"], &rows, out)
     })

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use serde::Serialize;
 use serde_json::Value;
 
 use super::failure::Failure;
@@ -40,7 +41,7 @@ impl Output {
     /// Prints `document` as JSON or YAML. In any other format, prints what `text` writes.
     pub(crate) fn print(
         self,
-        document: &Value,
+        document: &impl Serialize,
         out: &mut dyn Write,
         text: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), Failure> {
@@ -58,19 +59,21 @@ pub(crate) fn manifest(resource: &resources::Resource) -> Value {
 }
 
 /// Prints a stream of YAML documents.
-pub(crate) fn yaml(documents: &[Value], out: &mut dyn Write) -> Result<(), Failure> {
+pub(crate) fn yaml(documents: &[impl Serialize], out: &mut dyn Write) -> Result<(), Failure> {
     for (index, document) in documents.iter().enumerate() {
         if index > 0 {
             writeln!(out, "---")?;
         }
-        let text = serde_saphyr::to_string(document).map_err(io::Error::other)?;
+        // The conversion gives YAML the same structure as JSON, also for enums.
+        let document = serde_json::to_value(document).map_err(io::Error::from)?;
+        let text = serde_saphyr::to_string(&document).map_err(io::Error::other)?;
         writeln!(out, "{}", text.trim_end())?;
     }
     Ok(())
 }
 
 /// Prints indented JSON.
-pub(crate) fn pretty(value: &Value, out: &mut dyn Write) -> Result<(), Failure> {
+pub(crate) fn pretty(value: &impl Serialize, out: &mut dyn Write) -> Result<(), Failure> {
     serde_json::to_writer_pretty(&mut *out, value).map_err(io::Error::from)?;
     Ok(writeln!(out)?)
 }

@@ -10,7 +10,7 @@ use std::{
 use ca::Time;
 use client::{Client, mesh::GetRequest};
 use resources::{Id, Kind, Resource, Spec, kinds::api::ApiKey};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{
     document::Output,
@@ -139,7 +139,7 @@ impl ListArgs {
         let row = |key: &StoredKey| {
             vec![key.name.clone(), key.client.clone(), key.expires.as_deref().unwrap_or("never").to_owned()]
         };
-        self.output.print(&json!(keys), &mut io::stdout().lock(), |out| {
+        self.output.print(&keys, &mut io::stdout().lock(), |out| {
             if keys.is_empty() {
                 return writeln!(io::stderr(), "No API keys found in namespace {}", self.namespace);
             }
@@ -188,6 +188,8 @@ async fn stored_keys(mesh: &Client, namespace: &str, client: Option<&str>) -> Re
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -77,7 +77,7 @@ fn print(usage: &UsageTable, output: Output, out: &mut dyn Write) -> Result<(), 
         _ => (*column, Value::from(cell.as_str())),
     };
     let object = |row: &Vec<String>| usage.columns.iter().zip(row).map(field).collect::<Value>();
-    output.print(&usage.rows.iter().map(object).collect(), out, |out| {
+    output.print(&usage.rows.iter().map(object).collect::<Vec<_>>(), out, |out| {
         if output == Output::Csv {
             return out.write_all(usage.csv().as_bytes());
         }

@@ -43,7 +43,7 @@ impl StatusArgs {
             peers: peers.into_iter().map(Into::into).collect(),
             gateways: gateways.into_iter().map(|gateway| gateway.address).collect(),
         };
-        self.output.print(&serde_json::json!(status), &mut io::stdout().lock(), |out| print(&status, out))
+        self.output.print(&status, &mut io::stdout().lock(), |out| print(&status, out))
     }
 }
 

@@ -76,10 +76,7 @@ impl ListArgs {
         let client = self.admin.reader().await?;
         if self.tree_head {
             let response = client.prove(ProveRequest::default()).await.map_err(failed)?;
-            return pretty(
-                &serde_json::to_value(ProofFile::from(response)).map_err(io::Error::from)?,
-                &mut io::stdout().lock(),
-            );
+            return pretty(&ProofFile::from(response), &mut io::stdout().lock());
         }
         let certificates = fetch(&client, self.filter.unwrap_or_default(), self.all).await?;
         let proxies = ProxiesByCertificate::fetch(&client).await?;

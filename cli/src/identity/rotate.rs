@@ -199,7 +199,7 @@ fn locked_out(all: &[TrustedCa]) -> Option<String> {
 }
 
 fn print(all: &[TrustedCa], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    output.print(&all.iter().map(document).collect(), out, |out| {
+    output.print(&all.iter().map(document).collect::<Vec<_>>(), out, |out| {
         let shown = if output == Output::Wide { usize::MAX } else { NAMES_SHOWN };
         let rows = all.iter().map(|one| {
             let waits = if one.waits_for_total > 0 { names(one, shown) } else { "-".to_owned() };

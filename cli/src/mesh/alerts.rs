@@ -11,7 +11,6 @@ use client::{
     ClientError,
     mesh::{AlertsResponse, CreateSilenceRequest, Problem, Silence},
 };
-use serde_json::json;
 use types::printable;
 
 use super::{
@@ -76,7 +75,7 @@ impl AlertsArgs {
             None => {
                 let alerts = self.admin.observer().await?.mesh_alerts().await.map_err(failed)?;
                 let document = observe::Alerts::from(alerts.clone());
-                self.output.print(&json!(document), &mut io::stdout(), |out| print(&alerts, out))
+                self.output.print(&document, &mut io::stdout(), |out| print(&alerts, out))
             }
             Some(SilenceCommand::Silence { matchers: given, duration, message, admin }) => {
                 let matchers: BTreeMap<_, _> = given.iter().cloned().collect();

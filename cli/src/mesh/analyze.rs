@@ -103,7 +103,7 @@ fn suppresses(rule: &str, message: &Message) -> bool {
 }
 
 fn print(messages: &[Message], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    output.print(&messages.iter().map(document).collect(), out, |out| {
+    output.print(&messages.iter().map(document).collect::<Vec<_>>(), out, |out| {
         if messages.is_empty() {
             return writeln!(out, "No problems found");
         }

@@ -6,7 +6,6 @@ use std::{
 };
 
 use client::mesh::{AccessLogEntry, RecordedRequestsRequest, TraceSpan};
-use serde_json::json;
 use types::printable;
 
 use super::{
@@ -59,7 +58,7 @@ impl RequestsArgs {
         };
         let requests = client.mesh_requests(query).await.map_err(failed)?;
         let print = |out: &mut dyn Write| print_requests(&requests, self.output == Output::Wide, out);
-        self.output.print(&requests.iter().map(document).collect(), &mut io::stdout(), print)
+        self.output.print(&requests.iter().map(document).collect::<Vec<_>>(), &mut io::stdout(), print)
     }
 }
 
@@ -100,13 +99,8 @@ impl TraceArgs {
             let hint = "it was not sampled, or is too old; a Telemetry resource turns on tracing";
             return Err(Failure::error(format!("the control plane has no span of the trace {}", self.id)).hint(hint));
         }
-        let document = |span: &TraceSpan| {
-            json!({
-                "spanId": span.span_id, "parentSpanId": span.parent_span_id, "service": span.service, "name": span.name,
-                "time": span.start, "durationMs": millis(span.duration_micros), "failed": span.failed, "message": span.message,
-            })
-        };
-        self.output.print(&spans.iter().map(document).collect(), &mut io::stdout(), |out| waterfall(&spans, out))
+        let document = observe::TraceSpan::of_trace(spans.clone());
+        self.output.print(&document, &mut io::stdout(), |out| waterfall(&spans, out))
     }
 }
 

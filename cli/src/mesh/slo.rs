@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 
 use client::mesh::ObjectiveState;
-use serde_json::{Value, json};
 
 use super::{AdminFlags, failed};
 use crate::{document::Output, failure::Failure, output::table};
@@ -31,7 +30,8 @@ impl SloArgs {
 }
 
 fn print(objectives: &[ObjectiveState], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    output.print(&objectives.iter().map(document).collect(), out, |out| {
+    let documents: Vec<_> = objectives.iter().cloned().map(observe::Objective::from).collect();
+    output.print(&documents, out, |out| {
         if objectives.is_empty() {
             return writeln!(
                 out,
@@ -65,23 +65,6 @@ fn short_name(objective: &ObjectiveState) -> &str {
     let local_service =
         types::names::service_of_host(&objective.service).filter(|(_, namespace)| *namespace == objective.namespace);
     local_service.map_or(&objective.service, |(name, _)| name)
-}
-
-fn document(objective: &ObjectiveState) -> Value {
-    let rates =
-        objective.burn_rates.iter().map(|burn| json!({"windowSeconds": burn.window_seconds, "rate": burn.rate}));
-    json!({
-        "namespace": objective.namespace,
-        "name": objective.name,
-        "service": objective.service,
-        "description": objective.description,
-        "targetPercent": objective.target * 100.0,
-        "observedPercent": (objective.requests > 0).then_some(objective.observed * 100.0),
-        "budgetRemainingPercent": objective.budget_remaining * 100.0,
-        "requests": objective.requests,
-        "burnRates": rates.collect::<Vec<_>>(),
-        "state": objective.state,
-    })
 }
 
 #[cfg(test)]

@@ -7,8 +7,7 @@ use client::{
     ClientError,
     mesh::{AlertsResponse, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TypeStatus},
 };
-use observe::{ProxyNode, SyncStatus, proxy_problems as problems};
-use proto::mesh::BackendState;
+use observe::{Backend, ProxyNode, SyncStatus, proxy_problems as problems};
 use serde_json::{Value, json};
 
 use super::{AdminFlags, alerts, failed, plaintext::PlaintextCalls};
@@ -139,9 +138,7 @@ pub(crate) fn document(status: &ProxiesResponse) -> Value {
         .iter()
         .map(|member| json!({"name": member.name, "address": member.address, "problem": member.problem}));
     let proxies = status.proxies.iter().map(|proxy| proxy_document(proxy, &status.revisions));
-    let backends = status.backends.iter().map(|BackendState { name, member, state, error, dropped, .. }| {
-        json!({"name": name, "member": member, "state": state, "error": error, "dropped": dropped})
-    });
+    let backends = status.backends.iter().map(Backend::from);
     json!({
         "backends": backends.collect::<Vec<_>>(),
         "revision": status.revisions.last().copied().unwrap_or_default(),

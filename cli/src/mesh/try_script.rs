@@ -94,8 +94,7 @@ impl TryScriptArgs {
         let filters = self.filters(files::collect(slice::from_ref(&self.filename), false)?)?;
         let output = self.output;
         let report = Box::pin(self.simulation()?.run(&filters)).await;
-        let document = serde_json::to_value(&report).map_err(io::Error::from)?;
-        output.print(&document, &mut io::stdout().lock(), |out| report.print(out))?;
+        output.print(&report, &mut io::stdout().lock(), |out| report.print(out))?;
         report.failure().map_or(Ok(()), |text| Err(Failure::error(text)))
     }
 

@@ -70,7 +70,7 @@ pub(crate) use self::{
 pub use self::{
     login::{CertificateRequest, CertificateResponse, confirmation_code, csr_hash},
     peer::PeerDescription,
-    types::Alerts,
+    types::{Alerts, Backend, Objective, Rollout, TraceSpan},
 };
 #[cfg(test)]
 pub(crate) use {

@@ -56,8 +56,8 @@ use tokio_util::sync::CancellationToken;
 use types::{RateLimiter, TrustDomain};
 
 pub use api::{
-    Alerts, CertificateRequest, CertificateResponse, Dashboard, PeerDescription, confirmation_code, csr_hash,
-    is_dashboard_path,
+    Alerts, Backend, CertificateRequest, CertificateResponse, Dashboard, Objective, PeerDescription, Rollout,
+    TraceSpan, confirmation_code, csr_hash, is_dashboard_path,
 };
 pub use counts::{error_percent, mean_latency, quantile, refused_connections, requests, was_connected};
 pub use explain_service::ExplainService;

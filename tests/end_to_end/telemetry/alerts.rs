@@ -64,7 +64,11 @@ async fn each_receiver_gets_an_alert_and_its_resolution_once_although_the_evalua
     let status = eventually("the failing receiver in the status", || async {
         let text = mesh(&cluster, 0, &["status", "-o", "json"]).await.ok()?;
         let status: Value = serde_json::from_str(&text).ok()?;
-        status["backends"].as_array()?.iter().any(|one| one["name"] == "wrong" && one["error"] != "").then_some(text)
+        status["backends"]
+            .as_array()?
+            .iter()
+            .any(|one| one["name"] == "wrong" && one["error"].is_string())
+            .then_some(text)
     })
     .await;
     let conditions = get(cluster.member(0).etcd, "127.0.0.1", "/v1/prometheus/conditions").await.unwrap().1;

@@ -9,9 +9,8 @@ use client::{
     Client,
     mesh::{RolloutStatus, RolloutVersion, RolloutsRequest},
 };
-use observe::{error_percent, mean_latency, quantile, requests};
+use observe::{Rollout, error_percent, mean_latency, quantile, requests};
 use resources::kinds::rollout::Phase;
-use serde_json::{Value, json};
 use tokio::time::sleep;
 use types::{format_duration, printable};
 
@@ -66,13 +65,14 @@ impl StatusArgs {
         let rollouts = client.mesh_rollouts(request.clone()).await.map_err(failed)?.rollouts;
         let out = &mut io::stdout();
         if request.name.is_empty() {
-            return self.output.print(&rollouts.iter().map(document).collect(), out, |out| print_all(&rollouts, out));
+            let documents: Vec<_> = rollouts.iter().cloned().map(Rollout::from).collect();
+            return self.output.print(&documents, out, |out| print_all(&rollouts, out));
         }
         if self.wait {
             return wait_for_completion(&client, request, 0, self.timeout, self.output).await;
         }
         let rollout = rollouts.first().ok_or_else(|| not_found(&request))?;
-        self.output.print(&document(rollout), out, |out| print_one(rollout, out))
+        self.output.print(&Rollout::from(rollout.clone()), out, |out| print_one(rollout, out))
     }
 }
 
@@ -101,7 +101,7 @@ pub(super) async fn wait_for_completion(
                 let phase: Phase = observe::parse_state(&rollout.phase);
                 let is_rolled_back = phase == Phase::RolledBack;
                 if is_rolled_back || phase == Phase::Promoted {
-                    output.print(&document(&rollout), &mut io::stdout(), |out| {
+                    output.print(&Rollout::from(rollout.clone()), &mut io::stdout(), |out| {
                         writeln!(out, "{}", printable(&rollout.message))
                     })?;
                     return if is_rolled_back { Err(Failure::already_printed(Exit::Error)) } else { Ok(()) };
@@ -176,25 +176,4 @@ fn print_one(rollout: &RolloutStatus, out: &mut dyn Write) -> io::Result<()> {
 fn versions(rollout: &RolloutStatus) -> [(RolloutVersion, u32); 2] {
     let stable = rollout.stable.clone().unwrap_or_default();
     [(stable, 100_u32.saturating_sub(rollout.weight)), (rollout.canary.clone().unwrap_or_default(), rollout.weight)]
-}
-
-fn document(rollout: &RolloutStatus) -> Value {
-    let [stable, canary] = versions(rollout).map(|(version, weight)| {
-        let traffic = version.traffic.unwrap_or_default();
-        let millis = |latency: Option<Duration>| latency.map(|latency| latency.as_secs_f64() * 1000.0);
-        json!({
-            "version": version.version,
-            "weight": weight,
-            "readyEndpoints": version.ready_endpoints,
-            "requests": requests(&traffic),
-            "errorPercent": error_percent(&traffic),
-            "meanMs": millis(mean_latency(&traffic)),
-            "p95Ms": millis(quantile(&traffic, 0.95)),
-        })
-    });
-    let RolloutStatus { namespace, name, phase, steps, since, message, .. } = rollout;
-    json!({
-        "namespace": namespace, "name": name, "phase": phase, "steps": steps, "since": since, "message": message,
-        "stable": stable, "canary": canary,
-    })
 }

@@ -2,7 +2,7 @@
 //!
 //! - All sessions with the same namespaces read the history as a viewer does, so they share cached responses. Audit events are left out.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use ::types::{SYSTEM_NAMESPACE, SpiffeId};
 use axum::{
@@ -24,7 +24,8 @@ use super::{
     types::{ConfigChange, ConfigChanges, FieldChange, ResourceDiff, RollbackResult, Rollout, RolloutVersion},
 };
 use crate::{
-    ObserveState, Propagation, UnsyncedProxy, error_percent, mean_latency, requests, states::parse_state, visibility,
+    ObserveState, Propagation, UnsyncedProxy, error_percent, mean_latency, quantile, requests, states::parse_state,
+    visibility,
 };
 
 /// The changes in one response.
@@ -73,27 +74,36 @@ pub(super) async fn rollouts(
 ) -> Result<Response, ApiError> {
     let list = Box::pin(async {
         let all = shared.rollouts(mesh::RolloutsRequest::default()).await?.rollouts;
-        Ok(all.into_iter().filter(|one| api_query.visible.contains(&one.namespace)).map(rollout).collect::<Vec<_>>())
+        Ok(all
+            .into_iter()
+            .filter(|one| api_query.visible.contains(&one.namespace))
+            .map(Rollout::from)
+            .collect::<Vec<_>>())
     });
     shared.response_cache.bodies.respond(&api_query, list).await
 }
 
-fn rollout(status: mesh::RolloutStatus) -> Rollout {
-    let mesh::RolloutStatus { namespace, name, phase, weight, steps, message, stable, canary, .. } = status;
-    let version = |version: Option<mesh::RolloutVersion>| {
-        let mesh::RolloutVersion { version, ready_endpoints, traffic } = version.unwrap_or_default();
-        let traffic = traffic.unwrap_or_default();
-        let mean_ms = mean_latency(&traffic).map(|mean| mean.as_secs_f64() * 1000.0);
-        RolloutVersion {
-            version,
-            ready_endpoints,
-            requests: requests(&traffic),
-            error_percent: error_percent(&traffic),
-            mean_ms,
-        }
-    };
-    let phase = parse_state(&phase);
-    Rollout { namespace, name, phase, weight, steps, message, stable: version(stable), canary: version(canary) }
+impl From<mesh::RolloutStatus> for Rollout {
+    fn from(status: mesh::RolloutStatus) -> Self {
+        let mesh::RolloutStatus { namespace, name, phase, weight, steps, since, message, stable, canary } = status;
+        let version = |version: Option<mesh::RolloutVersion>, weight| {
+            let mesh::RolloutVersion { version, ready_endpoints, traffic } = version.unwrap_or_default();
+            let traffic = traffic.unwrap_or_default();
+            let millis = |latency: Duration| latency.as_secs_f64() * 1000.0;
+            RolloutVersion {
+                version,
+                weight,
+                ready_endpoints,
+                requests: requests(&traffic),
+                error_percent: error_percent(&traffic),
+                mean_ms: mean_latency(&traffic).map(millis),
+                p95_ms: quantile(&traffic, 0.95).map(millis),
+            }
+        };
+        let phase = parse_state(&phase);
+        let stable = version(stable, 100_u32.saturating_sub(weight));
+        Self { namespace, name, phase, weight, steps, since, message, stable, canary: version(canary, weight) }
+    }
 }
 
 /// The fields of `RollbackRequest`.

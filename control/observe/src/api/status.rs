@@ -43,7 +43,7 @@ pub(super) async fn status(shared: &ObserveState, visible: &Namespaces) -> Resul
             .map(Into::into)
             .collect(),
         proxies: all.proxies.iter().map(|proxy| describe(proxy, &all.revisions)).collect(),
-        backends: all.backends.iter().map(telemetry::backend).collect(),
+        backends: all.backends.iter().map(Into::into).collect(),
         objectives,
     })
 }

@@ -77,17 +77,27 @@ pub(super) async fn trace(
     Path(trace_id): Path<String>,
 ) -> Result<Json<Vec<TraceSpan>>, ApiError> {
     let spans = shared.trace(TraceRequest { trace_id, local_only: false }, user.as_ref()).await?;
-    let first = spans.iter().map(|span| span.start).min().unwrap_or_default();
-    let span = |span: proto::mesh::TraceSpan| TraceSpan {
-        start_ms: number(span.start - first) / 1000.0,
-        duration_ms: number(span.duration_micros) / 1000.0,
-        depth: span.depth,
-        failed: span.failed,
-        service: span.service,
-        name: span.name,
-        message: span.message,
-    };
-    Ok(Json(spans.into_iter().map(span).collect()))
+    Ok(Json(TraceSpan::of_trace(spans)))
+}
+
+impl TraceSpan {
+    /// Converts the spans of one trace.
+    pub fn of_trace(spans: Vec<proto::mesh::TraceSpan>) -> Vec<Self> {
+        let first = spans.iter().map(|span| span.start).min().unwrap_or_default();
+        let span = |span: proto::mesh::TraceSpan| Self {
+            span_id: span.span_id,
+            parent_span_id: span.parent_span_id,
+            time: span.start,
+            start_ms: number(span.start - first) / 1000.0,
+            duration_ms: number(span.duration_micros) / 1000.0,
+            depth: span.depth,
+            failed: span.failed,
+            service: span.service,
+            name: span.name,
+            message: span.message,
+        };
+        spans.into_iter().map(span).collect()
+    }
 }
 
 fn event(request: AccessLogEntry) -> Event {

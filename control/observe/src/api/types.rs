@@ -1,6 +1,6 @@
 //! The response bodies of the JSON API. The dashboard's `app/api.generated.ts` is made from them: see the test below.
 //!
-//! All times are seconds of Unix time. All requests need the session cookie; without it the status is 401. An error
+//! Times are seconds of Unix time, unless noted. All requests need the session cookie; without it the status is 401. An error
 //! response has the body `{ "error": string }`. Every response covers the whole cluster.
 
 use std::collections::BTreeMap;
@@ -414,10 +414,11 @@ pub(crate) enum InstanceState {
     Disconnected,
 }
 
+/// An SLO, and what is left of its error budget.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Objective {
+pub struct Objective {
     pub(crate) namespace: String,
     pub(crate) name: String,
     /// Its host name.
@@ -428,6 +429,8 @@ pub(crate) struct Objective {
     pub(crate) observed_percent: Option<f64>,
     /// Percent of the error budget; below 0 when it is exceeded.
     pub(crate) budget_remaining_percent: f64,
+    /// The requests in the SLO's window.
+    pub(crate) requests: u64,
     pub(crate) burn_rates: Vec<BurnRate>,
     pub(crate) state: SloState,
 }
@@ -488,7 +491,7 @@ pub(crate) struct ProxyStatus {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Backend {
+pub struct Backend {
     pub(crate) name: String,
     pub(crate) member: String,
     pub(crate) state: DeliveryState,
@@ -570,7 +573,11 @@ pub(crate) struct TappedRequest {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct TraceSpan {
+pub struct TraceSpan {
+    pub(crate) span_id: String,
+    pub(crate) parent_span_id: String,
+    /// Its start, in microseconds of Unix time.
+    pub(crate) time: u64,
     pub(crate) service: String,
     pub(crate) name: String,
     /// The number of its ancestors.
@@ -676,7 +683,7 @@ pub(crate) struct FieldChange {
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Rollout {
+pub struct Rollout {
     pub(crate) namespace: String,
     /// Also that of its Service.
     pub(crate) name: String,
@@ -687,6 +694,8 @@ pub(crate) struct Rollout {
     pub(crate) weight: u32,
     /// The weights of all steps.
     pub(crate) steps: Vec<u32>,
+    /// When its present state began.
+    pub(crate) since: u64,
     pub(crate) message: String,
     pub(crate) stable: RolloutVersion,
     pub(crate) canary: RolloutVersion,
@@ -698,11 +707,14 @@ pub(crate) struct Rollout {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RolloutVersion {
     pub(crate) version: String,
+    /// Its percentage of the traffic.
+    pub(crate) weight: u32,
     pub(crate) ready_endpoints: u32,
     pub(crate) requests: u64,
     /// Null without requests.
     pub(crate) error_percent: Option<f64>,
     pub(crate) mean_ms: Option<f64>,
+    pub(crate) p95_ms: Option<f64>,
 }
 
 /// `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
