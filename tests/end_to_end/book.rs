@@ -9,6 +9,7 @@
 //! The pages about operations are followed in `cluster/book.rs`, and those with manual sidecars in `hosts/guide.rs`.
 
 mod metrics;
+mod readme;
 mod tasks;
 mod two_hosts;
 

@@ -44,7 +44,7 @@ async fn grpc_api() {
     let Some(host) = Host::new(User::Root) else { return };
     let task = page("tasks/grpc-api.md");
     let script = format!("PATH=$PATH:{}\n{}", harness::tools().display(), text_of(&task, "sh"));
-    check_output(&task, &run_script(&host, &script).await);
+    check_output(&text_of(&task, "text"), &run_script(&host, &script).await);
 }
 
 async fn follow(task: &str) {
@@ -55,13 +55,13 @@ async fn follow(task: &str) {
         }
     }
     let output = run_with_sample(&host, &text_of(task, "sh")).await;
-    check_output(task, &output);
+    check_output(&text_of(task, "text"), &output);
 }
 
-/// The lines of the task's `text` blocks are in the output, in their order.
-fn check_output(task: &str, output: &str) {
+/// The lines that a page shows are in the output, in their order.
+pub(super) fn check_output(shown: &str, output: &str) {
     let mut printed = output.lines();
-    for line in text_of(task, "text").lines() {
+    for line in shown.lines() {
         assert!(
             printed.any(|printed| matches_pattern(printed, line)),
             "{line:?} is missing or out of order in:\n{output}"
@@ -75,7 +75,7 @@ pub(super) async fn run_with_sample(host: &Host, commands: &str) -> String {
     run_script(host, &format!("{{\n{sample}}} > /dev/null\n{commands}")).await
 }
 
-async fn run_script(host: &Host, script: &str) -> String {
+pub(super) async fn run_script(host: &Host, script: &str) -> String {
     host.write("task.sh", script);
     // Background processes would keep a pipe open.
     let run = "timeout 240 sh -ex task.sh > output 2> errors && cat output || ! tail -n 30 output errors *.log >&2";
@@ -83,6 +83,6 @@ async fn run_script(host: &Host, script: &str) -> String {
 }
 
 /// All code blocks of a page in one language.
-fn text_of(page: &str, language: &str) -> String {
+pub(super) fn text_of(page: &str, language: &str) -> String {
     blocks(page).filter(|(info, _)| *info == language).flat_map(|(_, text)| [text, "\n"]).collect()
 }

@@ -1,4 +1,4 @@
-//! Runs every command in the `sh` blocks of the book's pages about servers and the store, and of README.md.
+//! Runs every command in the `sh` blocks of the book's pages about servers and the store.
 //!
 //! - All hosts are this machine. So addresses in the commands become loopback addresses, and environment variables set
 //!   the default ports. Nothing else in a command is changed.
@@ -8,7 +8,6 @@
 mod cluster;
 mod commands;
 mod member;
-mod readme;
 mod store;
 mod testbed;
 
@@ -34,11 +33,4 @@ async fn every_command_of_the_store_works() {
     let mut book = Commands::of(&[page("start/store.md")]);
     store::follow(&mut book).await;
     book.end();
-}
-
-#[test]
-fn every_command_of_the_readme_exists() {
-    let mut readme = Commands::of(&[include_str!("../../../README.md").to_owned(), page("start/install.md")]);
-    readme::follow(&mut readme);
-    readme.end();
 }
