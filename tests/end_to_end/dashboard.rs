@@ -24,7 +24,7 @@ async fn a_browser_shows_the_demo() {
     let ratings = StoppedProcess(app(demo.id(), "ratings"));
     let mut driver = Command::new("node");
     driver.arg("drive.mjs").args(["--dashboard", dashboard, "--stop", &ratings.0.to_string(), "--"]);
-    driver.arg(meshstore()).args(suggested(&log, "reviews-90-10.yaml")).current_dir(DIR);
+    driver.args(["env", "-C"]).arg(&files).args(suggested(&log, "reviews-90-10.yaml")).current_dir(DIR);
     let output = harness::output(&mut driver).await;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
@@ -56,10 +56,10 @@ async fn people_log_in_to_an_application_the_dashboard_and_the_command_line() {
     harness::outcome(&mut driver).await.unwrap_or_else(|errors| panic!("{errors}"));
 }
 
-/// The arguments after `meshstore` of the command that the demo suggests with this text.
+/// The words of the command that the demo suggests with this text.
 fn suggested<'a>(log: &'a str, text: &str) -> impl Iterator<Item = &'a str> {
     let line = log.lines().find(|line| line.contains(text)).unwrap();
-    line.split_whitespace().skip(1)
+    line.split_whitespace()
 }
 
 /// The process ID of one of Bookinfo's apps, from /proc.

@@ -48,6 +48,18 @@ async fn a_killed_demo_leaves_no_process() {
     demo.assert_no_process_left().await;
 }
 
+#[tokio::test]
+async fn the_suggested_commands_fit_a_line_and_can_be_pasted() {
+    let demo = Demo::start().await;
+    let printed = || async { Some(demo.process.log()).filter(|log| log.contains("Press Ctrl-C")) };
+    let log = eventually("the suggestions", printed).await;
+    let (_, suggestions) = log.split_once("\nTry\n").unwrap();
+    let commands: Vec<_> = suggestions.lines().filter(|line| line.starts_with("    ")).collect();
+    assert!(commands.len() > 1 && commands.iter().all(|command| command.len() <= 80), "{log}");
+    // The user has not installed anything, so no command may depend on the `PATH`.
+    harness::commands::run("sh", &["-ec", &format!("PATH=/nonexistent\n{}", commands.join("\n"))]).unwrap();
+}
+
 struct Demo {
     process: Process,
     children: Vec<u32>,

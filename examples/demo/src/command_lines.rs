@@ -3,6 +3,7 @@
 use std::{
     fs,
     net::SocketAddr,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -14,7 +15,7 @@ use super::{
 };
 
 /// The demo's directory: `data/` of the server, `credentials/` of the administrator, `state/` of the proxies, `logs/`,
-/// and `bookinfo/` with the examples.
+/// `bookinfo/` with the examples, and the script `meshstore`.
 #[derive(Clone, Debug)]
 pub(crate) struct DemoDir {
     root: PathBuf,
@@ -28,6 +29,18 @@ impl DemoDir {
             fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
         }
         Ok(dir)
+    }
+
+    /// Writes the script `meshstore`, which runs this binary as the administrator of the demo's server. Returns the
+    /// shell command that enters the script's directory.
+    pub(crate) fn write_cli(&self, server: SocketAddr) -> anyhow::Result<String> {
+        let quote = |path: &Path| shlex::try_quote(&path.to_string_lossy()).map(String::from);
+        let variables = format!("MESHSTORE_SERVER={server} MESHSTORE_CREDENTIALS={}", quote(&self.credentials())?);
+        let path = self.root.join("meshstore");
+        fs::write(&path, format!("#!/bin/sh\n{variables} exec {} \"$@\"\n", quote(&std::env::current_exe()?)?))
+            .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)))
+            .with_context(|| format!("cannot write {}", path.display()))?;
+        Ok(format!("cd {}", quote(&self.root)?))
     }
 
     pub(crate) fn logs(&self) -> PathBuf {

@@ -120,7 +120,7 @@ async fn show(bookinfo: &mut Bookinfo, terminal: Terminal, args: &Args) -> anyho
         return tour::run(bookinfo, terminal).await;
     }
     print_dashboard(bookinfo, terminal, !args.no_traffic);
-    print_suggestions(bookinfo, terminal);
+    print_suggestions(bookinfo, terminal)?;
     if let Some(open) = args.open {
         open(&dashboard_url(bookinfo));
     }
@@ -170,29 +170,22 @@ fn print_dashboard(bookinfo: &Bookinfo, terminal: Terminal, has_traffic: bool) {
 }
 
 /// Prints the page's address, and commands to try.
-fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
+fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
     let topology = &bookinfo.topology;
     let dir = &bookinfo.dir;
-    let flags = format!("--credentials {} --server {}", dir.credentials().display(), topology.mesh);
-    let routes = dir.examples().join("routes");
-    let apply = |file: &str| format!("meshstore mesh apply -f {}/{file} {flags}", routes.display());
+    let apply = |file: &str| format!("./meshstore mesh apply -f bookinfo/routes/{file}");
     terminal.heading(&page_url(bookinfo));
     terminal.line("  Reload the page: the reviews have no stars (v1), black stars (v2) or red stars (v3).");
     terminal.heading("Try");
     for (what, command) in [
-        ("watch the service graph while you reload the page", format!("meshstore mesh graph --watch {flags}")),
+        ("in another terminal, go to the demo's directory", dir.write_cli(topology.mesh)?),
+        ("show the service graph", "./meshstore mesh graph".to_owned()),
         ("route all requests to v1", apply("all-v1.yaml")),
         ("route 10 % of the reviews to v3", apply("reviews-90-10.yaml")),
         ("route user jason to v2: sign in as jason", apply("reviews-jason-v2.yaml")),
-        (
-            "inject a fault into ratings for jason, who sends one request in three, and find out why in the dashboard",
-            apply("ratings-abort.yaml"),
-        ),
+        ("fail the ratings for jason, and find the cause in the dashboard", apply("ratings-abort.yaml")),
         ("delay the ratings for jason by two seconds", apply("ratings-delay.yaml")),
-        (
-            "list the keys of the mesh in the store",
-            format!("etcdctl --endpoints {} get --prefix --keys-only /mesh/", topology.etcd),
-        ),
+        ("list the mesh's keys", format!("./meshstore get --server {} --prefix --keys-only /mesh/", topology.etcd)),
     ] {
         terminal.line(&format!("  {what}\n    {command}", what = terminal.bold(what)));
     }
@@ -202,6 +195,7 @@ fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
         terminal.line(&format!("  {:<21} http://{}/metrics", format!("{} metrics", pod.workload.name()), pod.admin));
     }
     terminal.line("\n  Press Ctrl-C to stop.");
+    Ok(())
 }
 
 /// The directory of the demo's files.

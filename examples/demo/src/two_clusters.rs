@@ -42,7 +42,7 @@ async fn show(east: &mut Bookinfo, west: &mut Bookinfo, terminal: Terminal, args
     if args.tour {
         return Ok(());
     }
-    print_suggestions([(EAST, east), (WEST, west)], terminal);
+    print_suggestions([(EAST, east), (WEST, west)], terminal)?;
     if let Some(open) = args.open {
         open(&dashboard_url(east));
     }
@@ -79,13 +79,14 @@ async fn reaches_peer(cluster: &Bookinfo) -> anyhow::Result<bool> {
     Ok(peer["reachableGateways"] == 1 && peer["imports"][0].is_string())
 }
 
-fn print_suggestions(clusters: [(&str, &Bookinfo); 2], terminal: Terminal) {
+fn print_suggestions(clusters: [(&str, &Bookinfo); 2], terminal: Terminal) -> anyhow::Result<()> {
     for (name, cluster) in clusters {
-        let flags = format!("--credentials {} --server {}", cluster.dir.credentials().display(), cluster.topology.mesh);
+        let enter = cluster.dir.write_cli(cluster.topology.mesh)?;
         terminal.heading(&format!("Cluster {name}"));
         terminal.line(&format!("  page       {}", page_url(cluster)));
         terminal.line(&format!("  dashboard  {}", dashboard_url(cluster)));
-        terminal.line(&format!("  peering    meshstore federation status {flags}"));
+        terminal.line(&format!("  peering\n    {enter}\n    ./meshstore federation status"));
     }
     terminal.line("\n  The page shows which cluster has served its reviews. Press Ctrl-C to stop.");
+    Ok(())
 }
