@@ -20,6 +20,8 @@ fail() { echo "FAILED: $*" >&2; exit 1; }
 finish() {
   local status=$?
   [ -z "$BACKGROUND" ] || kill "$BACKGROUND" || true
+  # After a failure, the page has not stopped its `kubectl port-forward`.
+  ((status == 0)) || bash -c 'source variables; kill $PORT_FORWARD' 2>/dev/null || true
   ((status == 0)) || { cat output; kubectl get pods -A -o wide; kubectl -n meshstore-system logs meshstore-0 --tail 50; } >&2 || true
   rm -rf "$WORK"
 }
@@ -62,6 +64,7 @@ sign_in() {
 infos=() texts=() open=
 while IFS= read -r line; do
   line=${line//busybox:1.37/${BUSYBOX_IMAGE:-busybox:1.37}}
+  line=${line//meshstore:local/$MESHSTORE_IMAGE}
   if [[ $line != '```'* ]]; then
     [ -z "$open" ] || texts[-1]+=${line//registry.example.com\/meshstore:1/$MESHSTORE_IMAGE}$'\n'
   elif [ "$open" ]; then
