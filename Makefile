@@ -22,7 +22,7 @@ PREFIX ?= /usr/local
 TOOLS := $(HOME)/.cache/meshstore/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help demo build install image dist test test-all test-slow test-long test-kubernetes test-production test-upgrade bench fuzz fmt lint deny doc docs package ci
+.PHONY: help demo build install image dist test test-all test-slow test-long test-kubernetes test-kind test-production test-upgrade bench fuzz fmt lint deny doc docs package ci
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -102,6 +102,9 @@ time_limit := timeout --foreground --verbose --kill-after=10s 90m
 
 test-kubernetes: build ## Tests on a real cluster that it starts, or that of KUBECONFIG; SUITE=NAME, see tests/kubernetes/README.md
 	$(may_skip) $(time_limit) tests/kubernetes/run.sh $(BINARY) $(SUITE)
+
+test-kind: ## As root, with Docker: the suites smoke and node-agent on kind; a skip is a failure
+	@for suite in smoke node-agent; do CI=true KUBE_PROVIDER=kind KUBECONFIG= $(MAKE) test-kubernetes SUITE=$$suite || exit; done
 
 test-production: setup-hosts build ## As root: installs the .deb on hosts with systemd, and follows the book's production page
 	rm -rf target/test-production

@@ -50,7 +50,7 @@ cli() { kubectl -n meshstore-system exec -i meshstore-0 -- meshstore "$@" <<<"${
 server_address() { kubectl -n meshstore-system get pod meshstore-0 -o jsonpath='{.status.podIP}:15012'; }
 gateway_address() { field "gtw/$1" '.status.addresses[0].value'; }
 is_long() { [ "${LONG:-}" = 1 ]; }
-needs_own_cluster() { is_own_cluster || { echo "skipped: it needs the cluster of cluster.sh"; exit $SKIPPED; }; }
+needs_own_cluster() { is_own_cluster || { skip_step "it needs the cluster of cluster.sh"; exit $SKIPPED; }; }
 
 manifest() { sed "s|TOOLS_IMAGE|$TOOLS_IMAGE|" "$HERE/behaviours/$1.yaml"; }
 

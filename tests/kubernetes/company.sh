@@ -72,7 +72,7 @@ k delete rolebinding dana
 expect 'has ended' tail -n 3 "$WORK/tap"
 
 if [ -z "${CERT_MANAGER:-}" ]; then
-  step "skipped: the renewal of the CA needs CERT_MANAGER, see README.md"
+  skip_step "the renewal of the CA needs CERT_MANAGER, see README.md"
   exit
 fi
 

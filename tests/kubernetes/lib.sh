@@ -6,6 +6,7 @@ export BUSYBOX_IMAGE=${BUSYBOX_IMAGE:-busybox:1.37}
 k() { kubectl -n "$NAMESPACE" "$@"; }
 step() { printf '\n== %s\n' "$*"; }
 fail() { echo "FAILED: $*" >&2; exit 1; }
+skip_step() { [ -z "${CI:-}" ] || fail "CI skips no step: $*"; echo "skipped: $*"; } # REASON
 get() { k exec "$1" -c app -- timeout 5 wget -qO- "$2"; } # POD URL
 call() { k exec "$1" -c app -- curl -sS -m 5 -w '\nstatus=%{http_code}\n' "${@:2}"; } # POD CURL-ARGUMENT...; status=000 without a response
 field() { k get "$1" -o jsonpath="{$2}"; } # OBJECT PATH
@@ -97,7 +98,8 @@ diagnose() {
   system logs meshstore-0 --tail 50
 }
 
-# Whether this runs on node 1 of cluster.sh. The functions below need that.
+# The functions below must run on node 1 of cluster.sh. The two for daemons do not work on kind.
+is_kind() { [ "${KUBE_PROVIDER:-}" = kind ]; }
 is_own_cluster() { [[ -n ${KUBE_DIR:-} && -e /run/apiserver.pid ]]; }
 
 kill_daemon() { # NAME
@@ -126,14 +128,40 @@ create_vm() {
   ip -n vm -batch - <<<'link set lo up
     link set eth0 up
     address add 10.200.0.50/24 dev eth0
-    route add default via 10.200.0.1
-    route add 10.244.2.0/24 via 10.200.0.2'
+    route add default via 10.200.0.1'
+  # On kind, node 2 is not on this bridge, so node 1 forwards to it.
+  is_kind || ip -n vm route add 10.244.2.0/24 via 10.200.0.2
+}
+
+NODE1=$(uname -n) MEMORY_CGROUPS=/sys/fs/cgroup
+[ ! -d $MEMORY_CGROUPS/memory ] || MEMORY_CGROUPS+=/memory # cgroup v1
+
+# Imitates a reboot of node 1. Only the control plane of Kubernetes and the suite survive.
+reboot_node() {
+  local daemon
+  if is_kind; then
+    systemctl stop kubelet containerd
+  else
+    for daemon in kubelet1 containerd1 proxy1; do kill_daemon $daemon; done
+  fi
+  pkill -KILL containerd-shim
+  # shellcheck disable=SC2038 # xargs reads PIDs, not file names.
+  find "$MEMORY_CGROUPS" -name cgroup.procs \( -path '*kubepods*' -o -path '*/meshstore/*' \) -exec cat {} + |
+    xargs kill -KILL 2>/dev/null || true
+  rm -r /run/meshstore-node
+  if is_kind; then
+    systemctl start containerd kubelet
+  else
+    restart_daemon containerd1
+    eventually ctr version
+    for daemon in kubelet1 proxy1; do restart_daemon $daemon; done
+  fi
 }
 
 # The node agent. `start_agent` and `stop_agent` need the value nodeAgent.nodeSelector={agent: "on"}.
 AGENTS=app.kubernetes.io/component=node-agent
 condition() { field "pod/$1" ".status.conditions[?(@.type=='meshstore.io/InMesh')]['reason','message']"; } # POD
 agent() { system get pods -l $AGENTS --field-selector "spec.nodeName=$1" -o jsonpath='{.items[0].metadata.name}'; } # NODE
-cgroup() { echo "/sys/fs/cgroup/memory/meshstore/$(field "pod/$1" .metadata.uid)"; } # POD
-start_agent() { kubectl label node node1 agent=on --overwrite; }
-stop_agent() { kubectl label node node1 agent=off --overwrite; eventually lacks node1 system get pods -l $AGENTS -o wide; }
+cgroup() { echo "$MEMORY_CGROUPS/meshstore/$(field "pod/$1" .metadata.uid)"; } # POD
+start_agent() { kubectl label node "$NODE1" agent=on --overwrite; }
+stop_agent() { kubectl label node "$NODE1" agent=off --overwrite; eventually lacks " $NODE1 " system get pods -l $AGENTS -o wide; }

@@ -4,6 +4,8 @@ set -euo pipefail
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-node-test MODE=meshstore.io/dataplane-mode
 source "$HERE/lib.sh"
 WORK=$(mktemp -d)
+NODE2=$(kubectl get nodes -l "kubernetes.io/hostname!=$NODE1,!node-role.kubernetes.io/control-plane" -o jsonpath='{.items[0].metadata.name}')
+API_SERVER=$(kubectl config view --minify -o jsonpath='{.clusters[0].cluster.server}')
 trap '(($? == 0)) || { diagnose; system logs -l $AGENTS --tail 80; } >&2; eval "$DEFERRED" 2>/dev/null; rm -rf "$WORK"' EXIT
 
 # A pod with HTTP on port 8080, gRPC on 7070 and Redis on 6379, and its Service.
@@ -61,17 +63,17 @@ request_certificate() { # POD TOKEN
 agent_token() { system create token meshstore-node-agent --bound-object-kind Pod --bound-object-name "$(agent "$1")" "${@:2}"; } # NODE FLAG...
 
 step "install, and start pods outside the mesh"
-kubectl label nodes --all agent=on
+kubectl label nodes "$NODE1" "$NODE2" agent=on
 "$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f /dev/stdin <<YAML
-server: {nodeSelector: {kubernetes.io/hostname: node2}}
+server: {nodeSelector: {kubernetes.io/hostname: $NODE2}}
 nodeAgent: {enabled: true, plaintextTimeout: 60s, nodeSelector: {agent: "on"}}
 YAML
 SERVER=$(system get service meshstore -o jsonpath='{.spec.clusterIP}'):15012
 create_namespace "$NAMESPACE" pod-security.kubernetes.io/enforce=restricted
-create_pod web node1
-create_pod client node2
-create_pod plain node2 "$MODE: none"
-RUN_AS=1000 create_pod sidecar node1 "meshstore.io/inject: enabled"
+create_pod web "$NODE1"
+create_pod client "$NODE2"
+create_pod plain "$NODE2" "$MODE: none"
+RUN_AS=1000 create_pod sidecar "$NODE1" "meshstore.io/inject: enabled"
 wait_for Ready pods --all
 k apply -f - <<YAML
 {apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: web}, spec: {parentRefs: [{group: "", kind: Service, name: web, port: 80}],
@@ -120,18 +122,19 @@ k delete trafficextension web
 
 step "only the kubelet's probes pass in plaintext"
 WEB=$(field pod/web .status.podIP)
+NODE_IP=$(field pod/web .status.hostIP)
 refused curl: curl -sS -m 5 "http://$WEB:8080/ready"
 refused curl: curl -sS -m 5 -A kube-probe/1.34 "http://$WEB:8080/other"
 # The second connection has the source port of the first, which the redirect therefore changes.
 curl -s -m 5 --local-port 20000 "http://$WEB:6379/" || true
 check ok curl -sS -m 5 --local-port 20000 -A kube-probe/1.34 "http://$WEB:8080/ready"
-check status=000 call plain -A kube-probe/1.34 "http://10.200.0.1:$(field service/web '.spec.ports[0].nodePort')/ready"
-check status=000 call plain --http2-prior-knowledge "http://10.200.0.1:$(field service/web '.spec.ports[2].nodePort')/"
+check status=000 call plain -A kube-probe/1.34 "http://$NODE_IP:$(field service/web '.spec.ports[0].nodePort')/ready"
+check status=000 call plain --http2-prior-knowledge "http://$NODE_IP:$(field service/web '.spec.ports[2].nodePort')/"
 
 step "the proxy has no privileges"
 PROXY=$(<"$(cgroup web)/cgroup.procs")
 check $'CapPrm:\t0000000000000000' cat "/proc/$PROXY/status"
-check $((512 << 20)) cat "$(cgroup web)/memory.limit_in_bytes"
+check $((512 << 20)) grep -hs . "$(cgroup web)"/memory.{limit_in_bytes,max} # cgroup v1 and v2
 check $'Seccomp:\t2' cat "/proc/$PROXY/status"
 check 'certificate issued' proxy_log web
 check 'certificate issued' proxy_log sidecar
@@ -152,11 +155,11 @@ check false other get pod broken -o jsonpath='{.status.containerStatuses[0].read
 other delete pods --all --grace-period 1
 
 step "an agent gets no certificate for a pod of another node, and cannot change that pod"
-check 'BEGIN CERTIFICATE' request_certificate web "$(agent_token node1 --audience meshstore.io)"
-check 'grpc-status: 7' request_certificate web "$(agent_token node2 --audience meshstore.io)"
+check 'BEGIN CERTIFICATE' request_certificate web "$(agent_token "$NODE1" --audience meshstore.io)"
+check 'grpc-status: 7' request_certificate web "$(agent_token "$NODE2" --audience meshstore.io)"
 check 'grpc-status: 7' request_certificate web "$(k create token sidecar --bound-object-kind Pod --bound-object-name sidecar --audience meshstore.io)"
-check 'its own node' curl -sSk -X PATCH -H "authorization: Bearer $(agent_token node2)" -H 'content-type: application/merge-patch+json' \
-  -d '{"status": {"message": "changed"}}' "https://10.200.0.1:6443/api/v1/namespaces/$NAMESPACE/pods/web/status"
+check 'its own node' curl -sSk -X PATCH -H "authorization: Bearer $(agent_token "$NODE2")" -H 'content-type: application/merge-patch+json' \
+  -d '{"status": {"message": "changed"}}' "$API_SERVER/api/v1/namespaces/$NAMESPACE/pods/web/status"
 
 step "a pod and a virtual machine call each other"
 create_vm
@@ -185,8 +188,8 @@ lacks 'not implemented' proxy_log web >/dev/null || fail "the seccomp filter has
 check_open meshed
 PROXIES=$(<"$(cgroup web)/cgroup.procs")
 pkill -KILL -f 'meshstore proxy node-agent'
-expect '1 true' system get pod "$(agent node1)" -o jsonpath="{.status.containerStatuses[0]['restartCount','ready']}"
-create_pod born node1
+expect '1 true' system get pod "$(agent "$NODE1")" -o jsonpath="{.status.containerStatuses[0]['restartCount','ready']}"
+create_pod born "$NODE1"
 wait_for Ready pod/born
 check_open meshed
 [ "$(<"$(cgroup web)/cgroup.procs")" = "$PROXIES" ] || fail "the new agent has not adopted the proxy"
@@ -209,16 +212,8 @@ step "after a reboot with a late agent, no plaintext reaches a pod that was crea
 stop_agent
 expect 'the node agent is down' "$MESHSTORE" mesh status
 k exec plain -c app -- sh -c 'touch /tmp/scan.on
-  while [ -e /tmp/scan.on ]; do curl -sZ --parallel-immediate -m 0.5 "http://10.244.1.[2-30]:8080/" | grep Hostname; done >/tmp/scan 2>&1 &'
-# Only the control plane of Kubernetes and this script survive.
-for daemon in kubelet1 containerd1 proxy1; do kill_daemon $daemon; done
-pkill -KILL containerd-shim
-# shellcheck disable=SC2038 # xargs reads PIDs, not file names.
-find /sys/fs/cgroup/memory/{kubepods,meshstore} -name cgroup.procs -exec cat {} + | xargs kill -KILL 2>/dev/null || true
-rm -r /run/meshstore-node
-restart_daemon containerd1
-eventually ctr version
-for daemon in kubelet1 proxy1; do restart_daemon $daemon; done
+  while [ -e /tmp/scan.on ]; do curl -sZ --parallel-immediate -m 0.5 "http://'"${WEB%.*}"'.[2-30]:8080/" | grep Hostname; done >/tmp/scan 2>&1 &'
+reboot_node
 # The pod that has joined while it ran is open now, as its condition has warned. That shows that the scan works.
 expect Hostname=web k exec plain -c app -- cat /tmp/scan
 for pod in born sidecar; do expect startedAt field pod/$pod '.status.initContainerStatuses[0].state.running'; done

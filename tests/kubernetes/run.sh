@@ -7,11 +7,13 @@ BINARY=$(realpath "${1:?usage: run.sh BINARY [SUITE]}") SUITE=${2:-smoke}
 case $SUITE in dual-stack) IP_FAMILY=dual ;; ipv6) IP_FAMILY=ipv6 ;; *) IP_FAMILY=${IP_FAMILY:-ipv4} ;; esac
 [ "$IP_FAMILY" != ipv6 ] || : "${GATEWAY_ADDRESS:=fd00:97::1:1}"
 export GATEWAY_ADDRESS=${GATEWAY_ADDRESS:-10.97.255.1}
+export KUBE_PROVIDER=${KUBE_PROVIDER:-} MESHSTORE_BINARY=$BINARY
 cluster() { "$HERE/cluster.sh" "$@"; }
 conformance() { "$HERE/conformance.sh" "$@"; }
 
 skip() {
   echo "skipped: $*" >&2
+  [ "$KUBE_PROVIDER" != kind ] || exit 1
   # In CI, only a test that is named may be skipped.
   [[ -z ${CI:-} || ,${MESHSTORE_MAY_SKIP:-}, == *,kubernetes,* ]] || exit 1
   exit 0
@@ -72,7 +74,8 @@ start_cluster() { # DIR FLAG...
   esac
   # Kubernetes 1.30 rejects the validation rules of the CRDs for TLSRoute and XBackend.
   conformance crds || [[ ${KUBE_VERSION:-} == 1.30.* ]]
-  # There is no StorageClass. The kubelet does not change the owner of a hostPath.
+  [ "$KUBE_PROVIDER" != kind ] || return 0
+  # Our own cluster has no StorageClass. The kubelet does not change the owner of a hostPath.
   for n in 0 1 2; do
     install -d -o 65532 -g 65532 "$KUBE_DIR/state/volume-$n"
     cluster exec -- kubectl apply -f - <<YAML

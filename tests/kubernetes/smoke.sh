@@ -71,7 +71,7 @@ if [ "${ETCDCTL_IMAGE:-}" ]; then
   expect 'permission denied' store put /other/color blue
   kubectl -n istio-system delete storegrant smoke
 else
-  echo "skipped: install etcdctl, or set ETCDCTL_IMAGE"
+  skip_step "install etcdctl, or set ETCDCTL_IMAGE"
 fi
 
 step "uninstalling leaves the applications and the CRDs"
