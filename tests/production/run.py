@@ -12,6 +12,7 @@ import http.client
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -21,7 +22,7 @@ from functools import partial
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-from hosts import Host, create_image, create_network, eventually, shell
+from hosts import TIMEOUT_SECONDS, Host, create_image, create_network, eventually, shell
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/operations/production.md"
 NAMES = ["server-1", "server-2", "server-3", "app-1", "app-2", "edge", "admin"]
@@ -126,6 +127,21 @@ def upgrade(guide, package, directory):
     session.communicate()
 
 
+def use_forward_proxy(guide):
+    """Listens as the page's forward proxy, which a server must ask for a tunnel to the issuer of a JWT."""
+    guide.follow("Use a forward proxy")
+    resource = """{apiVersion: security.istio.io/v1, kind: RequestAuthentication,
+        metadata: {name: proxied, namespace: unused}, spec: {jwtRules: [{issuer: "https://10.1.0.1"}]}}"""
+    with socket.create_server(("10.0.0.254", 3128)) as proxy:
+        proxy.settimeout(TIMEOUT_SECONDS)
+        guide.hosts["admin"].run(f"meshstore mesh apply -f - <<< '{resource}'")
+        connection, _ = proxy.accept()
+        with connection:
+            request = connection.makefile().readline()
+    assert request.startswith("CONNECT 10.1.0.1:443 "), request
+    guide.hosts["admin"].run(f"meshstore mesh delete -f - <<< '{resource}'")
+
+
 def follow_page(hosts, package, directory):
     guide = Guide(hosts)
     distribute(package, hosts)
@@ -139,7 +155,9 @@ def follow_page(hosts, package, directory):
     # The next section runs `doctor`, for which the 501s would be an incident.
     guide.load.expected = {"GET": 200}
     guide.load.check()
-    guide.follow("Restore", "Production checklist")
+    guide.follow("Restore")
+    use_forward_proxy(guide)
+    guide.follow("Production checklist")
     assert not guide.sections, f"these sections were not followed: {list(guide.sections)}"
 
     print("\n== The restored cluster has all proxies, and accepts new workloads")

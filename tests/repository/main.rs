@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking; all of this is tests")]
 
 mod architecture;
+mod automation;
 mod documentation;
 mod sources;
 
