@@ -13,9 +13,10 @@ if [ ! -x "$directory/meshstore" ]; then
     exit 1
   }
   mkdir -p "$directory/source"
-  git archive "$commit" | tar -x -C "$directory/source"
-  # It shares the compiled dependencies with this checkout.
-  make -C "$directory/source" build >&2
+  git archive "$commit" | tar -x --touch -C "$directory/source"
+  # The build shares compiled dependencies with this checkout, but must not share our own crates. Cargo names those alike
+  # in both trees, and compares only file times. With a workspace wrapper, cargo gives them other names.
+  RUSTC_WORKSPACE_WRAPPER=$(command -v env) make -C "$directory/source" build >&2
   cp "${CARGO_TARGET_DIR:-$HOME/.cache/meshstore/target}/debug/meshstore" "$directory"
   rm -r "$directory/source"
 fi
