@@ -16,6 +16,9 @@
 # missing, it says what to install and how, and fails. Tools that no distribution has go to ~/.cache/meshstore.
 set -euo pipefail
 
+# On Debian, only the PATH of root has nft, tc and losetup.
+PATH=$PATH:/usr/sbin
+
 readonly level=${1:-build}
 readonly cache=${MESHSTORE_CACHE:-$HOME/.cache/meshstore}
 readonly rust_min=1.95
@@ -89,7 +92,7 @@ missing_packages() {
     return
   fi
   if [ "$level" = dist ]; then
-    has nft || [ -x /usr/sbin/nft ] || echo nftables
+    has nft || echo nftables
     has_venv || echo python3-venv
     return
   fi
@@ -102,6 +105,8 @@ missing_packages() {
     return
   fi
   has curl || echo curl
+  has pgrep || echo procps
+  [ -e /etc/protocols ] || echo netbase
   has etcdctl || echo etcd-client
   has openssl || echo openssl
   has pebble || echo pebble
@@ -128,7 +133,7 @@ missing_packages() {
   has strace || [ ! -d /proc/self ] || echo strace
   has mkfs.ext4 || [ ! -d /proc/self ] || echo e2fsprogs
   [ "$level" = test-all ] && return
-  has haproxy || [ -x /usr/sbin/haproxy ] || echo haproxy
+  has haproxy || echo haproxy
   has wrk || echo wrk
   has h2load || echo nghttp2-client
   has iperf3 || echo iperf3
@@ -161,7 +166,8 @@ install_packages() {
 
 packages() {
   local missing
-  mapfile -t missing < <(missing_packages)
+  # The bash of macOS has no mapfile.
+  read -ra missing <<<"$(missing_packages | xargs)"
   [ ${#missing[@]} -eq 0 ] && return
   if has apt-get; then
     install_packages "${missing[@]}"
@@ -316,11 +322,12 @@ etcd_for_benchmarks() {
   go build -C "$module" -buildvcs=false -o "$program" "$package"
 }
 
-# Debian has no MinIO. Without micromamba, its tests are skipped.
+# Debian has no MinIO. Without micromamba or conda, its tests are skipped.
 minio() {
-  [ ! -x "$cache/bin/minio" ] && has micromamba || return 0
+  local conda
+  [ ! -x "$cache/bin/minio" ] && conda=$(command -v micromamba || command -v conda) || return 0
   say "Installing MinIO into $cache ..."
-  micromamba create -y -q -p "$cache/minio" -c conda-forge minio-server
+  "$conda" create -y -q -p "$cache/minio" --override-channels -c conda-forge minio-server
   ln -sfn "$cache/minio/bin/minio" "$cache/bin/minio"
 }
 

@@ -1,6 +1,6 @@
 // Runs the tests in app/. They import TypeScript, which Node.js cannot run, so they are bundled first.
 import { spawnSync } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { build } from "esbuild";
@@ -19,6 +19,10 @@ await build({
   jsxImportSource: "preact",
   logLevel: "warning",
 });
-const { status } = spawnSync(process.execPath, ["--test", directory], { cwd: absWorkingDir, stdio: "inherit" });
+// Node.js 22 no longer takes a directory after --test.
+const files = readdirSync(directory, { recursive: true })
+  .filter((file) => file.endsWith(".test.mjs"))
+  .map((file) => join(directory, file));
+const { status } = spawnSync(process.execPath, ["--test", ...files], { cwd: absWorkingDir, stdio: "inherit" });
 rmSync(directory, { recursive: true });
 process.exitCode = status ?? 1;
