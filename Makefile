@@ -67,10 +67,8 @@ test test-slow test-long test-upgrade test-kubernetes: export MESHSTORE_CONFIG :
 # .config/nextest.toml defines the tiers and the time limits. Most tests spend much of their time waiting for a lease, a timeout
 # or another process, so several run on each core.
 TEST_THREADS ?= $(shell echo $$((3 * $$(nproc))))
-may_skip = MESHSTORE_MAY_SKIP=$$(scripts/missing-abilities.sh)
-# A test that this machine cannot run writes its name and the reason to a file, which is printed after the summary.
-nextest = export MESHSTORE_SKIPPED_FILE=$$(mktemp); trap 'sort -u $$MESHSTORE_SKIPPED_FILE; rm $$MESHSTORE_SKIPPED_FILE' EXIT; \
-  $(may_skip) $(TOOLS)/cargo-nextest nextest run $(CARGO_FLAGS) --test-threads $(TEST_THREADS)
+may_skip = MESHSTORE_MAY_SKIP=$${MESHSTORE_MAY_SKIP:-$$(scripts/missing-abilities.sh)}
+nextest = $(may_skip) scripts/nextest.sh $(CARGO_FLAGS) --test-threads $(TEST_THREADS)
 
 test: setup-$(if $(TEST),test-all,test) $(dashboard) ## The fast tier: unit tests, and an end-to-end test of each feature; TEST=NAME selects from both tiers
 ifdef TEST

@@ -50,7 +50,7 @@ pub fn skip(requirement: Requirement, why: &str) {
     let test = std::env::var("NEXTEST_TEST_NAME").unwrap_or_else(|_| "a test".to_owned());
     let line = format!("SKIPPED {test}, since it needs {name}: {}\n", why.lines().next().unwrap_or_default());
     eprint!("{line}");
-    // nextest counts the test as passed, and hides its output. So `make` prints this file after nextest's summary.
+    // nextest counts the test as passed, and hides its output. `scripts/nextest.sh` corrects the counts by this file.
     if let Some(file) = std::env::var_os(SKIPPED_FILE) {
         File::options().create(true).append(true).open(file).unwrap().write_all(line.as_bytes()).unwrap();
     }
