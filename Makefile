@@ -22,7 +22,7 @@ PREFIX ?= /usr/local
 TOOLS := $(HOME)/.cache/meshstore/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help demo build install image dist test test-all test-slow test-long test-kubernetes test-kind test-production test-upgrade bench fuzz fmt lint deny doc docs package ci
+.PHONY: help demo build install image dist dist-macos test test-all test-slow test-long test-kubernetes test-kind test-production test-upgrade bench fuzz fmt lint deny doc docs package ci
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -57,8 +57,13 @@ image: $(if $(IMAGE_BINARY),,setup-build $(dashboard)) ## Builds the container i
 	scripts/image.sh archive $(or $(IMAGE_BINARY),$(BINARY)) $(IMAGE_FILE) $(IMAGE)
 
 dist: PROFILE := dist
-dist: setup-dist $(dashboard) ## Builds a release into target/dist: tarball, .deb, image, SBOM and checksums
+dist: setup-dist $(dashboard) ## Builds a release into target/dist: tarball, .deb, image, Helm chart, SBOM and checksums
 	binary=$$(scripts/dist.sh binary) && scripts/dist.sh all $$binary target/dist
+
+dist-macos: PROFILE := release
+dist-macos: setup-build $(dashboard) ## On a Mac: builds the tarball of the CLI into target/dist
+	cargo build --release --locked
+	scripts/release.sh macos $(BINARY) target/dist
 
 # A command without credentials would use the developer's cluster.
 test test-slow test-long test-upgrade: export KUBECONFIG := /dev/null
@@ -157,5 +162,5 @@ doc: setup-lint $(dashboard) ## Builds the documentation of the crates and tests
 package: ## Packages the Rust client and the crates that it needs, and builds them as a user would
 	cargo package -p meshstore-types -p meshstore-dial -p meshstore-proto -p meshstore-client
 
-ci: ## What CI runs
+ci: ## The lints, the book, the fast tier and the smoke test on Kubernetes
 	@.ci/run

@@ -3,7 +3,7 @@
 #
 #   scripts/dist.sh binary                   builds the portable binary, and prints its path
 #   scripts/dist.sh deb BINARY DIRECTORY     writes the Debian package
-#   scripts/dist.sh all BINARY DIRECTORY     writes that, the tarball, the image, the SBOMs and SHA256SUMS
+#   scripts/dist.sh all BINARY DIRECTORY     writes the package, the tarball, the image, the chart, the SBOMs and SHA256SUMS
 set -euo pipefail
 shopt -s inherit_errexit
 umask 022
@@ -72,8 +72,15 @@ sboms() ( # DIRECTORY VERSION
   install -D -m 644 -t "$work/meshstore-dashboard" control/dashboard/package{,-lock}.json
   cd "$work/meshstore-dashboard"
   npm version --no-git-tag-version "$2" >/dev/null
-  npm sbom --sbom-format cyclonedx --package-lock-only --omit dev >"$1/dashboard.cdx.json"
+  # The npm of Debian and Ubuntu is too old for this command.
+  npx --yes npm@10.9.2 sbom --sbom-format cyclonedx --package-lock-only --omit dev >"$1/dashboard.cdx.json"
 )
+
+# The layout of `helm package`. The archive is reproducible, so the builds for all architectures write the same file.
+chart() { # DIRECTORY VERSION
+  tar --sort=name --mtime=@0 --mode=u=rwX,go=rX --owner=0 --group=0 --numeric-owner -C "$repository/deploy/helm" \
+    -czf "$1/meshstore-$2.tgz" meshstore
+}
 
 all() { # BINARY DIRECTORY
   local name out=$work/out
@@ -85,6 +92,7 @@ all() { # BINARY DIRECTORY
   tar --sort=name --owner=0 --group=0 --numeric-owner --transform "s/^usr/$name/" -C "$work/root" -czf "$out/$name.tar.gz" usr
   "$repository/scripts/image.sh" archive "$1" "$out/$name.image.tar" >/dev/null
   gzip -n "$out/$name.image.tar"
+  chart "$out" "$(version "$1")"
   (cd "$out" && sha256sum meshstore* | tee SHA256SUMS)
   mv "$out"/* "$2"
   echo "Wrote these files to $2"

@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -12,19 +13,23 @@ concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
+# A test that the runner cannot run fails.
+env:
+  MESHSTORE_MAY_SKIP: none
+
 # The tests run as root, because most end-to-end tests create network namespaces.
 jobs:
   fast-tier:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
         with:
           cache: fast
-      - run: sudo --preserve-env env "PATH=$PATH" .ci/run
+      - run: sudo --preserve-env env "PATH=$PATH" make deny lint docs test
 
   slow-tier:
     strategy:
@@ -34,7 +39,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
@@ -46,13 +51,29 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
         with:
           cache: rustdoc
       - run: make doc
+
+  kind:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+        with:
+          cache: kind
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: sudo --preserve-env env "PATH=$PATH" make test-kind
 
   # The suites start their own cluster, which needs root, Debian 12 and cgroup v1. GitHub's runners have neither of the last two.
   # So the job runs only on a runner that the variable KUBERNETES_RUNNER names, and only for code that has been merged.
@@ -61,12 +82,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [smoke, book, behaviours, ingress, istio-gateway, multi-cluster, node-agent, node-faults, dual-stack, ipv6, proxyless, servers, chart, store]
+        suite: [smoke, book, behaviours, ingress, istio-gateway, tenants, multi-cluster, node-agent, node-faults, dual-stack, ipv6, proxyless, servers, chart, company, store]
     runs-on: ${{ vars.KUBERNETES_RUNNER }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           persist-credentials: false
-      - run: tests/kubernetes/cluster.sh check
+      - run: scripts/setup.sh test
       - run: make test-kubernetes SUITE=${{ matrix.suite }}

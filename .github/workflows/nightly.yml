@@ -8,6 +8,10 @@ on:
 permissions:
   contents: read
 
+# A test that the runner cannot run fails.
+env:
+  MESHSTORE_MAY_SKIP: none
+
 # The tests run as root, because most end-to-end tests create network namespaces.
 jobs:
   long-runs:
@@ -18,7 +22,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
@@ -31,7 +35,7 @@ jobs:
     timeout-minutes: 120
     steps:
       # The previous release is built from its commit.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           fetch-depth: 0
           persist-credentials: false
@@ -44,7 +48,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
@@ -62,8 +66,7 @@ jobs:
     runs-on: ${{ vars.KUBERNETES_RUNNER }}
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           persist-credentials: false
-      - run: tests/kubernetes/cluster.sh check
       - run: make test-kubernetes SUITE=${{ matrix.suite }} LONG=1

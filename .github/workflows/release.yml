@@ -7,67 +7,85 @@ on:
 permissions:
   contents: read
 
+# The builds restore no cache, so that a release depends only on its commit.
 jobs:
-  build:
+  tests:
+    uses: ./.github/workflows/ci.yml
+
+  linux:
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           persist-credentials: false
-      - name: Check that the tag, the version and the changelog agree
-        run: |
-          grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-          grep --fixed-strings "## ${GITHUB_REF_NAME#v} - " CHANGELOG.md
+      - run: scripts/release.sh notes "$GITHUB_REF_NAME"
       - run: make dist
-      - name: Start the binary on other distributions
-        run: |
-          tar -xf target/dist/meshstore-*64.tar.gz -C target --strip-components=1
-          for image in rockylinux:8 amazonlinux:2023 fedora:latest debian:12 ubuntu:22.04; do
-            docker run --rm --volume "$PWD/target/bin:/usr/local/bin:ro" "$image" meshstore cluster bootstrap
-          done
+      - run: scripts/release.sh try target/dist
       - name: Follow the production guide with the package
         run: |
           scripts/setup.sh hosts
           sudo tests/production/run.py target/dist/*.deb
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:
           name: ${{ matrix.runner }}
           path: target/dist/meshstore*
+          if-no-files-found: error
 
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
+        with:
+          persist-credentials: false
+      - run: make dist-macos
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+        with:
+          name: macos
+          path: target/dist/meshstore*
+          if-no-files-found: error
+
+  # Only this job may write, and it runs no build script of a dependency.
   publish:
-    needs: build
+    needs: [tests, linux, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
-      contents: write
-      packages: write
-    env:
-      GH_TOKEN: ${{ github.token }}
+      attestations: write # the provenance
+      contents: write # the release
+      id-token: write # keyless signatures
+      packages: write # the image
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@df4cb1c069e1874edd31b4311f1884172cec0e10 # v6.0.3
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           path: dist
           merge-multiple: true
-      - name: Push the multi-architecture image
+      - uses: sigstore/cosign-installer@6f9f17788090df1f26f669e9d70d6ae9567deba6 # v4.1.2
+      - run: scripts/release.sh sign dist
+      - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
+        with:
+          subject-path: dist/meshstore*
+      - name: Push and sign the image
+        id: image
+        env:
+          GH_TOKEN: ${{ github.token }}
         run: |
-          version=${GITHUB_REF_NAME#v}
-          image=ghcr.io/${GITHUB_REPOSITORY,,}:$version
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          for architecture in amd64 arm64; do
-            docker load --input "dist/meshstore-$version-linux-$architecture.image.tar.gz"
-            docker tag "meshstore:$version" "$image-$architecture"
-            docker push "$image-$architecture"
-          done
-          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+          scripts/release.sh push dist "ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_OUTPUT"
+      - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
+        with:
+          subject-name: ${{ steps.image.outputs.name }}
+          subject-digest: ${{ steps.image.outputs.digest }}
       - name: Create the release
+        env:
+          GH_TOKEN: ${{ github.token }}
         run: |
-          (cd dist && sha256sum meshstore* >SHA256SUMS)
-          awk -v version="${GITHUB_REF_NAME#v}" '/^## / { current = $2 == version; next } current' CHANGELOG.md >notes.md
+          scripts/release.sh notes "$GITHUB_REF_NAME" >notes.md
           gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md dist/*
