@@ -18,12 +18,11 @@ use std::{
 };
 
 use serde::Serialize;
-use serde_json::json;
 use tokio::{process::Command, time::timeout};
 use types::printable;
 
 use super::{
-    document::Output,
+    document::{Output, named_list},
     failure::{Exit, Failure},
     host::HostDir,
     mesh::AdminFlags,
@@ -134,7 +133,7 @@ impl Args {
         let mut seen = HashSet::new();
         results.retain(|result| seen.insert(result.message.clone()));
 
-        self.output.print(&json!({"findings": results}), &mut io::stdout(), |out| print(&results, out))?;
+        self.output.print(&named_list("findings", &results), &mut io::stdout(), |out| print(&results, out))?;
         if let Some(file) = &self.bundle {
             bundle::write(file, &results, reachable.as_ref()).await?;
         }

@@ -1,6 +1,9 @@
 //! `-o`, the output format of the commands for mesh, identity, cluster and federation. etcdctl's `-w` is in `output`.
 
-use std::io::{self, Write};
+use std::{
+    collections::BTreeMap,
+    io::{self, Write},
+};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
@@ -53,6 +56,26 @@ impl Output {
     }
 }
 
+/// An object whose only field is a list, such as `{"hosts": […]}`.
+pub(crate) fn named_list<T>(name: &str, items: impl IntoIterator<Item = T>) -> BTreeMap<&str, Vec<T>> {
+    BTreeMap::from([(name, Vec::from_iter(items))])
+}
+
+/// Resources as a `List` of Kubernetes.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ResourceList<'a> {
+    api_version: &'static str,
+    kind: &'static str,
+    items: &'a [Value],
+}
+
+impl<'a> ResourceList<'a> {
+    pub(crate) fn new(items: &'a [Value]) -> Self {
+        Self { api_version: "v1", kind: "List", items }
+    }
+}
+
 /// The document of a resource that a command has made.
 pub(crate) fn manifest(resource: &resources::Resource) -> Value {
     serde_json::from_str(&resource.to_json()).unwrap_or_default()
@@ -76,4 +99,10 @@ pub(crate) fn yaml(documents: &[impl Serialize], out: &mut dyn Write) -> Result<
 pub(crate) fn pretty(value: &impl Serialize, out: &mut dyn Write) -> Result<(), Failure> {
     serde_json::to_writer_pretty(&mut *out, value).map_err(io::Error::from)?;
     Ok(writeln!(out)?)
+}
+
+/// Prints one document of a stream as a line of JSON, as jq reads streams.
+pub(crate) fn json_line(value: &impl Serialize, out: &mut dyn Write) -> io::Result<()> {
+    serde_json::to_writer(&mut *out, value)?;
+    writeln!(out)
 }

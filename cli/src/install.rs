@@ -9,7 +9,6 @@ use std::{
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use kubernetes::install::{self, Cluster, Finding, InstallError, Plan, Uninstalled, Values};
-use serde_json::json;
 use server::bootstrap::MtlsMode;
 use types::Namespace;
 
@@ -167,8 +166,7 @@ impl InstallArgs {
             return Err(InstallError::Ignored(guarding).into());
         }
         if self.output == Some(Output::Json) {
-            let list = json!({"apiVersion": "v1", "kind": "List", "items": plan.manifests});
-            return document::pretty(&list, &mut io::stdout());
+            return document::pretty(&document::ResourceList::new(&plan.manifests), &mut io::stdout());
         }
         if self.dry_run || self.output.is_some() {
             return document::yaml(&plan.manifests, &mut io::stdout());

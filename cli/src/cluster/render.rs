@@ -4,7 +4,7 @@ use std::io::Write;
 
 use client::StatusResponse;
 use observe::MemberRole;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{
     display_name,
@@ -143,46 +143,89 @@ fn member_error(cluster: &ClusterStatus, error: &str) -> String {
     named().unwrap_or_else(|| error.to_owned())
 }
 
-fn document(cluster: &ClusterStatus) -> Value {
-    let members: Vec<_> = cluster.members.iter().map(|report| member(cluster, report)).collect();
-    let (voters, healthy) = cluster.voters();
-    json!({
-        "cluster": format!("{:x}", cluster.id),
-        "version": cluster.version(),
-        "leader": cluster.leader().map(|leader| format!("{leader:x}")),
-        "voters": voters,
-        "votersHealthy": healthy,
-        "quorum": cluster.has_quorum(),
-        "confirmed": !cluster.unconfirmed,
-        "members": members,
-    })
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ClusterDocument<'a> {
+    cluster: String,
+    version: Option<&'a str>,
+    leader: Option<String>,
+    voters: usize,
+    voters_healthy: usize,
+    quorum: bool,
+    confirmed: bool,
+    members: Vec<MemberDocument<'a>>,
 }
 
-fn member(cluster: &ClusterStatus, report: &MemberReport) -> Value {
-    let mut value = json!({
-        "id": format!("{:x}", report.member.id),
-        "name": report.member.name,
-        "role": role(cluster, report),
-        "health": health(cluster, report),
-        "peerURLs": report.member.peer_urls,
-        "clientURLs": report.member.client_urls,
-    });
-    match &report.response {
-        Ok(MemberStatus { status, latency, .. }) => {
-            value["meshAddress"] = json!(report.versions().and_then(|versions| versions.mesh_address.as_ref()));
-            value["lag"] = json!(lag(cluster, report));
-            value["version"] = json!(version(cluster, report));
-            value["etcdVersion"] = json!(status.version);
-            value["dbSize"] = json!(status.db_size_bytes);
-            value["dbSizeInUse"] = json!(status.db_size_in_use_bytes);
-            value["roundTripMs"] = json!(latency.as_secs_f64() * 1000.0);
-            value["term"] = json!(status.raft_term);
-            value["index"] = json!(status.raft_index);
-            value["applied"] = json!(status.raft_applied_index);
-        }
-        Err(reason) => value["error"] = json!(reason.to_string()),
+fn document(cluster: &ClusterStatus) -> ClusterDocument<'_> {
+    let members: Vec<_> = cluster.members.iter().map(|report| member(cluster, report)).collect();
+    let (voters, healthy) = cluster.voters();
+    ClusterDocument {
+        cluster: format!("{:x}", cluster.id),
+        version: cluster.version(),
+        leader: cluster.leader().map(|leader| format!("{leader:x}")),
+        voters,
+        voters_healthy: healthy,
+        quorum: cluster.has_quorum(),
+        confirmed: !cluster.unconfirmed,
+        members,
     }
-    value
+}
+
+#[derive(Serialize)]
+struct MemberDocument<'a> {
+    id: String,
+    name: &'a str,
+    role: MemberRole,
+    health: String,
+    #[serde(rename = "peerURLs")]
+    peer_urls: &'a [String],
+    #[serde(rename = "clientURLs")]
+    client_urls: &'a [String],
+    #[serde(flatten)]
+    status: Option<StatusDocument<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+/// The fields of a member that responds.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusDocument<'a> {
+    mesh_address: Option<&'a String>,
+    lag: Option<u64>,
+    version: Option<String>,
+    etcd_version: &'a str,
+    db_size: i64,
+    db_size_in_use: i64,
+    round_trip_ms: f64,
+    term: u64,
+    index: u64,
+    applied: u64,
+}
+
+fn member<'a>(cluster: &ClusterStatus, report: &'a MemberReport) -> MemberDocument<'a> {
+    let status = report.response.as_ref().ok().map(|MemberStatus { status, latency, .. }| StatusDocument {
+        mesh_address: report.versions().and_then(|versions| versions.mesh_address.as_ref()),
+        lag: lag(cluster, report),
+        version: version(cluster, report),
+        etcd_version: &status.version,
+        db_size: status.db_size_bytes,
+        db_size_in_use: status.db_size_in_use_bytes,
+        round_trip_ms: latency.as_secs_f64() * 1000.0,
+        term: status.raft_term,
+        index: status.raft_index,
+        applied: status.raft_applied_index,
+    });
+    MemberDocument {
+        id: format!("{:x}", report.member.id),
+        name: &report.member.name,
+        role: role(cluster, report),
+        health: health(cluster, report),
+        peer_urls: &report.member.peer_urls,
+        client_urls: &report.member.client_urls,
+        status,
+        error: report.response.as_ref().err().map(ToString::to_string),
+    }
 }
 
 #[cfg(test)]
@@ -192,6 +235,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use client::{Header, MemberInfo, Versions};
+    use serde_json::{Value, json};
     use types::Revision;
 
     use super::{summary as summary_of, *};

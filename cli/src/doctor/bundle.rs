@@ -43,7 +43,7 @@ pub(super) async fn write(file: &Path, results: &[CheckResult], client: Option<&
         let (status, alerts, stored) =
             tokio::join!(client.mesh_proxies(), client.mesh_alerts(), client.mesh_get(GetRequest::default()));
         let failed = |error| json!({"error": format!("{error}")});
-        bundle["status"] = status.map_or_else(failed, |status| status_document(&status));
+        bundle["status"] = status.map_or_else(failed, |status| json!(status_document(&status)));
         bundle["problems"] = alerts.map_or_else(failed, |alerts| alerts.problems.iter().map(problem_message).collect());
         bundle["resources"] = stored.map_or_else(failed, |stored| {
             let public =

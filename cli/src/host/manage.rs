@@ -3,11 +3,11 @@
 use std::io;
 
 use client::hosts::JoinedHost;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::federation::{await_acknowledgements, fail_if_lagging, has_peers};
 use crate::{
-    document::Output,
+    document::{Output, named_list},
     expiry,
     failure::Failure,
     mesh::{AdminFlags, failed},
@@ -78,19 +78,29 @@ pub(crate) struct RemoveArgs {
     admin: AdminFlags,
 }
 
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct HostDocument<'a> {
+    name: &'a str,
+    state: &'static str,
+    service_accounts: &'a [String],
+    workloads: &'a [String],
+    expires: Option<String>,
+}
+
 impl ListArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let hosts = self.admin.reader().await?.list_hosts().await.map_err(failed)?;
-        let document = |host: &JoinedHost| {
+        let documents = hosts.iter().map(|host| {
             let expires = u64::try_from(host.expires_at).ok().filter(|at| *at > 0).and_then(ca::Time::new);
-            json!({
-                "name": host.name,
-                "state": state(host),
-                "serviceAccounts": host.service_accounts,
-                "workloads": host.workloads,
-                "expires": expires.map(ca::Time::rfc3339),
-            })
-        };
+            HostDocument {
+                name: &host.name,
+                state: state(host),
+                service_accounts: &host.service_accounts,
+                workloads: &host.workloads,
+                expires: expires.map(ca::Time::rfc3339),
+            }
+        });
         let row = |host: &JoinedHost| {
             vec![
                 host.name.clone(),
@@ -100,8 +110,7 @@ impl ListArgs {
                 if host.expires_at > 0 { expiry::display(host.expires_at) } else { "-".to_owned() },
             ]
         };
-        let documents = json!({"hosts": hosts.iter().map(document).collect::<Vec<_>>()});
-        self.output.print(&documents, &mut io::stdout().lock(), |out| {
+        self.output.print(&named_list("hosts", documents), &mut io::stdout().lock(), |out| {
             if hosts.is_empty() {
                 return writeln!(out, "No hosts. 'meshstore host add --help' shows how to add one.");
             }
@@ -128,11 +137,19 @@ fn state(host: &JoinedHost) -> &'static str {
     }
 }
 
+#[derive(Serialize)]
+struct DrainResult<'a> {
+    name: &'a str,
+    drained: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deregistered: Option<&'a [String]>,
+}
+
 impl DrainArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let Self { host, output, admin } = self;
         let workloads = admin.client().await?.drain_host(&host).await.map_err(failed)?;
-        let document = json!({"name": host, "drained": true, "deregistered": workloads});
+        let document = DrainResult { name: &host, drained: true, deregistered: Some(&workloads) };
         output.print(&document, &mut io::stdout().lock(), |out| {
             writeln!(out, "host {host} drained; workloads deregistered: {}", workloads.len())
         })
@@ -143,10 +160,20 @@ impl UncordonArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let Self { host, output, admin } = self;
         admin.client().await?.uncordon_host(&host).await.map_err(failed)?;
-        output.print(&json!({"name": host, "drained": false}), &mut io::stdout().lock(), |out| {
+        let document = DrainResult { name: &host, drained: false, deregistered: None };
+        output.print(&document, &mut io::stdout().lock(), |out| {
             writeln!(out, "host {host} uncordoned; its workloads register within 10 seconds")
         })
     }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RemovalResult<'a> {
+    name: &'a str,
+    revoked_certificates: u32,
+    deleted_grants: u32,
+    deregistered: &'a [String],
 }
 
 impl RemoveArgs {
@@ -155,12 +182,12 @@ impl RemoveArgs {
         let client = admin.client().await?;
         let removed = client.remove_host(&host, &reason).await.map_err(failed)?;
         crate::identity::revocation_warnings::warn_of_open_connections(&client).await?;
-        let document = json!({
-            "name": host,
-            "revokedCertificates": removed.certificates,
-            "deletedGrants": removed.grants,
-            "deregistered": removed.workloads,
-        });
+        let document = RemovalResult {
+            name: &host,
+            revoked_certificates: removed.certificates,
+            deleted_grants: removed.grants,
+            deregistered: &removed.workloads,
+        };
         output.print(&document, &mut io::stdout().lock(), |out| {
             let certificates = removed.certificates;
             let workloads = removed.workloads.len();

@@ -12,7 +12,6 @@ use client::{
     Client,
     identity::{IssuedCertificate, ListIssuedRequest, ProveRequest},
 };
-use serde_json::json;
 use types::{Namespace, ServiceAccount};
 
 use super::{
@@ -20,7 +19,7 @@ use super::{
     text::{self, ProxiesByCertificate},
 };
 use crate::{
-    document::{Output, pretty},
+    document::{Output, named_list, pretty},
     failure::Failure,
     mesh::{AdminFlags, failed},
     output::{cell, table},
@@ -111,8 +110,8 @@ fn print(
     now: Time,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let documents = certificates.iter().map(|one| text::document(one, proxies)).collect::<Vec<_>>();
-    output.print(&json!({"certificates": documents}), out, |out| {
+    let documents = certificates.iter().map(|one| text::document(one, proxies));
+    output.print(&named_list("certificates", documents), out, |out| {
         if certificates.is_empty() {
             return writeln!(out, "No certificates found");
         }
@@ -144,7 +143,7 @@ fn print(
 #[cfg(test)]
 mod tests {
     use client::identity::{Attestation, Kind};
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     use super::*;
 

@@ -10,7 +10,7 @@ use client::{
     Client,
     ca::{CaPhase, RotationStep, TrustedCa},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::plugged_in::CaFiles;
@@ -218,18 +218,32 @@ fn print(all: &[TrustedCa], output: Output, out: &mut dyn Write) -> Result<(), F
     })
 }
 
-fn document(one: &TrustedCa) -> Value {
-    json!({
-        "key": one.key,
-        "phase": phase(one.phase()),
-        "since": timestamp(one.since),
-        "notAfter": timestamp(one.not_after),
-        "waitsFor": one.waits_for,
-        "waitsForTotal": one.waits_for_total,
-        "externalRoot": Some(&one.external_root).filter(|subject| !subject.is_empty()),
-        "locksOut": one.locks_out,
-        "bundleRefreshUntil": (one.bundle_refresh_until > 0).then(|| timestamp(one.bundle_refresh_until)),
-    })
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct CaDocument<'a> {
+    key: &'a str,
+    phase: &'static str,
+    since: String,
+    not_after: String,
+    waits_for: &'a [String],
+    waits_for_total: i64,
+    external_root: Option<&'a String>,
+    locks_out: &'a [String],
+    bundle_refresh_until: Option<String>,
+}
+
+fn document(one: &TrustedCa) -> CaDocument<'_> {
+    CaDocument {
+        key: &one.key,
+        phase: phase(one.phase()),
+        since: timestamp(one.since),
+        not_after: timestamp(one.not_after),
+        waits_for: &one.waits_for,
+        waits_for_total: one.waits_for_total,
+        external_root: Some(&one.external_root).filter(|subject| !subject.is_empty()),
+        locks_out: &one.locks_out,
+        bundle_refresh_until: (one.bundle_refresh_until > 0).then(|| timestamp(one.bundle_refresh_until)),
+    }
 }
 
 fn phase(phase: CaPhase) -> &'static str {

@@ -7,7 +7,7 @@ use client::{
     Client, ClientError,
     identity::{Attestation, IssuedCertificate, Kind, ListIssuedRequest, ProveRequest},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 use tls::TrustBundle;
 use types::SpiffeId;
 
@@ -15,7 +15,7 @@ use super::{
     bundle,
     list::{self, IdentityFilter},
     proof_file::ProofFile,
-    text::{self, ProxiesByCertificate},
+    text::{self, CertificateDocument, ProxiesByCertificate},
 };
 use crate::{
     document::Output,
@@ -150,7 +150,7 @@ fn print(
     now: Time,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    output.print(&document(details, proxies)?, out, |out| {
+    output.print(&document(details, proxies), out, |out| {
         for (name, value) in lines(details, proxies, now) {
             writeln!(out, "{name:<14}{}", types::printable(&value))?;
         }
@@ -158,15 +158,27 @@ fn print(
     })
 }
 
-fn document(details: &CertificateDetails, proxies: &ProxiesByCertificate) -> Result<Value, Failure> {
-    let mut document = text::document(&details.certificate, proxies);
-    let renewed: Vec<_> = details.renewed.iter().map(|one| text::document(one, proxies)).collect();
-    document["renewed"] = json!(renewed);
-    document["proof"] = match &details.proof {
-        Ok(proof) => serde_json::to_value(proof).map_err(io::Error::from)?,
-        Err(reason) => json!({"problem": reason}),
-    };
-    Ok(document)
+#[derive(Serialize)]
+struct DetailsDocument<'a> {
+    #[serde(flatten)]
+    certificate: CertificateDocument<'a>,
+    renewed: Vec<CertificateDocument<'a>>,
+    proof: ProofDocument<'a>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum ProofDocument<'a> {
+    Present(&'a ProofFile),
+    Missing { problem: &'a str },
+}
+
+fn document<'a>(details: &'a CertificateDetails, proxies: &'a ProxiesByCertificate) -> DetailsDocument<'a> {
+    DetailsDocument {
+        certificate: text::document(&details.certificate, proxies),
+        renewed: details.renewed.iter().map(|one| text::document(one, proxies)).collect(),
+        proof: details.proof.as_ref().map_or_else(|problem| ProofDocument::Missing { problem }, ProofDocument::Present),
+    }
 }
 
 fn lines(details: &CertificateDetails, proxies: &ProxiesByCertificate, now: Time) -> Vec<(&'static str, String)> {

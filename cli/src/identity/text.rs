@@ -7,7 +7,7 @@ use client::{
     Client,
     identity::{Attestation, IssuedCertificate, Kind},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{
     failure::Failure,
@@ -60,32 +60,62 @@ fn name(administrator: &str) -> String {
     service_account.rsplit_once('/').map_or(service_account.clone(), |(_, name)| name.to_owned())
 }
 
-pub(super) fn document(one: &IssuedCertificate, proxies: &ProxiesByCertificate) -> Value {
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct CertificateDocument<'a> {
+    spiffe_id: &'a str,
+    serial: &'a str,
+    not_before: String,
+    not_after: String,
+    attestation: Option<AttestationDocument<'a>>,
+    host: Option<&'a String>,
+    labels: BTreeMap<&'a String, &'a String>,
+    key_hash: &'a str,
+    authority_key_id: &'a str,
+    leaf_index: u64,
+    log_index: u64,
+    used_by: &'a [String],
+    revoked: Option<&'a String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+enum AttestationDocument<'a> {
+    JoinToken(&'a str),
+    Certificate(&'a str),
+    Administrator(&'a str),
+    Server(bool),
+    RegistrationEntry(&'a str),
+    Pod(&'a str),
+    Login(bool),
+}
+
+pub(super) fn document<'a>(one: &'a IssuedCertificate, proxies: &'a ProxiesByCertificate) -> CertificateDocument<'a> {
     let attestation =
         one.attestation.as_ref().and_then(|attestation| attestation.kind.as_ref()).map(|kind| match kind {
-            Kind::JoinToken(id) => json!({"joinToken": id}),
-            Kind::Certificate(serial) => json!({"certificate": serial}),
-            Kind::Administrator(by) => json!({"administrator": by}),
-            Kind::Server(_) => json!({"server": true}),
-            Kind::RegistrationEntry(entry) => json!({"registrationEntry": entry}),
-            Kind::Pod(pod) => json!({"pod": pod}),
-            Kind::Login(_) => json!({"login": true}),
+            Kind::JoinToken(id) => AttestationDocument::JoinToken(id),
+            Kind::Certificate(serial) => AttestationDocument::Certificate(serial),
+            Kind::Administrator(by) => AttestationDocument::Administrator(by),
+            Kind::Server(_) => AttestationDocument::Server(true),
+            Kind::RegistrationEntry(entry) => AttestationDocument::RegistrationEntry(entry),
+            Kind::Pod(pod) => AttestationDocument::Pod(pod),
+            Kind::Login(_) => AttestationDocument::Login(true),
         });
-    json!({
-        "spiffeId": one.spiffe_id,
-        "serial": one.serial,
-        "notBefore": timestamp(one.not_before),
-        "notAfter": timestamp(one.not_after),
-        "attestation": attestation,
-        "host": Some(&one.host).filter(|host| !host.is_empty()),
-        "labels": one.labels.iter().collect::<BTreeMap<_, _>>(),
-        "keyHash": one.key_hash,
-        "authorityKeyId": one.authority_key_id,
-        "leafIndex": one.leaf_index,
-        "logIndex": one.log_index,
-        "usedBy": proxies.of(one),
-        "revoked": Some(&one.revoked).filter(|reason| !reason.is_empty()),
-    })
+    CertificateDocument {
+        spiffe_id: &one.spiffe_id,
+        serial: &one.serial,
+        not_before: timestamp(one.not_before),
+        not_after: timestamp(one.not_after),
+        attestation,
+        host: Some(&one.host).filter(|host| !host.is_empty()),
+        labels: one.labels.iter().collect(),
+        key_hash: &one.key_hash,
+        authority_key_id: &one.authority_key_id,
+        leaf_index: one.leaf_index,
+        log_index: one.log_index,
+        used_by: proxies.of(one),
+        revoked: Some(&one.revoked).filter(|reason| !reason.is_empty()),
+    }
 }
 
 /// When a certificate expires, or that it was revoked.

@@ -7,7 +7,7 @@ use std::{
 
 use client::mesh::GetRequest;
 use config::{Level, LiveMesh, Message};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{AdminFlags, failed, files, render};
 use crate::{
@@ -121,14 +121,25 @@ fn print(messages: &[Message], output: Output, out: &mut dyn Write) -> Result<()
 }
 
 /// The fields of `istioctl analyze -o json`, and two more.
-fn document(Message { code, level, diagnostic }: &Message) -> Value {
-    json!({
-        "code": code.to_string(),
-        "level": format!("{level:?}"),
-        "origin": diagnostic.resource,
-        "reference": format!("{}:{}", diagnostic.source, diagnostic.line),
-        "message": diagnostic.message,
-        "field": diagnostic.field,
-        "suggestion": diagnostic.suggestion,
-    })
+#[derive(Serialize)]
+struct MessageDocument<'a> {
+    code: String,
+    level: String,
+    origin: &'a str,
+    reference: String,
+    message: &'a str,
+    field: &'a str,
+    suggestion: &'a str,
+}
+
+fn document(Message { code, level, diagnostic }: &Message) -> MessageDocument<'_> {
+    MessageDocument {
+        code: code.to_string(),
+        level: format!("{level:?}"),
+        origin: &diagnostic.resource,
+        reference: format!("{}:{}", diagnostic.source, diagnostic.line),
+        message: &diagnostic.message,
+        field: &diagnostic.field,
+        suggestion: &diagnostic.suggestion,
+    }
 }

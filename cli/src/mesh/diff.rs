@@ -1,10 +1,9 @@
 //! Prints how resources differ between two versions.
 
-use client::mesh::{Action, FieldChange, ResourceDiff};
-use serde_json::{Value, json};
+use client::mesh::{Action, Change, FieldChange, Resource, ResourceDiff};
+use serde::Serialize;
+use serde_json::Value;
 use types::printable;
-
-use super::render;
 
 /// A heading for each resource, and below it a line for each field: `+` added, `-` removed, `~` changed.
 pub(super) fn render(diffs: &[ResourceDiff]) -> String {
@@ -28,15 +27,42 @@ fn line(FieldChange { field, before, after }: &FieldChange) -> String {
     }
 }
 
-/// The differences for `-o json|yaml`. An absent field is null.
-pub(super) fn document(diffs: &[ResourceDiff]) -> Value {
+/// A change for `-o json|yaml`.
+#[derive(Serialize)]
+pub(super) struct ChangeDocument {
+    action: &'static str,
+    kind: String,
+    namespace: String,
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fields: Option<Vec<FieldDocument>>,
+}
+
+/// An absent value is null.
+#[derive(Serialize)]
+struct FieldDocument {
+    field: String,
+    before: Value,
+    after: Value,
+}
+
+impl From<&Change> for ChangeDocument {
+    fn from(change: &Change) -> Self {
+        let Resource { kind, namespace, name, .. } = change.resource.clone().unwrap_or_default();
+        Self { action: change.action().past_participle(), kind, namespace, name, fields: None }
+    }
+}
+
+pub(super) fn document(diffs: &[ResourceDiff]) -> Vec<ChangeDocument> {
     let value = |json: &str| serde_json::from_str::<Value>(json).unwrap_or_default();
-    let field =
-        |one: &FieldChange| json!({"field": one.field, "before": value(&one.before), "after": value(&one.after)});
-    let resource = |ResourceDiff { change, fields }: &ResourceDiff| {
-        let mut document = render::change_document(&change.clone().unwrap_or_default());
-        document["fields"] = fields.iter().map(field).collect();
-        document
+    let field = |one: &FieldChange| FieldDocument {
+        field: one.field.clone(),
+        before: value(&one.before),
+        after: value(&one.after),
+    };
+    let resource = |ResourceDiff { change, fields }: &ResourceDiff| ChangeDocument {
+        fields: Some(fields.iter().map(field).collect()),
+        ..ChangeDocument::from(&change.clone().unwrap_or_default())
     };
     diffs.iter().map(resource).collect()
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use client::explain::{ExplainRequest, ExplainStep, Outcome};
-use serde_json::{Value, json};
+use serde::Serialize;
 use types::printable;
 
 use super::{AdminFlags, failed, overview, print_warnings};
@@ -85,7 +85,7 @@ pub(super) fn request_line(text: &str) -> Result<(String, String), &'static str>
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Verdict {
     Succeeds,
@@ -110,16 +110,32 @@ fn cells(step: &ExplainStep) -> [String; 4] {
     [stage, outcome, step.text.clone(), step.resource.clone()]
 }
 
-fn document(steps: &[ExplainStep]) -> Value {
+#[derive(Serialize)]
+struct Explanation {
+    verdict: Verdict,
+    failure: Option<StepDocument>,
+    steps: Vec<StepDocument>,
+}
+
+#[derive(Serialize)]
+struct StepDocument {
+    step: String,
+    outcome: String,
+    text: String,
+    resource: String,
+    fix: String,
+}
+
+fn document(steps: &[ExplainStep]) -> Explanation {
     let step = |step: &ExplainStep| {
         let [stage, outcome, text, resource] = cells(step);
-        json!({"step": stage, "outcome": outcome, "text": text, "resource": resource, "fix": step.fix})
+        StepDocument { step: stage, outcome, text, resource, fix: step.fix.clone() }
     };
-    json!({
-        "verdict": verdict(steps),
-        "failure": first_failure(steps).map(step),
-        "steps": steps.iter().map(step).collect::<Vec<_>>(),
-    })
+    Explanation {
+        verdict: verdict(steps),
+        failure: first_failure(steps).map(step),
+        steps: steps.iter().map(step).collect(),
+    }
 }
 
 fn print(steps: &[ExplainStep], out: &mut dyn Write) -> io::Result<()> {

@@ -9,11 +9,12 @@ use client::{
     Client, ClientError,
     mesh::{Action, Change, GetRequest, Resource, ResourceWatch, WatchRequest, WatchResponse},
 };
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{add_version, failed, labels::Label, render};
 use crate::{
-    document::{Output, yaml},
+    document::{Output, json_line, yaml},
     failure::Failure,
     output::table::GrowingTable,
 };
@@ -37,7 +38,7 @@ pub(super) async fn run(
         let mut rows = Vec::new();
         for (event, resource) in changes.into_iter().filter_map(|change| to_event(change, selector, &mut shown)) {
             match output {
-                Output::Json => writeln!(out, "{}", document(event, resource))?,
+                Output::Json => json_line(&document(event, resource), &mut out)?,
                 Output::Yaml => {
                     writeln!(out, "---")?;
                     yaml(&[document(event, resource)], &mut out)?;
@@ -83,12 +84,18 @@ fn to_event(change: Change, selector: &[Label], shown: &mut HashSet<[String; 4]>
     }
 }
 
-fn document(event: &str, mut resource: Resource) -> Value {
+#[derive(Serialize)]
+struct WatchEvent {
+    r#type: &'static str,
+    object: Value,
+}
+
+fn document(event: &'static str, mut resource: Resource) -> WatchEvent {
     // Of a deleted resource, the server sends only the name.
     if resource.json.is_empty() {
         let metadata = json!({"name": resource.name, "namespace": resource.namespace});
         resource.json = json!({"kind": resource.kind, "metadata": metadata}).to_string();
     }
     add_version(&mut resource);
-    json!({"type": event, "object": serde_json::from_str::<Value>(&resource.json).unwrap_or_default()})
+    WatchEvent { r#type: event, object: serde_json::from_str(&resource.json).unwrap_or_default() }
 }

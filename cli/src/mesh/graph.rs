@@ -7,13 +7,17 @@ use std::{
 };
 
 use client::mesh::{Traffic, TrafficPeer, TrafficResponse};
-use serde_json::{Value, json};
+use serde::Serialize;
 use types::{
     names::{PASSTHROUGH_CLUSTER, service_of_host},
     rounded_duration,
 };
 
-use super::{AdminFlags, failed, status::member_problem, watch::WatchFlags};
+use super::{
+    AdminFlags, failed,
+    status::{MemberDocument, member_documents, member_problem},
+    watch::WatchFlags,
+};
 use crate::{document::Output, failure::Failure, output::table};
 
 /// The name of a caller without an identity.
@@ -241,40 +245,74 @@ fn cells((from, to, tls): &EdgeKey, row: &Row, columns: usize) -> Vec<String> {
     cells.into_iter().take(columns).collect()
 }
 
-fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> Value {
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct GraphDocument {
+    seconds: f64,
+    edges: Vec<EdgeDocument>,
+    members: Vec<MemberDocument>,
+    edges_omitted: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct EdgeDocument {
+    from: String,
+    to: String,
+    tls: &'static str,
+    requests_per_second: f64,
+    error_percent: f64,
+    p50_ms: Option<f64>,
+    p99_ms: Option<f64>,
+    requests: u64,
+    client_errors: u64,
+    server_errors: u64,
+    no_response: u64,
+    connections: u64,
+    refused_connections: u64,
+    open_connections: u64,
+    active_requests: u64,
+    hung_requests: u64,
+    denied_requests: u64,
+    retried_attempts: u64,
+    request_bytes: u64,
+    response_bytes: u64,
+    reason: String,
+}
+
+fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> GraphDocument {
     let edge = |((from, to, tls), row): (&EdgeKey, &Row)| {
         let milliseconds = |fraction| row.quantile(fraction).map(|duration| duration.as_secs_f64() * 1000.0);
-        json!({
-            "from": from,
-            "to": to,
-            "tls": tls,
-            "requestsPerSecond": row.rate(row.requests()),
-            "errorPercent": row.errors(),
-            "p50Ms": milliseconds(0.5),
-            "p99Ms": milliseconds(0.99),
-            "requests": row.requests(),
-            "clientErrors": row.traffic.client_errors,
-            "serverErrors": row.traffic.server_errors,
-            "noResponse": row.traffic.no_response,
-            "connections": row.traffic.connections,
-            "refusedConnections": observe::refused_connections(&row.traffic),
-            "openConnections": row.traffic.open_connections,
-            "activeRequests": row.traffic.active_requests,
-            "hungRequests": row.traffic.hung_requests,
-            "deniedRequests": row.traffic.denied_requests,
-            "retriedAttempts": row.traffic.retried_attempts,
-            "requestBytes": row.bytes().0,
-            "responseBytes": row.bytes().1,
-            "reason": row.reason,
-        })
+        EdgeDocument {
+            from: from.clone(),
+            to: to.clone(),
+            tls,
+            requests_per_second: row.rate(row.requests()),
+            error_percent: row.errors(),
+            p50_ms: milliseconds(0.5),
+            p99_ms: milliseconds(0.99),
+            requests: row.requests(),
+            client_errors: row.traffic.client_errors,
+            server_errors: row.traffic.server_errors,
+            no_response: row.traffic.no_response,
+            connections: row.traffic.connections,
+            refused_connections: observe::refused_connections(&row.traffic),
+            open_connections: row.traffic.open_connections,
+            active_requests: row.traffic.active_requests,
+            hung_requests: row.traffic.hung_requests,
+            denied_requests: row.traffic.denied_requests,
+            retried_attempts: row.traffic.retried_attempts,
+            request_bytes: row.bytes().0,
+            response_bytes: row.bytes().1,
+            reason: row.reason.clone(),
+        }
     };
-    let members = response.members.iter().map(|member| json!({"name": member.name, "problem": member.problem}));
-    json!({
-        "seconds": response.seconds,
-        "edges": rows.iter().map(edge).collect::<Vec<_>>(),
-        "members": members.collect::<Vec<_>>(),
-        "edgesOmitted": response.dropped_edges > 0,
-    })
+    GraphDocument {
+        seconds: response.seconds,
+        edges: rows.iter().map(edge).collect(),
+        members: member_documents(&response.members),
+        edges_omitted: response.dropped_edges > 0,
+    }
 }
 
 fn dot(rows: &BTreeMap<EdgeKey, Row>, out: &mut dyn Write) -> io::Result<()> {
@@ -289,6 +327,7 @@ fn dot(rows: &BTreeMap<EdgeKey, Row>, out: &mut dyn Write) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use client::mesh::Edge;
+    use serde_json::{Value, json};
 
     use super::*;
 

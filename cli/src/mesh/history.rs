@@ -7,9 +7,9 @@ use std::{
 
 use ca::Time;
 use client::mesh::{DiffRequest, HistoryEntry, HistoryRequest, ResourceName, RollbackRequest};
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::{AdminFlags, diff, failed, outcome::ChangeResult, render, wait::WaitFlags};
+use super::{AdminFlags, diff, failed, outcome::ChangeResult, wait::WaitFlags};
 use crate::{document::Output, duration, failure::Failure, output::table};
 
 /// The resources of one change that the table names, unless it is wide.
@@ -148,9 +148,9 @@ impl HistoryArgs {
             limit: self.limit,
         };
         let history = self.admin.reader().await?.mesh_history(request).await.map_err(failed)?;
-        let entries: Value = history.entries.iter().map(document).collect();
+        let page = HistoryPage { entries: history.entries.iter().map(document).collect(), more: history.more };
         let named_max = if self.output == Output::Wide { usize::MAX } else { NAMED_MAX };
-        self.output.print(&json!({"entries": entries, "more": history.more}), &mut io::stdout().lock(), |out| {
+        self.output.print(&page, &mut io::stdout().lock(), |out| {
             let Some(oldest) = history.entries.last() else { return writeln!(io::stderr(), "No changes found") };
             let rows: Vec<_> = history.entries.iter().flat_map(|entry| rows(entry, named_max)).collect();
             table::columns(&["REVISION", "TIME", "AUTHOR", "SOURCE", "CHANGE", "MESSAGE"], &rows, out)?;
@@ -177,17 +177,43 @@ fn time(entry: &HistoryEntry) -> String {
     u64::try_from(entry.time / 1_000_000).ok().and_then(Time::new).map(Time::rfc3339).unwrap_or_default()
 }
 
-fn document(entry: &HistoryEntry) -> Value {
-    json!({
-        "revision": entry.revision,
-        "time": time(entry),
-        "author": entry.author,
-        "source": entry.source,
-        "message": entry.message,
-        "event": entry.event,
-        "changes": entry.changes.iter().map(render::change_document).collect::<Value>(),
-        "changesCount": entry.changes_count,
-    })
+#[derive(Serialize)]
+struct HistoryPage<'a> {
+    entries: Vec<EntryDocument<'a>>,
+    more: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct EntryDocument<'a> {
+    revision: i64,
+    time: String,
+    author: &'a str,
+    source: &'a str,
+    message: &'a str,
+    event: &'a str,
+    changes: Vec<diff::ChangeDocument>,
+    changes_count: u32,
+}
+
+fn document(entry: &HistoryEntry) -> EntryDocument<'_> {
+    EntryDocument {
+        revision: entry.revision,
+        time: time(entry),
+        author: &entry.author,
+        source: &entry.source,
+        message: &entry.message,
+        event: &entry.event,
+        changes: entry.changes.iter().map(Into::into).collect(),
+        changes_count: entry.changes_count,
+    }
+}
+
+#[derive(Serialize)]
+struct RevisionDiff {
+    from: i64,
+    to: i64,
+    diffs: Vec<diff::ChangeDocument>,
 }
 
 impl DiffArgs {
@@ -195,7 +221,7 @@ impl DiffArgs {
         let (from, to) = self.to.map_or(((self.from - 1).max(1), self.from), |to| (self.from, to));
         let request = DiffRequest { from, to, filter: self.resources.filter() };
         let diffs = self.admin.reader().await?.mesh_diff(request).await.map_err(failed)?;
-        let document = json!({"from": from, "to": to, "diffs": diff::document(&diffs)});
+        let document = RevisionDiff { from, to, diffs: diff::document(&diffs) };
         self.output.print(&document, &mut io::stdout().lock(), |out| {
             if diffs.is_empty() {
                 writeln!(io::stderr(), "No difference between revisions {from} and {to}")?;

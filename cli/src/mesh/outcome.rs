@@ -6,7 +6,7 @@ use client::{
     Client, ClientError,
     mesh::{ApplyResponse, Change, Diagnostic, Rejection, ResourceDiff},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{
     diff, rejections, render,
@@ -32,6 +32,34 @@ pub(super) struct ChangeResult {
     pub(super) dry_run: bool,
     /// Whether nothing to change is a success.
     pub(super) may_be_empty: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ResultDocument {
+    revision: i64,
+    dry_run: bool,
+    changes: Vec<diff::ChangeDocument>,
+    problems: Vec<DiagnosticDocument>,
+    warnings: Vec<DiagnosticDocument>,
+}
+
+#[derive(Serialize)]
+struct DiagnosticDocument {
+    file: String,
+    line: u32,
+    field: String,
+    message: String,
+    suggestion: String,
+    resource: String,
+}
+
+/// The document with `--wait`. `proxies` is null if no member has responded.
+#[derive(Serialize)]
+struct AwaitedResult<'a> {
+    #[serde(flatten)]
+    result: ResultDocument,
+    proxies: Option<&'a WaitResult>,
 }
 
 impl ChangeResult {
@@ -89,8 +117,7 @@ impl ChangeResult {
             self.print_lines(&mut io::stdout())?;
         }
         let waited = wait.wait_for(client, revisions, opens_ports).await;
-        let mut document = self.document();
-        document["proxies"] = waited.as_ref().map(WaitResult::document).unwrap_or_default();
+        let document = AwaitedResult { result: self.document(), proxies: waited.as_ref().ok() };
         output
             .print(&document, &mut io::stdout().lock(), |out| waited.iter().try_for_each(|waited| waited.print(out)))?;
         waited?.check()
@@ -134,34 +161,30 @@ impl ChangeResult {
         Ok(())
     }
 
-    fn document(&self) -> Value {
+    fn document(&self) -> ResultDocument {
         let diagnostic = |diagnostic: &Diagnostic| {
-            json!({
-                "file": diagnostic.source,
-                "line": diagnostic.line,
-                "field": diagnostic.field,
-                "message": diagnostic.message,
-                "suggestion": diagnostic.suggestion,
-                "resource": diagnostic.resource,
-            })
+            let Diagnostic { source, line, field, message, suggestion, resource } = diagnostic.clone();
+            DiagnosticDocument { file: source, line, field, message, suggestion, resource }
         };
         let changes = if self.diffs.is_empty() || !self.errors.is_empty() {
-            self.changes.iter().map(render::change_document).collect()
+            self.changes.iter().map(Into::into).collect()
         } else {
             diff::document(&self.diffs)
         };
-        json!({
-            "revision": self.revision,
-            "dryRun": self.dry_run,
-            "changes": changes,
-            "problems": self.errors.iter().map(diagnostic).collect::<Vec<_>>(),
-            "warnings": self.warnings.iter().map(diagnostic).collect::<Vec<_>>(),
-        })
+        ResultDocument {
+            revision: self.revision,
+            dry_run: self.dry_run,
+            changes,
+            problems: self.errors.iter().map(diagnostic).collect(),
+            warnings: self.warnings.iter().map(diagnostic).collect(),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -178,7 +201,7 @@ mod tests {
             dry_run: true,
             may_be_empty: false,
         };
-        let document = outcome.document();
+        let document = json!(outcome.document());
         assert_eq!((&document["problems"][0]["line"], &document["dryRun"]), (&json!(3), &json!(true)));
         assert_eq!(document["warnings"], document["problems"]);
         assert_eq!(document["changes"][0]["action"], "unchanged");

@@ -6,7 +6,7 @@ use std::{
 };
 
 use client::mesh::{Edge, ObserveRequest, Traffic};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::graph::callee;
 use crate::output::table;
@@ -17,6 +17,13 @@ const MINUTES: u32 = 5;
 /// The traffic by callee. A sidecar reports no identity for a plaintext caller.
 #[derive(Default)]
 pub(super) struct PlaintextCalls(BTreeMap<String, Traffic>);
+
+#[derive(Serialize)]
+pub(super) struct PlaintextCallee {
+    to: String,
+    requests: u64,
+    connections: u64,
+}
 
 impl PlaintextCalls {
     pub(super) fn request() -> ObserveRequest {
@@ -35,8 +42,12 @@ impl PlaintextCalls {
         Self(calls)
     }
 
-    pub(super) fn document(&self) -> Value {
-        let one = |(to, traffic): (&String, &Traffic)| json!({"to": to, "requests": observe::requests(traffic), "connections": traffic.connections});
+    pub(super) fn document(&self) -> Vec<PlaintextCallee> {
+        let one = |(to, traffic): (&String, &Traffic)| PlaintextCallee {
+            to: to.clone(),
+            requests: observe::requests(traffic),
+            connections: traffic.connections,
+        };
         self.0.iter().map(one).collect()
     }
 
@@ -57,6 +68,7 @@ impl PlaintextCalls {
 #[cfg(test)]
 mod tests {
     use client::mesh::TrafficPeer;
+    use serde_json::json;
 
     use super::*;
 
@@ -72,6 +84,6 @@ mod tests {
         PlaintextCalls::of(vec![edge(0)]).print(&mut out).unwrap();
         assert!(out.is_empty());
         let calls = PlaintextCalls::of(vec![edge(2), edge(3)]);
-        assert_eq!(calls.document(), json!([{"to": "web.shop", "requests": 5, "connections": 0}]));
+        assert_eq!(json!(calls.document()), json!([{"to": "web.shop", "requests": 5, "connections": 0}]));
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use client::explain::{AffectedCall, Effect, PlanRequest, PlanResponse};
 use observe::ProxyNode;
-use serde_json::{Value, json};
+use serde::Serialize;
 use types::printable;
 
 use super::{AdminFlags, default_namespace, diff, files, outcome::ChangeResult, print_warnings, render};
@@ -76,8 +76,7 @@ impl PlanArgs {
             return ChangeResult { verb: ["plan", "planned"], ..result }.print(self.output);
         }
         print_warnings(&result.warnings)?;
-        let mut document = document(&plan);
-        document["warnings"] = result.warnings.iter().map(render::diagnostic).collect();
+        let document = document(&plan, result.warnings.iter().map(render::diagnostic).collect());
         self.output.print(&document, &mut io::stdout().lock(), |out| print(&plan, out))?;
         let is_incomplete = count(&plan, Effect::NotEvaluated) > 0 || !plan.gaps.is_empty();
         if broken(&plan) > 0 || self.strict && is_incomplete { Err(Failure::already_printed(BREAKS)) } else { Ok(()) }
@@ -105,20 +104,51 @@ fn proxy_names(plan: &PlanResponse) -> Vec<String> {
     plan.changed_proxies.iter().map(|id| ProxyNode::parse(id).full_name()).collect()
 }
 
-fn document(plan: &PlanResponse) -> Value {
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PlanDocument<'a> {
+    changes: Vec<diff::ChangeDocument>,
+    proxies: AffectedProxies,
+    replayed: u32,
+    broken: usize,
+    not_evaluated: usize,
+    calls: Vec<CallDocument>,
+    gaps: &'a [String],
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct AffectedProxies {
+    connected: u32,
+    changed: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct CallDocument {
+    effect: String,
+    from: String,
+    to: String,
+    request: String,
+    count: u64,
+    reason: String,
+    resource: String,
+}
+
+fn document(plan: &PlanResponse, warnings: Vec<String>) -> PlanDocument<'_> {
     let call = |call: &AffectedCall| {
-        let AffectedCall { from, to, request, count, reason, resource, .. } = call;
-        json!({"effect": effect(call), "from": from, "to": to, "request": request, "count": count, "reason": reason, "resource": resource})
+        let AffectedCall { from, to, request, count, reason, resource, .. } = call.clone();
+        CallDocument { effect: effect(call), from, to, request, count, reason, resource }
     };
-    json!({
-        "changes": diff::document(&plan.diffs),
-        "proxies": {"connected": plan.proxies, "changed": proxy_names(plan)},
-        "replayed": plan.replayed,
-        "broken": broken(plan),
-        "notEvaluated": count(plan, Effect::NotEvaluated),
-        "calls": plan.calls.iter().map(call).collect::<Vec<_>>(),
-        "gaps": plan.gaps,
-    })
+    PlanDocument {
+        changes: diff::document(&plan.diffs),
+        proxies: AffectedProxies { connected: plan.proxies, changed: proxy_names(plan) },
+        replayed: plan.replayed,
+        broken: broken(plan),
+        not_evaluated: count(plan, Effect::NotEvaluated),
+        calls: plan.calls.iter().map(call).collect(),
+        gaps: &plan.gaps,
+        warnings,
+    }
 }
 
 fn print(plan: &PlanResponse, out: &mut dyn Write) -> io::Result<()> {

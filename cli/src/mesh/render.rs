@@ -2,14 +2,14 @@
 
 use super::conditions;
 use crate::{
-    document::{Output, pretty, yaml},
+    document::{Output, ResourceList, pretty, yaml},
     failure::Failure,
     output::table,
 };
 use client::mesh::{Change, Diagnostic, Resource};
 use resources::kinds::gateway_api::GROUP;
 use resources::kinds::workload_entry::TERMINATING_LABEL;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::io::Write;
 
 /// Formats `file:line: field: message (suggestion)`, without unknown parts. A stored resource has a name, but no file.
@@ -43,12 +43,6 @@ pub(super) fn change(change: &Change) -> String {
     format!("{} {}", name(&resource), change.action().past_participle())
 }
 
-/// A change for `-o json|yaml`.
-pub(super) fn change_document(change: &Change) -> Value {
-    let resource = change.resource.clone().unwrap_or_default();
-    json!({"action": change.action().past_participle(), "kind": resource.kind, "namespace": resource.namespace, "name": resource.name})
-}
-
 pub(super) fn name(resource: &Resource) -> String {
     format!("{}/{}", resource.kind.to_lowercase(), resource.name)
 }
@@ -66,16 +60,10 @@ pub(super) fn resources(
         || -> Result<Vec<Value>, Failure> { documents().map_err(|error| std::io::Error::from(error).into()) };
     match output {
         Output::Yaml => yaml(&documents()?, out),
-        Output::Json => {
-            let mut documents = documents()?;
-            let value = match documents.pop() {
-                Some(only) if one && documents.is_empty() => only,
-                last => {
-                    json!({"apiVersion": "v1", "kind": "List", "items": documents.into_iter().chain(last).collect::<Vec<_>>()})
-                }
-            };
-            pretty(&value, out)
-        }
+        Output::Json => match documents()?.as_slice() {
+            [only] if one => pretty(only, out),
+            all => pretty(&ResourceList::new(all), out),
+        },
         Output::Name => Ok(resources.iter().try_for_each(|resource| writeln!(out, "{}", name(resource)))?),
         _ if resources.is_empty() => Ok(()),
         _ => {
@@ -154,6 +142,7 @@ fn service(resource: &Resource, spec: &Value, cluster_domain: &str) -> String {
 #[cfg(test)]
 mod tests {
     use client::mesh::Action;
+    use serde_json::json;
 
     use super::*;
 

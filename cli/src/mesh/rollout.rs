@@ -12,7 +12,8 @@ use resources::{
     GoDuration, Id, Kind, Resource, Spec,
     kinds::rollout::{Phase, Rollout as RolloutSpec, RolloutStep},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 use types::printable;
 
 use super::{AdminFlags, CREATED_BY, failed, outcome::ChangeResult};
@@ -107,6 +108,12 @@ impl Rollout {
     }
 }
 
+#[derive(Serialize)]
+struct ActionResult<'a> {
+    revision: i64,
+    message: &'a str,
+}
+
 impl ActionArgs {
     async fn run(self, action: RolloutAction) -> Result<(), Failure> {
         let Self { service: name, namespace, message, output, admin } = self;
@@ -114,7 +121,7 @@ impl ActionArgs {
         let request =
             UpdateRolloutRequest { namespace, name, action: action.into(), message: message.unwrap_or_default() };
         let response = client.mesh_update_rollout(request).await.map_err(failed)?;
-        let document = json!({"revision": response.revision, "message": response.summary});
+        let document = ActionResult { revision: response.revision, message: &response.summary };
         output.print(&document, &mut io::stdout().lock(), |out| writeln!(out, "{}", printable(&response.summary)))
     }
 

@@ -8,9 +8,12 @@ use client::{
     mesh::{AlertsResponse, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TypeStatus},
 };
 use observe::{Backend, ProxyNode, SyncStatus, proxy_problems as problems};
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::{AdminFlags, alerts, failed, plaintext::PlaintextCalls};
+use super::{
+    AdminFlags, alerts, failed,
+    plaintext::{PlaintextCallee, PlaintextCalls},
+};
 use crate::{document::Output, failure::Failure, output::table};
 
 /// Shows the proxies of all members: their configuration, certificates and problems
@@ -56,8 +59,7 @@ fn print(
     now: Time,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let mut document = document(status);
-    document["plaintextCalls"] = plaintext.document();
+    let document = StatusDocument { plaintext_calls: Some(plaintext.document()), ..document(status) };
     output.print(&document, out, |out| {
         if status.proxies.is_empty() {
             writeln!(out, "No proxy is connected. 'meshstore proxy sidecar --help' shows how to start one.")?;
@@ -132,58 +134,109 @@ fn certificate(not_after: i64, now: Time) -> String {
 }
 
 /// The status as `-o json` prints it.
-pub(crate) fn document(status: &ProxiesResponse) -> Value {
-    let members = status
-        .members
-        .iter()
-        .map(|member| json!({"name": member.name, "address": member.address, "problem": member.problem}));
-    let proxies = status.proxies.iter().map(|proxy| proxy_document(proxy, &status.revisions));
-    let backends = status.backends.iter().map(Backend::from);
-    json!({
-        "backends": backends.collect::<Vec<_>>(),
-        "revision": status.revisions.last().copied().unwrap_or_default(),
-        "members": members.collect::<Vec<_>>(),
-        "proxies": proxies.collect::<Vec<_>>(),
-    })
+#[derive(Serialize)]
+pub(crate) struct StatusDocument {
+    backends: Vec<Backend>,
+    revision: i64,
+    members: Vec<MemberDocument>,
+    proxies: Vec<ProxyDocument>,
+    #[serde(rename = "plaintextCalls", skip_serializing_if = "Option::is_none")]
+    plaintext_calls: Option<Vec<PlaintextCallee>>,
 }
 
-fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
+pub(crate) fn document(status: &ProxiesResponse) -> StatusDocument {
+    let proxies = status.proxies.iter().map(|proxy| proxy_document(proxy, &status.revisions));
+    let backends = status.backends.iter().map(Backend::from);
+    StatusDocument {
+        backends: backends.collect(),
+        revision: status.revisions.last().copied().unwrap_or_default(),
+        members: member_documents(&status.members),
+        proxies: proxies.collect(),
+        plaintext_calls: None,
+    }
+}
+
+/// A member that a query has gone to. `problem` says why its part of the response may be missing.
+#[derive(Serialize)]
+pub(super) struct MemberDocument {
+    name: String,
+    address: String,
+    problem: String,
+}
+
+pub(super) fn member_documents(members: &[ObservedMember]) -> Vec<MemberDocument> {
+    let document = |ObservedMember { name, address, problem, .. }| MemberDocument { name, address, problem };
+    members.iter().cloned().map(document).collect()
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ProxyDocument {
+    id: String,
+    namespace: String,
+    name: String,
+    kind: &'static str,
+    member: String,
+    host: String,
+    config: String,
+    revisions_behind: usize,
+    certificate_not_after: Option<String>,
+    problems: Vec<String>,
+    stopping: bool,
+    disconnected_seconds: u64,
+    spiffe_id: String,
+    client_version: String,
+    protocol: String,
+    types: Vec<XdsTypeDocument>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct XdsTypeDocument {
+    type_url: String,
+    sent: i64,
+    acknowledged: i64,
+    rejected: i64,
+    reject_reason: String,
+}
+
+fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> ProxyDocument {
     let state = proxy.state.clone().unwrap_or_default();
     let node = ProxyNode::of(&state);
     let sync = SyncStatus::of(proxy, revisions);
     let behind = if let SyncStatus::Behind(count) = sync { count } else { 0 };
     let expiry = u64::try_from(proxy.certificate_not_after).ok().filter(|expiry| *expiry > 0).and_then(Time::new);
-    let one = |one: &TypeStatus| {
-        json!({
-            "typeUrl": one.type_url,
-            "sent": one.sent,
-            "acknowledged": one.acknowledged,
-            "rejected": one.rejected,
-            "rejectReason": one.reject_reason,
-        })
+    let one = |one: TypeStatus| XdsTypeDocument {
+        type_url: one.type_url,
+        sent: one.sent,
+        acknowledged: one.acknowledged,
+        rejected: one.rejected,
+        reject_reason: one.reject_reason,
     };
-    json!({
-        "id": state.id,
-        "namespace": node.namespace,
-        "name": node.name,
-        "kind": node.kind,
-        "member": proxy.member,
-        "host": proxy.host,
-        "config": if behind > 0 { "behind".to_owned() } else { sync.to_string() },
-        "revisionsBehind": behind,
-        "certificateNotAfter": expiry.map(Time::rfc3339),
-        "problems": problems(proxy),
-        "stopping": proxy.stopping,
-        "disconnectedSeconds": proxy.disconnected_seconds,
-        "spiffeId": state.spiffe_id,
-        "clientVersion": state.client_version,
-        "protocol": state.protocol,
-        "types": state.types.iter().map(one).collect::<Vec<_>>(),
-    })
+    ProxyDocument {
+        id: state.id.clone(),
+        namespace: node.namespace.to_owned(),
+        name: node.name.to_owned(),
+        kind: node.kind,
+        member: proxy.member.clone(),
+        host: proxy.host.clone(),
+        config: if behind > 0 { "behind".to_owned() } else { sync.to_string() },
+        revisions_behind: behind,
+        certificate_not_after: expiry.map(Time::rfc3339),
+        problems: problems(proxy),
+        stopping: proxy.stopping,
+        disconnected_seconds: proxy.disconnected_seconds,
+        spiffe_id: state.spiffe_id,
+        client_version: state.client_version,
+        protocol: state.protocol,
+        types: state.types.into_iter().map(one).collect(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn one(name: &str, acknowledged: i64, rejected: i64) -> TypeStatus {

@@ -4,14 +4,14 @@ use std::io::{self, Write};
 
 use chrono::DateTime;
 use client::mesh::{AccessLogEntry, TapFilter, TapRequest, TrafficPeer};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{
     AdminFlags, failed,
     graph::{NO_PROXY, NO_SERVICE},
 };
 use crate::{
-    document::{Output, yaml},
+    document::{Output, json_line, yaml},
     failure::Failure,
 };
 
@@ -85,8 +85,7 @@ impl TapArgs {
             let mut out = io::stdout().lock();
             for request in &message.requests {
                 match self.output {
-                    // One line for each request, as jq reads streams.
-                    Output::Json => writeln!(out, "{}", document(request))?,
+                    Output::Json => json_line(&document(request), &mut out)?,
                     Output::Yaml => {
                         writeln!(out, "---")?;
                         yaml(&[document(request)], &mut out)?;
@@ -153,44 +152,75 @@ fn peer(peer: Option<&TrafficPeer>, unknown: &str) -> String {
     if version.is_empty() { name } else { format!("{name} {version}") }
 }
 
-pub(super) fn document(request: &AccessLogEntry) -> Value {
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct RequestDocument<'a> {
+    time: i64,
+    source: PeerDocument,
+    destination: PeerDocument,
+    mutual_tls: bool,
+    method: &'a str,
+    authority: &'a str,
+    path: &'a str,
+    protocol: &'a str,
+    response_code: u32,
+    grpc_status: Option<u32>,
+    response_flags: &'a str,
+    details: &'a str,
+    denial_reason: &'a str,
+    denial_source: &'a str,
+    duration_ms: f64,
+    request_bytes: u64,
+    response_bytes: u64,
+    route: &'a str,
+    upstream: &'a str,
+    attempts: u32,
+    request_id: &'a str,
+    trace_id: &'a str,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PeerDocument {
+    namespace: String,
+    service_account: String,
+    app: String,
+    version: String,
+    service: String,
+    workload: String,
+    cluster: String,
+}
+
+pub(super) fn document(request: &AccessLogEntry) -> RequestDocument<'_> {
     let side = |peer: Option<&TrafficPeer>| {
         let TrafficPeer { namespace, service_account, app, version, service, workload, cluster } =
             peer.cloned().unwrap_or_default();
-        json!({
-            "namespace": namespace,
-            "serviceAccount": service_account,
-            "app": app,
-            "version": version,
-            "service": service,
-            "workload": workload,
-            "cluster": cluster,
-        })
+        PeerDocument { namespace, service_account, app, version, service, workload, cluster }
     };
-    json!({
-        "time": request.time,
-        "source": side(request.source.as_ref()),
-        "destination": side(request.destination.as_ref()),
-        "mutualTls": request.mutual_tls,
-        "method": request.method,
-        "authority": request.authority,
-        "path": request.path,
-        "protocol": request.protocol,
-        "responseCode": request.response_code,
-        "grpcStatus": request.grpc_status,
-        "responseFlags": request.response_flags,
-        "details": request.details,
-        "denialReason": request.denial_reason,
-        "denialSource": request.denial_source,
-        "durationMs": millis(request.duration_micros),
-        "requestBytes": request.request_bytes,
-        "responseBytes": request.response_bytes,
-        "route": request.route,
-        "upstream": request.upstream,
-        "attempts": request.attempts,
-        "requestId": request.request_id,
-        "traceId": request.trace_id,
-    })
+    RequestDocument {
+        time: request.time,
+        source: side(request.source.as_ref()),
+        destination: side(request.destination.as_ref()),
+        mutual_tls: request.mutual_tls,
+        method: &request.method,
+        authority: &request.authority,
+        path: &request.path,
+        protocol: &request.protocol,
+        response_code: request.response_code,
+        grpc_status: request.grpc_status,
+        response_flags: &request.response_flags,
+        details: &request.details,
+        denial_reason: &request.denial_reason,
+        denial_source: &request.denial_source,
+        duration_ms: millis(request.duration_micros),
+        request_bytes: request.request_bytes,
+        response_bytes: request.response_bytes,
+        route: &request.route,
+        upstream: &request.upstream,
+        attempts: request.attempts,
+        request_id: &request.request_id,
+        trace_id: &request.trace_id,
+    }
 }
 
 #[cfg(test)]

@@ -6,9 +6,13 @@ use std::{
 };
 
 use client::mesh::{Incident, ServiceState, ServicesResponse, Traffic};
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::{AdminFlags, alerts, failed, watch::WatchFlags};
+use super::{
+    AdminFlags, alerts, failed,
+    status::{MemberDocument, member_documents},
+    watch::WatchFlags,
+};
 use crate::{document::Output, failure::Failure, output::table};
 
 /// Shows the services of the mesh, busiest first: health, rate, success and latency
@@ -96,37 +100,70 @@ impl ServiceMetrics {
     }
 }
 
-fn document(response: &ServicesResponse) -> Value {
+#[derive(Serialize)]
+struct TopDocument {
+    seconds: f64,
+    incidents: Vec<IncidentDocument>,
+    services: Vec<ServiceDocument>,
+    members: Vec<MemberDocument>,
+}
+
+#[derive(Serialize)]
+struct IncidentDocument {
+    summary: String,
+    cause: String,
+    affected: Vec<String>,
+    since: Option<u64>,
+    revision: Option<i64>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ServiceDocument {
+    namespace: String,
+    name: String,
+    health: String,
+    reason: String,
+    requests_per_second: f64,
+    success_percent: Option<f64>,
+    p50_ms: Option<f64>,
+    p99_ms: Option<f64>,
+    active_requests: u64,
+    open_connections: u64,
+    endpoints: u32,
+}
+
+fn document(response: &ServicesResponse) -> TopDocument {
     let service = |service: &ServiceState| {
         let metrics = ServiceMetrics::of(service, response.seconds);
         let milliseconds = |duration: Option<Duration>| duration.map(|duration| duration.as_secs_f64() * 1000.0);
-        json!({
-            "namespace": service.namespace,
-            "name": service.name,
-            "health": service.health,
-            "reason": service.reason,
-            "requestsPerSecond": metrics.rate,
-            "successPercent": metrics.success,
-            "p50Ms": milliseconds(metrics.p50),
-            "p99Ms": milliseconds(metrics.p99),
-            "activeRequests": counts(service).active_requests,
-            "openConnections": counts(service).open_connections,
-            "endpoints": service.endpoints,
-        })
+        ServiceDocument {
+            namespace: service.namespace.clone(),
+            name: service.name.clone(),
+            health: service.health.clone(),
+            reason: service.reason.clone(),
+            requests_per_second: metrics.rate,
+            success_percent: metrics.success,
+            p50_ms: milliseconds(metrics.p50),
+            p99_ms: milliseconds(metrics.p99),
+            active_requests: counts(service).active_requests,
+            open_connections: counts(service).open_connections,
+            endpoints: service.endpoints,
+        }
     };
-    let incident = |incident: &Incident| {
-        let Incident { summary, cause, affected, since, revision } = incident;
-        let (since, revision) =
-            (Some(since).filter(|since| **since > 0), Some(revision).filter(|revision| **revision > 0));
-        json!({"summary": summary, "cause": cause, "affected": affected, "since": since, "revision": revision})
+    let incident = |Incident { summary, cause, affected, since, revision }| IncidentDocument {
+        summary,
+        cause,
+        affected,
+        since: (since > 0).then_some(since),
+        revision: (revision > 0).then_some(revision),
     };
-    let members = response.members.iter().map(|member| json!({"name": member.name, "problem": member.problem}));
-    json!({
-        "seconds": response.seconds,
-        "incidents": response.incidents.iter().map(incident).collect::<Vec<_>>(),
-        "services": response.services.iter().map(service).collect::<Vec<_>>(),
-        "members": members.collect::<Vec<_>>(),
-    })
+    TopDocument {
+        seconds: response.seconds,
+        incidents: response.incidents.iter().cloned().map(incident).collect(),
+        services: response.services.iter().map(service).collect(),
+        members: member_documents(&response.members),
+    }
 }
 
 #[cfg(test)]

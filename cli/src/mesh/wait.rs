@@ -8,7 +8,7 @@ use std::{
 
 use client::{Client, ClientError, mesh::ProxiesResponse};
 use observe::{Propagation, UnsyncedProxy};
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::time::sleep;
 use types::{format_duration, printable};
 
@@ -37,13 +37,19 @@ pub(super) struct WaitFlags {
 }
 
 /// The state of a change at the end of the wait.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct WaitResult {
+    #[serde(skip)]
     revision: i64,
+    #[serde(flatten)]
     propagation: Propagation,
     /// The members that did not respond.
     member_problems: Vec<String>,
     /// Proxies may be missing, because a member has just started.
+    #[serde(skip)]
     is_incomplete: bool,
+    #[serde(skip)]
     elapsed: Duration,
 }
 
@@ -129,19 +135,6 @@ impl WaitResult {
         }
         let elapsed = format_duration(Duration::from_millis(self.elapsed.as_millis().try_into().unwrap_or(u64::MAX)));
         writeln!(stdout, "live on {synced} of {} proxies after {elapsed}", self.propagation.total())
-    }
-
-    pub(super) fn document(&self) -> Value {
-        let list = |proxies: &[UnsyncedProxy]| -> Value {
-            proxies.iter().map(|proxy| json!({"name": proxy.name, "reason": proxy.reason})).collect()
-        };
-        let Propagation { synced, lagging, rejecting } = &self.propagation;
-        json!({
-            "synced": synced,
-            "lagging": list(lagging),
-            "rejecting": list(rejecting),
-            "memberProblems": self.member_problems,
-        })
     }
 
     /// Fails unless all proxies run the change.

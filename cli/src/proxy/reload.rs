@@ -3,9 +3,13 @@
 use std::io;
 
 use run::{ReloadSummary, RunningProxy};
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use crate::{document::Output, failure::Failure, output::table};
+use crate::{
+    document::{Output, named_list},
+    failure::Failure,
+    output::table,
+};
 
 /// Hot-restarts proxies of this host with the installed binary
 ///
@@ -37,7 +41,7 @@ impl Args {
         for proxy in chosen {
             outcomes.push((proxy.pid, proxy.reload().await));
         }
-        let documents = json!({"proxies": outcomes.iter().map(document).collect::<Vec<_>>()});
+        let documents = named_list("proxies", outcomes.iter().map(document));
         self.output.print(&documents, &mut io::stdout().lock(), |out| {
             let rows: Vec<_> = outcomes.iter().filter_map(row).collect();
             if outcomes.is_empty() {
@@ -58,12 +62,19 @@ impl Args {
 /// The PID of a proxy, and what its reload has yielded.
 type Outcome = (u32, anyhow::Result<ReloadSummary>);
 
-fn document((pid, outcome): &Outcome) -> Value {
+#[derive(Serialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+enum OutcomeDocument<'a> {
+    Reloaded { pid: u32, old_version: &'a str, new_version: &'a str, new_proxy_pid: u32 },
+    Failed { pid: u32, error: String },
+}
+
+fn document((pid, outcome): &Outcome) -> OutcomeDocument<'_> {
     match outcome {
         Ok(ReloadSummary { old_version, new_version, proxy_pid }) => {
-            json!({"pid": pid, "oldVersion": old_version, "newVersion": new_version, "newProxyPid": proxy_pid})
+            OutcomeDocument::Reloaded { pid: *pid, old_version, new_version, new_proxy_pid: *proxy_pid }
         }
-        Err(error) => json!({"pid": pid, "error": format!("{error:#}")}),
+        Err(error) => OutcomeDocument::Failed { pid: *pid, error: format!("{error:#}") },
     }
 }
 

@@ -1,13 +1,16 @@
 //! `cluster token list`: the join tokens that can still be used, without their secrets.
 
-use std::io::{self, Write};
+use std::{
+    collections::BTreeMap,
+    io::{self, Write},
+};
 
 use ca::Time;
 use client::{Client, identity::JoinTokenInfo};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{
-    document::Output,
+    document::{Output, named_list},
     failure::Failure,
     mesh::{AdminFlags, failed},
     output::{cell, table},
@@ -45,13 +48,23 @@ async fn fetch(client: &Client) -> Result<Vec<JoinTokenInfo>, Failure> {
     }
 }
 
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct TokenDocument<'a> {
+    id: &'a str,
+    spiffe_id: &'a str,
+    labels: BTreeMap<&'a String, &'a String>,
+    expires: String,
+}
+
 fn print(tokens: &[JoinTokenInfo], output: Output, now: Time, out: &mut dyn Write) -> Result<(), Failure> {
-    let document = |one: &JoinTokenInfo| -> Value {
-        let labels = one.labels.iter().collect::<std::collections::BTreeMap<_, _>>();
-        json!({"id": one.id, "spiffeId": one.spiffe_id, "labels": labels, "expires": cell::timestamp(one.expires_at)})
-    };
-    let documents = json!({"tokens": tokens.iter().map(document).collect::<Vec<_>>()});
-    output.print(&documents, out, |out| {
+    let documents = tokens.iter().map(|one| TokenDocument {
+        id: &one.id,
+        spiffe_id: &one.spiffe_id,
+        labels: one.labels.iter().collect(),
+        expires: cell::timestamp(one.expires_at),
+    });
+    output.print(&named_list("tokens", documents), out, |out| {
         if tokens.is_empty() {
             return writeln!(out, "No unused join tokens");
         }

@@ -4,11 +4,12 @@
 //! or is disconnected.
 
 use proto::mesh::{ObservedProxy, ProxiesResponse};
+use serde::Serialize;
 
 use super::{ProxyNode, proxy_problems};
 
 /// How far a revision has reached the proxies. Stopping proxies are not counted.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Propagation {
     /// The number of proxies that have acknowledged it, or a later one.
     pub synced: usize,
@@ -19,7 +20,7 @@ pub struct Propagation {
 }
 
 /// A proxy that does not run a revision.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct UnsyncedProxy {
     /// `NAMESPACE/NAME`.
     pub name: String,
