@@ -15,7 +15,7 @@ pub enum Action {
     Respond {
         /// The HTTP status.
         status: u32,
-        /// At most 1 MiB.
+        /// The body of the response, which has at most 1 MiB.
         body: Option<Arc<[u8]>>,
     },
     /// Fails every request.
@@ -25,7 +25,8 @@ pub enum Action {
 /// A share of a route's requests or connections.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Backend {
-    /// The share is this weight divided by the sum of the route's weights. A backend with weight 0 gets nothing.
+    /// The backend's weight. Its share is this weight divided by the sum of the route's weights. A backend with weight
+    /// 0 gets nothing.
     pub weight: u32,
     /// The policies of this share. They precede the policies of the route.
     pub policies: Vec<Policy>,
@@ -47,15 +48,15 @@ pub enum Target {
 /// The parts of the request's URL that a redirect replaces. An empty field keeps the request's value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Redirect {
-    /// 301, 302, 303, 307 or 308.
+    /// The HTTP status: 301, 302, 303, 307 or 308.
     pub status: u32,
-    /// `http` or `https`.
+    /// The new scheme: `http` or `https`.
     pub scheme: String,
     /// Replaces the request's host together with its port.
     pub host: String,
-    /// It is written even if it is the default port of the scheme.
+    /// The new port. `Location` names this port even if it is the default port of the scheme.
     pub port: Option<u32>,
-    /// The query stays, unless the new path has one.
+    /// The new path. The query stays, unless the new path has one.
     pub path: Option<PathRewrite>,
     /// Whether the request's query is left out in any case.
     pub drops_query: bool,
@@ -64,7 +65,7 @@ pub struct Redirect {
 /// Why a route or a backend serves nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Closed {
-    /// Decides the response.
+    /// The kind of failure, which decides the response that clients get.
     pub cause: Cause,
     /// The setting at fault.
     pub reason: Reason,
@@ -101,17 +102,17 @@ impl Backend {
         Self { weight, policies: Vec::new(), target: Target::Destination(destination) }
     }
 
-    /// `None` if the share is not forwarded.
+    /// The destination of this backend's share of the traffic. `None` if the share is not forwarded.
     pub fn destination(&self) -> Option<&Destination> {
         if let Target::Destination(destination) = &self.target { Some(destination) } else { None }
     }
 
-    /// `None` unless the share fails.
+    /// Why this backend is closed. `None` if the backend forwards or redirects.
     pub fn closed(&self) -> Option<&Closed> {
         if let Target::Closed(closed) = &self.target { Some(closed) } else { None }
     }
 
-    /// Fails the share, and revokes its host.
+    /// Closes the backend, so that its share of the traffic fails. Proxies also end their open streams to its host.
     pub fn close(&mut self, cause: Cause, reason: Reason) {
         self.target = Target::Closed(Closed { cause, reason, revoked_hosts: self.hosts().to_vec() });
     }

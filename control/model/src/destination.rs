@@ -9,7 +9,8 @@ pub struct Destination {
     pub source: Source,
     /// An FQDN, with aliases resolved. The service registry need not have it.
     pub host: String,
-    /// The port of the service. It is 0 if it is the port that the client has called, and that port is not known.
+    /// The port of the service. 0 stands for the port that the client has called, where the compiler does not know that
+    /// port.
     pub port: u16,
     /// Which endpoints of the host are meant.
     pub endpoints: Endpoints,
@@ -18,20 +19,21 @@ pub struct Destination {
 /// The endpoints of a destination.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Endpoints {
-    /// All that the service registry has for the host.
+    /// All endpoints that the service registry has for the host.
     #[default]
     All,
     /// The subset with this name, from a `DestinationRule`.
     Subset(String),
     /// The workloads of one version of a `Rollout`.
     Version(String),
-    /// All that the service registry has for a UDP port of the host. They get datagrams in plaintext.
+    /// All endpoints that the service registry has for a UDP port of the host. They get datagrams in plaintext.
     Udp,
     /// The addresses that DNS has for the host. The proxy does not present its identity.
     Dns {
         /// Whether the proxy originates TLS.
         has_tls: bool,
-        /// `None` if the proxy may connect to any address. Confinement sets the limits.
+        /// The addresses to which the proxy may connect. `None` if the proxy may connect to any address. Confinement
+        /// sets the limits.
         limits: Option<AddressLimits>,
     },
     /// The address that the client has called. The destination has no host and no port.
@@ -62,7 +64,7 @@ impl Destination {
         Self { endpoints: Endpoints::Passthrough, ..Self::default() }
     }
 
-    /// The name of its subset in a `DestinationRule`.
+    /// The name of the destination's subset in a `DestinationRule`, if the destination is a subset.
     pub fn subset(&self) -> Option<&str> {
         if let Endpoints::Subset(name) = &self.endpoints { Some(name) } else { None }
     }

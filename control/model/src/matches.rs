@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 /// Matches a request if all conditions hold. The default matches every request except CONNECT.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HttpMatch {
-    /// Follows the route's name in logs, after a dot. It may be empty.
+    /// The name of the match, which may be empty. Logs show it after the route's name and a dot.
     pub name: String,
     /// The prefix of Envoy's statistics for these requests. It may be empty.
     pub stat_prefix: String,
@@ -65,7 +65,7 @@ pub enum StringMatch {
 /// A condition on a header.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HeaderMatch {
-    /// In lower case. It may be a pseudo-header.
+    /// The header's name, in lower case. A pseudo-header is allowed.
     pub name: String,
     /// The condition on the header's value.
     pub value: StringMatch,
@@ -140,7 +140,7 @@ impl HttpMatch {
         Self { path, ..Self::default() }
     }
 
-    /// Whether it matches every request within its scope, so that no later route gets one.
+    /// Whether the match accepts every request within its scope, so that no later route gets one.
     pub fn is_catch_all(&self) -> bool {
         let has_every_path = match &self.path {
             PathMatch::Any => true,
@@ -165,14 +165,15 @@ impl HttpMatch {
 }
 
 impl PathMatch {
-    /// The routes that a proxy needs for it. A prefix of segments is the path itself, or the prefix with a slash.
+    /// The number of xDS routes that this condition needs. A prefix of segments needs two: one for the path itself, and
+    /// one for the prefix with a slash.
     pub fn alternatives(&self) -> usize {
         if matches!(self, Self::Segments(_)) { 2 } else { 1 }
     }
 }
 
 impl StringMatch {
-    /// `None` unless the condition is a regular expression.
+    /// The regular expression of the condition. `None` for any other kind of condition.
     pub fn regex(&self) -> Option<&str> {
         if let Self::Regex(regex) | Self::SmallRegex(regex) = self { Some(regex) } else { None }
     }

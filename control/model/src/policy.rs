@@ -11,7 +11,7 @@ use crate::{
     ForwardedHeaders, Fraction, HeaderChanges, Login, PathRewrite, Retry, SessionPersistence, Source, SourceRanges,
 };
 
-/// A setting with its author. A clone shares the setting.
+/// One setting of a route or a backend, with the field that it comes from. A clone shares the setting.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Policy {
     /// The field or annotation. It may be in another resource than the route.
@@ -20,10 +20,10 @@ pub struct Policy {
     pub kind: Arc<PolicyKind>,
 }
 
-/// Each kind has one meaning, however an API spells it.
+/// The settings that a route or a backend can have. Each kind has one meaning, however an API spells it.
 ///
-/// Header changes, mirrors, source ranges, identity headers and external authorization add up. For the other kinds, the last policy in a list wins.
-/// The order of a list is not the order in which a proxy runs the policies.
+/// Header changes, mirrors, source ranges, identity headers and external authorization add up. For the other kinds, the
+/// last policy in a list wins. The order of a list is not the order in which a proxy runs the policies.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PolicyKind {
     /// Changes the headers that the backend gets.
@@ -87,8 +87,9 @@ pub enum PolicyKind {
     Login(Box<Login>),
     /// Asks a service whether to allow each request.
     ExternalAuth(Box<ExternalAuth>),
-    /// The headers that prove an identity to the backend, as names, `PREFIX*` or `*SUFFIX`. No client can send them on any route of
-    /// the same namespace and host. This is apart from the protection that sets them, because it also holds while that is broken.
+    /// The headers that prove an identity to the backend, as names, `PREFIX*` or `*SUFFIX`. No client can send them on
+    /// any route of the same namespace and host. This policy is separate from the protection that sets the headers,
+    /// because they must stay reserved while that protection is broken.
     IdentityHeaders(Vec<String>),
 }
 
@@ -203,7 +204,8 @@ impl PolicyKind {
         )
     }
 
-    /// A request has only one password and one set of claims. So it cannot pass two different password files or logins.
+    /// Whether no request could pass both policies. A request has only one password and one set of claims, so it cannot
+    /// pass two different password files or logins.
     pub(crate) fn contradicts(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::BasicAuth(own), Self::BasicAuth(other)) => own.htpasswd != other.htpasswd,

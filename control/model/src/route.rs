@@ -7,7 +7,7 @@ use crate::{
     Source, TcpMatch,
 };
 
-/// DNS names, wildcards, addresses or `*`. All routes of a resource share the list.
+/// The hosts of a route: DNS names, wildcards, addresses or `*`. All routes of a resource share the list.
 pub type Hosts = Arc<[String]>;
 
 /// A route for HTTP and gRPC requests.
@@ -17,7 +17,7 @@ pub struct HttpRoute {
     pub source: Source,
     /// The name in logs, by which a `RateLimit` can select the route. It need not be unique.
     pub name: String,
-    /// The position in its resource, if metrics count the route by that and not by its name.
+    /// The route's position in its resource. It is set if metrics label the route by its position, and not by its name.
     pub index: Option<usize>,
     /// The rules whose attached policies apply: a delegating rule first, and then the route's own rule.
     ///
@@ -26,9 +26,9 @@ pub struct HttpRoute {
     pub rules: Vec<Rule>,
     /// The hosts under which the route is served. They are empty for a route that the compiler adds to a virtual host by itself.
     pub hosts: Hosts,
-    /// One of these must hold.
+    /// The matches of the route. A request must meet one of them.
     pub matches: Vec<HttpMatch>,
-    /// See [`PolicyKind`](crate::PolicyKind) for the meaning of their order.
+    /// The policies of the route. See [`PolicyKind`](crate::PolicyKind) for the meaning of their order.
     pub policies: Vec<Policy>,
     /// What happens to a request that passes the policies.
     pub action: Action,
@@ -50,9 +50,10 @@ pub struct TcpRoute {
     pub source: Source,
     /// The hosts under which the route is served.
     pub hosts: Hosts,
-    /// One of these must hold.
+    /// The matches of the route. A connection must meet one of them.
     pub matches: Vec<TcpMatch>,
-    /// They have no policies. The proxy closes the connections of a backend without a destination.
+    /// The backends that share the connections. They have no policies. The proxy closes the connections of a backend
+    /// without a destination.
     pub backends: Vec<Backend>,
 }
 
@@ -145,7 +146,7 @@ impl HttpRoute {
         own.into_iter().chain(self.backends().iter().filter_map(Backend::closed))
     }
 
-    /// Empty unless the route forwards.
+    /// The backends of the route. Empty unless the route forwards.
     pub fn backends(&self) -> &[Backend] {
         if let Action::Forward(backends) = &self.action { backends } else { &[] }
     }

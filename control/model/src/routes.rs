@@ -14,7 +14,8 @@ pub struct Routes {
     pub http: Vec<HttpRoute>,
     /// The routes for connections.
     pub tcp: Vec<TcpRoute>,
-    /// All references that could not be resolved. Not each closes a route: a request is served without its mirror.
+    /// All references that could not be resolved. Some of them close no route. For example, a request is served without
+    /// its mirror.
     pub unresolved: Vec<Reason>,
     bytes: usize,
     bytes_max: Option<usize>,
@@ -65,7 +66,7 @@ impl Routes {
 }
 
 impl TcpRoute {
-    /// Its size in a proxy, where each server name and subnet has its own copy of the backends.
+    /// The route's size in a proxy, where each server name and subnet has its own copy of the backends.
     pub fn bytes(&self) -> usize {
         let copies = self.matches.iter().map(|one| (one.server_names.len() + one.subnets.len()).max(1));
         bytes_of(&self.matches) + copies.sum::<usize>() * bytes_of(&self.backends)

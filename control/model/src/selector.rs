@@ -4,7 +4,7 @@ use types::names::is_route;
 
 use crate::{Backend, HttpRoute, ResourceName, Rule};
 
-/// Some routes, whichever API they were written in.
+/// Selects routes, whichever API they were written in.
 #[derive(Clone, Debug)]
 pub enum RouteSelector<'a> {
     /// The routes of a resource, or of the rule with this `sectionName`. A `RouteSettings` selects in this way.
@@ -17,7 +17,7 @@ pub enum RouteSelector<'a> {
 }
 
 impl RouteSelector<'_> {
-    /// Whether any of the route's requests are meant.
+    /// Whether the selector covers any request of `route`.
     pub fn selects(&self, route: &HttpRoute) -> bool {
         match self {
             Self::Reference(..) => route.rules.iter().any(|rule| self.selects_rule(route, rule)),
@@ -26,7 +26,7 @@ impl RouteSelector<'_> {
         }
     }
 
-    /// Whether it is a reference to this one of the route's rules.
+    /// Whether the selector is a reference to `rule`, which is one of the rules of `route`.
     pub fn selects_rule(&self, route: &HttpRoute, rule: &Rule) -> bool {
         let Self::Reference(resource, section) = self else { return false };
         // The route's own rule also answers to the route's name in logs. A delegating rule does not, because its delegate chooses a

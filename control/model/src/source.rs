@@ -6,9 +6,9 @@ use std::{fmt::Display, sync::Arc};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, derive_more::Display)]
 #[display("{kind} {namespace}/{name}")]
 pub struct ResourceName {
-    /// For example `gateway.networking.k8s.io/v1`.
+    /// The API group and version, for example `gateway.networking.k8s.io/v1`.
     pub api_version: String,
-    /// For example `HTTPRoute`.
+    /// The kind, for example `HTTPRoute`.
     pub kind: &'static str,
     /// The namespace, whose users may have written the resource.
     pub namespace: String,
@@ -19,7 +19,7 @@ pub struct ResourceName {
 /// A field of a resource. The default is the source of what the compiler adds by itself, such as the default route of a port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Source {
-    /// `None` if no user has written this part.
+    /// The resource that has the field. `None` if no user has written this part.
     pub resource: Option<Arc<ResourceName>>,
     /// A path such as `spec.rules[0].backendRefs[1]`. It is empty for the whole resource.
     pub field: String,

@@ -58,12 +58,12 @@ pub enum BodyLimit {
 }
 
 impl BodyLimit {
-    /// In every API, 0 means no limit.
+    /// A limit of `bytes`. As in each of the APIs, 0 means no limit.
     pub fn new(bytes: u64) -> Self {
         NonZeroU64::new(bytes).map_or(Self::Unlimited, Self::Bytes)
     }
 
-    /// `None` without a limit.
+    /// The limit in bytes. `None` if there is no limit.
     pub fn bytes(self) -> Option<u64> {
         if let Self::Bytes(bytes) = self { Some(bytes.get()) } else { None }
     }
@@ -72,9 +72,10 @@ impl BodyLimit {
 /// The limits of each client address, in each proxy.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ClientLimits {
-    /// Routes with the same ID count together.
+    /// The key of the counters. Routes with the same ID count their requests together.
     pub id: String,
-    /// A request takes a token from a bucket of each rate. A `RateLimit` and an `ApiProduct` have the same type of rate.
+    /// The allowed request rates. A request takes a token from a bucket of each rate. A `RateLimit` and an `ApiProduct`
+    /// have the same type of rate.
     pub rates: Vec<Rate>,
     /// The requests that a client may have in flight. 0 means no limit.
     pub concurrent_requests_max: u32,
@@ -105,23 +106,23 @@ pub struct Login {
     pub provider: Destination,
     /// The ID of the client at the provider.
     pub client_id: String,
-    /// It is empty for a public client.
+    /// The client's secret at the provider. A public client has an empty secret.
     #[debug(skip)]
     pub client_secret: String,
-    /// They include `openid`.
+    /// The OAuth scopes to request, which include `openid`.
     pub scopes: Vec<String>,
     /// More query parameters of the authorization request.
     pub authorization_parameters: BTreeMap<String, String>,
     /// The CAs of the provider, as PEM. Without any, the system's trust store applies.
     pub ca_bundle: String,
-    /// The key of the cookies is derived from it.
+    /// The secret from which the key of the cookies is derived.
     #[debug(skip)]
     pub cookie_secret: Vec<u8>,
-    /// All hosts of this domain share a session. It is empty if each host has its own.
+    /// The domain whose hosts share one session. Empty if each host has its own session.
     pub cookie_domain: String,
     /// The lifetime of a session.
     pub session_seconds: u64,
-    /// A verified JWT of the issuer needs no session if it has one of these audiences.
+    /// The audiences with which a verified JWT of the issuer passes without a session.
     pub jwt_audiences: Vec<String>,
     /// Whether the backend gets the ID token in the header `Authorization`.
     pub forwards_id_token: bool,

@@ -14,13 +14,13 @@ pub struct ExternalAuth {
     pub service: Destination,
     /// The form of a check.
     pub protocol: AuthProtocol,
-    /// A check that takes longer is an error.
+    /// The timeout of a check. A check that takes longer is an error.
     pub timeout: Duration,
     /// The request headers that the service gets. Without any, the default of the protocol applies.
     pub sent_headers: Vec<String>,
     /// The request headers that the service never gets.
     pub withheld_headers: Vec<String>,
-    /// `None` if the service gets no body.
+    /// How much of the request's body the service gets. `None` if the service gets no body.
     pub body: Option<AuthBody>,
     /// Whether a request passes after an error.
     pub fails_open: bool,
@@ -28,7 +28,7 @@ pub struct ExternalAuth {
     pub status_on_error: u16,
     /// Whether the request is routed again, with the headers that the service has set.
     pub reroutes: bool,
-    /// `None` if each request is checked. Only a listener's filter has a cache.
+    /// How the proxy reuses decisions. `None` if each request is checked. Only a listener's filter has a cache.
     pub cache: Option<AuthCache>,
     /// The format of the URL to which a denial with status 401 is redirected. It may be empty. Only a route's filter redirects.
     pub sign_in_url: String,
@@ -75,9 +75,9 @@ pub enum AuthProtocol {
 /// The request of an HTTP check, and what the proxy takes from its response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HttpAuth {
-    /// Precedes the request's path.
+    /// The prefix that the check puts before the request's path.
     pub path_prefix: String,
-    /// `None` if the check has the method, the host and the path of the request.
+    /// The fixed method and URL of the check. `None` if the check has the method, the host and the path of the request.
     pub subrequest: Option<Subrequest>,
     /// More headers for the service. The values are formats.
     pub added_headers: BTreeMap<String, String>,
@@ -92,7 +92,7 @@ pub struct HttpAuth {
 /// A check at a fixed URL. Any status 2xx allows, 401 and 403 deny, and all others are errors. Source: nginx's `auth_request`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Subrequest {
-    /// In upper case.
+    /// The method of the check, in upper case.
     pub method: String,
     /// The value of `Host`.
     pub authority: String,
@@ -103,7 +103,7 @@ pub struct Subrequest {
 /// How much of a request's body the service gets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AuthBody {
-    /// The proxy buffers at most this much.
+    /// The most bytes of the body that the proxy buffers.
     pub bytes_max: u32,
     /// Whether a longer body is checked by its beginning. Otherwise the request gets status 413.
     pub allows_partial: bool,

@@ -29,7 +29,8 @@ pub enum PathRewrite {
     Full(String),
     /// Replaces the characters that the route has matched.
     Prefix(String),
-    /// Replaces the segments that the route has matched. It has no final slash, and the result has no repeated slash.
+    /// Replaces the segments that the route has matched. The replacement has no final slash, and the result has no
+    /// repeated slash.
     Segments(String),
     /// Replaces each match of an expression.
     Regex {
@@ -135,7 +136,7 @@ pub enum Abort {
 /// The values of the `Access-Control-` headers. Source: the Fetch standard.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Cors {
-    /// One of these must match the request's `Origin`.
+    /// The allowed origins. One of them must match the request's `Origin`.
     pub origins: Vec<StringMatch>,
     /// `Access-Control-Allow-Methods`
     pub methods: Vec<String>,
@@ -163,6 +164,6 @@ pub struct SessionPersistence {
     pub is_header: bool,
     /// What follows the value in `Set-Cookie`, such as `; Path=/`.
     pub cookie_attributes: String,
-    /// The proxy ignores an older session. 0 means no limit.
+    /// The lifetime of a session. The proxy ignores an older session. 0 means no limit.
     pub lifetime_seconds: u64,
 }
