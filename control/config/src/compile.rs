@@ -5,7 +5,7 @@
 //! Out:  a [`ProxyConfig`]: encoded clusters, endpoints, secrets, listeners and routes.
 //!
 //! - The compiler is a pure function: equal snapshots and proxies give equal bytes, on every member.
-//! - All types are Envoy's own, so an unmodified Envoy accepts the same configuration as our proxy.
+//! - All xDS resource types are Envoy's own, so one compiler serves both an unmodified Envoy and our proxy.
 //! - A part is compiled again only if something changed that it was compiled from, see [`recording`]. A resource with
 //!   unchanged bytes is not sent again.
 //! - The cost of a proxy is proportional to the hosts that it gets, and equal proxies share it.
@@ -78,7 +78,7 @@ const RECENT_MAX: usize = 100;
 pub struct ProxyConfig {
     /// The revision that it was compiled from.
     pub revision: Revision,
-    /// The program that it is for.
+    /// The kind of xDS client that the configuration is for.
     pub client: model::Client,
     resources: BTreeMap<ResourceType, Resources>,
     generation: u64,
@@ -196,8 +196,8 @@ struct Caches {
 }
 
 impl CompiledMesh {
-    /// Prepares a snapshot. What did not change is taken from `earlier`. Revisions share what they compile, so each
-    /// may be the `earlier` of only one other.
+    /// Prepares a snapshot for compilation, and takes what did not change from `earlier`. Revisions share their caches,
+    /// so one `CompiledMesh` may be the `earlier` of only one successor.
     pub fn new(snapshot: Snapshot, trust_domain: &TrustDomain, earlier: Option<&Self>) -> Self {
         // An unrelated change must keep the previous mTLS policies, or it would cut their grace period short.
         let before = earlier.map(|earlier| &earlier.peer_authentications);

@@ -64,11 +64,11 @@ pub struct ServiceDescription {
 /// A port of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortDescription {
-    /// For example `http`.
+    /// The port's name, for example `http`.
     pub name: String,
     /// The port that callers use.
     pub number: u16,
-    /// For example `HTTP`.
+    /// The port's protocol, for example `HTTP`.
     pub protocol: String,
 }
 
@@ -147,7 +147,8 @@ impl Default for MeshDescription {
 }
 
 impl MeshDescription {
-    /// `newest` returns the newest configuration; `None` until one was read.
+    /// Creates a description that follows the configuration. `newest` returns the newest configuration, or `None` until
+    /// the first has been read.
     pub fn new(newest: impl Fn() -> Option<Arc<CompiledMesh>> + Send + Sync + 'static) -> Self {
         Self { newest: Arc::new(newest), services: Arc::default(), faults: Arc::default() }
     }
@@ -187,8 +188,9 @@ impl MeshDescription {
         workloads.map(|(_, workload)| format!("{}/{}", host.namespace(), workload.service_account)).collect()
     }
 
-    /// Whether a workload of this service account can have served the host: no unless an endpoint may have it.
-    /// A host without endpoints may just have lost its last one, whose report follows.
+    /// Whether a workload of this service account can have served the host. That requires an endpoint with this service
+    /// account, or without any. It also holds for a host without endpoints, because the report of its last endpoint may
+    /// arrive after that endpoint is gone.
     pub fn may_serve(&self, host: &str, service_account: &str) -> bool {
         let Some(compiled) = self.compiled() else { return true };
         let endpoints = compiled.registry.first(host).map(|host| host.endpoints()).unwrap_or_default();

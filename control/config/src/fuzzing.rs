@@ -81,7 +81,7 @@ pub fn store(mesh: &mut Snapshot, resource: &resources::Resource) {
     mesh.put(Arc::new(StoredResource::new(read, mesh.revision, mesh.revision)));
 }
 
-/// `cluster.local`.
+/// The trust domain `cluster.local`.
 pub fn trust_domain() -> TrustDomain {
     TrustDomain::parse("cluster.local").expect("valid")
 }

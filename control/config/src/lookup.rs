@@ -75,7 +75,8 @@ pub struct CalledInstance<'a> {
     pub port: Option<u16>,
     /// Whether it is an endpoint of the Service now.
     pub is_registered: bool,
-    /// Whether it is called by its address from another namespace. A sidecar recognizes that only after a lookup in this namespace.
+    /// Whether the instance is called by its address from another namespace. A sidecar recognizes that address only
+    /// after a lookup in the instance's namespace.
     pub needs_lookup: bool,
 }
 
@@ -166,7 +167,8 @@ impl CompiledMesh {
         sidecar_of(&self.snapshot, &proxy.namespace, &self.labels_of(proxy)).map(|(id, _)| id)
     }
 
-    /// `NAMESPACE/NAME` of the policies of which one has to allow a request to a proxy, if there is any.
+    /// `NAMESPACE/NAME` of a proxy's enforced `ALLOW` policies. If there are any, one of them has to allow each
+    /// request.
     pub fn allow_policies_of(&self, proxy: &Proxy) -> Vec<String> {
         Authorization::of(self, &proxy.namespace, &self.labels_of(proxy), proxy.node_type, proxy.client, |_| None)
             .allowing()

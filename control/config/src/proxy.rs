@@ -45,14 +45,14 @@ pub struct Proxy {
     pub service_account: String,
     /// The labels of its workload.
     pub labels: BTreeMap<String, String>,
-    /// Set if its certificate is that of a Kubernetes pod. Then its labels are those of the pod, whatever its node
-    /// claims.
+    /// The proxy's pod, if its certificate belongs to a Kubernetes pod. The proxy then has the pod's labels, whatever
+    /// its xDS node claims.
     pub pod: Option<Pod>,
     /// The port of the HTTP proxy for outbound requests, on loopback.
     pub(crate) http_proxy_port: Option<u16>,
     pub(crate) inbound: Vec<Inbound>,
     pub(crate) tcp_outbound: Vec<TcpOutbound>,
-    /// `None` if it needs all hosts that it imports, as Envoy does.
+    /// The proxy's on-demand subscriptions. `None` if the proxy needs all hosts that it imports, as Envoy does.
     pub on_demand: Option<OnDemandState>,
     /// The hosts that its earlier listeners and routes may still use. It keeps their clusters and endpoints.
     pub retained_hosts: BTreeSet<String>,
@@ -131,7 +131,7 @@ impl Proxy {
         self.inbound.len() + self.tcp_outbound.len()
     }
 
-    /// Its pod, if it is the sidecar of one.
+    /// The proxy's pod, if the proxy is a sidecar in a pod.
     pub(crate) fn sidecar_pod(&self) -> Option<&Pod> {
         self.pod.as_ref().filter(|_| self.node_type == NodeType::Sidecar)
     }
@@ -303,7 +303,7 @@ fn as_port(value: &Value) -> Option<u16> {
 /// The subscriptions of a proxy that supports on-demand xDS.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OnDemandState {
-    /// While the mesh has at most this many hosts, the proxy gets all of them.
+    /// The threshold for on-demand xDS. While the mesh has at most this many hosts, the proxy gets all of them.
     pub(crate) preloaded_max: usize,
     /// Whether its application may call instances by their addresses or virtual IPs: it is captured, and is no pod.
     pub(crate) loads_addresses: bool,

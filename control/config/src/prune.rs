@@ -30,12 +30,13 @@ pub struct Pruner<'a> {
 pub struct Deletions {
     /// One JSON document for each resource to delete.
     pub documents: Vec<String>,
-    /// The files lack the mesh's default `PeerAuthentication`, which stays nevertheless.
+    /// Whether the files lack the mesh's default `PeerAuthentication`, which stays nevertheless.
     pub keeps_default_policy: bool,
 }
 
 impl<'a> Pruner<'a> {
-    /// Prunes the resources that have the labels of `selector`. `all`: the user has asked for those with any labels.
+    /// Prunes the resources that have the labels of `selector`. `all` says that the user has asked to prune resources
+    /// with any labels.
     pub fn new(sources: Vec<Source>, default_namespace: &str, selector: &'a [(String, String)], all: bool) -> Self {
         Self { declared: declared_resources(sources, default_namespace), selector, all }
     }

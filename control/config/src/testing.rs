@@ -16,7 +16,7 @@ use crate::{
 /// A configuration with most of the supported fields.
 pub const BOOKINFO: &str = include_str!("../testdata/bookinfo.yaml");
 
-/// `cluster.local`.
+/// The trust domain `cluster.local`.
 pub fn trust_domain() -> TrustDomain {
     TrustDomain::parse("cluster.local").expect("valid")
 }

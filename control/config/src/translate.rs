@@ -86,8 +86,8 @@ fn first_parent(resolver: Resolver<'_>, route: Route<'_>) -> (AttachmentPoint, H
     (parent.attachment_point(), hosts)
 }
 
-/// Whether a resource has a rule that one translation of it may lack. The rule of an Ingress may be for another host, and the rule
-/// of a virtual service may lack its delegate or be for another root.
+/// Whether a resource has a rule with this name. A single translation of the resource may lack that rule. The rule of
+/// an Ingress may be for another host, and the rule of a virtual service may lack its delegate or be for another root.
 pub(crate) fn has_rule(stored: &StoredResource, name: &str) -> bool {
     match &stored.resource.spec {
         Spec::VirtualService(service) => service.http.iter().any(|entry| entry.name == name),

@@ -41,8 +41,8 @@ pub(crate) use references::ingress::findings_after_move;
 pub struct ValidationResult {
     /// Why the change is rejected.
     pub errors: Vec<Diagnostic>,
-    /// The references of the changed resources that cannot be resolved, and those of others that the change breaks. Also the resources
-    /// that an older one shadows.
+    /// The references that cannot be resolved: in the changed resources, and in other resources that the change breaks.
+    /// The list also has the resources that an older resource shadows.
     pub unresolved: Vec<Diagnostic>,
     /// Settings of the changed resources that have no effect, or an unexpected one. Also the hosts that lose their last API product.
     pub warnings: Vec<Diagnostic>,

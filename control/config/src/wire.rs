@@ -20,7 +20,8 @@ pub fn diagnostic(diagnostic: Diagnostic) -> mesh::Diagnostic {
     mesh::Diagnostic { source, line, field, message, suggestion, resource }
 }
 
-/// The warnings of an apply, in order. Those that only say "no effect here" become the last one, or they would bury the others.
+/// The warnings of an apply, in order. The warnings that only say "no effect here" are merged into one at the end, so
+/// that they do not bury the others.
 pub fn warnings(mut warnings: Vec<Diagnostic>) -> Vec<mesh::Diagnostic> {
     warnings.sort();
     let (no_effect, others): (Vec<_>, Vec<_>) =

@@ -1,7 +1,7 @@
 //! Finds resources that compete for the same workloads, host or port.
 //!
-//! Istio reports each resource in a conflict. Validation reports only the newer one, so for its conflicts this adds the
-//! older one.
+//! Istio reports each resource in a conflict. Validation reports only the newer one, so this module adds a message for
+//! the older resource.
 
 use resources::{
     Code, FieldError, Id, Resource, Spec, StoredResource,

@@ -1,4 +1,5 @@
-//! Says of each Ingress whether it works unchanged. One that ingress-nginx still serves is checked as if it had moved.
+//! Says of each Ingress whether it works unchanged. An Ingress that ingress-nginx still serves is checked as if it had
+//! moved to this mesh.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,8 @@ use crate::{
     validate::findings_after_move,
 };
 
-/// `errors` and `warnings` have what validation has found. `incomplete` names the resources that could not be checked in full.
+/// Adds a verdict to `warnings` for each Ingress that works unchanged. `errors` and `warnings` have what validation has
+/// found. `incomplete` names the resources that could not be checked in full.
 pub(super) fn add_verdicts(
     mesh: &Mesh,
     resources: &[ParsedResource],

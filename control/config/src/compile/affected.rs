@@ -11,7 +11,7 @@ use std::{
 use super::{CompiledMesh, ProxyConfig};
 use crate::mesh::{Changes, ReadSet, ReadSetIndex};
 
-/// The dependencies of proxies, which the caller numbers.
+/// An index of what each proxy's configuration depends on. The caller identifies each proxy by a number.
 #[derive(Debug, Default)]
 pub struct AffectedProxies {
     /// The changes of the newest configuration.

@@ -9,7 +9,8 @@ use crate::encode::filters::api_products::{ApiConfig, compile};
 pub(super) type ApiCache = parking_lot::Mutex<Option<(Arc<ApiConfig>, Dependencies)>>;
 
 impl CompiledMesh {
-    /// It is the same allocation until a product, client, key or `EditorGrant` changes.
+    /// The compiled API products, which all gateways share. The result is the same allocation until a product, client,
+    /// key or `EditorGrant` changes.
     pub fn api(&self) -> Arc<ApiConfig> {
         // The lock is held while compiling, so that many gateways cost one pass over all keys.
         let mut cached = self.caches.api.lock();

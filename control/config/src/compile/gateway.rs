@@ -99,7 +99,7 @@ impl<'a> Gateways<'a> {
             .collect()
     }
 
-    /// The route tables, and what their next version can reuse. `earlier` is that part of the last result.
+    /// The route tables, and what their next version can reuse. `earlier` is what the last call returned for reuse.
     pub(super) fn route_tables(self, earlier: Option<&'a GatewayRoutes>) -> (Vec<Arc<EncodedResource>>, GatewayRoutes) {
         let encoder = Encoder::new(self, earlier);
         let ports = self.ports();

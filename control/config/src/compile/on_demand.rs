@@ -26,7 +26,8 @@ use crate::{
 /// The key of the route table metadata that lists the domains whose routes come by on-demand xDS.
 const METADATA: &str = "meshstore.on_demand";
 
-/// Whether `proxy` uses on-demand xDS. One that imports few hosts gets them all, which saves its first requests a round trip.
+/// Whether `proxy` uses on-demand xDS. A proxy that imports few hosts gets them all, which saves its first requests a
+/// round trip.
 pub(super) fn is_used(mesh: &Mesh, proxy: &Proxy) -> bool {
     let Some(max) = proxy.on_demand.as_ref().map(|on_demand| on_demand.preloaded_max) else { return false };
     let imported = || SidecarScope::of(&mesh.snapshot, &proxy.namespace, &proxy.labels).candidates(mesh);

@@ -24,7 +24,7 @@ use crate::{
 /// The routes, clusters and endpoints of a proxy. The value also keeps them cached for other proxies.
 #[derive(Clone, Debug)]
 pub(super) struct ProxyScope {
-    /// Ordered by their parts. The first is `Full` or `Base`.
+    /// The route tables, ordered by their [`RoutePart`]. The first part is `Full` or `Base`.
     pub(super) tables: Vec<Arc<RouteTables>>,
     /// The route tables of all parts.
     pub(super) routes: Arc<ResourceMap>,
@@ -41,8 +41,8 @@ impl ProxyScope {
 }
 
 impl ProxyConfig {
-    /// The hosts that its listeners or routes refer to, and that those of `next` do not. A `Sidecar` that stops importing a host
-    /// does not count as that.
+    /// The hosts that the listeners or routes of this configuration refer to, and that `next` no longer refers to. A
+    /// host that a `Sidecar` has stopped importing is not among them.
     pub fn unreferenced_in(&self, next: &Self) -> Vec<String> {
         let lost = |before: &ReadSet, after: &ReadSet| {
             if before.fingerprint() == after.fingerprint() {
@@ -77,7 +77,8 @@ pub(super) fn retain_clusters(snapshot: &Snapshot, proxy: &Proxy) {
 }
 
 impl CompiledMesh {
-    /// `own`: what the listeners and the properties of `proxy` were compiled from. What did not change is taken from `last`.
+    /// Compiles the routes, clusters and endpoints of `proxy`. `own` is what the listeners and the properties of
+    /// `proxy` were compiled from. What did not change is taken from `last`.
     pub(super) fn proxy_scope(
         &self,
         proxy: &Proxy,

@@ -23,7 +23,7 @@ pub enum ResourceType {
 /// When a type is sent, so that no resource ever refers to a missing one ("make before break").
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Others refer to these resources. New ones are sent first, and old ones are removed last.
+    /// Other resources refer to these resources. New ones are sent first, and old ones are removed last.
     Referenced,
     /// These resources refer to others.
     Referring,
@@ -107,7 +107,7 @@ impl ResourceType {
         Self::all().filter(move |resource_type| resource_type.stage() == stage)
     }
 
-    /// `None` for a type that the control plane does not serve.
+    /// The resource type with this type URL. `None` for a type that the control plane does not serve.
     pub fn of_url(type_url: &str) -> Option<Self> {
         TYPES.iter().find(|row| row.type_url == type_url).map(|row| row.resource_type)
     }

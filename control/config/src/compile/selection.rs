@@ -21,7 +21,7 @@ pub(super) enum HostSelection {
 }
 
 impl HostSelection {
-    /// The hosts whose clusters some results refer to, by what those were compiled from.
+    /// The hosts whose clusters some compiled results refer to. `results` has the read set of each result.
     pub(super) fn referenced_by<'a>(results: impl Iterator<Item = &'a ReadSet>) -> Self {
         let mut names = BTreeSet::new();
         for read in results.flat_map(ReadSet::iter) {

@@ -7,8 +7,9 @@
 //! the same to all callers. So there are three layers, each for a narrower group of sidecars:
 //!
 //! 1. All sidecars of a locality. This layer has every name.
-//! 2. Those of them in one namespace. This layer replaces the entries that [differ](differences) for that namespace.
-//! 3. Those of them with the same labels.
+//! 2. The sidecars of that locality in one namespace. This layer replaces the entries that [differ](differences) for
+//!    that namespace.
+//! 3. The sidecars of that locality and namespace with the same labels.
 //!
 //! - A layer compiles an entry again only if something has changed that the entry was compiled from.
 //! - A name beyond the limits has no entry. Without a server, a first call of that name fails.
@@ -61,7 +62,7 @@ pub struct StandbyConfig {
 }
 
 impl StandbyConfig {
-    /// Identifies its content, on every member.
+    /// A digest of the content. Every member computes the same digest.
     pub fn digest(&self) -> u64 {
         self.digest
     }

@@ -40,7 +40,7 @@ pub(super) struct RouteTables {
 #[derive(Debug, Default)]
 pub(super) struct TableContent {
     pub(super) routes: Arc<ResourceMap>,
-    /// Empty without VHDS.
+    /// The VHDS resources of the tables. Empty if the proxy does not use VHDS.
     pub(super) virtual_hosts: Arc<ResourceMap>,
     /// The cluster of a pod's address, which is no host.
     pub(super) pod_cluster: Option<Arc<EncodedResource>>,
@@ -66,7 +66,7 @@ pub(super) struct RouteKey {
 }
 
 impl CompiledMesh {
-    /// A part of the routes of `proxy`. `last`: the same part of its last configuration.
+    /// A part of the routes of `proxy`. `last` is the same part of the proxy's last configuration.
     pub(super) fn tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<RouteTables>>) -> Arc<RouteTables> {
         let is_current = |tables: &RouteTables| tables.dependencies.is_current(&self.changes);
         if let Some(last) = last.filter(|last| is_current(last)) {

@@ -174,7 +174,8 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option
 }
 
 impl CompiledMesh {
-    /// The view of `proxy`. `last`: that of its last configuration.
+    /// The clusters and endpoints of the selected hosts for `proxy`. `last` is the view of the proxy's last
+    /// configuration.
     pub(super) fn view(
         &self,
         proxy: &Proxy,

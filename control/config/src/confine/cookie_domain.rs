@@ -1,3 +1,5 @@
+//! Confines the cookie domain of a tenant's login.
+//!
 //! A browser sends the cookie of a domain to all its hosts. So a tenant's login may span only a domain whose wildcard
 //! the tenant's namespace owns.
 

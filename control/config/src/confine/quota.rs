@@ -80,9 +80,11 @@ pub(super) fn excess_of(mesh: &Mesh, source: &Source) -> Option<Reason> {
     Some(Reason { source: source_of(id).at("spec"), code: "QuotaExceeded", message, suggestion })
 }
 
-/// Says whose routes a route table may copy from a wildcard into the narrower hosts. `copies` has the bytes that each resource needs.
+/// Says whose routes a route table may copy from a wildcard into the narrower hosts. `copies` has the bytes that each
+/// resource needs.
 ///
-/// Other namespaces decide how many such hosts exist. So these copies have their own quota, and beyond it a namespace loses only them.
+/// Other namespaces decide how many such hosts exist. So these copies have their own quota, and a namespace that
+/// exceeds this quota loses only its copies.
 pub(crate) fn may_fall_back(
     snapshot: &Snapshot,
     copies: &[(&StoredResource, usize)],

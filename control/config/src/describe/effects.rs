@@ -37,7 +37,7 @@ use crate::{
     translate::Translator,
 };
 
-/// A service whose requests resources change.
+/// A service for which the effects of resources are described.
 pub(super) struct DescribedService<'a> {
     compiled: &'a CompiledMesh,
     host: &'a Host,
@@ -54,7 +54,8 @@ impl<'a> DescribedService<'a> {
         Self { compiled, host, labels }
     }
 
-    /// `None` if the resource changes nothing here. `routes` are the resource's [served](routes::served) routes.
+    /// What a resource does to the service's requests, in one sentence. `None` if the resource has no effect on them.
+    /// `routes` are the resource's [served](routes::served) routes.
     pub(super) fn effect_of(&self, stored: &Arc<StoredResource>, routes: &Routes) -> Option<String> {
         match &stored.resource.spec {
             Spec::Service(_) | Spec::ServiceEntry(_) | Spec::ServiceImport(_) => self.declaration(stored),

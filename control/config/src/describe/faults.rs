@@ -28,9 +28,9 @@ const CAUSES_MAX: usize = 3;
 /// What is wrong with a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResourceFault {
-    /// Some of its routes are closed, for these causes.
+    /// Some of the resource's routes are closed, for these causes.
     ClosedRoutes(String),
-    /// It is a protection, and none of its targets exists.
+    /// The resource is a protection, and none of its targets exists.
     NoTarget,
 }
 

@@ -15,7 +15,7 @@ use crate::{
     translate::Translator,
 };
 
-/// A listener matters if one of its routes forwards to `host`.
+/// Describes the listeners that have a route to `host`. `None` if no listener has such a route.
 pub(super) fn listeners(
     compiled: &CompiledMesh,
     owner: &StoredResource,
@@ -37,7 +37,7 @@ pub(super) fn listeners(
     (!ports.is_empty()).then(|| format!("Accepts ingress traffic on {}.", ports.join("; ")))
 }
 
-/// A `BackendTLSPolicy` matters if it applies to a port of `host`.
+/// Describes the effect of a `BackendTLSPolicy`. `None` unless the policy applies to a port of `host`.
 pub(super) fn policy(compiled: &CompiledMesh, stored: &StoredResource, host: &Host) -> Option<String> {
     let mut all = host.ports.iter().filter_map(|port| backend_tls(&compiled.snapshot, host, port));
     all.find(|tls| tls.policy == stored.id()).map(|tls| format!("Clients originate TLS with the SNI {}.", tls.sni))

@@ -22,7 +22,7 @@ pub struct RolloutDescription {
     pub spec: Rollout,
     /// The state that the proxies get.
     pub state: RolloutState,
-    /// The `mod_revision` of the stored `RolloutState`, which may be that of an earlier rollout.
+    /// The `mod_revision` of the stored `RolloutState`, which may belong to an earlier rollout.
     pub state_revision: Option<Revision>,
     /// The ready endpoints of the stable version.
     pub stable_endpoints: usize,

@@ -21,7 +21,7 @@ pub(super) fn to(mesh: &Mesh, host: &str) -> Vec<SplitDescription> {
     all.filter(|split| split.destinations.iter().any(|to| to.host == host)).collect()
 }
 
-/// Whether the resource needs to be translated. The annotations of all Ingresses of a cluster would take long.
+/// Whether the resource may have a route to `host`. This cheap check saves translating every Ingress of a cluster.
 pub(super) fn may_route_to(mesh: &Mesh, stored: &StoredResource, host: &str) -> bool {
     let is_host =
         |backend| Resolver::of(mesh).ingress_destination(stored.id(), backend).is_ok_and(|(to, _)| to == host);

@@ -256,8 +256,7 @@ pub(crate) fn inbound(
     }
 }
 
-/// The dynamic forward proxy cluster. Envoy looks the host up in an HTTP filter, see
-/// `http_filters.rs`.
+/// The dynamic forward proxy cluster. Envoy looks the host up in an HTTP filter, see `filters.rs`.
 pub(crate) fn passthrough(mesh: &MeshConfig) -> Cluster {
     let name = string_value(PASSTHROUGH_CLUSTER);
     let service = structure(fields([("host", name.clone()), ("name", name)]));

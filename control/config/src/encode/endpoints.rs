@@ -332,9 +332,9 @@ pub(crate) struct ClusterTarget<'a> {
     pub(crate) version: Option<RolloutVersion<'a>>,
     pub(crate) policy: Policy,
     pub(crate) caller: &'a Caller,
-    /// `None` if the caller may connect to any address.
+    /// The limits on the addresses of a tenant's host. `None` if the caller may connect to any address.
     pub(crate) tenant_addresses: Option<&'a TenantAddresses<'a>>,
-    /// They determine which endpoints accept mutual TLS.
+    /// The `PeerAuthentication` policies that determine which endpoints accept mutual TLS.
     pub(crate) peer_authentications: &'a Policies,
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) trust_domain: &'a TrustDomain,

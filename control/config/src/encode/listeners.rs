@@ -113,8 +113,10 @@ pub(crate) fn http(
     network_filter(HTTP_CONNECTION_MANAGER, any(&manager))
 }
 
+/// Limits the duration of an HTTP connection manager's connections. Any other filter stays unchanged.
+///
 /// Envoy checks a certificate only in the handshake, and keeps a connection's original policies. So its callers must
-/// reconnect soon. Requests in flight are not interrupted. Only the HTTP connection manager is changed.
+/// reconnect soon. Requests in flight are not interrupted.
 pub(crate) fn set_max_connection_duration(filter: &mut Filter) {
     let Some(filter::ConfigType::TypedConfig(config)) = &mut filter.config_type else { return };
     edit(config, |manager: &mut HttpConnectionManager| {

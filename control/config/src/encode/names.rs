@@ -9,7 +9,7 @@ use types::{
 
 use crate::mesh::{Port, Read, record_read};
 
-/// `outbound|9080|v1|reviews.default.svc.cluster.local`
+/// The name of an outbound cluster, such as `outbound|9080|v1|reviews.default.svc.cluster.local`.
 ///
 /// The reference is recorded. That way, a proxy gets the cluster even if it does not get the whole mesh.
 pub(crate) fn outbound_cluster(port: u16, subset: &str, host: &str) -> String {
@@ -41,22 +41,23 @@ pub(crate) fn server_name(port: &Port, subset: &str, host: &str) -> String {
     format!("{MESH_SNI_PREFIX}{}_.{subset}_.{host}", port.number)
 }
 
-/// `inbound|9080||`, with the port of the workload.
+/// The name of the cluster for a port of the workload, such as `inbound|9080||`.
 pub(crate) fn inbound_cluster(port: u16) -> String {
     ClusterName::Inbound(port).to_string()
 }
 
-/// `http.8080`
+/// The name of a gateway's route table for plain HTTP, such as `http.8080`.
 pub(crate) fn gateway_routes(bind: &str, port: u16) -> String {
     if bind.is_empty() { format!("http.{port}") } else { format!("http.{port}.{bind}") }
 }
 
-/// `0.0.0.0_8080`
+/// The name of a listener, such as `0.0.0.0_8080`.
 pub(crate) fn listener(bind: std::net::IpAddr, port: u16) -> String {
     format!("{bind}_{port}")
 }
 
-/// `default/shop`: a secret of the Gateway API, which may be in another namespace than the proxy.
+/// The name of a secret of the Gateway API, such as `default/shop`. The secret may be in another namespace than the
+/// proxy.
 pub(crate) fn secret(id: &Id) -> String {
     format!("{}/{}", id.namespace, id.name)
 }

@@ -47,7 +47,7 @@ impl Version {
 pub struct EncodedResource {
     /// The name by which proxies subscribe to it.
     pub name: Arc<str>,
-    /// Changes when its bytes do.
+    /// The version, which changes when the encoded bytes change.
     pub version: Version,
     /// The encoded message.
     pub body: Any,

@@ -38,7 +38,7 @@ const PEER_METADATA: [&str; 2] = ["x-envoy-peer-metadata", "x-envoy-peer-metadat
 
 /// The settings of the mesh that all routes have.
 pub(crate) struct RouteDefaults {
-    /// The policy of a route without one.
+    /// The retry policy of a route that has no retry policy of its own.
     pub(crate) retry: Retry,
     /// Whether a rewrite of the host keeps the original in `X-Forwarded-Host`.
     pub(crate) appends_forwarded_host: bool,

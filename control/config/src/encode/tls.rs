@@ -94,7 +94,7 @@ pub(crate) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protoc
 /// The credentials that a client takes from a `Secret` instead of from files.
 #[derive(Default)]
 pub(crate) struct Credential {
-    /// PEM.
+    /// The CA certificates that verify the server, as PEM.
     pub(crate) ca_certificates: Option<Vec<u8>>,
     pub(crate) crls: Option<Vec<u8>>,
     /// The name of the secret with the client certificate.

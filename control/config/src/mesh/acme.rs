@@ -136,7 +136,7 @@ pub(crate) fn requests_by_namespace(snapshot: &Snapshot) -> impl Iterator<Item =
     namespaces.into_iter().map(move |namespace| NamespaceRequests::of(snapshot, namespace))
 }
 
-/// The issuer that a Gateway names: that of its namespace, else that of the root namespace.
+/// The issuer that a Gateway names. It is looked up in the Gateway's namespace, and then in the root namespace.
 pub(crate) fn issuer_of<'a>(snapshot: &'a Snapshot, gateway: &StoredResource) -> Option<&'a Arc<StoredResource>> {
     let name = gateway.resource.annotations.get(ISSUER_ANNOTATION)?;
     let find = |namespace: &str| snapshot.get(&Id::new(Kind::AcmeIssuer, namespace, name));

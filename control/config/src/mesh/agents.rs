@@ -1,4 +1,4 @@
-//! Which agents a change may affect: their allowed labels, their probes or their registration entries.
+//! Finds the proxies' agents whose allowed labels, probes or registration entries a change may affect.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,8 @@ use resources::Kind;
 
 use super::{Mesh, Read};
 
-/// The namespaces of those agents; `None` means all. `after` was [made](Mesh::new) from `before`, in any number of steps.
+/// The namespaces of the agents that a change may affect. `None` means all namespaces. `after` was [made](Mesh::new)
+/// from `before`, in any number of steps.
 pub fn affected_agents(before: &Mesh, after: &Mesh) -> Option<BTreeSet<String>> {
     let mut namespaces = BTreeSet::new();
     for part in after.changes.since(&before.changes)?.parts {

@@ -73,12 +73,12 @@ impl Attachments {
         list(&self.all, parent)
     }
 
-    /// The same resources as a map.
+    /// The resources that name `parent`, as a map.
     pub(super) fn index_of(&self, parent: &Id) -> Attached {
         self.all.get(parent).cloned().unwrap_or_default()
     }
 
-    /// The listener sets among them.
+    /// The listener sets that name `gateway` as their parent.
     pub(super) fn listener_sets(&self, gateway: &Id) -> Vec<&StoredResource> {
         list(&self.listener_sets, gateway)
     }

@@ -17,11 +17,11 @@ pub(crate) enum AddressRole {
     Pod,
     Node,
     LoadBalancer,
-    /// The only role whose address a tenant can choose.
+    /// An external IP of a Service. This is the only role whose address a tenant can choose.
     ExternalIp,
 }
 
-/// Each map has reference counts.
+/// The index of the cluster's addresses. Each map has reference counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterAddresses {
     /// The owner is `None` only in the lower bound of a search.

@@ -34,7 +34,7 @@ pub struct ClustersetService<'a> {
 }
 
 impl<'a> ClustersetService<'a> {
-    /// All that any cluster exports, ordered by namespace and name.
+    /// All services that any cluster exports, ordered by namespace and name.
     pub fn all(snapshot: &'a Snapshot) -> Vec<Self> {
         let exports = snapshot.all::<ServiceExport>().map(|(stored, _)| stored.id());
         let imports = snapshot.all::<ServiceImport>().map(|(stored, _)| stored.id());

@@ -18,7 +18,8 @@ use super::{Changes, Read, Snapshot, namespace_trust::has_untrusted_gateways, re
 pub(crate) struct GatewayServiceAccounts(BTreeMap<(String, String), usize>);
 
 impl GatewayServiceAccounts {
-    /// Records a change only if a service account gets its first gateway, or loses its last one.
+    /// Applies a change of the configuration. It records a change in `history` only if a service account gets its first
+    /// gateway, or loses its last one.
     pub(super) fn update(&mut self, changed: &[ChangedResource], history: &mut Changes) {
         let mut has_changed = false;
         for service_account in changed.iter().filter_map(|change| service_account(change.after.as_ref()?)) {
@@ -44,7 +45,7 @@ impl GatewayServiceAccounts {
         self.0.keys().map(|(namespace, _)| namespace.as_str())
     }
 
-    /// The SPIFFE IDs of those that the sidecars of the namespace `own` trust, in order.
+    /// The SPIFFE IDs of the gateways that the sidecars of the namespace `own` trust, in order.
     pub(crate) fn identities(&self, snapshot: &Snapshot, own: &str, trust_domain: &TrustDomain) -> Vec<String> {
         record_read(|| Read::GatewayServiceAccounts);
         self.0

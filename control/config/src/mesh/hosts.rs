@@ -128,10 +128,10 @@ impl Host {
         ports.iter().find(|port| port.protocol == Transport::Udp && port.port == number).and_then(service_port)
     }
 
-    /// Whether both are declared by service entries that form one host.
+    /// Whether both hosts are declared by service entries that form one host.
     ///
-    /// Istio merges all of a namespace. Here an entry adds no endpoints for namespaces that it is not exported to, and a user of
-    /// Kubernetes adds none to an administrator's entry.
+    /// Istio merges all of a namespace. Here an entry adds no endpoints for namespaces that it is not exported to, and
+    /// a user of Kubernetes adds none to an administrator's entry.
     pub(crate) fn merges_with(&self, other: &Self) -> bool {
         let Some((own, theirs)) = self.stored.spec::<ServiceEntry>().zip(other.stored.spec::<ServiceEntry>()) else {
             return false;

@@ -33,7 +33,7 @@ pub struct ResolvedEntry {
     pub name: String,
     /// The SPIFFE ID that it grants.
     pub identity: SpiffeId,
-    /// A workload must have all of them.
+    /// The selectors of the entry. A workload must match all of them.
     pub selectors: Vec<String>,
 }
 

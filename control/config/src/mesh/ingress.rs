@@ -90,7 +90,7 @@ impl<'a> ServedIngress<'a> {
         self.annotations.text("auth-tls-secret").is_some() && !is_off()
     }
 
-    /// The protocol in which it calls its backends, for messages.
+    /// The protocol in which the gateway calls the backends of the Ingress, for messages.
     pub(crate) fn backend_protocol(self) -> String {
         let declared = self.annotations.text("backend-protocol").unwrap_or("HTTP").to_ascii_uppercase();
         if self.annotations.flag("ssl-passthrough", false) { "TLS passthrough".to_owned() } else { declared }
@@ -105,7 +105,7 @@ impl<'a> ServedIngress<'a> {
         })
     }
 
-    /// A suggestion with the whole `ReferenceGrant` that lets it refer to a resource of the core group.
+    /// A suggestion with the whole `ReferenceGrant` that lets the Ingress refer to a resource of the core group.
     pub(crate) fn how_to_grant(self, Id { kind, namespace, name }: &Id) -> String {
         let from = self.namespace();
         let kind = kind.name();
@@ -117,7 +117,7 @@ impl<'a> ServedIngress<'a> {
         )
     }
 
-    /// Whether a `RouteSettings` with authentication targets it.
+    /// Whether a `RouteSettings` with authentication targets the Ingress.
     pub(crate) fn has_authenticating_settings(self, snapshot: &Snapshot) -> bool {
         let id = self.stored.id();
         let all = snapshot.all_in::<RouteSettings>(&id.namespace).filter_map(|stored| stored.spec::<RouteSettings>());

@@ -1,7 +1,8 @@
-//! The names of instances that resolve also while those are not registered.
+//! Maintains the `InstanceName`s, by which the name of an instance resolves even while the instance is not registered.
 //!
-//! - A workload gets one in each Service that selects it, with its last address.
-//! - Only those that workloads have created are ever deleted: with their Service, or the oldest of too many stopped instances.
+//! - A workload gets an `InstanceName` in each Service that selects it, with its last address.
+//! - Only the names that workloads have created are ever deleted. They are deleted with their Service, and the oldest
+//!   are evicted when a Service has too many stopped instances.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -13,7 +14,8 @@ use types::names::UNVERIFIED_ADDRESS_LABEL;
 
 use super::{Changes, Host, Mesh, Read, Snapshot};
 
-/// What an `InstanceName` attaches to. The Service itself as the parent would recompile its routes for each new name.
+/// The parent under which an `InstanceName` is indexed. That parent is not the Service itself, because each new name
+/// would then recompile the Service's routes.
 pub(super) fn parent(id: &Id) -> Option<Id> {
     InstanceName::instance_and_service(id).map(|(_, service)| parent_for(&service))
 }
@@ -60,16 +62,17 @@ fn spec_for(host: &Host, workload: &WorkloadEntry) -> InstanceName {
 /// How the `InstanceName`s have to change for one workload.
 #[derive(Debug, Default)]
 pub struct InstanceNameChanges<'a> {
-    /// Those that it lacks.
+    /// The `InstanceName`s that the workload lacks.
     pub created: Vec<Resource>,
-    /// Those whose address has changed, each with the stored one.
+    /// The `InstanceName`s whose address has changed, each with its stored version.
     pub updated: Vec<(Resource, &'a StoredResource)>,
-    /// Those of stopped instances that exceed the limit.
+    /// The `InstanceName`s of stopped instances that exceed the limit.
     pub evicted: Vec<&'a StoredResource>,
 }
 
 impl Mesh {
-    /// The changes that give the workload of a `WorkloadEntry` its names. A Service that gets one keeps those of at most `stopped_max` stopped instances.
+    /// The changes that give the workload of a `WorkloadEntry` its names. A Service that gets a new name keeps the
+    /// names of at most `stopped_max` stopped instances.
     pub fn instance_name_changes(&self, entry: &Resource, stopped_max: usize) -> InstanceNameChanges<'_> {
         let mut changes = InstanceNameChanges::default();
         let Some(workload) = WorkloadEntry::of(&entry.spec) else { return changes };
@@ -113,8 +116,8 @@ impl Mesh {
 }
 
 impl Snapshot {
-    /// The `InstanceName`s that workloads have created in Services that no longer exist. `checked` is a snapshot without any:
-    /// if neither kind has changed since, this reads nothing.
+    /// The `InstanceName`s that workloads have created in Services that no longer exist. `checked` is a snapshot
+    /// without such orphans. If neither kind has changed since then, this function reads nothing.
     pub fn orphaned_instance_names(&self, checked: Option<&Self>) -> Vec<&StoredResource> {
         if checked.is_some_and(|checked| self.shares(checked, [Kind::Service, Kind::InstanceName])) {
             return Vec::new();

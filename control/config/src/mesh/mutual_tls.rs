@@ -69,7 +69,7 @@ pub(crate) fn is_default(policy: &StoredResource) -> bool {
     policy.resource.annotations.contains_key(DEFAULT_ANNOTATION)
 }
 
-/// The policy without a selector that applies in a namespace. That of the root namespace is the mesh-wide one.
+/// The policy without a selector that applies in a namespace. The root namespace's policy applies to the whole mesh.
 pub(crate) fn namespace_wide<'a>(snapshot: &'a Snapshot, namespace: &str) -> Option<&'a StoredResource> {
     let all = snapshot.all_in::<PeerAuthentication>(namespace).map(|stored| &**stored);
     all.filter(|stored| stored.spec::<PeerAuthentication>().is_some_and(|policy| policy.labels().is_none()))

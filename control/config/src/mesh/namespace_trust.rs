@@ -44,7 +44,8 @@ pub(crate) fn is_confined_in(snapshot: &Snapshot, stored: &StoredResource, names
     stored.id().namespace != namespace && is_by_tenant(snapshot, stored)
 }
 
-/// As [`is_confined_in`], but only for Kubernetes. It serves the rules that the admission of an editor's changes has, too.
+/// As [`is_confined_in`], but only for resources from Kubernetes. It is used for the rules that admission already
+/// enforces on an editor's changes.
 pub(crate) fn is_from_untrusted_namespace(snapshot: &Snapshot, stored: &StoredResource, owner: &str) -> bool {
     stored.resource.is_from_kubernetes() && is_confined_in(snapshot, stored, owner)
 }

@@ -74,7 +74,7 @@ impl Snapshot {
     }
 }
 
-/// The one of Istio's Gateways that owns a host at some proxy.
+/// The Istio Gateway that owns a host at some proxy.
 #[derive(Clone, Copy)]
 pub(crate) struct GatewayOwner<'a> {
     pub(crate) id: &'a Id,
@@ -82,7 +82,7 @@ pub(crate) struct GatewayOwner<'a> {
 }
 
 impl<'a> GatewayOwner<'a> {
-    /// `competes` says whether the proxy has a Gateway.
+    /// Finds the Gateway with the oldest claim to `host`. `competes` says whether the proxy serves a Gateway.
     pub(crate) fn of(
         snapshot: &'a Snapshot,
         host: &str,

@@ -27,7 +27,8 @@ pub struct Peer {
 /// The state that this cluster has synced from a peer, besides its services.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PeerSyncState {
-    /// Before the first sync: the bootstrap trust bundle of the `ClusterPeer`, without a digest.
+    /// The peer's trust bundle. Before the first sync, this is the bootstrap bundle of the `ClusterPeer`, without a
+    /// digest.
     pub trust_bundle: PeerTrustBundle,
     /// Whether a newer `trust_bundle` was rejected.
     pub suspended: bool,
@@ -47,8 +48,8 @@ impl Peer {
         snapshot.all::<ClusterPeer>().filter_map(|(stored, _)| Self::named(snapshot, &stored.id().name)).collect()
     }
 
-    /// The peer with this name. `None` also if its trust domain is an alias of ours or that of an older peer,
-    /// since Kubernetes accepts such a conflict.
+    /// The peer with this name. `None` also if its trust domain is an alias of ours or belongs to an older peer, since
+    /// Kubernetes accepts such a conflict.
     pub fn named(snapshot: &Snapshot, name: &str) -> Option<Self> {
         let declared = snapshot.get(&peer_id(Kind::ClusterPeer, name))?.clone();
         let trust_domain = TrustDomain::parse(&declared.spec::<ClusterPeer>()?.trust_domain).ok()?;
@@ -127,7 +128,7 @@ impl Peer {
         Resource::new(self.state_id(), Spec::PeerState(state))
     }
 
-    /// The state that was synced from it.
+    /// The state that was synced from the peer.
     pub fn sync_state(&self) -> PeerSyncState {
         let first = || PeerState { roots: self.spec().roots.clone(), ..PeerState::default() };
         let PeerState { digest, roots, revocations: crls, suspended, servers, gateways, .. } =

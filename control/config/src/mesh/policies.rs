@@ -38,7 +38,7 @@ pub(crate) fn applies_to(
     })
 }
 
-/// `None` if the Service is missing or selects no workloads.
+/// The selector of a Service. `None` if the Service is missing or selects no workloads.
 pub(crate) fn service_selector<'a>(snapshot: &'a Snapshot, service: &Id) -> Option<&'a BTreeMap<String, String>> {
     Some(&snapshot.get(service)?.spec::<Service>()?.selector).filter(|selector| !selector.is_empty())
 }
@@ -72,7 +72,7 @@ impl AppliedPolicy {
         &self.stored.id().namespace
     }
 
-    /// `NAMESPACE/NAME`.
+    /// The policy's name, as `NAMESPACE/NAME`.
     pub(crate) fn name(&self) -> String {
         format!("{}/{}", self.namespace(), self.stored.id().name)
     }

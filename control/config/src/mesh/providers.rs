@@ -16,7 +16,8 @@ pub(crate) fn provider_host(service: &str, registry: &ServiceRegistry) -> Option
     registry.named(name).iter().find(is_match).cloned()
 }
 
-/// The URL by which the control plane reaches it. It is outside the mesh, so it needs an address of the service's endpoints.
+/// The URL by which the control plane reaches a collector. The control plane is outside the mesh, so it needs the
+/// address of one of the service's endpoints.
 pub(crate) fn collector_url(collector: &Collector, registry: &ServiceRegistry) -> String {
     let (_, name) = namespace_and_host(&collector.service);
     let endpoint = provider_host(&collector.service, registry).and_then(|host| {

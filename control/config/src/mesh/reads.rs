@@ -40,7 +40,8 @@ pub(crate) enum Read {
     ClientCertificates,
     /// The routes, listener sets and policies that name a resource as their parent.
     Attached(Id),
-    /// The listener sets alone. So a route changes nothing that depends only on its Gateway's listeners.
+    /// The listener sets of a Gateway, without its other attachments. So a route changes nothing that depends only on
+    /// its Gateway's listeners.
     ListenerSets(Id),
     /// Which resources of a namespace exceed its quota of routes.
     RouteQuota(String),
@@ -74,7 +75,7 @@ pub(crate) enum Read {
     Frontends,
     /// Which address ranges have pods with a sidecar.
     PodRanges,
-    /// Which have other workloads with a sidecar.
+    /// Which address ranges have other workloads with a sidecar.
     HostRanges,
     /// Which ranges have unverified addresses of this namespace's workloads.
     UnverifiedRanges(String),
@@ -124,7 +125,7 @@ pub(crate) fn record_read(read: impl FnOnce() -> Read) {
     });
 }
 
-/// Computes something, and records what that reads. An outer computation has read it, too.
+/// Computes something, and records what that reads. The reads also count for an enclosing computation.
 pub fn recording<T>(compute: impl FnOnce() -> T) -> (T, ReadSet) {
     /// Restores the outer read set, also after a panic.
     struct Outer(Option<BTreeSet<Read>>);

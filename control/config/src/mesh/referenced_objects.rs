@@ -37,8 +37,8 @@ const KINDS: [Kind; 14] = [
     Kind::TelemetryBackend,
 ];
 
-/// The objects that synced resources name, and the one with the `MeshConfig`. They need not exist. `None` if they are
-/// those of `earlier`.
+/// The objects that synced resources name, and the `ConfigMap` with the `MeshConfig`. They need not exist. `None` if
+/// they are the same as in `earlier`.
 pub fn referenced_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSet<Id>> {
     let is_same = |earlier: &Mesh| {
         mesh.snapshot.shares(&earlier.snapshot, KINDS)

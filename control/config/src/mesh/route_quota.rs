@@ -9,7 +9,7 @@ use resources::Id;
 
 use super::{ByAge, OrderedMap, Read, ReadSet, record_read};
 
-/// A clone shares most of its memory.
+/// The cost of the tenants' routes in each namespace. A clone shares most of its memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RouteQuota {
     pub(crate) namespaces: OrderedMap<String, NamespaceRoutes>,
@@ -20,7 +20,8 @@ pub(crate) struct RouteQuota {
 /// The resources with routes that tenants have written in one namespace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NamespaceRoutes {
-    /// A resource has no measurement while the older resources are far beyond the quota.
+    /// The resources with their measurements, the oldest first. A resource has no measurement while the older resources
+    /// are far beyond the quota.
     pub(crate) resources: OrderedMap<ByAge, Option<Arc<Measurement>>>,
     pub(crate) excesses: Arc<BTreeMap<Id, Excess>>,
 }
@@ -29,7 +30,7 @@ pub(crate) struct NamespaceRoutes {
 #[derive(Debug, Default)]
 pub(crate) struct Measurement {
     pub(crate) served: RouteCost,
-    /// A closed route has only its matches.
+    /// The cost of the routes if they are closed. A closed route has only its matches.
     pub(crate) closed: RouteCost,
     /// The hosts of the routes. All wildcards count as `*`.
     pub(crate) hosts: Vec<String>,
@@ -62,7 +63,7 @@ pub(crate) struct Excess {
 }
 
 impl RouteQuota {
-    /// `None` if the resource is within the quota, or if no tenant has written it.
+    /// How a resource exceeds the quota. `None` if the resource is within the quota, or if no tenant has written it.
     pub(crate) fn excess(&self, id: &Id) -> Option<&Excess> {
         record_read(|| Read::RouteQuota(id.namespace.clone()));
         self.namespaces.get(&id.namespace)?.excesses.get(id)

@@ -30,19 +30,20 @@ pub(crate) struct AppliedScript<'a> {
 }
 
 impl AppliedScript<'_> {
-    /// Whether it applies to an inbound listener, or to a gateway's listener, whose port has one of these numbers.
+    /// Whether the script applies to an inbound listener, or to a gateway's listener, whose port has one of these
+    /// numbers.
     pub(crate) fn applies_to_port(&self, mode: WorkloadMode, numbers: &[u16]) -> bool {
         // The ports of a script beyond the quota get no filter chains of their own, so it has to close all ports.
         self.spec.matches(mode, |port| self.is_beyond_quota || numbers.iter().any(|own| u32::from(*own) == port))
     }
 
-    /// Whether it applies to any outbound request of a sidecar. With a Service as its target, Istio runs a script at a
-    /// waypoint, which gets only the requests to that Service.
+    /// Whether the script applies to any outbound request of a sidecar. With a Service as its target, Istio runs a
+    /// script at a waypoint, which gets only the requests to that Service.
     pub(crate) fn applies_outbound(&self) -> bool {
         !self.spec.scope().has_targets() && self.spec.matches(WorkloadMode::Client, |_| true)
     }
 
-    /// The ports to which its outbound requests are limited. Empty if it applies to all ports.
+    /// The called ports to which the script is limited for outbound requests. Empty if the script applies to all ports.
     pub(crate) fn called_ports(&self) -> Vec<u32> {
         let is_limited = !self.spec.matches(WorkloadMode::Client, |_| false);
         self.spec
@@ -51,7 +52,7 @@ impl AppliedScript<'_> {
             .collect()
     }
 
-    /// The ports of a pod that need filter chains of their own for it.
+    /// The ports of a pod that need filter chains of their own for the script.
     pub(crate) fn ports(&self) -> impl Iterator<Item = u16> {
         self.spec.ports().filter(|_| !self.is_beyond_quota).filter_map(|port| u16::try_from(port).ok())
     }

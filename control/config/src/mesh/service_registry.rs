@@ -91,9 +91,10 @@ pub(crate) struct Host {
     pub(crate) workloads: Vec<Arc<StoredResource>>,
     /// The workloads that the endpoint slices of a Service list.
     pub(crate) listed: Vec<Arc<StoredResource>>,
-    /// If it is merged from several service entries, the host as each declares it. Its own comes first.
+    /// The host as each service entry declares it, if the host is merged from several entries. The declaration of
+    /// `stored` comes first.
     pub(crate) merged: Vec<Arc<Host>>,
-    /// Whether a tenant has declared it. Only the hosts of a service registry know that.
+    /// Whether a tenant has declared the host. This field is set only for the hosts of a service registry.
     pub(crate) is_by_tenant: bool,
 }
 
@@ -192,7 +193,7 @@ impl Host {
         visible(&self.export_to, self.namespace(), client_namespace)
     }
 
-    /// Whether load balancers may choose this one of its endpoints.
+    /// Whether load balancers may choose `workload`, which is an endpoint of the host.
     pub(crate) fn is_ready(&self, workload: &WorkloadEntry) -> bool {
         !workload.labels.contains_key(types::pod::STATE_LABEL)
             || self.stored.spec::<Service>().is_some_and(|service| service.publish_not_ready_addresses)
@@ -202,7 +203,8 @@ impl Host {
         self.endpoints().iter().any(|(_, workload)| self.is_ready(workload))
     }
 
-    /// Its endpoints, also unready ones, but no [terminating](Self::terminating) ones. Those that are resources of their own have a name.
+    /// Its endpoints, also unready ones, but no [terminating](Self::terminating) ones. An endpoint has an ID if it is a
+    /// resource of its own.
     pub(crate) fn endpoints(&self) -> Vec<(Option<&Id>, &WorkloadEntry)> {
         let mut all: Vec<_> = self.declarations().flat_map(Self::declared_endpoints).collect();
         if !self.merged.is_empty() {
@@ -212,7 +214,8 @@ impl Host {
         all
     }
 
-    /// The endpoints that serve a port, each with its own port. Those of a merged service entry serve only the ports of that entry.
+    /// The endpoints that serve a port, each with its own port. The endpoints of a merged service entry serve only the
+    /// ports of that entry.
     pub(crate) fn endpoints_at(&self, port: &Port) -> Vec<(Option<&Id>, &WorkloadEntry, u16)> {
         let mut all = Vec::new();
         for host in self.declarations() {
@@ -237,7 +240,7 @@ impl Host {
         listed.chain(selected.map(|(id, workload)| (Some(id), workload))).collect()
     }
 
-    /// The selected workloads that are stopping. Its other instances can still call them.
+    /// The selected workloads that are stopping. The host's other instances can still call them.
     pub(crate) fn terminating(&self) -> impl Iterator<Item = (&Id, &WorkloadEntry)> {
         record_read(|| Read::Workloads(self.name.clone()));
         self.selected().filter(|(_, workload)| workload.is_terminating())
@@ -566,7 +569,8 @@ impl ServiceRegistry {
         self.hosts.values().filter_map(move |declared| self.first_visible(declared, client_namespace))
     }
 
-    /// The host with this FQDN. Of several, the one used by namespaces that declare none themselves.
+    /// The host with this FQDN. If several have that name, returns the host for the namespaces that declare none
+    /// themselves.
     pub(crate) fn first(&self, name: &str) -> Option<&Arc<Host>> {
         self.named(name).first()
     }
@@ -577,7 +581,7 @@ impl ServiceRegistry {
         self.hosts.get(name).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Whether it has more than `count` names.
+    /// Whether the service registry has more than `count` names.
     pub(crate) fn has_more_than(&self, count: usize) -> bool {
         record_read(|| Read::MoreHostsThan(count));
         self.hosts.len() > count

@@ -25,7 +25,7 @@ pub(crate) struct SidecarScope<'a> {
 }
 
 impl<'a> SidecarScope<'a> {
-    /// The scope of a sidecar with these labels. Without an `outboundTrafficPolicy`, that of the mesh applies.
+    /// The scope of a sidecar with these labels. Without an `outboundTrafficPolicy`, the mesh's policy applies.
     pub(crate) fn of(snapshot: &'a Snapshot, namespace: &'a str, labels: &BTreeMap<String, String>) -> Self {
         let found = sidecar_of(snapshot, namespace, labels);
         let own = found.and_then(|(_, sidecar)| sidecar.outbound_traffic_policy.as_ref());
@@ -69,7 +69,8 @@ impl<'a> SidecarScope<'a> {
     }
 }
 
-/// The `Sidecar` that applies to a workload: the oldest that selects its labels, else that of its namespace, else that of the mesh.
+/// The `Sidecar` that applies to a workload: the oldest that selects its labels, else the default of its namespace,
+/// else the default of the mesh.
 pub(crate) fn sidecar_of<'a>(
     snapshot: &'a Snapshot,
     namespace: &str,

@@ -55,7 +55,7 @@ pub(crate) fn telemetry_of<'a>(
 /// How requests are traced.
 #[derive(Debug, PartialEq)]
 pub(crate) struct TracingSettings {
-    /// Empty means all backends that accept traces.
+    /// The providers that get the spans. Empty means all backends that accept traces.
     pub(crate) providers: Vec<String>,
     /// The random sampling percentage.
     pub(crate) sampling: f64,
@@ -68,7 +68,7 @@ pub(crate) struct TracingSettings {
 }
 
 impl AppliedTelemetry<'_> {
-    /// `None` if requests are not traced.
+    /// The tracing settings for one side of the proxy. `None` if requests are not traced.
     pub(crate) fn traces(&self, side: Side) -> Option<TracingSettings> {
         let settings = &self.snapshot.mesh_config;
         let defaults = settings.default_providers.as_ref().map(|providers| &providers.tracing[..]).unwrap_or_default();
@@ -92,7 +92,8 @@ impl AppliedTelemetry<'_> {
         })
     }
 
-    /// The providers that get logs, each with its filter. `all`: those of entries that name none.
+    /// The providers that get logs, each with its filter. An entry that names no provider gets `all`, unless the mesh
+    /// has default providers.
     pub(crate) fn logs(&self, side: Side, all: &[String]) -> BTreeMap<String, Option<String>> {
         let defaults = self.snapshot.mesh_config.default_providers.as_ref();
         let defaults = defaults.map(|defaults| &defaults.access_logging[..]).unwrap_or_default();

@@ -74,7 +74,8 @@ impl<'a> TenantAddresses<'a> {
 }
 
 impl Mesh {
-    /// What an address is, if the tenant's resource `referrer` may not lead there. `None` for a name that only DNS can decide.
+    /// Describes an address that the tenant's resource `referrer` may not lead to. `None` if the address is allowed, or
+    /// if it is a name that only DNS can decide.
     pub(crate) fn address_refusal(&self, referrer: &Id, address: &str) -> Option<&'static str> {
         let literal = if address.trim_end_matches('.') == "localhost" { "127.0.0.1" } else { address };
         let ip = effective_address(literal.parse().ok()?);

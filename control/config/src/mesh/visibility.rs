@@ -11,7 +11,7 @@ use resources::{Id, Kind, ROOT_NAMESPACE, Spec, StoredResource, kinds::service::
 use super::{ChangedResource, Snapshot, namespace_trust::trust_changed};
 
 impl Snapshot {
-    /// The `exportTo` that the `MeshConfig` gives to a resource with the list `own`. `None` if its own applies.
+    /// The `exportTo` that the `MeshConfig` gives to a resource with the list `own`. `None` if `own` applies.
     pub(crate) fn export_to_of_mesh_config(&self, stored: &StoredResource, own: &[String]) -> Option<Vec<String>> {
         if !self.is_discovered(&stored.id().namespace) {
             return Some(vec!["~".to_owned()]);

@@ -97,7 +97,7 @@ impl WorkloadAddresses {
         self.pod_ranges.keys()
     }
 
-    /// The ranges of the other workloads for a client in `namespace`, such as `10.0.3.*`.
+    /// The ranges of the workloads that are no pods, for a client in `namespace`, such as `10.0.3.*`.
     pub(crate) fn host_ranges(&self, namespace: &str) -> BTreeSet<&String> {
         record_read(|| Read::HostRanges);
         record_read(|| Read::UnverifiedRanges(namespace.to_owned()));

@@ -39,7 +39,7 @@ pub struct Conditions<'a> {
 }
 
 impl<'a> Conditions<'a> {
-    /// Computes nothing yet.
+    /// Prepares to compute statuses in `compiled`. Each status is computed only when it is requested.
     pub fn new(compiled: &'a CompiledMesh) -> Self {
         Self { compiled, translator: Translator::new(compiled), of_kinds: RefCell::default() }
     }

@@ -1,6 +1,7 @@
 //! Warns of subsets whose labels match none of a host's endpoints, and of rollouts that would get no traffic.
 //!
-//! It runs only for the resources of a change. As a check of references, it would run again whenever a workload starts or stops.
+//! This check runs only for the resources of a change. As a check of references, it would run again whenever a workload
+//! starts or stops.
 
 use std::collections::BTreeSet;
 

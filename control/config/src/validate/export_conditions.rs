@@ -16,7 +16,7 @@ type Condition = (&'static str, bool, &'static str, String);
 /// A reason and a message.
 type Problem = (&'static str, String);
 
-/// Empty for a resource of another kind.
+/// The conditions of a `ServiceExport`. Empty for a resource of another kind.
 pub(super) fn of(compiled: &CompiledMesh, id: &Id) -> Vec<Condition> {
     if id.kind != Kind::ServiceExport {
         return Vec::new();

@@ -7,7 +7,8 @@ use resources::{
 
 use crate::mesh::{Snapshot, mutual_tls::namespace_wide};
 
-/// An edit of the mode itself says what it does, and gets no warning.
+/// The warning for a change that deletes or displaces the mesh-wide `STRICT` policy. An edit of that policy's mode is
+/// explicit, and gets no warning.
 pub(super) fn warning(before: &Snapshot, after: &Snapshot) -> Option<FieldError> {
     let is_strict = |stored: &StoredResource| {
         let mtls = stored.spec::<PeerAuthentication>().and_then(|policy| policy.mtls.as_ref());

@@ -1,6 +1,8 @@
-//! Warns of policies that select a proxyless gRPC workload, and that gRPC cannot enforce. The crate `proxyless` makes them fail closed.
+//! Warns of policies that select a proxyless gRPC workload, and that gRPC cannot enforce. The crate `proxyless` makes
+//! them fail closed.
 //!
-//! It runs only for the resources of a change. As a check of references, it would run again whenever a workload starts or stops.
+//! This check runs only for the resources of a change. As a check of references, it would run again whenever a workload
+//! starts or stops.
 
 use resources::{
     FieldError, Id, Spec,

@@ -178,12 +178,12 @@ pub(crate) struct References {
 }
 
 impl References {
-    /// For errors that are shown to a user.
+    /// An empty result whose errors will get suggestions, because a user reads them.
     pub(super) fn with_suggestions() -> Self {
         Self { suggestions_left: SUGGESTIONS_MAX, ..Self::default() }
     }
 
-    /// Checks those of `targets` that the translator's mesh has.
+    /// Runs the checks for each of `targets` that exists in the translator's mesh.
     pub(super) fn check<'a>(
         mut self,
         translator: &Translator<'_>,

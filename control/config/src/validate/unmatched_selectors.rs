@@ -18,7 +18,10 @@ use crate::mesh::Snapshot;
 /// Maximum number of labels that a warning suggests.
 const SUGGESTED_MAX: usize = 5;
 
-/// A policy may precede its workloads. So there is no warning if a Service has its labels, or if no workload has their keys.
+/// The warning for a policy whose selector matches no workload.
+///
+/// A policy may precede its workloads. So there is no warning if a Service has its labels, or if no workload has their
+/// keys.
 pub(super) fn warning(resource: &Resource, snapshot: &Snapshot) -> Option<FieldError> {
     let selector = match &resource.spec {
         Spec::AuthorizationPolicy(policy) => policy.scope().selector,

@@ -6,7 +6,7 @@ use resources::{FieldError, covers, kinds::api::ApiProduct};
 
 use crate::mesh::Snapshot;
 
-/// One warning for each such host. A change to `dryRun` gets none: its effect is explicit.
+/// One warning for each host that loses its last `ApiProduct`. A change to `dryRun` gets none: its effect is explicit.
 pub(super) fn warnings(before: &Snapshot, after: &Snapshot) -> Vec<FieldError> {
     let enforced = || after.all::<ApiProduct>().filter(|(_, product)| !product.dry_run);
     let is_protected = |host: &str| enforced().flat_map(|(_, product)| &product.hosts).any(|own| covers(own, host));

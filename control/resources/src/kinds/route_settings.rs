@@ -114,7 +114,8 @@ impl RouteSettings {
 
 impl ConfigKind for RouteSettings {
     const NAMES: KindNames = KindNames::meshstore("RouteSettings", "routesettings", &[]);
-    /// So a large change stores it before the route that it protects.
+    /// A `RouteSettings` does have references. But a change of several transactions stores the kinds without references
+    /// first, and a route must not be stored before the settings that protect it.
     const HAS_REFERENCES: bool = false;
 
     fn validate(&self, check: &mut ResourceCheck) {

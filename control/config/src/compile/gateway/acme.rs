@@ -39,10 +39,11 @@ const DISABLED_FILTERS: [&str; 8] = [
     BUFFER,
 ];
 
-/// The virtual hosts that have a challenge: its route, and then those that `hosts` has for the host.
+/// The virtual hosts that have a pending challenge. Each gets the challenge's route, followed by its routes from
+/// `hosts`.
 ///
-/// `serves`: whether the port is for a host. `redirects`: whether one of `hosts` redirects to HTTPS. Envoy applies `require_tls`
-/// before any route, so a route takes its place.
+/// `serves` says whether the port serves a host. `redirects` says whether one of `hosts` redirects to HTTPS. Such a
+/// host gets a redirecting route, because Envoy would apply `require_tls` before the challenge's route.
 pub(super) fn challenged_hosts(
     gateways: Gateways<'_>,
     port: u16,

@@ -111,12 +111,12 @@ pub(super) struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    /// `earlier` belongs to the last version of the same proxy's tables.
+    /// Creates an encoder. It reuses `earlier`, the routes from the last version of the same proxy's tables.
     pub(super) fn new(gateways: Gateways<'a>, earlier: Option<&'a GatewayRoutes>) -> Self {
         Self { gateways, earlier, used: RefCell::default() }
     }
 
-    /// What the next version can reuse.
+    /// Returns the encoded routes that the next version of the tables can reuse.
     pub(super) fn finish(self) -> GatewayRoutes {
         self.used.into_inner()
     }

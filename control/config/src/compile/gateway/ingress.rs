@@ -84,7 +84,7 @@ struct NamedHandshake<'a> {
 }
 
 impl<'a> Gateways<'a> {
-    /// The class that the proxy serves. One without a resource opens no port before its first Ingress.
+    /// The class that the proxy serves. A class without a resource opens no port before its first Ingress.
     pub(super) fn ingress_class(self) -> Option<Class<'a>> {
         let class = Class::of_proxy(&self.compiled.snapshot, &self.proxy.namespace, &self.proxy.labels);
         class.filter(|class| class.stored.is_some() || class.ingresses().next().is_some())

@@ -1,4 +1,4 @@
-//! What the TCP listeners of a gateway expect from the load balancer in front, and what they believe of it.
+//! Configures a gateway's TCP listeners for the load balancer in front of them, and decides how far they trust it.
 
 use proto::envoy::config::listener::v3::Listener;
 use xds::PublicUrlRules;
@@ -13,7 +13,8 @@ use crate::{
 };
 
 impl Gateways<'_> {
-    /// A `ProxySettings` overrides the `ConfigMap` of the gateway's `IngressClass`.
+    /// Makes the listeners expect the PROXY protocol, and trust the load balancer, as far as the settings say so. A
+    /// `ProxySettings` overrides the `ConfigMap` of the gateway's `IngressClass`.
     pub(in crate::compile) fn trust_load_balancer(self, listeners: &mut [Listener], settings: &AppliedSettings<'_>) {
         let class = self.ingress_class();
         let has_flag = |key: &str| class.is_some_and(|class| class.settings().flag(key, false));

@@ -33,7 +33,7 @@ pub(super) fn with_any_port(host: &str) -> StringMatch {
     StringMatch::Regex(format!("{host}:[0-9]+"))
 }
 
-/// The routes, only for the requests with a matching authority.
+/// Restricts `routes` to the requests whose authority matches.
 pub(super) fn only_for(authority: StringMatch, mut routes: Vec<HttpRoute>) -> Vec<HttpRoute> {
     let condition = HeaderMatch::new(":authority", authority);
     for matched in routes.iter_mut().flat_map(|route| &mut route.matches) {

@@ -39,7 +39,7 @@ use crate::{
 pub(super) struct PartialRouteTable {
     /// The name, the domains and the routes of each.
     virtual_hosts: Vec<(String, Vec<String>, Vec<HttpRoute>)>,
-    /// Routes for what no domain can name: a CIDR range, and a wildcard with any port. Each with the length of its
+    /// Routes for what no domain can name: a CIDR range, and a wildcard with any port. Each entry has the length of its
     /// prefix or suffix.
     pub(super) by_pattern: Vec<(usize, Vec<HttpRoute>)>,
     /// The domains of Services with any port.
@@ -61,7 +61,7 @@ impl PartialRouteTable {
         self.virtual_hosts.push((name, domains, routes));
     }
 
-    /// Adds a port of a host by its names. `is_default`: also by its names without a port.
+    /// Adds a port of a host by its names. If `is_default`, the names also match without a port.
     pub(super) fn add_port(&mut self, names: &[String], port: u16, is_default: bool, routes: Vec<HttpRoute>) {
         let Some(first) = names.first().filter(|_| !routes.is_empty()) else { return };
         let with_port = names.iter().map(|name| format!("{name}:{port}"));
@@ -146,7 +146,8 @@ pub(in crate::compile) struct HostRoutes {
 }
 
 impl HostRoutes {
-    /// Compiles the routes of the host `name`. If another table has equal ones with equal dependencies, returns those.
+    /// Compiles the routes of the host `name`. If another table has equal routes with equal dependencies, both tables
+    /// share them.
     pub(super) fn compile(
         compiled: &CompiledMesh,
         proxy: &Proxy,

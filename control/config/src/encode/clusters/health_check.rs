@@ -16,7 +16,7 @@ use resources::{
 
 use crate::encode::wire::{boolean, duration, number};
 
-/// Envoy's form, for a cluster of `host` whose endpoints speak `protocol`.
+/// Encodes a health check for a cluster of `host` whose endpoints speak `protocol`.
 pub(crate) fn health_check(check: &HealthCheck, host: &str, protocol: Protocol) -> WireCheck {
     let host = host.trim_start_matches("*.");
     let checker = match (&check.http, &check.grpc) {

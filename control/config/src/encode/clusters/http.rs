@@ -66,7 +66,8 @@ impl Version {
         }
     }
 
-    /// `by_mesh`: whether HTTP/1.1 is upgraded if the pool does not specify it.
+    /// The version for a port with the `declared` protocol and these pool settings. `by_mesh` says whether HTTP/1.1 is
+    /// upgraded to HTTP/2 where the pool leaves that open.
     pub(super) fn of_pool(declared: Protocol, pool: &ConnectionPoolSettings, by_mesh: bool) -> Self {
         let http = pool.http.clone().unwrap_or_default();
         match (declared, http.h2_upgrade_policy) {
@@ -78,7 +79,7 @@ impl Version {
         }
     }
 
-    /// The protocol of all connections, if they have the same.
+    /// The protocol of all connections. `None` if the protocol depends on the request.
     pub(super) fn protocol(self) -> Option<Protocol> {
         match self {
             Self::Fixed(protocol) => Some(protocol),
@@ -87,8 +88,8 @@ impl Version {
     }
 }
 
-/// The `typed_extension_protocol_options` of a cluster. Routes may send requests to any port, so one for TCP has them if the
-/// policy has HTTP settings.
+/// The `typed_extension_protocol_options` of a cluster. Routes may send requests to any port, so a cluster for TCP also
+/// has these options if the policy has HTTP settings.
 pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any> {
     let tcp = policy.pool.tcp.clone().unwrap_or_default();
     let http = policy.pool.http.clone().unwrap_or_default();

@@ -20,7 +20,7 @@ use crate::{
     mesh::destination_rules::Policy,
 };
 
-/// A number for which 0 means that it is not set.
+/// Wraps a number for protobuf. Returns `None` for 0, which means that the number is not set.
 pub(super) fn unless_zero(value: u32) -> Option<UInt32Value> {
     number(value).filter(|_| value != 0)
 }
@@ -29,7 +29,7 @@ pub(super) fn optional_duration(value: Option<GoDuration>) -> Option<Duration> {
     value.map(|value| duration(value.0))
 }
 
-/// Limits that are not set get the largest value, because Envoy's defaults are low.
+/// The circuit breakers of a cluster. Limits that are not set get the largest value, because Envoy's defaults are low.
 pub(super) fn circuit_breakers(policy: &Policy) -> CircuitBreakers {
     let limit = |limit: u32| unless_zero(limit).or(number(u32::MAX));
     let http = policy.pool.http.clone().unwrap_or_default();
@@ -80,7 +80,7 @@ pub(super) fn outlier_detection(policy: &Policy) -> Option<OutlierDetection> {
     Some(detection)
 }
 
-/// Each value is that of the rule, else that of the mesh.
+/// The TCP keepalive of a cluster. Each value comes from the destination rule (`own`), or else from the mesh.
 pub(super) fn keepalive(
     own: Option<&destination_rule::TcpKeepalive>,
     mesh: Option<&destination_rule::TcpKeepalive>,

@@ -39,7 +39,8 @@ pub(super) fn metadata(policy: &Policy) -> HashMap<String, Any> {
     entry.into_iter().collect()
 }
 
-/// Gives each TCP proxy of an Envoy the settings of its destination. Of weighted ones the first wins, as in Istio.
+/// Gives each TCP proxy of an Envoy the settings of its destination. Among weighted destinations the first wins, as in
+/// Istio.
 pub(crate) fn add_to_listeners(listeners: &mut [Listener], mesh: &Mesh, proxy: &Proxy) {
     if proxy.client.has(Feature::ClusterTcpSettings) {
         return;

@@ -90,7 +90,8 @@ fn set_by_policy(cluster: &mut Cluster, destination: &ClusterTarget<'_>, policy:
     cluster.transport_socket = Some(tls::origination(&settings, credential, &host.name, protocol));
 }
 
-/// The ALPN protocol. As for TCP, there is none if connections differ: a proxy offers what it opens each one for.
+/// The protocol that the cluster offers by ALPN. It is TCP, which offers none, if the cluster's connections differ in
+/// their protocol. A proxy then offers the protocol for which it opens each connection.
 pub(super) fn alpn(destination: &ClusterTarget<'_>, version: Version) -> Protocol {
     version.protocol().filter(|_| destination.port.protocol != Protocol::Unknown).unwrap_or(Protocol::Tcp)
 }

@@ -270,14 +270,15 @@ fn endpoint_of(peer: &Peer, gateway: SocketAddr, server_name: Option<&str>, weig
 /// endpoint updates.
 #[derive(Clone, Copy)]
 pub(crate) enum Fallback {
-    /// It chooses another instance.
+    /// The gateway chooses another instance.
     AnyInstance,
-    /// It closes the connection: another instance might not be in the caller's subset, or have the name that it has called.
+    /// The gateway closes the connection. Another instance might not be in the caller's subset, or might not have the
+    /// name that the caller has used.
     None,
 }
 
 impl Fallback {
-    /// The SNI of an instance. `all`: that of all workloads of its port.
+    /// The SNI of an instance. `all` is the SNI for all workloads of the instance's port.
     pub(crate) fn server_name(self, instance: &str, all: &str) -> String {
         let label = match self {
             Self::AnyInstance => "any",
@@ -287,7 +288,8 @@ impl Fallback {
     }
 }
 
-/// Equal on all members, and for as long as the workload keeps its address and labels.
+/// The ID by which peers name an instance. It is equal on all members, and stays the same while the workload keeps its
+/// address, ports and labels.
 pub(crate) fn instance_id(workload: &WorkloadEntry) -> String {
     let WorkloadEntry { address, ports, labels, .. } = workload;
     let ports = ports.iter().map(|(name, port)| format!("{name}:{port}"));

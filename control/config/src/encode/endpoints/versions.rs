@@ -30,8 +30,8 @@ impl<'a> RolloutVersion<'a> {
         format!("{VERSION_SUBSET_PREFIX}{}", self.own)
     }
 
-    /// Selects its workloads. While none is ready, the stable version serves, then any but the canary, and the canary last. So a
-    /// rollout never takes a service down, and a wrong `stable` does not promote the canary.
+    /// Selects the workloads of this version. While none is ready, the stable version serves, then any but the canary,
+    /// and the canary last. So a rollout never takes a service down, and a wrong `stable` does not promote the canary.
     pub(crate) fn selector(self, host: &Host) -> impl Fn(&WorkloadEntry) -> bool + use<'a> {
         let serving = [self.own, self.stable].into_iter().find(|version| ready_endpoints(host, version) > 0);
         let has_others = serving.is_none()

@@ -70,7 +70,8 @@ struct Rules {
 }
 
 impl Authorization {
-    /// `namespace` and `labels` are those of the workload. `authorizer` finds the provider of a `CUSTOM` policy by its name.
+    /// Collects the policies for a workload of `namespace` with these labels. `authorizer` finds the provider of a
+    /// `CUSTOM` policy by its name.
     pub(crate) fn of(
         context: &MeshContext,
         namespace: &str,
@@ -93,7 +94,7 @@ impl Authorization {
         }
     }
 
-    /// The names of the policies of which one has to allow a request, if there is any.
+    /// The names of the enforced `ALLOW` policies. If there are any, one of them has to allow each request.
     pub(crate) fn allowing(&self) -> Vec<String> {
         let enforced = self.policies.iter().filter(|one| one.policy().action == Action::Allow && !one.is_dry_run);
         enforced.map(AppliedPolicy::name).collect()

@@ -71,7 +71,7 @@ struct Provider {
 /// The rules of all policies that name one provider.
 pub(crate) struct CustomRules<'a> {
     pub(crate) rules: Rbac,
-    /// `None`: what the rules match is denied.
+    /// The provider that checks the matching requests. With `None`, those requests are denied.
     pub(crate) provider: Option<GatedProvider<'a>>,
 }
 
@@ -85,7 +85,7 @@ pub(crate) struct GatedProvider<'a> {
 }
 
 impl Providers {
-    /// `authorizer` finds a provider by its name.
+    /// Resolves the providers that `policies` name. `authorizer` finds a provider by its name.
     pub(crate) fn new(
         policies: &[AppliedPolicy],
         authorizer: impl Fn(&str) -> Option<ExternalAuth>,
@@ -102,7 +102,8 @@ impl Providers {
         Self(names.map(|provider| (provider.name.clone(), find(&provider.name))).collect())
     }
 
-    /// `rules_of`: the rules of a policy, by their names.
+    /// Groups the rules of the `CUSTOM` policies by provider. `rules_of` returns the rules of one policy, each with its
+    /// name.
     pub(crate) fn custom_rules(
         &self,
         policies: &[AppliedPolicy],

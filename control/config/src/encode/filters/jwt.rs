@@ -45,7 +45,7 @@ const PLACEHOLDER_JWKS: &str = r#"{"keys":[{"kty":"EC","alg":"ES256","crv":"P-25
 /// The claims that are always split at spaces. Source: Istio.
 const SPACE_DELIMITED: [&str; 2] = ["scope", "permission"];
 
-/// `None` if no policy applies to a workload of `namespace` with these labels.
+/// The `jwt_authn` filter for a workload of `namespace` with these labels. `None` if no policy applies to the workload.
 pub(crate) fn filter(
     snapshot: &Snapshot,
     namespace: &str,

@@ -123,7 +123,7 @@ fn with_mtls<'a>(context: &MeshContext, host: &'a Host, port: &Port) -> Vec<(&'a
         .collect()
 }
 
-/// Whether a host has ready workloads, of which peers can call none.
+/// Whether a host has ready workloads, but none with the mutual TLS that peers need to call it.
 pub(crate) fn lacks_mtls(context: &MeshContext, host: &Host) -> bool {
     host.has_ready_endpoint() && host.ports.iter().all(|port| with_mtls(context, host, port).is_empty())
 }

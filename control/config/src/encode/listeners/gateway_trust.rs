@@ -81,7 +81,8 @@ pub(crate) fn apply(listeners: &mut [Listener], context: &MeshContext, proxy: &P
     }
 }
 
-/// For an Envoy sidecar: removes the headers of API products, unless the caller is a gateway. Empty while the mesh has no product.
+/// The header mutations by which an Envoy sidecar removes the headers of API products, unless the caller is a gateway.
+/// Empty while the mesh has no product.
 pub(crate) fn api_header_mutations(context: &MeshContext, proxy: &Proxy) -> Vec<HeaderMutation> {
     if context.snapshot.all::<ApiProduct>().next().is_none() {
         return Vec::new();

@@ -49,7 +49,8 @@ pub(crate) fn target_port(pod: &Pod, port: &Port) -> Option<u16> {
     }
 }
 
-/// The proxy with the inbound ports of its pod, if it is the sidecar of one. The last represents all other ports.
+/// Adds the inbound ports of its pod to a sidecar. The last port represents all other ports. Any other proxy stays
+/// unchanged.
 pub(crate) fn with_ports(context: &MeshContext, proxy: &Proxy) -> Proxy {
     let Some(pod) = proxy.sidecar_pod().filter(|_| proxy.client.has(Feature::Capture)) else { return proxy.clone() };
     let mut ports = port_level_overrides(&context.peer_authentications.of(&proxy.namespace), &proxy.labels);
@@ -68,7 +69,7 @@ pub(crate) fn with_ports(context: &MeshContext, proxy: &Proxy) -> Proxy {
     Proxy { inbound: all.map(inbound).collect(), ..proxy.clone() }
 }
 
-/// Moves the filter chains of all inbound listeners of a pod into the one for its other ports.
+/// Moves the filter chains of all inbound listeners of a pod into its catch-all listener.
 pub(crate) fn merge_inbound(listeners: &mut Vec<Listener>, proxy: &Proxy) {
     if proxy.sidecar_pod().is_none() {
         return;
@@ -152,7 +153,7 @@ impl<'a> DestinationPod<'a> {
         }
     }
 
-    /// The cluster for its ports with mutual TLS.
+    /// The cluster for the pod's ports with mutual TLS.
     pub(crate) fn cluster(&self) -> Cluster {
         let Self { context, namespace, entry, hosts, .. } = self;
         let identity = format!("spiffe://{}/ns/{namespace}/sa/{}", context.trust_domain, entry.service_account);

@@ -14,7 +14,7 @@ use resources::kinds::config_map::{ForwardClientCert, MeshConfig};
 
 use crate::encode::{filters::ListenerClass, wire::boolean};
 
-/// A connection manager that has only these settings.
+/// A connection manager that has only the settings for the proxy's own headers.
 pub(crate) fn manager(class: ListenerClass, settings: &MeshConfig) -> HttpConnectionManager {
     let headers = settings.proxy_headers();
     let server_name = headers.server.filter(|server| !server.disabled).unwrap_or_default().value;
@@ -38,7 +38,8 @@ pub(crate) fn manager(class: ListenerClass, settings: &MeshConfig) -> HttpConnec
     }
 }
 
-/// Whether inbound listeners append to the `x-forwarded-client-cert` of gateways: unless the mesh has chosen a mode for sidecars.
+/// Whether inbound listeners append to the `x-forwarded-client-cert` of gateways. They do, unless the mesh has chosen a
+/// mode for sidecars.
 pub(crate) fn appends_for_gateways(settings: &MeshConfig) -> bool {
     mode(settings.proxy_headers().forwarded_client_cert).is_none()
 }

@@ -66,7 +66,7 @@ struct PortLimit<'a> {
 }
 
 impl MeshContext {
-    /// Whether this proxy enforces the `RateLimit`. No other may take its tokens.
+    /// Whether this proxy enforces the `RateLimit`. No other proxy may take the limit's tokens.
     pub fn enforces(&self, proxy: &Proxy, limit: &StoredResource) -> bool {
         let proxy = complete_proxy(&self.snapshot, proxy);
         limit.spec().is_some_and(|spec| is_for(&self.snapshot, limit, spec, &proxy))

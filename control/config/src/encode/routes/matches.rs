@@ -73,7 +73,7 @@ fn claim(ClaimMatch { path, value, is_inverted }: &ClaimMatch) -> MetadataMatche
     MetadataMatcher { invert: *is_inverted, ..claim_matcher(&path, &value) }
 }
 
-/// `None` for a presence match.
+/// Encodes a condition on a string. `None` for a presence match.
 pub(super) fn string(matched: &StringMatch) -> Option<StringMatcher> {
     let pattern = match matched {
         StringMatch::Present => return None,

@@ -18,7 +18,7 @@ const HOST_ATTEMPTS: i64 = 5;
 /// With `retryRemoteLocalities`, this many attempts go to each priority. Source: Istio.
 const ATTEMPTS_PER_PRIORITY: i32 = 2;
 
-/// `None` if nothing is retried.
+/// Encodes a retry policy. `None` if nothing is retried.
 pub(super) fn encode(retry: &Retry) -> Option<RetryPolicy> {
     const BY_STATUS: &str = "retriable-status-codes";
     let mut conditions: Vec<_> = retry.conditions.iter().map(String::as_str).collect();

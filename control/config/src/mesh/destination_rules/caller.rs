@@ -1,4 +1,4 @@
-//! What the clusters of a proxy depend on. Proxies that are equal in this share them.
+//! The properties of a proxy that its clusters depend on. Proxies with equal properties share their clusters.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +8,15 @@ pub(crate) struct Caller {
     pub(crate) namespace: String,
     /// Its locality, and the labels that some rule matches on.
     pub(crate) labels: BTreeMap<String, String>,
-    /// Whether it gets the private keys that rules without a `workloadSelector` name. As in Istio, only gateways do.
+    /// Whether the proxy gets the private keys that rules without a `workloadSelector` name. As in Istio, only gateways
+    /// do.
     pub(crate) gets_keys: bool,
-    /// A gateway's clients choose their version of HTTP without knowing the server.
+    /// Whether the proxy is a gateway. A gateway's clients choose their version of HTTP without knowing the server.
     pub(crate) is_gateway: bool,
-    /// Whether it must check the addresses of a host. It is set only when the caller is reduced for that host.
+    /// Whether the proxy must check the addresses of a host. This field is set only when the caller is reduced for that
+    /// host.
     pub(crate) has_address_limits: bool,
-    /// Envoy cannot distinguish the instances behind an east-west gateway, and does not isolate the clients of a shared connection.
+    /// The kind of xDS client. Envoy cannot distinguish the instances behind an east-west gateway, and does not isolate
+    /// the clients of a shared connection.
     pub(crate) client: model::Client,
 }

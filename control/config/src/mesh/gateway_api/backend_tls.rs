@@ -18,9 +18,9 @@ use crate::mesh::{Host, Port, Snapshot};
 pub(crate) struct BackendTls<'a> {
     pub(crate) policy: &'a Id,
     pub(crate) sni: String,
-    /// The certificate needs one of these DNS or URI SANs.
+    /// The accepted DNS or URI SANs. The backend's certificate needs one of them.
     pub(crate) names: Vec<String>,
-    /// PEM, which is empty if none is valid. `None`: the system trust store.
+    /// The trusted CA certificates as PEM, which is empty if none is valid. `None` means the system's trust store.
     pub(crate) ca_certificates: Option<Vec<u8>>,
 }
 
@@ -84,7 +84,8 @@ fn oldest<'a>(
     policies.find(|(_, policy)| policy.target_refs.iter().any(is_match))
 }
 
-/// `None` if it names none.
+/// The Secret with the client certificate that a Gateway presents to backends. `None` if the Gateway names no
+/// certificate.
 pub(crate) fn gateway_certificate<'a>(
     gateway: &KubernetesGateway,
     id: &Id,

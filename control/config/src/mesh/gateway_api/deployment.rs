@@ -19,7 +19,7 @@ pub struct DeployedGateway {
     pub namespace: String,
     /// The TCP ports of its listeners, and of those of its listener sets.
     pub ports: BTreeSet<u16>,
-    /// Their UDP ports. A gateway has at least one port of either protocol.
+    /// The UDP ports of the same listeners. A gateway has at least one port of either protocol.
     pub udp_ports: BTreeSet<u16>,
     /// The `ConfigMap` of its `infrastructure.parametersRef`.
     pub parameters: Option<Arc<StoredResource>>,

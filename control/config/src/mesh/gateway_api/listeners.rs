@@ -171,8 +171,8 @@ fn conflict(listener: &ListenerSpec, owner: &Id, other: &ListenerSpec) -> Option
 }
 
 impl Resolver<'_> {
-    /// Checks that this mesh serves the Gateways of the class `name`. `is_from_kubernetes`: those in Kubernetes, where Istio may
-    /// run, too.
+    /// Checks that this mesh serves the Gateways of the class `name`. `is_from_kubernetes` says whether the Gateways
+    /// are in Kubernetes, where Istio may run beside this mesh.
     pub(crate) fn check_class(self, name: &str, is_from_kubernetes: bool) -> Result<(), ConditionError> {
         let id = Id::new(Kind::GatewayClass, "", name);
         let stored = self.snapshot.get(&id);

@@ -19,11 +19,11 @@ const INVALID_CERTIFICATE: &str = "InvalidCertificateRef";
 #[derive(Default)]
 pub(crate) struct Termination<'a> {
     pub(crate) mode: TlsMode,
-    /// Each has a certificate.
+    /// The Secrets with the listener's certificates.
     pub(crate) secrets: Vec<(Id, &'a Secret)>,
     /// The CA certificates that verify clients, PEM.
     pub(crate) ca_certificates: Option<Vec<u8>>,
-    /// Their CRLs, PEM.
+    /// The CRLs of those CAs, as PEM.
     pub(crate) crls: Option<Vec<u8>>,
     /// Whether a client is accepted with a certificate of another CA.
     pub(crate) allow_insecure_fallback: bool,

@@ -25,7 +25,7 @@ use super::{
 
 pub(super) use table::VALUE_BYTES_MAX;
 
-/// The field of a class's key in messages begins with this.
+/// The prefix of the field by which messages name a key of a class's `ConfigMap`.
 pub(crate) const KEY_FIELD: &str = "spec.parameters.";
 
 /// A setting that does not work as it is written.
@@ -34,9 +34,9 @@ pub(crate) struct Finding {
     pub(crate) field: String,
     pub(crate) message: String,
     pub(crate) suggestion: String,
-    /// Whether the routes that it applies to respond with status 503.
+    /// Whether the routes that the setting applies to respond with status 503.
     pub(crate) closes: bool,
-    /// Whether it applies only to one block of a snippet, which has routes of its own.
+    /// Whether the finding applies only to one block of a snippet, which has routes of its own.
     pub(crate) is_of_block: bool,
 }
 
@@ -55,7 +55,7 @@ impl Finding {
         Self { closes: true, ..Self::warning(field, message, suggestion) }
     }
 
-    /// Whether it closes all routes to which its setting applies.
+    /// Whether the finding closes all routes to which its setting applies.
     pub(crate) fn closes_all(&self) -> bool {
         self.closes && !self.is_of_block
     }
@@ -77,7 +77,7 @@ pub(crate) struct Annotations<'a> {
     pub(super) own: Option<&'a BTreeMap<String, String>>,
     /// The class's `ConfigMap`.
     pub(super) defaults: Option<&'a BTreeMap<String, String>>,
-    /// Otherwise only the keys of [`Place::AnyClass`] have values.
+    /// Whether the class has the dialect of ingress-nginx. Otherwise only the keys of [`Place::AnyClass`] have values.
     pub(super) is_nginx: bool,
 }
 
@@ -291,7 +291,7 @@ fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// A wildcard is left out, although a header's name may have it.
+/// Whether `text` is a header name of at most 256 bytes. `*` and `%` are refused, although HTTP allows them in a name.
 pub(super) fn is_token(text: &str) -> bool {
     text.len() <= 256 && HeaderName::from_str(text).is_ok() && !text.contains(['*', '%'])
 }
@@ -333,8 +333,8 @@ pub(crate) struct AuthUrl {
 }
 
 impl AuthUrl {
-    /// `own_host` replaces `$host` in the authority. The client must not choose the server that authorizes it, so that host
-    /// cannot be a wildcard.
+    /// Parses the value of an `auth-url`. `own_host` replaces `$host` in the authority. The client must not choose the
+    /// server that authorizes it, so that host cannot be a wildcard.
     pub(crate) fn parse(text: &str, own_host: &str) -> Option<Self> {
         let (scheme, rest) = text.split_once("://").filter(|(scheme, _)| ["http", "https"].contains(scheme))?;
         let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));

@@ -21,7 +21,7 @@ type Memo<K, V> = RefCell<BTreeMap<K, (Arc<V>, ReadSet)>>;
 /// The locations of a host, by Ingress.
 pub(crate) struct MergedHost<'a> {
     pub(crate) host: IngressHost<'a>,
-    /// In the order of their precedence.
+    /// The locations, in the order of their precedence.
     pub(crate) locations: Vec<Location<'a>>,
     /// The indexes of the locations that each Ingress has, or for which it is the canary.
     used: BTreeMap<&'a Id, Vec<usize>>,

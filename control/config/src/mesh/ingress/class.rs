@@ -39,7 +39,7 @@ pub(crate) enum Dialect {
 pub struct Class<'a> {
     pub(crate) snapshot: &'a Snapshot,
     pub(crate) name: &'a str,
-    /// `None` for a class that exists without a resource.
+    /// The `IngressClass` resource. `None` for a class that exists without a resource.
     pub(crate) stored: Option<&'a Arc<StoredResource>>,
     pub(crate) dialect: Dialect,
     /// The `ConfigMap` of ingress-nginx, which stands in for the parameters of a class that has not moved yet.
@@ -80,7 +80,7 @@ fn controller_config_map<'a>(snapshot: &'a Snapshot, class: Option<&Arc<StoredRe
 }
 
 impl<'a> Class<'a> {
-    /// `None` if there is no such class, or if it belongs to another controller.
+    /// The class with this name. `None` if there is no such class, or if it belongs to another controller.
     pub(crate) fn named(snapshot: &'a Snapshot, name: &'a str) -> Option<Self> {
         let stored = snapshot.get(&Id::new(Kind::IngressClass, "", name));
         let controller = stored.and_then(|stored| {
@@ -102,7 +102,7 @@ impl<'a> Class<'a> {
         snapshot.all::<IngressClass>().filter_map(|(stored, _)| Self::named(snapshot, &stored.id().name))
     }
 
-    /// `None` if this mesh does not serve the resource as an Ingress.
+    /// The class of an Ingress. `None` if this mesh does not serve the resource as an Ingress.
     pub fn of_ingress(snapshot: &'a Snapshot, stored: &'a StoredResource) -> Option<Self> {
         Self::named(snapshot, class_name(snapshot, stored)).filter(|class| class.serve(stored).is_some())
     }
@@ -117,8 +117,8 @@ impl<'a> Class<'a> {
         is_nginx.then_some(Self { snapshot, name, stored: class, dialect: Dialect::Nginx, found_parameters })
     }
 
-    /// The class that a gateway proxy serves. That proxy gets keys from all namespaces, and in Kubernetes any user can give a pod
-    /// a label. So the namespace has to be right, too.
+    /// The class that a gateway proxy serves. That proxy gets keys from all namespaces, and in Kubernetes any user can
+    /// give a pod a label. So the labels do not suffice: the proxy must also run in a namespace that the class allows.
     pub(crate) fn of_proxy(
         snapshot: &'a Snapshot,
         namespace: &str,
@@ -142,7 +142,8 @@ impl<'a> Class<'a> {
         self.stored?.resource.annotations.get(NAMESPACE_ANNOTATION).map(String::as_str)
     }
 
-    /// Its resource, if this mesh writes the status of its Ingresses. Two controllers would overwrite each other's addresses.
+    /// The class's resource, if this mesh writes the status of its Ingresses. Two controllers would overwrite each
+    /// other's addresses.
     pub fn publisher(self) -> Option<&'a StoredResource> {
         let stored = self.stored?;
         let controller = stored.spec::<IngressClass>()?.controller.as_str();
@@ -189,7 +190,7 @@ impl<'a> Class<'a> {
         Some(parse_reference(kind, self.settings().text(key)?, &self.parameters()?.namespace))
     }
 
-    /// `None` unless the resource is an Ingress of this class.
+    /// An Ingress as this class reads it. `None` unless the resource is an Ingress of this class.
     pub(crate) fn serve(self, stored: &'a StoredResource) -> Option<ServedIngress<'a>> {
         let spec = stored.spec()?;
         // The classes that need no resource do not exist in Kubernetes, where nothing would deploy their gateways.

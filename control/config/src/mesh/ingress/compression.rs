@@ -13,7 +13,7 @@ const DEFAULT_TYPES: &str = "application/atom+xml application/javascript applica
     text/x-component";
 
 impl Class<'_> {
-    /// `None` if the class does not turn compression on.
+    /// The compression settings of the class's gateway. `None` if the class does not turn compression on.
     pub(crate) fn proxy_settings(self) -> Option<ProxySettings> {
         let settings = self.settings();
         let mut algorithms = Vec::new();

@@ -28,11 +28,12 @@ pub(crate) struct IngressHost<'a> {
     pub(crate) class: Class<'a>,
     /// A DNS name, a wildcard, or `*`.
     pub(crate) name: &'a str,
-    /// The oldest first, without the canaries.
+    /// The Ingresses of the host, the oldest first. Canaries are not among them.
     pub(crate) ingresses: Vec<ServedIngress<'a>>,
     canaries: Vec<ServedIngress<'a>>,
     pub(crate) owner: HostOwner<'a>,
-    /// The owner's namespace if it has an Ingress for exactly this host, and otherwise the namespace of the oldest Ingress.
+    /// The namespace that decides the settings of the whole host. That is the owner's namespace if it has an Ingress
+    /// for exactly this host, and otherwise the namespace of the oldest Ingress.
     pub(crate) decider: &'a str,
     /// By the namespaces that have Ingresses of tenants. The empty key is for all other namespaces.
     shared: OnceLock<BTreeMap<String, SharedSettings>>,
@@ -47,13 +48,13 @@ pub(crate) struct SharedSettings {
     is_regex: bool,
     /// The findings about the class that close each Ingress which inherits their setting.
     pub(crate) closing_keys: Vec<Finding>,
-    /// An annotation of an Ingress that closes them all.
+    /// An annotation of an Ingress that closes all these locations.
     pub(crate) closed_by: Option<Finding>,
     /// Whether any Ingress has an entry in `tls`.
     pub(crate) has_tls_entry: bool,
     /// The header directives of the `http` block and of the `server` block.
     pub(crate) snippet_headers: Vec<Arc<Headers>>,
-    /// The rules for addresses that a location inherits from those blocks.
+    /// The rules for addresses that a location inherits from the `http` and `server` blocks.
     pub(crate) snippet_access: Vec<AccessRule>,
     /// The indexes of the Ingresses whose `server-snippet` applies to the whole host.
     host_snippets: Vec<usize>,

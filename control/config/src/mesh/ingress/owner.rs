@@ -14,7 +14,7 @@ const SHARED_ANNOTATION: &str = "meshstore.io/shared-with";
 /// The owner of one host of a class.
 pub(crate) struct HostOwner<'a> {
     class: Class<'a>,
-    /// `None` if the host is open to all namespaces.
+    /// The namespace that owns the host. `None` if the host is open to all namespaces.
     pub(crate) namespace: Option<&'a str>,
     /// The owner's oldest Ingress for the host.
     ingress: Option<&'a Id>,

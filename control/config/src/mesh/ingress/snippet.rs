@@ -40,7 +40,7 @@ pub(crate) struct Snippet {
     pub(crate) access: Vec<AccessRule>,
     /// The cases of its `if`, `return` and `rewrite` directives, in their order.
     steps: Vec<Case>,
-    /// In the order of their precedence.
+    /// The `location` blocks, in the order of their precedence.
     pub(crate) locations: Vec<LocationBlock>,
     /// The request headers whose formats read the response of the `auth-url`.
     pub(crate) auth_request_headers: Vec<(String, String)>,
@@ -64,16 +64,16 @@ pub(crate) struct AccessRule {
 #[derive(Clone, Debug)]
 pub(crate) struct LocationBlock {
     pub(crate) modifier: Modifier,
-    /// Empty for a regular expression.
+    /// The path of the block. Empty for a regular expression.
     pub(crate) path: String,
-    /// Together they match all requests of the block.
+    /// The cases, which together match all requests of the block.
     pub(crate) cases: Vec<Case>,
 }
 
 /// The requests that a snippet treats alike. In a list of cases, the first case that matches applies.
 #[derive(Clone, Debug)]
 pub(crate) struct Case {
-    /// All of these must hold.
+    /// The conditions on a request, all of which must hold.
     pub(crate) conditions: Vec<HeaderMatch>,
     /// The header directives of the blocks around the case, the outermost block first.
     pub(crate) headers: Vec<Arc<Headers>>,
@@ -83,13 +83,14 @@ pub(crate) struct Case {
 /// What happens to the requests of a case.
 #[derive(Clone, Debug)]
 pub(crate) enum Outcome {
-    /// The snippet only changes their headers.
+    /// The requests go on. The snippet only changes their headers.
     Proceed,
     /// The gateway responds before it checks addresses and credentials.
     Reply(Reply),
-    /// They end in a `location` of the snippet, which has no backend. A client that these rules allow gets status 404.
+    /// The requests end in a `location` of the snippet, which has no backend. A client that these rules allow gets
+    /// status 404.
     NotFound(Arc<[AccessRule]>),
-    /// They get status 503, for this reason.
+    /// The requests get status 503, for this reason.
     Closed(String),
 }
 

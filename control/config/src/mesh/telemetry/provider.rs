@@ -13,13 +13,13 @@ pub(crate) const PROMETHEUS: &str = "prometheus";
 /// Where a signal goes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Provider<'a> {
-    /// The control plane sends it to a backend, by this name.
+    /// The control plane sends the signal to a backend, by this name.
     Backend,
-    /// The proxy writes it to a file of its host. `None`: the `MeshConfig` says which.
+    /// The proxy writes the signal to a file of its host. With `None`, the `MeshConfig` names the file.
     File(Option<&'a FileLog>),
-    /// Prometheus scrapes it.
+    /// Prometheus scrapes the signal.
     Scraped,
-    /// The mesh cannot use it. The `MeshConfig` got a warning.
+    /// The mesh cannot use the provider. The `MeshConfig` got a warning.
     Unusable,
 }
 

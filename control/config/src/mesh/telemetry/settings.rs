@@ -17,14 +17,15 @@ pub struct TelemetrySettings {
     pub backends: BTreeMap<String, BackendSettings>,
     /// The SLOs, by namespace and name.
     pub objectives: BTreeMap<(String, String), SloSettings>,
-    /// Namespace and name of all stored SLOs. One that cannot be decoded is not evaluated, but keeps its history.
+    /// Namespace and name of all stored SLOs. An SLO that cannot be decoded is not evaluated, but keeps its history.
     pub stored_objectives: Vec<(String, String)>,
     /// The hosts of the Services that have a rollout, or still the state of one.
     pub rollout_hosts: BTreeSet<String>,
 }
 
 impl TelemetrySettings {
-    /// A provider in the `MeshConfig` is used only if no `TelemetryBackend` has its name.
+    /// Collects the telemetry settings of a mesh. A provider in the `MeshConfig` is used only if no `TelemetryBackend`
+    /// has its name.
     pub fn new(mesh: &Mesh) -> Self {
         let snapshot = &mesh.snapshot;
         let providers = snapshot.mesh_config.extension_providers.iter().filter_map(|provider| {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use model::{HeaderMatch, HttpMatch, PathMatch, StringMatch};
 use resources::kinds::gateway_api::{Match, MatchType, Path, ValueMatch};
 
-/// The greater match comes first. The fields are in the order of their importance.
+/// The precedence of a match. The greater match comes first. The fields are in the order of their importance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Precedence {
     path: PathPrecedence,

@@ -17,7 +17,8 @@ use crate::{
     translate::{basic_auth, source_of, with_return_url},
 };
 
-/// A CA has no credentials, and cert-manager may add this path to an Ingress that asks for them.
+/// The path of ACME's HTTP-01 challenges. A CA has no credentials, and cert-manager may add this path to an Ingress
+/// that asks for credentials.
 pub(super) const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 const BODY_BYTES_MAX: u64 = 1 << 20;
 const CLIENT_LIMITS: [&str; 3] = ["limit-rps", "limit-rpm", "limit-connections"];
@@ -262,7 +263,7 @@ impl ClientValidation {
     }
 }
 
-/// `None` if the routes of `namespace` ask for no certificate.
+/// How the routes of `namespace` check client certificates. `None` if they ask for no certificate.
 pub(crate) fn client_validation(host: &IngressHost<'_>, namespace: &str) -> Result<Option<ClientValidation>, Finding> {
     let snapshot = host.class.snapshot;
     let Some(ingress) = host.shared(namespace).verifies_clients.map(|index| host.ingresses[index]) else {

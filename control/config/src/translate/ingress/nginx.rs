@@ -205,7 +205,8 @@ impl Translation<'_> {
         Some(Policy::new(self.source(author, "affinity"), PolicyKind::SessionPersistence(session)))
     }
 
-    /// The header decides first, then the cookie, then the weight. All other settings are those of the main Ingress.
+    /// Splits the `main` route of a location between its backend and its canary. The header decides first, then the
+    /// cookie, then the weight. All other settings are those of the main Ingress.
     pub(super) fn with_canary(self, location: &Location<'_>, main: HttpRoute) -> Vec<HttpRoute> {
         let canary =
             location.canary.as_ref().and_then(|one| Some((one.ingress.annotations, self.destination(one).ok()?)));
@@ -263,7 +264,8 @@ fn same_path_redirect(name: &str, redirect: Redirect) -> HttpRoute {
     HttpRoute { policies, ..HttpRoute::new(name, Action::Redirect(redirect)) }
 }
 
-/// ingress-nginx serves `/healthz`, and Azure's guide for it points the load balancer's probe there.
+/// The route that responds to `/healthz` with status 200. ingress-nginx serves that path, and Azure's guide points the
+/// load balancer's probe there.
 pub(crate) fn health_route() -> HttpRoute {
     let matches = vec![HttpMatch::of_path(PathMatch::Exact("/healthz".to_owned()))];
     HttpRoute { matches, ..HttpRoute::new("healthz", Action::status(200)) }
@@ -286,7 +288,7 @@ fn rewrite(location: &Location<'_>) -> Option<PathRewrite> {
     Some(PathRewrite::Regex { pattern: location.regex(), substitution: target.replace('$', "\\") })
 }
 
-/// A `rewrite-target` that is a URL redirects.
+/// The redirect of a location whose `rewrite-target` is a whole URL. `None` for any other location.
 pub(super) fn rewrite_to_url(location: &Location<'_>) -> Option<Reply> {
     location.ingress.annotations.text("rewrite-target").filter(|target| is_url(target))?;
     Reply::of_rewrite(&location.regex(), &rewrite_target(location)?, &[])

@@ -43,7 +43,10 @@ pub(super) fn check(mesh: &Mesh, references: &mut References) {
     }
 }
 
-/// The message does not name the namespaces of the selected pods, because an impostor's namespace must not be suggested for trust.
+/// Reports a Gateway that selects only pods of other, untrusted namespaces.
+///
+/// The message does not name the namespaces of the selected pods, because an impostor's namespace must not be suggested
+/// for trust.
 pub(super) fn check_selector(gateway: &Gateway, stored: &StoredResource, mesh: &Mesh, references: &mut References) {
     if stored.resource.is_from_kubernetes() && selects_only_untrusted_pods(mesh, stored, gateway) {
         let message = format!(
@@ -54,7 +57,8 @@ pub(super) fn check_selector(gateway: &Gateway, stored: &StoredResource, mesh: &
     }
 }
 
-/// A gateway's secrets are in the namespace of its proxy, which the resource does not name.
+/// Reports the Secrets of a Gateway that exist in no namespace. The Secrets belong in the namespace of the gateway's
+/// proxy, which the resource does not name.
 pub(super) fn check_secrets(
     gateway: &Gateway,
     stored: &StoredResource,

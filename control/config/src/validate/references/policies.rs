@@ -109,7 +109,7 @@ pub(super) fn check_deny_rules(
     }
 }
 
-/// Finds ports of Services where the ports of workloads belong.
+/// Reports a policy that names the port of a Service, where it should name the port of the workload.
 pub(super) fn check_ports(
     stored: &StoredResource,
     policy: &AuthorizationPolicy,
@@ -191,7 +191,8 @@ pub(crate) fn check_targets(scope: Scope<'_>, policy: &Id, snapshot: &Snapshot, 
     }
 }
 
-/// Of the `PeerAuthentication` policies without a selector in one namespace, only one applies.
+/// Reports a `PeerAuthentication` that another policy shadows. Only one policy without a selector applies in a
+/// namespace.
 pub(super) fn check_precedence(policy: &StoredResource, snapshot: &Snapshot, references: &mut References) {
     let id = policy.id();
     if let Some(other) = namespace_wide(snapshot, &id.namespace).filter(|other| other.id() != id && !is_default(policy))

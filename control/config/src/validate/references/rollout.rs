@@ -5,7 +5,8 @@ use resources::{Id, Protocol, did_you_mean, kinds::service::Service};
 use super::References;
 use crate::mesh::{Mesh, rollouts::has_versions};
 
-/// The analysis needs requests, and the traffic split needs endpoints that proxies load balance across.
+/// Checks that the Service of a rollout exists, and is suitable. The analysis needs requests, and the traffic split
+/// needs endpoints that proxies load balance across.
 pub(super) fn check(id: &Id, mesh: &Mesh, references: &mut References) {
     let name = mesh.snapshot.domain.fqdn(&id.name, &id.namespace);
     let Some(host) = mesh.registry.find(&name, &id.namespace).filter(|host| host.is_service()) else {

@@ -46,7 +46,8 @@ pub(super) fn check_addresses(stored: &StoredResource, mesh: &Mesh, references: 
     }
 }
 
-/// A name that a workload has created is deleted with its Service, so it does not keep that from being deleted.
+/// Checks that the Service of an `InstanceName` exists. A name that a workload has created is exempt, because it is
+/// deleted with its Service.
 pub(super) fn check_instance_name(stored: &StoredResource, snapshot: &Snapshot, references: &mut References) {
     if let Some((_, service)) = InstanceName::instance_and_service(stored.id())
         && !stored.is_by_workload

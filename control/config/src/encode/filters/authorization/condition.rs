@@ -51,7 +51,7 @@ pub(crate) struct RuleConditions {
 }
 
 impl<T> Condition<T> {
-    /// All must hold. Without conditions, that is always so.
+    /// The conjunction of `conditions`. It is always true for an empty list.
     pub(super) fn all(conditions: Vec<Self>) -> Self {
         match <[Self; 1]>::try_from(conditions) {
             Ok([one]) => one,
@@ -60,7 +60,7 @@ impl<T> Condition<T> {
         }
     }
 
-    /// Whether it is always true.
+    /// Whether the condition is always true.
     pub(crate) fn is_always(&self) -> bool {
         match self {
             Self::Always(always) => *always,
@@ -70,7 +70,7 @@ impl<T> Condition<T> {
         }
     }
 
-    /// One must hold.
+    /// The disjunction of `conditions`: one of them must hold.
     pub(super) fn any(conditions: Vec<Self>) -> Self {
         match <[Self; 1]>::try_from(conditions) {
             Ok([one]) => one,
@@ -78,7 +78,8 @@ impl<T> Condition<T> {
         }
     }
 
-    /// One of `some` must hold, and none of `none`. An empty list means no condition.
+    /// The conditions for a field and its negation, such as `paths` and `notPaths`. One of `some` must hold, and none
+    /// of `none`. An empty list means no condition.
     pub(super) fn values(some: &[String], none: &[String], condition: impl Fn(&str) -> Self) -> Vec<Self> {
         let any = |values: &[String]| {
             (!values.is_empty()).then(|| Self::any(values.iter().map(|value| condition(value)).collect()))

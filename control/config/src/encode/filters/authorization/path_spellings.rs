@@ -7,7 +7,8 @@ use super::condition::{Condition, PermissionMatcher};
 use crate::encode::wire::safe_regex_matcher;
 
 impl Condition<PermissionMatcher> {
-    /// Widens the paths that make a request count, and none that exempts it. `counts`: whether a request that matches is counted.
+    /// Extends the paths that make a request count to all their spellings. Paths that exempt a request stay as they
+    /// are. `counts` says whether a request that matches this condition is counted.
     pub(crate) fn with_path_spellings(self, counts: bool) -> Self {
         let each =
             |inner: Vec<Self>| -> Vec<Self> { inner.into_iter().map(|one| one.with_path_spellings(counts)).collect() };

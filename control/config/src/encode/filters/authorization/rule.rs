@@ -17,11 +17,12 @@ use crate::encode::wire::{exact_matcher, match_header, safe_regex_matcher};
 /// The port for which a rule is compiled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Port<'a> {
-    /// The numbers by which a policy may name it. With [`ANY_PORT`], each connection has its own.
+    /// The numbers by which a policy may name the port. With [`ANY_PORT`], the number depends on the connection.
     pub(crate) numbers: &'a [u16],
-    /// It carries HTTP requests.
+    /// Whether the port carries HTTP requests.
     pub(crate) is_http: bool,
-    /// The mesh's trust domain and its aliases. In principals and trust domains, `cluster.local` and each of them mean all.
+    /// The mesh's trust domain and its aliases. In principals and trust domains, `cluster.local` and each of these
+    /// names stand for all of them.
     pub(crate) trust_domains: &'a [String],
     /// The trust domains of other clusters, unless they are aliases.
     pub(crate) federated: &'a [String],

@@ -223,7 +223,7 @@ fn check(step: &str) -> [HttpFilter; 2] {
     })
 }
 
-/// No filter if there are no mutations.
+/// The filter that applies these mutations to request headers. The result is empty if there are no mutations.
 pub(super) fn mutate_headers(request_mutations: Vec<HeaderMutation>) -> Vec<HttpFilter> {
     if request_mutations.is_empty() {
         return Vec::new();
@@ -248,7 +248,7 @@ pub(super) fn take_credentials(selector: Option<&HttpFilter>, has_provider: bool
     filters
 }
 
-/// The limits before the key check, the products, and the limits after it.
+/// The HTTP filters in their order: the limits before the API key check, the products, and the limits after that check.
 pub(super) fn http_filters(
     before: &[&PortLimit<'_>],
     selector: Option<&HttpFilter>,
@@ -369,8 +369,10 @@ fn expression(key: &str, text: String, skip_if_error: bool) -> ActionSpecifier {
     ActionSpecifier::Extension(TypedExtensionConfig { name, typed_config: Some(any(&config)) })
 }
 
-/// Envoy's network rate limit filter runs before the TLS handshake, where a client has no identity. So `ext_authz` is used, with
-/// one filter for each rule, since a check carries no metadata.
+/// The network filters that enforce a rate limit on connections.
+///
+/// Envoy's network rate limit filter runs before the TLS handshake, where a client has no identity. So `ext_authz` is
+/// used, with one filter for each rule, since a check carries no metadata.
 pub(super) fn connections(limit: &PortLimit<'_>) -> Vec<Filter> {
     let prefix = shadow_prefix(limit);
     let shadow = NetworkRbac {

@@ -44,22 +44,22 @@ pub(super) enum Place {
     AnyClass,
 }
 
-/// Each route of an Ingress has a copy of most values.
+/// The maximum size of a setting's value. It is limited because each route of an Ingress has a copy of most values.
 pub(in crate::mesh::ingress) const VALUE_BYTES_MAX: usize = 32 << 10;
 
 /// What a setting's value has to be.
 #[derive(Clone, Copy)]
 pub(super) enum Syntax {
-    /// A description for the user, and the check.
+    /// A value that a function checks. The string describes the valid values to the user.
     Value(&'static str, fn(&str) -> bool),
     /// One of these words, in any case.
     Choice(&'static str),
     /// The words that are honoured, and the further words that ingress-nginx knows. It ignores any other value.
     Subset(&'static str, &'static str),
-    /// ingress-nginx replaces an invalid value by the default.
+    /// A syntax for which ingress-nginx replaces an invalid value by the default.
     Lenient(&'static Syntax),
     Snippet,
-    /// It tunes nginx, and clients notice no difference without it.
+    /// The setting tunes nginx, and clients notice no difference without it.
     Harmless,
     /// The gateway lacks the feature.
     Unsupported,

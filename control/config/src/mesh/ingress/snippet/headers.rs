@@ -155,7 +155,8 @@ impl Headers {
         changes(&self.request)
     }
 
-    /// `default_type` is the `Content-Type` of a body that the gateway sends itself, unless a directive sets one.
+    /// Translates the directives to policies of the model. `default_type` is the `Content-Type` of a body that the
+    /// gateway sends itself, unless a directive sets one.
     pub(crate) fn into_policies(mut self, default_type: Option<&str>) -> Vec<PolicyKind> {
         let mut response = changes(&self.response);
         if let Some(default_type) = default_type {

@@ -17,9 +17,9 @@ static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
 
 /// A name with its arguments. Either a semicolon or a block follows them.
 pub(super) struct Directive {
-    /// Without their quotes. The first word is the name.
+    /// The name of the directive, followed by its arguments. Quotes are removed.
     pub(super) words: Vec<String>,
-    /// Empty if the directive has no block.
+    /// The directives inside the block. Empty if the directive has no block.
     pub(super) block: Vec<Self>,
 }
 
