@@ -47,18 +47,19 @@ pub(super) struct RequestAuthorization {
     grant: Grant,
 }
 
-/// Why a request may continue. It is empty before the request is forwarded.
+/// What has allowed a request, and must stay true for the request to continue. A grant is empty before the request is
+/// forwarded.
 #[derive(Default)]
 pub(super) struct Grant {
-    /// `None` on a listener that no policy protects.
+    /// What the filters have allowed. `None` on a listener that no policy protects.
     pub(super) authorized: Option<Box<AuthorizedRequest>>,
-    /// `None` if no change of routes can revoke the request.
+    /// How the request was routed. `None` if no change of routes can revoke the request.
     pub(super) forwarded: Option<ForwardedRequest>,
 }
 
 /// What the filters saw when they passed a request.
 pub(super) struct AuthorizedRequest {
-    /// Normalized, and not yet changed by a filter.
+    /// The request's head after normalization, before any filter has changed it.
     pub(super) head: RequestHead,
     /// Whether the endpoint may have received a path that differs from the normalized one.
     pub(super) has_original_path: bool,
@@ -69,7 +70,7 @@ pub(super) struct AuthorizedRequest {
     pub(super) key_expiry: Option<CredentialExpiry>,
     /// The end of [`ROUTE_GRACE`], if the configuration has changed within that time.
     pub(super) grace_end: Option<SystemTime>,
-    /// `None` if no script has changed the head.
+    /// The edits of scripts, which a recheck replays. `None` if no script has changed the head.
     pub(super) scripted: Option<Box<ScriptedRequest>>,
 }
 
@@ -80,7 +81,7 @@ pub(super) struct ExtAuthzResult {
     pub(super) response: Result<AuthzResponse, AuthzError>,
 }
 
-/// What an outbound request was forwarded by, and where to.
+/// The cluster to which a request was forwarded, and the part of the request that has chosen its route.
 pub(super) struct ForwardedRequest {
     pub(super) cluster: Arc<str>,
     pub(super) routed_by: RoutedBy,
@@ -108,7 +109,7 @@ impl RequestAuthorization {
         connection
     }
 
-    /// Watches the grant of a request that is forwarded. An empty one ends the watch.
+    /// Watches the grant of a request that is forwarded. An empty grant ends the watch.
     pub(super) fn watch(&mut self, grant: Grant) {
         self.grant = grant;
     }

@@ -1,4 +1,5 @@
-//! Compresses response bodies while they stream. `xds` decides which, and with which content coding.
+//! Compresses response bodies while they stream. `xds` decides which responses are compressed, and with which content
+//! coding.
 //!
 //! - Each frame is flushed, so compression never delays what the endpoint has sent.
 //! - An encoder's window is fixed, and the number of encoders is limited. Beyond it, responses are sent uncompressed.

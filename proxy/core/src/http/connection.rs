@@ -69,7 +69,7 @@ pub(crate) struct HttpConnection {
     pub(crate) worker: usize,
     pub(crate) config: Arc<HttpConfig>,
     pub(crate) role: &'static Role,
-    /// The version of its policies. It stays if only the routes change.
+    /// The version of the listener's policies. The version stays the same if only the routes change.
     pub(crate) policy_version: u64,
     pub(crate) downstream: Arc<Downstream>,
     /// The `x-forwarded-client-cert` header, which passes the client's identity to endpoints.

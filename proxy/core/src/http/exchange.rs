@@ -64,7 +64,7 @@ pub(super) struct Exchange {
     pub(super) head: RequestHead,
     pub(super) body: RequestBody,
     pub(super) interim: Arc<InterimResponses>,
-    /// It outlives the exchange, as a part of the response's body.
+    /// The record for metrics, logs and traces. It outlives the exchange, as a part of the response's body.
     pub(super) record: Box<RequestRecord>,
     /// The content coding that the client accepts for the response.
     pub(super) coding: Option<ContentCoding>,
@@ -82,7 +82,7 @@ pub(super) struct Exchange {
     /// Whether the request must not share an upstream HTTP/2 connection with other clients.
     pub(super) is_exclusive: bool,
     pub(super) multiplexing: Multiplexing,
-    /// `None` until a script has run.
+    /// What scripts keep from the request to its response. `None` until a script has run.
     pub(super) scripts: Option<Box<ScriptState>>,
 }
 
@@ -90,7 +90,8 @@ pub(super) struct Exchange {
 pub(super) struct Routed {
     pub(super) route: Arc<Route>,
     pub(super) cluster_index: usize,
-    /// The status is the response if there is no such cluster. Neither field matters if the route does not forward.
+    /// The chosen cluster, or the status of the response if that cluster does not exist. It has no meaning if the route
+    /// does not forward.
     pub(super) cluster: Result<Arc<Cluster>, StatusCode>,
     /// The hash and the `set-cookie` header of a new affinity cookie, if that has chosen the cluster.
     pub(super) new_session: Option<Box<(u64, http::HeaderValue)>>,
@@ -99,7 +100,8 @@ pub(super) struct Routed {
 }
 
 impl Routed {
-    /// `None` if the route does not forward, but redirects or responds directly.
+    /// The route's forwarding action, and its entry for the chosen cluster. `None` if the route does not forward, but
+    /// redirects or responds directly.
     pub(super) fn forward(&self) -> Option<(&Forward, &ClusterEntry)> {
         let Action::Forward(forward) = &self.route.action else { return None };
         Some((forward, forward.cluster_entry(self.cluster_index)?))

@@ -72,11 +72,12 @@ pub(super) struct Attempts {
     pub(super) upstream: Option<SocketAddr>,
     pub(super) labels: Option<PeerLabelsId>,
     pub(super) session_key: u64,
-    /// The request among those in flight, so that a hung or abandoned one counts for its endpoint.
+    /// The request's entry among the requests in flight. By this entry, a hung or abandoned request counts for its
+    /// endpoint.
     pub(super) in_flight: Option<InFlightId>,
     /// The endpoints of the attempts before the last.
     pub(super) retried: Vec<PeerLabelsId>,
-    /// From the start of the last attempt to its response's head.
+    /// The time from the start of the last attempt to its response's head.
     pub(super) upstream_time: Option<Duration>,
     /// The client spans, if the request's trace is sampled.
     pub(super) spans: Option<ClientSpans>,

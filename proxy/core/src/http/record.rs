@@ -70,7 +70,7 @@ pub(super) struct RequestRecord {
     _open: OpenRequest,
     pub(super) reserved: overload::RequestReservation,
     pub(super) client_version: Version,
-    /// Counts the request among those of its client, if its route limits them.
+    /// The permit that counts the request against its client's concurrency limit, if the route has such a limit.
     pub(super) concurrency: Option<Box<ConcurrencyPermit>>,
     /// Copies of the heads, and much else. Only if a log, a trace, a tap or a command operator needs them.
     details: Option<Box<StreamInfo>>,

@@ -30,7 +30,7 @@ pub(super) type Outcome = Result<Box<Response>, Failure>;
 pub(super) struct Response {
     pub(super) head: ResponseHead,
     pub(super) body: ResponseBody,
-    /// Whether the proxy has generated it, and not an endpoint.
+    /// Whether the proxy has generated the response, and not an endpoint.
     pub(super) is_local: bool,
 }
 
@@ -266,7 +266,7 @@ fn grpc_reply(code: u32, text: &[u8]) -> Box<Response> {
     response
 }
 
-/// Source: gRPC's mapping of HTTP to gRPC status codes.
+/// The gRPC status for an HTTP status. Source: gRPC's mapping of HTTP to gRPC status codes.
 pub(super) fn grpc_status(status: StatusCode) -> u32 {
     match status.as_u16() {
         400 => 13,

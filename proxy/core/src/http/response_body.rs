@@ -101,12 +101,13 @@ impl ResponseBody {
         }
     }
 
-    /// Whether an endpoint still sends it.
+    /// Whether an endpoint still sends the body.
     pub(crate) fn is_streaming(&self) -> bool {
         matches!(self.inner, Inner::H1 | Inner::H2(_))
     }
 
-    /// Records the request, of whose response only the last part is still to be written. A response to HEAD has none.
+    /// Completes the request's record, once only the last part of the response remains to be written. A response to
+    /// HEAD has no such part.
     pub(crate) fn finish(&mut self) {
         if matches!(self.inner, Inner::Tunnel(_)) {
             return;

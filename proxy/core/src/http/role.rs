@@ -26,7 +26,8 @@ use super::{
 
 /// How a listener treats its HTTP clients.
 pub(crate) struct Role {
-    /// A request passes them in this order, until one of them responds. After the last one, the request is forwarded.
+    /// The steps of the role. A request passes them in this order, until one of them responds. After the last one, the
+    /// request is forwarded.
     pub(super) steps: &'static [Step],
     /// The address of the original client, if a proxy that this role trusts has named it in these headers.
     pub(super) client_address: fn(&HttpConnection, &Headers) -> Option<IpAddr>,

@@ -53,7 +53,7 @@ impl StreamTasks {
         }));
     }
 
-    /// The tasks that have not ended.
+    /// The number of tasks that have not ended.
     pub(super) fn len(&self) -> usize {
         self.0.wakers.lock().tasks.len()
     }

@@ -62,7 +62,7 @@ pub(super) fn from_connect(head: &mut RequestHead) {
     }
 }
 
-/// Converts the response to such a request to its HTTP/2 form.
+/// Converts the response to a client's HTTP/2 `CONNECT` to its HTTP/2 form.
 pub(super) fn to_connect_response(head: &mut ResponseHead, is_open: bool) {
     if is_open {
         head.status = StatusCode::OK;

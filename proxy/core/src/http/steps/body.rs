@@ -20,7 +20,8 @@ use crate::{
     },
 };
 
-/// Decides what applies to the body. It follows the filters, because they find the limit and may change the cluster.
+/// Decides on the limit, the timeout and the buffering of the request's body. This step follows the filters, because
+/// they find the limit and may change the cluster.
 pub(in crate::http) fn apply_policies(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, record, routed, body: RequestBody::Streaming(upload), .. } = exchange else {
         return Flow::Continue;

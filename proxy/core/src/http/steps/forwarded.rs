@@ -22,7 +22,8 @@ pub(super) const HOPS_MAX: u8 = 5;
 /// The most hops with which a script may make a call. It covers the sidecar behind the last gateway, so that the script
 /// can also call for a mirrored request, and for a request whose client has sent a count to the gateway.
 pub(super) const CALLING_HOPS_MAX: u8 = HOPS_MAX + 1;
-/// Only the first gateways retry a request: an ingress and an egress gateway. In a routing loop, retries after a timeout would multiply at each hop.
+/// The number of gateways that may retry a request. The first two are an ingress and an egress gateway. In a routing
+/// loop, retries after a timeout would multiply at each hop.
 pub(super) const RETRYING_HOPS_MAX: u8 = 2;
 /// How the SNI of a proxy of the mesh begins. Source: Istio.
 const MESH_SNI_PREFIX: &str = "outbound_.";
@@ -92,12 +93,14 @@ pub(in crate::http) fn external_address(_: &HttpConnection, headers: &Headers) -
     headers.get_str(X_ENVOY_EXTERNAL_ADDRESS)?.parse().ok()
 }
 
-/// Trusts a gateway of the mesh, which has appended its own peer to `x-forwarded-for`.
+/// The client's address at an inbound listener, which trusts a gateway of the mesh. The gateway has appended its own
+/// peer to `x-forwarded-for`.
 pub(in crate::http) fn client_of_gateway(connection: &HttpConnection, headers: &Headers) -> Option<IpAddr> {
     trusted_client(headers, connection.config.xff_num_trusted_hops.max(connection.downstream.is_gateway.into()))
 }
 
-/// Trusts the proxy's own workload, which may itself be a reverse proxy.
+/// The client's address at an outbound listener, which trusts the proxy's own workload. That workload may itself be a
+/// reverse proxy.
 pub(in crate::http) fn client_of_workload(connection: &HttpConnection, headers: &Headers) -> Option<IpAddr> {
     trusted_client(headers, connection.config.xff_num_trusted_hops.max(1))
 }

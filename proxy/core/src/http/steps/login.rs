@@ -32,8 +32,8 @@ const REDIRECT_DETAILS: &str = "login_redirect";
 #[derive(Clone)]
 struct DomainCookies(Vec<u8>);
 
-/// A browser sends the cookie of a domain to the hosts of other namespaces, too. This step removes such cookies before
-/// any route, log, mirror or authorization service can read them.
+/// Removes the domain cookies of logins, before any route, log, mirror or authorization service can read them. A
+/// browser sends the cookie of a domain to the hosts of other namespaces, too.
 pub(in crate::http) fn take_domain_cookies(exchange: &mut Exchange) -> Flow<'_> {
     static PREFIX: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(Cookies::DOMAIN_PREFIX));
     let head = &mut exchange.head;
@@ -44,7 +44,8 @@ pub(in crate::http) fn take_domain_cookies(exchange: &mut Exchange) -> Flow<'_> 
     Flow::Continue
 }
 
-/// This step comes before the filters, so that authorization policies see the user's claims.
+/// Authenticates the user of a route that requires a login, and serves the login's callback and logout paths. This step
+/// comes before the filters, so that authorization policies see the user's claims.
 pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, snapshot, routed, .. } = exchange;
     if [CALLBACK_PATH, LOGOUT_PATH].contains(&head.uri.path()) {

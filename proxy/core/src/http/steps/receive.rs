@@ -50,7 +50,7 @@ fn normalize_head(Exchange { connection, head, .. }: &mut Exchange) -> Result<()
     xds::normalize(head, connection.config.request_rules(connection.shared.limits.uri_bytes_max))
 }
 
-/// HTTP/1.0 has no upgrades (RFC 9110, section 7.8).
+/// Removes the `Upgrade` header of an HTTP/1.0 request, because HTTP/1.0 has no upgrades (RFC 9110, section 7.8).
 pub(in crate::http) fn ignore_upgrade_of_http10(exchange: &mut Exchange) -> Flow<'_> {
     if exchange.head.version == Version::HTTP_10 {
         exchange.head.headers.remove(UPGRADE);
@@ -58,7 +58,8 @@ pub(in crate::http) fn ignore_upgrade_of_http10(exchange: &mut Exchange) -> Flow
     Flow::Continue
 }
 
-/// The credentials of a client that uses this proxy as its HTTP proxy are not meant for the endpoint.
+/// Removes `Proxy-Authorization` if the client uses this proxy as its HTTP proxy. Those credentials are not meant for
+/// the endpoint.
 pub(in crate::http) fn remove_proxy_credentials(exchange: &mut Exchange) -> Flow<'_> {
     if is_proxy_client(&exchange.connection) {
         exchange.head.headers.remove(PROXY_AUTHORIZATION);
@@ -109,12 +110,13 @@ pub(in crate::http) fn reject_overload(exchange: &mut Exchange) -> Flow<'_> {
     if exchange.record.reserved.is_admitted { Flow::Continue } else { Failure::Overloaded.into() }
 }
 
-/// A tunnel through a gateway or to a workload would carry requests that no policy sees.
+/// Rejects `CONNECT`, because a tunnel through a gateway or to a workload would carry requests that no policy sees.
 pub(in crate::http) fn reject_connect(exchange: &mut Exchange) -> Flow<'_> {
     if exchange.head.method == Method::CONNECT { Failure::UpgradeRejected.into() } else { Flow::Continue }
 }
 
-/// Only an application that uses its sidecar as an HTTP proxy gets a tunnel. On a captured connection, `CONNECT` is meant for the server.
+/// Rejects `CONNECT`, unless the application uses its sidecar as an HTTP proxy. On a captured connection, `CONNECT` is
+/// meant for the server.
 pub(in crate::http) fn allow_connect_of_proxy_client(exchange: &mut Exchange) -> Flow<'_> {
     if is_proxy_client(&exchange.connection) { Flow::Continue } else { reject_connect(exchange) }
 }

@@ -11,7 +11,8 @@ use crate::http::{
     reply::{DEFAULT_CONTENT_TYPE, Failure, Response},
 };
 
-/// Header mutations come before the rewrites, so that their command operators see the host and path which the client sent.
+/// Applies the route's header mutations and rewrites to the request. Header mutations come before the rewrites, so that
+/// their command operators see the host and path which the client sent.
 pub(in crate::http) fn request(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, record, routed: Some(routed), .. } = exchange else { return Flow::Continue };
     let Some((forward, entry)) = routed.forward() else { return Flow::Continue };

@@ -21,7 +21,8 @@ use crate::{
     snapshot::Snapshot,
 };
 
-/// On-demand xDS: the first request to a host waits until the control plane has sent the host's routes.
+/// Loads the request's host by on-demand xDS. The first request to a host waits until the control plane has sent the
+/// host's routes.
 pub(in crate::http) fn load_host(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, snapshot, .. } = exchange;
     let authority = connection.called_authority(head.headers.get_str(HOST).unwrap_or_default());

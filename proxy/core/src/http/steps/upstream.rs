@@ -49,7 +49,8 @@ pub(in crate::http) fn choose_workload_port(exchange: &mut Exchange) -> Flow<'_>
     Flow::Continue
 }
 
-/// Passes an upgrade on, where the listener allows a WebSocket. Envoy's configuration cannot name all protocols.
+/// Passes an upgrade to any protocol on, if the listener allows WebSockets. That setting stands for all protocols,
+/// because Envoy's configuration cannot name them all.
 pub(in crate::http) fn accept_upgrade(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, record, routed, upgrade, .. } = exchange;
     let Some(protocol) = upgrade else { return Flow::Continue };
@@ -66,14 +67,15 @@ pub(in crate::http) fn accept_upgrade(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-/// An upload that its server does not read could use up the flow control window of a shared HTTP/2 connection, and stall other clients.
+/// Keeps a request with a body or an upgrade off the upstream connections of other clients. An upload that its server
+/// does not read could use up the flow control window of a shared HTTP/2 connection, and stall other clients.
 pub(in crate::http) fn isolate_uploads(exchange: &mut Exchange) -> Flow<'_> {
     exchange.is_exclusive |= exchange.record.body_stats.is_some() || exchange.upgrade.is_some();
     Flow::Continue
 }
 
-/// Each HTTP/2 client gets its own upstream connections, as it would without a sidecar. So a server with several processes gets
-/// its clients spread over them.
+/// Gives each HTTP/2 client its own upstream connections, as it would have without a sidecar. So a server with several
+/// processes gets its clients spread over them.
 pub(in crate::http) fn isolate_http2_client(exchange: &mut Exchange) -> Flow<'_> {
     exchange.is_exclusive |= exchange.head.version == Version::HTTP_2;
     Flow::Continue

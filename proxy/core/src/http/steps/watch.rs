@@ -9,7 +9,7 @@ use crate::http::{
     exchange::{Exchange, Flow, Routed},
 };
 
-/// Keeps the head as it is before the filters change it, so that later filters can see the same.
+/// Copies the head before the filters change it, so that a recheck under new policies sees the original request.
 pub(in crate::http) fn keep_head(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { head, record, grant, .. } = exchange;
     grant.authorized = Some(Box::new(AuthorizedRequest {
@@ -26,7 +26,7 @@ pub(in crate::http) fn keep_head(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-/// The request continues only while the listener's policies allow it, and while its API key is valid.
+/// Lets the request continue only while the listener's policies allow it, and while its API key is valid.
 pub(in crate::http) fn policies(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, routed, grant, .. } = exchange;
     if let (Some(authorized), Some(Routed { route, .. })) = (&mut grant.authorized, routed) {
@@ -38,7 +38,7 @@ pub(in crate::http) fn policies(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-/// The request continues only while the gateway has a route for it.
+/// Lets the request continue only while the gateway has a route for it.
 pub(in crate::http) fn gateway_route(exchange: &mut Exchange) -> Flow<'_> {
     let routed_by = if exchange.is_rerouted {
         RoutedBy::FilteredHead(Box::new(exchange.head.clone()))
@@ -48,7 +48,7 @@ pub(in crate::http) fn gateway_route(exchange: &mut Exchange) -> Flow<'_> {
     watch_cluster(exchange, routed_by)
 }
 
-/// The request continues only while the workload may call its host.
+/// Lets the request continue only while the workload may call its host.
 pub(in crate::http) fn egress(exchange: &mut Exchange) -> Flow<'_> {
     let head = &exchange.head;
     let host = head.headers.get(HOST).unwrap_or_default().into();

@@ -56,7 +56,7 @@ impl Stream for ScriptStream {
 /// The part of the proxy that a script waits for.
 pub(super) struct ScriptHost<'a> {
     pub(super) connection: &'a HttpConnection,
-    /// `None` if the message cannot have a body.
+    /// The body that the script can read. `None` if the message cannot have a body.
     pub(super) body: Option<MessageBody<'a>>,
     /// The hop count of the request.
     pub(super) hops: u8,
