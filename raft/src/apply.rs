@@ -126,13 +126,13 @@ pub(crate) struct ApplyThread<M: StateMachine> {
     fatal: Fatal,
 }
 
-/// Published by the apply thread.
+/// The progress that the apply thread publishes.
 pub(crate) struct ApplyProgress {
     /// The last applied entry.
     pub(crate) applied: watch::Receiver<Option<LogId>>,
-    /// The membership as of that entry.
+    /// The membership as of the last applied entry.
     pub(crate) member_set: watch::Receiver<Arc<MemberSet>>,
-    /// The cluster's version as of that entry.
+    /// The cluster's version as of the last applied entry.
     pub(crate) version: watch::Receiver<Option<Release>>,
 }
 

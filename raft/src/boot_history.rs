@@ -13,7 +13,7 @@ use std::fmt;
 
 use crate::types::LogId;
 
-/// A member sends this many boot IDs.
+/// The most boot IDs that a member sends to its peers.
 pub(crate) const BOOT_IDS_MAX: usize = 16;
 
 /// A member's disk.
@@ -21,7 +21,7 @@ pub(crate) const BOOT_IDS_MAX: usize = 16;
 pub(crate) struct Disk {
     /// A random number other than 0, chosen when the disk was first used.
     pub(crate) incarnation: u64,
-    /// How many times the member was started on it.
+    /// How many times the member was started on this disk.
     pub(crate) boot_count: u64,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct BootHistory {
     pub(crate) disk: Disk,
     /// The last boot IDs, the current one first. Never empty.
     pub(crate) boot_ids: Vec<u64>,
-    /// Its last log ID at the last boot.
+    /// The member's last log ID at the last boot.
     pub(crate) log_end: LogId,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct LastSeen {
 /// A committed entry that a member had on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AcknowledgedEntry {
-    /// The boot in which it had the entry.
+    /// The boot in which the member had the entry.
     pub(crate) boot_count: u64,
     pub(crate) log_id: LogId,
 }
@@ -55,13 +55,13 @@ pub(crate) struct AcknowledgedEntry {
 /// How a member's boot history contradicts what peers have recorded of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mismatch {
-    /// It was on another disk before.
+    /// The member was on another disk before.
     Disk,
-    /// It has been started more often than it reports.
+    /// The member has been started more often than it reports.
     BootCount { now: u64, before: u64 },
-    /// It reports that a boot had another boot ID than the recorded one.
+    /// The member reports that a boot had another boot ID than the recorded one.
     BootId { boot_count: u64 },
-    /// It lacks a committed entry that it had.
+    /// The member lacks a committed entry that it had.
     Log { log_end: LogId, acknowledged: LogId },
 }
 
@@ -101,7 +101,7 @@ impl BootHistory {
         self.boot_ids.get(usize::try_from(ago).ok()?).copied()
     }
 
-    /// Compares this with what was recorded of the member.
+    /// Compares this boot history with what a peer has recorded of the member.
     pub(crate) fn mismatch(&self, known: &LastSeen) -> Option<Mismatch> {
         let now = self.disk.boot_count;
         let before = known.disk.boot_count;
@@ -130,7 +130,8 @@ impl BootHistory {
 }
 
 impl LastSeen {
-    /// Records an entry that the member has, if it is later than the one known. Returns whether it is.
+    /// Records an entry that the member has, if that entry is later than the recorded entry. Returns whether the record
+    /// has changed.
     pub(crate) fn record_acknowledged(&mut self, acknowledged: AcknowledgedEntry) -> bool {
         let more = self.acknowledged.is_none_or(|known| known.log_id < acknowledged.log_id);
         if more {

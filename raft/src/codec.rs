@@ -131,7 +131,7 @@ fn node_bytes(node: &Node) -> usize {
     1 + 2 * size_of::<u32>() + strings.map(|string| size_of::<u32>() + string.len()).sum::<usize>()
 }
 
-/// A proposal that is sent to the leader.
+/// Encodes a proposal that is sent to the leader.
 pub(crate) fn encode_proposal(proposal: &Proposal) -> Bytes {
     let bytes = proposal.bytes() + proposal.commands.len() * size_of::<u32>();
     with_checksum(bytes + 64, |out| put_proposal(out, proposal))

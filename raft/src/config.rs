@@ -6,7 +6,7 @@ use types::Release;
 
 use crate::{ClusterId, MemberId, Node, RaftError};
 
-/// How a member without a log bootstraps. Ignored if it has one.
+/// How a member without a log bootstraps. A member that has a log ignores this setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InitialClusterState {
     /// Bootstraps a new cluster with these voters, which include this member. All of them start with the same map. If the
@@ -21,7 +21,7 @@ pub enum InitialClusterState {
 pub struct Config {
     /// The cluster that this member belongs to.
     pub cluster: ClusterId,
-    /// This member. Not 0.
+    /// This member's ID, which must not be 0.
     pub member: MemberId,
     /// The release that this member reports to others. Default: this binary's.
     pub release: Release,
@@ -33,9 +33,9 @@ pub struct Config {
     pub ignore_lost_data: bool,
     /// Interval of the leader's heartbeats. Default 100 ms; whole milliseconds, at least 1.
     pub heartbeat: Duration,
-    /// Without heartbeats, a follower starts an election after a random time between five eighths of this and all of
-    /// it. A leader accepts no proposals after half of this without responses from a quorum. Default 1 s; at least five
-    /// times `heartbeat`.
+    /// The election timeout. Without heartbeats, a follower starts an election after a random time between five eighths
+    /// of the timeout and the whole timeout. A leader accepts no proposals after half of the timeout without responses
+    /// from a quorum. Default 1 s; at least five times `heartbeat`.
     pub election_timeout: Duration,
     /// How long a command or a read waits for a leader, and an entry for its response. Default 7 s.
     pub request_timeout: Duration,

@@ -203,10 +203,10 @@ pub enum MembershipChangeError {
     /// There is no member with this id.
     #[error("member {0} not found")]
     NotFound(MemberId),
-    /// It is already a voter.
+    /// The member is already a voter.
     #[error("member {0} is not a learner")]
     NotLearner(MemberId),
-    /// It is a learner, so it cannot be the leader.
+    /// The member is a learner, so it cannot be the leader.
     #[error("member {0} is not a voter")]
     NotVoter(MemberId),
     /// The learner has not caught up yet. Try later.

@@ -35,12 +35,12 @@ pub struct Node {
     pub peer_urls: Vec<String>,
     /// Its advertised client URLs. Empty until the member has sent them.
     pub client_urls: Vec<String>,
-    /// A learner that is promoted as soon as it has caught up.
+    /// Whether the member is a learner that is promoted as soon as it has caught up.
     pub auto_promote: bool,
 }
 
 impl Node {
-    /// Limits for a node's strings, and for its URLs of each kind.
+    /// The maximum length of each string of a node.
     pub(crate) const STRING_BYTES_MAX: usize = 4_096;
     pub(crate) const URLS_MAX: usize = 64;
 

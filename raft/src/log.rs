@@ -179,7 +179,7 @@ impl DiskStall {
 pub(crate) struct LastVote(Weak<SharedLog>);
 
 impl LastVote {
-    /// `None` if this member never voted, or the log is closed.
+    /// This member's last vote. `None` if this member never voted, or the log is closed.
     pub(crate) fn vote(&self) -> Option<Vote> {
         self.0.upgrade()?.state.lock().vote
     }
@@ -190,7 +190,7 @@ impl LastVote {
 pub(crate) struct PeerStore(mpsc::WeakSender<Operation>);
 
 impl PeerStore {
-    /// Returns once the record is on stable storage.
+    /// Saves what is known of a member, and returns once that record is on stable storage.
     pub(crate) async fn save(&self, member: u64, known: LastSeen) -> io::Result<()> {
         let operations = self.0.upgrade().ok_or_else(writer_stopped)?;
         change_and_wait(&operations, Change::LastSeen { member, known }).await

@@ -10,9 +10,9 @@ use crate::{
 /// Whether a member has a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It has a vote.
+    /// The member has a vote.
     Voter,
-    /// It receives the log, and has no vote.
+    /// The member receives the log, and has no vote.
     Learner,
 }
 
@@ -21,7 +21,7 @@ pub enum Role {
 pub struct Member {
     /// Its id.
     pub id: MemberId,
-    /// During joint consensus, both the old and the new voters are voters.
+    /// Whether the member has a vote. During joint consensus, both the old and the new voters are voters.
     pub role: Role,
     /// Its name and URLs.
     pub node: Node,

@@ -51,7 +51,7 @@ pub(crate) struct MembershipChanges {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) member_set: watch::Receiver<Arc<MemberSet>>,
     pub(crate) peers: Arc<Peers>,
-    /// Held during a change.
+    /// The lock that is held during a change, so that only one change runs at a time.
     pub(crate) change_lock: tokio::sync::Mutex<()>,
 }
 

@@ -65,14 +65,14 @@ pub(crate) struct PendingEntry<A> {
     pub(crate) term: Option<u64>,
 }
 
-/// Where an entry is that was proposed here.
+/// The state of an entry that this member has proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryState {
     /// Its callers have their results, or were dropped.
     Completed,
-    /// No leader has it in its log.
+    /// No leader has the entry in its log.
     Unsent,
-    /// The leader of this term may have it in its log.
+    /// The leader of this term may have the entry in its log.
     Sent(u64),
 }
 
@@ -90,7 +90,7 @@ pub(crate) struct PendingProposals<A> {
 }
 
 impl<A> PendingProposals<A> {
-    /// For entries that this boot of this member proposes.
+    /// Creates an empty table for the entries that this boot of this member proposes.
     pub(crate) fn new(member: u64, boot_id: u64) -> Self {
         let entries = Mutex::default();
         let is_closed = AtomicBool::new(false);
@@ -159,16 +159,16 @@ impl<A> PendingProposals<A> {
         self.entries.lock().get(&sequence)?.callers.iter().map(Caller::deadline).min()
     }
 
-    /// The leader of `term` did not append the entry, and never will. Returns `false` if the entry has completed or was
-    /// sent to another leader since.
+    /// Records that the leader of `term` did not append the entry, and never will. Returns `false` if the entry has
+    /// completed or was sent to another leader since.
     pub(crate) fn not_appended(&self, sequence: u64, term: u64) -> bool {
         let mut entries = self.entries.lock();
         let entry = entries.get_mut(&sequence).filter(|entry| entry.term == Some(term));
         entry.map(|entry| entry.term = None).is_some()
     }
 
-    /// An entry of `term` was applied, and all entries before it have completed: entries sent in earlier terms are
-    /// lost.
+    /// Marks the entries that were sent before `term` as lost. It is called once an entry of `term` is applied, and all
+    /// entries before that entry have completed.
     pub(crate) fn mark_lost_before(&self, term: u64) {
         let mut entries = self.entries.lock();
         self.term.fetch_max(term, Ordering::Relaxed);

@@ -417,7 +417,8 @@ async fn next_entry<A>(
     Some(NextEntry { commands, pending_entry: PendingEntry { callers, slot, term: None } })
 }
 
-/// openraft returns `ForwardToLeader` only for an entry that it did not append.
+/// Whether openraft has certainly not appended the entry. openraft returns `ForwardToLeader` only for an entry that it
+/// did not append.
 pub(crate) fn is_rejected<T, R, E>(result: &Result<Result<T, ClientWriteError<R>>, E>) -> bool
 where
     R: openraft::RaftTypeConfig,

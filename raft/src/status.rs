@@ -33,8 +33,8 @@ pub struct Leadership {
     pub term: u64,
     /// The leader of that term, once known.
     pub leader: Option<MemberId>,
-    /// This member is the leader of `term`, and has applied everything that earlier leaders committed. Only then may it act as the
-    /// leader, for example expire leases.
+    /// Whether this member is the leader of `term`, and has applied everything that earlier leaders committed. Only
+    /// then may it act as the leader, for example expire leases.
     pub is_ready_leader: bool,
 }
 

@@ -13,8 +13,8 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::{Node, SnapshotReceiver};
 
 openraft::declare_raft_types!(
-    /// There is one leader a term, so a term alone is a fencing token. Results do not go through openraft (see
-    /// [`crate::pending_proposals`]).
+    /// The type configuration of openraft. There is one leader a term, so a term alone is a fencing token. Results do
+    /// not go through openraft (see [`crate::pending_proposals`]).
     pub(crate) Types:
         D = Proposal,
         R = (),
@@ -33,8 +33,8 @@ pub(crate) type SnapshotMeta = SnapshotMetaOf<Types>;
 pub(crate) type StoredMembership = StoredMembershipOf<Types>;
 pub(crate) type Vote = VoteOf<Types>;
 
-/// Terms, indexes and boot counts increase by one. A larger number was never reached by counting, so it is corrupt, and
-/// adding one never overflows.
+/// The largest valid term, index or boot count. These numbers increase by one, so a larger number is corrupt. Adding
+/// one to a valid number never overflows.
 pub(crate) const COUNT_MAX: u64 = u64::MAX >> 1;
 
 /// The log id of `index` in `term`.
@@ -55,7 +55,7 @@ pub(crate) struct ReceivedSnapshot {
     pub(crate) receiver: Box<dyn SnapshotReceiver>,
     /// Where the receiver does its work.
     pub(crate) execution_mode: ExecutionMode,
-    /// Held so that only one snapshot is received at a time.
+    /// The permit that ensures that only one snapshot is received at a time.
     pub(crate) permit: OwnedSemaphorePermit,
 }
 

@@ -85,7 +85,7 @@ impl LogCache {
         Ok(())
     }
 
-    /// All entries before `end` are on disk: evicts the oldest ones if the cache is too large.
+    /// Records that all entries before `end` are on disk. Evicts the oldest entries if the cache is too large.
     pub(super) fn written(&mut self, end: u64) {
         self.written = end.min(self.end).max(self.written);
         while self.bytes > self.bytes_max && self.cached() < self.written {

@@ -281,7 +281,7 @@ pub(super) fn put_lost_data(batch: &mut Batch, reason: &str) {
     batch.put(META, LOST_DATA.as_bytes(), reason.to_owned());
 }
 
-/// No other member is left that could reject this disk.
+/// Removes the mark that another member has rejected this disk. The mark is obsolete once no other member is left.
 pub(super) fn clear_lost_data(batch: &mut Batch) {
     batch.delete(META, LOST_DATA.as_bytes());
 }

@@ -83,7 +83,7 @@ impl Writer {
         Self { shared, operations, committed }
     }
 
-    /// Runs on a thread of its own.
+    /// Writes the queued operations until the writer stops. It runs on a thread of its own.
     pub(crate) async fn run(mut self, work: WorkLoop) {
         while let Some(first) = work.next(&mut self.operations).await {
             let mut group = self.group_queued(first);

@@ -242,7 +242,7 @@ impl Peers {
     }
 
     /// Whether an earlier boot of a member, identified by its boot ID, is still running at the member's address. The
-    /// response is known before the later boot, which must wait for it, times out its ping.
+    /// later boot waits for this check, so the check has a shorter timeout than that boot's ping.
     pub(crate) async fn is_running(&self, member: u64, boot_id: u64) -> bool {
         let Ok(mut client) = self.client(member, ConnectionClass::Heartbeat).await else { return false };
         let response = timeout(self.config.election_timeout * 3 / 4, client.identify(pb::IdentifyRequest {})).await;

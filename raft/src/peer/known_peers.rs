@@ -130,7 +130,7 @@ impl KnownPeers {
         Ok(sender)
     }
 
-    /// If the caller shows a later boot than the one known: the boot ID of the known one.
+    /// The recorded boot ID of the caller, if the caller's header shows a later boot. Otherwise `None`.
     pub(crate) fn previous_boot_id(&self, header: &pb::Header) -> Option<u64> {
         let known = self.known.lock().get(&header.sender)?.known;
         let is_later = header.sender_boot_count > known.disk.boot_count;
@@ -279,7 +279,7 @@ impl KnownPeers {
         &self.own
     }
 
-    /// All that is known, this member first.
+    /// The records of all members, this member first.
     pub(crate) fn all(&self) -> Vec<(u64, LastSeen)> {
         let known = self.known.lock();
         let others = known.iter().map(|(member, record)| (*member, record.known));
@@ -314,7 +314,7 @@ impl KnownPeers {
         }
     }
 
-    /// On the leader: whether this member's release may run at the cluster's version.
+    /// Checks on the leader that this member's release may run at the cluster's version.
     pub(crate) fn check_release_as_leader(&self) -> Result<(), RaftError> {
         self.releases.version().map_or(Ok(()), |version| self.releases.check(version))
     }

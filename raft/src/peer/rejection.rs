@@ -75,7 +75,7 @@ impl Rejection {
 pub(crate) enum StopReason {
     LostData,
     Removed,
-    /// The cluster's version.
+    /// This member's release is older than the cluster's version, which the variant holds.
     TooOld(Release),
 }
 

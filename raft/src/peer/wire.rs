@@ -35,8 +35,8 @@ pub(crate) fn deadline_to_wire(opened: Instant, deadline: Instant) -> u64 {
     u64::try_from(deadline.saturating_duration_since(opened).as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
-/// The deadline on the receiving side, counted from when it saw the stream open. One that is too far for the clock
-/// counts as none.
+/// Decodes a deadline, which counts from when the receiver saw the stream open. `None` if the deadline is beyond the
+/// range of the clock.
 pub(crate) fn deadline_from_wire(opened: Instant, deadline_us: u64) -> Option<Instant> {
     if deadline_us == 0 { None } else { opened.checked_add(Duration::from_micros(deadline_us)) }
 }
@@ -249,7 +249,8 @@ pub(crate) fn rejection_to_wire(error: &MembershipChangeError) -> pb::ChangeReje
     }
 }
 
-/// Another member's rejection of a membership change. If that member has stopped, this one has not.
+/// Decodes another member's rejection of a membership change. If that member has stopped, the error is `NoLeader`,
+/// because `Stopped` would describe this member.
 pub(crate) fn rejection_from_wire(rejection: pb::ChangeRejection) -> MembershipChangeError {
     use pb::ChangeRejectionKind as Kind;
     let member = MemberId(rejection.member);

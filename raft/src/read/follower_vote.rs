@@ -1,6 +1,6 @@
 //! Confirms the leader by the vote of the follower that requests a read index.
 //!
-//! If both form a quorum, the read needs no round of heartbeats.
+//! If the leader and that follower form a quorum, the read needs no round of heartbeats.
 
 use std::collections::BTreeSet;
 
