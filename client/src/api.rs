@@ -28,7 +28,7 @@ pub struct UsageTable {
 }
 
 impl UsageTable {
-    /// `by`: that of the request.
+    /// Builds the table of `usage`. `by` has the fields by which the request has grouped the usage.
     pub fn new(by: &[String], usage: &[Usage]) -> Self {
         let has = |field: &str| by.iter().any(|name| name == field);
         let cells = |row: &Usage| {

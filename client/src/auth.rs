@@ -30,14 +30,14 @@ pub struct NamesResponse {
     pub header: Header,
     /// The store's revision.
     pub revision: Revision,
-    /// In the server's order.
+    /// The names, in the server's order.
     pub names: Vec<String>,
 }
 
 /// A permission for a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permission {
-    /// The type.
+    /// Whether the permission is for reading, for writing, or for both.
     pub kind: PermissionKind,
     /// The keys.
     pub range: KeyRange,
@@ -63,7 +63,7 @@ pub struct RoleGetResponse {
     pub header: Header,
     /// The store's revision.
     pub revision: Revision,
-    /// In the server's order.
+    /// The permissions, in the server's order.
     pub permissions: Vec<Permission>,
 }
 
@@ -75,7 +75,7 @@ impl Client {
     /// Enables authentication. The user `root` must have the role `root`.
     ///
     /// # Errors
-    /// [`ClientError::Rejected`] if it has not.
+    /// [`ClientError::Rejected`] if `root` lacks that role.
     pub async fn auth_enable(&self) -> HeaderResult {
         let response = rpc!(self, Retry::IfUnsent, AuthClient::auth_enable(pb::AuthEnableRequest {}))?;
         Header::with_revision(response.header, None)
@@ -101,7 +101,7 @@ impl Client {
         Ok(AuthStatusResponse { header, revision, enabled, auth_revision })
     }
 
-    /// Adds a user. Without a password, it can only log in by certificate.
+    /// Adds a user. Without a password, the user can only log in by certificate.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -33,8 +33,8 @@ pub struct JoinToken {
 }
 
 impl Client {
-    /// Creates a join token for an identity. `labels`: those that a workload with the token must have. `ttl`: in whole
-    /// seconds; `None` is one hour.
+    /// Creates a join token for an identity. A workload that uses the token must have `labels`. `ttl` is in whole
+    /// seconds, and `None` means one hour.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.

@@ -38,7 +38,7 @@ impl MemberInfo {
 pub struct MemberListResponse {
     /// The responding member.
     pub header: Header,
-    /// In the server's order.
+    /// The members, in the server's order.
     pub members: Vec<MemberInfo>,
 }
 
@@ -118,7 +118,7 @@ impl Client {
     /// Promotes a learner to a voting member. Source: etcd v3 `Cluster.MemberPromote`.
     ///
     /// # Errors
-    /// [`ClientError::Rejected`] if it has not caught up with the leader, or is a voting member already.
+    /// [`ClientError::Rejected`] if the learner has not caught up with the leader, or is a voting member already.
     pub async fn member_promote(&self, id: u64) -> Result<MemberListResponse, ClientError> {
         let request = pb::MemberPromoteRequest { id };
         let response = rpc!(self, Retry::IfUnsent, ClusterClient::member_promote(request))?;

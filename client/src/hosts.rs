@@ -1,4 +1,4 @@
-//! The hosts that have joined the mesh. It needs an administrator's certificate.
+//! The hosts that have joined the mesh. These calls need an administrator's certificate.
 //!
 //! The messages are documented in `meshstore/mesh.proto`.
 
@@ -19,7 +19,7 @@ impl Client {
         Ok(rpc!(self, Retry::Always, HostsClient::list_hosts(ListHostsRequest {}))?.hosts)
     }
 
-    /// Drains a host: removes its workloads from all endpoints, and returns them.
+    /// Drains a host: removes its workloads from all endpoints, and returns those workloads.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if the host has no grant.

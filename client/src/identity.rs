@@ -1,4 +1,5 @@
-//! The certificates and join tokens of the mesh, and proofs of the CA log. It needs an administrator's certificate.
+//! The certificates and join tokens of the mesh, and proofs of the CA log. These calls need an administrator's
+//! certificate.
 //!
 //! The messages are documented in `meshstore/ca.proto`.
 
@@ -56,7 +57,7 @@ impl Client {
         Ok(rpc!(self, Retry::Always, JwtSvidsClient::get_bundle(GetBundleRequest {}))?.bundle)
     }
 
-    /// Lists the join tokens that can be used: one page. `page_token`: `next_page_token` of the previous one.
+    /// Lists one page of the join tokens that can be used. `page_token` is the `next_page_token` of the previous page.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is an administrator.
@@ -65,7 +66,7 @@ impl Client {
         rpc!(self, Retry::Always, CertificateAuthorityClient::list_join_tokens(request))
     }
 
-    /// Deletes an unused join token. `id`: as it is listed.
+    /// Deletes an unused join token. `id` is the token's ID from [`Self::list_join_tokens`].
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if there is no such token, or if it was used.

@@ -56,12 +56,12 @@ impl Get {
         }
     }
 
-    /// A single key.
+    /// Reads a single key.
     pub fn key(key: impl Into<Bytes>) -> Self {
         Self::new(KeyRange::One(key.into()))
     }
 
-    /// All keys with this prefix.
+    /// Reads all keys with this prefix.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         Self::new(KeyRange::prefix(prefix))
     }
@@ -134,17 +134,17 @@ pub struct Delete {
 }
 
 impl Delete {
-    /// All keys in `range`.
+    /// Deletes all keys in `range`.
     pub fn new(range: KeyRange) -> Self {
         Self { range, prev_kv: false }
     }
 
-    /// A single key.
+    /// Deletes a single key.
     pub fn key(key: impl Into<Bytes>) -> Self {
         Self::new(KeyRange::One(key.into()))
     }
 
-    /// All keys with this prefix.
+    /// Deletes all keys with this prefix.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         Self::new(KeyRange::prefix(prefix))
     }
@@ -175,7 +175,8 @@ impl Header {
         })
     }
 
-    /// For responses that must have a revision: their own, or that of the transaction that contains them.
+    /// Decodes the header of a response that must have a revision. A response without its own revision takes `outer`,
+    /// the revision of the enclosing transaction.
     pub(crate) fn with_revision(
         header: Option<pb::ResponseHeader>,
         outer: Option<Revision>,
@@ -199,7 +200,7 @@ pub struct KeyValue {
     pub create_revision: Revision,
     /// The revision that last changed the key.
     pub mod_revision: Revision,
-    /// 1 when the key was created, plus 1 for each change since.
+    /// The key's version: 1 when the key was created, plus 1 for each change since.
     pub version: i64,
     /// The lease that the key is attached to.
     pub lease: Option<LeaseId>,

@@ -58,7 +58,7 @@ pub struct LeasesResponse {
     pub header: Header,
     /// The store's revision.
     pub revision: Revision,
-    /// Sorted by expiry.
+    /// The IDs of the leases, sorted by expiry.
     pub leases: Vec<LeaseId>,
 }
 
@@ -180,7 +180,7 @@ async fn renew(
 /// Why a lease is lost.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseLost {
-    /// It expired or was revoked.
+    /// The lease expired or was revoked.
     #[error("the lease expired or was revoked")]
     NotFound,
     /// No renewal succeeded within the TTL. The lease may have expired.

@@ -70,7 +70,7 @@ pub(crate) struct Login {
     running: Mutex<()>,
 }
 
-/// The state that a request was sent with.
+/// The login state with which a request was sent.
 pub(crate) struct SentLogin(Arc<LoginState>);
 
 impl Login {

@@ -75,7 +75,7 @@ pub struct Alarm {
     pub kind: AlarmKind,
 }
 
-/// Alarms.
+/// The response to a call that lists or disarms alarms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlarmsResponse {
     /// The responding member.

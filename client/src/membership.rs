@@ -20,7 +20,7 @@ pub struct NewMember {
     pub name: String,
     /// Time until the member token expires, in whole seconds. `None` is one hour.
     pub ttl: Option<Duration>,
-    /// Keep it a learner until it is promoted manually.
+    /// Whether the member stays a learner until it is promoted manually.
     pub learner: bool,
     /// A member to remove first.
     pub replaces: Option<u64>,

@@ -56,9 +56,9 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 /// When a failed call may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Retry {
-    /// For reads and other idempotent calls.
+    /// After any failure. This suits reads and other idempotent calls.
     Always,
-    /// For writes: only if the request was not sent.
+    /// Only if the request was not sent. This suits writes.
     IfUnsent,
 }
 
@@ -106,7 +106,7 @@ impl Transport {
         Ok(Self::new(endpoints, config.request_timeout, login))
     }
 
-    /// With channels from `dial`, two for each endpoint.
+    /// Creates a transport whose channels come from `dial`, two for each endpoint.
     pub(crate) fn with_dialer(config: &Config, dial: impl Fn(&str) -> Channel) -> Result<Self, ClientError> {
         if config.endpoints.is_empty() {
             return Err(ClientError::Config("no endpoints given".to_owned()));
@@ -234,7 +234,7 @@ impl fmt::Debug for Transport {
     }
 }
 
-/// The preferred endpoint at some point.
+/// The endpoint that was preferred when an attempt began.
 pub(crate) struct PreferredEndpoint<'a> {
     shared: &'a TransportInner,
     index: usize,

@@ -29,21 +29,21 @@ impl Txn {
         self
     }
 
-    /// Adds an operation for success.
+    /// Adds an operation that runs if all comparisons are true.
     #[must_use]
     pub fn then(mut self, op: Op) -> Self {
         self.then.push(op);
         self
     }
 
-    /// Adds an operation for failure.
+    /// Adds an operation that runs if a comparison is false.
     #[must_use]
     pub fn otherwise(mut self, op: Op) -> Self {
         self.otherwise.push(op);
         self
     }
 
-    /// Whether it only reads.
+    /// Whether the transaction only reads.
     pub fn is_read_only(&self) -> bool {
         self.then.iter().chain(&self.otherwise).all(Op::is_read_only)
     }
@@ -189,12 +189,12 @@ impl Compare<Option<LeaseId>> {
 }
 
 impl<V> Compare<V> {
-    /// True if it equals `operand`.
+    /// A comparison that is true if the target equals `operand`.
     pub fn equal(self, operand: impl Into<V>) -> Comparison {
         self.is(CompareResult::Equal, operand)
     }
 
-    /// The target compares to `operand` as `result` says.
+    /// A comparison that is true if the target compares to `operand` as `result` says.
     pub fn is(self, result: CompareResult, operand: impl Into<V>) -> Comparison {
         Comparison { key: self.key, target: (self.target)(operand.into()), result }
     }
@@ -216,13 +216,13 @@ pub struct TxnResponse {
 /// The response to an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpResponse {
-    /// For [`Op::Get`].
+    /// The response to [`Op::Get`].
     Get(GetResponse),
-    /// For [`Op::Put`].
+    /// The response to [`Op::Put`].
     Put(PutResponse),
-    /// For [`Op::Delete`].
+    /// The response to [`Op::Delete`].
     Delete(DeleteResponse),
-    /// For [`Op::Txn`].
+    /// The response to [`Op::Txn`].
     Txn(TxnResponse),
 }
 

@@ -99,7 +99,7 @@ impl Event {
         }
     }
 
-    /// Whether it created the key.
+    /// Whether the event created the key.
     pub fn is_create(&self) -> bool {
         matches!(self, Self::Put { kv, .. } if kv.create_revision == kv.mod_revision)
     }
@@ -120,13 +120,13 @@ impl Event {
 /// The events of one or more complete revisions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchBatch {
-    /// The member that sent it.
+    /// The member that sent the batch.
     pub header: Header,
     /// All events up to this revision are delivered.
     pub revision: Revision,
-    /// The store's revision when it was sent.
+    /// The store's revision when the batch was sent.
     pub store_revision: Revision,
-    /// In order. Empty for a progress notification.
+    /// The events, in order. Empty for a progress notification.
     pub events: Vec<Event>,
 }
 
