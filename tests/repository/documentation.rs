@@ -1,5 +1,5 @@
-//! Links and paths in ARCHITECTURE.md, README.md and `docs/` point to something that exists, and the book lists all
-//! its pages.
+//! Links and paths in the documents point to something that exists, the book lists all its pages, and the overviews
+//! stay short.
 
 use std::{
     ffi::OsStr,
@@ -16,10 +16,10 @@ const EXTERNAL_PATHS: [&str; 2] = ["DATA_DIR/", "state/"];
 fn every_link_points_to_a_file_and_a_heading() {
     for (file, text) in documents("docs")
         .into_iter()
-        .chain(["ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "README.md", "SECURITY.md"].map(document))
+        .chain(architecture())
+        .chain(["CHANGELOG.md", "CONTRIBUTING.md", "README.md", "SECURITY.md"].map(document))
     {
-        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-        for link in links.filter(|link| !link.starts_with("http")) {
+        for link in links(&text) {
             let (target, heading) = link.split_once('#').unwrap_or((link, ""));
             let target = if target.is_empty() { file.clone() } else { file.with_file_name(target) };
             assert!(target.exists(), "{}: {link} does not exist", file.display());
@@ -51,7 +51,7 @@ fn no_link_leaves_the_book() {
 
 #[test]
 fn every_path_in_the_architecture_and_its_decisions_exists() {
-    for (file, text) in documents("docs/decisions").into_iter().chain([document("ARCHITECTURE.md")]) {
+    for (file, text) in documents("docs/decisions").into_iter().chain(architecture()) {
         let code = text.split('`').skip(1).step_by(2).filter(|code| code.contains('/') && !code.contains([' ', '\n']));
         let in_the_repository =
             |path: &&str| !path.starts_with('/') && !EXTERNAL_PATHS.iter().any(|out| path.starts_with(out));
@@ -59,6 +59,17 @@ fn every_path_in_the_architecture_and_its_decisions_exists() {
             assert!(Path::new(ROOT).join(path).exists(), "{}: {path} does not exist", file.display());
         }
     }
+}
+
+/// `ARCHITECTURE.md`, and each `README.md` that it links.
+fn architecture() -> Vec<(PathBuf, String)> {
+    let (_, map) = document("ARCHITECTURE.md");
+    links(&map).filter(|link| link.ends_with("/README.md")).chain(["ARCHITECTURE.md"]).map(document).collect()
+}
+
+/// The targets of the links to files of the repository.
+fn links(text: &str) -> impl Iterator<Item = &str> {
+    text.split("](").skip(1).filter_map(|rest| rest.split(')').next()).filter(|link| !link.starts_with("http"))
 }
 
 /// All Markdown files of a directory and its subdirectories.
