@@ -1,4 +1,4 @@
-//! The guarantees of `docs/concepts/security.md`, tried against real processes by malicious callers.
+//! The promises of `docs/concepts/threat-model.md`, tried against real processes by malicious callers.
 
 mod capture;
 mod identity;

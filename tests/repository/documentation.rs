@@ -5,6 +5,7 @@ use std::{
     ffi::OsStr,
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use crate::ROOT;
@@ -57,6 +58,27 @@ fn every_path_in_the_architecture_and_its_decisions_exists() {
             |path: &&str| !path.starts_with('/') && !EXTERNAL_PATHS.iter().any(|out| path.starts_with(out));
         for path in code.filter(in_the_repository) {
             assert!(Path::new(ROOT).join(path).exists(), "{}: {path} does not exist", file.display());
+        }
+    }
+}
+
+#[test]
+fn every_promise_of_the_threat_model_names_tests_that_exist() {
+    // Prints the line after each test attribute. Unlike `git grep`, this also works in a source archive.
+    let output = Command::new("grep")
+        .args(["-rhF", "-A1", "--include=*.rs", "--exclude-dir=target", "--exclude-dir=.git"])
+        .args(["-e", "#[test]", "-e", "#[tokio::test", ROOT])
+        .output()
+        .expect("grep runs");
+    let found = String::from_utf8_lossy(&output.stdout);
+    let tests: Vec<_> = found.lines().filter_map(|line| line.split_once("fn ")?.1.split('(').next()).collect();
+
+    let (_, text) = document("docs/concepts/threat-model.md");
+    let (_, promises) = text.split_once("| Promise | Test |").expect("a table of promises");
+    for row in promises.lines().filter(|line| line.starts_with("| ") && *line != "| Promise | Test |") {
+        let (_, names) = row.rsplit_once(" | ").expect("a row has two cells");
+        for name in names.split(',').map(|name| name.trim_matches([' ', '`', '|'])) {
+            assert!(tests.contains(&name), "there is no test {name:?} for {row}");
         }
     }
 }
