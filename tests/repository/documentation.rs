@@ -83,6 +83,14 @@ fn every_promise_of_the_threat_model_names_tests_that_exist() {
     }
 }
 
+#[test]
+fn the_overviews_stay_short() {
+    for (name, words_max) in [("ARCHITECTURE.md", 3_000), ("docs/reference/not-yet.md", 600)] {
+        let words = document(name).1.split_whitespace().count();
+        assert!(words <= words_max, "{name} has {words} words, and may have {words_max}: move details to other pages");
+    }
+}
+
 /// `ARCHITECTURE.md`, and each `README.md` that it links.
 fn architecture() -> Vec<(PathBuf, String)> {
     let (_, map) = document("ARCHITECTURE.md");
