@@ -296,10 +296,6 @@ impl ServerWatchStream {
             let takes_more = self.application.is_none() && batch.len() < BATCH_DELIVERIES_MAX;
             next = if takes_more { self.stream.ready() } else { None };
         }
-        if batch.len() >= BATCH_DELIVERIES_MAX {
-            // A write wakes its watchers before its caller, whose response would wait for the whole fan-out.
-            tokio::task::yield_now().await;
-        }
         self.send_all(batch, unread).await
     }
 
