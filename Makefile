@@ -22,7 +22,7 @@ PREFIX ?= /usr/local
 TOOLS := $(HOME)/.cache/meshstore/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help demo build install image dist dist-macos test test-all test-slow test-long test-kubernetes test-kind test-production test-upgrade bench fuzz fmt lint deny doc docs package ci
+.PHONY: help demo build install image dist dist-macos check-macos test test-all test-slow test-long test-kubernetes test-kind test-production test-upgrade bench fuzz fmt lint deny doc docs package ci
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -64,6 +64,11 @@ dist-macos: PROFILE := release
 dist-macos: setup-build $(dashboard) ## On a Mac: builds the tarball of the CLI into target/dist
 	cargo build --release --locked
 	scripts/release.sh macos $(BINARY) target/dist
+
+# Zig compiles the C code of the dependencies. Nothing is linked, so RocksDB's archive for Linux saves its build.
+check-macos: setup-dist $(dashboard) ## On Linux: type-checks the CLI for macOS
+	rustup target add aarch64-apple-darwin
+	PATH=$(HOME)/.cache/meshstore/venv/zig/bin:$$PATH cargo-zigbuild check --locked --target aarch64-apple-darwin
 
 # A command without credentials would use the developer's cluster.
 test test-slow test-long test-upgrade: export KUBECONFIG := /dev/null

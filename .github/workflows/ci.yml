@@ -57,7 +57,7 @@ jobs:
       - uses: ./.github/actions/prepare
         with:
           cache: rustdoc
-      - run: make doc
+      - run: make doc check-macos
 
   kind:
     runs-on: ubuntu-24.04

@@ -9,11 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::{HotRestart, ServerAddress, Servers, StateDir, keep_connected};
+use agent::{HotRestart, Servers, StateDir, keep_connected};
 use anyhow::{Context, ensure};
 use client::{Client, Config, Get};
 use futures_util::{StreamExt, stream};
 use harness::Cluster;
+use net::ServerAddress;
 use proto::mesh::{KeepAlive, RegisterRequest, Workload, register_request::Request, workloads_client::WorkloadsClient};
 use tasks::Supervisor;
 use tokio::time::sleep;

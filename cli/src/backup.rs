@@ -1,6 +1,7 @@
 //! `meshstore backup` and `meshstore restore`: the store and the CA's keys in one encrypted file.
 
-mod restore;
+#[cfg(target_os = "linux")]
+pub(crate) mod restore;
 
 use std::{
     fs::{self, File},
@@ -14,7 +15,6 @@ use client::{Password, Snapshot, membership::IssuingCa};
 use server::backup::{self, Bucket, BucketUrl, Header};
 use types::TrustDomain;
 
-pub(crate) use self::restore::RestoreArgs;
 use super::{
     failure::{Exit, Failure, unreadable, unwritable},
     mesh::{AdminFlags, failed},

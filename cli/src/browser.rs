@@ -8,12 +8,13 @@ use std::{
 
 /// Opens a page, if there is a desktop. Otherwise, or if that fails, the user opens the printed URL.
 pub(crate) fn open(url: &str) {
-    let desktop =
-        ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()));
+    let is_macos = cfg!(target_os = "macos");
+    let desktop = is_macos
+        || ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()));
     // A browser in a sandbox, such as a snap, may be unable to read a file. So only a URL with parameters takes the detour.
     let target = || if url.contains('=') { write_redirect(url) } else { Ok(url.into()) };
     if desktop && let Ok(target) = target() {
-        let mut opener = Command::new("xdg-open");
+        let mut opener = Command::new(if is_macos { "open" } else { "xdg-open" });
         opener.arg(target).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         // The command may not be installed.
         drop(opener.spawn());

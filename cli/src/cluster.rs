@@ -5,13 +5,13 @@
 //! - Commands that add members, or create tokens or credentials, connect to the control plane port, with the administrator's certificate.
 
 mod add;
+#[cfg(target_os = "linux")]
 pub(crate) mod bootstrap;
 pub(crate) mod credential;
+#[cfg(target_os = "linux")]
 mod join;
 mod members;
 mod render;
-
-pub(crate) use add::JoinCommand;
 
 use client::{Client, MemberInfo};
 use proto::upgrade::ProbeResponse;
@@ -25,7 +25,9 @@ use std::{
 /// Creates clusters, manages their members, and creates join tokens and credentials
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Cluster {
+    #[cfg(target_os = "linux")]
     Bootstrap(Box<bootstrap::Args>),
+    #[cfg(target_os = "linux")]
     Join(Box<join::JoinArgs>),
     /// Prints the members with their role, health and lag
     #[command(visible_alias = "status", args = ConnectionFlags::global())]
@@ -58,7 +60,9 @@ impl Cluster {
     pub(crate) async fn run(self, flags: &ConnectionFlags) -> Result<(), Failure> {
         let context = Context::new(flags);
         match self {
+            #[cfg(target_os = "linux")]
             Self::Bootstrap(command) => command.run().await,
+            #[cfg(target_os = "linux")]
             Self::Join(command) => command.run().await,
             Self::Add(command) => command.run().await,
             Self::Members => members::run(&context.await?).await,

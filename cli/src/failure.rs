@@ -1,7 +1,6 @@
 //! How a command fails: the error, a hint what to do, and etcdctl's exit code.
 
 use client::ClientError;
-use rustix::process::{DumpableBehavior, getpid, set_dumpable_behavior};
 use std::{fmt, io, path::Path};
 
 /// etcdctl's exit codes.
@@ -46,7 +45,10 @@ impl Exit {
 
     /// Kills this process by the signal that has killed its program. Only then does Ctrl-C abort a shell's loop, and only then is SIGTERM
     /// a clean stop for systemd. It returns for any other exit, for a real-time signal, and in an init process, which cannot kill itself.
+    #[cfg(target_os = "linux")]
     pub(crate) fn raise_signal(self) {
+        use rustix::process::{DumpableBehavior, getpid, set_dumpable_behavior};
+
         if let Self::Signal(number) = self
             && !getpid().is_init()
             // A core dump would contain the sidecar's key.

@@ -5,6 +5,8 @@
 //!   `cluster bootstrap`. Commands also own their files: credentials, join tokens and CA log proofs.
 //! - Results go to standard output. Errors go to standard error, with a hint where one helps. Exit codes are etcdctl's.
 
+#![cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "some helpers serve only the commands for Linux"))]
+
 mod addresses;
 mod api;
 mod backup;
@@ -16,11 +18,13 @@ mod connection;
 mod context;
 mod credentials;
 mod dashboard;
+#[cfg(target_os = "linux")]
 mod doctor;
 mod document;
 mod duration;
 mod empty_values;
 mod etcd;
+#[cfg(target_os = "linux")]
 mod exec;
 mod expiry;
 mod failure;
@@ -32,26 +36,32 @@ mod host_address;
 mod identity;
 mod install;
 mod kubectl;
+#[cfg(target_os = "linux")]
 mod limits;
+#[cfg(target_os = "linux")]
 mod logging;
 mod login;
 mod mesh;
 mod output;
 mod password;
+mod platform;
+mod pod_logs;
 mod progress_bar;
+#[cfg(target_os = "linux")]
 mod proxy;
 #[cfg(test)]
 mod reference;
+#[cfg(target_os = "linux")]
 mod run;
+#[cfg(target_os = "linux")]
 mod server;
 mod server_flag;
 mod server_unit;
 mod signals;
 mod token;
 
-use ::run::{HELPER_COMMAND, HelperProcess};
 use clap::{
-    Args as _, CommandFactory, FromArgMatches, Parser, Subcommand as _,
+    Args as _, CommandFactory, FromArgMatches, Parser,
     error::{ContextKind, ContextValue, ErrorKind},
 };
 use connection::ConnectionFlags;
@@ -63,12 +73,6 @@ use std::{
     path::{Path, PathBuf},
     process::ExitCode,
 };
-
-/// The threads of a proxy for xDS, DNS and its admin port. Its workers have their own runtimes.
-const PROXY_CONTROL_THREADS: usize = 2;
-/// How long the node agent keeps an idle thread for blocking calls. Pods that join together start a thread each, with a
-/// heap of its own. Tokio uses idle threads in turn, so the periodic checks of those pods would keep all of them alive.
-const NODE_AGENT_THREAD_KEEP_ALIVE: std::time::Duration = std::time::Duration::from_millis(50);
 
 /// A service mesh in one binary, on a replicated etcd v3 store
 #[derive(Debug, Parser)]
@@ -84,22 +88,17 @@ struct Cli {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    Demo(demo::Args),
-    Server(Box<server::Args>),
-    Run(Box<run::Args>),
-    Exec(exec::Args),
+    #[command(flatten)]
+    Platform(platform::Command),
     Install(install::InstallArgs),
     Uninstall(install::UninstallArgs),
     #[command(subcommand)]
     Host(host::Host),
     #[command(subcommand)]
-    Proxy(Box<proxy::Proxy>),
-    #[command(subcommand)]
     Cluster(cluster::Cluster),
     #[command(subcommand)]
     Context(context::Command),
     Backup(backup::BackupArgs),
-    Restore(Box<backup::RestoreArgs>),
     #[command(subcommand)]
     Mesh(mesh::Mesh),
     #[command(subcommand)]
@@ -110,7 +109,6 @@ enum Command {
     Federation(federation::Federation),
     Dashboard(dashboard::DashboardArgs),
     Login(login::LoginArgs),
-    Doctor(doctor::Args),
     /// Runs etcdctl's commands: keys, leases, locks, snapshots, members and users
     #[command(subcommand)]
     Store(Box<etcd::Command>),
@@ -134,13 +132,11 @@ enum Command {
 
 /// Runs the command that the process's arguments name. Call it before the process has a second thread.
 pub fn main() -> ExitCode {
-    ::run::huge_pages::disable();
-    ::run::open_files::raise_limit();
-    // A helper process changes its namespaces, which the kernel allows only before the runtime starts threads.
-    run_helper().unwrap_or_else(|| {
-        tasks::exit_with_parent::watch();
-        run_command()
-    })
+    if let Some(outcome) = platform::prepare_process() {
+        return exit_code(outcome);
+    }
+    tasks::exit_with_parent::watch();
+    run_command()
 }
 
 /// Parses the command line, runs the command, and prints its error.
@@ -149,28 +145,11 @@ fn run_command() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return print_parse_error(&error),
     };
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    match &cli.command {
-        Command::Proxy(role) if matches!(**role, proxy::Proxy::NodeAgent(_)) => {
-            runtime.worker_threads(PROXY_CONTROL_THREADS).thread_keep_alive(NODE_AGENT_THREAD_KEEP_ALIVE);
-        }
-        Command::Proxy(_) | Command::Run(_) => {
-            runtime.worker_threads(PROXY_CONTROL_THREADS);
-        }
-        Command::Server(_) => {}
-        // These may start the user's programs.
-        _ => ::run::huge_pages::restore(),
-    }
-    match runtime.enable_all().build() {
+    let of_platform = if let Command::Platform(command) = &cli.command { Some(command) } else { None };
+    match platform::runtime(of_platform).enable_all().build() {
         Ok(runtime) => exit_code(runtime.block_on(Box::pin(execute(cli)))),
         Err(error) => exit_code(Err(Failure::error(format!("cannot start the runtime: {error}")))),
     }
-}
-
-/// Runs a helper process of `run` or of a hot restart, if the command line names one.
-fn run_helper() -> Option<ExitCode> {
-    std::env::args_os().nth(1).filter(|command| command == HELPER_COMMAND)?;
-    Some(exit_code(HelperProcess::parse_from(std::env::args_os().skip(1)).run().map_err(run::helper_failed)))
 }
 
 /// Prints the error of a command, and returns its exit code.
@@ -180,6 +159,7 @@ fn exit_code(outcome: Result<(), Failure>) -> ExitCode {
         Err(failure) => {
             // If standard error is closed, only the exit code is left.
             let _ = write!(io::stderr(), "{failure}");
+            #[cfg(target_os = "linux")]
             failure.exit.raise_signal();
             ExitCode::from(failure.exit.code())
         }
@@ -193,13 +173,7 @@ fn command() -> clap::Command {
 /// The parser for a command line that starts with `name`. A proxy builds only its own command, because the allocator
 /// would keep the pages of all the others for as long as the proxy runs.
 fn command_for(name: &str) -> clap::Command {
-    let own = match name {
-        "proxy" => proxy::Proxy::augment_subcommands(clap::Command::new("proxy"))
-            .subcommand_required(true)
-            .arg_required_else_help(true),
-        "run" => run::Args::augment_args(clap::Command::new("run")),
-        _ => return command(),
-    };
+    let Some(own) = platform::proxy_parser(name) else { return command() };
     let root = ConnectionFlags::augment_args(clap::Command::new("meshstore"));
     with_conventions(root.infer_subcommands(true).subcommand(own))
 }
@@ -214,11 +188,9 @@ fn with_conventions(root: clap::Command) -> clap::Command {
 }
 
 fn parse<T: Into<OsString> + Clone>(line: impl IntoIterator<Item = T>) -> Result<Cli, clap::Error> {
-    let mut words: Vec<OsString> = line.into_iter().map(Into::into).collect();
+    let words: Vec<OsString> = line.into_iter().map(Into::into).collect();
     let name = words.get(1).and_then(|name| name.to_str()).unwrap_or_default().to_owned();
-    if name.starts_with("se") && "server".starts_with(&name) {
-        words = server::without_empty_flags(words);
-    }
+    let words = platform::prepare_words(&name, words);
     let matches = command_for(&name).try_get_matches_from(&words);
     Cli::from_arg_matches(&matches.map_err(|error| with_kubectl_hint(with_suggestion(error, &words), &words))?)
 }
@@ -323,18 +295,13 @@ fn print_parse_error(error: &clap::Error) -> ExitCode {
 
 async fn execute(cli: Cli) -> Result<(), Failure> {
     match cli.command {
-        Command::Demo(arguments) => Ok(demo::run(arguments, browser::open).await?),
-        Command::Server(arguments) => Box::pin(arguments.run()).await,
-        Command::Run(arguments) => Box::pin(arguments.run()).await,
-        Command::Exec(arguments) => arguments.run().await,
+        Command::Platform(command) => command.run().await,
         Command::Install(arguments) => Box::pin(arguments.run()).await,
         Command::Uninstall(arguments) => Box::pin(arguments.run()).await,
         Command::Host(host) => host.run().await,
-        Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,
         Command::Context(command) => Box::pin(command.run()).await,
         Command::Backup(arguments) => Box::pin(arguments.run()).await,
-        Command::Restore(arguments) => Box::pin(arguments.run()).await,
         Command::Mesh(mesh) => mesh.run().await,
         Command::Api(api) => api.run().await,
         Command::Federation(federation) => federation.run().await,
@@ -343,7 +310,6 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Login(login) => Box::pin(login.run()).await,
         Command::Store(command) => command.run(&cli.flags, false).await,
         Command::Etcd(command) => command.run(&cli.flags, true).await,
-        Command::Doctor(doctor) => Box::pin(doctor.run()).await,
         Command::ManPages { directory } => write_man_pages(&directory),
         Command::Version => print_version(),
         Command::Completion { shell } => Ok(io::stdout().write_all(&completion::script(shell, &command()))?),

@@ -49,7 +49,7 @@ use client::{
 };
 use futures_util::future::OptionFuture;
 use kubernetes::ServerPod;
-use proxy::ServerAddress;
+use net::ServerAddress;
 use std::{
     io::{self, Write},
     net::SocketAddr,

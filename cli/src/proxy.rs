@@ -1,6 +1,5 @@
 //! `proxy sidecar` and `proxy gateway`: the data plane.
 
-mod logs;
 mod node_agent;
 mod reload;
 mod wait;
@@ -18,10 +17,8 @@ use super::{
 use crate::host_address;
 use config::{GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT};
 use futures_util::future::OptionFuture;
-use proxy::{
-    AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, PodProbe, Role, ServerAddress,
-    TcpOutbound,
-};
+use net::ServerAddress;
+use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, PodProbe, Role, TcpOutbound};
 use run::{FailClosedRules, HotRestarter, NodeProxyRestarter, RedirectRules, pod::Redirect};
 use std::{
     collections::BTreeMap,
@@ -67,7 +64,7 @@ pub(crate) enum Proxy {
     Redirect(Redirect),
     Wait(wait::Args),
     NodeAgent(Box<node_agent::Args>),
-    Logs(logs::Args),
+    Logs(crate::pod_logs::Args),
 }
 
 #[derive(Debug, clap::Args)]

@@ -4,6 +4,7 @@ mod proxyless;
 mod reload;
 mod secrets;
 mod service;
+mod token_source;
 
 use self::{
     reload::ResolvedRunSettings,
@@ -16,13 +17,13 @@ use super::{
     logging::Logging,
     mesh::AdminFlags,
     proxy::{local_addresses, report_failure, request_service, token_config, wildcard_address},
-    token::{label, token_source},
+    token::label,
 };
 use crate::{credentials::CREDENTIALS, host_address};
 use futures_util::future::select_ok;
+use net::ServerAddress;
 use proxy::{
     Application, Config, HealthCheck, HotRestart, InboundPort, JoinToken, Limits, OutboundUser, PORTS_UNPROTECTED,
-    ServerAddress,
 };
 use rand::RngExt;
 use run::{
@@ -434,8 +435,12 @@ impl Args {
         let token = JoinToken::new(&created.map_err(super::mesh::failed)?.token);
         // The application registers the address by which it reaches the control plane. Other hosts cannot use loopback.
         let servers = self.admin.external_servers().await?;
-        let token_source =
-            Some(token_source(admin.clone(), self.namespace.clone(), self.service_account()?, labels.clone()));
+        let token_source = Some(token_source::token_source(
+            admin.clone(),
+            self.namespace.clone(),
+            self.service_account()?,
+            labels.clone(),
+        ));
         Ok((
             Config { servers, labels, token: Some(token), token_source, ..token_config(&admin.roots()?, None)? },
             ports,

@@ -4,7 +4,7 @@
 
 use std::net::SocketAddr;
 
-use proxy::ServerAddress;
+use net::ServerAddress;
 
 use super::failure::Failure;
 

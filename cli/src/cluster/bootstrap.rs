@@ -1,6 +1,6 @@
 //! `cluster bootstrap`: creates a cluster and its mesh.
 
-use super::{JoinCommand, member_name};
+use super::{add::JoinCommand, member_name};
 use crate::{
     addresses::{Host, SavedAddresses},
     context::{self, ConfigFile, ContextExport},

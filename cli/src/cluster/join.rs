@@ -170,7 +170,7 @@ mod tests {
     fn the_printed_command_can_be_parsed() {
         let hash = CaCertHash::of(b"x").to_string();
         let token = "meshstore-join-secret";
-        let line = super::super::JoinCommand {
+        let line = crate::cluster::add::JoinCommand {
             endpoint: "127.0.0.1:15012",
             name: "b",
             token,

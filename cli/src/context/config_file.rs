@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use proxy::ServerAddress;
+use net::ServerAddress;
 use serde::{Deserialize, Serialize};
 use server::bootstrap::admin_files;
 use tls::{Credentials, Svid, TrustBundle};

@@ -9,9 +9,9 @@ use client::{
     Client, ClientError,
     mesh::{ObservedMember, ProxiesResponse},
 };
+use net::ServerAddress;
 use observe::{MemberRole, Severity as ProblemSeverity, parse_state};
 use proto::mesh::JoinedHost;
-use proxy::ServerAddress;
 use tokio::time::timeout;
 
 use super::{CHECK_TIMEOUT, CheckResult, servers};

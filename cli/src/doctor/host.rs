@@ -5,7 +5,7 @@ use std::{
     net::{Ipv4Addr, TcpListener},
 };
 
-use proxy::ServerAddress;
+use net::ServerAddress;
 
 use super::{CheckResult, Severity, count, output_of, servers};
 use crate::host::JoinedHost;

@@ -10,7 +10,7 @@ use client::{
     Client,
     federation::{Addresses, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, VerifyRequest, VerifyResponse},
 };
-use proxy::ServerAddress;
+use net::ServerAddress;
 use resources::{
     Id, Kind, Resource, Spec,
     kinds::cluster_peer::{ClusterPeer, PEERS_NAMESPACE},

@@ -15,6 +15,8 @@ use std::{
 };
 
 use kubernetes::{KubernetesUser, ServerPod, ServerPodError};
+#[cfg(target_os = "linux")]
+use proxy::is_own_user as may_use_port;
 use rcgen::KeyPair;
 
 use crate::{
@@ -67,7 +69,7 @@ impl KubernetesMesh {
             issue(&pod, &user, &directory, saved.filter(|_| pod.uid().is_none())).await?;
         }
         let serial = read_credentials(&directory)?.svid().and_then(|svid| svid.serial());
-        let address = pod.forward(serial.unwrap_or_default(), proxy::is_own_user).await?;
+        let address = pod.forward(serial.unwrap_or_default(), may_use_port).await?;
         Ok(Self { pod, user, announced: Once::new(), directory, address })
     }
 
@@ -81,6 +83,13 @@ impl KubernetesMesh {
         let context = types::printable(&self.pod.context);
         self.announced.call_once(|| drop(writeln!(io::stderr(), "Using the Kubernetes context {context}")));
     }
+}
+
+/// Only Linux tells us the user of a client's socket. Elsewhere, all local users can connect to the forwarded port, as
+/// with `kubectl port-forward`. The server still asks each of them for a certificate.
+#[cfg(not(target_os = "linux"))]
+fn may_use_port(_client: SocketAddr, _local: SocketAddr) -> bool {
+    true
 }
 
 /// Without a key, it generates one.

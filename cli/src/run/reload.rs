@@ -7,7 +7,8 @@ use run::{HotRestarter, NamespaceSockets};
 use serde::{Deserialize, Serialize};
 
 use super::Args;
-use crate::{failure::Failure, host, proxy::token_config, token::token_source};
+use super::token_source::token_source;
+use crate::{failure::Failure, host, proxy::token_config};
 
 const HOT_RESTART_NAME: &str = "run settings";
 

@@ -25,6 +25,7 @@ mod json_size;
 mod listen;
 mod listen_error;
 mod revocable;
+mod server_address;
 mod stream;
 mod write;
 
@@ -46,6 +47,7 @@ pub use json_size::decoded_json_bytes;
 pub use listen::{bind, bind_udp, canonical, listen};
 pub use listen_error::listen_error;
 pub use revocable::{Revocable, expiry};
+pub use server_address::{InvalidServerAddress, ServerAddress};
 pub use stream::Connection;
 pub use write::{BULK_BYTES, poll_write_all};
 

@@ -56,8 +56,8 @@ pub use roots::{accept_roots, watch_roots};
 pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable, keep_connected, saved_servers};
 pub use settings::{
     AccessLogTarget, Application, Capture, Config, HealthCheck, InboundPort, InboundUpstream, InboundUpstreamV6,
-    InvalidHealthCheck, InvalidPodProbe, InvalidServerAddress, JoinToken, Limits, OutboundUser, PodProbe, Role,
-    ServerAddress, SocketRequest, TcpOutbound, TokenSource,
+    InvalidHealthCheck, InvalidPodProbe, JoinToken, Limits, OutboundUser, PodProbe, Role, SocketRequest, TcpOutbound,
+    TokenSource,
 };
 pub use start_gate::StartGate;
 pub use state_dir::StateDir;

@@ -22,6 +22,7 @@ use std::{
 
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use net::Connector;
+use net::ServerAddress;
 use parking_lot::Mutex;
 use proto::mesh::{AwaitProxiesRequest, AwaitTerminationRequest, workloads_client::WorkloadsClient};
 use rand::seq::SliceRandom;
@@ -33,12 +34,7 @@ use tonic::{
 };
 use types::SpiffeId;
 
-use crate::{
-    node_agent::NodeAgent,
-    settings::{Config, ServerAddress},
-    state_dir::StateDir,
-    trusted_directory,
-};
+use crate::{node_agent::NodeAgent, settings::Config, state_dir::StateDir, trusted_directory};
 
 pub use connection::{ServerConnection, ServerConnections, keep_connected};
 

@@ -3,7 +3,6 @@
 mod health_check;
 mod memory_limit;
 mod pod_probe;
-mod server_address;
 
 use std::{
     collections::BTreeMap,
@@ -16,6 +15,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use net::ServerAddress;
 use tasks::Supervisor;
 use tls::Credentials;
 use tokio::sync::{mpsc, oneshot};
@@ -27,7 +27,6 @@ use crate::{hot_restart::HotRestart, sock_diag::ListeningSockets};
 pub use self::{
     health_check::{HealthCheck, InvalidHealthCheck},
     pod_probe::{InvalidPodProbe, PodProbe},
-    server_address::{InvalidServerAddress, ServerAddress},
 };
 
 /// The kind of proxy. It decides which configuration the control plane sends.

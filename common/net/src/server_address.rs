@@ -8,9 +8,10 @@ const PORT: u16 = 15012;
 /// The address of a control plane port: a host name or an IP address, and a port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ServerAddress {
-    /// Without brackets.
-    pub(crate) host: String,
-    pub(crate) port: u16,
+    /// A name, or an IP address without brackets.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
 }
 
 impl ServerAddress {

@@ -35,7 +35,7 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    pub(super) async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
         let cluster = Cluster::open(self.kubeconfig.as_deref(), self.context).await?;
         let mut lines =
             pin!(cluster.proxy_log(self.namespace.as_deref(), self.pod.trim_start_matches("pod/"), self.follow).await?);
