@@ -69,8 +69,11 @@ async fn problems(client: &Client) -> CheckResult {
     let Some((severity, worst)) = rated.min_by_key(|(severity, _)| Reverse(*severity)) else {
         return CheckResult::ok("mesh", "members, proxies, certificates and traffic have no problem");
     };
-    let message = format!("problem 1 of {}: {}", problems.len(), problem_message(worst));
-    let fix = "'meshstore mesh alerts' lists each problem with its next step";
+    let message = match problems.len() - 1 {
+        0 => problem_message(worst),
+        others => format!("{} 'meshstore mesh alerts' lists {others} more.", problem_message(worst)),
+    };
+    let fix = &worst.next_step;
     match severity {
         ProblemSeverity::Critical => CheckResult::error("mesh", message, fix),
         ProblemSeverity::Warning => CheckResult::warning("mesh", message, fix),
