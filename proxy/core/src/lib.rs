@@ -26,6 +26,9 @@
 //!
 //! `capture` handles the redirected connections of an unmodified application, and the crate `dns` looks up names.
 
+// The compiler follows the nested futures of a request to prove that they are `Send`, which exceeds its default depth.
+#![recursion_limit = "256"]
+
 mod admin;
 mod ads;
 mod authz_cache;

@@ -155,15 +155,8 @@ impl<'a> UpstreamRequest<'a> {
                 breakers.record_request(&config.thresholds);
             }
             let options = self.options;
-            let outcome = {
-                let attempt = pin!(self.attempt(permit));
-                match options.idle_timeout {
-                    None => within(per_try_timeout, attempt).await,
-                    Some(limit) => {
-                        within(per_try_timeout, Box::pin(unless_idle(limit, options, attempt)).as_mut()).await.flatten()
-                    }
-                }
-            };
+            let outcome =
+                within(per_try_timeout, pin!(unless_idle(options, pin!(self.attempt(permit))))).await.flatten();
             let outcome = outcome.unwrap_or_else(|| Err(self.record_no_response(Failure::PerTryTimeout)));
             let Some(policy) = policy.filter(|policy| self.should_retry(policy, &outcome)) else { return outcome };
             if retries >= policy.retries {
@@ -339,24 +332,23 @@ impl<'a> UpstreamRequest<'a> {
     }
 }
 
-/// Runs an attempt with an idle timeout, which then continues in the response's body. `None` if it expires.
-async fn unless_idle(
-    limit: Duration,
+/// Runs an attempt with the route's idle timeout, which then continues in the response's body. `None` if it expires.
+fn unless_idle(
     options: &ForwardOptions<'_>,
-    attempt: impl Future<Output = Outcome>,
-) -> Option<Outcome> {
-    let mut timer = IdleTimer::new(limit);
-    let upload = options.upload.map(|(body_stats, _)| body_stats);
-    let mut outcome = tokio::select! {
-        biased;
-        outcome = attempt => outcome,
-        () = poll_fn(|cx| timer.poll_expired(cx, upload)) => return None,
-    };
-    if let Ok(response) = &mut outcome {
-        timer.restart();
-        response.body.idle_timer = Some(Box::new(timer));
-    }
-    Some(outcome)
+    mut attempt: Pin<&mut impl Future<Output = Outcome>>,
+) -> impl Future<Output = Option<Outcome>> {
+    let mut timer = options.idle_timeout.map(|limit| Box::new(IdleTimer::new(limit)));
+    poll_fn(move |cx| {
+        let Poll::Ready(mut outcome) = attempt.as_mut().poll(cx) else {
+            let upload = options.upload.map(|(body_stats, _)| body_stats);
+            return timer.as_mut().map_or(Poll::Pending, |timer| timer.poll_expired(cx, upload).map(|()| None));
+        };
+        if let (Ok(response), Some(mut timer)) = (&mut outcome, timer.take()) {
+            timer.restart();
+            response.body.idle_timer = Some(timer);
+        }
+        Poll::Ready(Some(outcome))
+    })
 }
 
 /// Sends a request of the proxy itself, without retries.
