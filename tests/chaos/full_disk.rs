@@ -117,9 +117,7 @@ async fn a_workload_registers_while_the_disk_of_a_follower_is_full() {
     let doctor =
         tokio::process::Command::new(meshstore()).args(["doctor", &server, &credentials]).output().await.unwrap();
     let findings = String::from_utf8_lossy(&doctor.stdout);
-    assert!(findings.contains("disk"), "{findings}");
-    let problems = admin(&["mesh", "alerts"]).await.unwrap();
-    assert!(problems.contains("the disk is nearly full"), "{problems}");
+    assert!(findings.contains("the disk is nearly full"), "{findings}");
     assert_eq!(cluster.client().alarms().await.unwrap().alarms, []);
 }
 

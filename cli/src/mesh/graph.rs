@@ -15,7 +15,7 @@ use types::{
 
 use super::{
     AdminFlags, failed,
-    status::{MemberDocument, member_documents, member_problem},
+    status::{MemberDocument, member_documents, print_missing_members},
     watch::WatchFlags,
 };
 use crate::{document::Output, failure::Failure, output::table};
@@ -204,9 +204,7 @@ fn print_table(
             }
         }
     }
-    for member in response.members.iter().filter(|member| !member.problem.is_empty()) {
-        writeln!(out, "{}, so calls of its proxies are missing", member_problem(member))?;
-    }
+    print_missing_members(&response.members, out)?;
     if response.dropped_edges > 0 {
         writeln!(out, "A member has reached its limit of edges: some were dropped")?;
     }

@@ -66,6 +66,7 @@ fn print(
         } else {
             print_table(status, output == Output::Wide, now, out)?;
         }
+        print_missing_members(&status.members, out)?;
         alerts::print_count(alerts, out)?;
         plaintext.print(out)
     })
@@ -74,6 +75,14 @@ fn print(
 /// Formats `Member mesh-2 does not respond within 1s`.
 pub(super) fn member_problem(member: &ObservedMember) -> String {
     types::printable(&format!("Member {} {}", member.name, member.problem)).into_owned()
+}
+
+/// Names each member whose part of a response is missing, so that the output is not mistaken for the whole mesh.
+pub(super) fn print_missing_members(members: &[ObservedMember], out: &mut dyn Write) -> io::Result<()> {
+    for member in members.iter().filter(|member| !member.problem.is_empty()) {
+        writeln!(out, "{}, so its proxies are missing", member_problem(member))?;
+    }
+    Ok(())
 }
 
 fn print_table(status: &ProxiesResponse, wide: bool, now: Time, out: &mut dyn Write) -> io::Result<()> {

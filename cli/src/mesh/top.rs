@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::{
     AdminFlags, alerts, failed,
-    status::{MemberDocument, member_documents},
+    status::{MemberDocument, member_documents, print_missing_members},
     watch::WatchFlags,
 };
 use crate::{document::Output, failure::Failure, output::table};
@@ -41,6 +41,7 @@ impl TopArgs {
             response.services.sort_by_key(|service| std::cmp::Reverse(observe::requests(&counts(service))));
             self.output.print(&document(&response), out, |out| {
                 print_table(&response, out)?;
+                print_missing_members(&response.members, out)?;
                 alerts::print_count(&alerts, out)
             })
         };

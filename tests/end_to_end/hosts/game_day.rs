@@ -62,7 +62,7 @@ async fn routine_restarts_raise_nothing_and_lost_members_do() {
     shop.testbed.set_link_down(SERVERS[1]);
     shop.testbed.kill("10.0.0.2");
     shop.names("MeshNoQuorum", &["member-2", "member-3"]).await;
-    shop.mesh_prints("top --server 10.0.0.2,10.0.0.3,10.0.0.1", "meshstore mesh alerts").await;
+    shop.mesh_prints("top --server 10.0.0.2,10.0.0.3,10.0.0.1", "member-2").await;
     assert_eq!(shop.api("status").await["members"].as_array().unwrap().len(), 3);
     shop.testbed.heal();
     shop.testbed.restart("10.0.0.2");
