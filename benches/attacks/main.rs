@@ -1,8 +1,9 @@
 //! Measures what an attack costs a server or a gateway in memory, and its other clients in latency.
 //!
 //! Load: one member with a mesh. A well-behaved client writes a key, then opens a new connection as the administrator
-//! and requests the last certificate, in a closed loop: first as a baseline, then during each attack. All share the machine's
-//! cores. Unit: milliseconds (p50 and p99), and MiB by which the server's memory grew until the end of the attack.
+//! and requests the last certificate, in a closed loop: first as a baseline, then during each attack. All share the
+//! machine's cores. Unit: milliseconds (p50 and p99), and MiB by which the server's memory grew until the end of the
+//! attack.
 //!
 //! `cargo bench --bench attacks -- --seconds 5 idle`, or `--flood cookies` for a gateway.
 

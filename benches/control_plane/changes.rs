@@ -123,7 +123,8 @@ impl<'a> Bench<'a> {
         self.print(title, [&before, &after], self.args.changes, delays)
     }
 
-    /// Changes an endpoint of 100 services by separate calls. Times are from the first call until a proxy has its last update.
+    /// Changes an endpoint of 100 services by separate calls. Times are from the first call until a proxy has its last
+    /// update.
     async fn burst(&mut self, title: &str, duration: Duration, generation: u8) -> anyhow::Result<()> {
         let before = self.settle().await?;
         // The service that all proxies use is the last.

@@ -1,8 +1,8 @@
 //! Measures what the control plane spends on its proxies: on their first sync, on changes, and when a member restarts.
 //!
-//! Load: services in namespaces of ten, each with a `VirtualService`, a `DestinationRule` with two subsets, and two endpoints.
-//! The proxies are delta xDS clients in this process. All of them use the first service.
-//! Unit: the server's CPU time, the bytes of xDS responses, the time from sending a change until a proxy has it, and MiB. Linux only.
+//! Load: services in namespaces of ten, each with a `VirtualService`, a `DestinationRule` with two subsets, and two
+//! endpoints. The proxies are delta xDS clients in this process. All of them use the first service. Unit: the server's
+//! CPU time, the bytes of xDS responses, the time from sending a change until a proxy has it, and MiB. Linux only.
 //!
 //! `cargo bench --bench control_plane -- scoped storm --proxies 2000`
 

@@ -1,7 +1,7 @@
 //! A reconnect storm: the leader of three members is killed, and starts again once its proxies have failed over.
 //!
-//! The members have their default limits. The proxies choose a member, ping it and fail over by the agent's own code. They keep a
-//! registration, and follow their standby configuration. They send no telemetry.
+//! The members have their default limits. The proxies choose a member, ping it and fail over by the agent's own code.
+//! They keep a registration, and follow their standby configuration. They send no telemetry.
 
 use std::{
     net::SocketAddr,

@@ -1,5 +1,5 @@
-//! A small store under puts: 64 clients overwrite 10,000 keys with values of 256 bytes. Each server gets the same number
-//! of puts, because the history grows with that number.
+//! A small store under puts: 64 clients overwrite 10,000 keys with values of 256 bytes. Each server gets the same
+//! number of puts, because the history grows with that number.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 

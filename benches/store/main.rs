@@ -6,8 +6,9 @@
 //! after each round, so that noise affects them equally.
 //! - `watch:1000@50` sends 50 puts a second to each server, so that their latencies are those of the same load.
 //! - `--cluster` measures three members of each implementation. Writes go to all members, reads to the followers.
-//! - `--slow-follower MS` measures two clusters of each implementation. In the second one, each sync of one follower takes
-//!   this many milliseconds longer. Clients do not use that follower. The ratio compares the two clusters of an implementation.
+//! - `--slow-follower MS` measures two clusters of each implementation. In the second one, each sync of one follower
+//!   takes this many milliseconds longer. Clients do not use that follower. The ratio compares the two clusters of an
+//!   implementation.
 //! - `echo` is the upper bound: the gRPC stack alone, without a store.
 //!
 //! Unit: operations a second (for `watch`: delivered events); milliseconds for a request (for `watch`: for a put);

@@ -1,4 +1,5 @@
-//! The client's side of delta xDS. It subscribes in Envoy's order (CDS, EDS, LDS, RDS, VHDS), and acknowledges every response.
+//! The client's side of delta xDS. It subscribes in Envoy's order (CDS, EDS, LDS, RDS, VHDS), and acknowledges every
+//! response.
 
 use std::collections::HashMap;
 

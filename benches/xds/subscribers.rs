@@ -1,4 +1,5 @@
-//! Many xDS clients in one process. Each has its own certificate and connection, and watches its probe as an agent does.
+//! Many xDS clients in one process. Each has its own certificate and connection, and watches its probe as an agent
+//! does.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -43,7 +44,8 @@ pub(crate) struct Profile {
     pub(crate) namespace: String,
     /// Also its label `app`.
     pub(crate) service_account: String,
-    /// The hosts that it subscribes to by on-demand xDS, as our proxy. Without any, it subscribes to everything, as Envoy.
+    /// The hosts that it subscribes to by on-demand xDS, as our proxy. Without any, it subscribes to everything, as
+    /// Envoy.
     pub(crate) hosts: Vec<String>,
     /// Whether that Envoy is 1.39 instead of 1.40, and so gets no VHDS.
     pub(crate) lacks_vhds: bool,

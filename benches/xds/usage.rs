@@ -4,7 +4,8 @@ use std::{collections::HashMap, ffi::OsString, fs, time::Duration};
 
 use anyhow::Context;
 
-/// The CPU time of a process, as the sum of its threads' clocks. Those count nanoseconds, while `stat` counts ticks of 10 ms.
+/// The CPU time of a process, as the sum of its threads' clocks. Those count nanoseconds, while `stat` counts ticks of
+/// 10 ms.
 pub(crate) struct CpuClock {
     process: u32,
     /// A thread that has exited keeps its last reading. Tokio's threads idle for 10 s before they exit.

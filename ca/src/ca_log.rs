@@ -1,6 +1,7 @@
 //! The CA log: join tokens, member tokens and issued certificates, as a state machine on the replicated log.
 //!
-//! Owns: these records, and the Merkle tree over all accepted entries. They are in a column family of their own (an engine `Keyspace`), so that
+//! Owns: these records, and the Merkle tree over all accepted entries. They are in a column family of their own (an
+//!       engine `Keyspace`), so that
 //! they do not change the store's revision.
 //! In:   committed [`CaLogCommand`]s, in log order, from the apply thread.
 //! Out:  an [`Outcome`] for each command; a [`CaLogView`] for readers.
@@ -135,8 +136,8 @@ impl CaLog {
         Ok((Self { rows: Rows::new(engine), head, ca_init, view: view.clone(), trust_bundle_changed: false }, view))
     }
 
-    /// Continues with the state in another engine: a later state of the same log, as from a snapshot. Existing views read
-    /// it from now on.
+    /// Continues with the state in another engine: a later state of the same log, as from a snapshot. Existing views
+    /// read it from now on.
     ///
     /// # Errors
     /// [`CaLogError`] if the state cannot be read. Views keep the old state then, and the member must stop.
@@ -152,8 +153,8 @@ impl CaLog {
         self.ca_init.is_some()
     }
 
-    /// Applies one committed command and adds its changes to `batch`. It sees the changes of earlier commands in the batch.
-    /// `log_index`: the command's index in the replicated log.
+    /// Applies one committed command and adds its changes to `batch`. It sees the changes of earlier commands in the
+    /// batch. `log_index`: the command's index in the replicated log.
     ///
     /// # Errors
     /// Errors that must stop the member. Rejections for the caller are in the [`Outcome`].

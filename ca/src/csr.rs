@@ -1,8 +1,8 @@
 //! Certificate signing requests. They are the caller's proof of possession of the private key.
 //!
-//! Only the public key of a request gets into the certificate. The identity that the request names, if any, is compared with
-//! that of the join token. Other names, attributes and extensions are ignored.
-//! Source: RFC 2986; key and signature algorithms: RFC 5758, 8410, 4055.
+//! Only the public key of a request gets into the certificate. The identity that the request names, if any, is compared
+//! with that of the join token. Other names, attributes and extensions are ignored. Source: RFC 2986; key and signature
+//! algorithms: RFC 5758, 8410, 4055.
 
 use aws_lc_rs::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use bytes::Bytes;
@@ -87,8 +87,8 @@ fn request_der(pem: &str) -> Result<Vec<u8>, CsrError> {
     }
 }
 
-/// The verification algorithm for a key algorithm, its curve and the signature's algorithm. Verification itself rejects RSA
-/// keys below 2048 bits.
+/// The verification algorithm for a key algorithm, its curve and the signature's algorithm. Verification itself rejects
+/// RSA keys below 2048 bits.
 fn algorithm(key: &str, curve: Option<&str>, signature_algorithm: &str) -> Option<&'static dyn VerificationAlgorithm> {
     const EC: &str = "1.2.840.10045.2.1";
     const P256: Option<&str> = Some("1.2.840.10045.3.1.7");

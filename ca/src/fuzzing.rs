@@ -44,9 +44,9 @@ pub fn request(bytes: &[u8]) {
     let _key = csr::public_key(&pem);
 }
 
-/// Decodes `bytes` as batches of commands. Applies them to one CA log in batches and to another one by one: both must end in
-/// the same state. Each certificate has the requested identity and its own log entry, and is well formed. Tokens are
-/// single-use.
+/// Decodes `bytes` as batches of commands. Applies them to one CA log in batches and to another one by one: both must
+/// end in the same state. Each certificate has the requested identity and its own log entry, and is well formed. Tokens
+/// are single-use.
 ///
 /// # Panics
 /// If not.

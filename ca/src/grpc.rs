@@ -1,6 +1,7 @@
 //! The gRPC services: Istio's certificate service, and the administration of the CA.
 //!
-//! - A caller is identified by its join token, by the service account token of its pod, or by the client certificate of its connection.
+//! - A caller is identified by its join token, by the service account token of its pod, or by the client certificate of
+//!   its connection.
 //! - Administration requires the administrator's identity.
 
 mod identities;
@@ -57,12 +58,12 @@ const ADMIN_MESSAGE_BYTES_MAX: usize = 128 << 10;
 /// Authenticates Kubernetes pods.
 #[tonic::async_trait]
 pub trait PodAttestor: Send + Sync {
-    /// The pod of a service account token, with its namespace and service account. With `relayed_for`, the token must belong to
-    /// a node agent, and the result is the pod that this value of [`RELAYED_POD_HEADER`] names.
+    /// The pod of a service account token, with its namespace and service account. With `relayed_for`, the token must
+    /// belong to a node agent, and the result is the pod that this value of [`RELAYED_POD_HEADER`] names.
     ///
     /// # Errors
-    /// `Unauthenticated` if the token is not that of a running pod, for the mesh's audience. `PermissionDenied` if the named pod is
-    /// not on the agent's node. Else a retryable status.
+    /// `Unauthenticated` if the token is not that of a running pod, for the mesh's audience. `PermissionDenied` if the
+    /// named pod is not on the agent's node. Else a retryable status.
     async fn attest(
         &self,
         token: &str,

@@ -84,10 +84,11 @@ types::limits! {
         pub token_ttl_max: Duration = Duration::from_hours(7 * 24),
         /// Concurrent certificate requests; further requests are rejected.
         pub certificate_requests_max: usize = 256,
-        /// Certificates that one service account, one host with its workloads, or one address with join tokens, can request from a server within a minute.
+        /// Certificates that one service account, one host with its workloads, or one address with join tokens, can
+        /// request from a server within a minute.
         pub certificates_per_minute: u64 = 1000,
-        /// Unexpired full-lifetime certificates that one service account, or one host with its workloads, can get from a server. The CA log keeps each
-        /// for an hour after it expires.
+        /// Unexpired full-lifetime certificates that one service account, or one host with its workloads, can get from
+        /// a server. The CA log keeps each for an hour after it expires.
         pub account_certificates_max: u64 = 10_000,
     }
 }
@@ -232,8 +233,8 @@ impl Issuer {
         self.read(|ca_log| ca_log.valid_certificates(|record| record.host().is_some())).await
     }
 
-    /// The identity whose limits a caller uses: the host that its certificate descends from, else its own. A host can use
-    /// arbitrary service accounts.
+    /// The identity whose limits a caller uses: the host that its certificate descends from, else its own. A host can
+    /// use arbitrary service accounts.
     pub(crate) async fn quota_identity(&self, id: &SpiffeId, serial: Option<[u8; 16]>) -> Result<SpiffeId, IssueError> {
         let Some(serial) = serial else { return Ok(id.clone()) };
         Ok(self.record(&serial).await?.as_ref().and_then(IssuedRecord::host).unwrap_or(id).clone())

@@ -5,9 +5,9 @@
 //! In:   certificate signing requests with the caller's proof of identity; committed CA log commands.
 //! Out:  certificates.
 //!
-//! - A certificate is recorded in the log before it is signed: [`CaSigner::sign`] takes the leaf index of a CA log entry,
-//!   not bytes. So no certificate exists that the log does not have, except for a [`recovery_credential`] that is valid
-//!   for minutes.
+//! - A certificate is recorded in the log before it is signed: [`CaSigner::sign`] takes the leaf index of a CA log
+//!   entry, not bytes. So no certificate exists that the log does not have, except for a [`recovery_credential`] that
+//!   is valid for minutes.
 //! - [`CaLog::apply`] is pure: time, serial number and public key arrive in the command. It reads no clock, no random
 //!   numbers and no private key.
 //! - The identity comes from the caller's proof. Of the CSR only the public key is used.
@@ -16,10 +16,11 @@
 //! - The CA is rotated automatically, or when an administrator requests it: see `issuer::rotation`.
 //!   The next CA may be an intermediate of an external root: see `signer::plugged_in`.
 //!
-//! - A revocation is a CA log entry, too. Proxies receive it as a CRL that each member signs: see [`Issuer::trust_bundle`].
+//! - A revocation is a CA log entry, too. Proxies receive it as a CRL that each member signs: see
+//!   [`Issuer::trust_bundle`].
 //!
-//! Signatures are not recorded. Signing an entry twice may give two valid signatures of the same bytes, since ECDSA generates
-//! a new nonce each time. Recording them would cost a second log entry for each certificate.
+//! Signatures are not recorded. Signing an entry twice may give two valid signatures of the same bytes, since ECDSA
+//! generates a new nonce each time. Recording them would cost a second log entry for each certificate.
 
 mod algorithm;
 mod bundle;

@@ -1,9 +1,9 @@
 //! Verifies proofs of the CA log. Needs no server and no state, only the mesh's roots.
 //!
-//! - The formats are those of Certificate Transparency. Sources: RFC 6962, section 3.5, for the signed tree head; RFC 9162,
-//!   sections 2.1.3.2 and 2.1.4.2, for the proofs.
-//! - A leaf is the hash of a CA log entry. The entry of a certificate is: its time (8 bytes), the length of the command (4
-//!   bytes), the command, and SHA-256 of the certificate's `tbsCertificate`.
+//! - The formats are those of Certificate Transparency. Sources: RFC 6962, section 3.5, for the signed tree head; RFC
+//!   9162, sections 2.1.3.2 and 2.1.4.2, for the proofs.
+//! - A leaf is the hash of a CA log entry. The entry of a certificate is: its time (8 bytes), the length of the command
+//!   (4 bytes), the command, and SHA-256 of the certificate's `tbsCertificate`.
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -65,8 +65,8 @@ pub struct SignedTreeHead {
 }
 
 impl SignedTreeHead {
-    /// The to-be-signed bytes: `TreeHeadSignature` of RFC 6962, section 3.5. They cannot be mistaken for a certificate, which begins
-    /// with 0x30.
+    /// The to-be-signed bytes: `TreeHeadSignature` of RFC 6962, section 3.5. They cannot be mistaken for a certificate,
+    /// which begins with 0x30.
     pub(crate) fn signed_bytes(head: &TreeHead, timestamp: u64) -> Vec<u8> {
         let version = [0];
         let tree_hash = [1];

@@ -165,8 +165,8 @@ impl CaSigner {
         self.key(&self.ca_log.ca_init()?.ok_or(SignError::NotOurKey)?.issuer_key_id)
     }
 
-    /// The certificate, DER, that the entry records. Takes about 0.3 ms of CPU time, more with RSA: do not call it on an async
-    /// worker. A repeated call may return another signature of the same bytes.
+    /// The certificate, DER, that the entry records. Takes about 0.3 ms of CPU time, more with RSA: do not call it on
+    /// an async worker. A repeated call may return another signature of the same bytes.
     pub fn sign(&self, leaf_index: LeafIndex) -> Result<Bytes, SignError> {
         if let Some(certificate) = self.signed.lock().get(&leaf_index) {
             return Ok(certificate.clone());

@@ -1,4 +1,5 @@
-//! The addresses that `cluster bootstrap`, `cluster join` and `restore` save in a data directory, as defaults for `server`.
+//! The addresses that `cluster bootstrap`, `cluster join` and `restore` save in a data directory, as defaults for
+//! `server`.
 //!
 //! - The peer URL is part of the member's identity file, so it is not repeated here.
 
@@ -53,7 +54,8 @@ impl Host {
         address.parse::<http::Uri>().ok()?.host()?.parse().ok()
     }
 
-    /// Fails for an address of another host, or an unknown name. A member with either would never start, or never be reached.
+    /// Fails for an address of another host, or an unknown name. A member with either would never start, or never be
+    /// reached.
     pub(super) fn check(&self) -> Result<(), Failure> {
         match self {
             Self::Ip(ip) => TcpListener::bind((*ip, 0)).map(drop).map_err(|_| {

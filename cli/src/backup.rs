@@ -32,7 +32,8 @@ use super::{
 
 For a schedule, see --backup-url of 'meshstore server'.")]
 pub(crate) struct BackupArgs {
-    /// File to write, or a directory or bucket (s3://, gs://, az://), in which the file is named by the trust domain, the mesh ID and the time
+    /// File to write, or a directory or bucket (s3://, gs://, az://), in which the file is named by the trust domain,
+    /// the mesh ID and the time
     #[arg(value_name = "FILE|DIR|URL")]
     target: PathBuf,
     /// Afterwards, keep only this many backups of this mesh in the directory or bucket [default: all]

@@ -2,7 +2,8 @@
 //!
 //! - Commands that read the state of the cluster or use etcd's `Cluster` service connect to the client port, with
 //!   etcdctl's flags.
-//! - Commands that add members, or create tokens or credentials, connect to the control plane port, with the administrator's certificate.
+//! - Commands that add members, or create tokens or credentials, connect to the control plane port, with the
+//!   administrator's certificate.
 
 mod add;
 #[cfg(target_os = "linux")]

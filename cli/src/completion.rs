@@ -40,7 +40,8 @@ fn without_optional_value(flag: &Arg) -> Arg {
     switch.help(flag.get_help().cloned().unwrap_or_default()).global(flag.is_global_set())
 }
 
-/// Offers the kinds for `mesh get` and `mesh delete`. The real commands cannot have this list: they also take short names and groups.
+/// Offers the kinds for `mesh get` and `mesh delete`. The real commands cannot have this list: they also take short
+/// names and groups.
 fn with_kinds(argument: Arg) -> Arg {
     if !["kind", "names"].contains(&argument.get_id().as_str()) {
         return argument;

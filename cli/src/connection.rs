@@ -27,7 +27,8 @@ pub(crate) struct ConnectionFlags {
     /// etcdctl's name for --server [env: `ETCDCTL_ENDPOINTS`]
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     pub(crate) endpoints: Option<Vec<String>>,
-    /// Context of 'meshstore context list' [env: `MESHSTORE_CONTEXT`] [default: the current one, without endpoints and certificates]
+    /// Context of 'meshstore context list' [env: `MESHSTORE_CONTEXT`] [default: the current one, without endpoints and
+    /// certificates]
     #[arg(long, value_name = "NAME")]
     pub(crate) context: Option<String>,
     /// PEM file of the trusted CAs; enables TLS [env: `ETCDCTL_CACERT`] [default: the system trust store]
@@ -117,14 +118,15 @@ impl Default for Connection {
 }
 
 impl ConnectionFlags {
-    /// The flags for a subcommand. They are global, so clap passes their values up to the top-level flags, where commands
-    /// read them. A value after the subcommand's name overrides one before it.
+    /// The flags for a subcommand. They are global, so clap passes their values up to the top-level flags, where
+    /// commands read them. A value after the subcommand's name overrides one before it.
     pub(crate) fn global() -> Vec<clap::Arg> {
         let flags = <Self as clap::Args>::augment_args(clap::Command::new("flags"));
         flags.get_arguments().map(|flag| flag.clone().global(true)).collect()
     }
 
-    /// The flags for a command that also connects to a control plane port, which its own `--server` and `--context` name.
+    /// The flags for a command that also connects to a control plane port, which its own `--server` and `--context`
+    /// name.
     pub(crate) fn without_server() -> Vec<clap::Arg> {
         Self::global().into_iter().filter(|flag| flag.get_id() != "server" && flag.get_id() != "context").collect()
     }

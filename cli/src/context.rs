@@ -3,8 +3,8 @@
 //! What selects the mesh of a command, in this order:
 //!
 //! 1. `--context`.
-//! 2. Flags and variables with credentials, or with servers that the context does not have. So a context's credentials never
-//!    go to another mesh's servers, nor other credentials to its servers.
+//! 2. Flags and variables with credentials, or with servers that the context does not have. So a context's credentials
+//!    never go to another mesh's servers, nor other credentials to its servers.
 //! 3. `MESHSTORE_CONTEXT`.
 //! 4. `./credentials`.
 //! 5. The current context.

@@ -1,7 +1,7 @@
 //! A user's directory of credentials: its certificate, key and roots, and their renewal.
 //!
-//! - Any command with the administrator's certificate renews it after half of its lifetime. The key stays, so that a single
-//!   file changes.
+//! - Any command with the administrator's certificate renews it after half of its lifetime. The key stays, so that a
+//!   single file changes.
 
 use std::{
     fs,
@@ -73,8 +73,8 @@ pub(crate) fn check_expiry(credentials: &Credentials, directory: &Path) -> Resul
     ))
 }
 
-/// Renews the certificate in `directory` after half of its lifetime, and returns whether it did. A failure is reported only if the
-/// certificate expires soon.
+/// Renews the certificate in `directory` after half of its lifetime, and returns whether it did. A failure is reported
+/// only if the certificate expires soon.
 pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, directory: &Path) -> bool {
     let Some(svid) = credentials.svid().filter(|svid| !svid.id().is_login()) else { return false };
     let now = SystemTime::now();

@@ -33,15 +33,16 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks this host and its mesh, and says how to fix each finding
 ///
-/// On any host, it checks the kernel, nft, DNS, ports and systemd units. On a joined host, it also checks the connection to each server,
-/// the clock and the host's certificate. With a user's credentials, it checks how the cluster is set up, and
-/// whether the mesh has problems. The exit code is 1 if it finds an error.
+/// On any host, it checks the kernel, nft, DNS, ports and systemd units. On a joined host, it also checks the
+/// connection to each server, the clock and the host's certificate. With a user's credentials, it checks how the
+/// cluster is set up, and whether the mesh has problems. The exit code is 1 if it finds an error.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore doctor
   meshstore doctor --bundle bug-report.json")]
 pub(crate) struct Args {
-    /// Also write a file for a bug report, with the findings, the configuration and recent logs, but without keys and tokens
+    /// Also write a file for a bug report, with the findings, the configuration and recent logs, but without keys and
+    /// tokens
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "meshstore-bug-report.json")]
     bundle: Option<PathBuf>,
     /// Output format

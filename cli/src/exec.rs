@@ -19,8 +19,9 @@ const LISTED_MAX: usize = 20;
 
 /// Runs a command in an instance of 'meshstore run' on this host
 ///
-/// The command shares the application's loopback, sidecar, identity and mount namespace, and runs as its user. It keeps this environment,
-/// working directory and terminal. It is terminated with the instance's network namespace. Run it as the user of 'meshstore run'.
+/// The command shares the application's loopback, sidecar, identity and mount namespace, and runs as its user. It keeps
+/// this environment, working directory and terminal. It is terminated with the instance's network namespace. Run it as
+/// the user of 'meshstore run'.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: a tool that calls its server on loopback; a shell in one of several instances
   meshstore exec rabbitmq -- rabbitmqctl status

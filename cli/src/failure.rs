@@ -43,8 +43,9 @@ impl Exit {
         }
     }
 
-    /// Kills this process by the signal that has killed its program. Only then does Ctrl-C abort a shell's loop, and only then is SIGTERM
-    /// a clean stop for systemd. It returns for any other exit, for a real-time signal, and in an init process, which cannot kill itself.
+    /// Kills this process by the signal that has killed its program. Only then does Ctrl-C abort a shell's loop, and
+    /// only then is SIGTERM a clean stop for systemd. It returns for any other exit, for a real-time signal, and in an
+    /// init process, which cannot kill itself.
     #[cfg(target_os = "linux")]
     pub(crate) fn raise_signal(self) {
         use rustix::process::{DumpableBehavior, getpid, set_dumpable_behavior};

@@ -68,7 +68,8 @@ pub(crate) struct AddArgs {
     /// Control plane ports of the members, as the host reaches them [default: those of --server, or of the context]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     advertise: Vec<ServerAddress>,
-    /// Replace a different grant that the host has in this namespace; certificates that the new one does not cover are revoked
+    /// Replace a different grant that the host has in this namespace; certificates that the new one does not cover are
+    /// revoked
     #[arg(long)]
     replace: bool,
     /// Time until the join token expires [default: 1h]

@@ -1,6 +1,7 @@
 //! `meshstore identity`: the certificates of the mesh, their holders, and the roots that verify them.
 //!
-//! - The commands connect to the control plane port, with the administrator's certificate. `verify` can work without a server.
+//! - The commands connect to the control plane port, with the administrator's certificate. `verify` can work without a
+//!   server.
 
 mod bundle;
 mod issue;

@@ -24,7 +24,8 @@ const PODS_SHOWN: usize = 50;
 
 /// Installs or upgrades the mesh in a Kubernetes cluster
 ///
-/// It takes the values of the Helm chart. Running it again changes nothing, and a value that is left out stays as it was installed.
+/// It takes the values of the Helm chart. Running it again changes nothing, and a value that is left out stays as it
+/// was installed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore install --image registry.example.com/meshstore:1
@@ -38,10 +39,12 @@ pub(crate) struct InstallArgs {
     /// Number of servers; three tolerate the loss of one [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = PossibleValuesParser::new(["1", "3"]).try_map(|count| count.parse::<u8>()))]
     servers: Option<u8>,
-    /// Whether the workloads of a new mesh accept plaintext [default: permissive if pods run outside kube-*, else strict]
+    /// Whether the workloads of a new mesh accept plaintext [default: permissive if pods run outside kube-*, else
+    /// strict]
     #[arg(long, value_name = "MODE", value_enum)]
     mtls: Option<MtlsMode>,
-    /// Also inject sidecars by Istio's labels: istio-injection, istio.io/rev and sidecar.istio.io/inject [default: false]
+    /// Also inject sidecars by Istio's labels: istio-injection, istio.io/rev and sidecar.istio.io/inject [default:
+    /// false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_parser = bool_flags::parse)]
     istio_injection: Option<bool>,
@@ -72,13 +75,15 @@ pub(crate) struct InstallArgs {
 
 /// Removes the mesh from a Kubernetes cluster
 ///
-/// Applications, the CRDs and their resources stay. So do the servers' volumes and the CA's Secret, with which a later installation continues.
+/// Applications, the CRDs and their resources stay. So do the servers' volumes and the CA's Secret, with which a later
+/// installation continues.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore uninstall
   meshstore uninstall --purge")]
 pub(crate) struct UninstallArgs {
-    /// Also delete the servers' volumes, the CA, all that 'mesh apply' has stored, and the namespace if it is meshstore-system
+    /// Also delete the servers' volumes, the CA, all that 'mesh apply' has stored, and the namespace if it is
+    /// meshstore-system
     #[arg(long)]
     purge: bool,
     #[command(flatten)]

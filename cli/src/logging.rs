@@ -1,7 +1,8 @@
 //! Logging of the long-running commands.
 //!
 //! - Values may come from clients. They are escaped, so that no client can forge a line or control a terminal.
-//! - Clients decide how often some lines are written, and how long these are. So each call site has a rate limit in bytes.
+//! - Clients decide how often some lines are written, and how long these are. So each call site has a rate limit in
+//!   bytes.
 
 use super::failure::Failure;
 use std::{
@@ -42,7 +43,8 @@ const CALLSITES_MAX: usize = 10_000;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Logging")]
 pub(crate) struct Logging {
-    /// Lowest level to log: error, warn, info or debug; or a filter such as info,raft=debug [env: `MESHSTORE_LOG_LEVEL`]
+    /// Lowest level to log: error, warn, info or debug; or a filter such as info,raft=debug [env:
+    /// `MESHSTORE_LOG_LEVEL`]
     #[arg(long = "log-level", id = "log_level", value_name = "LEVEL", env = level_variable(), default_value = "info")]
     level: String,
     /// Format of log lines

@@ -88,11 +88,12 @@ pub(crate) struct AdminFlags {
     /// Deprecated alias of --server
     #[arg(long, value_delimiter = ',', hide = true)]
     mesh_endpoint: Vec<ServerAddress>,
-    /// Directory with `admin.crt`, `admin.key` and `ca.crt` of 'meshstore cluster bootstrap' [default: credentials, if it exists]
+    /// Directory with `admin.crt`, `admin.key` and `ca.crt` of 'meshstore cluster bootstrap' [default: credentials, if
+    /// it exists]
     #[arg(long, value_name = "DIR", env = "MESHSTORE_CREDENTIALS")]
     credentials: Option<PathBuf>,
-    /// Context of 'meshstore context list', or else of the kubeconfig [env: `MESHSTORE_CONTEXT`] [default: the current one,
-    /// without a server and credentials]
+    /// Context of 'meshstore context list', or else of the kubeconfig [env: `MESHSTORE_CONTEXT`] [default: the current
+    /// one, without a server and credentials]
     #[arg(long, value_name = "NAME", global = true)]
     context: Option<String>,
     /// Set by the first client, so that a command never changes its mesh.
@@ -214,8 +215,9 @@ impl AdminFlags {
         &self.server
     }
 
-    /// For host and peering tokens: the control plane ports to advertise, by default those of `--server`. If a variable or `--mesh-endpoint` names
-    /// servers too, the command connects to those, since a host behind NAT may not reach its own public address.
+    /// For host and peering tokens: the control plane ports to advertise, by default those of `--server`. If a variable
+    /// or `--mesh-endpoint` names servers too, the command connects to those, since a host behind NAT may not reach its
+    /// own public address.
     pub(crate) fn advertised(&mut self, advertise: Vec<ServerAddress>) -> Result<Vec<ServerAddress>, Failure> {
         if !advertise.is_empty() {
             return Ok(advertise);
@@ -228,7 +230,8 @@ impl AdminFlags {
         Ok(given)
     }
 
-    /// The control plane ports as other hosts reach them. A server on loopback may also listen on this host's own address.
+    /// The control plane ports as other hosts reach them. A server on loopback may also listen on this host's own
+    /// address.
     pub(crate) async fn external_servers(&self) -> Result<Vec<ServerAddress>, Failure> {
         let servers = self.servers()?;
         if let [only] = &servers[..]
@@ -290,7 +293,8 @@ impl AdminFlags {
         if is_renewed { self.client_with(&read_credentials(&directory)?) } else { Ok(client) }
     }
 
-    /// A client for a command that must also work while most members are down. It starts with the first member that responds.
+    /// A client for a command that must also work while most members are down. It starts with the first member that
+    /// responds.
     pub(crate) async fn observer(&self) -> Result<Client, Failure> {
         let reader = self.reader().await?;
         let credentials = self.credentials()?;

@@ -13,7 +13,8 @@ use crate::failure::Failure;
 
 /// Prints the log of the proxy of a Kubernetes pod
 ///
-/// If the node agent runs the proxy, its lines come from the log of the current agent. You then need the permission to read the pods of the mesh's namespace, and their logs.
+/// If the node agent runs the proxy, its lines come from the log of the current agent. You then need the permission to
+/// read the pods of the mesh's namespace, and their logs.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   meshstore proxy logs web-0 --namespace shop --follow")]

@@ -36,7 +36,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs a proxy of the mesh: sidecar or gateway
 ///
-/// On 'meshstore proxy reload' or SIGUSR2, a proxy hot-restarts: it hands its sockets to a new process of the installed binary. No request fails.
+/// On 'meshstore proxy reload' or SIGUSR2, a proxy hot-restarts: it hands its sockets to a new process of the installed
+/// binary. No request fails.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Proxy {
     /// Runs the sidecar of one workload
@@ -80,8 +81,8 @@ pub(crate) struct CleanupArgs {
 pub(crate) struct SidecarArgs {
     #[command(flatten)]
     proxy: ProxyArgs,
-    /// Ports of a running service whose inbound connections are redirected to the sidecar, which listens 10000 ports higher if that is free;
-    /// needs root or `CAP_NET_ADMIN`
+    /// Ports of a running service whose inbound connections are redirected to the sidecar, which listens 10000 ports
+    /// higher if that is free; needs root or `CAP_NET_ADMIN`
     #[arg(long, value_name = "PORT", num_args = 1.., value_delimiter = ',', conflicts_with_all = ["envoy", "pod"])]
     capture: Vec<u16>,
     /// User of that service, whose outbound connections and DNS queries are redirected to the sidecar
@@ -118,7 +119,8 @@ pub(crate) struct SidecarArgs {
     /// Directory that the node agent shares with the proxy that it has started
     #[arg(long, hide = true, requires = "pod", requires = "trust_bundle", group = "credential")]
     node_agent: Option<PathBuf>,
-    /// Carry no traffic, and write the bootstrap file and the certificates of the pod's proxyless gRPC to this directory
+    /// Carry no traffic, and write the bootstrap file and the certificates of the pod's proxyless gRPC to this
+    /// directory
     #[arg(long, value_name = "DIR", requires = "pod",
         conflicts_with_all = ["probe", "tcp_outbound", "outbound_user", "workload_api", "metrics", "access_log"])]
     proxyless: Option<PathBuf>,
@@ -128,12 +130,12 @@ pub(crate) struct SidecarArgs {
 pub(crate) struct GatewayArgs {
     #[command(flatten)]
     proxy: ProxyArgs,
-    /// Number of trusted proxies in front of the gateway, which add the client's address to X-Forwarded-For [default: that of
-    /// the mesh config]
+    /// Number of trusted proxies in front of the gateway, which add the client's address to X-Forwarded-For [default:
+    /// that of the mesh config]
     #[arg(long, value_name = "NUMBER")]
     trusted_proxies: Option<u32>,
-    /// Let federated clusters reach the exported services at this address, 0.0.0.0:15443 if none is given; needs a token for
-    /// istio-system/east-west-gateway
+    /// Let federated clusters reach the exported services at this address, 0.0.0.0:15443 if none is given; needs a
+    /// token for istio-system/east-west-gateway
     #[arg(long, value_name = "IP:PORT", num_args = 0..=1, default_missing_value = "0.0.0.0:15443",
         conflicts_with_all = ["namespace", "service_account", "pod"])]
     east_west: Option<SocketAddr>,
@@ -175,13 +177,15 @@ impl GatewayArgs {
 pub(crate) struct ProxyArgs {
     #[command(flatten)]
     server: ServerFlag,
-    /// PEM file of the mesh's root certificates, ca.crt of 'meshstore cluster bootstrap'; not needed after 'meshstore host join'
+    /// PEM file of the mesh's root certificates, ca.crt of 'meshstore cluster bootstrap'; not needed after 'meshstore
+    /// host join'
     #[arg(long, value_name = "FILE")]
     trust_bundle: Option<PathBuf>,
     /// File with the join token; only needed for the first start
     #[arg(long, value_name = "FILE", requires = "trust_bundle", group = "credential")]
     token_file: Option<PathBuf>,
-    /// Run in a Kubernetes pod: --token-file has its service account token, and its labels and ports come from the API server; --labels only name it in telemetry
+    /// Run in a Kubernetes pod: --token-file has its service account token, and its labels and ports come from the API
+    /// server; --labels only name it in telemetry
     #[arg(long, requires = "credential", requires = "address", conflicts_with = "envoy")]
     pod: bool,
     #[command(flatten)]
@@ -201,7 +205,8 @@ pub(crate) struct ProxyArgs {
     /// Labels of the workload, for selectors and subsets
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
-    /// IP address where other proxies reach this one; a dual-stack pod gives both, as IP,IP [default: this host's address on the route to the control plane]
+    /// IP address where other proxies reach this one; a dual-stack pod gives both, as IP,IP [default: this host's
+    /// address on the route to the control plane]
     #[arg(long, value_name = "IP", value_delimiter = ',')]
     address: Vec<IpAddr>,
     /// Unix socket where workloads of this host get certificates, by the SPIFFE Workload API or Envoy's SDS
@@ -210,11 +215,12 @@ pub(crate) struct ProxyArgs {
     /// DNS server for endpoints with host names [default: those of resolv.conf]
     #[arg(long, value_name = "IP:PORT")]
     dns_resolver: Option<SocketAddr>,
-    /// Directory for the certificate and the last known good configuration; every proxy needs its own. If another user can write to the
-    /// working directory, root's default is below /var/lib [default: meshstore-proxy/NAME]
+    /// Directory for the certificate and the last known good configuration; every proxy needs its own. If another user
+    /// can write to the working directory, root's default is below /var/lib [default: meshstore-proxy/NAME]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Admin address, with /ready, /metrics and /certs; if the default is in use, the first free port from 15100 [default: 127.0.0.1:15000]
+    /// Admin address, with /ready, /metrics and /certs; if the default is in use, the first free port from 15100
+    /// [default: 127.0.0.1:15000]
     #[arg(long, value_name = "IP:PORT")]
     admin: Option<SocketAddr>,
     /// Address that serves only the metrics, for a Prometheus on another host
@@ -396,7 +402,8 @@ impl SidecarArgs {
     }
 }
 
-/// The addresses that a workload may register: that of `--address`, and those of this host on its routes to the first server.
+/// The addresses that a workload may register: that of `--address`, and those of this host on its routes to the first
+/// server.
 pub(super) async fn local_addresses(given: Option<IpAddr>, servers: &[ServerAddress]) -> Vec<IpAddr> {
     let resolved = async { timeout(LOOKUP_TIMEOUT, lookup_host(servers.first()?.to_string())).await.ok()?.ok() };
     let routed = resolved.await.into_iter().flatten().filter_map(|server| net::source_address(server).ok());

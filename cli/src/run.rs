@@ -60,10 +60,10 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs an application in the mesh, unchanged
 ///
-/// The application calls services of the mesh by their names, and others reach it by the name of its service, all by mutual
-/// TLS. It runs in its own network namespace, where all its traffic passes its sidecar. UDP is not encrypted. The
-/// mesh's credentials, keys and tokens are hidden from the application. 'meshstore proxy reload' upgrades the sidecar
-/// while the application runs. 'meshstore exec' runs a command in its namespace.
+/// The application calls services of the mesh by their names, and others reach it by the name of its service, all by
+/// mutual TLS. It runs in its own network namespace, where all its traffic passes its sidecar. UDP is not encrypted.
+/// The mesh's credentials, keys and tokens are hidden from the application. 'meshstore proxy reload' upgrades the
+/// sidecar while the application runs. 'meshstore exec' runs a command in its namespace.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(
@@ -85,13 +85,16 @@ pub(crate) struct Args {
     /// Version label of the application, for subsets
     #[arg(long, value_name = "NAME")]
     version: Option<String>,
-    /// Port on which the application serves, repeatable; without one, it only calls others. FIRST-LAST for ports that it chooses at run time
+    /// Port on which the application serves, repeatable; without one, it only calls others. FIRST-LAST for ports that
+    /// it chooses at run time
     #[arg(long = "port", value_name = "PORT", value_parser = served_ports)]
     ports: Vec<RangeInclusive<u16>>,
-    /// UDP port on which the application serves, repeatable; it is open to all that reach this host, without mTLS or policies
+    /// UDP port on which the application serves, repeatable; it is open to all that reach this host, without mTLS or
+    /// policies
     #[arg(long = "udp-port", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     udp_ports: Vec<u16>,
-    /// Ports on which the sidecar may listen for other hosts, for a firewall [default: each --port, or if that is in use, 15100-15399]
+    /// Ports on which the sidecar may listen for other hosts, for a firewall [default: each --port, or if that is in
+    /// use, 15100-15399]
     #[arg(long, value_name = "FIRST-LAST", value_parser = port_range)]
     proxy_ports: Option<RangeInclusive<u16>>,
     /// Let callers also reach a --port that the application binds to 127.0.0.1 only
@@ -103,7 +106,8 @@ pub(crate) struct Args {
     /// User as whom the application runs, with its groups and HOME; needs root, as whom the sidecar keeps running
     #[arg(long, value_name = "USER")]
     user: Option<String>,
-    /// Run no sidecar: the application's gRPC library gets routes, certificates and policies by xDS; its other traffic is outside the mesh
+    /// Run no sidecar: the application's gRPC library gets routes, certificates and policies by xDS; its other traffic
+    /// is outside the mesh
     #[arg(long, conflicts_with_all = proxyless::SIDECAR_FLAGS)]
     proxyless: bool,
     /// Run only the proxy, as the new process of a hot restart
@@ -112,7 +116,8 @@ pub(crate) struct Args {
     /// If the application daemonizes, run until the daemon exits [default: only with a --port or --udp-port]
     #[arg(long)]
     wait_for_daemon: bool,
-    /// Signal that stops the application gracefully; it gets it after its callers are drained, on SIGTERM or on this signal
+    /// Signal that stops the application gracefully; it gets it after its callers are drained, on SIGTERM or on this
+    /// signal
     #[arg(long, value_name = "SIGNAL", value_enum, ignore_case = true, default_value_t = StopSignal::Term)]
     stop_signal: StopSignal,
     /// Protocol of the ports; auto uses that of the Service, or else uses protocol detection
@@ -130,8 +135,8 @@ pub(crate) struct Args {
     /// More labels of the application, besides app and version
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
-    /// Readiness probe of the application, which gets requests only while it is ready: none, tcp, tcp:PORT, `http:/PATH`,
-    /// `http:PORT/PATH`, grpc or grpc:PORT/SERVICE [default: the port is listening]
+    /// Readiness probe of the application, which gets requests only while it is ready: none, tcp, tcp:PORT,
+    /// `http:/PATH`, `http:PORT/PATH`, grpc or grpc:PORT/SERVICE [default: the port is listening]
     #[arg(long, value_name = "CHECK")]
     health: Option<HealthCheck>,
     /// How the application's connections reach its proxy
@@ -146,10 +151,12 @@ pub(crate) struct Args {
     /// IP address where other hosts reach this one [default: this host's address on the route to the control plane]
     #[arg(long, value_name = "IP")]
     address: Option<IpAddr>,
-    /// Address that serves only the sidecar's metrics, for a Prometheus on another host [default: a free port on --address, if that is given]
+    /// Address that serves only the sidecar's metrics, for a Prometheus on another host [default: a free port on
+    /// --address, if that is given]
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
-    /// Directory for the proxy's certificate and last configuration, to start without the control plane [default: in memory]
+    /// Directory for the proxy's certificate and last configuration, to start without the control plane [default: in
+    /// memory]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
     /// Time for the sidecar to get its certificate and configuration, before the application starts; 0s for no limit
@@ -396,7 +403,8 @@ impl Args {
         named.map_err(|error| Failure::bad_args(format!("--service: {error}")))
     }
 
-    /// The trust bundle and the credentials with which the application joins the mesh, and its ports as its Service names them.
+    /// The trust bundle and the credentials with which the application joins the mesh, and its ports as its Service
+    /// names them.
     async fn join_config(&self, host: Option<&JoinedHost>) -> Result<(Config, Vec<Port>), Failure> {
         let join_config = match (&self.trust_bundle, host) {
             (Some(roots), _) => {
@@ -551,7 +559,8 @@ fn exit_as(status: anyhow::Result<Option<ExitStatus>>) -> Result<(), Failure> {
     }
 }
 
-/// The failure of a process that this command has started. If the application cannot be run, the exit code is a shell's.
+/// The failure of a process that this command has started. If the application cannot be run, the exit code is a
+/// shell's.
 pub(super) fn helper_failed(error: anyhow::Error) -> Failure {
     let code = match error.downcast_ref().map(io::Error::kind) {
         Some(io::ErrorKind::NotFound) => 127,

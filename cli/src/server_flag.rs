@@ -1,6 +1,7 @@
 //! `--server`: the one flag that says where the server is.
 //!
-//! - A host without a port means the port that the command needs: the control plane port, or the client port of the store.
+//! - A host without a port means the port that the command needs: the control plane port, or the client port of the
+//!   store.
 
 use std::net::SocketAddr;
 
@@ -49,7 +50,8 @@ fn parse<'a>(source: &str, list: impl Iterator<Item = &'a str>) -> Result<Vec<Se
     addresses.map_err(|error| Failure::bad_args(format!("{source}: {error}")))
 }
 
-/// The endpoint of the store that `--server` means. A host, or its default control plane port, means its default client port.
+/// The endpoint of the store that `--server` means. A host, or its default control plane port, means its default client
+/// port.
 pub(crate) fn store_endpoint(server: &str) -> String {
     default_client_port(server).unwrap_or_else(|| server.to_owned())
 }

@@ -46,11 +46,12 @@ pub(crate) struct CreateArgs {
     /// Time until the token expires [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
-    /// Labels that the workload must have; besides these it may have only `app=SERVICE_ACCOUNT`, version and its locality. A gateway
-    /// needs one
+    /// Labels that the workload must have; besides these it may have only `app=SERVICE_ACCOUNT`, version and its
+    /// locality. A gateway needs one
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
-    /// Write the files `token` and `ca.crt` into this directory, such as a sidecar's volume, instead of printing the token
+    /// Write the files `token` and `ca.crt` into this directory, such as a sidecar's volume, instead of printing the
+    /// token
     #[arg(long, value_name = "DIR")]
     output_dir: Option<PathBuf>,
     #[command(flatten)]

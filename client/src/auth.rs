@@ -70,7 +70,8 @@ pub struct RoleGetResponse {
 type HeaderResult = Result<(Header, Revision), ClientError>;
 
 /// etcd's `Auth` service. Changes return the responding member and the store's revision. They fail with
-/// [`ClientError::Rejected`] if a name exists already or is unknown, and with [`ClientError::Denied`] without the role `root`.
+/// [`ClientError::Rejected`] if a name exists already or is unknown, and with [`ClientError::Denied`] without the role
+/// `root`.
 impl Client {
     /// Enables authentication. The user `root` must have the role `root`.
     ///

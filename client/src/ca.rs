@@ -103,8 +103,8 @@ impl Client {
         rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::revoke(request))
     }
 
-    /// Starts a CA rotation, or forces its next step without waiting for proxies or workloads. `self_signed`: whether the new CA may
-    /// replace a plugged-in one.
+    /// Starts a CA rotation, or forces its next step without waiting for proxies or workloads. `self_signed`: whether
+    /// the new CA may replace a plugged-in one.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.

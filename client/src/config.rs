@@ -34,8 +34,8 @@ impl Config {
         Self { endpoints: endpoints.into_iter().map(Into::into).collect(), ..Self::default() }
     }
 
-    /// Connects by mTLS. The PEM files have the trusted CAs, the client's certificate chain, and its private key. They are
-    /// read once. The server's certificate must have the endpoint's host as a SAN.
+    /// Connects by mTLS. The PEM files have the trusted CAs, the client's certificate chain, and its private key. They
+    /// are read once. The server's certificate must have the endpoint's host as a SAN.
     ///
     /// # Errors
     /// [`ClientError::Config`] if a file cannot be read or parsed, or if the key does not belong to the certificate.

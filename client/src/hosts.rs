@@ -39,7 +39,8 @@ impl Client {
         Ok(rpc!(self, Retry::Always, HostsClient::drain_host(request))?.workloads)
     }
 
-    /// Revokes the certificate of a host and all that descend from it, and deletes its grants. The CA log records `reason`.
+    /// Revokes the certificate of a host and all that descend from it, and deletes its grants. The CA log records
+    /// `reason`.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if there is no such host.

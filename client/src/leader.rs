@@ -1,8 +1,8 @@
 //! Leader election for singleton tasks of a cluster.
 //!
 //! - The elected leader holds a [`Lock`](crate::Lock). It need not be Raft's leader.
-//! - A leader may lose the lock without noticing in time. So each of its writes carries a fencing token: the condition that it
-//!   still holds the lock. The store rejects the writes of a deposed leader.
+//! - A leader may lose the lock without noticing in time. So each of its writes carries a fencing token: the condition
+//!   that it still holds the lock. The store rejects the writes of a deposed leader.
 //! - A process that stops calls [`Client::resign_all`], so that its successors do not wait for a TTL.
 
 use crate::{Client, ClientError, Code, Comparison, Op, Txn};
@@ -27,9 +27,10 @@ impl Client {
     /// Campaigns for the lock `name` whenever `needed` has returned, and runs `work` while it holds the lock. Never
     /// returns.
     ///
-    /// `work` gets the fencing token that each of its writes must carry. It returns when there is nothing left to do, and is dropped when
-    /// the lock is lost or the client resigns. After an error, all members campaign again. `ttl`: another member takes over this long after a leader has
-    /// crashed. While `needed` waits, nothing is written to the store.
+    /// `work` gets the fencing token that each of its writes must carry. It returns when there is nothing left to do,
+    /// and is dropped when the lock is lost or the client resigns. After an error, all members campaign again. `ttl`:
+    /// another member takes over this long after a leader has crashed. While `needed` waits, nothing is written to the
+    /// store.
     pub async fn run_as_leader<N, W>(
         &self,
         name: &str,
@@ -53,8 +54,8 @@ impl Client {
         std::future::pending::<()>().await;
     }
 
-    /// Drops the leader-only work of this client and its clones, and waits until their locks are released. They do not campaign
-    /// again.
+    /// Drops the leader-only work of this client and its clones, and waits until their locks are released. They do not
+    /// campaign again.
     ///
     /// Candidates leave their queues, too. Otherwise a lock could pass to a process that has exited.
     pub async fn resign_all(&self) {

@@ -1,7 +1,7 @@
 //! Leases, for keys that expire.
 //!
-//! - A [`LeaseKeepAlive`] renews its lease after a third of the TTL. Without a confirmed renewal, it reports the lease as lost
-//!   before it expires on the server.
+//! - A [`LeaseKeepAlive`] renews its lease after a third of the TTL. Without a confirmed renewal, it reports the lease
+//!   as lost before it expires on the server.
 
 use crate::{
     Client, ClientError, Header,
@@ -110,8 +110,8 @@ impl Client {
         Ok(LeaseResponse { header, revision, id: lease_id(response.id)?, ttl: seconds(response.ttl) })
     }
 
-    /// Renews many leases once, on one stream. Returns the TTL of each; `None` if there is no such lease. Source: etcd v3
-    /// `Lease.LeaseKeepAlive`.
+    /// Renews many leases once, on one stream. Returns the TTL of each; `None` if there is no such lease. Source: etcd
+    /// v3 `Lease.LeaseKeepAlive`.
     ///
     /// # Errors
     /// See [`ClientError`]. Some of the leases may have been renewed.
@@ -162,7 +162,8 @@ impl Client {
     }
 }
 
-/// Returns one response for each lease. Each call has its own stream, so that it fails over between endpoints like every other call.
+/// Returns one response for each lease. Each call has its own stream, so that it fails over between endpoints like
+/// every other call.
 async fn renew(
     channel: AuthChannel,
     ids: &[LeaseId],

@@ -99,8 +99,8 @@ impl Client {
         Ok(Self { transport: Transport::network(config)?, campaigns: Arc::default() })
     }
 
-    /// Creates a client with a custom dialer, as for a simulated network. `dial` creates a lazy and reconnecting channel
-    /// to an endpoint. Connect timeout, TLS and keepalive are up to `dial`.
+    /// Creates a client with a custom dialer, as for a simulated network. `dial` creates a lazy and reconnecting
+    /// channel to an endpoint. Connect timeout, TLS and keepalive are up to `dial`.
     ///
     /// # Errors
     /// [`ClientError::Config`] if there is no endpoint.

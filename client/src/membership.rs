@@ -64,8 +64,8 @@ impl Client {
         Ok(MemberToken { token: response.token, expires_at: response.expires_at, ca_cert_hash: response.ca_cert_hash })
     }
 
-    /// Joins a cluster with a member token. The response has the private keys that all members share. The call is idempotent:
-    /// a retry gets the same response.
+    /// Joins a cluster with a member token. The response has the private keys that all members share. The call is
+    /// idempotent: a retry gets the same response.
     ///
     /// # Errors
     /// [`ClientError::Denied`] if the member token is not accepted; [`ClientError::Rejected`] if name or addresses are

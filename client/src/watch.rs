@@ -163,8 +163,8 @@ pub struct ProgressRequester {
 }
 
 impl ProgressRequester {
-    /// Requests a notification. There is none if the watch is unsynced, without a connection, or has an outstanding request
-    /// already.
+    /// Requests a notification. There is none if the watch is unsynced, without a connection, or has an outstanding
+    /// request already.
     pub fn request(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
         // This comes before sending, because the response may be faster than this function.
@@ -198,8 +198,8 @@ impl Client {
     /// v3 `Watch.Watch`.
     ///
     /// # Errors
-    /// [`ClientError::Unavailable`] if no endpoint responds within the request timeout, `Denied` and `Rejected` as for a
-    /// read. If `options.start` is compacted, the stream returns the error.
+    /// [`ClientError::Unavailable`] if no endpoint responds within the request timeout, `Denied` and `Rejected` as for
+    /// a read. If `options.start` is compacted, the stream returns the error.
     pub async fn watch(&self, range: KeyRange, options: WatchOptions) -> Result<Watch, ClientError> {
         let mut cursor = Cursor {
             transport: self.transport.clone(),

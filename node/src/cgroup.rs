@@ -1,6 +1,7 @@
 //! The cgroups of the proxies, in cgroup v1 and v2.
 //!
-//! A proxy has the cgroup `/meshstore/POD_UID`. Below its pod's cgroup, it would count against the application's memory limit.
+//! A proxy has the cgroup `/meshstore/POD_UID`. Below its pod's cgroup, it would count against the application's memory
+//! limit.
 
 use std::{
     fs, io,
@@ -29,7 +30,8 @@ impl Cgroup {
     pub(crate) fn parent(mount: &Path) -> io::Result<Self> {
         let parent = Self { mount: mount.to_owned(), path: PARENT.into() };
         parent.dirs().try_for_each(fs::create_dir_all)?;
-        // The kubelet gives all pods together 1,024 shares for each core. With the default weight, a busy node would starve its proxies.
+        // The kubelet gives all pods together 1,024 shares for each core. With the default weight, a busy node would
+        // starve its proxies.
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         if parent.is_v2() {
             parent.write("", "cgroup.subtree_control", "+cpu +memory +pids")?;
@@ -63,8 +65,8 @@ impl Cgroup {
         }
     }
 
-    /// The cgroups that a proxy joins, in this order. The container runtime kills all processes in any of the agent's cgroups. So in
-    /// cgroup v1, a proxy first moves to the root of every hierarchy.
+    /// The cgroups that a proxy joins, in this order. The container runtime kills all processes in any of the agent's
+    /// cgroups. So in cgroup v1, a proxy first moves to the root of every hierarchy.
     pub(crate) fn to_join(&self) -> io::Result<Vec<PathBuf>> {
         let roots = fs::read_dir(&self.mount)?.flatten().map(|entry| entry.path());
         Ok(roots.filter(|root| !self.is_v2() && root.join("cgroup.procs").exists()).chain(self.dirs()).collect())

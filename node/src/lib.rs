@@ -1,11 +1,14 @@
-//! The node agent: installs the nftables rules of the pods of one Kubernetes node, and runs a proxy for those without a sidecar.
+//! The node agent: installs the nftables rules of the pods of one Kubernetes node, and runs a proxy for those without a
+//! sidecar.
 //!
 //! Owns: those rules and proxies, the proxies' cgroups, and two directories of the node.
 //! In:   the pods of the node, and the CSRs and logs of their proxies.
 //! Out:  a condition of each pod that has a proxy, and Events.
 //!
-//! - The agent is not on the path of any traffic. Proxies outlive it, and the next agent adopts them from their directories.
-//! - It changes nothing in the node's own network namespace, and is no CNI plugin. An init container makes a new pod wait for it.
+//! - The agent is not on the path of any traffic. Proxies outlive it, and the next agent adopts them from their
+//!   directories.
+//! - It changes nothing in the node's own network namespace, and is no CNI plugin. An init container makes a new pod
+//!   wait for it.
 //! - Each pod has a task, so a pod that fails keeps no other from starting.
 
 mod cgroup;

@@ -1,7 +1,7 @@
 //! Tracks the connections that a pod had before it was captured. They stay open, and do not pass its proxy.
 //!
-//! The proxy knows which ports are STRICT, and only the agent can close another process's socket. So the agent publishes the connections,
-//! and the proxy requests that they are closed.
+//! The proxy knows which ports are STRICT, and only the agent can close another process's socket. So the agent
+//! publishes the connections, and the proxy requests that they are closed.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -61,7 +61,8 @@ impl EarlierConnections {
         earlier.save(pod_uid)
     }
 
-    /// Resets the inbound connections that have reached the application while its rules were missing. No policy has checked them.
+    /// Resets the inbound connections that have reached the application while its rules were missing. No policy has
+    /// checked them.
     pub(crate) fn close_unrecorded(pod_uid: &str, network: &PodNetwork, rules: &Redirect) -> io::Result<()> {
         let recorded = Self::load(pod_uid).map(|earlier| earlier.inbound).unwrap_or_default();
         let kernel = network.sockets()?;
@@ -117,7 +118,8 @@ impl EarlierConnections {
     }
 }
 
-/// The connections that leave the pod, and were not redirected. A redirected connection has its other socket in the pod, too.
+/// The connections that leave the pod, and were not redirected. A redirected connection has its other socket in the
+/// pod, too.
 fn direct(all: &[SocketId]) -> Vec<SocketId> {
     let locals: HashSet<_> = all.iter().map(|socket| socket.local).collect();
     let outbound_clients: HashSet<_> =

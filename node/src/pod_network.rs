@@ -41,8 +41,9 @@ pub(crate) struct PodNetwork {
 }
 
 impl PodNetwork {
-    /// The namespace of a pod's process. It gets the `reported` addresses if it has them, and else those of its first interface.
-    /// `None` if the namespace has no address, or if the process is in no container, like `conmon` or a `runc` that has just started.
+    /// The namespace of a pod's process. It gets the `reported` addresses if it has them, and else those of its first
+    /// interface. `None` if the namespace has no address, or if the process is in no container, like `conmon` or a
+    /// `runc` that has just started.
     pub(crate) fn of(process: &Process, reported: &[IpAddr]) -> Option<Self> {
         let open_own = |name: &str| {
             let file = File::open(process.file(name)).ok()?;
@@ -67,12 +68,14 @@ impl PodNetwork {
         format!("--address={}", self.addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(","))
     }
 
-    /// The user of the proxy in this namespace. The kernel gives a namespace the lowest free inode of a range, so the low bits are unique.
+    /// The user of the proxy in this namespace. The kernel gives a namespace the lowest free inode of a range, so the
+    /// low bits are unique.
     pub(crate) fn proxy_uid(&self) -> u32 {
         NODE_PROXY_UIDS.start() | self.id & 0x00ff_ffff
     }
 
-    /// Requests a path of the proxy's status port, and returns the body. `None` if the request fails or the body is empty.
+    /// Requests a path of the proxy's status port, and returns the body. `None` if the request fails or the body is
+    /// empty.
     pub(crate) async fn call_status_port(&self, path: &'static str) -> Option<String> {
         let socket = self.enter(TcpSocket::new_v4).ok()?.ok()?;
         let call = async {
@@ -118,8 +121,8 @@ fn enter<T: Send>(namespace: &File, work: impl FnOnce() -> T + Send) -> io::Resu
     })
 }
 
-/// The addresses in this thread's namespace. With Kata Containers there are none: they belong to a virtual machine behind a TAP device,
-/// whose packets bypass nftables.
+/// The addresses in this thread's namespace. With Kata Containers there are none: they belong to a virtual machine
+/// behind a TAP device, whose packets bypass nftables.
 fn assigned_addresses() -> io::Result<Vec<IpAddr>> {
     let is_kata = getifaddrs()?.any(|link| link.interface_name.ends_with("_kata"));
     if is_kata { Ok(Vec::new()) } else { interface_addresses() }

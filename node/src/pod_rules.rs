@@ -1,7 +1,8 @@
 //! Keeps the nftables rules of one network namespace as they should be.
 //!
 //! - The rules are verified after each change of the namespace's ruleset, and periodically.
-//! - Verifying compares the listing of our table with the listing of the same rules in an empty namespace. Other tables are left alone.
+//! - Verifying compares the listing of our table with the listing of the same rules in an empty namespace. Other tables
+//!   are left alone.
 
 use std::{
     convert::Infallible,

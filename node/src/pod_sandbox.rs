@@ -1,8 +1,10 @@
 //! Follows a pod from sandbox to sandbox.
 //!
 //! - An older process takes precedence, because an application could create another namespace as a decoy.
-//! - That namespace needs the addresses that the kubelet reports, so that no pod gets the identity of another (istio/istio#55139).
-//! - The exception is a pod of the mesh without a gate. Its containers run before the kubelet reports a new sandbox, so the agent cannot wait.
+//! - That namespace needs the addresses that the kubelet reports, so that no pod gets the identity of another
+//!   (istio/istio#55139).
+//! - The exception is a pod of the mesh without a gate. Its containers run before the kubelet reports a new sandbox, so
+//!   the agent cannot wait.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -30,7 +32,8 @@ pub(crate) struct PodSandbox {
 }
 
 impl PodSandbox {
-    /// Looks for the pod's network namespace, unless the known one is current. Returns whether the known one was dropped.
+    /// Looks for the pod's network namespace, unless the known one is current. Returns whether the known one was
+    /// dropped.
     pub(crate) fn refresh(&mut self, context: &Arc<Context>, pod: &NodePod) -> io::Result<bool> {
         let known = self.rules.as_ref().map(|rules| rules.network.clone());
         let is_current = match &known {

@@ -7,9 +7,11 @@
 //! leave:  begin the transition → condition False → wait → stop redirecting → drain → remove the rules and the proxy
 //! ```
 //!
-//! A pod that counts as in the mesh already has no transition, and is redirected first. So it is closed until its proxy runs.
+//! A pod that counts as in the mesh already has no transition, and is redirected first. So it is closed until its proxy
+//! runs.
 //!
-//! A step can wait long for a proxy or for the API server. The pod's rules and its sandbox are therefore watched beside the steps.
+//! A step can wait long for a proxy or for the API server. The pod's rules and its sandbox are therefore watched beside
+//! the steps.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,8 +40,8 @@ use crate::{
     proxy::{self, Proxy},
 };
 
-/// For how long a pod accepts both plaintext and mTLS after its condition has changed. In this time its callers get the change, and the
-/// other pods of its namespace join or leave, too.
+/// For how long a pod accepts both plaintext and mTLS after its condition has changed. In this time its callers get the
+/// change, and the other pods of its namespace join or leave, too.
 const TRANSITION: Duration = Duration::from_secs(15);
 /// If the agent dies while a pod joins, the transition ends after this time.
 const JOINING_MAX: Duration = Duration::from_mins(2);
@@ -52,7 +54,8 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// The reason of the condition and of the Event if the agent cannot serve a pod.
 const FAILED: &str = "Failed";
 const FAILURE_EVENT_INTERVAL: Duration = Duration::from_mins(10);
-/// The minimum time between two writes of a condition. A pod chooses the error of its sidecar, and each write starts another step.
+/// The minimum time between two writes of a condition. A pod chooses the error of its sidecar, and each write starts
+/// another step.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(15));
 /// A proxy that crashes repeatedly is restarted at most this often.
@@ -155,7 +158,8 @@ impl PodTask {
             && self.proxy.is_some()
             && let Some(rules) = &self.sandbox.rules
         {
-            // The kubelet does the same for a sidecar. If this fails, plaintext callers keep their connections until the application exits.
+            // The kubelet does the same for a sidecar. If this fails, plaintext callers keep their connections until
+            // the application exits.
             rules.network.call_status_port(PRE_STOP_PATH).await;
         }
         self.pod = pod;
@@ -264,7 +268,8 @@ impl PodTask {
             self.proxy = Some(proxy);
             return condition.map(Some);
         }
-        // The last packets of the proxy's connections still need the rules. The directory tells a later agent that something is left.
+        // The last packets of the proxy's connections still need the rules. The directory tells a later agent that
+        // something is left.
         proxy::stop(&self.context, &self.pod.uid).await?;
         rules.remove()?;
         files::remove(&files::pod_dir(&self.pod.uid))?;
@@ -349,7 +354,8 @@ impl PodTask {
         Ok(is_draining.then(|| condition(false, "Draining", "The proxy runs until its open connections have closed.")))
     }
 
-    /// The condition of a pod without a proxy. A pod with a gate needs one, because it would otherwise count as in the mesh.
+    /// The condition of a pod without a proxy. A pod with a gate needs one, because it would otherwise count as in the
+    /// mesh.
     fn outside(&self) -> Option<Condition> {
         self.pod.has_gate.then(|| condition(false, "Left", "The pod has no proxy."))
     }

@@ -18,7 +18,8 @@ const SCAN_TTL: Duration = Duration::from_millis(150);
 /// A process of the node.
 pub(crate) struct Process {
     pid: Pid,
-    /// A pidfd becomes readable when its process exits. Tokio has no type for it, and `AsyncFd` is unsafe. A pipe waits for the same event.
+    /// A pidfd becomes readable when its process exits. Tokio has no type for it, and `AsyncFd` is unsafe. A pipe waits
+    /// for the same event.
     pidfd: pipe::Receiver,
 }
 
@@ -86,8 +87,8 @@ fn pod_of(pid: Pid) -> Option<String> {
     pod_uid(&fs::read_to_string(proc_file(pid, "cgroup")).ok()?)
 }
 
-/// The UID in the content of `/proc/PID/cgroup`. Only the outermost counts, because a container may be able to name the cgroups below its own.
-/// The kubelet's systemd driver writes underscores in place of dashes.
+/// The UID in the content of `/proc/PID/cgroup`. Only the outermost counts, because a container may be able to name the
+/// cgroups below its own. The kubelet's systemd driver writes underscores in place of dashes.
 fn pod_uid(cgroups: &str) -> Option<String> {
     cgroups.split(['/', '\n']).find_map(|part| {
         let (_, uid) = part.trim_end_matches(".slice").rsplit_once("pod")?;

@@ -103,7 +103,8 @@ impl Proxy {
         self.process.is_some()
     }
 
-    /// Waits until the process has exited, or the agent can no longer serve it. After that, [`Self::open`] has to replace this value.
+    /// Waits until the process has exited, or the agent can no longer serve it. After that, [`Self::open`] has to
+    /// replace this value.
     pub(crate) async fn failure(&mut self) -> anyhow::Error {
         tokio::select! {
             Some(()) = async { self.process.as_ref()?.1.exited().await; Some(()) } => anyhow!("the proxy has exited"),
@@ -132,7 +133,8 @@ impl Proxy {
         let flags = [flags, &[self.network.address_flag()]].concat();
         let _turn = match &self.process {
             Some((running, _)) if running.release == context.release && running.flags == flags => return Ok(()),
-            // A proxy that crashes does not wait for its turn: `failure` reports the crash, and the next start needs no turn.
+            // A proxy that crashes does not wait for its turn: `failure` reports the crash, and the next start needs no
+            // turn.
             Some((_, process)) => tokio::select! {
                 turn = context.hot_restarts.acquire() => turn.ok(),
                 () = process.exited() => return Ok(()),
@@ -214,8 +216,8 @@ impl Proxy {
         })
     }
 
-    /// The log is a FIFO that both sides open for reading and writing, and that never blocks. So while no agent runs, the proxy's lines
-    /// wait in its buffer, and further ones are dropped.
+    /// The log is a FIFO that both sides open for reading and writing, and that never blocks. So while no agent runs,
+    /// the proxy's lines wait in its buffer, and further ones are dropped.
     fn open_log(&self) -> io::Result<File> {
         let path = files::pod_dir(&self.pod_uid).join("log");
         if !path.exists() {

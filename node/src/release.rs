@@ -1,4 +1,5 @@
-//! Copies what a proxy needs from the agent's image to the node. The kubelet may delete that image while the proxy runs.
+//! Copies what a proxy needs from the agent's image to the node. The kubelet may delete that image while the proxy
+//! runs.
 
 use std::{
     collections::BTreeSet,
@@ -40,8 +41,8 @@ pub(crate) fn install(image: &str) -> io::Result<PathBuf> {
     Ok(release)
 }
 
-/// Replaces this process by the copy of its binary in `release`, unless it runs that copy already. The agent then shares
-/// its code with the proxies. Otherwise the node would keep the pages of two equal files in memory.
+/// Replaces this process by the copy of its binary in `release`, unless it runs that copy already. The agent then
+/// shares its code with the proxies. Otherwise the node would keep the pages of two equal files in memory.
 pub(crate) fn execute(release: &Path, image: &str) -> io::Result<()> {
     let binary = env::current_exe()?;
     let copy = release.join(binary.strip_prefix("/").unwrap_or(&binary));
@@ -50,7 +51,8 @@ pub(crate) fn execute(release: &Path, image: &str) -> io::Result<()> {
     if inode(&binary)? == inode(&copy)? || !release.ends_with(name(image, &copy)?) {
         return Ok(());
     }
-    // The binary keeps its path, by which a sandbox finds it. The remount clears the `noexec` that some nodes have for /var.
+    // The binary keeps its path, by which a sandbox finds it. The remount clears the `noexec` that some nodes have for
+    // /var.
     mount_bind(&copy, &binary)?;
     mount_remount(&binary, MountFlags::BIND | MountFlags::RDONLY, "")?;
     Err(Command::new(binary).args(env::args_os().skip(1)).exec())

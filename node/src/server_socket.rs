@@ -2,8 +2,8 @@
 //!
 //! - The socket belongs to the node's network namespace, because the agent's own namespace ends with the agent's pod.
 //! - The agent sends nothing on the socket. TLS is between the proxy and the server.
-//! - Both ports of the socket are pinned. With it, a compromised proxy can send a SYN anywhere, but can complete a connection only to
-//!   the servers' port number.
+//! - Both ports of the socket are pinned. With it, a compromised proxy can send a SYN anywhere, but can complete a
+//!   connection only to the servers' port number.
 
 use std::{
     io,
@@ -46,7 +46,8 @@ fn is_server(settings: &Settings, server: &str) -> bool {
     server == settings.server || pod.is_some_and(|pod| !pod.contains('.'))
 }
 
-/// A socket for `server` that keeps its local port. If the kernel has chosen that port, a process can disconnect and bind any other port.
+/// A socket for `server` that keeps its local port. If the kernel has chosen that port, a process can disconnect and
+/// bind any other port.
 fn bound_socket(server: SocketAddr) -> io::Result<TcpSocket> {
     let bind = |port| {
         let (socket, wildcard) = match server {
@@ -59,10 +60,12 @@ fn bound_socket(server: SocketAddr) -> io::Result<TcpSocket> {
     bind(free_port)
 }
 
-/// Lets the socket receive only packets with its current pair of ports. Linux lets a process disconnect a socket, and connect it elsewhere.
-/// The filter ignores addresses, because with a socket load balancer, the packets have another address than the socket reports.
+/// Lets the socket receive only packets with its current pair of ports. Linux lets a process disconnect a socket, and
+/// connect it elsewhere. The filter ignores addresses, because with a socket load balancer, the packets have another
+/// address than the socket reports.
 fn pin_ports(stream: &TcpStream) -> io::Result<()> {
-    // These are instructions of classic BPF. The filter of a TCP socket reads from the TCP header, whose first word has both ports.
+    // These are instructions of classic BPF. The filter of a TCP socket reads from the TCP header, whose first word has
+    // both ports.
     const LOAD_WORD: u16 = 0x20;
     const JUMP_IF_EQUAL: u16 = 0x15;
     const KEEP_BYTES: u16 = 0x06;

@@ -1,6 +1,7 @@
 //! What the agent does for a running proxy: it serves the proxy's requests, and relays its log.
 //!
-//! A proxy parses the traffic of unauthenticated clients, so the agent does not trust the proxy. All that it sends is bounded.
+//! A proxy parses the traffic of unauthenticated clients, so the agent does not trust the proxy. All that it sends is
+//! bounded.
 
 use std::{
     convert::Infallible,
@@ -112,7 +113,8 @@ pub(crate) async fn relay_log(log: pipe::Receiver, prefix: String) -> io::Result
     }
 }
 
-/// Shows the proxy that an agent runs. The proxy reports a silence, because the agent has no connection to the control plane.
+/// Shows the proxy that an agent runs. The proxy reports a silence, because the agent has no connection to the control
+/// plane.
 pub(crate) async fn heartbeat(pod_uid: String) -> io::Result<Infallible> {
     loop {
         files::save(&files::shared_dir(&pod_uid).join(HEARTBEAT_FILE), &SystemTime::now())?;

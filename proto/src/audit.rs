@@ -2,7 +2,8 @@
 
 use tonic::Response;
 
-/// What a call has done, as a response extension: for example `revoked the certificates of default/web`. It never holds a secret.
+/// What a call has done, as a response extension: for example `revoked the certificates of default/web`. It never holds
+/// a secret.
 #[derive(Clone, Debug)]
 pub struct AuditEvent(pub String);
 

@@ -1,6 +1,7 @@
 //! Generated types of all protobuf messages and gRPC services.
 //!
-//! Owns: the `.proto` files in `proto/`, and the code that `tests/generated/` generates from them. Envoy's types come from
+//! Owns: the `.proto` files in `proto/`, and the code that `tests/generated/` generates from them. Envoy's types come
+//!       from
 //! the `envoy-types` crate.
 //!
 //! - The files in `meshstore/` are the public API. Only meshstore itself uses those in `meshstore/internal/`.

@@ -13,8 +13,8 @@ impl ProxyState {
         may_be_reached && !is_accepted
     }
 
-    /// Whether the proxy has responded to `revision` or a later one with a NACK. An earlier NACK is not final until the proxy has
-    /// responded to this revision, which may be its fix.
+    /// Whether the proxy has responded to `revision` or a later one with a NACK. An earlier NACK is not final until the
+    /// proxy has responded to this revision, which may be its fix.
     pub fn has_rejected(&self, revision: i64) -> bool {
         self.types.iter().any(|one| one.rejected > 0 && one.acknowledged.max(one.rejected) >= revision)
     }

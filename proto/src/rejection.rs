@@ -1,7 +1,8 @@
 //! The gRPC status of a rejected change, in Google's richer error model.
 //!
 //! - Its details are a `google.rpc.BadRequest` for generic tools, and a [`Rejection`] with files and lines.
-//! - A status travels in trailers, of which many clients accept only 8 KiB. The limits here keep it below that, after base64.
+//! - A status travels in trailers, of which many clients accept only 8 KiB. The limits here keep it below that, after
+//!   base64.
 
 use prost::{Message, Name};
 use prost_types::Any;

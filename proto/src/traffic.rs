@@ -8,8 +8,8 @@ use crate::mesh::{AccessLogEntry, ReportedCall, TapFilter, Traffic, TrafficPeer}
 
 /// Longer requests count as this long: about 38 hours.
 const LATENCY_MICROS_MAX: u64 = 1 << 37;
-/// Defines the buckets. With one significant digit, the middle of a bucket is within 3.2 % of all its values. It records
-/// nothing, because the counts are sparse: an edge uses few of the 550 buckets.
+/// Defines the buckets. With one significant digit, the middle of a bucket is within 3.2 % of all its values. It
+/// records nothing, because the counts are sparse: an edge uses few of the 550 buckets.
 static LATENCY_BUCKETS: LazyLock<Histogram<u8>> = LazyLock::new(|| Histogram::new(1).expect("the precision is valid"));
 
 /// The key in [`Traffic::latencies`] of a duration in microseconds.
@@ -23,7 +23,8 @@ pub fn add_latency(latencies: &mut BTreeMap<u64, u64>, micros: u64, count: u64) 
     *sum = sum.saturating_add(count);
 }
 
-/// The fields of a [`Traffic`] of one kind, as an array of references. The order is that of the stored history: only append.
+/// The fields of a [`Traffic`] of one kind, as an array of references. The order is that of the stored history: only
+/// append.
 #[macro_export]
 macro_rules! traffic_fields {
     (counters: $($access:tt)+) => {
@@ -88,8 +89,8 @@ impl ReportedCall {
     /// The longest text in a call, in bytes. A request with a longer one is recorded without its details.
     pub const TEXT_BYTES_MAX: usize = 320;
 
-    /// The segments of a path, with `None` for each ID: a number, a UUID, or a long hexadecimal number. Paths that differ only in
-    /// IDs are one call.
+    /// The segments of a path, with `None` for each ID: a number, a UUID, or a long hexadecimal number. Paths that
+    /// differ only in IDs are one call.
     pub fn segments(path: &str) -> impl Iterator<Item = Option<&str>> {
         const HEX_DIGITS_MIN: usize = 16;
         let is_id = |segment: &str| {
@@ -128,8 +129,8 @@ impl AccessLogEntry {
         self.stream_latency_micros.unwrap_or(self.duration_micros)
     }
 
-    /// Without a complete response, with a status from 400, or with a gRPC status other than OK. A TCP connection has no status: its
-    /// flags say whether it failed.
+    /// Without a complete response, with a status from 400, or with a gRPC status other than OK. A TCP connection has
+    /// no status: its flags say whether it failed.
     pub fn has_failed(&self) -> bool {
         if self.protocol == "TCP" {
             return !matches!(self.response_flags.as_str(), "" | "-");
@@ -153,7 +154,8 @@ impl AccessLogEntry {
         self.inbound && is_denial(&self.details)
     }
 
-    /// Removes what may be confidential: the query, path parameters such as `;jsessionid=`, the userinfo in the authority, and the user agent.
+    /// Removes what may be confidential: the query, path parameters such as `;jsessionid=`, the userinfo in the
+    /// authority, and the user agent.
     pub fn redact(&mut self) {
         self.path.truncate(self.path.find(['?', '#']).unwrap_or(self.path.len()));
         // A request to an HTTP proxy has a URL in place of the path.
@@ -171,7 +173,8 @@ impl AccessLogEntry {
     }
 }
 
-/// Whether a gRPC status shows that the server has the method. Any client can make up others, which must not become labels.
+/// Whether a gRPC status shows that the server has the method. Any client can make up others, which must not become
+/// labels.
 pub fn method_exists(grpc_status: u32) -> bool {
     // PERMISSION_DENIED, UNIMPLEMENTED and UNAUTHENTICATED.
     !matches!(grpc_status, 7 | 12 | 16)

@@ -6,9 +6,9 @@
 //!       watchers.
 //!
 //! - All committed entries that are queued are applied in one batch.
-//! - openraft runs ahead: it considers an entry applied as soon as it is queued here. Reads, snapshots and the applied index
-//!   after a restart need the true applied index, so they query this thread, and are served after the entries queued before
-//!   them.
+//! - openraft runs ahead: it considers an entry applied as soon as it is queued here. Reads, snapshots and the applied
+//!   index after a restart need the true applied index, so they query this thread, and are served after the entries
+//!   queued before them.
 //! - No entry is applied twice. If an entry comes again, the member stops.
 //! - While a snapshot is sent to another member, the entries that follow it stay in the log, up to a limit.
 

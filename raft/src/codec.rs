@@ -1,7 +1,7 @@
 //! The binary format of the log.
 //!
-//! Owns: the encoding of entries, votes, log ids, the member's identity and the state machine's applied state. It does not
-//!       depend on the version of any library.
+//! Owns: the encoding of entries, votes, log ids, the member's identity and the state machine's applied state. It does
+//!       not depend on the version of any library.
 //!
 //! - A record is a format version byte, its fields, and a CRC-32 of both. Integers are big-endian.
 //! - A newer format is distinguished from corruption by its valid checksum.

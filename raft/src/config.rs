@@ -9,8 +9,8 @@ use crate::{ClusterId, MemberId, Node, RaftError};
 /// How a member without a log bootstraps. A member that has a log ignores this setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InitialClusterState {
-    /// Bootstraps a new cluster with these voters, which include this member. All of them start with the same map. If the
-    /// map is empty, this member is the only voter.
+    /// Bootstraps a new cluster with these voters, which include this member. All of them start with the same map. If
+    /// the map is empty, this member is the only voter.
     New(BTreeMap<MemberId, Node>),
     /// Waits until the leader of the cluster to which this member was added sends it the log.
     Existing,
@@ -39,8 +39,8 @@ pub struct Config {
     pub election_timeout: Duration,
     /// How long a command or a read waits for a leader, and an entry for its response. Default 7 s.
     pub request_timeout: Duration,
-    /// Commands that may wait to be batched into an entry. More are rejected with [`crate::ProposeError::Busy`]. Default
-    /// 10 000.
+    /// Commands that may wait to be batched into an entry. More are rejected with [`crate::ProposeError::Busy`].
+    /// Default 10 000.
     pub queue_commands_max: usize,
     /// Total length of the commands that may wait. More are rejected with [`crate::ProposeError::Busy`]. Default 128
     /// MiB; at least `command_bytes_max`, and below 4 GiB.
@@ -56,7 +56,8 @@ pub struct Config {
     pub entry_bytes_max: usize,
     /// Entries of this member that may be proposed and not yet applied. Further commands wait. Default 16.
     pub entries_in_flight_max: u32,
-    /// Maximum number of bytes of entries in one `AppendEntries` request, unless a single entry is longer. Default 1 MiB.
+    /// Maximum number of bytes of entries in one `AppendEntries` request, unless a single entry is longer. Default 1
+    /// MiB.
     pub append_bytes_max: usize,
     /// Size of the chunks in which a snapshot is sent. Default 512 KiB; at most 4 MiB.
     pub snapshot_chunk_bytes: usize,

@@ -48,8 +48,8 @@ const WINDOW_BYTES: u32 = 8 << 20;
 /// it worse.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-/// Sets timeouts, keep-alives and flow-control windows for a connection between members. An unresponsive connection is closed after an
-/// election timeout.
+/// Sets timeouts, keep-alives and flow-control windows for a connection between members. An unresponsive connection is
+/// closed after an election timeout.
 pub fn tune_endpoint(endpoint: Endpoint, config: &Config) -> Endpoint {
     let idle_timeout = config.election_timeout.min(Duration::from_secs(30));
     endpoint

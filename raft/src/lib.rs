@@ -5,8 +5,8 @@
 //!       `openraft`, and none of its types is public here.
 //! In:   commands from [`Raft::propose`], reads from [`Raft::read_barrier`], membership changes; connections to other
 //!       members from a [`Dialer`], and their calls at [`Raft::service`].
-//! Out:  committed entries to [`StateMachine::apply`]; each command's response to its caller; a [`StateSnapshot`] of the
-//!       state to a member that is far behind.
+//! Out:  committed entries to [`StateMachine::apply`]; each command's response to its caller; a [`StateSnapshot`] of
+//!       the state to a member that is far behind.
 //!
 //! - Nothing is acknowledged before a quorum has it on stable storage, the local disk included.
 //! - Each committed entry is applied exactly once and in log order, also after a crash: the state machine stores the

@@ -298,7 +298,8 @@ pub(crate) struct LogReader {
 }
 
 impl LogReader {
-    /// The entries of `range` that the log holds, as a consistent point-in-time read. Beyond `bytes_max` only the first part.
+    /// The entries of `range` that the log holds, as a consistent point-in-time read. Beyond `bytes_max` only the first
+    /// part.
     async fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
         let range = IndexRange::of(&range);
         loop {

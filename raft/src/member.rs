@@ -106,8 +106,8 @@ impl<M: StateMachine> fmt::Debug for Raft<M> {
 }
 
 impl<M: StateMachine> Raft<M> {
-    /// Starts a member on the log in `log`. On an empty log it does what [`Config::initial_state`] says. The only voter of
-    /// a cluster returns when it is the leader and has applied all committed entries. Any other member returns
+    /// Starts a member on the log in `log`. On an empty log it does what [`Config::initial_state`] says. The only voter
+    /// of a cluster returns when it is the leader and has applied all committed entries. Any other member returns
     /// immediately: then mount [`Raft::service`], and wait for [`Raft::leadership`] or [`Raft::read_barrier`]. `log`
     /// must have [`crate::KEYSPACES`], and may be the state machine's own engine.
     ///

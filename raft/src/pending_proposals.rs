@@ -1,7 +1,8 @@
 //! Callers that wait for the responses to their proposals.
 //!
 //! Owns: the callers of every entry that was proposed here and is not applied yet.
-//! In:   callers from the batcher, before their entry is sent; results from the apply thread, by the entry's proposal ID.
+//! In:   callers from the batcher, before their entry is sent; results from the apply thread, by the entry's proposal
+//!       ID.
 //! Out:  one response or error to each caller; to the batcher, the entries that may be retried.
 //!
 //! - Each caller gets exactly one response, or an error if there can be no response.

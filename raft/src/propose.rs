@@ -9,8 +9,8 @@
 //!   entries.
 //! - An entry is sent to the leader of one term. It is sent again only if it is certain that it was not appended, so no
 //!   command is applied twice. A leader change only adds latency for callers.
-//! - Each caller has a deadline. A command whose caller has cancelled or timed out is not batched and not sent. An entry carries the
-//!   earliest deadline of its callers, and the leader does not append it after that.
+//! - Each caller has a deadline. A command whose caller has cancelled or timed out is not batched and not sent. An
+//!   entry carries the earliest deadline of its callers, and the leader does not append it after that.
 //! - No caller waits longer than [`Config::request_timeout`]. It then gets [`ProposeError::NoLeader`], or
 //!   [`ProposeError::Unknown`] if the entry was sent.
 
@@ -64,8 +64,8 @@ pub(crate) struct ProposalQueue<A> {
 }
 
 impl<A> ProposalQueue<A> {
-    /// Adds a command if there is capacity, and returns the receiver of its response. The caller waits until `deadline`,
-    /// and at most for `request_timeout`.
+    /// Adds a command if there is capacity, and returns the receiver of its response. The caller waits until
+    /// `deadline`, and at most for `request_timeout`.
     pub(crate) fn add(
         &self,
         command: Bytes,

@@ -131,7 +131,8 @@ impl Inner {
             return Err(invalid(InvalidMessage::Inconsistent("vote")));
         }
         if is_transfer {
-            // The leader of the previous term has requested this election. The request must not depose any other leader.
+            // The leader of the previous term has requested this election. The request must not depose any other
+            // leader.
             let term = request.vote.leader_id.term;
             request.leadership_transfer_from = self.last_vote.vote().filter(|vote| vote.leader_id.term + 1 == term);
         }

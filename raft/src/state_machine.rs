@@ -12,8 +12,8 @@ pub trait StateMachine: Send + 'static {
     /// The result of one command, rejections included. Returned to the caller that proposed it.
     type Response: Send + 'static;
 
-    /// Raft's last applied log id and membership, as the last [`StateMachine::apply`] or [`StateMachine::install`] stored them. `None` if
-    /// nothing was ever applied.
+    /// Raft's last applied log id and membership, as the last [`StateMachine::apply`] or [`StateMachine::install`]
+    /// stored them. `None` if nothing was ever applied.
     ///
     /// # Errors
     /// A disk error. The member does not start, or stops.
@@ -26,8 +26,8 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Applies committed entries in order, and stores `applied_state`, which is opaque to the state machine, in the same
-    /// atomic write. Returns the responses of each entry, one for each command.
+    /// Applies committed entries in order, and stores `applied_state`, which is opaque to the state machine, in the
+    /// same atomic write. Returns the responses of each entry, one for each command.
     ///
     /// Called only on the apply thread. The write need not be synced: until [`StateMachine::sync`] the log can restore
     /// it.
@@ -48,8 +48,9 @@ pub trait StateMachine: Send + 'static {
     /// A disk error. The member stops.
     fn sync(&self) -> impl Future<Output = Result<(), StateMachineError>> + Send + 'static;
 
-    /// Creates a snapshot of the state, with its [`StateMachine::applied_state`]. The snapshot is on stable storage, and later applies
-    /// do not change it. It is dropped when no member needs it any more, and must then free its space.
+    /// Creates a snapshot of the state, with its [`StateMachine::applied_state`]. The snapshot is on stable storage,
+    /// and later applies do not change it. It is dropped when no member needs it any more, and must then free its
+    /// space.
     ///
     /// Called only on the apply thread, which waits for it: it must not copy large amounts of data.
     ///
@@ -72,8 +73,8 @@ pub trait StateMachine: Send + 'static {
         Err(StateMachineError::new(format!("this state machine does not accept snapshots, and rejects {id:?}")))
     }
 
-    /// Atomically replaces the whole state by a received and finished snapshot. [`StateMachine::applied_state`] then returns
-    /// the snapshot's applied state. Called only on the apply thread.
+    /// Atomically replaces the whole state by a received and finished snapshot. [`StateMachine::applied_state`] then
+    /// returns the snapshot's applied state. Called only on the apply thread.
     ///
     /// # Errors
     /// Any error stops the member.

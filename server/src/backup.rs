@@ -1,7 +1,9 @@
-//! Backups: the store and the CA's keys in one encrypted file. The command line and the schedule of a server share this module.
+//! Backups: the store and the CA's keys in one encrypted file. The command line and the schedule of a server share this
+//! module.
 //!
 //! - A backup counts only after it was decrypted again. Only then are older ones deleted.
-//! - No plaintext is written while a backup is taken. A restore decrypts into an unlinked temporary file, which no crash leaves behind.
+//! - No plaintext is written while a backup is taken. A restore decrypts into an unlinked temporary file, which no
+//!   crash leaves behind.
 
 mod bucket;
 mod encryption;
@@ -35,8 +37,8 @@ pub fn new_name(trust_domain: &TrustDomain, keys: &IssuingCa) -> String {
     format!("{trust_domain}-{:012x}-{}{EXTENSION}", mesh_id(keys), Utc::now().format(TIME_FORMAT))
 }
 
-/// 48 bits that distinguish meshes with the same trust domain. They are derived from the members' shared secret, because
-/// a bootstrap generates that secret, and neither a restore nor a CA rotation changes it.
+/// 48 bits that distinguish meshes with the same trust domain. They are derived from the members' shared secret,
+/// because a bootstrap generates that secret, and neither a restore nor a CA rotation changes it.
 fn mesh_id(keys: &IssuingCa) -> u64 {
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &keys.shared_secret), b"meshstore mesh ID");
     tag.as_ref().iter().take(6).fold(0, |id, &byte| id << 8 | u64::from(byte))

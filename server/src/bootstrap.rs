@@ -3,10 +3,10 @@
 //! - Each mesh gets a trust domain with a random name, unless the operator names one. So no two meshes can be confused.
 //! - Everything is recorded in the replicated log, as later: the CA's certificates, the join tokens, the
 //!   administrator's certificate.
-//! - Keys under `/mesh/` that are older than the mesh were never validated. Bootstrap rejects them, since they would become
-//!   its configuration.
-//! - A new mesh requires mutual TLS. That policy is stored before the CA, so no proxy ever sees the mesh without it, and a mesh
-//!   that has a CA never gets it again.
+//! - Keys under `/mesh/` that are older than the mesh were never validated. Bootstrap rejects them, since they would
+//!   become its configuration.
+//! - A new mesh requires mutual TLS. That policy is stored before the CA, so no proxy ever sees the mesh without it,
+//!   and a mesh that has a CA never gets it again.
 //! - After an interruption, a second run resumes: it keeps the CA and the trust domain of the first.
 
 use std::{
@@ -146,8 +146,8 @@ pub fn warn_of_unused_mtls_flag() {
     tracing::warn!("--mtls has no effect, since no mesh is created: apply or delete a PeerAuthentication instead");
 }
 
-/// Rejects a directory with the credentials of another mesh, which could not be administered without them. `own`: this mesh, if it
-/// exists already.
+/// Rejects a directory with the credentials of another mesh, which could not be administered without them. `own`: this
+/// mesh, if it exists already.
 fn check_credentials(directory: &Path, own: Option<&TrustDomain>) -> anyhow::Result<()> {
     let path = directory.join("ca.crt");
     if !path.exists() {

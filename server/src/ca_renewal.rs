@@ -1,6 +1,7 @@
 //! Renews the mesh's CA from the company's PKI, which gets only a CSR.
 //!
-//! This job does what an administrator does with `identity csr` and `identity rotate`. The rotation then takes its usual steps.
+//! This job does what an administrator does with `identity csr` and `identity rotate`. The rotation then takes its
+//! usual steps.
 
 use std::{path::PathBuf, process::Stdio, sync::Arc, time::Duration};
 
@@ -74,7 +75,8 @@ impl Job for CaRenewal {
     }
 }
 
-/// A self-signed CA is replaced at once. A plugged-in CA is replaced after half of its time, which leaves the other half for retries.
+/// A self-signed CA is replaced at once. A plugged-in CA is replaced after half of its time, which leaves the other
+/// half for retries.
 fn is_due(newest: &TrustedCa) -> bool {
     let now = Time::now();
     newest.phase == CaPhase::Active

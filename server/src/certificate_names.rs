@@ -1,4 +1,5 @@
-//! The DNS and IP SANs of a member's certificates. Most gRPC clients, and all browsers, verify those and not the SPIFFE ID.
+//! The DNS and IP SANs of a member's certificates. Most gRPC clients, and all browsers, verify those and not the SPIFFE
+//! ID.
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 

@@ -1,8 +1,8 @@
 //! The client port's certificate from the mesh's CA.
 //!
 //! - It has DNS and IP SANs, since etcd's clients and browsers do not verify SPIFFE IDs.
-//! - Issuing needs a quorum, and operators need this port most when there is none. So the certificate is saved in the data
-//!   directory, and a restarted member presents it until it gets a new one.
+//! - Issuing needs a quorum, and operators need this port most when there is none. So the certificate is saved in the
+//!   data directory, and a restarted member presents it until it gets a new one.
 
 use std::{
     io,

@@ -2,8 +2,8 @@
 //!
 //! Owns: the listener, the control plane, and the tasks of the mesh.
 //!
-//! - The port serves once the member knows the trust domain and has a certificate. On a member that has just joined, that
-//!   takes until it has received the log.
+//! - The port serves once the member knows the trust domain and has a certificate. On a member that has just joined,
+//!   that takes until it has received the log.
 
 use std::{
     net::TcpListener,
@@ -171,7 +171,8 @@ impl ControlPlanePort {
         })
     }
 
-    /// Serves until `stop`, then drains the open connections. `site` opens with the port. `store` is etcd's API, for applications.
+    /// Serves until `stop`, then drains the open connections. `site` opens with the port. `store` is etcd's API, for
+    /// applications.
     #[expect(clippy::too_many_lines, reason = "it wires each part of the control plane, in the order of their start")]
     pub(super) async fn serve(
         self,

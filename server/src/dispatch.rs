@@ -1,7 +1,7 @@
 //! Dispatches the requests of a connection to gRPC or HTTP services.
 //!
-//! - A request is gRPC if it comes by HTTP/2 with gRPC's content type. All other requests go to the HTTP service, and so
-//!   do gRPC requests from origins that are not allowed: it rejects them.
+//! - A request is gRPC if it comes by HTTP/2 with gRPC's content type. All other requests go to the HTTP service, and
+//!   so do gRPC requests from origins that are not allowed: it rejects them.
 //! - Services find the identity and address of the peer as a [`PeerInfo`] in the request's extensions.
 //! - A connection counts as idle when all its responses are complete.
 
@@ -47,11 +47,13 @@ const JSON_STREAMS: [&str; 2] = ["/v3/lease/keepalive", "/v3/watch"];
 pub(super) struct Services {
     pub(super) grpc: Option<GrpcService>,
     pub(super) http: Option<HttpService>,
-    /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would mistake a server of a federated trust domain for one of our own.
+    /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would
+    /// mistake a server of a federated trust domain for one of our own.
     pub(super) federated: Option<GrpcService>,
     /// For connections with the SNI [`STORE_SNI`], instead of all other services.
     pub(super) store: Option<Arc<Self>>,
-    /// The listener's clients are identities of the mesh, so [`control::authorize`] checks each request outside the dashboard.
+    /// The listener's clients are identities of the mesh, so [`control::authorize`] checks each request outside the
+    /// dashboard.
     pub(super) has_mesh_certificate: bool,
     /// For a listener without `http`. Beside `grpc`, only users get it, so that no operator publishes that port.
     pub(super) dashboard: Option<observe::Dashboard>,

@@ -40,7 +40,8 @@ pub(super) struct KubernetesCluster {
 }
 
 impl KubernetesCluster {
-    /// Reads the kubeconfig, and opens the port of the webhooks. The API server need not be up. `None` without `--kubernetes`.
+    /// Reads the kubeconfig, and opens the port of the webhooks. The API server need not be up. `None` without
+    /// `--kubernetes`.
     pub(super) async fn open(settings: &Settings) -> anyhow::Result<Option<Self>> {
         let Some(KubernetesSettings { controllers, listen_webhooks, pod }) = &settings.kubernetes else {
             return Ok(None);
@@ -96,7 +97,8 @@ impl KubernetesCluster {
         }
     }
 
-    /// Starts the controllers. Returns once the store has a complete configuration, which takes time only after a rebuild.
+    /// Starts the controllers. Returns once the store has a complete configuration, which takes time only after a
+    /// rebuild.
     pub(super) async fn start(
         self,
         store: Client,

@@ -2,13 +2,14 @@
 //!
 //! Owns: the listeners, the services behind each of them, and the order of the shutdown.
 //!
-//! - The client port serves etcd's v3 API and the dashboard, in plaintext on loopback or by TLS. With a certificate of the
-//!   mesh's CA, the table in `types::access` decides what each client may request.
-//! - The control plane port serves xDS, the CA and the mesh API, always by mTLS. Proxies also forward the store calls of their
-//!   applications to it. It opens once the cluster has a trust domain.
-//! - The dashboard port is for a gateway that publishes the dashboard. It serves nothing else, and opens with the control plane port.
-//! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes last,
-//!   because the member needs it to transfer its leadership.
+//! - The client port serves etcd's v3 API and the dashboard, in plaintext on loopback or by TLS. With a certificate of
+//!   the mesh's CA, the table in `types::access` decides what each client may request.
+//! - The control plane port serves xDS, the CA and the mesh API, always by mTLS. Proxies also forward the store calls
+//!   of their applications to it. It opens once the cluster has a trust domain.
+//! - The dashboard port is for a gateway that publishes the dashboard. It serves nothing else, and opens with the
+//!   control plane port.
+//! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes
+//!   last, because the member needs it to transfer its leadership.
 //! - The member's supervisor is that of the process: every long-running task is spawned in one of its groups.
 //! - All ports are opened before the store starts, so that a port in use is reported immediately.
 
@@ -118,7 +119,8 @@ pub struct ServerLimits {
 impl Default for ServerLimits {
     fn default() -> Self {
         Self {
-            // Two members serve 10,000 proxies. An Envoy needs a connection for xDS, one for its agent, and some for telemetry.
+            // Two members serve 10,000 proxies. An Envoy needs a connection for xDS, one for its agent, and some for
+            // telemetry.
             ports: net::Limits { connections_max: 30_000, ..net::Limits::default() },
             requests: RequestLimits::default(),
             issuing: ca::Limits::default(),

@@ -1,4 +1,5 @@
-//! Revokes the certificate of each login that has lost any of its access. That also ends its sessions, connections and taps.
+//! Revokes the certificate of each login that has lost any of its access. That also ends its sessions, connections and
+//! taps.
 //!
 //! Every member does this, since a repeated revocation changes nothing.
 

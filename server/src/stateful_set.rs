@@ -1,4 +1,5 @@
-//! Keeps a pod of the servers' `StatefulSet` a member of the mesh, whichever volumes are lost and however the set is scaled.
+//! Keeps a pod of the servers' `StatefulSet` a member of the mesh, whichever volumes are lost and however the set is
+//! scaled.
 //!
 //! | this pod's volume | other pods with a member | what it does |
 //! |---|---|---|
@@ -7,11 +8,12 @@
 //! | a member | some | it runs |
 //! | a member | none | it removes the other voters, as `--force-new-cluster` does |
 //!
-//! - A pod counts as having a member until it says otherwise, or until the set is scaled down and the pod is gone. So no timeout, and no
-//!   network partition, starts a new cluster.
+//! - A pod counts as having a member until it says otherwise, or until the set is scaled down and the pod is gone. So
+//!   no timeout, and no network partition, starts a new cluster.
 //! - Each new cluster takes the next epoch in the Secret. A volume of an earlier epoch is set aside, and its pod joins.
 //! - A lost Secret never makes a second mesh, because the published trust bundle records that one exists.
-//! - A pod whose volume has a member starts also without the API server. If its volume is stale, it stops once it has read the Secret.
+//! - A pod whose volume has a member starts also without the API server. If its volume is stale, it stops once it has
+//!   read the Secret.
 
 mod checkpoint;
 mod volume;
@@ -245,7 +247,8 @@ impl StatefulSetPod {
         if members.len() == 1 || self.secret.possible_members(&record).await? != own {
             return Ok(None);
         }
-        // The others may be learners that are joining. The list cannot tell, since it lacks a promotion that is not committed.
+        // The others may be learners that are joining. The list cannot tell, since it lacks a promotion that is not
+        // committed.
         let has_quorum = matches!(timeout(CHECK_INTERVAL, store.member_list()).await, Ok(Ok(_)));
         if has_quorum {
             return Ok(None);

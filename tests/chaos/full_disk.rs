@@ -26,9 +26,9 @@ fn fill(dir: &Path, left: u64) {
     }
 }
 
-/// When only the reserve of one disk is left, its member steps aside and the cluster goes on. When nothing is left, that member
-/// continues or stops. When a second disk is full, the cluster rejects writes that may grow the database, until there is space
-/// again. No data is lost in any case.
+/// When only the reserve of one disk is left, its member steps aside and the cluster goes on. When nothing is left,
+/// that member continues or stops. When a second disk is full, the cluster rejects writes that may grow the database,
+/// until there is space again. No data is lost in any case.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_full_disks_of_a_majority_reject_writes() {
     let (Some(first), Some(second)) = (Volume::tmpfs(DISK_BYTES), Volume::tmpfs(DISK_BYTES)) else { return };

@@ -247,8 +247,8 @@ impl Run {
         outcome
     }
 
-    /// Sends linearizable reads to a paused member. Returns when the requests have arrived; the task completes with the last
-    /// read.
+    /// Sends linearizable reads to a paused member. Returns when the requests have arrived; the task completes with the
+    /// last read.
     pub(crate) async fn start_reads(&self, at: usize) -> JoinHandle<()> {
         let ((name, _), client, recorder) = (self.name_and_address(at), self.client_of(at), Arc::clone(&self.recorder));
         let reading = tokio::spawn(async move {

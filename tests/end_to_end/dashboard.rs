@@ -1,4 +1,5 @@
-//! The dashboard in a real browser, on the real demo and with a real identity provider. The files `drive.mjs` have the steps.
+//! The dashboard in a real browser, on the real demo and with a real identity provider. The files `drive.mjs` have the
+//! steps.
 
 use std::fs;
 

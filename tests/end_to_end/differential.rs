@@ -248,8 +248,8 @@ impl ServerPair {
         }
     }
 
-    /// Cancels all watches. They have no user, so ours would be canceled when authentication is enabled, and etcd's continue.
-    /// Returns their number.
+    /// Cancels all watches. They have no user, so ours would be canceled when authentication is enabled, and etcd's
+    /// continue. Returns their number.
     async fn cancel_watches(&mut self) -> Result<usize, String> {
         let active = self.etcd.watches.active();
         for &watch_id in &active {
@@ -271,7 +271,8 @@ impl ServerPair {
         self.same_watches(true)
     }
 
-    /// Compares the creation and cancellation of all watches. Compares their events too if they are `synced`, that is, complete.
+    /// Compares the creation and cancellation of all watches. Compares their events too if they are `synced`, that is,
+    /// complete.
     fn same_watches(&mut self, synced: bool) -> Result<(), String> {
         let theirs = &mut self.etcd.watches.received;
         let ours = &mut self.ours.watches.received;

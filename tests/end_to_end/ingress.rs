@@ -39,8 +39,8 @@ fn settings(keys: &str) -> String {
     "{apiVersion: v1, kind: ConfigMap, metadata: {name: {proxy}}, data: {http-port: '{port:8080}', https-port: '{port:8443}', KEYS}}".replace("KEYS", keys)
 }
 
-/// One Ingress for each entry of a YAML map. The key is `HOST/PATH SERVICE`, and the value has the annotations without their prefix.
-/// It may also have the `type` of the path, and under `tls` the name of a Secret.
+/// One Ingress for each entry of a YAML map. The key is `HOST/PATH SERVICE`, and the value has the annotations without
+/// their prefix. It may also have the `type` of the path, and under `tls` the name of a Secret.
 fn ingresses(table: &str) -> String {
     let ingress = |(rule, mut more): (String, BTreeMap<String, String>)| {
         let (url, service) = rule.split_once(' ').unwrap();

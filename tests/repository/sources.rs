@@ -1,8 +1,8 @@
 //! Reads the product code of a crate: which top-level module imports which.
 //!
 //! - It follows `mod` declarations from the root, and skips items that only tests or fuzzing compile.
-//! - An import is any path that starts with `crate` or `super`, also in the arguments of a macro. A name that the root imports
-//!   counts for the module that it comes from.
+//! - An import is any path that starts with `crate` or `super`, also in the arguments of a macro. A name that the root
+//!   imports counts for the module that it comes from.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,7 +52,8 @@ impl Sources {
         cyclic.map(|((from, to), example)| format!("{from} -> {to} ({example})")).collect()
     }
 
-    /// The imports among the submodules of `parent` that go against `order`, in which each may use only those before it.
+    /// The imports among the submodules of `parent` that go against `order`, in which each may use only those before
+    /// it.
     pub(crate) fn imports_against(&self, parent: &[&str], order: &[&str]) -> Vec<String> {
         let position = |path: &[String]| {
             let name = path.get(parent.len()).filter(|_| path[..parent.len()] == *parent)?;
@@ -142,7 +143,8 @@ fn after_item(tokens: &[TokenTree]) -> &[TokenTree] {
     last.map_or(&[], |last| &tokens[last + 1..])
 }
 
-/// Expands the path or tree of paths at the start of `tokens`. Returns each path with the name that it binds, and what follows.
+/// Expands the path or tree of paths at the start of `tokens`. Returns each path with the name that it binds, and what
+/// follows.
 fn paths(tokens: &[TokenTree]) -> (Vec<(Segments, String)>, &[TokenTree]) {
     let is = |token: &TokenTree, char| matches!(token, TokenTree::Punct(punct) if punct.as_char() == char);
     match tokens {

@@ -1,10 +1,12 @@
-//! A checkpoint is the part of the CA log that a mesh needs after all its disks are lost. It is small enough for a Kubernetes Secret.
+//! A checkpoint is the part of the CA log that a mesh needs after all its disks are lost. It is small enough for a
+//! Kubernetes Secret.
 //!
-//! - It has the CAs, the revocations, and the newest record of each lineage that renews itself. A pod attests itself again, so the
-//!   records of pods are left out, unless they are revoked. So are all join tokens.
-//! - It has the frontier of the Merkle tree. So the restored log is consistent with the tree head of the checkpoint, but it cannot
-//!   prove an earlier entry.
-//! - In the restored log, a certificate without a record has no descendants. It may be a pod's, which must not renew itself.
+//! - It has the CAs, the revocations, and the newest record of each lineage that renews itself. A pod attests itself
+//!   again, so the records of pods are left out, unless they are revoked. So are all join tokens.
+//! - It has the frontier of the Merkle tree. So the restored log is consistent with the tree head of the checkpoint,
+//!   but it cannot prove an earlier entry.
+//! - In the restored log, a certificate without a record has no descendants. It may be a pod's, which must not renew
+//!   itself.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 

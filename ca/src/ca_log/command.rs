@@ -214,8 +214,8 @@ pub enum Caller {
     AttestedWorkload(AttestedWorkload),
     /// A Kubernetes pod, whose service account token the proposing member has had reviewed by the API server.
     Pod(AttestedPod),
-    /// A person whom the proposing member has authenticated by single sign-on or by Kubernetes. The text describes the person and
-    /// its access. The CA does not interpret it.
+    /// A person whom the proposing member has authenticated by single sign-on or by Kubernetes. The text describes the
+    /// person and its access. The CA does not interpret it.
     Login(String),
 }
 

@@ -2,8 +2,8 @@
 //!
 //! - Stored are the leaf hashes, and those of perfect subtrees with at least [`GROUP`] entries. The hashes between them
 //!   are computed when a proof needs them.
-//! - The hashes of a group's entries are deleted [`RETENTION`] after its last one, unless one of its certificates is still valid. The
-//!   larger subtrees stay, so that later entries can always be proven.
+//! - The hashes of a group's entries are deleted [`RETENTION`] after its last one, unless one of its certificates is
+//!   still valid. The larger subtrees stay, so that later entries can always be proven.
 //! - The entry of a certificate is kept as long as its record, since a verifier has to hash it.
 
 use std::time::Duration;

@@ -51,8 +51,8 @@ impl CaLog {
         Ok(CheckOutcome::Record(time))
     }
 
-    /// The entry of an earlier certificate for the same request, if more than half of its lifetime is left. So a client that
-    /// lost the response can repeat the request without a second certificate or token.
+    /// The entry of an earlier certificate for the same request, if more than half of its lifetime is left. So a client
+    /// that lost the response can repeat the request without a second certificate or token.
     fn previous_response(&self, issue: &Issue, time: Time) -> Result<Option<LeafIndex>, CaLogError> {
         let Some(leaf_index) = self.rows.get(&key::request(&request_id(issue)))? else { return Ok(None) };
         let leaf_index = LeafIndex::decode(&leaf_index)?;

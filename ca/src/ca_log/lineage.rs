@@ -2,12 +2,12 @@
 //!
 //! - A renewal has the first half of the serial number of the certificate that it renews. So a serial number names its
 //!   lineage permanently, without a row for each expired ancestor, and no number of renewals leaves the lineage.
-//! - A certificate that a host or a proxy obtains for a workload starts a new lineage. Its record names the *delegator*, and the
-//!   delegator's delegators. Renewals inherit them, and the join token.
-//! - A revocation covers the whole lineage, and all that it has delegated. A lineage has branches only if two clients hold one
-//!   key. Either may be the attacker, so both are revoked.
-//! - The key of a certificate with descendants is retained for [`KEY_LIFETIMES`] times its lifetime. So the rate limit that
-//!   bounds the records bounds these rows, too.
+//! - A certificate that a host or a proxy obtains for a workload starts a new lineage. Its record names the
+//!   *delegator*, and the delegator's delegators. Renewals inherit them, and the join token.
+//! - A revocation covers the whole lineage, and all that it has delegated. A lineage has branches only if two clients
+//!   hold one key. Either may be the attacker, so both are revoked.
+//! - The key of a certificate with descendants is retained for [`KEY_LIFETIMES`] times its lifetime. So the rate limit
+//!   that bounds the records bounds these rows, too.
 
 use std::collections::BTreeSet;
 

@@ -38,8 +38,8 @@ impl Tree {
         self.size
     }
 
-    /// Appends an entry. Returns the subtrees that are complete by it, smallest first: the entry alone, and those that end with
-    /// it.
+    /// Appends an entry. Returns the subtrees that are complete by it, smallest first: the entry alone, and those that
+    /// end with it.
     pub(super) fn append(&mut self, entry: &[u8]) -> Vec<(Subtree, Hash)> {
         let mut hash = leaf(entry);
         let mut complete = vec![(Subtree { level: 0, index: self.size }, hash)];

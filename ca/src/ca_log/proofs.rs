@@ -21,7 +21,8 @@ impl CaLogView {
         Ok(self.engine().get(KEYSPACE, &key::entry(leaf_index))?)
     }
 
-    /// The audit path of an entry in the tree with `size` entries. `None` if the tree is smaller, or if the hashes were deleted.
+    /// The audit path of an entry in the tree with `size` entries. `None` if the tree is smaller, or if the hashes were
+    /// deleted.
     ///
     /// # Errors
     /// [`CaLogError`] if the CA log cannot be read.
@@ -89,8 +90,8 @@ fn inclusion_path(entry: u64, range: Range<u64>) -> Vec<Range<u64>> {
     path
 }
 
-/// The ranges whose hashes give the hash over the first `size` entries, and that over `range`. `known`: the verifier has the hash
-/// over `range`, if that ends at `size`.
+/// The ranges whose hashes give the hash over the first `size` entries, and that over `range`. `known`: the verifier
+/// has the hash over `range`, if that ends at `size`.
 fn consistency_path(size: u64, range: Range<u64>, known: bool) -> Vec<Range<u64>> {
     if size == range.end {
         return if known { Vec::new() } else { vec![range] };

@@ -13,7 +13,8 @@ pub enum Rejection {
     /// Nothing is issued before the CA is initialized.
     #[error("this cluster has no CA: run 'meshstore cluster bootstrap' first")]
     NoCa,
-    /// The command's time is more than an hour ahead of the CA log's. [`CaLogCommand::Tick`](super::CaLogCommand::Tick) advances the CA log's time.
+    /// The command's time is more than an hour ahead of the CA log's. [`CaLogCommand::Tick`](super::CaLogCommand::Tick)
+    /// advances the CA log's time.
     #[error(
         "the server's clock ({}) is over an hour ahead of the cluster's last entry ({}): try again in a minute, and check the servers' clocks",
         .requested.rfc3339(),

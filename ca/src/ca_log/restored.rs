@@ -1,10 +1,11 @@
 //! Recognizes certificates that were renewed after the backup from which the CA log was restored.
 //!
-//! - The CA log has no record of such a certificate. Its serial number names its [lineage](super::lineage), and all certificates
-//!   of a lineage have the same labels and delegators. So the record of an ancestor is used instead.
-//! - The ancestor may have expired long ago. A restore therefore keeps its record for one more lifetime. Until then it can be revoked,
-//!   and its CRL entry covers the whole lineage.
-//! - Only a restore writes these rows, before the new cluster has a log. Entries of other CA logs apply as they always did.
+//! - The CA log has no record of such a certificate. Its serial number names its [lineage](super::lineage), and all
+//!   certificates of a lineage have the same labels and delegators. So the record of an ancestor is used instead.
+//! - The ancestor may have expired long ago. A restore therefore keeps its record for one more lifetime. Until then it
+//!   can be revoked, and its CRL entry covers the whole lineage.
+//! - Only a restore writes these rows, before the new cluster has a log. Entries of other CA logs apply as they always
+//!   did.
 
 use bytes::Bytes;
 use engine::{Batch, Durability, Engine};
@@ -42,8 +43,8 @@ impl CaLog {
 }
 
 impl CaLogView {
-    /// Whether the CA log was restored from a backup that has neither this certificate nor an ancestor of it. Such a certificate
-    /// can be neither listed nor revoked.
+    /// Whether the CA log was restored from a backup that has neither this certificate nor an ancestor of it. Such a
+    /// certificate can be neither listed nor revoked.
     ///
     /// # Errors
     /// [`CaLogError`] if the CA log cannot be read.

@@ -1,15 +1,15 @@
 //! Revocations: certificates that are not accepted although they have not expired.
 //!
-//! - An entry revokes all certificates that match it and are valid then. Later ones are valid: a workload rejoins with a new
-//!   token.
+//! - An entry revokes all certificates that match it and are valid then. Later ones are valid: a workload rejoins with
+//!   a new token.
 //! - The lineage of a matching certificate matches, too, also if that has expired: see [`lineage`].
 //! - The unused join tokens of a revoked identity are deleted, so that it needs a new one to rejoin.
 //! - A revoked key never gets a certificate again.
 //! - A revoked certificate does not authenticate its holder: it cannot be renewed.
 //! - The row of a revoked certificate is deleted with the certificate's record, and the revocation with the last of
 //!   them. That of a key is never deleted.
-//! - Certificates are found by the proposer, which names where it has searched. Apply checks what it found, and searches the
-//!   rest, so that it does not read a long CA log.
+//! - Certificates are found by the proposer, which names where it has searched. Apply checks what it found, and
+//!   searches the rest, so that it does not read a long CA log.
 
 use std::collections::BTreeSet;
 
@@ -131,7 +131,8 @@ pub struct Revocation {
     pub reason: String,
     /// The administrator's SPIFFE ID.
     pub administrator: String,
-    /// A reference count of the revoked certificates that have a record. A revoked key counts as one more, so that this never gets to 0.
+    /// A reference count of the revoked certificates that have a record. A revoked key counts as one more, so that this
+    /// never gets to 0.
     ref_count: u32,
 }
 
@@ -200,7 +201,8 @@ impl CaLogView {
         Ok(all)
     }
 
-    /// The certificates that a revocation concerns, and the entry up to which they were searched. Reads the whole CA log.
+    /// The certificates that a revocation concerns, and the entry up to which they were searched. Reads the whole CA
+    /// log.
     pub(crate) fn find(&self, target: &RevocationTarget) -> Result<(Vec<LeafIndex>, LeafIndex), CaLogError> {
         let engine = self.engine();
         let mut found = Vec::new();

@@ -5,7 +5,8 @@
 //!   and the previous one becomes old: it is still trusted, but no longer issues. Finally it is removed.
 //! - Each step is an entry. The proposing member decides whether a step is due, because that depends on clocks and on
 //!   connected proxies, which apply must not read: see `issuer::rotation`.
-//! - The row has the issuing keys, encrypted with a secret that all members share. So each member can sign, whenever it joined.
+//! - The row has the issuing keys, encrypted with a secret that all members share. So each member can sign, whenever it
+//!   joined.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -86,8 +87,8 @@ impl TrustedCa {
         }
     }
 
-    /// Whether this is a plugged-in CA that has expired, and has thereby cut the lifetime of the certificate short. Such a certificate
-    /// can still be renewed and revoked, until the CA is removed.
+    /// Whether this is a plugged-in CA that has expired, and has thereby cut the lifetime of the certificate short.
+    /// Such a certificate can still be renewed and revoked, until the CA is removed.
     pub(crate) fn has_expired_with(&self, record: &IssuedRecord, now: Time) -> bool {
         // The holder's clock may be ahead. In its last minute, the CA issues nothing anyway.
         self.has_expired(now.saturating_add(TTL_MIN))
@@ -186,7 +187,8 @@ impl CaLog {
         else {
             return Ok(Err(Rejection::WrongIssuer));
         };
-        // Only an administrator can replace an expired plugged-in CA, and needs a server for that. Both verify by its trust anchor.
+        // Only an administrator can replace an expired plugged-in CA, and needs a server for that. Both verify by its
+        // trust anchor.
         let now = issue.time.max(self.head.time);
         let not_after = if ca.has_expired(now.saturating_add(TTL_MIN)) && is_system(&issue.spiffe_id) {
             now.saturating_add(RECOVERY_TTL)

@@ -12,8 +12,8 @@ use crate::{
 };
 
 impl Issuer {
-    /// Issues a certificate to a workload at the request of the administrator `by`. `csr`: PEM; `ttl`: that of workloads
-    /// if `None`, and at most that of administrators.
+    /// Issues a certificate to a workload at the request of the administrator `by`. `csr`: PEM; `ttl`: that of
+    /// workloads if `None`, and at most that of administrators.
     ///
     /// # Errors
     /// See [`IssueError`]. The identities of servers and administrators are rejected.

@@ -12,8 +12,8 @@ use super::{IssueError, Issuer, ServerIdentityError, TrustBundleSnapshot};
 /// The backoff after the CA log could not be read.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
-/// Applies the current state to `credentials`, so that a listener rejects revoked certificates from its start. A task of `tasks`
-/// applies later states. The receiver has each state as `encode` returns it.
+/// Applies the current state to `credentials`, so that a listener rejects revoked certificates from its start. A task
+/// of `tasks` applies later states. The receiver has each state as `encode` returns it.
 ///
 /// # Errors
 /// The CA log cannot be read, or its roots and CRLs are unusable.

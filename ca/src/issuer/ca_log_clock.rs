@@ -1,7 +1,7 @@
 //! Advances the CA log's time while no certificates are issued.
 //!
-//! The CA log's time advances with its entries, by a bounded step each. After an idle week, or a stop of the cluster, it
-//! would be too far behind to issue a certificate. The leader therefore adds tick entries that close the gap.
+//! The CA log's time advances with its entries, by a bounded step each. After an idle week, or a stop of the cluster,
+//! it would be too far behind to issue a certificate. The leader therefore adds tick entries that close the gap.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,7 +32,8 @@ pub async fn keep_ca_log_time(log: Arc<dyn Log>, ca_log: CaLogView) {
 }
 
 impl Issuer {
-    /// Advances the CA log's time once, where [`keep_ca_log_time`] does not run: a restored CA log is as old as its backup.
+    /// Advances the CA log's time once, where [`keep_ca_log_time`] does not run: a restored CA log is as old as its
+    /// backup.
     pub async fn advance_ca_log_time(&self) -> Result<(), IssueError> {
         catch_up(&*self.log, &self.ca_log, Time::now()).await
     }

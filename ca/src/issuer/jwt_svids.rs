@@ -26,8 +26,8 @@ struct Claims<'a> {
 }
 
 impl Issuer {
-    /// Issues a JWT-SVID for `identity` to the proxy with the certificate `serial`. The caller has checked that the proxy may have it. `entry`: the
-    /// registration entry that allows it, unless it is the proxy's own identity.
+    /// Issues a JWT-SVID for `identity` to the proxy with the certificate `serial`. The caller has checked that the
+    /// proxy may have it. `entry`: the registration entry that allows it, unless it is the proxy's own identity.
     pub(crate) async fn issue_jwt_svid(
         &self,
         proxy: &SpiffeId,

@@ -11,8 +11,8 @@ const DESCRIPTION_BYTES_MAX: usize = 64 << 10;
 const NAME_LENGTH_MAX: usize = 40;
 
 impl Issuer {
-    /// Issues a certificate to a person who has logged in. `name` may be any text, such as an email address. The CA log records
-    /// `description`: see [`IssuedRecord::login`]. `csr`: PEM.
+    /// Issues a certificate to a person who has logged in. `name` may be any text, such as an email address. The CA log
+    /// records `description`: see [`IssuedRecord::login`]. `csr`: PEM.
     pub async fn issue_to_login(
         &self,
         role: UserRole,

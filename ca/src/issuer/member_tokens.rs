@@ -12,8 +12,8 @@ use crate::{
 };
 
 impl Issuer {
-    /// Creates a token for a member with this name, and revokes earlier ones of the same name. `learner`: the member joins
-    /// as a Raft learner. `ttl`: as configured for join tokens if `None`. Returns the secret and when it expires.
+    /// Creates a token for a member with this name, and revokes earlier ones of the same name. `learner`: the member
+    /// joins as a Raft learner. `ttl`: as configured for join tokens if `None`. Returns the secret and when it expires.
     ///
     /// # Errors
     /// [`IssueError::Invalid`] if `ttl` is out of bounds; others as [`IssueError`] says.
@@ -57,8 +57,8 @@ impl Issuer {
         self.rate_limits.check_token(from)
     }
 
-    /// Uses a member token: its bearer joins as `member`. A repeated request with the same `nonce` returns the member of
-    /// the first one.
+    /// Uses a member token: its bearer joins as `member`. A repeated request with the same `nonce` returns the member
+    /// of the first one.
     ///
     /// # Errors
     /// [`IssueError::Rejected`] if the member token is unknown, used or expired.

@@ -45,10 +45,11 @@ impl Issuer {
         self.propose_ca(new).await
     }
 
-    /// The certificate with this serial number, if it has expired together with its plugged-in CA, and its key has signed `csr`.
+    /// The certificate with this serial number, if it has expired together with its plugged-in CA, and its key has
+    /// signed `csr`.
     ///
-    /// The holder of such a certificate had no chance to renew it, and cannot present it in a handshake any more. A replay of
-    /// the CSR is harmless, because it yields a certificate for the same key.
+    /// The holder of such a certificate had no chance to renew it, and cannot present it in a handshake any more. A
+    /// replay of the CSR is harmless, because it yields a certificate for the same key.
     pub(crate) async fn expired_with_ca(
         &self,
         serial: &[u8; 16],

@@ -28,8 +28,8 @@ pub(crate) struct InclusionProof {
 }
 
 impl Issuer {
-    /// Proves that the CA log contains the certificate `serial`, and that its first `first_size` entries are a prefix of the
-    /// current tree; 0 for no such proof.
+    /// Proves that the CA log contains the certificate `serial`, and that its first `first_size` entries are a prefix
+    /// of the current tree; 0 for no such proof.
     ///
     /// # Errors
     /// [`IssueError::NotFound`] if the CA log does not have the certificate or the hashes for the proof.

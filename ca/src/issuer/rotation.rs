@@ -31,8 +31,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// How long all connected proxies must have acknowledged a root before it signs anything. A proxy that fails over to
 /// another member is briefly connected to none, and a single check would miss it.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// How long no certificate of a previous CA must have been in use before it is removed. The removal closes the connections that
-/// still depend on it. Proxies reauthenticate or replace theirs within two seconds of a renewal.
+/// How long no certificate of a previous CA must have been in use before it is removed. The removal closes the
+/// connections that still depend on it. Proxies reauthenticate or replace theirs within two seconds of a renewal.
 const REMOVAL_DELAY: Duration = Duration::from_secs(6);
 /// Looking for certificates in use reads the whole CA log: after a search, the next one waits this many times its
 /// duration.
@@ -112,7 +112,8 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                     acknowledged_since = None;
                     return Ok(None);
                 }
-                // A bundle's version is a CA log size, so the first one with this root is the entry's leaf index plus one.
+                // A bundle's version is a CA log size, so the first one with this root is the entry's leaf index plus
+                // one.
                 let lagging = proxies(latest.leaf_index.get() + 1)
                     .await
                     .map_err(|unknown| IssueError::Invalid(unknown.to_string()))?;
@@ -162,16 +163,16 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
     }
 }
 
-/// Whether the new CA has waited for half of the time that the active one had left. If the active one expired, all proxies would
-/// fail, and not only those that lack the new root.
+/// Whether the new CA has waited for half of the time that the active one had left. If the active one expired, all
+/// proxies would fail, and not only those that lack the new root.
 fn cannot_wait(active: &TrustedCa, new: &TrustedCa, now: Time) -> bool {
     let waited = now.since(new.since);
     waited >= SETTLE_TIME && active.has_expired(now.saturating_add(waited))
 }
 
 impl Issuer {
-    /// Prepares the next CA. `requested`: an administrator requested it, so it is activated as soon as possible; otherwise
-    /// all workloads first get a new certificate, and with it the new root. `reason`: for the CA log.
+    /// Prepares the next CA. `requested`: an administrator requested it, so it is activated as soon as possible;
+    /// otherwise all workloads first get a new certificate, and with it the new root. `reason`: for the CA log.
     ///
     /// # Errors
     /// [`Rejection::RotationInProgress`] if there is one already; otherwise see [`IssueError`].
@@ -263,8 +264,8 @@ impl Issuer {
         Ok(all)
     }
 
-    /// The hosts and users among the holders of an old CA's certificates. A user may have several credentials, but a host that has
-    /// joined again has only its new certificate.
+    /// The hosts and users among the holders of an old CA's certificates. A user may have several credentials, but a
+    /// host that has joined again has only its new certificate.
     async fn hosts_and_users(&self, old: &[IssuedRecord]) -> Result<BTreeSet<String>, IssueError> {
         let active = self.in_use(self.ca_init()?.issuer_key_id).await?;
         let rejoined: HashSet<_> = active.iter().filter_map(|record| record.spiffe_id.host()).collect();
@@ -279,8 +280,8 @@ impl Issuer {
             .collect())
     }
 
-    /// Removes each old CA whose certificates are out of use. `unused_since` is kept between calls. Returns how long the search
-    /// for those certificates took.
+    /// Removes each old CA whose certificates are out of use. `unused_since` is kept between calls. Returns how long
+    /// the search for those certificates took.
     async fn remove_unused_cas(
         &self,
         trusted: &[TrustedCa],
@@ -289,8 +290,8 @@ impl Issuer {
         let earlier = std::mem::take(unused_since);
         let mut searched = Duration::ZERO;
         for old in trusted.iter().filter(|one| one.phase == CaPhase::Old) {
-            // A proxy with an expired certificate is disconnected, so it knows only this root. It needs time to come back, and until
-            // then the servers must present certificates of this CA (linkerd/linkerd2#4808).
+            // A proxy with an expired certificate is disconnected, so it knows only this root. It needs time to come
+            // back, and until then the servers must present certificates of this CA (linkerd/linkerd2#4808).
             let was_late = old.has_expired(old.since.saturating_add(LATE_REPLACEMENT));
             if was_late && Time::now().since(old.since) < self.limits.svid_ttl {
                 continue;
@@ -344,7 +345,8 @@ impl Issuer {
         if age >= self.limits.ca_ttl {
             return Some("it has reached ca-ttl".to_owned());
         }
-        // Rotate once half of the remaining validity is used, so that the other half is left for its certificates to be renewed.
+        // Rotate once half of the remaining validity is used, so that the other half is left for its certificates to be
+        // renewed.
         (left <= age).then(|| format!("its certificate expires at {}", active.issuer_not_after.rfc3339()))
     }
 

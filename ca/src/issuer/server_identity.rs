@@ -116,8 +116,8 @@ impl ServerIdentity {
     }
 }
 
-/// Whether a certificate can be issued later: once there is a leader, the CA log's time has caught up, and another member has
-/// finished its step of a rotation.
+/// Whether a certificate can be issued later: once there is a leader, the CA log's time has caught up, and another
+/// member has finished its step of a rotation.
 fn is_transient(error: &IssueError) -> bool {
     use Rejection::{ClockAhead, RotationInProgress, StepAlreadyDone};
     matches!(error, IssueError::Log(_) | IssueError::Rejected(ClockAhead { .. } | RotationInProgress | StepAlreadyDone))

@@ -9,8 +9,8 @@ use crate::ca_log::{AttestedPod, AttestedWorkload, Caller};
 
 impl Issuer {
     /// Issues a certificate to a workload on the host of a proxy. The caller has checked that the registration entry in
-    /// `attestation` allows it. The certificate counts against the rate limit of the proxy or its host. `csr`: PEM; `ttl`: the longest
-    /// allowed if `None`.
+    /// `attestation` allows it. The certificate counts against the rate limit of the proxy or its host. `csr`: PEM;
+    /// `ttl`: the longest allowed if `None`.
     pub(crate) async fn issue_to_workload(
         &self,
         identity: SpiffeId,
@@ -29,7 +29,8 @@ impl Issuer {
         self.rate_limits.check_token(from)
     }
 
-    /// Issues a certificate to a pod whose token has passed a `TokenReview`. `csr`: PEM; `ttl`: the longest allowed if `None`.
+    /// Issues a certificate to a pod whose token has passed a `TokenReview`. `csr`: PEM; `ttl`: the longest allowed if
+    /// `None`.
     pub(crate) async fn issue_to_pod(
         &self,
         identity: SpiffeId,

@@ -6,7 +6,8 @@
 //! - The directory is created atomically: written under another name, synced, and renamed.
 //! - Files are never overwritten. When another CA becomes active, its keys get a directory of their own, and those of
 //!   earlier ones are deleted. Files have mode 0600, directories 0700; other modes are rejected.
-//! - The root key signs only the issuing certificate, which is valid as long as the root. The key can be moved offline, or deleted.
+//! - The root key signs only the issuing certificate, which is valid as long as the root. The key can be moved offline,
+//!   or deleted.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -97,8 +98,8 @@ impl KeyStore {
         if self.exists() { self.ca_init().map(|ca_init| Some(ca_init.trust_domain)) } else { Ok(None) }
     }
 
-    /// Generates the keys and certificates of a new trust domain, and returns its `CaInit` for the CA log. If they exist
-    /// already, as after an interrupted bootstrap, returns their `CaInit` again.
+    /// Generates the keys and certificates of a new trust domain, and returns its `CaInit` for the CA log. If they
+    /// exist already, as after an interrupted bootstrap, returns their `CaInit` again.
     ///
     /// # Errors
     /// [`CaError::TrustDomain`] if the existing keys belong to another trust domain; otherwise the disk's error.
@@ -219,8 +220,8 @@ impl KeyStore {
         Ok(CaKeys { root, issuing, issuing_key: self.issuing_pkcs8()?, shared_secret })
     }
 
-    /// Stores the keys that another member has exported. Leftovers of an interrupted attempt are replaced; existing keys
-    /// are not.
+    /// Stores the keys that another member has exported. Leftovers of an interrupted attempt are replaced; existing
+    /// keys are not.
     ///
     /// # Errors
     /// [`CaError::Content`] if key and certificates do not belong together; otherwise the disk's error.

@@ -4,9 +4,9 @@
 //!
 //! - It has its own root and its own trust domain. So a workload's certificate is never accepted as a member's, nor a
 //!   member's as a workload's.
-//! - Each member signs its own certificate with the issuing key, which it received when it joined. It needs a certificate
-//!   before the log is replicated to it, and while there is no quorum. The trade-off: a copy of one member's disk can impersonate
-//!   every member.
+//! - Each member signs its own certificate with the issuing key, which it received when it joined. It needs a
+//!   certificate before the log is replicated to it, and while there is no quorum. The trade-off: a copy of one
+//!   member's disk can impersonate every member.
 
 use std::time::Duration;
 
@@ -93,8 +93,9 @@ impl MemberCa {
     }
 }
 
-/// Issues an administrator's certificate from the keys in a member's data directory. It is valid for some minutes, and only
-/// there to create a new one: for the case that all administrators' certificates have expired. No CA log records it.
+/// Issues an administrator's certificate from the keys in a member's data directory. It is valid for some minutes, and
+/// only there to create a new one: for the case that all administrators' certificates have expired. No CA log records
+/// it.
 ///
 /// # Errors
 /// [`CaError`] if the keys cannot be read.

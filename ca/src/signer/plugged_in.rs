@@ -1,8 +1,8 @@
 //! A plugged-in CA: an issuing CA whose certificate is signed by an external CA, usually a company's root.
 //!
-//! - That root never enters the trust bundle, since it also signs other CAs. The bundle gets a trust anchor instead: a self-signed
-//!   certificate with the plugged-in CA's name and key. It verifies the certificates of this CA and of no other. It also names the
-//!   trust domain and allows signing CRLs, which the company's certificate may not.
+//! - That root never enters the trust bundle, since it also signs other CAs. The bundle gets a trust anchor instead: a
+//!   self-signed certificate with the plugged-in CA's name and key. It verifies the certificates of this CA and of no
+//!   other. It also names the trust domain and allows signing CRLs, which the company's certificate may not.
 //! - Workloads present the whole chain, so that others can verify them by the company's root.
 
 mod chain;
@@ -142,7 +142,8 @@ fn parse_key(pem: &[u8]) -> Result<SigningKey, PlugInError> {
     SigningKey::parse(der.secret_der()).ok_or(PlugInError::UnsupportedKey)
 }
 
-/// A certificate as the CA would issue it. It needs no CA log entry: it never leaves this module, and its key is discarded.
+/// A certificate as the CA would issue it. It needs no CA log entry: it never leaves this module, and its key is
+/// discarded.
 fn sample_certificate(
     key: &SigningKey,
     issuer: &IssuerFields,

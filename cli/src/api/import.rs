@@ -1,7 +1,8 @@
 //! `api import`: an `ApiProduct` from an OpenAPI 3 or Swagger 2 document.
 //!
 //! - An operation is anonymous only if the document says so. Without any `security`, it needs a key.
-//! - What a product cannot express is skipped with a warning. No anonymous operation exposes a skipped one that needs a key.
+//! - What a product cannot express is skipped with a warning. No anonymous operation exposes a skipped one that needs a
+//!   key.
 
 mod references;
 

@@ -24,8 +24,8 @@ use crate::{
 
 /// Creates the first member of a new cluster from a backup, and prints the commands with which the others join
 ///
-/// Stop all members of the old cluster first. Hosts and proxies reconnect by themselves if a new member has the address of an
-/// old one.
+/// Stop all members of the old cluster first. Hosts and proxies reconnect by themselves if a new member has the address
+/// of an old one.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: restore a file; the newest backup in a bucket; only verify it
   sudo meshstore restore mesh.backup --advertise 10.0.0.1 --start
@@ -101,7 +101,8 @@ impl RestoreArgs {
             .await
     }
 
-    /// Decrypts the snapshot into an unlinked temporary file in `directory`, verifies it, and says what the backup contains.
+    /// Decrypts the snapshot into an unlinked temporary file in `directory`, verifies it, and says what the backup
+    /// contains.
     async fn extract(&self, directory: &Path) -> Result<Extracted, Failure> {
         let passphrase = self.passphrase.read(false).await?;
         let (file, name) = match bucket_url(&self.file)? {

@@ -31,8 +31,8 @@ use types::{Namespace, ServiceAccount, TrustDomain};
   meshstore cluster bootstrap --data-dir default.meshstore --credentials-dir credentials --join-token default/orders=3"
 )]
 pub(crate) struct Args {
-    /// IP address or DNS name at which other hosts reach this one. The mesh's CA then secures all ports, the credentials are
-    /// saved as a context, and --name defaults to the host name
+    /// IP address or DNS name at which other hosts reach this one. The mesh's CA then secures all ports, the
+    /// credentials are saved as a context, and --name defaults to the host name
     #[arg(long, value_name = "HOST", conflicts_with_all = ["initial_advertise_peer_urls", "advertise_client_urls", "join_endpoint"])]
     advertise: Option<Host>,
     /// Run the member by the package's systemd unit, with its data in /var/lib/meshstore/server; needs root
@@ -53,8 +53,8 @@ pub(crate) struct Args {
     /// Make COUNT join tokens for a service account, by default 1; may be repeated
     #[arg(long = "join-token", value_name = "NAMESPACE/SERVICE_ACCOUNT[=COUNT]", value_parser = join)]
     join: Vec<(Namespace, ServiceAccount, usize)>,
-    /// Make a join token for a member of this name, valid for a day; may be repeated [default: member-2 if the peer URL is
-    /// https, and with --advertise also member-3]
+    /// Make a join token for a member of this name, valid for a day; may be repeated [default: member-2 if the peer URL
+    /// is https, and with --advertise also member-3]
     #[arg(long = "member-token", value_name = "NAME", value_parser = member_name)]
     new_members: Vec<String>,
     /// Address of this member's control plane port, for new members [default: the host of the peer URL, port 15012]

@@ -42,7 +42,8 @@ reading only; if all have expired
   meshstore cluster credential create admin --data-dir default.meshstore"
     )]
     Create(CreateArgs),
-    /// Signs the CSR of an administrator, and prints the chain as JSON. Commands that use a kubeconfig run it in a server's pod
+    /// Signs the CSR of an administrator, and prints the chain as JSON. Commands that use a kubeconfig run it in a
+    /// server's pod
     #[command(hide = true)]
     Sign(SignArgs),
 }
@@ -65,7 +66,8 @@ pub(crate) struct SignArgs {
 pub(crate) struct CreateArgs {
     /// Name of the user: lower-case letters, digits and hyphens
     name: String,
-    /// A viewer reads configuration and telemetry. An editor also changes its namespaces. An administrator may do everything
+    /// A viewer reads configuration and telemetry. An editor also changes its namespaces. An administrator may do
+    /// everything
     #[arg(long, default_value = "administrator", value_parser = PossibleValuesParser::new(UserRole::ALL.map(UserRole::name)).try_map(|name| UserRole::parse(&name).ok_or("unknown role")))]
     role: UserRole,
     /// Namespaces that an editor may change
@@ -83,8 +85,8 @@ pub(crate) struct CreateArgs {
     /// Write one new file for 'meshstore context import' instead, with the credentials and the servers' addresses
     #[arg(long, value_name = "FILE", conflicts_with = "credentials_dir")]
     file: Option<PathBuf>,
-    /// Data directory of a running member on this host, instead of --credentials: if every administrator's certificate has
-    /// expired
+    /// Data directory of a running member on this host, instead of --credentials: if every administrator's certificate
+    /// has expired
     #[arg(long, value_name = "DIR", conflicts_with_all = ["credentials", "context"])]
     data_dir: Option<PathBuf>,
     #[command(flatten)]

@@ -21,7 +21,8 @@ use crate::{
 
 /// Joins a cluster with a join token, and creates this member's data directory
 ///
-/// The data directory keeps the addresses, so the server needs no flags for them. The member is promoted to a voter when it has caught up. If this command is interrupted, run it again.
+/// The data directory keeps the addresses, so the server needs no flags for them. The member is promoted to a voter
+/// when it has caught up. If this command is interrupted, run it again.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(after_help = "Example: 'meshstore cluster add' prints the whole command

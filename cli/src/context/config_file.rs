@@ -1,7 +1,8 @@
 //! The file with a user's contexts, and the sibling directory with their credentials.
 //!
 //! - The file has no secrets. It is replaced atomically, under a lock of that directory.
-//! - Each context has the same three files as `--credentials`, so they are renewed in the same way, and etcdctl can read them.
+//! - Each context has the same three files as `--credentials`, so they are renewed in the same way, and etcdctl can
+//!   read them.
 
 use std::{
     env, fs, io,
@@ -66,7 +67,8 @@ impl ConfigFile {
         named.map_or_else(Self::in_home, |path| Self { path })
     }
 
-    /// Source: the XDG Base Directory Specification. Without `HOME`, as in a systemd unit, the user database names the home.
+    /// Source: the XDG Base Directory Specification. Without `HOME`, as in a systemd unit, the user database names the
+    /// home.
     pub(crate) fn in_home() -> Self {
         let base = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
         let base = base.unwrap_or_else(|| env::home_dir().unwrap_or_else(|| "/root".into()).join(".config"));

@@ -11,7 +11,8 @@ use crate::{
     credentials::{control_plane_port_config, read_credentials, renew_if_due},
 };
 
-/// How long a command waits for the list. A member that has restarted without a quorum does not serve its control plane port.
+/// How long a command waits for the list. A member that has restarted without a quorum does not serve its control plane
+/// port.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl MeshContext {
@@ -51,7 +52,8 @@ impl MeshContext {
     }
 }
 
-/// The control plane ports and the client URLs that a client of the control plane port `server` can use, with those of that member first.
+/// The control plane ports and the client URLs that a client of the control plane port `server` can use, with those of
+/// that member first.
 pub(crate) fn reachable_addresses(mut members: Vec<MemberAddresses>, server: &str) -> (Vec<String>, Vec<String>) {
     // A member that has just joined, or is down, most likely has the default port.
     for member in members.iter_mut().filter(|member| member.mesh_address.is_empty()) {

@@ -1,7 +1,7 @@
 //! Serves a member's dashboard on loopback, since browsers do not trust the mesh's CA. Source: `istioctl dashboard`.
 //!
-//! - It presents the user's certificate, without which the member limits the age of connections. That certificate may also
-//!   grant access to the store, so only the dashboard's paths are forwarded. They still need a session.
+//! - It presents the user's certificate, without which the member limits the age of connections. That certificate may
+//!   also grant access to the store, so only the dashboard's paths are forwarded. They still need a session.
 
 use std::{
     io,

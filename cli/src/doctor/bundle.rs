@@ -1,7 +1,8 @@
 //! The file of `doctor --bundle`: one JSON document, which its sender can review.
 //!
 //! - It has no environment, no command line, no key file, and no output of a user's program.
-//! - Resources are redacted as for `mesh get`. So are their free-form values, and the kinds that hold credentials are left out.
+//! - Resources are redacted as for `mesh get`. So are their free-form values, and the kinds that hold credentials are
+//!   left out.
 
 use std::{
     fs,
@@ -69,7 +70,8 @@ fn redacted(resource: &str) -> Value {
     resource
 }
 
-/// Replaces the strings below [`FREE_FORM_FIELDS`] and below any field about headers. Keys stay, and so does a header's `name`.
+/// Replaces the strings below [`FREE_FORM_FIELDS`] and below any field about headers. Keys stay, and so does a header's
+/// `name`.
 fn redact(value: &mut Value, is_free_form: bool) {
     match value {
         Value::String(text) if is_free_form => "REDACTED".clone_into(text),

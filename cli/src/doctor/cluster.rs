@@ -1,6 +1,7 @@
 //! The checks of a whole cluster: how it is set up, and whether the control plane lists problems.
 //!
-//! A single member, mixed versions or an unused host do no harm now, so they are advice here and no problems of the mesh.
+//! A single member, mixed versions or an unused host do no harm now, so they are advice here and no problems of the
+//! mesh.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 

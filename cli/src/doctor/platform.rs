@@ -1,4 +1,5 @@
-//! Checks the Kubernetes cluster of the kubeconfig. These checks need no running server, so they can say why none starts.
+//! Checks the Kubernetes cluster of the kubeconfig. These checks need no running server, so they can say why none
+//! starts.
 
 use kubernetes::install::{Cluster, Finding, InstallError};
 use tokio::time::timeout;

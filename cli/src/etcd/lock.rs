@@ -13,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Acquires a lock, and holds it until Ctrl-C or while a command runs
 ///
-/// The command gets `ETCD_LOCK_KEY` and `ETCD_LOCK_REV`. Its exit code is that of 'meshstore store lock'. If the connection is
-/// lost, the lock expires after the TTL while the command still runs. To be safe, make your writes in transactions that
-/// compare the create revision of `ETCD_LOCK_KEY` with `ETCD_LOCK_REV`.
+/// The command gets `ETCD_LOCK_KEY` and `ETCD_LOCK_REV`. Its exit code is that of 'meshstore store lock'. If the
+/// connection is lost, the lock expires after the TTL while the command still runs. To be safe, make your writes in
+/// transactions that compare the create revision of `ETCD_LOCK_KEY` with `ETCD_LOCK_REV`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore store lock nightly

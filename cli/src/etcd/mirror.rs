@@ -28,8 +28,8 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_s
 
 /// Mirrors keys to another cluster until Ctrl-C
 ///
-/// It first copies the existing keys, then all changes. Every 30 seconds it prints the number of written and deleted keys.
-/// When it exits, it prints the --rev to resume from.
+/// It first copies the existing keys, then all changes. Every 30 seconds it prints the number of written and deleted
+/// keys. When it exits, it prints the --rev to resume from.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore store make-mirror backup.example:2379
@@ -169,7 +169,8 @@ impl Progress {
     }
 }
 
-/// Copies the existing keys if there is no start revision, then watches for changes. Reconnects and resumes after lost connections.
+/// Copies the existing keys if there is no start revision, then watches for changes. Reconnects and resumes after lost
+/// connections.
 async fn watch(mirror: &Mirror, from: Option<Revision>, progress: &Progress) -> Failure {
     let mut backoff = RETRY;
     loop {

@@ -1,6 +1,7 @@
 //! `txn`: runs a transaction from standard input, in etcdctl's syntax.
 //!
-//! The input has three blocks: comparisons, requests if all of them are true, and requests if not. An empty line ends each.
+//! The input has three blocks: comparisons, requests if all of them are true, and requests if not. An empty line ends
+//! each.
 
 use super::{
     Context,

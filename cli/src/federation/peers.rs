@@ -30,10 +30,12 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 struct AdvertisedAddresses {
-    /// Where the other cluster reaches this one's control plane ports [default: those of --server, else the east-west gateway on Kubernetes, else what the members advertise]
+    /// Where the other cluster reaches this one's control plane ports [default: those of --server, else the east-west
+    /// gateway on Kubernetes, else what the members advertise]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     advertise: Vec<ServerAddress>,
-    /// Where it reaches this one's east-west gateways, if they are behind a load balancer or NAT [default: their own addresses]
+    /// Where it reaches this one's east-west gateways, if they are behind a load balancer or NAT [default: their own
+    /// addresses]
     #[arg(long = "gateway", value_name = "HOST:PORT,…", value_delimiter = ',')]
     gateways: Vec<String>,
 }
@@ -81,7 +83,8 @@ impl GenerateTokenArgs {
 pub(crate) struct JoinArgs {
     /// The token that 'federation generate-token' has printed; - for standard input
     token: String,
-    /// What this cluster will call the other one [default: its name in the Helm chart, else the first label of its trust domain]
+    /// What this cluster will call the other one [default: its name in the Helm chart, else the first label of its
+    /// trust domain]
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
@@ -121,7 +124,8 @@ impl JoinArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation manifest --context east | kubectl --context west apply -f -")]
 pub(crate) struct ManifestArgs {
-    /// What other clusters will call this one [default: its name in the Helm chart, else the first label of its trust domain]
+    /// What other clusters will call this one [default: its name in the Helm chart, else the first label of its trust
+    /// domain]
     #[arg(long)]
     name: Option<String>,
     /// Output format
@@ -159,8 +163,8 @@ pub(crate) fn fail_if_lagging(lagging: &[String]) -> Result<(), Failure> {
     Err(Failure::error(text).hint(hint))
 }
 
-/// Waits until all peers, or `only` one, have this cluster's roots and CRLs. Returns those that have not acknowledged it in
-/// time, each with the reason.
+/// Waits until all peers, or `only` one, have this cluster's roots and CRLs. Returns those that have not acknowledged
+/// it in time, each with the reason.
 pub(crate) async fn await_acknowledgements(client: &Client, only: Option<&str>) -> Result<Vec<String>, Failure> {
     let deadline = Instant::now() + ACKNOWLEDGEMENT_TIMEOUT;
     loop {

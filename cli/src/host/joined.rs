@@ -47,8 +47,8 @@ pub(crate) struct RenewArgs {
 /// Where a host keeps its identity.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct HostDir {
-    /// Directory with the identity of this host, which 'meshstore host join' writes [default: ~/.local/state/meshstore/host, or for
-    /// root /var/lib/meshstore-host]
+    /// Directory with the identity of this host, which 'meshstore host join' writes [default:
+    /// ~/.local/state/meshstore/host, or for root /var/lib/meshstore-host]
     #[arg(long, value_name = "DIR", env = "MESHSTORE_HOST_DIR")]
     host_dir: Option<PathBuf>,
 }

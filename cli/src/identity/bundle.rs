@@ -22,7 +22,8 @@ const FORMATS: [(&str, Output); 3] = [("pem", Output::Table), ("yaml", Output::Y
 #[command(after_help = "Example:
   meshstore identity bundle > ca.crt")]
 pub(crate) struct BundleArgs {
-    /// Output format: the root certificates, or the bundle in SPIFFE's format, a JSON Web Key Set that also has the JWT signing keys
+    /// Output format: the root certificates, or the bundle in SPIFFE's format, a JSON Web Key Set that also has the JWT
+    /// signing keys
     #[arg(short, long, default_value = "pem", value_parser = Output::one_of(&FORMATS))]
     output: Output,
     #[command(flatten)]

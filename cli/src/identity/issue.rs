@@ -28,8 +28,8 @@ use crate::{
 
 /// Issues a certificate to an application that handles TLS itself, without a proxy
 ///
-/// Writes tls.crt, tls.key and ca.crt. Run the command again to renew the certificate: it keeps the key, and replaces the
-/// certificate after half of its lifetime.
+/// Writes tls.crt, tls.key and ca.crt. Run the command again to renew the certificate: it keeps the key, and replaces
+/// the certificate after half of its lifetime.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: for an application of the service account batch, and a day
   meshstore identity issue default/batch --out batch-tls --ttl 24h")]
@@ -80,8 +80,8 @@ impl IssueArgs {
     }
 }
 
-/// Rejects the certificate of another identity, whose application would get a new one, and a revoked one: others may know its key,
-/// which stays in the directory.
+/// Rejects the certificate of another identity, whose application would get a new one, and a revoked one: others may
+/// know its key, which stays in the directory.
 async fn check_renewable(client: &Client, certificate: &Path, identity: &str) -> Result<(), Failure> {
     let chain = tls::certificates_in_file(certificate).map_err(Failure::bad_args)?;
     let owner =

@@ -14,7 +14,8 @@ use crate::{
 
 /// Prints a certificate signing request, for your company's CA to sign as the mesh's intermediate CA
 ///
-/// The private key is generated in the cluster, and never leaves it. The request stays the same until its certificate is plugged in.
+/// The private key is generated in the cluster, and never leaves it. The request stays the same until its certificate
+/// is plugged in.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: the request; then, with its certificate
   meshstore identity csr > mesh.csr
@@ -34,13 +35,15 @@ impl CsrArgs {
 /// The files of a plugged-in CA.
 #[derive(Debug, clap::Args)]
 pub(super) struct CaFiles {
-    /// Plug in the certificate that was issued for 'meshstore identity csr', with any intermediates above it, in any order (PEM)
+    /// Plug in the certificate that was issued for 'meshstore identity csr', with any intermediates above it, in any
+    /// order (PEM)
     #[arg(long, value_name = "FILE", requires = "root_cert", group = "action")]
     cert_chain: Option<PathBuf>,
     /// The root certificate of --cert-chain (PEM)
     #[arg(long, value_name = "FILE", requires = "cert_chain")]
     root_cert: Option<PathBuf>,
-    /// Plug in a CA with its key, from the files of Istio's Secret cacerts: ca-cert.pem, ca-key.pem, root-cert.pem and cert-chain.pem
+    /// Plug in a CA with its key, from the files of Istio's Secret cacerts: ca-cert.pem, ca-key.pem, root-cert.pem and
+    /// cert-chain.pem
     #[arg(long, value_name = "DIR", group = "action")]
     cacerts: Option<PathBuf>,
 }

@@ -19,8 +19,9 @@ use crate::{
 
 /// Revokes certificates: all proxies and servers reject them, and close connections with them
 ///
-/// Their earlier and later renewals are revoked, too, and the certificates that a host or proxy obtained for workloads with any of them.
-/// This takes less than a second. Other workloads do not notice it. In a federation, the command waits for all peers.
+/// Their earlier and later renewals are revoked, too, and the certificates that a host or proxy obtained for workloads
+/// with any of them. This takes less than a second. Other workloads do not notice it. In a federation, the command
+/// waits for all peers.
 #[derive(Debug, clap::Args)]
 #[command(
     group = clap::ArgGroup::new("target").required(true),
@@ -38,12 +39,12 @@ pub(crate) struct RevokeArgs {
     /// The certificate with this serial number, even if it has expired, and its earlier and later renewals
     #[arg(long, value_name = "HEX", group = "target", value_parser = serial)]
     serial: Option<[u8; 16]>,
-    /// All certificates of a public key, which never gets another: a PEM file with the key or with a certificate, or the key's
-    /// SHA-256 hash
+    /// All certificates of a public key, which never gets another: a PEM file with the key or with a certificate, or
+    /// the key's SHA-256 hash
     #[arg(long, value_name = "FILE|HASH", group = "target", value_parser = key)]
     key: Option<[u8; 32]>,
-    /// The certificate that was issued for a join token, and those that have renewed it: a file with the token, or its ID, which
-    /// 'identity list' prints
+    /// The certificate that was issued for a join token, and those that have renewed it: a file with the token, or its
+    /// ID, which 'identity list' prints
     #[arg(long, value_name = "FILE|ID", group = "target", value_parser = token)]
     token: Option<TokenId>,
     /// The reason. The CA log records it, with your name

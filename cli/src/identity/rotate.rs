@@ -33,8 +33,8 @@ const RENEW_HINT: &str = "run 'meshstore host renew' on each host, and 'meshstor
 /// Rotates the CA: its root, its issuing key, and all certificates
 ///
 /// The new CA issues once all connected proxies know its root, and then all workloads get new certificates. The earlier
-/// CA is removed when none of its certificates is in use. The mesh does all this by itself, also without this command, once
-/// a year, unless its CA is plugged in. No request fails.
+/// CA is removed when none of its certificates is in use. The mesh does all this by itself, also without this command,
+/// once a year, unless its CA is plugged in. No request fails.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: the last two do not wait for proxies that lag, or for certificates in use
   meshstore identity rotate
@@ -53,8 +53,8 @@ pub(crate) struct RotateArgs {
     /// Replace a plugged-in CA with a self-signed root of the mesh
     #[arg(long, group = "action")]
     self_signed: bool,
-    /// Let the new CA issue although some proxies or clients of the SPIFFE bundle endpoint may lack its root: these reject renewed
-    /// workloads until they have it
+    /// Let the new CA issue although some proxies or clients of the SPIFFE bundle endpoint may lack its root: these
+    /// reject renewed workloads until they have it
     #[arg(long, group = "action")]
     activate_now: bool,
     /// Remove earlier CAs although their certificates are in use: their holders need new ones

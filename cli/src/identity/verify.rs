@@ -29,8 +29,8 @@ use crate::{
 
 /// Verifies that a certificate is valid, and that the CA log contains it
 ///
-/// With an earlier tree head, it also verifies that nothing in the CA log was changed since. With a proof from a file, no
-/// server is needed.
+/// With an earlier tree head, it also verifies that nothing in the CA log was changed since. With a proof from a file,
+/// no server is needed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: with a server; without one
   meshstore identity verify tls.crt --save-proof tls.proof

@@ -31,7 +31,8 @@ Examples:
   meshstore mesh explain job api.example.com:443
   meshstore mesh explain outside shop.example.com 'POST /cart'")]
 pub(crate) struct ExplainArgs {
-    /// Workload, Service, gateway or service account, as NAME or NAMESPACE/NAME; or 'outside' for a caller without a proxy
+    /// Workload, Service, gateway or service account, as NAME or NAMESPACE/NAME; or 'outside' for a caller without a
+    /// proxy
     from: String,
     /// Host as the caller writes it, with an optional port; or a Service or gateway as NAMESPACE/NAME
     to: String,

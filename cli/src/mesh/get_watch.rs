@@ -1,4 +1,5 @@
-//! `mesh get --watch`: prints the resources and then their changes, as `kubectl get --watch --output-watch-events` does.
+//! `mesh get --watch`: prints the resources and then their changes, as `kubectl get --watch --output-watch-events`
+//! does.
 
 use std::{
     collections::HashSet,
@@ -72,7 +73,8 @@ async fn next_response(watch: &mut ResourceWatch) -> Result<WatchResponse, Failu
     }
 }
 
-/// The type of the event, and its resource. As in Kubernetes, a resource that stops matching the selector counts as deleted.
+/// The type of the event, and its resource. As in Kubernetes, a resource that stops matching the selector counts as
+/// deleted.
 fn to_event(change: Change, selector: &[Label], shown: &mut HashSet<[String; 4]>) -> Option<(&'static str, Resource)> {
     let exists = change.action() != Action::Deleted;
     let resource = change.resource?;

@@ -1,8 +1,9 @@
-//! The mesh in the cluster of the user's kubeconfig: a certificate for the user, and a local port that leads to a server.
+//! The mesh in the cluster of the user's kubeconfig: a certificate for the user, and a local port that leads to a
+//! server.
 //!
 //! - The private key is generated here and never sent.
-//! - The credentials are cached for each cluster and user. An administrator's are used until half of their lifetime is over, or the pod
-//!   is another one. Those of a login are used only briefly, so that commands follow a change of RBAC.
+//! - The credentials are cached for each cluster and user. An administrator's are used until half of their lifetime is
+//!   over, or the pod is another one. Those of a login are used only briefly, so that commands follow a change of RBAC.
 
 use std::{
     fs,
@@ -63,7 +64,8 @@ impl KubernetesMesh {
         let lock = fs::File::open(&directory)?;
         lock.lock()?;
         if !is_cached(&directory, pod.uid()) {
-            // For the same key and the same access, the CA returns the same certificate. So not each command adds a login.
+            // For the same key and the same access, the CA returns the same certificate. So not each command adds a
+            // login.
             let saved =
                 fs::read_to_string(directory.join("admin.key")).ok().and_then(|pem| KeyPair::from_pem(&pem).ok());
             issue(&pod, &user, &directory, saved.filter(|_| pod.uid().is_none())).await?;

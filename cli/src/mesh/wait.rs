@@ -58,7 +58,8 @@ impl WaitFlags {
         self.wait
     }
 
-    /// `revisions`: those of the changes; none for the newest. Fails only if no member responds. `opens_ports`: the change may add listeners.
+    /// `revisions`: those of the changes; none for the newest. Fails only if no member responds. `opens_ports`: the
+    /// change may add listeners.
     pub(super) async fn wait_for(
         &self,
         client: &Client,

@@ -13,8 +13,9 @@ use crate::{
 
 /// Hot-restarts proxies of this host with the installed binary
 ///
-/// Works for 'meshstore run', sidecars and gateways. No application restarts and no request fails: a new process takes over the sockets, and
-/// the old one keeps its connections until they close. If the new one fails, the old one continues. Needs root, or the proxy's user.
+/// Works for 'meshstore run', sidecars and gateways. No application restarts and no request fails: a new process takes
+/// over the sockets, and the old one keeps its connections until they close. If the new one fails, the old one
+/// continues. Needs root, or the proxy's user.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: all proxies after an upgrade; one of them
   meshstore proxy reload --all

@@ -7,7 +7,8 @@ use std::{
 
 use crate::{failure::Failure, signals};
 
-/// The kubelet shows this file in the pod's status once the container has stopped. It does not show the output of a hook.
+/// The kubelet shows this file in the pod's status once the container has stopped. It does not show the output of a
+/// hook.
 const TERMINATION_LOG: &str = "/dev/termination-log";
 
 /// Waits until the proxy of this Kubernetes pod is ready, for at most a minute

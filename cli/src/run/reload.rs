@@ -44,7 +44,8 @@ impl Args {
         arguments
     }
 
-    /// Takes over from the running proxy. The certificate is in the state directory, so this needs no token and no control plane.
+    /// Takes over from the running proxy. The certificate is in the state directory, so this needs no token and no
+    /// control plane.
     pub(super) async fn run_proxy_only(&self, restarter: HotRestarter) -> Result<(), Failure> {
         let hot_restart = restarter.hot_restart.clone();
         let resolved: ResolvedRunSettings = hot_restart.load(HOT_RESTART_NAME)?.ok_or_else(|| {

@@ -15,8 +15,8 @@ pub(super) struct InitialClusterFlags {
     /// Members of the cluster, for the first start of this one, all with https URLs [default: this member alone]
     #[arg(long, value_name = "NAME=URL,…", value_delimiter = ',', env = variable("initial-cluster"))]
     initial_cluster: Option<Vec<String>>,
-    /// new: create the cluster; existing: join it, after 'member add'. Has no effect on an existing member, but with existing
-    /// and without --initial-cluster, the server only starts if the data directory has one [default: new]
+    /// new: create the cluster; existing: join it, after 'member add'. Has no effect on an existing member, but with
+    /// existing and without --initial-cluster, the server only starts if the data directory has one [default: new]
     #[arg(long, value_enum, env = variable("initial-cluster-state"))]
     initial_cluster_state: Option<ClusterState>,
     /// Domain with SRV records _etcd-server-ssl._tcp of the members, instead of --initial-cluster

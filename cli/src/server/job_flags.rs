@@ -15,7 +15,8 @@ use crate::duration::parse_ttl;
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "CA renewal and backups")]
 pub(super) struct JobFlags {
-    /// Program that signs the mesh's CA, now and after each half of its lifetime. It reads a CSR, and prints the chain with the root
+    /// Program that signs the mesh's CA, now and after each half of its lifetime. It reads a CSR, and prints the chain
+    /// with the root
     #[arg(long, value_name = "FILE", env = variable("ca-command"))]
     ca_command: Option<PathBuf>,
     /// Issuer of cert-manager that signs the mesh's CA instead

@@ -16,7 +16,8 @@ use crate::{credentials::CREDENTIALS, failure::Failure};
 #[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Kubernetes")]
 pub(super) struct KubernetesFlags {
-    /// Sync the cluster that this server runs in, or that of KUBECONFIG; 'meshstore install' sets these flags [default: false]
+    /// Sync the cluster that this server runs in, or that of KUBECONFIG; 'meshstore install' sets these flags [default:
+    /// false]
     #[arg(long, value_name = "BOOL", env = variable("kubernetes"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     kubernetes: Option<bool>,
@@ -35,7 +36,8 @@ pub(super) struct KubernetesFlags {
     /// Address at which pods reach the control plane port [default: meshstore.NAMESPACE.svc:15012]
     #[arg(long, value_name = "HOST:PORT", env = variable("kubernetes-server"), requires = "kubernetes")]
     kubernetes_server: Option<String>,
-    /// Service account token of a pod of 'meshstore install'. With an empty data directory, the server joins the other pods with it
+    /// Service account token of a pod of 'meshstore install'. With an empty data directory, the server joins the other
+    /// pods with it
     #[arg(long, value_name = "FILE", env = variable("kubernetes-token-file"), requires = "kubernetes")]
     kubernetes_token_file: Option<PathBuf>,
     /// Address of the admission webhooks [default: port 15017 of all IPv4 and IPv6 addresses]

@@ -51,14 +51,16 @@ pub(crate) struct MemberFlags {
     /// Unit of --auto-compaction-retention: time or revisions [default: periodic]
     #[arg(long, value_enum, env = "ETCD_AUTO_COMPACTION_MODE")]
     pub(super) auto_compaction_mode: Option<Mode>,
-    /// History to keep: hours, a time such as 5m, or with mode revision a number of revisions; 0 for all [default: all; in a mesh, 2 hours once half the quota is used]
+    /// History to keep: hours, a time such as 5m, or with mode revision a number of revisions; 0 for all [default: all;
+    /// in a mesh, 2 hours once half the quota is used]
     #[arg(long, value_name = "HISTORY", env = "ETCD_AUTO_COMPACTION_RETENTION")]
     pub(super) auto_compaction_retention: Option<String>,
     /// Interval of progress notifications on idle watches that request them, at least 100ms [default: 10m]
     #[arg(long, value_name = "TIME", alias = "experimental-watch-progress-notify-interval",
         env = renamed_variable("watch-progress-notify-interval"), value_parser = duration::parse)]
     watch_progress_notify_interval: Option<Duration>,
-    /// Interval of the corruption check, in which the leader compares the hashes of all members; 0 for never [default: 0]
+    /// Interval of the corruption check, in which the leader compares the hashes of all members; 0 for never [default:
+    /// 0]
     #[arg(long, value_name = "TIME", alias = "experimental-corrupt-check-time",
         env = renamed_variable("corrupt-check-time"), value_parser = duration::parse)]
     corrupt_check_time: Option<Duration>,

@@ -37,8 +37,8 @@ pub(super) struct PortFlags {
     /// Address for proxies and administrators, always with mTLS [default: 127.0.0.1:15012]
     #[arg(long, value_name = "HOST:PORT", env = variable("listen-mesh-addr"))]
     listen_mesh_addr: Option<SocketAddr>,
-    /// Address at which proxies and other members reach the control plane port [default: the address to listen on; if that is
-    /// 0.0.0.0, the host of --initial-advertise-peer-urls]
+    /// Address at which proxies and other members reach the control plane port [default: the address to listen on; if
+    /// that is 0.0.0.0, the host of --initial-advertise-peer-urls]
     #[arg(long, value_name = "HOST:PORT", env = variable("advertise-mesh-addr"), value_parser = host_port)]
     advertise_mesh_addr: Option<String>,
     /// Allow plaintext on other addresses than loopback: any client that reaches them can read and write all data
@@ -52,8 +52,8 @@ pub(super) struct PortFlags {
     /// Allowed CORS origins of the client port; * for all [default: none]
     #[arg(long, value_name = "ORIGIN,…", value_delimiter = ',', env = variable("cors"))]
     cors: Option<Vec<String>>,
-    /// Host names in plain HTTP requests, besides localhost and IP addresses, against DNS rebinding; * for all [default:
-    /// those in --advertise-client-urls]
+    /// Host names in plain HTTP requests, besides localhost and IP addresses, against DNS rebinding; * for all
+    /// [default: those in --advertise-client-urls]
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', env = variable("host-whitelist"))]
     host_whitelist: Option<Vec<String>>,
     /// Let every user of this host use the dashboard without signing in, for demonstrations
@@ -64,7 +64,8 @@ pub(super) struct PortFlags {
     #[arg(long, value_name = "BOOL", env = variable("open-alert-metrics"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(super) open_alert_metrics: Option<bool>,
-    /// Address at which a gateway reaches the dashboard to publish it, by TLS with the server's certificate [default: none]
+    /// Address at which a gateway reaches the dashboard to publish it, by TLS with the server's certificate [default:
+    /// none]
     #[arg(long, value_name = "IP:PORT", env = variable("listen-dashboard-addr"))]
     pub(super) listen_dashboard_addr: Option<SocketAddr>,
     /// Detail of /metrics; extensive adds the latency of RPCs [default: basic]
@@ -94,7 +95,8 @@ impl PortFlags {
         urls.iter().all(|urls| urls.is_none())
     }
 
-    /// Uses the saved addresses where no flag is given. A port that a flag moves is not advertised at its saved address.
+    /// Uses the saved addresses where no flag is given. A port that a flag moves is not advertised at its saved
+    /// address.
     pub(super) fn default_to(&mut self, saved: SavedAddresses, advertise_client_urls: &mut Option<Vec<String>>) {
         if self.listen_client_urls.is_none() {
             self.listen_client_urls = Some(saved.listen_client_urls);
@@ -217,8 +219,8 @@ pub(super) fn check_peer_url(url: &str) -> Result<(), Failure> {
     }
 }
 
-/// The address to listen on for a peer URL. For a host name, it is the wildcard address of both families. That is safe, because
-/// the peer port requires certificates.
+/// The address to listen on for a peer URL. For a host name, it is the wildcard address of both families. That is safe,
+/// because the peer port requires certificates.
 pub(super) fn peer_address(url: &str) -> Result<SocketAddr, Failure> {
     let wildcard = || {
         let (host, port) = url.strip_prefix("https://")?.trim_end_matches('/').rsplit_once(':')?;

@@ -1,7 +1,7 @@
 //! etcd's flags that meshstore does not support.
 //!
-//! - They are never ignored: each is an error that says what to do instead, unless it has etcd's default or another value
-//!   without effect.
+//! - They are never ignored: each is an error that says what to do instead, unless it has etcd's default or another
+//!   value without effect.
 
 use clap::{
     Arg, ArgAction, ArgMatches, Command,

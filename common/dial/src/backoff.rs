@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Exponential backoff with jitter. Each delay is random in the upper half of its step, so that clients that failed together
-/// do not retry together.
+/// Exponential backoff with jitter. Each delay is random in the upper half of its step, so that clients that failed
+/// together do not retry together.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     min: Duration,

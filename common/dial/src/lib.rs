@@ -1,7 +1,7 @@
 //! Handles a failed attempt to connect: explains the TLS error, and backs off before the next attempt.
 //!
-//! It is a crate of its own so that the published client needs neither `tls` nor `tasks`, which have many more dependencies.
-//! Those two re-export it for the rest of meshstore.
+//! It is a crate of its own so that the published client needs neither `tls` nor `tasks`, which have many more
+//! dependencies. Those two re-export it for the rest of meshstore.
 
 mod backoff;
 mod handshake_error;

@@ -1,14 +1,16 @@
 //! The tokens that this process has leased from global buckets.
 //!
-//! - A lease grows with the demand, to a fraction of a second of it. It is renewed before it is exhausted. Then no request waits.
+//! - A lease grows with the demand, to a fraction of a second of it. It is renewed before it is exhausted. Then no
+//!   request waits.
 //! - It is renewed when half of the last granted prefetch is left. What it holds beyond two prefetches is returned:
 //!   those are the tokens of denied or cancelled requests.
 //! - A key's first request leases only its own cost. So keys that occur once hold no tokens.
 //! - A request whose full cost the bucket cannot cover leases nothing.
 //! - Tokens expire when their bucket is refilled.
-//! - Tokens leave the lease before the call that returns them. So a failed call loses them, and none is ever used twice.
-//! - Tokens that were used without a lease are owed until their bucket is refilled. They are settled once the control plane
-//!   responds again, and never twice.
+//! - Tokens leave the lease before the call that returns them. So a failed call loses them, and none is ever used
+//!   twice.
+//! - Tokens that were used without a lease are owed until their bucket is refilled. They are settled once the control
+//!   plane responds again, and never twice.
 //! - One call is in flight at a time, for all buckets that need tokens.
 
 mod saved;
@@ -33,7 +35,8 @@ use crate::{BucketStatus, Outcome, Share};
 
 /// The buckets of one call.
 pub const LEASES_PER_CALL_MAX: usize = 256;
-/// How long a request waits for tokens, and a call for its response. After failures for this long, requests do not wait.
+/// How long a request waits for tokens, and a call for its response. After failures for this long, requests do not
+/// wait.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// A prefetch gets at most this fraction of what its bucket has left.
 pub const PREFETCH_DIVISOR: u64 = 16;
@@ -83,7 +86,8 @@ impl Failures {
         self.0.is_some()
     }
 
-    /// Whether waiting is pointless. A short failure may only mean that a control plane member does not have a new limit yet.
+    /// Whether waiting is pointless. A short failure may only mean that a control plane member does not have a new
+    /// limit yet.
     fn are_persistent(&self, now: Instant) -> bool {
         self.0.is_some_and(|(first, last)| now > first + WAIT_MAX && now < last + 2 * WAIT_MAX)
     }
@@ -223,7 +227,8 @@ impl Lease {
         }
     }
 
-    /// Adds what a call has got, and serves the waiters in order. `sent`: when the call began, which is before the control plane's clock was read.
+    /// Adds what a call has got, and serves the waiters in order. `sent`: when the call began, which is before the
+    /// control plane's clock was read.
     fn add(&mut self, request: &TokenRequest, granted: &TokenLease, sent: Instant, now: Instant) {
         let expires = sent.checked_add(Duration::from_micros(granted.ttl_micros)).unwrap_or(sent);
         // Tokens that expire while the call is in flight may be from before a refill.
@@ -240,7 +245,8 @@ impl Lease {
             self.may_prefetch = self.remaining.is_none() || self.size > 0;
         }
         self.remaining = Some((granted.remaining, now));
-        // Tokens that have expired in flight still serve the waiters. Otherwise a bucket that is refilled faster than a round trip would serve none.
+        // Tokens that have expired in flight still serve the waiters. Otherwise a bucket that is refilled faster than a
+        // round trip would serve none.
         while let Some((cost, waiter)) = self.waiters.pop_front() {
             match self.try_take(cost, sent) {
                 Some(outcome) => {
@@ -323,7 +329,8 @@ impl Leases {
         (now < lease.expires && lease.rate == charge.rate).then(|| lease.bucket_status(now))
     }
 
-    /// This proxy's share of a bucket, by what the coordinator has last reported. Without any report, that is the whole bucket.
+    /// This proxy's share of a bucket, by what the coordinator has last reported. Without any report, that is the whole
+    /// bucket.
     pub(crate) fn share(&self, charge: &Charge) -> Share {
         let now = Instant::now();
         let LeaseTable { leases, proxies, .. } = &*self.state.lock();
@@ -469,7 +476,8 @@ fn no_response() -> Status {
     Status::deadline_exceeded("the control plane does not respond")
 }
 
-/// Keeps the leases that requests wait for, and up to `kept` of those with tokens or a debt. An evicted lease loses these.
+/// Keeps the leases that requests wait for, and up to `kept` of those with tokens or a debt. An evicted lease loses
+/// these.
 fn evict(leases: &mut HashMap<LeaseKey, Lease>, queue: &mut VecDeque<LeaseKey>, mut kept: usize, now: Instant) {
     leases.retain(|_, lease| {
         let is_kept = (lease.held(now) > 0 || lease.owed(now) > 0) && kept > 0;

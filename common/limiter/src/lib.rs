@@ -4,11 +4,12 @@
 //! In:   the [`Charge`]s of each request.
 //! Out:  a [`RateLimitDecision`]; calls to the control plane, by a function that the owner passes.
 //!
-//! - While the control plane responds, a token of a global bucket is used only while it is leased. So all proxies together stay
-//!   within a limit.
-//! - Without the control plane, a proxy by default enforces its share of a global limit, and later settles what it has used.
-//! - A request that one limit denies costs the others nothing. Its tightest global bucket is charged first, so a flood of denied
-//!   requests rarely leases tokens that others need. What it does lease is returned.
+//! - While the control plane responds, a token of a global bucket is used only while it is leased. So all proxies
+//!   together stay within a limit.
+//! - Without the control plane, a proxy by default enforces its share of a global limit, and later settles what it has
+//!   used.
+//! - A request that one limit denies costs the others nothing. Its tightest global bucket is charged first, so a flood
+//!   of denied requests rarely leases tokens that others need. What it does lease is returned.
 //! - Memory is bounded, however many keys clients generate.
 
 mod leases;
@@ -76,8 +77,8 @@ struct Share {
 impl Share {
     const WHOLE: Self = Self { proxies: 1, used: 0, is_settled: false };
 
-    /// What a request costs the proxy's own copy of the bucket: as much as if every proxy had got such a request. A bucket that
-    /// is smaller than that still allows one request.
+    /// What a request costs the proxy's own copy of the bucket: as much as if every proxy had got such a request. A
+    /// bucket that is smaller than that still allows one request.
     fn cost(self, charge: &Charge) -> u64 {
         charge.cost.saturating_mul(self.proxies.into()).min(charge.rate.burst()).max(charge.cost)
     }
@@ -153,7 +154,8 @@ impl Limiter {
         Self { local: Mutex::default(), leases: Leases::new(buckets_max), buckets_max }
     }
 
-    /// Takes the tokens of all charges, or of none. It waits for the control plane only if a global bucket has no lease left.
+    /// Takes the tokens of all charges, or of none. It waits for the control plane only if a global bucket has no lease
+    /// left.
     pub async fn charge(&self, charges: &[Charge]) -> RateLimitDecision {
         let mut charges: Vec<_> = charges.iter().collect();
         self.leases.sort(&mut charges);
@@ -244,7 +246,8 @@ impl Limiter {
         self.leases.restore(quotas);
     }
 
-    /// Of the bucket that has denied a request and the others that would, the last to allow it. Takes and leases no tokens.
+    /// Of the bucket that has denied a request and the others that would, the last to allow it. Takes and leases no
+    /// tokens.
     fn longest_wait(&self, denying: BucketStatus, others: &[&Charge]) -> BucketStatus {
         let exhausted = others.iter().filter(|charge| !charge.enforcement.is_dry_run).filter_map(|charge| {
             let status =
@@ -270,7 +273,8 @@ impl Limiter {
         let now = unix_micros(SystemTime::now());
         let buckets = local.entry(charge.limit.clone()).or_default();
         let bucket = buckets.get(&key).unwrap_or_default().at(rate, now);
-        // The proxy's own copy counts each request once for every proxy. A quota would keep that estimate for up to a month.
+        // The proxy's own copy counts each request once for every proxy. A quota would keep that estimate for up to a
+        // month.
         let estimated = if share.is_settled && rate.is_quota() { 0 } else { bucket.used };
         let bucket = Bucket { used: estimated.max(share.used), ..bucket };
         let is_enough = bucket.available(rate) >= cost;

@@ -1,6 +1,7 @@
 //! Counts the requests of API clients, until the control plane has stored the counts.
 //!
-//! A report has the totals of this process, not increments. So it can be retried on any control plane member, and nothing is counted twice.
+//! A report has the totals of this process, not increments. So it can be retried on any control plane member, and
+//! nothing is counted twice.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -104,7 +105,8 @@ impl UsageCounters {
         }
     }
 
-    /// Reports everything, before the process exits. It times out after `limit`. Returns the number of requests that are not stored.
+    /// Reports everything, before the process exits. It times out after `limit`. Returns the number of requests that
+    /// are not stored.
     pub async fn flush<Call>(&self, call: impl Fn(ReportUsageRequest) -> Call, limit: Duration) -> u64
     where
         Call: Future<Output = Result<(), Status>>,

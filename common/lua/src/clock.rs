@@ -1,7 +1,7 @@
 //! Bounds the CPU time of a run, and divides it into time slices.
 //!
-//! The limit is not on wall time, because a throttled cgroup would then fail harmless scripts. Reading the CPU time takes a
-//! system call, so the cheaper wall clock decides when to read it.
+//! The limit is not on wall time, because a throttled cgroup would then fail harmless scripts. Reading the CPU time
+//! takes a system call, so the cheaper wall clock decides when to read it.
 
 use std::time::{Duration, Instant};
 

@@ -19,7 +19,8 @@ use crate::{
 
 /// The size of all headers that a run writes into one head.
 const WRITTEN_BYTES_MAX: usize = 128 << 10;
-/// What a header counts besides its name and its value. This bounds the number of headers, because each lookup scans them all.
+/// What a header counts besides its name and its value. This bounds the number of headers, because each lookup scans
+/// them all.
 const LINE_BYTES: usize = 128;
 /// The headers of framing and of a single hop.
 const OWNED_BY_PROXY: [known::KnownHeader; 10] = [

@@ -45,8 +45,8 @@ pub trait Host: Send {
 
     /// Sends the request of `httpCall`. Returns `None` for an asynchronous call.
     ///
-    /// An error means that the script may not call the cluster, and is raised in the script. As in Envoy, a failure of the
-    /// network is a reply with status 503 or 504.
+    /// An error means that the script may not call the cluster, and is raised in the script. As in Envoy, a failure of
+    /// the network is a reply with status 503 or 504.
     fn call(&mut self, call: HttpCall) -> impl Future<Output = Result<Option<Reply>, String>> + Send;
 
     /// Lets the other tasks of the thread run, because the script has used up a time slice.
@@ -67,8 +67,8 @@ pub trait Stream: Send + Sync {
     /// The client's certificate. `None` for a connection without TLS.
     fn tls_peer(&self) -> Option<TlsPeer>;
 
-    /// Whether a script may give this header a value. A call is sent without a header that it may not have. Anywhere else,
-    /// such a header raises an error.
+    /// Whether a script may give this header a value. A call is sent without a header that it may not have. Anywhere
+    /// else, such a header raises an error.
     fn may_set(&self, name: &HeaderName, target: Target) -> bool;
 
     /// Takes a log entry. The sandbox has bounded the number of entries, and made each a single line of bounded length.

@@ -4,8 +4,8 @@
 //! In:   a [`Script`], the head of a request or a response, and a [`Host`] that does all I/O.
 //! Out:  an [`Outcome`] with the script's changes, or a [`ScriptError`] with its line.
 //!
-//! - A *run* is one call of `envoy_on_request` or `envoy_on_response`. A run has a VM to itself, so it can neither use up the
-//!   memory of another request nor change that request's globals.
+//! - A *run* is one call of `envoy_on_request` or `envoy_on_response`. A run has a VM to itself, so it can neither use
+//!   up the memory of another request nor change that request's globals.
 //! - A script works on a copy of the message. A run that fails changes nothing in the message.
 //! - All checks that protect the proxy are written in Rust. A script that tampers with its VM can only harm itself.
 

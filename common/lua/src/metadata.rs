@@ -1,6 +1,7 @@
 //! Envoy's dynamic metadata: the values that scripts keep for one request, and the claims of its JWT.
 //!
-//! - A script sees only the entries of its own namespace. So a tenant can neither read nor forge the entries of a mesh-wide script.
+//! - A script sees only the entries of its own namespace. So a tenant can neither read nor forge the entries of a
+//!   mesh-wide script.
 //! - No policy or route reads these entries, and no script can write the claims.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -86,7 +87,8 @@ impl Metadata {
 }
 
 impl Data {
-    /// Adds the size of the copy to `bytes`. A small table can have a huge copy, if it refers to another table many times.
+    /// Adds the size of the copy to `bytes`. A small table can have a huge copy, if it refers to another table many
+    /// times.
     fn copy(value: &Value, depth_left: usize, bytes: &mut usize, bytes_max: usize) -> Result<Self> {
         *bytes += VALUE_BYTES + value.as_string().map_or(0, |text| text.as_bytes().len());
         if *bytes > bytes_max || depth_left == 0 {

@@ -81,7 +81,8 @@ impl Sandbox {
         found.map_or_else(|| Vm::new(script.clone(), self.limits), |(vm, _)| Ok(vm))
     }
 
-    /// A VM with a large heap is dropped. Otherwise its globals or its garbage could make a later request exceed the memory limit.
+    /// A VM with a large heap is dropped. Otherwise its globals or its garbage could make a later request exceed the
+    /// memory limit.
     fn keep(&self, vm: Vm) {
         let bytes = vm.bytes();
         if bytes > self.limits.idle_bytes.min(self.limits.memory_bytes / 4) {

@@ -55,9 +55,11 @@ pub fn check_syntax(code: &str) -> Result<(), ScriptError> {
     compile(code).map(drop)
 }
 
-/// Compiles without optimization. Nothing can interrupt the compiler, so it must not inline functions or unroll loops for a tenant.
+/// Compiles without optimization. Nothing can interrupt the compiler, so it must not inline functions or unroll loops
+/// for a tenant.
 ///
-/// A source could turn optimization on by the comment `--!optimize` before its first statement, or by the attribute `@native`.
+/// A source could turn optimization on by the comment `--!optimize` before its first statement, or by the attribute
+/// `@native`.
 fn compile(code: &str) -> Result<Vec<u8>, ScriptError> {
     if code.len() > CODE_BYTES_MAX {
         let message = format!("the script has {} bytes, and the limit is {CODE_BYTES_MAX}", code.len());
@@ -69,7 +71,8 @@ fn compile(code: &str) -> Result<Vec<u8>, ScriptError> {
         stacker::grow(COMPILER_STACK_BYTES, || Compiler::new().set_optimization_level(0).compile(code))
     };
     if code.contains('@') {
-        // `$` is valid only in strings and comments. So the changed source compiles only if the script has no attribute.
+        // `$` is valid only in strings and comments. So the changed source compiles only if the script has no
+        // attribute.
         compile(&code.replace('@', "$"))
             .map_err(ScriptError::from)
             .map_err(|error| ScriptError { message: error.message.replace("'$'", "'$' or '@'"), ..error })?;
@@ -107,7 +110,8 @@ impl From<mlua::Error> for ScriptError {
     }
 }
 
-/// The first `bytes_max` bytes of a text, with its control characters escaped, so that a script cannot forge a line of the log.
+/// The first `bytes_max` bytes of a text, with its control characters escaped, so that a script cannot forge a line of
+/// the log.
 pub(crate) fn printable(text: &[u8], bytes_max: usize) -> String {
     let mut line = String::new();
     for char in String::from_utf8_lossy(&text[..text.len().min(bytes_max)]).chars() {

@@ -1,8 +1,8 @@
 //! The headers of one message: a buffer of header lines, and an index into it.
 //!
 //! - Each header is the line `NAME: VALUE\r\n` in the buffer, so it can be written to an HTTP/1.1 connection as it is.
-//! - A value has no control characters except tabs, and no whitespace at its ends. So a policy compares exactly the value
-//!   that a server will read, and no value can end its line early.
+//! - A value has no control characters except tabs, and no whitespace at its ends. So a policy compares exactly the
+//!   value that a server will read, and no value can end its line early.
 //! - Headers keep their order and the case of their names, on which some old servers and clients depend.
 //! - The buffer only grows. Changing a header adds a line, and leaves the old line unused.
 
@@ -36,7 +36,8 @@ struct Line {
     /// After the line end.
     end: usize,
     known: Option<KnownHeader>,
-    /// A removed line stays in the index. If the proxy adds the header again, the name gets the case that the sender has used.
+    /// A removed line stays in the index. If the proxy adds the header again, the name gets the case that the sender
+    /// has used.
     is_removed: bool,
 }
 
@@ -120,11 +121,11 @@ impl Line {
 
 #[expect(clippy::needless_pass_by_value, reason = "a name is a byte or a reference, or is built for the call")]
 impl Headers {
-    /// The headers of an HTTP/1.1 head, which is copied once. `parsed` has the names and values that a parser has validated,
-    /// as slices of `head`. The values must not contain line breaks.
+    /// The headers of an HTTP/1.1 head, which is copied once. `parsed` has the names and values that a parser has
+    /// validated, as slices of `head`. The values must not contain line breaks.
     ///
-    /// A line is forwarded as it arrived only if it has the usual form. Any other line is written anew, so that the next
-    /// recipient cannot read it differently.
+    /// A line is forwarded as it arrived only if it has the usual form. Any other line is written anew, so that the
+    /// next recipient cannot read it differently.
     pub fn from_http1<'a>(head: &[u8], parsed: impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])>) -> Self {
         let mut headers = Self::with_capacity(parsed.len(), head.len());
         headers.text.extend_from_slice(head);
@@ -183,7 +184,8 @@ impl Headers {
         named.map(|line| &self.text[line.value()])
     }
 
-    /// The elements of a header whose values are comma-separated lists (RFC 9110, section 5.6.1), without their whitespace.
+    /// The elements of a header whose values are comma-separated lists (RFC 9110, section 5.6.1), without their
+    /// whitespace.
     #[inline]
     pub fn get_list<N: Name>(&self, name: N) -> impl Iterator<Item = &[u8]> + use<'_, N> {
         self.get_all(name).flat_map(|value| value.split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
@@ -229,7 +231,8 @@ impl Headers {
         self.lines.len()
     }
 
-    /// The name of a known header, in the case that the sender has used for it. Lower case if the sender has not used it.
+    /// The name of a known header, in the case that the sender has used for it. Lower case if the sender has not used
+    /// it.
     #[inline]
     pub fn spelling(&self, name: KnownHeader) -> &[u8] {
         self.position(&name).map_or(name.name().as_bytes(), |at| header(&self.lines[at], &self.text).name)
@@ -243,7 +246,8 @@ impl Headers {
 
     /// Sets a header to one value. A header that the message has, or had, keeps its position.
     ///
-    /// Whitespace around the value is dropped, and each control character in it becomes a space (RFC 9110, section 5.5).
+    /// Whitespace around the value is dropped, and each control character in it becomes a space (RFC 9110, section
+    /// 5.5).
     #[inline]
     pub fn insert(&mut self, name: impl Name, value: impl AsRef<[u8]>) {
         match self.position(&name) {

@@ -1,7 +1,7 @@
 //! The headers that the proxy itself reads or writes for most requests.
 //!
-//! Their names are recognized once, when a header is added to [`Headers`](crate::Headers). After that, the question whether a
-//! message has one of them is a test of one bit. Any other header is found by comparing names.
+//! Their names are recognized once, when a header is added to [`Headers`](crate::Headers). After that, the question
+//! whether a message has one of them is a test of one bit. Any other header is found by comparing names.
 
 use http::HeaderName;
 use types::sidecar_protocol::{HOPS_HEADER, WORKLOAD_CLOSED_HEADER};

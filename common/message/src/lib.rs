@@ -4,8 +4,8 @@
 //! In:   heads that the HTTP/1.1 codec has parsed, and those of the `http` crate, which `h2` uses.
 //! Out:  the same two forms, after routes and filters have read and changed them.
 //!
-//! A proxy forwards most headers without looking at them. So [`Headers`] keeps the bytes that arrived, where the `HeaderMap` of
-//! the `http` crate would hash and copy each name. nginx's list of headers is the same design.
+//! A proxy forwards most headers without looking at them. So [`Headers`] keeps the bytes that arrived, where the
+//! `HeaderMap` of the `http` crate would hash and copy each name. nginx's list of headers is the same design.
 
 mod headers;
 pub mod known;

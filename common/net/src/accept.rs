@@ -25,7 +25,8 @@ pub async fn accept_with_backoff<T, F: Future<Output = io::Result<T>>>(mut accep
     }
 }
 
-/// Logs an error of `accept`, and returns how long the listener pauses. `None` if the error concerns one connection only.
+/// Logs an error of `accept`, and returns how long the listener pauses. `None` if the error concerns one connection
+/// only.
 pub(crate) fn pause_after(error: &io::Error, backoff: &mut Backoff) -> Option<Duration> {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     if matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset) {

@@ -8,8 +8,8 @@ use std::{
 
 use types::{AddressLimits, effective_address, special_address_kind};
 
-/// The addresses that an outgoing connection may go to. It keeps an attacker-controlled name from reaching local services
-/// or a cloud's metadata service (server-side request forgery).
+/// The addresses that an outgoing connection may go to. It keeps an attacker-controlled name from reaching local
+/// services or a cloud's metadata service (server-side request forgery).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum AddressFilter {
     /// All.
@@ -57,7 +57,8 @@ impl AddressFilter {
 /// Whether an address cannot be reached from the internet. Source: IANA's registries of special-purpose addresses.
 fn is_private(ip: IpAddr) -> bool {
     match ip {
-        // "This network", the shared address space of RFC 6598, benchmarking, and the reserved range, which clusters use, too.
+        // "This network", the shared address space of RFC 6598, benchmarking, and the reserved range, which clusters
+        // use, too.
         IpAddr::V4(ip) => {
             ip.is_private() || matches!(ip.octets(), [0 | 240.., ..] | [100, 64..128, ..] | [198, 18..20, ..])
         }

@@ -2,8 +2,8 @@
 //!
 //! Owns: the number of open connections of each thread.
 //!
-//! - Only the threads with the fewest connections accept. A connection stays on its thread: without this rule the thread
-//!   that wakes first would take a whole burst.
+//! - Only the threads with the fewest connections accept. A connection stays on its thread: without this rule the
+//!   thread that wakes first would take a whole burst.
 
 use std::{
     collections::BTreeMap,

@@ -1,8 +1,9 @@
 //! The open connections of a listener, and the eviction policy at the connection limit.
 //!
-//! - A client with many connections cannot starve others. At the limit, a new connection evicts an idle one, or one whose
-//!   client has far more connections than the new one's. Without such a connection, the new one is refused.
-//! - Of several such connections, unauthenticated ones are evicted first, then those of the client with most, then the longest idle.
+//! - A client with many connections cannot starve others. At the limit, a new connection evicts an idle one, or one
+//!   whose client has far more connections than the new one's. Without such a connection, the new one is refused.
+//! - Of several such connections, unauthenticated ones are evicted first, then those of the client with most, then the
+//!   longest idle.
 //! - Only [`CANDIDATES_MAX`] connections are compared, so that a flood of new ones costs little.
 //! - A table with a budget sheds by `shedding` first. It evicts as above only from a client that has most of the table.
 

@@ -82,7 +82,8 @@ pub enum ConnectorError {
     },
 }
 
-/// Why a client with a [`Connector`] could not connect. `tonic` and hyper wrap the [`ConnectorError`], and do not print it.
+/// Why a client with a [`Connector`] could not connect. `tonic` and hyper wrap the [`ConnectorError`], and do not print
+/// it.
 pub fn connect_error(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = Some(error);
@@ -122,8 +123,8 @@ fn explain(error: &io::Error) -> String {
     }
 }
 
-/// Connects to the host and port of a URI, for `tonic::transport::Endpoint::connect_with_connector`. The connector decides
-/// whether to use TLS. The URI's scheme only gives the default port (443 for https).
+/// Connects to the host and port of a URI, for `tonic::transport::Endpoint::connect_with_connector`. The connector
+/// decides whether to use TLS. The URI's scheme only gives the default port (443 for https).
 #[derive(Clone)]
 pub struct Connector {
     tls: Option<TlsConnector>,
@@ -154,7 +155,8 @@ impl Connector {
         Self { tls: Some(TlsConnector::from(config)), ..Self::plain() }
     }
 
-    /// For gRPC servers inside the mesh. Connections are closed when the server's certificate is revoked, or its CA is removed.
+    /// For gRPC servers inside the mesh. Connections are closed when the server's certificate is revoked, or its CA is
+    /// removed.
     pub fn mesh(credentials: &Credentials, expect: ExpectedPeer) -> Self {
         Self { credentials: Some(credentials.clone()), ..Self::tls(tls::client_config(credentials, expect, H2)) }
     }

@@ -1,5 +1,5 @@
-//! Writes the frames of many streams with one system call, as `TCP_CORK` does for segments. By itself, `h2` flushes after
-//! every DATA frame of more than a few hundred bytes.
+//! Writes the frames of many streams with one system call, as `TCP_CORK` does for segments. By itself, `h2` flushes
+//! after every DATA frame of more than a few hundred bytes.
 //!
 //! - No frame waits for a later one: the buffer is flushed before the connection's task yields.
 //! - The buffer is bounded, and exists only while it holds data.
@@ -19,12 +19,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{BULK_BYTES, poll_write_all};
 
-/// `h2` reads nothing while a PING, a SETTINGS frame or their acknowledgement waits behind a DATA frame that it cannot write. Two
-/// peers in that state would deadlock. So the buffer grows up to this size for such a write, which `h2` makes before it reads.
+/// `h2` reads nothing while a PING, a SETTINGS frame or their acknowledgement waits behind a DATA frame that it cannot
+/// write. Two peers in that state would deadlock. So the buffer grows up to this size for such a write, which `h2`
+/// makes before it reads.
 const UNWRITTEN_BYTES_MAX: usize = 8 * BULK_BYTES;
 
-/// A byte stream whose flushes are deferred during [`Self::batch`]. `h2` gets a clone, since it gives no access to its stream.
-/// The stream closes with the last clone.
+/// A byte stream whose flushes are deferred during [`Self::batch`]. `h2` gets a clone, since it gives no access to its
+/// stream. The stream closes with the last clone.
 pub struct Cork<S>(Arc<Mutex<CorkState<S>>>);
 
 struct CorkState<S> {

@@ -1,6 +1,7 @@
 //! Free ports of 127.0.0.1 for processes that are about to start, in the demo and in tests.
 //!
-//! - The ports are outside the kernel's ephemeral range, so that no outgoing connection takes one before its process does.
+//! - The ports are outside the kernel's ephemeral range, so that no outgoing connection takes one before its process
+//!   does.
 //! - Ports are reserved in blocks, by listening on the first port of a block. So two demos never get the same port.
 
 use std::{

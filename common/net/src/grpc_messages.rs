@@ -1,7 +1,7 @@
 //! Scans the messages of a gRPC body as their bytes arrive, and bounds the memory that each takes when it is decoded.
 //!
-//! - Two bytes on the wire can be an empty item of a repeated field, which takes hundreds of bytes in memory. So a limit of the
-//!   message's size bounds nothing.
+//! - Two bytes on the wire can be an empty item of a repeated field, which takes hundreds of bytes in memory. So a
+//!   limit of the message's size bounds nothing.
 //! - A message that is too short to have too many fields passes. A longer one is first decoded from a buffer that
 //!   fails after too many reads. A scanner of our own would have to agree with `prost` on every malformed input.
 
@@ -42,8 +42,8 @@ impl DecodeLimit {
         }
     }
 
-    /// As [`Self::of`], for a batch of large items. These are counted first, which takes no memory. `Envelope` has the fields
-    /// that enclose the items, none of them repeated; `()` if the items are fields of `M` itself.
+    /// As [`Self::of`], for a batch of large items. These are counted first, which takes no memory. `Envelope` has the
+    /// fields that enclose the items, none of them repeated; `()` if the items are fields of `M` itself.
     pub const fn of_batch<M: Message + Default, Item, Envelope: Message + Default>(bytes_max: usize) -> Self {
         Self { skip_items: Some(|reads| drop(Envelope::decode(reads))), ..Self::of::<M, Item>(bytes_max) }
     }

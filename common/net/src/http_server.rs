@@ -53,8 +53,8 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control window of a connection without a certificate, and of its streams.
 const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 << 10;
-/// Control frames a second on a mesh listener, after a burst of five seconds' worth. That includes the headers of requests,
-/// but each message of a response allows for more.
+/// Control frames a second on a mesh listener, after a burst of five seconds' worth. That includes the headers of
+/// requests, but each message of a response allows for more.
 const CONTROL_FRAMES_MAX: u32 = 1_000;
 /// How long the open requests may take after the client's certificate has expired.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -119,7 +119,8 @@ impl Incoming {
         }
     }
 
-    /// Shares the listener's limits with other threads that accept from the same socket, and balances connections with them.
+    /// Shares the listener's limits with other threads that accept from the same socket, and balances connections with
+    /// them.
     pub(crate) fn balanced(self, thread: AcceptThread, connections: PortConnections) -> Self {
         Self { thread: Some(thread), connections, ..self }
     }

@@ -1,14 +1,15 @@
 //! Estimates the memory of a JSON document before it is decoded.
 //!
-//! Two bytes of JSON can be an object, which takes hundreds of bytes in memory. So a limit of the document's size bounds nothing.
+//! Two bytes of JSON can be an object, which takes hundreds of bytes in memory. So a limit of the document's size
+//! bounds nothing.
 
 /// What a decoded object takes: the first node of its map.
 const OBJECT_BYTES: usize = 640;
 /// What any other value takes, with its key and without its text.
 const VALUE_BYTES: usize = 64;
 
-/// About how many bytes `json` takes when it is decoded. Of malformed JSON, a decoder reads only the valid start, which is counted
-/// correctly.
+/// About how many bytes `json` takes when it is decoded. Of malformed JSON, a decoder reads only the valid start, which
+/// is counted correctly.
 pub fn decoded_json_bytes(json: &[u8]) -> usize {
     let mut total = json.len();
     let mut is_in_string = false;

@@ -1,6 +1,7 @@
 //! Opens listening sockets for one address family, or for both.
 //!
-//! - `[::]` accepts IPv6 and IPv4, whatever the sysctl `net.ipv6.bindv6only` says. On a kernel without IPv6, it accepts IPv4.
+//! - `[::]` accepts IPv6 and IPv4, whatever the sysctl `net.ipv6.bindv6only` says. On a kernel without IPv6, it accepts
+//!   IPv4.
 //! - `0.0.0.0` accepts only IPv4, because the host's firewall may have no rules for IPv6.
 
 use std::{
@@ -60,7 +61,8 @@ fn open(address: SocketAddr, kind: Type) -> io::Result<(Socket, SocketAddr)> {
     Ok((socket, address))
 }
 
-/// Turns `[::ffff:a.b.c.d]:port` into `a.b.c.d:port`. A socket on `[::]` reports both ends of an IPv4 connection in the former form.
+/// Turns `[::ffff:a.b.c.d]:port` into `a.b.c.d:port`. A socket on `[::]` reports both ends of an IPv4 connection in the
+/// former form.
 pub fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

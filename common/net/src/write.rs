@@ -9,7 +9,8 @@ use std::{
 use bytes::Buf;
 use tokio::io::AsyncWrite;
 
-/// The size of a read or write during a bulk transfer: what rustls accepts in one write, and the kernel sends as one segment.
+/// The size of a read or write during a bulk transfer: what rustls accepts in one write, and the kernel sends as one
+/// segment.
 pub const BULK_BYTES: usize = 64 << 10;
 
 /// Writes and flushes `bytes`, and advances them past what the writer has accepted.

@@ -10,7 +10,8 @@ use serde_json::Value;
 
 use crate::{Claims, LoginError, provider::GOOGLE};
 
-/// The claims of a token that a key of `jwks` has signed for this client, and that has the `expected` value in one more claim.
+/// The claims of a token that a key of `jwks` has signed for this client, and that has the `expected` value in one more
+/// claim.
 pub(crate) fn verify(
     token: &str,
     jwks: &Value,

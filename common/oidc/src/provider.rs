@@ -124,7 +124,8 @@ impl Transport {
         Ok(Self { client, allowed, calls: Semaphore::new(CALLS_MAX), code_exchanges: Semaphore::new(CALLS_MAX / 2) })
     }
 
-    /// An anonymous client can send any number of codes. They get only half of the calls, so that sessions are still refreshed.
+    /// An anonymous client can send any number of codes. They get only half of the calls, so that sessions are still
+    /// refreshed.
     pub(crate) async fn admit_code(&self) -> Result<SemaphorePermit<'_>, LoginError> {
         let permit = timeout(CALL_TIMEOUT, self.code_exchanges.acquire()).await.ok().and_then(Result::ok);
         permit.ok_or_else(|| unavailable("too many logins are in progress"))

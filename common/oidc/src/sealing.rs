@@ -32,8 +32,8 @@ pub trait Seal {
 
 /// A key that is derived from a configured secret.
 ///
-/// Any client can make a gateway encrypt a `state`, so the number of messages has no bound. Unlike AES-GCM, AES-GCM-SIV stays
-/// safe if a random nonce repeats.
+/// Any client can make a gateway encrypt a `state`, so the number of messages has no bound. Unlike AES-GCM, AES-GCM-SIV
+/// stays safe if a random nonce repeats.
 pub struct CookieKey(RandomizedNonceKey);
 
 impl CookieKey {

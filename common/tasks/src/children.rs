@@ -3,8 +3,8 @@
 use futures_util::future::select_all;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Waits until one of these endless tasks exits, and propagates its panic in the calling task. So the [`Supervisor`] sees the
-/// failure of a child as that of its parent. Cancel-safe.
+/// Waits until one of these endless tasks exits, and propagates its panic in the calling task. So the [`Supervisor`]
+/// sees the failure of a child as that of its parent. Cancel-safe.
 ///
 /// [`Supervisor`]: crate::Supervisor
 pub async fn propagate_failure(children: Vec<&mut AbortOnDropHandle<()>>) {

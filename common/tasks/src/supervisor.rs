@@ -70,8 +70,8 @@ impl Supervisor {
         TaskGroup { supervisor: self.clone(), stop, tracker: TaskTracker::new() }
     }
 
-    /// Runs a [restarting](TaskGroup::spawn_restarting) task that belongs to one value, such as an endpoint, until the guard is
-    /// dropped.
+    /// Runs a [restarting](TaskGroup::spawn_restarting) task that belongs to one value, such as an endpoint, until the
+    /// guard is dropped.
     pub fn spawn_guarded<F>(&self, name: &'static str, start: impl FnMut() -> F + Send + 'static) -> DropGuard
     where
         F: Future<Output = ()> + Send + 'static,
@@ -167,8 +167,8 @@ impl TaskGroup {
         });
     }
 
-    /// Runs the future that `start` makes, and a new one after each failure, with backoff. For tasks whose state survives a
-    /// panic, and whose absence for a while harms no traffic. The task is dropped when the group stops.
+    /// Runs the future that `start` makes, and a new one after each failure, with backoff. For tasks whose state
+    /// survives a panic, and whose absence for a while harms no traffic. The task is dropped when the group stops.
     pub fn spawn_restarting<F>(&self, name: &'static str, mut start: impl FnMut() -> F + Send + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -191,8 +191,9 @@ impl TaskGroup {
         });
     }
 
-    /// Runs blocking `work` on a new thread. It must not return before the group stops: its failure is [fatal](Supervisor::fatal).
-    /// This needs no runtime, and [`shutdown`](Self::shutdown) does not wait for the thread.
+    /// Runs blocking `work` on a new thread. It must not return before the group stops: its failure is
+    /// [fatal](Supervisor::fatal). This needs no runtime, and [`shutdown`](Self::shutdown) does not wait for the
+    /// thread.
     pub fn spawn_thread(
         &self,
         name: &'static str,
@@ -236,8 +237,8 @@ impl TaskGroup {
     }
 }
 
-/// Panics at each start of the task that `MESHSTORE_PANIC_IN_TASK` names, for tests of whole processes. Release builds do not
-/// have this.
+/// Panics at each start of the task that `MESHSTORE_PANIC_IN_TASK` names, for tests of whole processes. Release builds
+/// do not have this.
 #[cfg(debug_assertions)]
 async fn with_injected_panic<T>(name: &str, task: impl Future<Output = T>) -> T {
     assert!(std::env::var_os("MESHSTORE_PANIC_IN_TASK").is_none_or(|injected| injected != name), "injected panic");

@@ -1,6 +1,7 @@
 //! One clock for the periodic tasks of a process.
 //!
-//! Waking a thread costs more than the work of most such tasks in an idle process. Tasks with the same period share one wake-up.
+//! Waking a thread costs more than the work of most such tasks in an idle process. Tasks with the same period share one
+//! wake-up.
 
 use std::{sync::LazyLock, time::Duration};
 

@@ -1,7 +1,7 @@
 //! One trust anchor of a bundle.
 //!
-//! - A chain is verified only by the anchor that its [`RootId`] names. So a peer cannot name another CA than its own, to keep its
-//!   connections when that one is removed.
+//! - A chain is verified only by the anchor that its [`RootId`] names. So a peer cannot name another CA than its own,
+//!   to keep its connections when that one is removed.
 
 use std::sync::Arc;
 

@@ -25,7 +25,8 @@ pub struct TrustBundle {
     /// In the same order. The control plane sends the root of the active CA first.
     pub(crate) root_ids: Vec<RootId>,
     pub(crate) anchors: Arc<[Anchor]>,
-    /// What another trust domain has revoked. Those of our own are in the credentials, since they change apart from the roots.
+    /// What another trust domain has revoked. Those of our own are in the credentials, since they change apart from the
+    /// roots.
     pub(crate) revocations: Revocations,
 }
 
@@ -35,7 +36,8 @@ impl TrustBundle {
         Self::with_anchors(trust_domain, roots, Anchor::root)
     }
 
-    /// Parses CAs outside the mesh that issue certificates to workloads of `trust_domain`, PEM. CAs that these have signed are not trusted.
+    /// Parses CAs outside the mesh that issue certificates to workloads of `trust_domain`, PEM. CAs that these have
+    /// signed are not trusted.
     pub fn external(trust_domain: TrustDomain, issuers: &[u8]) -> Result<Self, CredentialsError> {
         Self::with_anchors(trust_domain, pem::certificates(issuers, "the text")?, Anchor::issuer)
     }
@@ -72,7 +74,8 @@ impl TrustBundle {
         self.roots.iter().any(|root| peer::parse(root).is_ok_and(|root| root.subject() == root.issuer()))
     }
 
-    /// Parses PEM roots. Each root states its trust domain as a URI SAN, `spiffe://TRUST_DOMAIN`; it must be the same for all.
+    /// Parses PEM roots. Each root states its trust domain as a URI SAN, `spiffe://TRUST_DOMAIN`; it must be the same
+    /// for all.
     pub fn from_pem(text: &[u8]) -> Result<Self, CredentialsError> {
         Self::of_roots(pem::certificates(text, "trust bundle")?)
     }

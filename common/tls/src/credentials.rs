@@ -101,7 +101,8 @@ impl Credentials {
         Self::new(TrustBundle::from_file(roots)?, Some(Svid::from_files(chain, key)?))
     }
 
-    /// Replaces roots and certificate from the next handshake on. Open connections are closed if their peer's root is removed.
+    /// Replaces roots and certificate from the next handshake on. Open connections are closed if their peer's root is
+    /// removed.
     ///
     /// # Errors
     /// [`CredentialsError::TrustDomain`] if `svid` is not of our own trust domain; nothing is replaced then.
@@ -171,7 +172,8 @@ impl Credentials {
         self.change(replace).expect("our own bundle and certificate are the same");
     }
 
-    /// Trusts these [external CAs](TrustBundle::external), and no more. Open connections with certificates of others are closed.
+    /// Trusts these [external CAs](TrustBundle::external), and no more. Open connections with certificates of others
+    /// are closed.
     pub fn replace_external(&self, external: &[TrustBundle]) {
         let address = |bundle: &TrustBundle| bundle.anchors.as_ptr();
         if self.0.state.load().bundles.external.iter().map(address).eq(external.iter().map(address)) {
@@ -190,8 +192,8 @@ impl Credentials {
         !self.0.state.load().bundles.external.is_empty()
     }
 
-    /// Signals when a peer's certificate is revoked, or its root is removed. `chain`: what the peer has presented. `None` if it
-    /// presents no certificate of the mesh.
+    /// Signals when a peer's certificate is revoked, or its root is removed. `chain`: what the peer has presented.
+    /// `None` if it presents no certificate of the mesh.
     pub fn watch_revocation(&self, chain: &[CertificateDer<'_>]) -> Option<RevocationWatch> {
         self.watch_chain(chain, vec![RootId::of_chain(chain)])
     }
@@ -206,7 +208,8 @@ impl Credentials {
     }
 
     /// As [`Self::watch_revocation`], for a leaf of our own trust domain without its intermediate, as Envoy reports it.
-    /// Unless it has the issuer of our own certificate, its root is one of the others, and the removal of any of them counts.
+    /// Unless it has the issuer of our own certificate, its root is one of the others, and the removal of any of them
+    /// counts.
     pub fn watch_revocation_of_leaf(&self, leaf: &CertificateDer<'_>) -> Option<RevocationWatch> {
         let chain = std::slice::from_ref(leaf);
         if let Some(root) = RootId::of_directly_issued(&peer::parse(leaf).ok()?) {
@@ -223,7 +226,8 @@ impl Credentials {
         self.watch_chain(chain, roots)
     }
 
-    /// Signals the revocation of the certificate of this trust domain with this serial number, or the removal of its root.
+    /// Signals the revocation of the certificate of this trust domain with this serial number, or the removal of its
+    /// root.
     pub fn watch_revocation_of(&self, trust_domain: &TrustDomain, serial: [u8; 16], root: RootId) -> RevocationWatch {
         self.watch(trust_domain, serial, vec![root])
     }
@@ -260,8 +264,9 @@ impl Credentials {
         serial.is_some_and(|serial| state.revocations.contains(&serial))
     }
 
-    /// Removes the root of our certificate `own`: a control plane member with the chain `server` does not trust it. A server presents a
-    /// certificate of the oldest CA that it trusts. If ours is newer, the server only lags, and nothing changes.
+    /// Removes the root of our certificate `own`: a control plane member with the chain `server` does not trust it. A
+    /// server presents a certificate of the oldest CA that it trusts. If ours is newer, the server only lags, and
+    /// nothing changes.
     pub fn mark_untrusted(&self, own: &Svid, server: &[CertificateDer<'_>]) {
         let anchors = self.bundle().anchors;
         let not_before = |root| anchors.iter().find(|anchor| anchor.id == root).map(|anchor| anchor.not_before);

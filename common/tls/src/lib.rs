@@ -5,10 +5,12 @@
 //! Out:  configurations for `rustls`; the identity of a peer.
 //!
 //! - Inside the mesh a peer's identity is the one SPIFFE ID of its certificate; host names are ignored.
-//! - A peer's certificate is verified against the roots of the trust domain that it names, never against another domain's.
+//! - A peer's certificate is verified against the roots of the trust domain that it names, never against another
+//!   domain's.
 //! - A CA outside the mesh authenticates only workloads, and only to [`ExpectedPeer::OrExternal`].
 //! - Credentials are read at each handshake. Rotating them needs no new configuration and no restart.
-//! - A revoked certificate is rejected, and connections that use it are closed: see [`Revocations`] and [`RevocationWatch`].
+//! - A revoked certificate is rejected, and connections that use it are closed: see [`Revocations`] and
+//!   [`RevocationWatch`].
 //! - A certificate whose root was removed from the trust bundle counts as revoked, since no CRL lists it any more.
 //! - Sessions are resumed only through a [`SessionCache`], which discards them when roots or revocations change.
 //! - Inside the mesh TLS 1.3 only. The aws-lc provider is passed explicitly; rustls's process-wide default is not used.

@@ -60,16 +60,17 @@ pub const ISSUING_CA_NAME: &str = "meshstore issuing";
 
 /// Identifies a trust anchor. The default is that of none.
 ///
-/// For a self-signed root of the mesh, it is a hash of the subject, which names the key. The anchor of any other CA issues leaves
-/// directly. Its hash also covers the key identifier, since successive intermediates of an external PKI often have the same subject.
+/// For a self-signed root of the mesh, it is a hash of the subject, which names the key. The anchor of any other CA
+/// issues leaves directly. Its hash also covers the key identifier, since successive intermediates of an external PKI
+/// often have the same subject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RootId(pub [u8; 16]);
 
 impl RootId {
     /// The root of a verified chain, leaf first. At most one intermediate is between the leaf and its anchor.
     ///
-    /// A peer can add any certificates to its chain. The verified intermediate is among those with the name of the leaf's issuer,
-    /// so the chain has no root unless they agree.
+    /// A peer can add any certificates to its chain. The verified intermediate is among those with the name of the
+    /// leaf's issuer, so the chain has no root unless they agree.
     pub fn of_chain(chain: &[CertificateDer<'_>]) -> Self {
         chain.split_first().map_or_else(Self::default, |(leaf, intermediates)| Self::of_leaf(leaf, intermediates))
     }
@@ -121,7 +122,8 @@ impl RootId {
     }
 }
 
-/// What a connection needs of its peer's X.509-SVID. Parsing is a large part of a resumed handshake, so it is done once.
+/// What a connection needs of its peer's X.509-SVID. Parsing is a large part of a resumed handshake, so it is done
+/// once.
 #[derive(Clone, Debug)]
 pub struct PeerSvid {
     /// The peer's identity.
@@ -165,7 +167,8 @@ pub struct PeerInfo {
     /// The peer's identity, proven by mTLS inside the mesh. `None` on plain connections, for clients without a
     /// certificate, and on listeners for clients outside the mesh.
     pub spiffe_id: Option<SpiffeId>,
-    /// The serial number of the certificate that proved the identity, if it has the 16 bytes of the mesh's own certificates.
+    /// The serial number of the certificate that proved the identity, if it has the 16 bytes of the mesh's own
+    /// certificates.
     pub serial: Option<[u8; 16]>,
     /// The root of that certificate.
     pub root: RootId,
@@ -195,8 +198,8 @@ impl PeerInfo {
     }
 }
 
-/// The identity in a certificate chain, leaf first. Does not check signatures or validity: use it only for chains that our
-/// verifier has accepted in a handshake.
+/// The identity in a certificate chain, leaf first. Does not check signatures or validity: use it only for chains that
+/// our verifier has accepted in a handshake.
 pub fn peer_id(chain: &[CertificateDer<'_>]) -> Result<SpiffeId, PeerError> {
     leaf_id(&parse(chain.first().ok_or(PeerError::Missing)?)?)
 }

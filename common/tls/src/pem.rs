@@ -62,8 +62,8 @@ pub(crate) fn check_key_mode(path: &Path) -> Result<(), CredentialsError> {
     if mode & 0o077 != 0 { Err(CredentialsError::KeyMode { path: path.to_owned(), mode }) } else { Ok(()) }
 }
 
-/// The SHA-256 hash of the public key in a PEM file, which holds the key or a certificate for it. The hash is that of the
-/// `SubjectPublicKeyInfo`.
+/// The SHA-256 hash of the public key in a PEM file, which holds the key or a certificate for it. The hash is that of
+/// the `SubjectPublicKeyInfo`.
 pub fn spki_hash(path: &Path) -> Result<[u8; 32], CredentialsError> {
     let text = read_pem_file(path)?;
     let key = SubjectPublicKeyInfoDer::from_pem_slice(&text).ok().map(|key| key.to_vec());

@@ -19,8 +19,8 @@ pub enum Version {
     Tls13,
 }
 
-/// The allowed TLS versions and cipher suites. Default: TLS 1.2 and 1.3 with all supported suites, which all have forward
-/// secrecy.
+/// The allowed TLS versions and cipher suites. Default: TLS 1.2 and 1.3 with all supported suites, which all have
+/// forward secrecy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// The minimum TLS version.

@@ -1,7 +1,8 @@
-//! TLS session resumption between proxies. A resumed handshake has a new key exchange, but no certificates and no signatures.
+//! TLS session resumption between proxies. A resumed handshake has a new key exchange, but no certificates and no
+//! signatures.
 //!
-//! - Any change of the [`Credentials`] discards all sessions: of the own certificate, a trust bundle or a CRL. So a resumed
-//!   session was verified against the current ones.
+//! - Any change of the [`Credentials`] discards all sessions: of the own certificate, a trust bundle or a CRL. So a
+//!   resumed session was verified against the current ones.
 //! - rustls does not notice that the peer's certificate has expired since. [`crate::PeerSvid::of_handshake`] does.
 //! - A ticket is valid once, and only in the process that has issued it. There is no early data.
 
@@ -26,7 +27,8 @@ const SERVER_SESSIONS_MAX: usize = 512;
 pub struct SessionCache<C>(Mutex<Option<Sessions<C>>>);
 
 struct Sessions<C> {
-    /// It owns the session store. A handshake that is in progress when it is replaced adds its ticket to the discarded store.
+    /// It owns the session store. A handshake that is in progress when it is replaced adds its ticket to the discarded
+    /// store.
     config: Arc<C>,
     credentials: Weak<State>,
     expires: Instant,

@@ -2,8 +2,8 @@
 //!
 //! - The CRLs come from the control plane, as the roots do. So their signatures are not checked again.
 //! - Serial numbers are random and of 16 bytes. So within a trust domain, the issuer need not be compared.
-//! - A renewal keeps the prefix of the serial number, and the CA revokes all renewals together. So an entry covers them too, also
-//!   those that a CA log lacks after a restore.
+//! - A renewal keeps the prefix of the serial number, and the CA revokes all renewals together. So an entry covers them
+//!   too, also those that a CA log lacks after a restore.
 
 use std::{
     collections::BTreeMap,

@@ -26,8 +26,8 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// The time from its issuance to its expiry. The mesh's CA backdates a certificate by up to three minutes, for clock
-    /// skew, and issues none for less than a minute.
+    /// The time from its issuance to its expiry. The mesh's CA backdates a certificate by up to three minutes, for
+    /// clock skew, and issues none for less than a minute.
     pub fn lifetime(&self) -> Duration {
         let whole = self.not_after.duration_since(self.not_before).unwrap_or_default();
         whole.saturating_sub(Duration::from_mins(3)).max(whole.min(Duration::from_mins(1)))
@@ -54,8 +54,8 @@ pub struct Svid {
 }
 
 impl Svid {
-    /// Checks that peers would accept the leaf, and that `key` belongs to it. `chain`: the leaf and the intermediates; a root
-    /// at its end is harmless.
+    /// Checks that peers would accept the leaf, and that `key` belongs to it. `chain`: the leaf and the intermediates;
+    /// a root at its end is harmless.
     pub fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<Self, CredentialsError> {
         let leaf = peer::parse(chain.first().ok_or(peer::PeerError::Missing)?)?;
         let id = peer::leaf_id(&leaf)?;

@@ -41,7 +41,8 @@ pub enum ExpectedPeer {
     OneOf(Vec<SpiffeId>),
     /// The workloads among these: no host, administrator or other identity of [`types::RESERVED_NAMESPACES`].
     Workloads(Box<ExpectedPeer>),
-    /// These, and all workloads with a certificate of an [external CA](TrustBundle::external). The caller checks the identities of the latter.
+    /// These, and all workloads with a certificate of an [external CA](TrustBundle::external). The caller checks the
+    /// identities of the latter.
     OrExternal(Box<ExpectedPeer>),
 }
 

@@ -1,17 +1,20 @@
 //! The one table of which caller may use which gRPC method or HTTP path of a server.
 //!
-//! - Each port with a certificate of the mesh checks the table before it reads a request's body. A path without a rule is not served.
+//! - Each port with a certificate of the mesh checks the table before it reads a request's body. A path without a rule
+//!   is not served.
 //! - The store checks its own rows, on every port, because it also has users with passwords.
-//! - The table is about callers of the mesh's own trust domain. Callers of other clusters reach only the services for peers.
-//! - A service may decide further, such as which namespaces an editor changes. A login may see only some namespaces, so each method
-//!   for viewers must filter its response.
+//! - The table is about callers of the mesh's own trust domain. Callers of other clusters reach only the services for
+//!   peers.
+//! - A service may decide further, such as which namespaces an editor changes. A login may see only some namespaces, so
+//!   each method for viewers must filter its response.
 
 use crate::UserRole;
 
 /// The callers of a method. Administrators may call every method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Callers {
-    /// Also callers without a certificate. The response is public, or the request carries a token that the service checks.
+    /// Also callers without a certificate. The response is public, or the request carries a token that the service
+    /// checks.
     Unauthenticated,
     /// The proxies of workloads.
     Workloads,
@@ -29,18 +32,19 @@ pub enum Callers {
     Store(StoreRule),
 }
 
-/// The principals that may use a method of the store. The rule always holds for the identities of the mesh. For other clients, it
-/// holds while the store's authentication is enabled.
+/// The principals that may use a method of the store. The rule always holds for the identities of the mesh. For other
+/// clients, it holds while the store's authentication is enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreRule {
     /// Also clients that have not logged in.
     Public,
-    /// The store's users, the mesh's users, and applications with a grant. Some handlers restrict more: only `root` changes alarms,
-    /// or reads the roles of other users.
+    /// The store's users, the mesh's users, and applications with a grant. Some handlers restrict more: only `root`
+    /// changes alarms, or reads the roles of other users.
     User,
     /// Principals with permissions for the keys in the request. The method's handler checks these.
     Keys,
-    /// Principals with permissions for the keys in each message of a stream. The handler authenticates them again each time.
+    /// Principals with permissions for the keys in each message of a stream. The handler authenticates them again each
+    /// time.
     KeysOfEachMessage,
     /// Users with the role `root`, and the mesh's administrators.
     Root,

@@ -1,4 +1,5 @@
-//! The addresses that a proxy refuses to call. The control plane checks literal addresses, and the proxy checks resolved ones.
+//! The addresses that a proxy refuses to call. The control plane checks literal addresses, and the proxy checks
+//! resolved ones.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -39,7 +40,8 @@ impl AddressLimits {
     }
 }
 
-/// The address that a connection reaches. An IPv4-mapped or NAT64 address leads to its last 32 bits. Source: RFC 6052 and RFC 8215.
+/// The address that a connection reaches. An IPv4-mapped or NAT64 address leads to its last 32 bits. Source: RFC 6052
+/// and RFC 8215.
 pub fn effective_address(ip: IpAddr) -> IpAddr {
     let IpAddr::V6(address) = ip else { return ip };
     match address.segments() {

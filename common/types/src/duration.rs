@@ -18,7 +18,8 @@ pub enum DurationError {
     TooLong(String),
 }
 
-/// Parses numbers with units, or 0. Fractions of a nanosecond are dropped. Source: Go `time.ParseDuration`, without signs.
+/// Parses numbers with units, or 0. Fractions of a nanosecond are dropped. Source: Go `time.ParseDuration`, without
+/// signs.
 ///
 /// # Errors
 /// See [`DurationError`].

@@ -43,8 +43,8 @@ impl DurationHistogram {
         Duration::from_secs(10),
     ];
 
-    /// Bounds for requests in the mesh: from 0.5 ms to one hour. Source: Istio's metrics. Proxies report by these bounds, so
-    /// they never change.
+    /// Bounds for requests in the mesh: from 0.5 ms to one hour. Source: Istio's metrics. Proxies report by these
+    /// bounds, so they never change.
     pub const MESH: &'static [Duration] = &[
         Duration::from_micros(500),
         Duration::from_millis(1),

@@ -1,7 +1,7 @@
 //! SPIFFE IDs, and the names that they are made of.
 //!
-//! - Every valid SPIFFE ID is an identity. The path form `/ns/NAMESPACE/sa/SERVICE_ACCOUNT` is Istio's; our own CA issues no
-//!   other.
+//! - Every valid SPIFFE ID is an identity. The path form `/ns/NAMESPACE/sa/SERVICE_ACCOUNT` is Istio's; our own CA
+//!   issues no other.
 //!
 //! Source: the SPIFFE-ID standard, section 2.
 
@@ -121,8 +121,8 @@ impl ClusterDomain {
         }
     }
 
-    /// The namespace of a host such as `reviews.shop.svc.cluster.local`, or of an instance below it. `None` outside this domain and
-    /// the clusterset domain.
+    /// The namespace of a host such as `reviews.shop.svc.cluster.local`, or of an instance below it. `None` outside
+    /// this domain and the clusterset domain.
     pub fn namespace_of<'a>(&self, host: &'a str) -> Option<&'a str> {
         let below = |domain: &str| host.strip_suffix(domain)?.strip_suffix(".svc.");
         Some(below(self.as_str()).or_else(|| below(crate::names::CLUSTERSET_DOMAIN))?.rsplit_once('.')?.1)

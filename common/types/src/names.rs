@@ -1,13 +1,15 @@
-//! The names on which the control plane and the data plane must agree. They are Istio's, because its tools and dashboards
-//! expect them.
+//! The names on which the control plane and the data plane must agree. They are Istio's, because its tools and
+//! dashboards expect them.
 
 use std::{borrow::Cow, net::Ipv4Addr};
 
-/// The address from which a sidecar connects to its workload on loopback. Applications that trust 127.0.0.1 do not trust it.
+/// The address from which a sidecar connects to its workload on loopback. Applications that trust 127.0.0.1 do not
+/// trust it.
 pub const INBOUND_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 /// In an application's network namespace, the DNS server that replaces all the system's resolvers.
 pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 53);
-/// The entry in `client_features` of an xDS node by which the built-in proxy says that it can get virtual hosts by VHDS.
+/// The entry in `client_features` of an xDS node by which the built-in proxy says that it can get virtual hosts by
+/// VHDS.
 pub const VHDS_FEATURE: &str = "meshstore.vhds";
 /// Policies of this namespace apply to the whole mesh.
 pub const ROOT_NAMESPACE: &str = "istio-system";
@@ -28,7 +30,8 @@ pub const BLOCK_ALL_ROUTE: &str = "block_all";
 pub const PASSTHROUGH_CLUSTER: &str = "PassthroughCluster";
 /// The name of the route that rejects the requests for a pattern of hosts that has only TCP routes.
 pub const TCP_ONLY_ROUTE: &str = "tcp_only";
-/// The xDS cluster in the telemetry of requests that `REGISTRY_ONLY` blocks, and that of a gateway's connections without a route.
+/// The xDS cluster in the telemetry of requests that `REGISTRY_ONLY` blocks, and that of a gateway's connections
+/// without a route.
 pub const BLACK_HOLE_CLUSTER: &str = "BlackHoleCluster";
 /// With a host, the missing xDS cluster of a TCP route's backend that the route may no longer use.
 pub const REVOKED_BACKEND_PREFIX: &str = "RevokedBackend|";
@@ -36,9 +39,11 @@ pub const REVOKED_BACKEND_PREFIX: &str = "RevokedBackend|";
 pub const ROUTE_INDEX_KEY: &str = "entry";
 /// The characters of the random suffixes of instances' names. Source: `rand.String` of Kubernetes.
 pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
-/// The field of a route's [`DISCOVERY_METADATA`] with the hosts of backends that its rule may no longer use, separated by commas.
+/// The field of a route's [`DISCOVERY_METADATA`] with the hosts of backends that its rule may no longer use, separated
+/// by commas.
 pub const REVOKED_BACKENDS_KEY: &str = "revoked_backends";
-/// The field of a route's [`DISCOVERY_METADATA`] with the headers that prove an identity to its backend, separated by commas.
+/// The field of a route's [`DISCOVERY_METADATA`] with the headers that prove an identity to its backend, separated by
+/// commas.
 pub const IDENTITY_HEADERS_KEY: &str = "identity_headers";
 /// A pseudo-header for the matches of the built-in proxy: the normalized path. With it, a route can have several
 /// conditions on its path, and negative ones. `:path` cannot serve for that, because it includes the query.
@@ -58,25 +63,29 @@ pub const LOGIN_HEADERS: [&str; 4] =
 pub const VIRTUAL_HOSTS_FOLLOW: &str = "+vhds";
 /// The SDS secret with the roots of the mesh and the revocation lists.
 pub const ROOTS_SECRET: &str = "ROOTCA";
-/// The metadata of xDS clusters and endpoints that only our proxy reads: what its DNS records and instance addresses need.
+/// The metadata of xDS clusters and endpoints that only our proxy reads: what its DNS records and instance addresses
+/// need.
 pub const DISCOVERY_METADATA: &str = "meshstore.discovery";
 /// In the transport socket match of an endpoint: it accepts mutual TLS.
 pub const TLS_MODE_KEY: &str = "tlsMode";
 /// In the transport socket match of an endpoint: the other cluster whose gateway it is.
 pub const PEER_KEY: &str = "peer";
-/// The field of an endpoint's [`DISCOVERY_METADATA`] with the SNI that selects one instance behind an east-west gateway.
+/// The field of an endpoint's [`DISCOVERY_METADATA`] with the SNI that selects one instance behind an east-west
+/// gateway.
 pub const SNI_KEY: &str = "server_name";
-/// The field of an endpoint's [`DISCOVERY_METADATA`] with the DNS name of its instance below a clusterset host: `INSTANCE.CLUSTER`.
+/// The field of an endpoint's [`DISCOVERY_METADATA`] with the DNS name of its instance below a clusterset host:
+/// `INSTANCE.CLUSTER`.
 pub const HOSTNAME_KEY: &str = "hostname";
-/// The SNI with which a server calls the servers of a peer. An east-west gateway routes by it, and the control plane port offers such
-/// a client only the services for peers.
+/// The SNI with which a server calls the servers of a peer. An east-west gateway routes by it, and the control plane
+/// port offers such a client only the services for peers.
 pub const PEERING_SNI: &str = "servers.peer";
-/// The SNI with which a proxy forwards its application's calls to the store. On such a connection, the control plane port serves only
-/// etcd's API, so that the application cannot call xDS or the CA with its proxy's certificate.
+/// The SNI with which a proxy forwards its application's calls to the store. On such a connection, the control plane
+/// port serves only etcd's API, so that the application cannot call xDS or the CA with its proxy's certificate.
 pub const STORE_SNI: &str = "servers.store";
 /// The DNS domain of the Services that span clusters. Source: KEP-1645, the Multi-Cluster Services API.
 pub const CLUSTERSET_DOMAIN: &str = "clusterset.local";
-/// The field of an inbound listener's [`DISCOVERY_METADATA`] with the SPIFFE IDs of the mesh's gateways, separated by commas.
+/// The field of an inbound listener's [`DISCOVERY_METADATA`] with the SPIFFE IDs of the mesh's gateways, separated by
+/// commas.
 pub const GATEWAYS_KEY: &str = "gateways";
 /// The sibling field of [`GATEWAYS_KEY`] with the request headers that pass only from those gateways, separated by
 /// commas.
@@ -85,8 +94,8 @@ pub const GATEWAY_HEADERS_KEY: &str = "gateway_headers";
 pub const EXT_AUTHZ_PREFIX: &str = "istio_ext_authz_";
 /// The label by which a workload requests a Service with the name of its service account.
 pub const CREATE_SERVICE_LABEL: &str = "meshstore.io/create-service";
-/// The control plane gives this label to a workload that registers another address than it connects from. It is also the key of the
-/// endpoint's metadata.
+/// The control plane gives this label to a workload that registers another address than it connects from. It is also
+/// the key of the endpoint's metadata.
 pub const UNVERIFIED_ADDRESS_LABEL: &str = "meshstore.io/unverified-address";
 
 /// The names of gRPC's codes, by number, as Envoy's logs and etcd's metrics have them.
@@ -112,19 +121,24 @@ pub const GRPC_CODES: [&str; 17] = [
 
 /// In the name of an xDS cluster, the placeholder for the port of each connection's original destination.
 pub const ANY_PORT: u16 = 0;
-/// The field of a cluster's [`DISCOVERY_METADATA`] that says that the DNS server of Kubernetes has the records of its Service.
+/// The field of a cluster's [`DISCOVERY_METADATA`] that says that the DNS server of Kubernetes has the records of its
+/// Service.
 pub const CLUSTER_DNS_KEY: &str = "cluster_dns";
-/// The field of a cluster's [`DISCOVERY_METADATA`] that says that its port is declared as HTTP/1.1, although the cluster uses HTTP/2.
+/// The field of a cluster's [`DISCOVERY_METADATA`] that says that its port is declared as HTTP/1.1, although the
+/// cluster uses HTTP/2.
 pub const H2_UPGRADE_KEY: &str = "h2_upgrade";
-/// The field of a cluster's [`DISCOVERY_METADATA`] with the instances whose names resolve also without an endpoint, separated by commas.
+/// The field of a cluster's [`DISCOVERY_METADATA`] with the instances whose names resolve also without an endpoint,
+/// separated by commas.
 pub const INSTANCE_NAMES_KEY: &str = "instance_names";
-/// The field of a cluster's [`DISCOVERY_METADATA`] with the last addresses of these instances on its port, as `NAME=IP`, separated by commas.
+/// The field of a cluster's [`DISCOVERY_METADATA`] with the last addresses of these instances on its port, as
+/// `NAME=IP`, separated by commas.
 pub const INSTANCE_ADDRESSES_KEY: &str = "instance_addresses";
 
 /// The longest SNI that Envoy accepts in a cluster, in bytes.
 pub const SNI_BYTES_MAX: usize = 255;
 
-/// The virtual host of a sidecar for the ports that Services do not have. It has every name by which the workload may call a Service.
+/// The virtual host of a sidecar for the ports that Services do not have. It has every name by which the workload may
+/// call a Service.
 pub const OTHER_PORTS_HOST: &str = "other_ports";
 
 /// The name and the namespace in `NAME.NAMESPACE.svc.DOMAIN`, whatever the cluster domain is. `None` for another host.
@@ -142,8 +156,8 @@ pub fn is_in_clusterset(name: &str) -> bool {
     name.strip_suffix(CLUSTERSET_DOMAIN).is_some_and(|rest| rest.ends_with(".svc."))
 }
 
-/// Splits the DNS name of an instance into the instance and its host. In the clusterset domain the instance has two labels,
-/// `INSTANCE.CLUSTER`. Elsewhere it has one.
+/// Splits the DNS name of an instance into the instance and its host. In the clusterset domain the instance has two
+/// labels, `INSTANCE.CLUSTER`. Elsewhere it has one.
 pub fn instance_and_host(name: &str) -> Option<(&str, &str)> {
     let (dot, _) = name.match_indices('.').nth(is_in_clusterset(name).into())?;
     Some((&name[..dot], &name[dot + 1..]))
@@ -194,7 +208,8 @@ impl<'a> ClusterName<'a> {
     }
 }
 
-/// The clients and credentials of each namespace are spread over this many SDS secrets, so that a change sends only a part.
+/// The clients and credentials of each namespace are spread over this many SDS secrets, so that a change sends only a
+/// part.
 pub const API_SHARDS: u8 = 16;
 /// The headers that name the API client of a request and its product.
 pub const API_HEADERS: [&str; 2] = ["x-api-client", "x-api-product"];
@@ -202,21 +217,26 @@ pub const API_HEADERS: [&str; 2] = ["x-api-client", "x-api-product"];
 pub const API_SHARD_PREFIX: &str = "api-clients:";
 /// The gRPC metadata by which an Envoy names the `RateLimit` of a connection that it checks.
 pub const RATE_LIMIT_METADATA: &str = "x-meshstore-rate-limit";
-/// The keys of an Envoy's rate limit descriptor, besides the attributes of `by`: the ID of the limit, and the index of the rule that matched.
+/// The keys of an Envoy's rate limit descriptor, besides the attributes of `by`: the ID of the limit, and the index of
+/// the rule that matched.
 pub const DESCRIPTOR_KEYS: [&str; 2] = ["limit", "rule"];
 /// The namespace of the dynamic metadata of Envoy's JWT filter, and the key of the claims in it.
 pub const JWT_METADATA: [&str; 2] = ["envoy.filters.http.jwt_authn", "payload"];
 /// The key of the dynamic metadata that has the `ApiClient` of an Envoy's request, as `NAMESPACE/NAME`.
 pub const API_CLIENT_METADATA: &str = "api_client";
-/// The key of the dynamic metadata that has the digests of the API keys which an earlier check has removed from an Envoy's request.
+/// The key of the dynamic metadata that has the digests of the API keys which an earlier check has removed from an
+/// Envoy's request.
 pub const API_KEYS_METADATA: &str = "api_keys";
-/// The key of the dynamic metadata, and of the descriptor entry, which says that [`API_STEP_CHARGE`] charges the `RateLimit`s too.
+/// The key of the dynamic metadata, and of the descriptor entry, which says that [`API_STEP_CHARGE`] charges the
+/// `RateLimit`s too.
 pub const DEFERRED_METADATA: &str = "deferred";
-/// The namespace of the dynamic metadata that Envoy's rate limit filter sets. It has the deferred descriptors, by the IDs of their limits.
+/// The namespace of the dynamic metadata that Envoy's rate limit filter sets. It has the deferred descriptors, by the
+/// IDs of their limits.
 pub const DESCRIPTORS_METADATA: &str = "envoy.filters.http.ratelimit";
 /// The namespace of the dynamic metadata that Envoy's `ext_authz` filter sets.
 pub const EXT_AUTHZ_METADATA: &str = "envoy.filters.http.ext_authz";
-/// The gRPC metadata by which an Envoy names the step of an API request that it checks. Each step includes those before it.
+/// The gRPC metadata by which an Envoy names the step of an API request that it checks. Each step includes those before
+/// it.
 pub const API_STEP_METADATA: &str = "x-meshstore-api-step";
 /// The step that removes the API key.
 pub const API_STEP_TAKE_KEY: &str = "take-key";
@@ -225,8 +245,8 @@ pub const API_STEP_IDENTIFY: &str = "identify";
 /// The step that charges the product's limit and quota, and counts the request.
 pub const API_STEP_CHARGE: &str = "charge";
 
-/// A header name in lower case, with `-` for each character that is no letter or digit. Names with the same folded name are one
-/// header to many applications: CGI and WSGI read `x_user` as `x-user`, and PHP also reads `x.user` so.
+/// A header name in lower case, with `-` for each character that is no letter or digit. Names with the same folded name
+/// are one header to many applications: CGI and WSGI read `x_user` as `x-user`, and PHP also reads `x.user` so.
 pub fn fold_header_name(name: &str) -> Cow<'_, str> {
     if name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')) {
         return Cow::Borrowed(name);
@@ -245,8 +265,8 @@ pub fn api_shard(namespace: &str, first_byte: u8) -> String {
     format!("{API_SHARD_PREFIX}{namespace}:{}", first_byte % API_SHARDS)
 }
 
-/// The name that the instances of a workload share. It lacks the random suffix of a pod or of `meshstore run`, and the one
-/// that a `Deployment` or `CronJob` puts before that.
+/// The name that the instances of a workload share. It lacks the random suffix of a pod or of `meshstore run`, and the
+/// one that a `Deployment` or `CronJob` puts before that.
 pub fn workload_name(instance: &str) -> &str {
     let is_random = |suffix: &str| suffix.bytes().all(|byte| SUFFIX_ALPHABET.contains(&byte));
     let Some((owner, _)) = instance.rsplit_once('-').filter(|(_, suffix)| suffix.len() == 5 && is_random(suffix))

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-/// The prefix of all addresses of a host: its IPv4 address, or the /64 prefix of an IPv6 address, which a host usually has
-/// for itself. A unique local address (`fc00::/7`) stands alone, because all pods of a node share such a /64.
+/// The prefix of all addresses of a host: its IPv4 address, or the /64 prefix of an IPv6 address, which a host usually
+/// has for itself. A unique local address (`fc00::/7`) stands alone, because all pods of a node share such a /64.
 pub fn host_prefix(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) if !address.is_unique_local() => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -21,8 +21,8 @@ pub fn ip_of_host(host: &str) -> Option<IpAddr> {
     host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host).parse().ok()
 }
 
-/// The range around a pod's address or a cluster IP that sidecars load by on-demand xDS, such as `10.244.*` or `fd00:244::/56`.
-/// In both families, it spans the usual pod networks of 256 nodes.
+/// The range around a pod's address or a cluster IP that sidecars load by on-demand xDS, such as `10.244.*` or
+/// `fd00:244::/56`. In both families, it spans the usual pod networks of 256 nodes.
 pub fn on_demand_range(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => {

@@ -10,13 +10,16 @@ use crate::names::INBOUND_SOURCE;
 
 /// The user and group of the proxy in a pod. Its connections are not redirected. Source: Istio.
 pub const PROXY_UID: u32 = 1337;
-/// The users of the proxies that the node agent runs. Each proxy has its own user, so that it can neither signal nor trace another proxy.
-/// systemd leaves this range unused, and it is above the ranges that the kubelet gives to user namespaces.
+/// The users of the proxies that the node agent runs. Each proxy has its own user, so that it can neither signal nor
+/// trace another proxy. systemd leaves this range unused, and it is above the ranges that the kubelet gives to user
+/// namespaces.
 pub const NODE_PROXY_UIDS: RangeInclusive<u32> = 0x7800_0000..=0x78ff_ffff;
 /// The source address that an application sees on its proxy's IPv6 connections. Source: Istio.
-/// The proxy connects from `::1`, which many databases trust, and the pod's nftables rules replace that address by this one.
+/// The proxy connects from `::1`, which many databases trust, and the pod's nftables rules replace that address by this
+/// one.
 pub const INBOUND_SOURCE_V6: Ipv6Addr = Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6);
-/// The first 96 bits of the virtual IPs in a pod without IPv4. The other 32 bits are the IPv4 virtual IP. Istio uses the same range.
+/// The first 96 bits of the virtual IPs in a pod without IPv4. The other 32 bits are the IPv4 virtual IP. Istio uses
+/// the same range.
 pub const VIRTUAL_IPV6_PREFIX: Ipv6Addr = Ipv6Addr::new(0x2001, 2, 0, 0, 0, 0, 0, 0);
 /// The port to which the application's outbound connections are redirected.
 pub const OUTBOUND_PORT: u16 = 15_001;
@@ -28,11 +31,13 @@ pub const DNS_PORT: u16 = 15_053;
 pub const ADMIN_PORT: u16 = 15_000;
 /// The port on which the proxy serves the kubelet, in plaintext. It is not redirected.
 pub const STATUS_PORT: u16 = 15_021;
-/// No socket listens here. The pod's nftables rules redirect it to the [`STATUS_PORT`], so a connection shows that they exist.
+/// No socket listens here. The pod's nftables rules redirect it to the [`STATUS_PORT`], so a connection shows that they
+/// exist.
 pub const REDIRECT_PROBE_ADDRESS: SocketAddrV4 = SocketAddrV4::new(INBOUND_SOURCE, OUTBOUND_PORT);
 /// On the [`STATUS_PORT`]: 200 once the proxy has its configuration, and a sidecar has seen the pod's redirection work.
 pub const READY_PATH: &str = "/ready";
-/// On the [`STATUS_PORT`], for clients on loopback: why the proxy gets no certificate or reaches no server. The body is empty otherwise.
+/// On the [`STATUS_PORT`], for clients on loopback: why the proxy gets no certificate or reaches no server. The body is
+/// empty otherwise.
 pub const LAST_ERROR_PATH: &str = "/last-error";
 /// On the [`STATUS_PORT`], followed by a name: runs that probe of the application.
 pub const PROBE_PATH: &str = "/probes/";
@@ -45,17 +50,19 @@ pub const PRE_STOP_DELAY: Duration = Duration::from_secs(1);
 
 /// The source and the destination of a sidecar's connection that is to reach the application from the address `caller`.
 ///
-/// A process without privileges cannot send from a foreign address, but it may use all of 127.0.0.0/8. So the source carries the
-/// caller's first octet, and the destination carries the other three. The pod's nftables rules put them together again.
+/// A process without privileges cannot send from a foreign address, but it may use all of 127.0.0.0/8. So the source
+/// carries the caller's first octet, and the destination carries the other three. The pod's nftables rules put them
+/// together again.
 pub fn encode_caller(caller: Ipv4Addr) -> [Ipv4Addr; 2] {
     let [first, second, third, fourth] = caller.octets();
     [Ipv4Addr::new(127, 7, 0, first), Ipv4Addr::new(127, second, third, fourth)]
 }
 
-/// A proxy of the node agent sends a datagram to a port of this address, to say that the application does not listen on that TCP port.
+/// A proxy of the node agent sends a datagram to a port of this address, to say that the application does not listen on
+/// that TCP port.
 ///
-/// The pod's nftables rules then refuse connections to the port, so that the kubelet's TCP probe fails. A process without privileges
-/// cannot change the rules, but a rule can update a set when it matches a packet.
+/// The pod's nftables rules then refuse connections to the port, so that the kubelet's TCP probe fails. A process
+/// without privileges cannot change the rules, but a rule can update a set when it matches a packet.
 pub const PORT_CLOSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 8, 0, 0);
 /// As [`PORT_CLOSED_ADDRESS`], to say that the application listens.
 pub const PORT_OPEN_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 8, 0, 1);
@@ -73,10 +80,11 @@ pub const UID_LABEL: &str = "meshstore.io/pod-uid";
 pub const NAME_LABEL: &str = "meshstore.io/pod-name";
 /// The label of a pod's `WorkloadEntry` and of its certificates that has its node.
 pub const NODE_LABEL: &str = "meshstore.io/pod-node";
-/// The label of a dual-stack pod's `WorkloadEntry` that has its address of the other family. A label cannot have colons, so dashes
-/// replace them. The metadata of the pod's endpoints has the unchanged address under the same key.
+/// The label of a dual-stack pod's `WorkloadEntry` that has its address of the other family. A label cannot have
+/// colons, so dashes replace them. The metadata of the pod's endpoints has the unchanged address under the same key.
 pub const SECOND_ADDRESS_LABEL: &str = "meshstore.io/pod-second-address";
-/// The label of the `WorkloadEntry` of a pod that is not ready: [`UNREADY`], [`TERMINATING`] or [`TERMINATING_UNREADY`].
+/// The label of the `WorkloadEntry` of a pod that is not ready: [`UNREADY`], [`TERMINATING`] or
+/// [`TERMINATING_UNREADY`].
 pub const STATE_LABEL: &str = "meshstore.io/pod-state";
 /// See [`STATE_LABEL`].
 pub const UNREADY: &str = "unready";
@@ -101,7 +109,8 @@ const NAME_LENGTH_MAX: usize = 253;
 /// The label of the pods and other objects that run a Gateway.
 pub const MANAGED_LABEL: &str = "meshstore.io/managed-gateway";
 
-/// The name of a pod's `WorkloadEntry`. As for a registered workload it is `NAME.SERVICE_ACCOUNT`, unless that is too long.
+/// The name of a pod's `WorkloadEntry`. As for a registered workload it is `NAME.SERVICE_ACCOUNT`, unless that is too
+/// long.
 pub fn entry_name(pod: &str, service_account: &str) -> String {
     let name = format!("{pod}.{service_account}");
     if name.len() <= NAME_LENGTH_MAX { name } else { pod.to_owned() }

@@ -1,7 +1,9 @@
 //! The token buckets of rate limits and quotas. Times are microseconds of Unix time.
 //!
-//! - A bucket is refilled in steps, as with Envoy's `fill_interval`. So the 21st request within a minute of the first exceeds a limit of 20 a minute.
-//! - The fill intervals of a day or a month follow the calendar, in UTC. Shorter ones begin with a bucket's first request.
+//! - A bucket is refilled in steps, as with Envoy's `fill_interval`. So the 21st request within a minute of the first
+//!   exceeds a limit of 20 a minute.
+//! - The fill intervals of a day or a month follow the calendar, in UTC. Shorter ones begin with a bucket's first
+//!   request.
 //! - A bucket counts what was used, not what is left. So another [`Rate`] does not refill it.
 
 use std::{
@@ -68,7 +70,8 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// `burst` is the size of the bucket: 0 for `requests`, which it always is for a day or a month. `None` without requests.
+    /// `burst` is the size of the bucket: 0 for `requests`, which it always is for a day or a month. `None` without
+    /// requests.
     pub fn new(requests: u64, per: Period, burst: u64) -> Option<Self> {
         let burst = if burst == 0 || per.micros().is_none() { requests } else { burst };
         (requests > 0).then_some(Self { requests, per, burst })
@@ -99,7 +102,8 @@ impl Rate {
         self.per.micros().is_none()
     }
 
-    /// The time between two refills, unless it is a quota. A bucket that is smaller than `requests` is refilled more often.
+    /// The time between two refills, unless it is a quota. A bucket that is smaller than `requests` is refilled more
+    /// often.
     pub fn interval(self) -> Option<Duration> {
         self.interval_micros().map(Duration::from_micros)
     }
@@ -192,7 +196,8 @@ impl Bucket {
     }
 }
 
-/// Names a bucket among those of its limit. It is a digest, so that its size is fixed and it reveals no header or address.
+/// Names a bucket among those of its limit. It is a digest, so that its size is fixed and it reveals no header or
+/// address.
 pub type BucketKey = [u8; 16];
 
 /// The buckets of one limit that are not full.
@@ -210,8 +215,8 @@ impl Buckets {
         self.0.iter().map(|(key, bucket)| (*key, *bucket))
     }
 
-    /// Stores a bucket. Beyond `max` buckets, the half with the fewest used tokens is evicted. So a flood of new keys does not
-    /// refill the bucket of a heavy user.
+    /// Stores a bucket. Beyond `max` buckets, the half with the fewest used tokens is evicted. So a flood of new keys
+    /// does not refill the bucket of a heavy user.
     pub fn insert(&mut self, key: BucketKey, bucket: Bucket, max: usize, now: u64) {
         if self.0.len() >= max.max(2) && !self.0.contains_key(&key) {
             let mut all: Vec<_> = self.0.drain().filter(|(_, bucket)| bucket.full_at > now).collect();

@@ -26,7 +26,8 @@ const TEXT_BYTES_MAX: usize = 2_048;
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of repetitions of one subexpression, with those of the groups around it. Source: RE2's `kMaxRepeat`.
 const REPEATS_MAX: u32 = 1_000;
-/// A replacement can reference the capture groups up to this one. Later ones do not capture, since each takes memory in every NFA state.
+/// A replacement can reference the capture groups up to this one. Later ones do not capture, since each takes memory in
+/// every NFA state.
 const GROUPS_MAX: u32 = 9;
 /// The lazy DFA of a substitution, bytes.
 const SUBSTITUTION_DFA_BYTES: usize = 32 << 10;
@@ -48,10 +49,12 @@ pub fn full_match_regex(expression: &str) -> Result<Regex, RegexError> {
     build(&mut RegexBuilder::new(&translate(expression)?.anchored()))
 }
 
-/// An upper bound of the memory of [`full_match_regex`] with all states of its DFA, bytes. 0 if the expression is invalid.
+/// An upper bound of the memory of [`full_match_regex`] with all states of its DFA, bytes. 0 if the expression is
+/// invalid.
 ///
-/// `None` if the DFA is too large, as that of `[ab]*a[ab]{20}`. Such an expression takes about a hundred times longer per byte.
-/// Also `None` if it ignores case and has a large Unicode class: compiling that folds up to a million characters, one by one.
+/// `None` if the DFA is too large, as that of `[ab]*a[ab]{20}`. Such an expression takes about a hundred times longer
+/// per byte. Also `None` if it ignores case and has a large Unicode class: compiling that folds up to a million
+/// characters, one by one.
 pub fn regex_bytes(expression: &str) -> Option<usize> {
     let Ok(translation) = translate(expression) else { return Some(0) };
     if translation.is_slow_to_compile() {
@@ -120,7 +123,8 @@ impl Substitution {
         Ok(Self { pattern, steps_per_byte: translation.size, replacement })
     }
 
-    /// The text with all matches replaced. `None` if that could take more than `steps_max` steps, or add more than `bytes_max` bytes.
+    /// The text with all matches replaced. `None` if that could take more than `steps_max` steps, or add more than
+    /// `bytes_max` bytes.
     pub fn apply<'a>(&self, text: &'a [u8], steps_max: usize, bytes_max: usize) -> Option<Cow<'a, [u8]>> {
         // Each search may read the whole rest, so all of them take quadratic time: `.*[^a]|a` in `aaa…`.
         let search = |start: usize| (text.len() - start).saturating_mul(self.steps_per_byte);

@@ -14,7 +14,8 @@ pub struct Release {
 impl Release {
     /// The first release. No release reads the data of an earlier build, or runs in a cluster with one.
     pub const FIRST: Self = Self::new(0, 4);
-    /// This binary's release. Formats that the previous release cannot read are used once the cluster version is this one.
+    /// This binary's release. Formats that the previous release cannot read are used once the cluster version is this
+    /// one.
     pub const CURRENT: Self = Self::FIRST;
 
     /// The release `major.minor`.

@@ -1,7 +1,7 @@
 //! The one list of the headers and query parameters that carry credentials.
 //!
-//! Taps, access logs and spans apply it to requests. The crate `resources` applies it to the configuration, where it decides what
-//! is redacted, what is encrypted at rest, and what a rollback does not replace.
+//! Taps, access logs and spans apply it to requests. The crate `resources` applies it to the configuration, where it
+//! decides what is redacted, what is encrypted at rest, and what a rollback does not replace.
 
 /// What is shown instead of a secret. It is not valid base64.
 pub const REDACTED: &str = "(redacted)";

@@ -1,11 +1,13 @@
-//! The signals that proxies of the mesh send each other, beyond TLS and HTTP. `docs/reference/sidecar-protocol.md` specifies them.
+//! The signals that proxies of the mesh send each other, beyond TLS and HTTP. `docs/reference/sidecar-protocol.md`
+//! specifies them.
 //!
-//! This is version 1. A signal never changes its meaning: a later version adds a signal with a new name or value, which a proxy of
-//! version 1 ignores.
+//! This is version 1. A signal never changes its meaning: a later version adds a signal with a new name or value, which
+//! a proxy of version 1 ignores.
 
 /// The ALPN protocol of a TCP connection that begins with the caller's peer metadata.
 pub const PEER_METADATA_ALPN: &[u8] = b"meshstore-peer-metadata/1";
-/// The start of the ALPN protocol of an HTTP connection that begins with the peer metadata. The version of HTTP follows.
+/// The start of the ALPN protocol of an HTTP connection that begins with the peer metadata. The version of HTTP
+/// follows.
 pub const PEER_METADATA_ALPN_PREFIX: &[u8] = b"meshstore-peer-metadata/1+";
 /// The ALPN protocol of a connection that renews the authentication of another connection.
 pub const REAUTHENTICATION_ALPN: &[u8] = b"meshstore-reauth/1";
@@ -22,5 +24,6 @@ pub const HOPS_HEADER: &str = "x-meshstore-hops";
 
 /// The start of the SNI that proxies send with the mesh's mutual TLS. Source: Istio.
 pub const MESH_SNI_PREFIX: &str = "outbound_.";
-/// The application protocol that our TLS inspector gives to TLS which no proxy has started, for filter chains to match on.
+/// The application protocol that our TLS inspector gives to TLS which no proxy has started, for filter chains to match
+/// on.
 pub const APPLICATION_TLS: &str = "meshstore-application-tls";

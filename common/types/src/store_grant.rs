@@ -1,7 +1,8 @@
 //! A `StoreGrant` as the store enforces it.
 //!
-//! The control plane writes this form below [`KEY_PREFIX`], in the transaction that stores the resource. The store reads it when it
-//! applies that transaction. So a grant takes effect at one point of the log, and snapshots and backups contain it like any other key.
+//! The control plane writes this form below [`KEY_PREFIX`], in the transaction that stores the resource. The store
+//! reads it when it applies that transaction. So a grant takes effect at one point of the log, and snapshots and
+//! backups contain it like any other key.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +24,8 @@ pub struct Grant {
     pub limits: GrantLimits,
 }
 
-/// The limits of a grant. Only `bytes` is shared. Each service account has the other limits to itself, so that it cannot exhaust
-/// them for another one.
+/// The limits of a grant. Only `bytes` is shared. Each service account has the other limits to itself, so that it
+/// cannot exhaust them for another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GrantLimits {
     /// The size of the live keys and values with the prefix.

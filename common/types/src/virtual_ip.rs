@@ -1,6 +1,7 @@
 //! The virtual IPs that sidecars give to the names of the mesh.
 //!
-//! An address is derived from its name alone. So applications can pass it on or store it, and the control plane can tell whose it is.
+//! An address is derived from its name alone. So applications can pass it on or store it, and the control plane can
+//! tell whose it is.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

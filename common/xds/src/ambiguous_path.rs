@@ -1,11 +1,13 @@
 //! Paths that servers interpret differently, even after normalization.
 //!
-//! nginx decodes `%2F` and merges slashes, Tomcat removes `;parameters`, and GitLab needs `%2F` to be data. The proxy does not know its
-//! server, and must not change such a path. So a path matcher has a third result, "depends on the server", on which access control fails closed.
+//! nginx decodes `%2F` and merges slashes, Tomcat removes `;parameters`, and GitLab needs `%2F` to be data. The proxy
+//! does not know its server, and must not change such a path. So a path matcher has a third result, "depends on the
+//! server", on which access control fails closed.
 
 use std::sync::{Arc, OnceLock};
 
-/// What a path may have both literally and percent-encoded, other than slashes. Most servers decode it before they route.
+/// What a path may have both literally and percent-encoded, other than slashes. Most servers decode it before they
+/// route.
 pub(crate) const RESERVED: &[u8] = b"!$&'()*+,;=:@[]\"<>^`|";
 /// Bounds the memory of a request. A path whose interpretations need more may be any path.
 const DECODED_BYTES_MAX: usize = 64 << 10;
@@ -75,7 +77,8 @@ pub(crate) fn has_traversal(path: &str) -> bool {
         && strip_parameters(&decode_slashes(&decode(path, b".;"))).split('/').any(|segment| segment == "..")
 }
 
-/// Whether all reverse proxies resolve an original path as normalization does. For nginx, `/admin\x` and `/x/..;/admin/x` are not below `/admin/`.
+/// Whether all reverse proxies resolve an original path as normalization does. For nginx, `/admin\x` and
+/// `/x/..;/admin/x` are not below `/admin/`.
 pub(crate) fn resolves_unambiguously(original: &str) -> bool {
     // Both merge leading slashes.
     let path = format!("/{}", decode(original.trim_start_matches('/'), b"."));
@@ -108,7 +111,8 @@ pub(crate) fn strip_parameters(path: &str) -> String {
     path.split('/').filter_map(|segment| segment.split(';').next()).collect::<Vec<_>>().join("/")
 }
 
-/// In PCRE and in Python, `$` also matches before a final newline. So nginx and Starlette route `/admin%0A` as `/admin`.
+/// In PCRE and in Python, `$` also matches before a final newline. So nginx and Starlette route `/admin%0A` as
+/// `/admin`.
 fn strip_newline(path: &str) -> String {
     path.strip_suffix("%0A").unwrap_or(path).to_owned()
 }

@@ -1,10 +1,15 @@
 //! API products at a gateway: which client a request belongs to, and whether one of its products has the operation.
 //!
-//! - A host that no product names is untouched, but for two headers that only the gateway sets. On the others, a request needs an anonymous operation, or a client with a product for it.
-//! - While a product is enforced, an authority with unusual characters is denied. An application could read it as a product's host.
-//! - As in OpenAPI, a concrete path wins: a parameter does not match where another product of the namespace has a literal.
-//! - An editor's product authorizes no client for a host that another namespace protects, unless an administrator has granted that host.
-//! - A *confined* product applies only if its namespace is among the `namespaces` of a request: those of its route and its gateway.
+//! - A host that no product names is untouched, but for two headers that only the gateway sets. On the others, a
+//!   request needs an anonymous operation, or a client with a product for it.
+//! - While a product is enforced, an authority with unusual characters is denied. An application could read it as a
+//!   product's host.
+//! - As in OpenAPI, a concrete path wins: a parameter does not match where another product of the namespace has a
+//!   literal.
+//! - An editor's product authorizes no client for a host that another namespace protects, unless an administrator has
+//!   granted that host.
+//! - A *confined* product applies only if its namespace is among the `namespaces` of a request: those of its route and
+//!   its gateway.
 //! - The API key is stripped from the request before anything is logged. Only its digest stays, in the extensions.
 //! - An unknown key costs one hash and some lookups, and no call to the control plane.
 //!
@@ -59,12 +64,13 @@ pub type Secrets = HashMap<Arc<str>, SecretContent>;
 #[derive(Clone, Copy, Debug)]
 pub struct CredentialExpiry(pub SystemTime);
 
-/// Stored in the extensions of a request in place of its API keys. A product accepts only a key from one of its own locations.
+/// Stored in the extensions of a request in place of its API keys. A product accepts only a key from one of its own
+/// locations.
 #[derive(Clone, Debug, Hash)]
 pub struct PresentedKeys(Vec<(KeyLocation, Credential)>);
 
-/// Stored in the extensions of an allowed request to a product's host: the headers that may have a credential. The response
-/// varies by them, also if this request has none. A key in the query is part of a cache's key anyway.
+/// Stored in the extensions of an allowed request to a product's host: the headers that may have a credential. The
+/// response varies by them, also if this request has none. A key in the query is part of a cache's key anyway.
 #[derive(Clone, Debug)]
 pub struct CredentialHeaders(pub Vec<HeaderName>);
 
@@ -217,7 +223,8 @@ impl ApiProducts {
             .collect()
     }
 
-    /// How many of the products [`Self::of_host`] decide. A name whose enforced products have no operations shadows less specific wildcards.
+    /// How many of the products [`Self::of_host`] decide. A name whose enforced products have no operations shadows
+    /// less specific wildcards.
     fn deciding_count(&self, head: &RequestHead, namespaces: &[&str]) -> usize {
         let mut count = 0;
         for products in self.by_specificity(head) {
@@ -260,8 +267,8 @@ impl ApiProducts {
         }
     }
 
-    /// Authorizes a normalized request, after [`Self::take_key`] and the JWT filter. Returns what it costs. If its client is known,
-    /// it gets an [`ApiCall`] as an extension. It may get a [`CredentialExpiry`], too.
+    /// Authorizes a normalized request, after [`Self::take_key`] and the JWT filter. Returns what it costs. If its
+    /// client is known, it gets an [`ApiCall`] as an extension. It may get a [`CredentialExpiry`], too.
     ///
     /// # Errors
     /// The response to a denied request.
@@ -304,7 +311,8 @@ impl ApiProducts {
         head.extensions.insert(Claims(Arc::new(claims)));
     }
 
-    /// The locations and digests of the keys that [`Self::take_key`] has found, for a later check of an Envoy's request.
+    /// The locations and digests of the keys that [`Self::take_key`] has found, for a later check of an Envoy's
+    /// request.
     pub fn export_keys(head: &RequestHead) -> Option<String> {
         head.extensions.get::<PresentedKeys>()?.export()
     }
@@ -345,7 +353,8 @@ pub(crate) fn authority(head: &RequestHead) -> &[u8] {
     head.uri.authority().map(|authority| authority.as_str().as_bytes()).or_else(header).unwrap_or_default()
 }
 
-/// The client of a denied request, if it is known. Otherwise an enforced product of the host, preferably one with the operation.
+/// The client of a denied request, if it is known. Otherwise an enforced product of the host, preferably one with the
+/// operation.
 fn source_of_denial(products: &[&Product], head: &RequestHead) -> Option<String> {
     if let Some(call) = head.extensions.get::<ApiCall>() {
         return Some(format!("ApiClient {}", call.qualified_client()));
@@ -408,7 +417,8 @@ fn decide(products: &[&Product], head: &mut RequestHead, secrets: &Secrets) -> R
     Ok(Vec::new())
 }
 
-/// Finds the client that has one of the `matched` operations, and names it in the request. Returns what the operation costs.
+/// Finds the client that has one of the `matched` operations, and names it in the request. Returns what the operation
+/// costs.
 fn identify(
     products: &[&Product],
     matched: &[Option<&Operation>],

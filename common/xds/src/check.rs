@@ -108,7 +108,8 @@ fn check_command(text: &str) -> Result<&str, CheckError> {
     }
 }
 
-/// Checks an expression in CEL, such as `response.code >= 400`: its syntax and depth, and the names of attributes and functions.
+/// Checks an expression in CEL, such as `response.code >= 400`: its syntax and depth, and the names of attributes and
+/// functions.
 pub fn check_expression(text: &str) -> Result<(), CheckError> {
     if text.trim().is_empty() || text.len() > BYTES_MAX {
         return Err(CheckError::new(format!("an expression must have 1 to {BYTES_MAX} bytes"), ""));

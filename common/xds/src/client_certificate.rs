@@ -25,8 +25,8 @@ impl ClientCertificate {
         (!chain.is_empty()).then(|| Self { chain: chain.into(), principals: Arc::default() })
     }
 
-    /// Lets policies match the names of this certificate, which a gateway has verified by its own CAs: the URI SANs, else the DNS
-    /// SANs, else the subject, as in Envoy. `is_trusted` drops names that those CAs cannot assert.
+    /// Lets policies match the names of this certificate, which a gateway has verified by its own CAs: the URI SANs,
+    /// else the DNS SANs, else the subject, as in Envoy. `is_trusted` drops names that those CAs cannot assert.
     pub fn set_verified(&mut self, is_trusted: impl Fn(&str) -> bool) {
         let names =
             [self.uri_sans(), self.dns_sans(), vec![self.subject()]].into_iter().find(|names| !names.is_empty());

@@ -496,7 +496,8 @@ impl EndpointConfig {
         self.app_port.unwrap_or(self.address.port())
     }
 
-    /// Its DNS name below its host: the [`Self::hostname`], else the workload's name, else as in Kubernetes its address with dashes.
+    /// Its DNS name below its host: the [`Self::hostname`], else the workload's name, else as in Kubernetes its address
+    /// with dashes.
     pub fn instance_name(&self) -> Cow<'_, str> {
         if let Some(hostname) = &self.hostname {
             return hostname.into();

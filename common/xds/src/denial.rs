@@ -1,7 +1,8 @@
 //! Why a filter denies a request, and which resource has configured that filter.
 //!
 //! Access logs, `meshstore mesh tap` and `meshstore mesh explain` show a denial. The client never sees it.
-//! Envoy's filters have no field for a source. So the control plane puts it into the names of rules, and this module reads those names.
+//! Envoy's filters have no field for a source. So the control plane puts it into the names of rules, and this module
+//! reads those names.
 
 use std::sync::Arc;
 
@@ -85,7 +86,8 @@ pub fn provider_of_rule(rule: &str) -> Option<&str> {
     Some(rule.split_once("istio-ext-authz-")?.1.rsplit_once("-ns[")?.0)
 }
 
-/// The resource that has the rate limit with this ID. An ID begins with `TYPE/NAMESPACE/NAME`. `None` for an unknown type.
+/// The resource that has the rate limit with this ID. An ID begins with `TYPE/NAMESPACE/NAME`. `None` for an unknown
+/// type.
 pub fn source_of_limit(id: &str) -> Option<String> {
     let mut parts = id.split('/');
     let kind = match parts.next()? {

@@ -1,5 +1,5 @@
-//! Evaluates a listener's routes and filters for a request or connection without a running proxy, for `meshstore mesh explain`
-//! and `meshstore mesh plan`.
+//! Evaluates a listener's routes and filters for a request or connection without a running proxy, for
+//! `meshstore mesh explain` and `meshstore mesh plan`.
 //!
 //! - External authorization services are not called, no token is taken from a rate limit, and no fault is injected.
 //! - Scripts are named, and never run. So later filters see the request without the changes of a script.

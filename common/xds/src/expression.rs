@@ -25,7 +25,8 @@ static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()
 
 /// The deepest syntax tree. Source: the recursion limit of Envoy's CEL parser.
 const DEPTH_MAX: u16 = 32;
-/// The parser limits nesting, but not the length of a chain such as `1+1+…`. This many operators take less than 1 MiB of its stack.
+/// The parser limits nesting, but not the length of a chain such as `1+1+…`. This many operators take less than 1 MiB
+/// of its stack.
 const OPERATORS_MAX: usize = 512;
 /// The largest compiled pattern of `matches`. The interpreter compiles the pattern in each evaluation.
 const PATTERN_BYTES_MAX: usize = 256 << 10;

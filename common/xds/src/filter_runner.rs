@@ -1,11 +1,12 @@
 //! Runs the filters of a request, and enforces their decisions.
 //!
-//! A new request, the recheck of an open stream and `meshstore mesh explain` all use this runner. They differ only in their [`Effects`].
+//! A new request, the recheck of an open stream and `meshstore mesh explain` all use this runner. They differ only in
+//! their [`Effects`].
 //!
 //! - No other module interprets a [`Decision`].
 //! - A request whose filters all continue needs no future.
-//! - Rate limits take their tokens after the last filter, so that a request which a policy denies costs none. They take them
-//!   earlier if a filter checks credentials, because they have to count wrong guesses.
+//! - Rate limits take their tokens after the last filter, so that a request which a policy denies costs none. They take
+//!   them earlier if a filter checks credentials, because they have to count wrong guesses.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -25,13 +26,15 @@ pub struct FilterContext<'a, P> {
     pub route: Option<&'a Route>,
     /// Filters may change it.
     pub request: FilterRequest<'a>,
-    /// The runner calls it before each filter. It may apply the filter's header operations, and returns whether the filter runs.
+    /// The runner calls it before each filter. It may apply the filter's header operations, and returns whether the
+    /// filter runs.
     pub prepare: P,
 }
 
 /// The work that filters ask for, and cannot do themselves.
 ///
-/// No method has a default. So a new effect does not compile until it is also decided for open streams and for `explain`.
+/// No method has a default. So a new effect does not compile until it is also decided for open streams and for
+/// `explain`.
 pub trait Effects {
     /// Why the request stops.
     type Error: From<Box<LocalReply>>;
@@ -114,7 +117,8 @@ impl FilterRun {
                     effects.delay(time).await;
                     pending = Some(*next);
                 }
-                // Unlike in Envoy, a request without a route is checked too. A later filter may find one, such as a route for JWT claims.
+                // Unlike in Envoy, a request without a route is checked too. A later filter may find one, such as a
+                // route for JWT claims.
                 Decision::ExtAuthz(check) => {
                     take_tokens(effects, &mut charges).await?;
                     pending = Some(effects.call_authorizer(&check).await?);
@@ -135,7 +139,8 @@ impl FilterRun {
                     }
                 },
                 Decision::RateLimits(limits) => {
-                    // These charges come before those of API products, so that a request beyond a rate limit takes no lease of a quota.
+                    // These charges come before those of API products, so that a request beyond a rate limit takes no
+                    // lease of a quota.
                     charges.splice(..0, effects.charges(&limits));
                 }
                 Decision::ClientLimits(limits) => {
@@ -150,7 +155,8 @@ impl FilterRun {
     }
 }
 
-/// Runs the filters from `position` on, until one decides more than that the request continues. `None` after the last filter.
+/// Runs the filters from `position` on, until one decides more than that the request continues. `None` after the last
+/// filter.
 fn next_decision(effects: &mut impl Effects, position: &mut usize) -> Option<Decision> {
     let FilterContext { config, route, mut request, mut prepare } = effects.context();
     for filter in config.filters.of_route(route.map(|route| &route.filters)).skip(*position) {
@@ -169,7 +175,8 @@ fn next_decision(effects: &mut impl Effects, position: &mut usize) -> Option<Dec
     None
 }
 
-/// The resource that has configured the filter before `position`. `None` for a listener's filter, which names its own sources.
+/// The resource that has configured the filter before `position`. `None` for a listener's filter, which names its own
+/// sources.
 fn source_of_last_filter(effects: &mut impl Effects, position: usize) -> Option<String> {
     let FilterContext { config, route, .. } = effects.context();
     let route = route?;

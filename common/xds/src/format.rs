@@ -19,8 +19,8 @@ use super::{
     wire::{XdsError, inline, reject_unread_fields},
 };
 
-/// The most that one format, one set of header mutations or one rewrite copies from a request. A short format can repeat a long header
-/// thousands of times.
+/// The most that one format, one set of header mutations or one rewrite copies from a request. A short format can
+/// repeat a long header thousands of times.
 pub const EXPANDED_BYTES_MAX: usize = 256 << 10;
 
 /// A string with operators.
@@ -113,7 +113,8 @@ impl Format {
         text
     }
 
-    /// The text for a record, as a URL. Within the query, values are percent-encoded, so that a client cannot add a parameter.
+    /// The text for a record, as a URL. Within the query, values are percent-encoded, so that a client cannot add a
+    /// parameter.
     pub(crate) fn url(&self, record: &StreamInfo) -> String {
         const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
         let mut budget = EXPANDED_BYTES_MAX;
@@ -156,7 +157,8 @@ pub(crate) struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// Parses `NAME%`, `NAME(ARGUMENTS)%` or `NAME(ARGUMENTS):LENGTH%`. Returns what follows, too. `None` if it is malformed.
+    /// Parses `NAME%`, `NAME(ARGUMENTS)%` or `NAME(ARGUMENTS):LENGTH%`. Returns what follows, too. `None` if it is
+    /// malformed.
     pub(crate) fn parse(text: &'a str) -> Option<(Self, &'a str)> {
         let end = text.find(|c: char| !c.is_ascii_uppercase() && !c.is_ascii_digit() && c != '_')?;
         let (name, mut rest) = text.split_at(end);

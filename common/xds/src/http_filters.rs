@@ -91,7 +91,8 @@ pub trait HttpFilter: Debug + Send + Sync {
     /// Declares the request headers that it sets or decides by, so that no client can forge them.
     fn reserve_headers(&self, _sanitizer: &mut Sanitizer) {}
 
-    /// Removes credentials from a gateway's request, so that they are not logged. This comes first, before normalization.
+    /// Removes credentials from a gateway's request, so that they are not logged. This comes first, before
+    /// normalization.
     fn take_credentials(&self, _head: &mut RequestHead, _find_namespace: &FindNamespace<'_>) {}
 
     /// The claims of the first JWT that it would verify. They are not verified yet, so they must allow nothing.

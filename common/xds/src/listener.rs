@@ -157,8 +157,8 @@ pub struct HttpConfig {
     /// Envoy's `use_remote_address`: requests come from outside the mesh, so the proxy appends its peer to
     /// `x-forwarded-for`.
     pub is_edge_proxy: bool,
-    /// The number of proxies in front of this one whose `x-forwarded-for` entries are trusted. Unlike in Envoy, it counts the peer
-    /// on an inbound listener too, so that 0 trusts no workload.
+    /// The number of proxies in front of this one whose `x-forwarded-for` entries are trusted. Unlike in Envoy, it
+    /// counts the peer on an inbound listener too, so that 0 trusts no workload.
     pub xff_num_trusted_hops: u32,
     /// How a gateway derives the URL that the client has used.
     pub public_url: PublicUrlRules,
@@ -277,7 +277,8 @@ impl ListenerConfig {
         Ok(listener)
     }
 
-    /// The listener with only the chains for a destination port. As in Envoy, these are the chains that name it, if there are any.
+    /// The listener with only the chains for a destination port. As in Envoy, these are the chains that name it, if
+    /// there are any.
     pub fn for_port(&self, port: u16) -> &Self {
         self.by_port.get(&Some(u32::from(port))).or_else(|| self.by_port.get(&None)).unwrap_or(self)
     }
@@ -548,20 +549,20 @@ impl HttpConfig {
         Ok(config)
     }
 
-    /// Whether policies protect it, as they do a sidecar's inbound ports and gateways. Otherwise it carries the workload's
-    /// own requests.
+    /// Whether policies protect it, as they do a sidecar's inbound ports and gateways. Otherwise it carries the
+    /// workload's own requests.
     pub fn is_inbound_or_gateway(&self) -> bool {
         self.direction == Direction::Inbound || self.is_edge_proxy
     }
 
-    /// Whether the endpoint of `route` gets the path that the client has sent. If a route or filter decides by the normalized path,
-    /// the endpoint must get that, since it might interpret the original differently.
+    /// Whether the endpoint of `route` gets the path that the client has sent. If a route or filter decides by the
+    /// normalized path, the endpoint must get that, since it might interpret the original differently.
     pub fn forwards_original_path(&self, route: &Route) -> bool {
         self.normalizes_internally && !route.depends_on_path && !self.filters_read_path(route)
     }
 
-    /// Whether the endpoint gets the original path because the route asks for that, as GitLab and `RabbitMQ` need for `%2F`. A path
-    /// with a `..` segment stays normalized, and so does every path that a policy reads.
+    /// Whether the endpoint gets the original path because the route asks for that, as GitLab and `RabbitMQ` need for
+    /// `%2F`. A path with a `..` segment stays normalized, and so does every path that a policy reads.
     pub fn keeps_spelling(&self, route: &Route, original: &OriginalPath) -> bool {
         route.filters.own.as_ref().is_some_and(|own| own.keeps_path_spelling)
             && !original.has_traversal()
@@ -571,8 +572,8 @@ impl HttpConfig {
     /// Checks the path of a normalized request that has passed the filters.
     ///
     /// # Errors
-    /// The route forwards the request, and the endpoint could serve a path that the routes of this gateway do not expose, or that an
-    /// application in front of this sidecar has not seen.
+    /// The route forwards the request, and the endpoint could serve a path that the routes of this gateway do not
+    /// expose, or that an application in front of this sidecar has not seen.
     pub fn check_path(&self, route: &Route, head: &RequestHead) -> Result<(), Malformed> {
         let Action::Forward(forward) = &route.action else { return Ok(()) };
         if self.is_edge_proxy && self.paths.normalize && route.depends_on_path {

@@ -34,8 +34,8 @@ use super::{
     wire::{XdsError, reject_unread_fields},
 };
 
-/// The most steps of finding one request's route, and of rewriting its path: a few milliseconds. A step reads about one byte.
-/// Without a bound, the routes of one namespace could stall a gateway that others share.
+/// The most steps of finding one request's route, and of rewriting its path: a few milliseconds. A step reads about one
+/// byte. Without a bound, the routes of one namespace could stall a gateway that others share.
 pub(crate) const MATCH_STEPS_MAX: usize = 2 << 20;
 /// The steps of visiting a header's value, or a claim.
 pub(crate) const VALUE_STEPS: usize = 8;

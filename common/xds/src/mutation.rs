@@ -1,9 +1,10 @@
 //! Header mutations that routes apply to requests and responses.
 //!
-//! - A value may have command operators, as in access log formats. They see the headers after the removals, and before the
-//!   additions.
+//! - A value may have command operators, as in access log formats. They see the headers after the removals, and before
+//!   the additions.
 //! - An empty value changes nothing, unless the configuration says to keep it.
-//! - If the command operators copy too much, their remaining headers are removed, so that none keeps what the client has sent.
+//! - If the command operators copy too much, their remaining headers are removed, so that none keeps what the client
+//!   has sent.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Normalizes the host and path of a request. Routes and filters see the normalized form, and so do endpoints if either reads the path.
+//! Normalizes the host and path of a request. Routes and filters see the normalized form, and so do endpoints if either
+//! reads the path.
 //!
 //! - Paths are normalized as Envoy does it with `normalize_path`: dot segments are resolved, and letters, digits and
 //!   `-._~` are not escaped. `%2F` and `//` stay, because they can be a part of a name, unless the mesh config says
@@ -89,7 +90,8 @@ pub enum EscapedSlashes {
     Reject,
 }
 
-/// The target of a request as its client has sent it. It is among the request's extensions if normalization has changed the path.
+/// The target of a request as its client has sent it. It is among the request's extensions if normalization has changed
+/// the path.
 #[derive(Clone, Debug)]
 pub struct OriginalPath(Uri);
 
@@ -128,8 +130,8 @@ pub struct RequestRules {
     pub upper_case_methods: bool,
 }
 
-/// Normalizes a request. Afterwards the URI has only a path and a query, unless it is the host of a CONNECT, and one `host`
-/// header holds the authority in lower case.
+/// Normalizes a request. Afterwards the URI has only a path and a query, unless it is the host of a CONNECT, and one
+/// `host` header holds the authority in lower case.
 pub fn normalize(head: &mut RequestHead, rules: RequestRules) -> Result<(), Malformed> {
     if rules.upper_case_methods && head.method.as_str().bytes().any(|byte| byte.is_ascii_lowercase()) {
         return Err(Malformed::Method);
@@ -157,8 +159,8 @@ pub fn normalize(head: &mut RequestHead, rules: RequestRules) -> Result<(), Malf
         return Ok(());
     }
     if let (Cow::Borrowed(_), Some(target)) = (&path, head.uri.path_and_query()) {
-        // As for nearly every request over HTTP/2, only the scheme and the authority have to be removed. Without them, an
-        // empty path no longer reads as `/`.
+        // As for nearly every request over HTTP/2, only the scheme and the authority have to be removed. Without them,
+        // an empty path no longer reads as `/`.
         let relative = Uri::from(target.clone());
         if target.as_str().starts_with('/') && relative.path().starts_with('/') {
             head.uri = relative;

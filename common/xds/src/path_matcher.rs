@@ -27,7 +27,8 @@ impl PathMatcher {
         Ok(Self { literal, decoded: variant(RESERVED)?, upper_case: variant(&[])? })
     }
 
-    /// `None` if the match depends on how the server interprets the path. `%2F` within a wildcard is a match, as in Istio.
+    /// `None` if the match depends on how the server interprets the path. `%2F` within a wildcard is a match, as in
+    /// Istio.
     pub(crate) fn matches(&self, path: &str, ambiguous: Option<&AmbiguousPath>) -> Option<bool> {
         let is_literal_match = self.literal.matches(path.as_bytes());
         let Some(ambiguous) = ambiguous else {

@@ -27,7 +27,8 @@ pub fn is_hidden_header(name: &str) -> bool {
     name.starts_with("grpc-") || name.ends_with("-bin") || [":scheme", "te"].contains(&name)
 }
 
-/// Whether a gRPC server can authorize by a header as a sidecar does. Any caller could forge those that a sidecar sanitizes.
+/// Whether a gRPC server can authorize by a header as a sidecar does. Any caller could forge those that a sidecar
+/// sanitizes.
 pub fn can_authorize_by_header(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let is_sanitized =

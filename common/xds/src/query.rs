@@ -17,8 +17,8 @@ pub(crate) fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     pairs(query).find(|(found, _)| *found == name).map(|(_, value)| value)
 }
 
-/// The target without the parameters of these names, and with `added` pairs after the others. `None` if the result is not
-/// a valid target.
+/// The target without the parameters of these names, and with `added` pairs after the others. `None` if the result is
+/// not a valid target.
 pub(crate) fn with_parameters(uri: &Uri, removed: &[&str], added: &[String]) -> Option<Uri> {
     edited(uri, |name| removed.contains(&name), added)
 }

@@ -66,7 +66,8 @@ impl LimitAttribute {
         matches!(self, Self::Principal | Self::ClientAddress)
     }
 
-    /// The part of a value that counts. A client must not get another bucket by spelling it differently, or by another address of its IPv6 network.
+    /// The part of a value that counts. A client must not get another bucket by spelling it differently, or by another
+    /// address of its IPv6 network.
     pub fn canonical<'a>(&self, value: &'a str) -> Cow<'a, [u8]> {
         match (self, value.parse()) {
             (Self::ClientAddress, Ok(address)) => network_of(address),

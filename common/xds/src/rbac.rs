@@ -68,7 +68,8 @@ enum Condition {
     DestinationPort(u16),
     /// The SNI.
     ServerName(StringMatcher),
-    /// The peer's SPIFFE ID, or a principal (SAN or subject) in the certificate of a gateway's client. Without a matcher, any authenticated peer.
+    /// The peer's SPIFFE ID, or a principal (SAN or subject) in the certificate of a gateway's client. Without a
+    /// matcher, any authenticated peer.
     Identity(Option<StringMatcher>),
     /// A JWT claim.
     Claim(ClaimMatch),
@@ -171,7 +172,8 @@ impl Rules {
             .map(|(name, _)| name.clone())
     }
 
-    /// The policies that may match, in the order of their names, and whether each does so however the server interprets the path.
+    /// The policies that may match, in the order of their names, and whether each does so however the server interprets
+    /// the path.
     pub(crate) fn candidates(&self, input: RbacInput<'_>) -> impl Iterator<Item = (&Arc<str>, bool)> {
         self.policies.iter().filter_map(move |(name, policy)| {
             let matches = policy.decide(input, RecordedAttributes::All);

@@ -22,8 +22,8 @@ pub struct FilterRequest<'a> {
 #[derive(Clone)]
 pub(crate) struct RealClient(pub(crate) IpAddr);
 
-/// Parses an entry of `x-forwarded-for`. Azure's Application Gateway writes it with the client's port (traefik/traefik#11508). Anything
-/// else is `0.0.0.0`.
+/// Parses an entry of `x-forwarded-for`. Azure's Application Gateway writes it with the client's port
+/// (traefik/traefik#11508). Anything else is `0.0.0.0`.
 pub fn forwarded_address(entry: &[u8]) -> IpAddr {
     let entry = str::from_utf8(entry.trim_ascii()).unwrap_or_default();
     let with_port = |_| entry.parse().map(|address: std::net::SocketAddr| address.ip());
@@ -107,7 +107,8 @@ impl LocalReply {
         Self { details: Some(details.into()), denial: Some(Box::new(Denial { reason, source: None })), ..self }
     }
 
-    /// Names the source of a denial that has none yet. The runner does this for the filters that a route has of its own.
+    /// Names the source of a denial that has none yet. The runner does this for the filters that a route has of its
+    /// own.
     #[must_use]
     pub fn with_source(mut self, source: Option<String>) -> Self {
         if let Some(denial) = self.denial.as_mut().filter(|denial| denial.source.is_none()) {

@@ -111,11 +111,13 @@ impl RetryPolicy {
         self.base_interval.saturating_mul(factor).min(self.max_interval)
     }
 
-    /// Whether it may retry a request that was already sent, at least in part. `version` is that of the client's request.
+    /// Whether it may retry a request that was already sent, at least in part. `version` is that of the client's
+    /// request.
     pub fn needs_replay(&self, protocol: Protocol, version: Version) -> bool {
         let is_http1 = protocol == Protocol::Http1 || (protocol == Protocol::Downstream && version != Version::HTTP_2);
         let only_unsent = RetryOn {
-            // A sidecar reports its own connect failure in a response. Only an HTTP/1.1 connection still has the request then.
+            // A sidecar reports its own connect failure in a response. Only an HTTP/1.1 connection still has the
+            // request then.
             connect_failure: self.on.connect_failure && is_http1,
             reset_before_request: self.on.reset_before_request && is_http1,
             // HTTP/1.1 has no streams that could be refused.

@@ -3,7 +3,8 @@
 //! - A table is immutable, and finding a route allocates nothing, unless the path is ambiguous.
 //! - A virtual host with a setting that the proxy does not support is rejected alone. Its last accepted version stays
 //!   active. If there is none, its requests get status 503. All other virtual hosts change.
-//! - The first route that matches wins, as in Envoy. A route that denies requests also matches each interpretation of an ambiguous path.
+//! - The first route that matches wins, as in Envoy. A route that denies requests also matches each interpretation of
+//!   an ambiguous path.
 //! - Matching is bounded: a request that would take too long with its host's routes gets status 400.
 
 use std::{
@@ -137,8 +138,8 @@ impl RouteTable {
         Self::of_parts(&wire.encode_to_vec(), &hosts.iter().map(Vec::as_slice).collect::<Vec<_>>(), earlier)
     }
 
-    /// Parses an RDS resource. The virtual hosts that `earlier` has already are not even decoded, so a change of a large table
-    /// takes little time and memory.
+    /// Parses an RDS resource. The virtual hosts that `earlier` has already are not even decoded, so a change of a
+    /// large table takes little time and memory.
     pub fn decode(any: &Any, earlier: Option<&Self>) -> Result<Self, XdsError> {
         check_type::<RouteConfiguration>(any)?;
         let (settings, hosts) = split_virtual_hosts(&any.value).map_err(undecodable)?;
@@ -224,13 +225,15 @@ impl RouteTable {
 
     /// The route of a request whose virtual host is that of `destination`, whatever its own authority is.
     pub fn route_to(&self, destination: &str, request: &RequestView<'_>) -> Option<&Arc<Route>> {
-        // As in Envoy, a request has one random value for all routes. So cumulative fractions split the requests among them.
+        // As in Envoy, a request has one random value for all routes. So cumulative fractions split the requests among
+        // them.
         let mut random_value = None;
         self.find(destination, request, |fraction, _| fraction.includes(&mut random_value))
     }
 
-    /// All routes that [`Self::route_to`] may return for a request. There are several if each backend of a rule has a route for its
-    /// share of the requests. A session or an open stream already has its backend, and chooses among them by that.
+    /// All routes that [`Self::route_to`] may return for a request. There are several if each backend of a rule has a
+    /// route for its share of the requests. A session or an open stream already has its backend, and chooses among them
+    /// by that.
     pub fn shares(&self, destination: &str, request: &RequestView<'_>) -> Vec<&Arc<Route>> {
         let mut shares = Vec::new();
         let last = self.find(destination, request, |_, route| {
@@ -275,7 +278,8 @@ impl RouteTable {
         None
     }
 
-    /// Whether the result of [`Self::route_to`] depends on an attribute that was not recorded, or on a `runtime_fraction`.
+    /// Whether the result of [`Self::route_to`] depends on an attribute that was not recorded, or on a
+    /// `runtime_fraction`.
     pub fn is_indeterminate(&self, destination: &str, request: &RequestView<'_>, recorded: RecordedAttributes) -> bool {
         let Some(host) = self.virtual_host(destination) else { return false };
         let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, &self.virtual_hosts[any]));
@@ -656,7 +660,8 @@ impl RouteMatch {
         all_of(headers.chain([path, (!has_others).then_some(true)]))
     }
 
-    /// Adds its work to `steps`. False also if that exceeds [`MATCH_STEPS_MAX`]. With `ambiguous`, any interpretation of the path may match.
+    /// Adds its work to `steps`. False also if that exceeds [`MATCH_STEPS_MAX`]. With `ambiguous`, any interpretation
+    /// of the path may match.
     fn matches(&self, request: &RequestView<'_>, ambiguous: Option<&AmbiguousPath>, steps: &mut usize) -> bool {
         let mut within_budget = |more: usize| {
             *steps += more;

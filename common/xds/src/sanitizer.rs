@@ -1,11 +1,13 @@
 //! Removes from a request what an application could mistake for a statement of the proxy.
 //!
-//! A header that the proxy or a filter may set is *reserved*. Many servers read several spellings of a header name as the same
-//! name, such as `x_user` and `x.user` for `x-user`. The other spellings of a name are its *aliases*.
+//! A header that the proxy or a filter may set is *reserved*. Many servers read several spellings of a header name as
+//! the same name, such as `x_user` and `x.user` for `x-user`. The other spellings of a name are its *aliases*.
 //!
-//! - A request passes the sanitizer once, before its route is matched. Its trailers pass the same rules when they arrive.
+//! - A request passes the sanitizer once, before its route is matched. Its trailers pass the same rules when they
+//!   arrive.
 //! - A header that a filter may set is removed, whether or not the filter then sets it.
-//! - A header such as `x-forwarded-for` stays in the head, because the proxy has a rule of its own for the client's value.
+//! - A header such as `x-forwarded-for` stays in the head, because the proxy has a rule of its own for the client's
+//!   value.
 //! - An alias of a reserved header never reaches an application. Neither does an alias of a header that a policy reads.
 //!
 //! A filter declares its headers in `HttpFilter::reserve_headers`.
@@ -106,8 +108,8 @@ enum Treatment {
     Remove,
 }
 
-/// Stored in a request's extensions: what the client has sent in the headers that an external authorization service may set.
-/// That service still gets them, since it may exchange a client's token for another one in the same header.
+/// Stored in a request's extensions: what the client has sent in the headers that an external authorization service may
+/// set. That service still gets them, since it may exchange a client's token for another one in the same header.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WithheldHeaders(pub(crate) Vec<(HeaderName, Vec<u8>)>);
 
@@ -127,7 +129,8 @@ impl Sanitizer {
         self.of_provider.push(names.clone());
     }
 
-    /// For a filter that removes its headers itself when it runs. It never sees the trailers, so requests lose all of them.
+    /// For a filter that removes its headers itself when it runs. It never sees the trailers, so requests lose all of
+    /// them.
     pub(crate) fn reserve_all_trailers(&mut self) {
         self.drops_trailers = true;
     }
@@ -139,7 +142,8 @@ impl Sanitizer {
         }
     }
 
-    /// Sanitizes the head of a request. A second call changes nothing. `is_from_gateway`: the client is a gateway of the mesh.
+    /// Sanitizes the head of a request. A second call changes nothing. `is_from_gateway`: the client is a gateway of
+    /// the mesh.
     pub fn sanitize(&self, head: &mut RequestHead, is_from_gateway: bool) {
         head.headers.retain(|header| match self.treatment(header, is_from_gateway) {
             Treatment::Forward | Treatment::KeepInHead => true,
@@ -152,8 +156,8 @@ impl Sanitizer {
         });
     }
 
-    /// Removes the identity headers of a namespace, after the filters of this sanitizer's listener. Those that the listener reserves
-    /// stay, because only its filters can have set them.
+    /// Removes the identity headers of a namespace, after the filters of this sanitizer's listener. Those that the
+    /// listener reserves stay, because only its filters can have set them.
     pub fn remove_identity_headers(&self, of_namespace: &Self, headers: &mut Headers) {
         headers.retain(|header| {
             of_namespace.treatment(header, false) != Treatment::Withhold
@@ -238,14 +242,15 @@ pub(crate) fn is_peer_identity(name: &HeaderName) -> bool {
     PEER_IDENTITY.iter().any(|own| folds_to(name.as_str().as_bytes(), own.name()))
 }
 
-/// Whether [`fold_header_name`] gives `folded` for this name. It allocates nothing, and most names differ in their lengths.
+/// Whether [`fold_header_name`] gives `folded` for this name. It allocates nothing, and most names differ in their
+/// lengths.
 fn folds_to(name: &[u8], folded: &str) -> bool {
     let fold = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'-' };
     name.len() == folded.len() && name.iter().map(fold).eq(folded.bytes())
 }
 
-/// Removes the aliases of `names`, except for those that are among `names` themselves. A gRPC authorization service needs
-/// this, because only its response says which headers it sets.
+/// Removes the aliases of `names`, except for those that are among `names` themselves. A gRPC authorization service
+/// needs this, because only its response says which headers it sets.
 pub(crate) fn remove_aliases<'a>(headers: &mut Headers, names: &(impl Iterator<Item = &'a HeaderName> + Clone)) {
     headers.retain(|Header { name, .. }| {
         names.clone().any(|own| name.eq_ignore_ascii_case(own.as_ref()))

@@ -1,7 +1,8 @@
 //! Session persistence: a cookie or a header names the endpoint that has served a client's first request.
 //!
-//! Unlike with consistent hashing, a new endpoint takes no session from another one. The proxy keeps no state, so each replica
-//! decides alike. The value is no secret, and grants nothing: a client that forges it only chooses among its route's endpoints.
+//! Unlike with consistent hashing, a new endpoint takes no session from another one. The proxy keeps no state, so each
+//! replica decides alike. The value is no secret, and grants nothing: a client that forges it only chooses among its
+//! route's endpoints.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -1,9 +1,11 @@
 //! The wire format of the standby configuration, and a sidecar's copy of it.
 //!
-//! The standby configuration has one entry for each host and each workload address of the mesh. An entry holds what on-demand
-//! xDS would send for that name. A sidecar keeps the entries compressed, and opens one only when no server responds.
+//! The standby configuration has one entry for each host and each workload address of the mesh. An entry holds what
+//! on-demand xDS would send for that name. A sidecar keeps the entries compressed, and opens one only when no server
+//! responds.
 //!
-//! - Entries differ in little more than their names. So each is compressed with a preset dictionary, which is a sample entry.
+//! - Entries differ in little more than their names. So each is compressed with a preset dictionary, which is a sample
+//!   entry.
 
 use std::collections::BTreeMap;
 

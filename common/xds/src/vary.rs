@@ -1,4 +1,5 @@
-//! The `Vary` header, which tells caches the request headers that a response depends on. Source: RFC 9110, section 12.5.5.
+//! The `Vary` header, which tells caches the request headers that a response depends on. Source: RFC 9110, section
+//! 12.5.5.
 
 use http::header::{CACHE_CONTROL, VARY};
 use message::Headers;

@@ -2,12 +2,14 @@
 //!
 //! Owns: the resources `AcmeCertificate`, the Secrets with their certificates, and the keys below `/mesh/acme/`.
 //! In:   the Gateways that name an `AcmeIssuer`; the responses of ACME servers.
-//! Out:  challenges and Secrets in the configuration, from which the control plane configures all instances of a gateway.
+//! Out:  challenges and Secrets in the configuration, from which the control plane configures all instances of a
+//!       gateway.
 //!
 //! - Only one member orders certificates, once for the whole mesh. Its writes are fenced.
 //! - The backoff is stored before an order starts. So a crash or a new leader does not repeat the order early.
 //! - A Secret of another owner is never overwritten.
-//! - Each order has a deadline, and each response a size limit. A failing certificate or host does not block the others.
+//! - Each order has a deadline, and each response a size limit. A failing certificate or host does not block the
+//!   others.
 //! - Each namespace has a rate limit for orders, and few run concurrently. So it cannot stop the renewals of another.
 
 mod account;
@@ -68,7 +70,8 @@ pub struct Config {
     pub proxies: AllProxies,
 }
 
-/// Keeps the certificates up to date until `tasks` stops. While no Gateway names an issuer, it neither writes nor connects.
+/// Keeps the certificates up to date until `tasks` stops. While no Gateway names an issuer, it neither writes nor
+/// connects.
 pub fn start(config: Config, tasks: &TaskGroup) {
     let config = Arc::new(config);
     tasks.spawn_restarting("acme", move || run(config.clone()));

@@ -32,8 +32,8 @@ const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 const BAD_NONCE: &str = "urn:ietf:params:acme:error:badNonce";
 const NONCE_ATTEMPTS_MAX: u32 = 20;
 
-/// Awaits a call, and repeats it while the server rejects its nonce (RFC 8555, section 6.5). `instant-acme` gives up after
-/// three nonces. It is a macro because the future of an async closure cannot be required to be `Send`.
+/// Awaits a call, and repeats it while the server rejects its nonce (RFC 8555, section 6.5). `instant-acme` gives up
+/// after three nonces. It is a macro because the future of an async closure cannot be required to be `Send`.
 macro_rules! retry_bad_nonce {
     ($call:expr) => {{
         let mut attempts = 1;
@@ -47,7 +47,8 @@ macro_rules! retry_bad_nonce {
 }
 
 impl Leader<'_> {
-    /// Returns the certificate chain and its new private key, both PEM. Adds the challenges to the stored state `pending`.
+    /// Returns the certificate chain and its new private key, both PEM. Adds the challenges to the stored state
+    /// `pending`.
     pub(crate) async fn order(
         &self,
         request: &AcmeRequest,

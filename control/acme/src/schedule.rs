@@ -8,7 +8,8 @@ use resources::kinds::acme_certificate::AcmeCertificate;
 use types::Revision;
 use x509_parser::pem::parse_x509_pem;
 
-/// The backoff after the first failed order. It doubles, which stays within Let's Encrypt's five failed validations an hour.
+/// The backoff after the first failed order. It doubles, which stays within Let's Encrypt's five failed validations an
+/// hour.
 const BACKOFF_MIN_SECONDS: i64 = 2 * 60;
 const BACKOFF_MAX_SECONDS: i64 = 6 * 60 * 60;
 /// After this many orders, a failing host no longer keeps a new host out of the certificate.

@@ -64,7 +64,8 @@ struct AnalysisInput {
     snapshot: Snapshot,
     /// The resources of the snapshot, those of files with their lines.
     resources: Vec<ParsedResource>,
-    /// The resources that lack fields, since those are redacted or cannot be parsed. Their own validation would mislead.
+    /// The resources that lack fields, since those are redacted or cannot be parsed. Their own validation would
+    /// mislead.
     incomplete: BTreeSet<String>,
 }
 

@@ -159,8 +159,8 @@ impl Dependencies {
     /// result.
     fn is_current(&self, changes: &Changes) -> bool {
         let generation = changes.generation();
-        // Many proxies share one result. The first to see a new generation pays for comparing the reads, and the others only
-        // load this number. Relaxed ordering is enough, since a stale value only repeats the comparison.
+        // Many proxies share one result. The first to see a new generation pays for comparing the reads, and the others
+        // only load this number. Relaxed ordering is enough, since a stale value only repeats the comparison.
         if generation > self.confirmed.load(Relaxed) && changes.are_current(&self.reads, self.at) {
             self.confirmed.fetch_max(generation, Relaxed);
         }
@@ -245,7 +245,8 @@ impl CompiledMesh {
         &self.recent
     }
 
-    /// Compiles the configuration of `proxy`. Resources that did not change are taken from `last`, its last configuration.
+    /// Compiles the configuration of `proxy`. Resources that did not change are taken from `last`, its last
+    /// configuration.
     pub fn for_proxy(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> ProxyConfig {
         let ((proxy, is_on_demand), properties) = recording(|| {
             let proxy = complete_proxy(&self.snapshot, proxy);

@@ -2,14 +2,15 @@
 //!
 //! Owns: [`Confined`], the only form in which the back end accepts a route; the quota of each namespace's routes.
 //! In:   the routes of the [`model`] for one proxy, with all attached policies.
-//! Out:  the same routes, in which all that a tenant may not do is closed; the [`violations`] of a resource, for its author.
+//! Out:  the same routes, in which all that a tenant may not do is closed; the [`violations`] of a resource, for its
+//!       author.
 //!
 //! - The pass reads only the model and its sources. So a new API or policy is confined without any code of its own.
 //! - Editors and the users of untrusted Kubernetes namespaces are treated alike. Administrators are not confined.
 //! - The proxies of a tenant's own namespace call whatever that tenant names.
 //!
-//! The [ownership of hosts](crate::mesh::ownership) applies earlier, where routes are bound to hosts. A route on another
-//! namespace's host must be absent, because even a closed route would take the owner's requests.
+//! The [ownership of hosts](crate::mesh::ownership) applies earlier, where routes are bound to hosts. A route on
+//! another namespace's host must be absent, because even a closed route would take the owner's requests.
 
 mod client_address;
 mod cookie_domain;

@@ -215,8 +215,8 @@ impl MeshDescription {
         effects.map(|(stored, effect)| resource(stored, effect)).collect()
     }
 
-    /// Whether an earlier version of a resource, which is no longer stored, would apply to the service with this host name. True if
-    /// that cannot be determined.
+    /// Whether an earlier version of a resource, which is no longer stored, would apply to the service with this host
+    /// name. True if that cannot be determined.
     pub fn would_apply(&self, earlier: &proto::mesh::Resource, host: &str) -> bool {
         let applies = || {
             let compiled = self.compiled()?;
@@ -310,8 +310,8 @@ fn endpoints(host: &Host) -> Vec<EndpointDescription> {
     endpoints.collect()
 }
 
-/// One endpoint for each other cluster that has workloads for the host. An exported Service also gets those of its clusterset host,
-/// because the calls to both hosts count as its own.
+/// One endpoint for each other cluster that has workloads for the host. An exported Service also gets those of its
+/// clusterset host, because the calls to both hosts count as its own.
 fn peers<'a>(host: &'a Host, compiled: &'a CompiledMesh) -> impl Iterator<Item = EndpointDescription> {
     let clusterset = export_of(&compiled.snapshot, host)
         .and_then(|_| compiled.registry.first(&types::names::clusterset_host(host.service_name(), host.namespace())));

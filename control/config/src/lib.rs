@@ -8,11 +8,11 @@
 //! - Everything is a pure function of a snapshot: no runtime, no store, no clock.
 //! - The cost of each step is proportional to the change, not to the mesh.
 //!
-//! The modules are stages, and each uses only those before it. `mesh` indexes the resources. `translate` turns the routes of each
-//! API into the crate `model`, `attach` changes that model, and `confine` limits it to the authority of its authors.
-//! `encode` writes Envoy's messages, and `compile` assembles and caches
-//! them for each proxy. `validate` and `quota` check a change. `describe`, `analyze`, `lookup` and `prune` serve the queries of the
-//! dashboard and the command line.
+//! The modules are stages, and each uses only those before it. `mesh` indexes the resources. `translate` turns the
+//! routes of each API into the crate `model`, `attach` changes that model, and `confine` limits it to the authority of
+//! its authors. `encode` writes Envoy's messages, and `compile` assembles and caches them for each proxy. `validate`
+//! and `quota` check a change. `describe`, `analyze`, `lookup` and `prune` serve the queries of the dashboard and the
+//! command line.
 
 mod analyze;
 mod attach;

@@ -1,4 +1,5 @@
-//! What the crate `explain` needs besides xDS: the resources behind a decision, and proxies that are not connected to this member.
+//! What the crate `explain` needs besides xDS: the resources behind a decision, and proxies that are not connected to
+//! this member.
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -81,7 +82,8 @@ pub struct CalledInstance<'a> {
 }
 
 impl CompiledMesh {
-    /// The instance that a client in `namespace` means by `INSTANCE.SERVICE`, or by the address and port of a workload that is no pod.
+    /// The instance that a client in `namespace` means by `INSTANCE.SERVICE`, or by the address and port of a workload
+    /// that is no pod.
     pub fn find_instance(&self, name: &str, port: Option<u16>, namespace: &str) -> Option<CalledInstance<'_>> {
         let by_name = || {
             let (instance, service) = name.split_once('.')?;

@@ -1,7 +1,8 @@
 //! The mesh at one revision: its resources, and an index of its hosts.
 //!
 //! - Everything here is a pure function of a [`Snapshot`]. Nothing reads a clock or depends on the order of a hash map.
-//! - Of two resources in conflict the older one wins, then the one with the lexicographically first name, then namespace.
+//! - Of two resources in conflict the older one wins, then the one with the lexicographically first name, then
+//!   namespace.
 
 pub(crate) mod acme;
 pub(crate) mod agents;

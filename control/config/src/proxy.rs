@@ -1,7 +1,7 @@
 //! A proxy, as it describes itself in its xDS node.
 //!
-//! - This is input from the peer. `ads` compares namespace and service account with the certificate, and role and labels with
-//!   what an administrator has bound to it. The other fields influence only the proxy's own configuration.
+//! - This is input from the peer. `ads` compares namespace and service account with the certificate, and role and
+//!   labels with what an administrator has bound to it. The other fields influence only the proxy's own configuration.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,7 +60,8 @@ pub struct Proxy {
     pub client: Client,
     /// Whether it has Envoy's `filter_chain` filter, which older Envoys lack.
     pub(crate) has_filter_chain: bool,
-    /// Whether it gets its virtual hosts one by one, by VHDS: an Envoy sidecar or a built-in gateway. That needs delta xDS.
+    /// Whether it gets its virtual hosts one by one, by VHDS: an Envoy sidecar or a built-in gateway. That needs delta
+    /// xDS.
     pub uses_vhds: bool,
     /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
     pub(crate) trusted_proxies: Option<u32>,

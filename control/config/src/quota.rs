@@ -1,4 +1,5 @@
-//! The admission of an editor's change: it must pass the confinement of routes, and stay within the quota of all other kinds.
+//! The admission of an editor's change: it must pass the confinement of routes, and stay within the quota of all other
+//! kinds.
 //!
 //! A few bytes of YAML can generate millions of xDS clusters, or gigabytes of hash tables. Rules for one host are
 //! merged, and a wildcard covers many hosts, so only the sum over a namespace bounds the cost.
@@ -118,7 +119,8 @@ pub fn refusals(before: &Mesh, after: Snapshot, namespaces: &[String], written: 
         ))
     });
     let excesses: Vec<_> = excesses.collect();
-    // Routes are translated with the service registry. That index is built only once its size is known to be within the quota.
+    // Routes are translated with the service registry. That index is built only once its size is known to be within the
+    // quota.
     if excesses.is_empty() {
         refused_routes(before, &Mesh::new(after, Some(before)), namespaces, written)
     } else {
@@ -126,7 +128,8 @@ pub fn refusals(before: &Mesh, after: Snapshot, namespaces: &[String], written: 
     }
 }
 
-/// What the confinement would do to the written routes, to the targets of written settings, and to the routes that lose their share of the quota.
+/// What the confinement would do to the written routes, to the targets of written settings, and to the routes that lose
+/// their share of the quota.
 fn refused_routes(before: &Mesh, after: &Mesh, namespaces: &[String], written: &[Id]) -> Vec<FieldError> {
     let mut affected: BTreeSet<_> = written.iter().cloned().collect();
     for id in written {
@@ -164,8 +167,8 @@ fn resources_of(snapshot: &Snapshot) -> Vec<&Resource> {
 }
 
 impl Usage {
-    /// The usage of `namespace` without its routes. `mesh` has the resources of all namespaces, since a rule may name any host. Counting
-    /// stops soon after twice the quota, which bounds its own cost.
+    /// The usage of `namespace` without its routes. `mesh` has the resources of all namespaces, since a rule may name
+    /// any host. Counting stops soon after twice the quota, which bounds its own cost.
     fn of(namespace: &str, mesh: &[&Resource], domain: &ClusterDomain) -> Self {
         let own = || mesh.iter().filter(|resource| resource.id.namespace == namespace);
         let clusters = own().flat_map(|resource| ports_by_host(resource, domain)).map(|(_, ports)| ports.max(1)).sum();
@@ -240,8 +243,8 @@ impl Usage {
         usage
     }
 
-    /// What exceeds the quota, and more than it was `before`. So an editor can reduce what an administrator has written,
-    /// unless that is too much to be counted.
+    /// What exceeds the quota, and more than it was `before`. So an editor can reduce what an administrator has
+    /// written, unless that is too much to be counted.
     fn excess(&self, before: &Self) -> Option<String> {
         if self.jwks_urls > JWKS_URLS_MAX.max(before.jwks_urls) {
             return Some(format!("{} JWKS URLs; the quota for editors is {JWKS_URLS_MAX}", self.jwks_urls));
@@ -270,7 +273,8 @@ pub fn jwks_urls(resource: &Resource) -> Vec<String> {
     policy.jwt_rules.iter().filter_map(JwtRule::jwks_url).collect()
 }
 
-/// The size of each Secret and config map, by name and namespace. Their CA certificates are inline in each cluster that originates TLS.
+/// The size of each Secret and config map, by name and namespace. Their CA certificates are inline in each cluster that
+/// originates TLS.
 struct CaCertificates<'a>(BTreeMap<&'a str, Vec<(&'a Resource, OnceCell<usize>)>>);
 
 impl<'a> CaCertificates<'a> {
@@ -351,7 +355,8 @@ mod tests {
     use crate::testing::mesh;
     use resources::{Documents, SourceText, StoredResource};
 
-    /// The excess of the namespace `shop` with these resources, each given by its kind and its spec. A Secret is in another namespace.
+    /// The excess of the namespace `shop` with these resources, each given by its kind and its spec. A Secret is in
+    /// another namespace.
     fn excess(resources: &[(&str, String)]) -> Option<String> {
         let document = |(number, (kind, spec)): (usize, &(&str, String))| {
             let group = match *kind {

@@ -27,8 +27,8 @@ pub(crate) use common::{basic_auth, with_return_url};
 
 /// Translates single resources of one configuration, independently of any proxy.
 ///
-/// The Ingresses of a host depend on each other, and a translator merges them only once. So a caller with many resources uses one
-/// translator for all of them.
+/// The Ingresses of a host depend on each other, and a translator merges them only once. So a caller with many
+/// resources uses one translator for all of them.
 pub(crate) struct Translator<'a> {
     pub(crate) mesh: &'a Mesh,
     pub(crate) ingresses: IngressCache<'a>,
@@ -39,7 +39,8 @@ impl<'a> Translator<'a> {
         Self { mesh, ingresses: IngressCache::default() }
     }
 
-    /// The routes of a resource, in the order of their precedence. They include the routes of its delegates. Most kinds have none.
+    /// The routes of a resource, in the order of their precedence. They include the routes of its delegates. Most kinds
+    /// have none.
     pub(crate) fn routes_of(&self, stored: &'a StoredResource) -> Routes {
         let mut routes = Routes::default();
         self.add_routes(stored, &mut routes);
@@ -70,7 +71,8 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// Where the first parent that accepts a route serves it, and under which hosts. A route that no parent accepts has no hosts.
+/// Where the first parent that accepts a route serves it, and under which hosts. A route that no parent accepts has no
+/// hosts.
 fn first_parent(resolver: Resolver<'_>, route: Route<'_>) -> (AttachmentPoint, Hosts) {
     let Some(parent) = route.parent_refs.iter().find(|parent| resolver.attach(route, parent).is_ok()) else {
         return (AttachmentPoint::Gateway, Hosts::default());
@@ -114,7 +116,8 @@ pub(crate) fn source_of(id: &Id) -> Source {
     Source { resource: Some(Arc::new(name_of(id))), field: String::new() }
 }
 
-/// The resource of a source. The translation that has made the source depends on that resource already, so this records no read.
+/// The resource of a source. The translation that has made the source depends on that resource already, so this records
+/// no read.
 pub(crate) fn resource_of<'a>(snapshot: &'a Snapshot, source: &Source) -> Option<&'a Arc<StoredResource>> {
     let ResourceName { api_version, kind, namespace, name } = source.resource.as_deref()?;
     let group = api_version.split_once('/').map_or("", |(group, _)| group);
@@ -127,7 +130,8 @@ pub(crate) fn is_from(source: &Source, id: &Id) -> bool {
     resource.is_some_and(|own| own.kind == id.kind.name() && own.namespace == id.namespace && own.name == id.name)
 }
 
-/// A reason as an error of the resource `id`. A reason from another resource, such as a `RouteSettings`, names that resource.
+/// A reason as an error of the resource `id`. A reason from another resource, such as a `RouteSettings`, names that
+/// resource.
 pub(crate) fn field_error(id: &Id, Reason { source, message, suggestion, .. }: Reason) -> FieldError {
     match source.resource.as_ref().filter(|_| !is_from(&source, id)) {
         Some(other) => FieldError::new(id, "spec", format!("{} of {other}: {message}", source.field), suggestion),

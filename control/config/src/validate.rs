@@ -44,7 +44,8 @@ pub struct ValidationResult {
     /// The references that cannot be resolved: in the changed resources, and in other resources that the change breaks.
     /// The list also has the resources that an older resource shadows.
     pub unresolved: Vec<Diagnostic>,
-    /// Settings of the changed resources that have no effect, or an unexpected one. Also the hosts that lose their last API product.
+    /// Settings of the changed resources that have no effect, or an unexpected one. Also the hosts that lose their last
+    /// API product.
     pub warnings: Vec<Diagnostic>,
 }
 
@@ -61,7 +62,8 @@ pub(crate) fn validate(
     run_checks(changed, [&before, &after], &all, trust_domain)
 }
 
-/// Validates the resources `changed`, which turn `before` into `after`. Runs only the checks that the change can affect.
+/// Validates the resources `changed`, which turn `before` into `after`. Runs only the checks that the change can
+/// affect.
 ///
 /// `before` is the mesh of `base`, or was [made](Mesh::new) from it. `after` was made from `before`.
 pub fn validate_affected(

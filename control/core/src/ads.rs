@@ -4,8 +4,8 @@
 //! In:   compiled revisions; requests of proxies, which have a certificate.
 //! Out:  responses. Each is created when the transport can send it, so a stream has no queue.
 //!
-//! - A proxy gets the configuration of the namespace and service account in its certificate, and of the labels and the role
-//!   that an administrator has bound to it: see [`crate::bindings`].
+//! - A proxy gets the configuration of the namespace and service account in its certificate, and of the labels and the
+//!   role that an administrator has bound to it: see [`crate::bindings`].
 //! - The memory and the request rate of each proxy are limited.
 //! - A change wakes only the streams that it affects: see [`crate::registry`].
 //! - A slow proxy does not delay others. When it is ready, it gets the newest revision.

@@ -1,7 +1,8 @@
 //! The mesh API: users read and change the configuration.
 //!
 //! - Each change is one all-or-nothing commit of the [`ConfigStore`].
-//! - Over gRPC, a rejected change is an error status. Callers in this process get all its errors in the response instead.
+//! - Over gRPC, a rejected change is an error status. Callers in this process get all its errors in the response
+//!   instead.
 
 mod admission;
 mod connected;
@@ -251,7 +252,8 @@ impl MeshApi {
         Ok(stored.pop().or(candidates.first()).expect("several kinds have this name").into())
     }
 
-    /// Parses the files of a request. An administrator may apply a whole mesh at once, so only `apply-bytes-max` bounds its files.
+    /// Parses the files of a request. An administrator may apply a whole mesh at once, so only `apply-bytes-max` bounds
+    /// its files.
     async fn read(
         &self,
         author: &Caller,

@@ -86,7 +86,8 @@ pub(crate) fn check_claims(
     })
 }
 
-/// The labels and ports of a certificate's pod. `None` while the configuration lacks that pod, and for other certificates.
+/// The labels and ports of a certificate's pod. `None` while the configuration lacks that pod, and for other
+/// certificates.
 pub(crate) fn pod_of(certificate: &IssuedCertificate, snapshot: &Snapshot) -> Option<(Labels, Pod)> {
     let (namespace, service_account) = certificate.spiffe_id.service_account()?;
     let name = pod::entry_name(certificate.labels.get(pod::NAME_LABEL)?, service_account.as_str());

@@ -64,7 +64,8 @@ pub trait CertificateLog: Debug + Send + Sync {
     /// The login that a certificate was issued for, as far as this member has applied the CA log.
     fn login(&self, serial: &[u8; 16]) -> Option<Login>;
 
-    /// Issues the certificate of a login for a CSR. Returns each certificate of its chain, and then all roots. All are PEM.
+    /// Issues the certificate of a login for a CSR. Returns each certificate of its chain, and then all roots. All are
+    /// PEM.
     async fn issue(&self, login: &Login, csr: String) -> Result<Vec<String>, Status>;
 
     /// The certificates of the active CA and of its issuers, in DER.

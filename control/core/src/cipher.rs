@@ -1,4 +1,5 @@
-//! The values that the store keeps for resources. A resource is encrypted if the mesh API would redact any of its values.
+//! The values that the store keeps for resources. A resource is encrypted if the mesh API would redact any of its
+//! values.
 
 use std::sync::Arc;
 
@@ -17,8 +18,8 @@ pub struct Cipher {
 }
 
 impl Cipher {
-    /// Both functions get the key in the store, to which an encrypted value must be bound, and the value. All members must
-    /// be able to decrypt what one of them encrypted.
+    /// Both functions get the key in the store, to which an encrypted value must be bound, and the value. All members
+    /// must be able to decrypt what one of them encrypted.
     pub fn new(
         encrypt: impl Fn(&str, &[u8]) -> Result<Vec<u8>, CipherError> + Send + Sync + 'static,
         decrypt: impl Fn(&str, &[u8]) -> Result<Vec<u8>, CipherError> + Send + Sync + 'static,
@@ -26,8 +27,8 @@ impl Cipher {
         Self { encrypt: Arc::new(encrypt), decrypt: Arc::new(decrypt) }
     }
 
-    /// Encrypts and authenticates a value, so that only members can decrypt or forge it. `purpose` gives domain separation from
-    /// other kinds of values.
+    /// Encrypts and authenticates a value, so that only members can decrypt or forge it. `purpose` gives domain
+    /// separation from other kinds of values.
     ///
     /// # Errors
     /// The member has no key.
@@ -55,7 +56,8 @@ impl Cipher {
         let key = Key::parse(&kv.key)?;
         let version =
             Version { created: kv.create_revision, modified: kv.mod_revision, generation: kv.version, lease: kv.lease };
-        // JSON is text. A ciphertext has over a hundred random bytes, so the chance that it is valid UTF-8 is below 2^-80.
+        // JSON is text. A ciphertext has over a hundred random bytes, so the chance that it is valid UTF-8 is below
+        // 2^-80.
         if key.id().is_some_and(|id| id.kind.is_encrypted_at_rest()) || str::from_utf8(&kv.value).is_err() {
             let json = (self.decrypt)(&key.path(), &kv.value);
             return Some(Record::decode(key, version, json.as_deref().map_err(|error| error.clone().into())));

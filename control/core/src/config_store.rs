@@ -5,9 +5,9 @@
 //! Out:  transactions of the store; an [`Outcome`].
 //!
 //! - Each write is a compare-and-swap on the key's `mod_revision`, so no concurrent change is lost.
-//! - An all-or-nothing commit is validated against the configuration that this member has compiled, once that has the last such
-//!   commit. So its cost does not depend on the size of the mesh. If the compiled configuration lags, all resources
-//!   are read from the store: a configuration that cannot be compiled can still be repaired.
+//! - An all-or-nothing commit is validated against the configuration that this member has compiled, once that has the
+//!   last such commit. So its cost does not depend on the size of the mesh. If the compiled configuration lags, all
+//!   resources are read from the store: a configuration that cannot be compiled can still be repaired.
 //! - All-or-nothing commits that queue up are stored together: see [`group_commit`].
 //! - A per-object commit looks at no other resource. So it waits for no compilation, and many run at the same time.
 //! - Unchanged resources are not written.
@@ -59,9 +59,9 @@ pub enum Mode {
         /// Rejects a change after which a reference cannot be resolved. Otherwise that is a warning and a condition.
         require_references: bool,
     },
-    /// For controllers, whose source has accepted the changes already. Each change is validated by itself. An invalid resource
-    /// keeps its last valid version, and its status records the errors. Conflicts and missing references become
-    /// conditions.
+    /// For controllers, whose source has accepted the changes already. Each change is validated by itself. An invalid
+    /// resource keeps its last valid version, and its status records the errors. Conflicts and missing references
+    /// become conditions.
     PerObject {
         /// Each transaction commits only if these comparisons hold, such as the lock of a leader.
         fence: Vec<Comparison>,
@@ -118,11 +118,12 @@ impl ConfigStore {
         }
     }
 
-    /// Validates `changes` and stores them, with `author` as the last writer of each. No two may name the same resource.
+    /// Validates `changes` and stores them, with `author` as the last writer of each. No two may name the same
+    /// resource.
     ///
     /// # Errors
-    /// The store has failed, other clients kept changing the same resources, or the fence does not hold. Invalid changes are no
-    /// error: they are the [`Outcome::errors`].
+    /// The store has failed, other clients kept changing the same resources, or the fence does not hold. Invalid
+    /// changes are no error: they are the [`Outcome::errors`].
     pub async fn commit(
         &self,
         changes: Vec<Change>,
@@ -144,7 +145,8 @@ impl ConfigStore {
         }
     }
 
-    /// Reads one resource from the store, which may be ahead of the compiled configuration. `revision`: `None` is the newest.
+    /// Reads one resource from the store, which may be ahead of the compiled configuration. `revision`: `None` is the
+    /// newest.
     ///
     /// # Errors
     /// The store has failed, or has compacted the revision.

@@ -41,8 +41,8 @@ struct ResourceSpansEnvelope {
     scope_spans: Option<()>,
 }
 
-/// The limit that keeps a decoded request to the gRPC method `/SERVICE/METHOD` at about `bytes_max`. A method whose requests can be
-/// longer than some 500 KB needs its own arm.
+/// The limit that keeps a decoded request to the gRPC method `/SERVICE/METHOD` at about `bytes_max`. A method whose
+/// requests can be longer than some 500 KB needs its own arm.
 pub fn decode_limit(path: &str, bytes_max: usize) -> DecodeLimit {
     let of = match path.rsplit('/').next().unwrap_or_default() {
         "DeltaAggregatedResources" => DecodeLimit::of::<DeltaDiscoveryRequest, Extension>,

@@ -5,8 +5,8 @@
 //! Out:  [`Directory`]: the control plane addresses and the load of all members, and the signal to close streams.
 //!
 //! - A member that has been down for a minute is not listed any more.
-//! - A member that has lost its leader delivers no changes. So it closes its streams, and proxies fail over to another member.
-//!   It still accepts new streams: if no member has a leader, a proxy that starts gets the last configuration.
+//! - A member that has lost its leader delivers no changes. So it closes its streams, and proxies fail over to another
+//!   member. It still accepts new streams: if no member has a leader, a proxy that starts gets the last configuration.
 //! - A member that is only slow keeps its streams, because reconnecting proxies would make it slower.
 //! - Each member renews its lease every second. So the others see from its remaining TTL when that member is late.
 

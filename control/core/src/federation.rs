@@ -95,7 +95,8 @@ impl FederationView {
         east_west_gateway::advertised(&self.0.snapshot)
     }
 
-    /// The addresses at which the east-west gateways forward peering streams to the servers. Only gateways on Kubernetes do that.
+    /// The addresses at which the east-west gateways forward peering streams to the servers. Only gateways on
+    /// Kubernetes do that.
     pub fn forwarded_servers(&self) -> Vec<String> {
         east_west_gateway::load_balancer_addresses(&self.0.snapshot)
     }

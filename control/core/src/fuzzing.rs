@@ -12,7 +12,8 @@ use crate::{federation::imports::service_import, workloads};
 const MESH: &str =
     "{apiVersion: v1, kind: Service, metadata: {name: a}, spec: {selector: {app: a}, ports: [{name: http, port: 80}]}}";
 
-/// Decodes `bytes` as an xDS node, a registration and a peer's service, and compiles each that is accepted. Returns how many are.
+/// Decodes `bytes` as an xDS node, a registration and a peer's service, and compiles each that is accepted. Returns how
+/// many are.
 ///
 /// # Panics
 /// If an accepted resource does not round-trip through the store's encoding.

@@ -1,7 +1,7 @@
 //! The gRPC framing of streams whose responses can be large: ADS and the standby configuration.
 //!
-//! tonic's generated server keeps an encoding buffer for each stream, which never shrinks. After a first sync that is megabytes
-//! for each idle proxy. Here each response has its own buffer, which is freed when it has been sent.
+//! tonic's generated server keeps an encoding buffer for each stream, which never shrinks. After a first sync that is
+//! megabytes for each idle proxy. Here each response has its own buffer, which is freed when it has been sent.
 
 use bytes::{BufMut, Bytes};
 use futures_util::{Stream, StreamExt, stream};

@@ -1,12 +1,14 @@
-//! The history of the configuration, which is also the audit log: the author, time and reason of each change, and what it replaced.
+//! The history of the configuration, which is also the audit log: the author, time and reason of each change, and what
+//! it replaced.
 //!
 //! Owns: the keys below `/mesh/history/`.
 //! In:   the writes of each commit; the events of administrative calls.
 //! Out:  entries; resources as they were at a revision.
 //!
-//! - An entry is written by the transaction of its change. So no change lacks one, and its `create_revision` is that of the change.
-//! - It is an undo log: a resource at a revision is what its next change replaced, or else the current one. It does not depend on
-//!   the store's own history, which compaction removes.
+//! - An entry is written by the transaction of its change. So no change lacks one, and its `create_revision` is that of
+//!   the change.
+//! - It is an undo log: a resource at a revision is what its next change replaced, or else the current one. It does not
+//!   depend on the store's own history, which compaction removes.
 //! - Endpoints that workloads, Kubernetes or other clusters report are not recorded. They would be nearly all of it.
 
 mod entry;
@@ -86,7 +88,8 @@ impl History {
         Ok((found.revision, keys))
     }
 
-    /// The newest `limit` entries below the revision `before` that `select` keeps, newest first. `since`: Unix time in microseconds.
+    /// The newest `limit` entries below the revision `before` that `select` keeps, newest first. `since`: Unix time in
+    /// microseconds.
     pub(crate) async fn newest(
         &self,
         before: Option<Revision>,
@@ -173,7 +176,8 @@ impl History {
         Ok(HistoryEntry { revision: revision.get(), ..entry })
     }
 
-    /// The values that an entry has replaced, by their keys. Empty if they are deleted, or were encrypted by another mesh.
+    /// The values that an entry has replaced, by their keys. Empty if they are deleted, or were encrypted by another
+    /// mesh.
     async fn replaced(&self, id: &EntryId, cipher: &Cipher) -> Result<BTreeMap<String, ReplacedVersion>, ClientError> {
         let key = id.versions_key();
         let found = self.client.get(Get::key(key.clone())).await?.kvs.pop();

@@ -7,7 +7,8 @@
 //! - Only one member fetches, once for the whole mesh. Its writes are fenced.
 //! - A URL cannot reach the server's own host, or a cloud's metadata service. An editor's URL cannot reach a private
 //!   address either, unless its `EditorGrant` lists the host.
-//! - If a fetch fails, the issuer's last JWKS stays in use. An issuer that publishes no usable key has withdrawn its keys.
+//! - If a fetch fails, the issuer's last JWKS stays in use. An issuer that publishes no usable key has withdrawn its
+//!   keys.
 
 mod fetch;
 

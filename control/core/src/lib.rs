@@ -1,12 +1,14 @@
-//! The control plane of one member: watches the configuration in the store, and serves it to proxies and administrators.
+//! The control plane of one member: watches the configuration in the store, and serves it to proxies and
+//! administrators.
 //!
-//! Owns: the one write path of the configuration ([`ConfigStore`]), its [`History`], the watch that compiles each revision, and three gRPC services:
+//! Owns: the one write path of the configuration ([`ConfigStore`]), its [`History`], the watch that compiles each
+//!       revision, and three gRPC services:
 //! xDS for proxies, the mesh API for administrators, and the registration of workloads.
 //! In:   an etcd v3 client for the store, in this process or over the network.
 //! Out:  [`Control`], whose services a server offers on its control plane port.
 //!
-//! - The configuration of a proxy is a function of a store revision and the proxy's properties: see the crate `config`. Only
-//!   for a second after a change of mutual TLS does it also depend on the revision before.
+//! - The configuration of a proxy is a function of a store revision and the proxy's properties: see the crate `config`.
+//!   Only for a second after a change of mutual TLS does it also depend on the revision before.
 //! - Each service requires a client certificate of the mesh. The listener in front of it need not.
 
 mod access;
@@ -88,13 +90,15 @@ types::limits! {
         pub apply_bytes_max: usize = 32 << 20,
         /// Bytes per hour that one editor may write to the store. Unchanged resources do not count.
         pub editor_written_bytes_max: u64 = 16 << 20,
-        /// Bytes that the resources of one namespace may take in the store, if an editor or Kubernetes writes them. Workloads and security policies may take twice as much. Kubernetes may also write this much a minute.
+        /// Bytes that the resources of one namespace may take in the store, if an editor or Kubernetes writes them.
+        /// Workloads and security policies may take twice as much. Kubernetes may also write this much a minute.
         pub namespace_bytes_max: usize = 32 << 20,
         /// Bytes of all resources beyond which editors and Kubernetes may add only workloads and security policies.
         pub configuration_bytes_max: usize = 512 << 20,
         /// How long `mesh history` keeps a change or an audit event, and so how far `mesh rollback` can go back.
         pub change_history_retention: Duration = Duration::from_hours(30 * 24),
-        /// Maximum bytes of that history in the store: an eighth each for changes and for audit events, the rest for replaced versions. Beyond its share, the oldest are deleted.
+        /// Maximum bytes of that history in the store: an eighth each for changes and for audit events, the rest for
+        /// replaced versions. Beyond its share, the oldest are deleted.
         pub change_history_bytes_max: usize = 256 << 20,
         /// Memory of one decoded request on the control plane port, estimated from its number of fields.
         pub decoded_bytes_max: usize = 64 << 20,
@@ -104,27 +108,36 @@ types::limits! {
         pub workload_bytes_max: usize = 32 << 10,
         /// Maximum number of registered workloads per service account, or per joined host.
         pub account_workloads_max: usize = 2000,
-        /// Number of stopped instances whose DNS names a Service keeps when it gets a new name. Those that were created first are evicted. Applied `InstanceName`s do not count.
+        /// Number of stopped instances whose DNS names a Service keeps when it gets a new name. Those that were created
+        /// first are evicted. Applied `InstanceName`s do not count.
         pub stopped_instance_names_max: usize = 100,
-        /// Maximum bytes per hour that the registrations of one service account or joined host may write to the store. One usually takes under 1 KiB.
+        /// Maximum bytes per hour that the registrations of one service account or joined host may write to the store.
+        /// One usually takes under 1 KiB.
         pub account_registration_bytes_max: u64 = 16 << 20,
-        /// Largest xDS request, in bytes. On reconnect, a proxy sends the name and version of every resource that it has.
+        /// Largest xDS request, in bytes. On reconnect, a proxy sends the name and version of every resource that it
+        /// has.
         pub xds_request_bytes_max: usize = 4 << 20,
         /// Largest xDS node metadata of a proxy, in bytes.
         pub node_bytes_max: usize = 64 << 10,
-        /// Maximum bytes, per service account, for the names of subscribed xDS resources that do not exist, and for the ports of a proxy beyond its first eight, at 8 KiB each.
+        /// Maximum bytes, per service account, for the names of subscribed xDS resources that do not exist, and for the
+        /// ports of a proxy beyond its first eight, at 8 KiB each.
         pub account_names_bytes_max: usize = 32 << 20,
-        /// Maximum number of hosts that one sidecar may subscribe to by on-demand xDS. Keep it at or above the sidecars' `loaded-hosts-max`.
+        /// Maximum number of hosts that one sidecar may subscribe to by on-demand xDS. Keep it at or above the
+        /// sidecars' `loaded-hosts-max`.
         pub proxy_hosts_max: usize = 4096,
-        /// Maximum number of open streams per service account or joined host, and gRPC method. A proxy needs one for each method.
+        /// Maximum number of open streams per service account or joined host, and gRPC method. A proxy needs one for
+        /// each method.
         pub account_streams_max: usize = 2000,
-        /// Maximum number of open streams per certificate and gRPC method. A new stream evicts the oldest. Proxyless gRPC, which opens an xDS stream for each target, gets 32 times as many, and further ones are rejected.
+        /// Maximum number of open streams per certificate and gRPC method. A new stream evicts the oldest. Proxyless
+        /// gRPC, which opens an xDS stream for each target, gets 32 times as many, and further ones are rejected.
         pub certificate_streams_max: usize = 8,
         /// Maximum number of new streams per minute, per certificate and gRPC method.
         pub stream_opens_max: u64 = 120,
-        /// Maximum number of proxies per second that a member with more than its share redirects to another member. 0 turns rebalancing off.
+        /// Maximum number of proxies per second that a member with more than its share redirects to another member. 0
+        /// turns rebalancing off.
         pub rebalanced_proxies_max: usize = 200,
-        /// Maximum number of log lines per hour about the proxies of one service account or joined host. Further lines are suppressed.
+        /// Maximum number of log lines per hour about the proxies of one service account or joined host. Further lines
+        /// are suppressed.
         pub account_log_lines_max: u64 = 10_000,
         /// How often the control plane fetches the JWKS of each JWT issuer again.
         pub jwks_refresh_interval: Duration = Duration::from_mins(20),
@@ -142,8 +155,8 @@ types::limits! {
 pub struct Config {
     /// The trust domain of the SPIFFE IDs that proxies accept.
     pub trust_domain: TrustDomain,
-    /// Maximum number of operations in one transaction of the store (its `--max-txn-ops`). A call that changes more resources
-    /// takes several. etcd's default is 128.
+    /// Maximum number of operations in one transaction of the store (its `--max-txn-ops`). A call that changes more
+    /// resources takes several. etcd's default is 128.
     pub txn_ops_max: usize,
     /// The limits for its callers.
     pub limits: Limits,
@@ -200,7 +213,8 @@ pub struct Control {
 }
 
 impl Control {
-    /// Starts to watch the store through `client`. The store need not be available yet. Must be called in a tokio runtime.
+    /// Starts to watch the store through `client`. The store need not be available yet. Must be called in a tokio
+    /// runtime.
     pub fn start(client: Client, config: Config, supervisor: &Supervisor) -> Self {
         let Config { trust_domain, txn_ops_max, limits, local_server, ca_log, cipher, trust_bundle, metrics } = config;
         let stop = CancellationToken::new();
@@ -300,7 +314,8 @@ impl Control {
         control
     }
 
-    /// Envoy's aggregated discovery service, delta and state-of-the-world. Callers need the certificate of their workload.
+    /// Envoy's aggregated discovery service, delta and state-of-the-world. Callers need the certificate of their
+    /// workload.
     pub fn ads(&self) -> Ads {
         self.ads.clone()
     }
@@ -340,7 +355,8 @@ impl Control {
         StreamLimiter::new(&self.limits, self.tasks.stop_token()).by_host(self.ca_log.clone())
     }
 
-    /// As [`stream_limiter`](Self::stream_limiter), for a service to which an Envoy opens several streams from each of its worker threads.
+    /// As [`stream_limiter`](Self::stream_limiter), for a service to which an Envoy opens several streams from each of
+    /// its worker threads.
     pub fn thread_stream_limiter(&self) -> StreamLimiter {
         const STREAMS: usize = 64;
         let Limits { account_streams_max, certificate_streams_max, stream_opens_max, .. } = self.limits;

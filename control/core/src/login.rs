@@ -1,7 +1,8 @@
 //! What a person may access who has logged in by single sign-on or by Kubernetes.
 //!
-//! A login gets a certificate that cannot be renewed, and the CA log records its [`Login`]. So it is listed, revoked and checked
-//! as any other credential is. A login never gains access later. If it loses any, the server revokes its certificate.
+//! A login gets a certificate that cannot be renewed, and the CA log records its [`Login`]. So it is listed, revoked
+//! and checked as any other credential is. A login never gains access later. If it loses any, the server revokes its
+//! certificate.
 
 use std::collections::BTreeSet;
 

@@ -2,11 +2,14 @@
 //!
 //! Owns: the list of the agents that are connected to this member.
 //! In:   the other members' numbers of proxies, from the [`Directory`].
-//! Out:  redirects. Each closes an agent's `Servers` stream, and names the least loaded member in the trailer `location`.
+//! Out:  redirects. Each closes an agent's `Servers` stream, and names the least loaded member in the trailer
+//!       `location`.
 //!
 //! - No proxy moves while the load is nearly even.
-//! - An agent disconnects only once it has connected to the other member. Clients without an agent are never redirected.
-//! - While redirects have no effect, because the other member is down or unreachable, they are repeated only once a minute.
+//! - An agent disconnects only once it has connected to the other member. Clients without an agent are never
+//!   redirected.
+//! - While redirects have no effect, because the other member is down or unreachable, they are repeated only once a
+//!   minute.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

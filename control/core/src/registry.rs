@@ -1,8 +1,8 @@
 //! The proxies that are connected to this member: their status, and which of them a change has to wake.
 //!
-//! A stream sleeps through the revisions that do not affect its proxy. If the proxy was up to date before, it counts as having
-//! acknowledged those, too. For a proxy that lags or has disconnected, the registry lists the revisions that did affect it. So
-//! that proxy holds up only those.
+//! A stream sleeps through the revisions that do not affect its proxy. If the proxy was up to date before, it counts as
+//! having acknowledged those, too. For a proxy that lags or has disconnected, the registry lists the revisions that did
+//! affect it. So that proxy holds up only those.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -57,7 +57,8 @@ pub(crate) struct ProxyStatus {
     pub(crate) types: BTreeMap<ResourceType, AckState>,
     /// The version of the mesh's trust bundle that the proxy has acknowledged.
     pub(crate) trust_bundle_version: Option<Revision>,
-    /// The revisions that have affected the proxy since the last one that it has accepted in full, in order. They may include others.
+    /// The revisions that have affected the proxy since the last one that it has accepted in full, in order. They may
+    /// include others.
     pub(crate) pending: VecDeque<RangeInclusive<Revision>>,
     /// The revision up to which `pending` is complete. `None` before the first configuration.
     pub(crate) pending_until: Option<Revision>,
@@ -108,7 +109,8 @@ struct RegistryState {
 }
 
 impl RegistryState {
-    /// Records that a proxy's configuration is outdated after `revision`. Returns how to wake its stream, unless that is done.
+    /// Records that a proxy's configuration is outdated after `revision`. Returns how to wake its stream, unless that
+    /// is done.
     fn invalidate(&mut self, key: u64, revision: Revision, fan_out: usize) -> Option<Arc<Notify>> {
         // One revision can be compiled twice.
         let newest = self.revision.unwrap_or(revision);
@@ -279,8 +281,8 @@ impl ProxyHandle {
         }
     }
 
-    /// Records the proxy's new configuration. `checks`: what else the stream has read. Returns the largest number of proxies
-    /// that one of the changes in it has affected.
+    /// Records the proxy's new configuration. `checks`: what else the stream has read. Returns the largest number of
+    /// proxies that one of the changes in it has affected.
     pub(crate) fn set_config(&self, config: &ProxyConfig, checks: &ReadSet) -> usize {
         let connected = &mut *self.registry.0.lock();
         let Some(stream) = connected.proxies.get_mut(&self.key) else { return 0 };

@@ -27,7 +27,8 @@ pub(crate) async fn publish(client: &Client, member: &str) -> Result<Option<Op>,
     Ok((!is_stored).then(|| Op::put(key, SCHEMA)))
 }
 
-/// The members that cannot decode all that this one can, each with its name. Outside of a rolling upgrade there are none.
+/// The members that cannot decode all that this one can, each with its name. Outside of a rolling upgrade there are
+/// none.
 #[derive(Debug, Default)]
 pub(crate) struct OlderMembers(Vec<(String, SchemaSkew)>);
 

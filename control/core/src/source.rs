@@ -1,11 +1,12 @@
 //! Watches the configuration in the store and compiles each new revision.
 //!
-//! Owns: the current [`CompiledMesh`] revision, which streams read through a watch channel when the registry wakes them.
+//! Owns: the current [`CompiledMesh`] revision, which streams read through a watch channel when the registry wakes
+//!       them.
 //! In:   one read of all resources, then a watch from the next revision on.
 //! Out:  complete revisions in order. Several revisions that arrive together are published as one.
 //!
-//! - A change is compiled as soon as it arrives. After a change of policies for mutual TLS, the same revision is compiled
-//!   once more, when all proxies have had time to receive them.
+//! - A change is compiled as soon as it arrives. After a change of policies for mutual TLS, the same revision is
+//!   compiled once more, when all proxies have had time to receive them.
 //! - If the store has compacted the history that the watch needs, all resources are read again.
 //! - A resource that cannot be decoded is never dropped: a substitute denies the traffic that it may apply to.
 

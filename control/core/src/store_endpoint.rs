@@ -2,8 +2,8 @@
 //!
 //! Owns: this member's `WorkloadEntry`, and its lease.
 //!
-//! - Only a voter registers. It renews the lease only while it can serve a linearizable read. So the entry of a member that is down,
-//!   frozen, partitioned or far behind expires.
+//! - Only a voter registers. It renews the lease only while it can serve a linearizable read. So the entry of a member
+//!   that is down, frozen, partitioned or far behind expires.
 //! - Without a `StoreGrant`, the member writes nothing.
 
 use std::{sync::Arc, time::Duration};

@@ -108,7 +108,8 @@ impl StreamLimiter {
     /// Counts a stream until the result is dropped.
     ///
     /// # Errors
-    /// `Unauthenticated` for a caller without a certificate of the mesh, `ResourceExhausted` for one with too many streams.
+    /// `Unauthenticated` for a caller without a certificate of the mesh, `ResourceExhausted` for one with too many
+    /// streams.
     pub fn open<T>(&self, request: &Request<T>) -> Result<OpenStream, Status> {
         self.open_with(request, Overflow::EvictOldest)
     }
@@ -207,8 +208,8 @@ impl OpenStream {
         if let CertificateId::Serial(serial) = self.certificate.id { Some(serial) } else { None }
     }
 
-    /// Waits until the stream must be closed: the server stops, or newer streams of the same certificate have replaced it. Returns
-    /// the reason for the client.
+    /// Waits until the stream must be closed: the server stops, or newer streams of the same certificate have replaced
+    /// it. Returns the reason for the client.
     pub async fn closed(&self) -> Status {
         tokio::select! {
             () = self.limiter.0.stop.cancelled() => stopping(),

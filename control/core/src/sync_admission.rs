@@ -1,10 +1,11 @@
 //! Admits new xDS streams a few at a time, when thousands of proxies connect simultaneously.
 //!
-//! Otherwise their first syncs would fill the runtime's queues. Connected proxies would then get no response to their pings in
-//! time, and would reconnect too.
+//! Otherwise their first syncs would fill the runtime's queues. Connected proxies would then get no response to their
+//! pings in time, and would reconnect too.
 //!
 //! - A slot is freed by a task of the member, so no client can hold one.
-//! - That task queues behind the work of the admitted streams. So a busy member admits fewer streams, and an idle one delays none.
+//! - That task queues behind the work of the admitted streams. So a busy member admits fewer streams, and an idle one
+//!   delays none.
 
 use std::{sync::Arc, time::Duration};
 

@@ -2,9 +2,11 @@
 //!
 //! Owns: the stored bytes of each namespace, and the rate at which the syncer has written them.
 //!
-//! - A change that does not grow a resource is within every total. So a namespace beyond its total can still be repaired.
-//! - Workloads and security policies are *essential*. They have twice the total of other kinds, a rate of their own, and pass while
-//!   the store is full. So a tenant's configuration stops neither its own new pods nor the policy that would stop an attack.
+//! - A change that does not grow a resource is within every total. So a namespace beyond its total can still be
+//!   repaired.
+//! - Workloads and security policies are *essential*. They have twice the total of other kinds, a rate of their own,
+//!   and pass while the store is full. So a tenant's configuration stops neither its own new pods nor the policy that
+//!   would stop an attack.
 
 use std::{
     collections::HashMap,
@@ -134,7 +136,8 @@ impl TenantQuota {
         writes.iter().map(check).collect()
     }
 
-    /// Counts a write of the syncer against the rate of its namespace. Deletions are free. Editors have a rate of their own.
+    /// Counts a write of the syncer against the rate of its namespace. Deletions are free. Editors have a rate of their
+    /// own.
     pub(crate) fn charge(&self, write: &SizedWrite, now: Instant) -> Result<(), Refusal> {
         let Some(bytes) = write.bytes else { return Ok(()) };
         let bucket = (namespace_of(&write.key).to_owned(), is_essential(&write.key));

@@ -1,7 +1,7 @@
 //! The trust bundle that proxies verify each other with: the mesh's root certificates and CRLs.
 //!
-//! - All proxies get the same, as the secret `ROOTCA`, apart from their configuration. So a revocation never waits for the
-//!   compiler.
+//! - All proxies get the same, as the secret `ROOTCA`, apart from their configuration. So a revocation never waits for
+//!   the compiler.
 
 use std::sync::Arc;
 

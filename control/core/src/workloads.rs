@@ -12,7 +12,8 @@
 //! - Its address identifies the same host for all clients: see [`address`].
 //! - A registration belongs to the workload, not to a stream. After a stream closes, the workload stays registered
 //!   until its lease expires. If the proxy reconnects before, to this or another member, the registration continues.
-//! - If the proxy deregisters, the workload is removed immediately. So is one that is terminating, if that cannot be stored.
+//! - If the proxy deregisters, the workload is removed immediately. So is one that is terminating, if that cannot be
+//!   stored.
 
 mod address;
 mod grace;
@@ -101,8 +102,8 @@ impl Config {
         newest.ok().and_then(|newest| newest.clone()).ok_or_else(stopping)
     }
 
-    /// Checks a workload's labels, and returns the configuration that allows them. A proxy exits when it is denied, so a denial
-    /// must not come from an outdated `HostGrant`.
+    /// Checks a workload's labels, and returns the configuration that allows them. A proxy exits when it is denied, so
+    /// a denial must not come from an outdated `HostGrant`.
     async fn check_labels(
         &self,
         certificate: &IssuedCertificate,

@@ -190,8 +190,8 @@ fn all_proxies(proxies: &Proxies<'_>) -> Vec<Proxy> {
     proxies.connected.iter().cloned().chain(others).collect()
 }
 
-/// The proxies that `NAME` or `NAMESPACE/NAME` means, one of each set of replicas. It names a workload, a Service, a Gateway, the
-/// label `app`, or a service account; the first match wins.
+/// The proxies that `NAME` or `NAMESPACE/NAME` means, one of each set of replicas. It names a workload, a Service, a
+/// Gateway, the label `app`, or a service account; the first match wins.
 fn find(proxies: &Proxies<'_>, text: &str) -> Vec<Proxy> {
     let (namespace, name) = text.split_once('/').unwrap_or(("default", text));
     let mut all = all_proxies(proxies);
@@ -327,7 +327,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Connects to the listener of a gateway that serves the host; with `any_host`, to the first one otherwise. False without one.
+    /// Connects to the listener of a gateway that serves the host; with `any_host`, to the first one otherwise. False
+    /// without one.
     fn enter_gateway(&mut self, xds: &ProxyXds, target: &Target<'_>, any_host: bool) -> bool {
         let request = target.request.as_ref();
         let header = request.and_then(|head| head.headers.get_str(HOST));

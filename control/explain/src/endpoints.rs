@@ -37,7 +37,8 @@ struct Destination<'a> {
 }
 
 impl Walk<'_> {
-    /// A proxy sends the call to a cluster, which gets `percent` of such calls. `route`: the resource that has chosen it.
+    /// A proxy sends the call to a cluster, which gets `percent` of such calls. `route`: the resource that has chosen
+    /// it.
     pub(crate) fn cluster(
         &mut self,
         xds: &ProxyXds,

@@ -4,9 +4,10 @@
 //! In:   a [`config::CompiledMesh`]; a call that a user describes, or the calls that proxies have reported.
 //! Out:  the steps of a call; the calls that a change affects; policies that allow the observed calls.
 //!
-//! - No routing and no policy is implemented here. The compiler makes the xDS of each proxy, and `xds`, the proxy's own code,
-//!   evaluates it.
-//! - A replayed call whose outcome depends on what proxies do not record is reported as not evaluated, never as unaffected.
+//! - No routing and no policy is implemented here. The compiler makes the xDS of each proxy, and `xds`, the proxy's own
+//!   code, evaluates it.
+//! - A replayed call whose outcome depends on what proxies do not record is reported as not evaluated, never as
+//!   unaffected.
 //! - Everything is a pure function: no runtime, no store, no clock.
 
 mod call;

@@ -1,4 +1,5 @@
-//! The steps of a call into other clusters. This cluster knows their gateways, instances and identities, but not their policies.
+//! The steps of a call into other clusters. This cluster knows their gateways, instances and identities, but not their
+//! policies.
 
 use std::collections::BTreeSet;
 

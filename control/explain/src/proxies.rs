@@ -107,7 +107,8 @@ impl<'a> Proxies<'a> {
         Ok(tables.entry(Arc::as_ptr(resource)).or_insert(Rc::new(table)).clone())
     }
 
-    /// Whether a proxy is in front of a port of a workload. An entry that was written by hand may lack the label that says so.
+    /// Whether a proxy is in front of a port of a workload. An entry that was written by hand may lack the label that
+    /// says so.
     pub(crate) fn has_proxy(&self, entry: &WorkloadEntry, port: u16) -> bool {
         let listens = |proxy: &Proxy| {
             proxy.id.split('~').nth(1) == Some(&entry.address)

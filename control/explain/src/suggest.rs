@@ -1,7 +1,7 @@
 //! Writes least-privilege `AuthorizationPolicy` resources from the observed calls.
 //!
-//! - Only the reports of a callee's own proxy count, with the identity that it has verified by mutual TLS. So no report gets its sender into
-//!   the policy of another workload.
+//! - Only the reports of a callee's own proxy count, with the identity that it has verified by mutual TLS. So no report
+//!   gets its sender into the policy of another workload.
 //! - A path or method that a policy would read as a pattern is never written: the caller has chosen it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -152,7 +152,8 @@ impl Callee {
         }
     }
 
-    /// Each port gets a rule of its own. As in Istio, a TCP port ignores a whole ALLOW rule if any of its operations is for HTTP.
+    /// Each port gets a rule of its own. As in Istio, a TCP port ignores a whole ALLOW rule if any of its operations is
+    /// for HTTP.
     fn rules(&self, with_paths: bool, lines: &mut Vec<String>) {
         for (principal, ports) in &self.callers {
             let from = match &**principal {

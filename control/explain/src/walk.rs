@@ -61,7 +61,8 @@ impl Client {
     }
 }
 
-/// Configuration whose effect on a replayed call depends on what was not recorded. If it stays the same, so does its effect.
+/// Configuration whose effect on a replayed call depends on what was not recorded. If it stays the same, so does its
+/// effect.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Indeterminate {
     Routes(Rc<VirtualHost>),
@@ -233,8 +234,8 @@ impl<'a> Walk<'a> {
         false
     }
 
-    /// The fix for a host that does not exist. It offers only names of the `namespace` that has named the host, since the reader may
-    /// see no other.
+    /// The fix for a host that does not exist. It offers only names of the `namespace` that has named the host, since
+    /// the reader may see no other.
     pub(crate) fn similar(&self, host: &str, namespace: &str) -> String {
         let name = host.split('.').next().unwrap_or(host);
         let services = self.proxies.compiled.snapshot.all_in::<Service>(namespace);
@@ -272,7 +273,8 @@ impl<'a> Walk<'a> {
         observed.is_some()
     }
 
-    /// A client connects to a port of a proxy: of a gateway, of a callee's sidecar, or to an outbound TCP port of its own sidecar.
+    /// A client connects to a port of a proxy: of a gateway, of a callee's sidecar, or to an outbound TCP port of its
+    /// own sidecar.
     pub(crate) fn connect_to(
         &mut self,
         xds: &ProxyXds,
@@ -461,7 +463,8 @@ impl<'a> Walk<'a> {
         self.fail(Stage::Route, &name, format!("{name} rejects the request: {error}"), String::new(), String::new());
     }
 
-    /// The step for a route. `head`: the request that it has matched. A connection has none, but may carry a `tunnelled` one.
+    /// The step for a route. `head`: the request that it has matched. A connection has none, but may carry a
+    /// `tunnelled` one.
     fn route(
         &mut self,
         xds: &ProxyXds,

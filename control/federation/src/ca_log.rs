@@ -1,6 +1,7 @@
 //! Checks that the CA log of a peer is append-only, and that it contains a certificate.
 //!
-//! - A rewritten CA log is reported for a day. Traffic continues, since a restored backup and a lost volume look the same.
+//! - A rewritten CA log is reported for a day. Traffic continues, since a restored backup and a lost volume look the
+//!   same.
 
 use std::time::{Duration, SystemTime};
 

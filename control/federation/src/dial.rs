@@ -18,8 +18,8 @@ use crate::{Config, error::PeerCallError, excerpt};
 /// Timeout of a call to a peer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout of a call to a peer on behalf of a command. It is shorter than the command's own timeout, so that the command
-/// can report the reason.
+/// Timeout of a call to a peer on behalf of a command. It is shorter than the command's own timeout, so that the
+/// command can report the reason.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects to any server of `peer`, by mutual TLS. `advertised`: the servers that the peer has advertised.

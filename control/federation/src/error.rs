@@ -22,8 +22,8 @@ pub(crate) enum PeerCallError {
     /// This cluster does not accept the server's certificate.
     #[error("{0}")]
     Untrusted(String),
-    /// The server has denied the call, or has closed the connection after the TLS handshake. In TLS 1.3, that is when a client learns
-    /// that its certificate is rejected.
+    /// The server has denied the call, or has closed the connection after the TLS handshake. In TLS 1.3, that is when a
+    /// client learns that its certificate is rejected.
     #[error("it does not accept this cluster ({0}): it needs a ClusterPeer with this cluster's current roots")]
     Refused(String),
     /// The peer returned an error status, or the call timed out.

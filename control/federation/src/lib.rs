@@ -2,7 +2,8 @@
 //!
 //! Owns: peering tokens, the stream to and from each peer, and the keys below `/mesh/federation/`.
 //! In:   the configuration's peers and exports; this cluster's CA log; what peers send.
-//! Out:  the resources `PeerState` and `ServiceImport` in the local store, from which the control plane configures the proxies.
+//! Out:  the resources `PeerState` and `ServiceImport` in the local store, from which the control plane configures the
+//!       proxies.
 //!
 //! - Only an update from the peer or an administrator removes state that was synced. A broken peering stream removes
 //!   nothing.
@@ -58,9 +59,11 @@ types::limits! {
     pub struct Limits {
         /// Services that one federated cluster exports to this one; more are ignored.
         pub peer_services_max: usize = 5000,
-        /// Ports, subsets, service accounts and instances of all these services together, with each port counted ten times; further services are ignored.
+        /// Ports, subsets, service accounts and instances of all these services together, with each port counted ten
+        /// times; further services are ignored.
         pub peer_service_items_max: usize = 60_000,
-        /// The xDS clusters of all these services together, one for each port and subset; further services are ignored. An Envoy applies no policy while it updates them, so raise it only in a mesh without Envoys.
+        /// The xDS clusters of all these services together, one for each port and subset; further services are ignored.
+        /// An Envoy applies no policy while it updates them, so raise it only in a mesh without Envoys.
         pub peer_xds_clusters_max: usize = 1000,
         /// Bytes of a federated cluster's roots and CRLs.
         pub peer_trust_bundle_bytes_max: usize = 1 << 20,
@@ -123,8 +126,8 @@ impl Federation {
         ExpectedPeer::OwnTrustDomainOr(Namespace::system(), ServiceAccount::server())
     }
 
-    /// All services for clients of other trust domains, and for those that an east-west gateway forwards. The control plane port must
-    /// offer them no others.
+    /// All services for clients of other trust domains, and for those that an east-west gateway forwards. The control
+    /// plane port must offer them no others.
     pub fn routes_for_peers(&self) -> Routes {
         peering::routes(&self.0).add_service(self.handshake())
     }
@@ -165,7 +168,8 @@ impl Federation {
 }
 
 impl Config {
-    /// A linearizable read: waits until this member has applied all that the cluster has committed. Fails without a leader.
+    /// A linearizable read: waits until this member has applied all that the cluster has committed. Fails without a
+    /// leader.
     async fn read_barrier(&self) -> Result<(), Status> {
         self.store.get(Get::key(KEY_PREFIX)).await.map(drop).map_err(unavailable)
     }

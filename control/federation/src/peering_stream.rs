@@ -112,8 +112,8 @@ async fn run_once(
 }
 
 impl Peering<'_> {
-    /// During an upgrade, the store rejects an import with a field that older members lack. The other parts of the peering then
-    /// continue for a while, so that they store the revocations of the same update.
+    /// During an upgrade, the store rejects an import with a field that older members lack. The other parts of the
+    /// peering then continue for a while, so that they store the revocations of the same update.
     async fn watch_updates(&self) -> Result<Infallible, PeeringError> {
         let Err(error) = updates::watch(self).await;
         if matches!(error, PeeringError::Rejected(_)) {

@@ -1,6 +1,7 @@
 //! The status of the peerings, as administrators see it.
 //!
-//! - A peering writes its status when something changes, never for a heartbeat. So an idle federation adds nothing to the Raft log.
+//! - A peering writes its status when something changes, never for a heartbeat. So an idle federation adds nothing to
+//!   the Raft log.
 
 use std::time::SystemTime;
 
@@ -23,7 +24,8 @@ pub(crate) struct PeeringStatus {
     pub(crate) last_error: String,
     /// Only valid while the stream is down.
     pub(crate) reason: FailureReason,
-    /// One of the two clusters does not accept the other. Only a working stream resets this, since an outage restores no trust.
+    /// One of the two clusters does not accept the other. Only a working stream resets this, since an outage restores
+    /// no trust.
     pub(crate) lacks_mutual_trust: bool,
     /// When the last update before this status arrived, in Unix seconds.
     #[serde(rename = "heard_at")]
@@ -32,7 +34,8 @@ pub(crate) struct PeeringStatus {
 }
 
 impl PeeringStatus {
-    /// The first step that fails, and its error. `lacks_gateway`: the peer exports services, but none of its gateways is reachable.
+    /// The first step that fails, and its error. `lacks_gateway`: the peer exports services, but none of its gateways
+    /// is reachable.
     fn failure(&self, lacks_gateway: bool) -> Option<(&'static str, &str)> {
         let step = match self.reason {
             _ if self.connected && self.last_error.is_empty() => {

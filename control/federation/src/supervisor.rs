@@ -1,6 +1,7 @@
 //! Watches the list of peers: every member trusts their roots, and one member runs the peering streams to them.
 //!
-//! - That member holds a lock in the store. The lock fences each write of a peering, so a former holder changes nothing.
+//! - That member holds a lock in the store. The lock fences each write of a peering, so a former holder changes
+//!   nothing.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -2,8 +2,8 @@
 //!
 //! - The peer sends the digests of its state, and receives a delta. That holds for any member, and after a restored
 //!   backup.
-//! - A change of one endpoint resends its service with all endpoints. So frequent changes are coalesced, or they would exhaust the peer's
-//!   write rate limit, and revocations would wait for it.
+//! - A change of one endpoint resends its service with all endpoints. So frequent changes are coalesced, or they would
+//!   exhaust the peer's write rate limit, and revocations would wait for it.
 //! - A member without a leader sends nothing, so that a peer never loses a revocation to a stale state.
 
 use std::{collections::HashMap, mem, sync::Arc, time::Duration};
@@ -26,7 +26,8 @@ use crate::{Config, HEARTBEAT, digest, unavailable};
 const DIFF_SPACING: u32 = 5;
 /// The encoded services in one update. It is well within the peer's limits for a message.
 const UPDATE_BYTES_MAX: usize = 256 << 10;
-/// Changed instances that are sent without delay in [`PACING_WINDOW`], bytes. It is a fifth of a peer's default rate limit.
+/// Changed instances that are sent without delay in [`PACING_WINDOW`], bytes. It is a fifth of a peer's default rate
+/// limit.
 const INSTANCES_BYTES_MAX: u64 = 1 << 20;
 const PACING_WINDOW: Duration = Duration::from_mins(5);
 /// Beyond that, later changes wait for as long as the bytes take at that rate, but at most this long.

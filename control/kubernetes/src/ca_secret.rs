@@ -1,7 +1,7 @@
 //! The Secret from which a mesh is rebuilt, and by which its servers agree on which pods have its data.
 //!
-//! Its data is a checkpoint, which this module does not interpret. Its annotations are a [`VolumeRecord`]. Each update names the version that
-//! it has read, so of two servers that decide at once, one fails.
+//! Its data is a checkpoint, which this module does not interpret. Its annotations are a [`VolumeRecord`]. Each update
+//! names the version that it has read, so of two servers that decide at once, one fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,8 +116,8 @@ impl CaSecret {
         Ok(())
     }
 
-    /// The pods that may have a member, now or when they next start: those that exist or that the `StatefulSet` wants, unless they have
-    /// reported an empty volume.
+    /// The pods that may have a member, now or when they next start: those that exist or that the `StatefulSet` wants,
+    /// unless they have reported an empty volume.
     pub async fn possible_members(&self, record: &VolumeRecord) -> Result<Vec<String>, CaSecretError> {
         let replicas = call(self.api::<StatefulSet>().get(SERVER)).await?.spec.and_then(|spec| spec.replicas);
         // Scaling to zero only stops the servers for a while.

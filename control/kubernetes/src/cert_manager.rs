@@ -1,7 +1,8 @@
-//! Has cert-manager sign the CSR of the mesh's CA, by a `CertificateRequest`. Source: cert-manager's API `cert-manager.io/v1`.
+//! Has cert-manager sign the CSR of the mesh's CA, by a `CertificateRequest`. Source: cert-manager's API
+//! `cert-manager.io/v1`.
 //!
-//! A request is named by a hash of its content. So another member goes on with the same request, and one that awaits approval stays
-//! open. A request that is finished is deleted, since cert-manager never retries it.
+//! A request is named by a hash of its content. So another member goes on with the same request, and one that awaits
+//! approval stays open. A request that is finished is deleted, since cert-manager never retries it.
 
 use std::{str::FromStr, time::Duration};
 

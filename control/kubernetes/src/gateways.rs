@@ -1,11 +1,11 @@
-//! Deploys the proxies of Gateways and of Ingress classes: a `Deployment`, a `Service` and a `ServiceAccount` for each, and on request a
-//! `HorizontalPodAutoscaler` and a `PodDisruptionBudget`.
+//! Deploys the proxies of Gateways and of Ingress classes: a `Deployment`, a `Service` and a `ServiceAccount` for each,
+//! and on request a `HorizontalPodAutoscaler` and a `PodDisruptionBudget`.
 //!
-//! - Kubernetes' garbage collector deletes them with their Gateway. While that is not accepted they stay as they are, so a typo
-//!   does not release a load balancer's address.
+//! - Kubernetes' garbage collector deletes them with their Gateway. While that is not accepted they stay as they are,
+//!   so a typo does not release a load balancer's address.
 //! - An object of the same name that does not belong to the Gateway is never overwritten.
-//! - Each object is applied again when its manifest or its `generation` changes. Fields that the manifest leaves out, such as
-//!   `replicas`, belong to others.
+//! - Each object is applied again when its manifest or its `generation` changes. Fields that the manifest leaves out,
+//!   such as `replicas`, belong to others.
 
 mod cache;
 mod manifests;
@@ -175,7 +175,8 @@ fn ingress_namespace() -> Namespace {
     }
 }
 
-/// Takes the replicas that an autoscaler has chosen. Removing the field from a manifest that had it would scale to one replica.
+/// Takes the replicas that an autoscaler has chosen. Removing the field from a manifest that had it would scale to one
+/// replica.
 fn keep_replicas(manifest: &mut Deployment, running: &Store<Deployment>) {
     let replicas = running.get(&ObjectRef::from_obj(manifest)).and_then(|running| running.spec.as_ref()?.replicas);
     manifest.spec.get_or_insert_default().replicas = replicas;

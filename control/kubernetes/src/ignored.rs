@@ -1,6 +1,8 @@
-//! Finds the kinds, labels and annotations of Istio that the mesh does not honour. The webhooks, the syncer and `install` report them.
+//! Finds the kinds, labels and annotations of Istio that the mesh does not honour. The webhooks, the syncer and
+//! `install` report them.
 //!
-//! Every key in one of Istio's domains counts as ignored, unless this module knows better. So a key that Istio adds later is reported, too.
+//! Every key in one of Istio's domains counts as ignored, unless this module knows better. So a key that Istio adds
+//! later is reported, too.
 
 use resources::kinds::{NO_WEBASSEMBLY, UnsupportedKind, service::EXPORT_TO};
 use serde_json::Value;

@@ -43,7 +43,8 @@ use crate::{
     watched::call,
 };
 
-/// The annotation of the servers' namespace that has the chosen [`Values`]. Like the volumes, it outlasts an uninstallation.
+/// The annotation of the servers' namespace that has the chosen [`Values`]. Like the volumes, it outlasts an
+/// uninstallation.
 const VALUES_ANNOTATION: &str = "meshstore.io/install-options";
 /// The `RoleBinding` that the chart has for each namespace of the value `rbac.namespaces`.
 const NAMESPACED_BINDING: &str = "meshstore-namespaced";
@@ -68,7 +69,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Reads the cluster, and changes nothing. `namespace`: by default that of the installed mesh, else `meshstore-system`.
+    /// Reads the cluster, and changes nothing. `namespace`: by default that of the installed mesh, else
+    /// `meshstore-system`.
     pub async fn new(cluster: &Cluster, namespace: Option<String>, given: Values) -> Result<Self, InstallError> {
         let namespace = choose_namespace(cluster, namespace).await?;
         let servers = cluster.get(&reference("apps/v1", "StatefulSet", &namespace, SERVER)).await?;
@@ -207,7 +209,8 @@ async fn delete_all(cluster: &Cluster, objects: &[Value], report: &dyn Fn(&str))
         if object["metadata"]["name"] == east_west_gateway::POD_NAMESPACE {
             wait_until_deleted(cluster, std::slice::from_ref(object), report).await?;
         }
-        // The node agents need their permissions until they have taken their pods out of the mesh. The agent of a dead node never does.
+        // The node agents need their permissions until they have taken their pods out of the mesh. The agent of a dead
+        // node never does.
         if object["kind"] == "DaemonSet" {
             match wait_until_deleted(cluster, std::slice::from_ref(object), report).await {
                 Err(InstallError::Timeout(_)) => {

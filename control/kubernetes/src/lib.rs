@@ -1,12 +1,13 @@
 //! Kubernetes as one more configuration source of the store.
 //!
-//! Owns: the resources of the owner `controller/kubernetes`; in the cluster, the status of the synced objects, the Deployments of
-//!       Gateways, the imports of the Multi-Cluster Services API, and the copies of the trust bundle.
+//! Owns: the resources of the owner `controller/kubernetes`; in the cluster, the status of the synced objects, the
+//!       Deployments of Gateways, the imports of the Multi-Cluster Services API, and the copies of the trust bundle.
 //! In:   watches of the API server, admission reviews, and the service account tokens of pods.
 //! Out:  commits of the configuration, patches of pods, and the manifests of an installation.
 //!
 //! - The rest of the control plane reads the store as before, and does not know this crate.
-//! - One member syncs and writes, under a lock. Its commits are fenced. Every member serves the webhooks and reviews tokens.
+//! - One member syncs and writes, under a lock. Its commits are fenced. Every member serves the webhooks and reviews
+//!   tokens.
 //! - An idle cluster causes no write, in either direction.
 
 mod annotations;

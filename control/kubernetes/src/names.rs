@@ -5,7 +5,8 @@ pub(crate) const PROXYLESS_FLAG: &str = "--proxyless=";
 
 /// The field manager of our writes to the API server.
 pub(crate) const FIELD_MANAGER: &str = "meshstore";
-/// The name of the servers' `StatefulSet`, `Service` and `ServiceAccount`, of both webhook configurations, and of the `GatewayClass`.
+/// The name of the servers' `StatefulSet`, `Service` and `ServiceAccount`, of both webhook configurations, and of the
+/// `GatewayClass`.
 pub(crate) const SERVER: &str = "meshstore";
 /// The most servers that the chart allows.
 pub(crate) const SERVERS_MAX: u64 = 3;

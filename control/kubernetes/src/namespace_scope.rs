@@ -37,7 +37,8 @@ impl NamespaceScope {
         }
     }
 
-    /// The namespace of each watch that the scope needs. There is at least one, and `None` stands for the whole cluster.
+    /// The namespace of each watch that the scope needs. There is at least one, and `None` stands for the whole
+    /// cluster.
     pub(crate) fn watches(&self) -> Vec<Option<String>> {
         if self.is_cluster_wide() { vec![None] } else { self.0.iter().cloned().map(Some).collect() }
     }

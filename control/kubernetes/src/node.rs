@@ -1,6 +1,8 @@
-//! The API server, as the node agent uses it: the pods of one node, their Events, and their condition `meshstore.io/InMesh`.
+//! The API server, as the node agent uses it: the pods of one node, their Events, and their condition
+//! `meshstore.io/InMesh`.
 //!
-//! That condition is how a proxy outside the pod's spec becomes known. The syncer reads it, and callers send mTLS while it is true.
+//! That condition is how a proxy outside the pod's spec becomes known. The syncer reads it, and callers send mTLS while
+//! it is true.
 
 mod pod;
 
@@ -102,8 +104,8 @@ impl NodeApi {
         call(Recorder::new(self.api.clone(), reporter).publish(&event, &regarding)).await
     }
 
-    /// Whether the agents' `DaemonSet` is being deleted in the foreground, as by `meshstore uninstall` or when Argo CD prunes it. A `DaemonSet` that is just missing
-    /// may have been deleted by mistake, which must not open any pod.
+    /// Whether the agents' `DaemonSet` is being deleted in the foreground, as by `meshstore uninstall` or when Argo CD
+    /// prunes it. A `DaemonSet` that is just missing may have been deleted by mistake, which must not open any pod.
     pub async fn is_uninstalling(&self) -> bool {
         let sets = Api::<DaemonSet>::namespaced(self.api.clone(), &self.settings.namespace);
         call(sets.get_metadata(NODE_AGENT)).await.is_ok_and(|set| set.metadata.deletion_timestamp.is_some())

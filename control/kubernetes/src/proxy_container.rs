@@ -13,10 +13,12 @@ const DIR: &str = "/var/run/meshstore";
 /// The kubelet rotates the token at 80% of this TTL.
 const TOKEN_SECONDS: u32 = 3_600;
 const TEMPORARY_VOLUME: &str = "meshstore-tmp";
-/// This is above the default of `request-buffer-disk-bytes-max`, because the kubelet evicts a pod that exceeds the size.
+/// This is above the default of `request-buffer-disk-bytes-max`, because the kubelet evicts a pod that exceeds the
+/// size.
 const TEMPORARY_VOLUME_SIZE: &str = "10Gi";
 
-/// The container that runs `meshstore proxy ROLE`, with more `arguments`. It meets the Pod Security Standard `restricted`.
+/// The container that runs `meshstore proxy ROLE`, with more `arguments`. It meets the Pod Security Standard
+/// `restricted`.
 ///
 /// The container names no user. So it runs as the image's user, or as the user that OpenShift assigns.
 pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String], resources: &ProxyResources) -> Value {
@@ -87,7 +89,8 @@ pub(crate) fn low_ports_sysctl() -> Value {
     json!({"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"})
 }
 
-/// Gives a gateway's [`container`] its readiness probe, and a volume on disk for the files of request buffering. Returns all its volumes.
+/// Gives a gateway's [`container`] its readiness probe, and a volume on disk for the files of request buffering.
+/// Returns all its volumes.
 pub(crate) fn configure_gateway(container: &mut Value) -> Vec<Value> {
     let ready = json!({"path": READY_PATH, "port": STATUS_PORT});
     container["readinessProbe"] =

@@ -1,6 +1,7 @@
 //! The requests and limits of a proxy's container.
 //!
-//! - The mesh's defaults are fitted into the `LimitRange` objects of the namespace, so that they keep no pod from being created.
+//! - The mesh's defaults are fitted into the `LimitRange` objects of the namespace, so that they keep no pod from being
+//!   created.
 //! - What a namespace, a pod or a Gateway asks for is taken as it is. If that does not fit, Kubernetes says so.
 //! - A default never contradicts such a value: a request is at most its limit.
 

@@ -1,7 +1,7 @@
 //! Marks a store that was rebuilt from the CA's Secret, until it has the objects of the cluster again.
 //!
-//! Until then its configuration is incomplete. No proxy may get it, and nothing may be written to Kubernetes from it. The mark is a key,
-//! so it outlasts a restart.
+//! Until then its configuration is incomplete. No proxy may get it, and nothing may be written to Kubernetes from it.
+//! The mark is a key, so it outlasts a restart.
 
 use std::time::Duration;
 

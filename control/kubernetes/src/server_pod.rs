@@ -1,7 +1,7 @@
 //! Reaches a server's pod with the user's kubeconfig, for the command line.
 //!
-//! - Kubernetes' RBAC decides. An administrator needs `list` on pods, and `pods/exec` and `pods/portforward`, in the servers' namespace.
-//!   Any other user gets a [login](crate::login), through any pod.
+//! - Kubernetes' RBAC decides. An administrator needs `list` on pods, and `pods/exec` and `pods/portforward`, in the
+//!   servers' namespace. Any other user gets a [login](crate::login), through any pod.
 //! - A forwarded port listens on loopback, until the process exits.
 
 use std::{
@@ -82,7 +82,8 @@ pub struct KubernetesUser {
 }
 
 impl ServerPod {
-    /// Finds one in `context`, by default the current one. `None` if there is no kubeconfig, or it has no current context.
+    /// Finds one in `context`, by default the current one. `None` if there is no kubeconfig, or it has no current
+    /// context.
     pub async fn find(context: Option<String>) -> Result<Option<Self>, ServerPodError> {
         let limit = if context.is_some() { TIMEOUT } else { DEFAULT_CONTEXT_TIMEOUT };
         let file = match Kubeconfig::read() {
@@ -169,8 +170,8 @@ impl ServerPod {
         outcome.map_err(|reason| self.failed(&format!("exec in the pod {name}"), &reason))
     }
 
-    /// Forwards a free port on loopback to the control plane port, and returns its address. `serial` belongs to the user's
-    /// certificate. `accepts` gets the address of each client, and the local one.
+    /// Forwards a free port on loopback to the control plane port, and returns its address. `serial` belongs to the
+    /// user's certificate. `accepts` gets the address of each client, and the local one.
     pub async fn forward(
         &self,
         serial: [u8; 16],
@@ -225,7 +226,8 @@ impl ServerPod {
     }
 }
 
-/// The namespace of the servers. `None` if no mesh is installed. Any tenant could label a pod as a server, but none can write this binding.
+/// The namespace of the servers. `None` if no mesh is installed. Any tenant could label a pod as a server, but none can
+/// write this binding.
 pub(crate) async fn installed_namespace(client: kube::Client) -> kube::Result<Option<String>> {
     let binding = Api::<ClusterRoleBinding>::all(client).get_opt(SERVER).await?;
     Ok(binding.and_then(|binding| binding.subjects?.into_iter().next()?.namespace))

@@ -1,8 +1,8 @@
 //! Writes a `ServiceImport` of the Multi-Cluster Services API for each Service that any cluster exports.
 //!
 //! - They only inform users and their tools. Proxies are configured from the store.
-//! - None is written without an east-west gateway, since another controller may serve that API. An import of another controller is
-//!   never overwritten.
+//! - None is written without an east-west gateway, since another controller may serve that API. An import of another
+//!   controller is never overwritten.
 //! - The gateway's namespace owns them, so Kubernetes deletes them together with the gateway.
 
 use std::{

@@ -38,7 +38,8 @@ impl Settings {
     }
 }
 
-/// The values of the chart that concern sidecars and gateways. They are parsed from JSON, and `values.yaml` describes them.
+/// The values of the chart that concern sidecars and gateways. They are parsed from JSON, and `values.yaml` describes
+/// them.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ProxyValues {

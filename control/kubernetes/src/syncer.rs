@@ -130,8 +130,8 @@ struct Committed {
     revision: Option<Revision>,
 }
 
-/// Syncs the referenced Secrets and `ConfigMap` resources. They are the last that a [rebuild] waits for, because only the other
-/// resources say which are referenced.
+/// Syncs the referenced Secrets and `ConfigMap` resources. They are the last that a [rebuild] waits for, because only
+/// the other resources say which are referenced.
 async fn sync_referenced(
     context: &Context,
     updates: &mpsc::Sender<Update>,

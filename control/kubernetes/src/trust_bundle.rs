@@ -1,5 +1,5 @@
-//! Publishes the mesh's roots in Kubernetes: for proxies in a `ConfigMap` of each namespace, and for the API server in the
-//! configurations of the webhooks. Both follow a rotation of the CA.
+//! Publishes the mesh's roots in Kubernetes: for proxies in a `ConfigMap` of each namespace, and for the API server in
+//! the configurations of the webhooks. Both follow a rotation of the CA.
 
 use std::convert::Infallible;
 

@@ -5,7 +5,8 @@
 //! Out:  their responses.
 //!
 //! - Clients are not authenticated. So a review changes nothing, calls nothing, and reads no resource of the mesh.
-//! - The memory of a review is bounded before it is decoded. Large reviews run one at a time, and never delay the usual ones.
+//! - The memory of a review is bounded before it is decoded. Large reviews run one at a time, and never delay the usual
+//!   ones.
 //! - The same port serves the [logins](crate::login) of users.
 
 mod inject;
@@ -46,7 +47,8 @@ use crate::{
 const REVIEW_BYTES_MAX: usize = 7 << 20;
 /// The memory of a decoded review of a mesh resource. That is enough for several thousand routes.
 const RESOURCE_DECODED_BYTES_MAX: usize = 64 << 20;
-/// The same for a pod or its template, of which injection makes several copies. A usual one takes less than a hundredth of it.
+/// The same for a pod or its template, of which injection makes several copies. A usual one takes less than a hundredth
+/// of it.
 const POD_DECODED_BYTES_MAX: usize = 8 << 20;
 /// A review that takes more memory than this is large.
 const LARGE_REVIEW_BYTES: usize = 1 << 20;

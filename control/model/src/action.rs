@@ -76,9 +76,11 @@ pub struct Closed {
 /// The kinds of failures that a client can tell apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Cause {
-    /// A reference is invalid. Requests pass the route's policies, and then get the status that the route's API prescribes.
+    /// A reference is invalid. Requests pass the route's policies, and then get the status that the route's API
+    /// prescribes.
     InvalidReference(u32),
-    /// No proxy can enforce one of the policies, for example because a Secret is missing. Requests get status 503 at once.
+    /// No proxy can enforce one of the policies, for example because a Secret is missing. Requests get status 503 at
+    /// once.
     Unenforceable,
     /// This xDS client cannot enforce one of the policies. Requests get status 503 at once.
     Unsupported,

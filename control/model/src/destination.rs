@@ -42,7 +42,8 @@ pub enum Endpoints {
 
 /// The addresses to which a proxy connects for a name that a tenant has chosen. The proxy checks each resolved address.
 ///
-/// Loopback, unspecified, link-local, multicast and metadata addresses are always refused, and so are the proxy's own addresses.
+/// Loopback, unspecified, link-local, multicast and metadata addresses are always refused, and so are the proxy's own
+/// addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AddressLimits {
     /// Whether the addresses of private networks are refused.

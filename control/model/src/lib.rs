@@ -6,9 +6,11 @@
 //!
 //! - The model names no protobuf message and no type of a YAML document.
 //! - Each route, policy and destination has a [`Source`]: the resource and the field that it comes from.
-//! - A route that cannot work is [`Closed`]. It keeps its matches, so that its requests do not fall through to another route.
+//! - A route that cannot work is [`Closed`]. It keeps its matches, so that its requests do not fall through to another
+//!   route.
 //!
-//! Some strings are *formats*. A format may have Envoy's command operators, such as `%REQ(:path)%`, and has `%%` for a percent sign.
+//! Some strings are *formats*. A format may have Envoy's command operators, such as `%REQ(:path)%`, and has `%%` for a
+//! percent sign.
 
 mod action;
 mod destination;

@@ -93,7 +93,8 @@ pub struct TcpMatch {
     pub scope: MatchScope,
     /// The names or wildcards, of which one must cover the SNI. Without any, the connection need not be TLS.
     pub server_names: Vec<String>,
-    /// The addresses or CIDR ranges, of which one must contain the address that the client has called. Gateways ignore them.
+    /// The addresses or CIDR ranges, of which one must contain the address that the client has called. Gateways ignore
+    /// them.
     pub subnets: Vec<String>,
 }
 

@@ -37,7 +37,8 @@ pub enum PolicyKind {
         /// The names, and the formats of the values. A name may repeat.
         headers: Vec<(String, String)>,
     },
-    /// The name and value of a header for each response that lacks it, unless a policy removes it. A closed route adds it, too.
+    /// The name and value of a header for each response that lacks it, unless a policy removes it. A closed route adds
+    /// it, too.
     DefaultResponseHeader(&'static str, String),
     /// The authority that the backend gets.
     HostRewrite(String),
@@ -101,7 +102,8 @@ impl Policy {
 }
 
 impl PolicyKind {
-    /// The feature without which a client must not serve the route. `None` if a client that lacks the policy may skip it.
+    /// The feature without which a client must not serve the route. `None` if a client that lacks the policy may skip
+    /// it.
     pub(crate) fn required_feature(&self) -> Option<Feature> {
         match self {
             Self::LocationRewrite { .. }

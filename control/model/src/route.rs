@@ -21,10 +21,11 @@ pub struct HttpRoute {
     pub index: Option<usize>,
     /// The rules whose attached policies apply: a delegating rule first, and then the route's own rule.
     ///
-    /// A route that serves several resources, such as the HTTPS redirect of a host, has no rule. So no single resource's policies
-    /// can close it.
+    /// A route that serves several resources, such as the HTTPS redirect of a host, has no rule. So no single
+    /// resource's policies can close it.
     pub rules: Vec<Rule>,
-    /// The hosts under which the route is served. They are empty for a route that the compiler adds to a virtual host by itself.
+    /// The hosts under which the route is served. They are empty for a route that the compiler adds to a virtual host
+    /// by itself.
     pub hosts: Hosts,
     /// The matches of the route. A request must meet one of them.
     pub matches: Vec<HttpMatch>,
@@ -78,7 +79,8 @@ impl HttpRoute {
         (!self.matches.is_empty()).then_some(self)
     }
 
-    /// One route for each match, with the rank of that match. The matches of several routes can then be ordered among each other.
+    /// One route for each match, with the rank of that match. The matches of several routes can then be ordered among
+    /// each other.
     pub fn ranked<R>(mut self, rank: impl Fn(&HttpMatch) -> R) -> impl Iterator<Item = (R, Self)> {
         let matches = mem::take(&mut self.matches).into_iter();
         matches.map(move |matched| (rank(&matched), Self { matches: vec![matched], ..self.clone() }))
@@ -89,8 +91,8 @@ impl HttpRoute {
         if matched.name.is_empty() { self.name.clone() } else { format!("{}.{}", self.name, matched.name) }
     }
 
-    /// Adds a policy of another resource, which takes precedence. If no request could pass both that policy and an earlier one, the
-    /// route is closed instead.
+    /// Adds a policy of another resource, which takes precedence. If no request could pass both that policy and an
+    /// earlier one, the route is closed instead.
     pub fn attach(&mut self, policy: Policy) {
         let conflict = self.all_policies().find(|earlier| earlier.kind.contradicts(&policy.kind));
         let Some(Source { resource, field }) = conflict.map(|earlier| &earlier.source) else {
@@ -108,7 +110,8 @@ impl HttpRoute {
         }
     }
 
-    /// Fails all requests, and revokes the hosts of the backends. A route with an unenforceable policy keeps its first reason.
+    /// Fails all requests, and revokes the hosts of the backends. A route with an unenforceable policy keeps its first
+    /// reason.
     pub fn close(&mut self, cause: Cause, reason: Reason) {
         let revoked_hosts = match &self.action {
             Action::Closed(Closed { cause: Cause::Unenforceable, .. }) => return,
@@ -120,7 +123,8 @@ impl HttpRoute {
 
     /// Closes the route, or the backend, that has a policy which `client` must not skip and cannot enforce.
     ///
-    /// Request buffering and the spelling of a path keep no request from a backend, so a client that lacks them only loses them.
+    /// Request buffering and the spelling of a path keep no request from a backend, so a client that lacks them only
+    /// loses them.
     pub fn close_unsupported(&mut self, client: Client) {
         if !client.has(Feature::RouteFilters) {
             self.policies.retain(|policy| {

@@ -1,7 +1,7 @@
 //! The result of a front end, and the measurement of its size.
 //!
-//! A few bytes of YAML can become gigabytes of routes, because delegation multiplies matches. So the routes are measured while
-//! they are built, and a front end stops at the limit.
+//! A few bytes of YAML can become gigabytes of routes, because delegation multiplies matches. So the routes are
+//! measured while they are built, and a front end stops at the limit.
 
 use std::hash::{Hash, Hasher};
 
@@ -40,7 +40,8 @@ impl Routes {
         !self.is_full()
     }
 
-    /// Adds a route, unless it exceeds the limit. In a proxy, each match has its own copy of the policies and the action.
+    /// Adds a route, unless it exceeds the limit. In a proxy, each match has its own copy of the policies and the
+    /// action.
     pub fn add_http(&mut self, route: HttpRoute) {
         let HttpRoute { source, name, matches, policies, action, .. } = &route;
         let bytes = || {

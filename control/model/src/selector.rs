@@ -29,8 +29,8 @@ impl RouteSelector<'_> {
     /// Whether the selector is a reference to `rule`, which is one of the rules of `route`.
     pub fn selects_rule(&self, route: &HttpRoute, rule: &Rule) -> bool {
         let Self::Reference(resource, section) = self else { return false };
-        // The route's own rule also answers to the route's name in logs. A delegating rule does not, because its delegate chooses a
-        // part of that name, and could take the policies of another rule.
+        // The route's own rule also answers to the route's name in logs. A delegating rule does not, because its
+        // delegate chooses a part of that name, and could take the policies of another rule.
         let has_route_name = route.rules.last() == Some(rule) && route.rules.iter().any(|one| !one.name.is_empty());
         rule.source.resource.as_deref() == Some(resource)
             && section.is_none_or(|section| section == rule.name || has_route_name && section == route.name)

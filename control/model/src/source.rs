@@ -16,7 +16,8 @@ pub struct ResourceName {
     pub name: String,
 }
 
-/// A field of a resource. The default is the source of what the compiler adds by itself, such as the default route of a port.
+/// A field of a resource. The default is the source of what the compiler adds by itself, such as the default route of a
+/// port.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Source {
     /// The resource that has the field. `None` if no user has written this part.

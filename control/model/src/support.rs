@@ -19,9 +19,11 @@ pub enum Client {
 pub enum Feature {
     /// Filters that only one route has, such as its authentication. Otherwise the route is closed.
     RouteFilters,
-    /// Rewrites of the path. Otherwise the route is closed, because a call would reach another method than the route means.
+    /// Rewrites of the path. Otherwise the route is closed, because a call would reach another method than the route
+    /// means.
     PathRewrite,
-    /// A check of each resolved address. Otherwise the client calls no name that a tenant of another namespace has chosen.
+    /// A check of each resolved address. Otherwise the client calls no name that a tenant of another namespace has
+    /// chosen.
     AddressLimits,
     /// A cache for the responses of an authorization service. Otherwise each request is checked.
     AuthorizationCache,
@@ -43,19 +45,23 @@ pub enum Feature {
     Instances,
     /// A self-signed certificate for a host without a Secret. Otherwise the host has no filter chain.
     SelfSignedCertificate,
-    /// The client needs no configuration to name spans or to report. Otherwise it sends access logs to the control plane.
+    /// The client needs no configuration to name spans or to report. Otherwise it sends access logs to the control
+    /// plane.
     OwnTelemetry,
-    /// The valid virtual hosts of a rejected response apply. Otherwise each VHDS response waits for the last, and repeats it if needed.
+    /// The valid virtual hosts of a rejected response apply. Otherwise each VHDS response waits for the last, and
+    /// repeats it if needed.
     PartialUpdates,
     /// One port takes both TLS and plaintext. Otherwise the port takes what callers with automatic mTLS send.
     TlsDetection,
-    /// The client gets the redirected connections of a pod's ports. Otherwise it has only the ports that it subscribes to.
+    /// The client gets the redirected connections of a pod's ports. Otherwise it has only the ports that it subscribes
+    /// to.
     Capture,
     /// Network filters and weights for UDP sessions. Otherwise a UDP listener that needs them is closed.
     UdpFilterChains,
     /// Lua scripts. Otherwise the requests that a script applies to fail.
     Scripts,
-    /// A sandbox for Lua scripts. Otherwise the client gets no code of a tenant, and the requests of such a script fail.
+    /// A sandbox for Lua scripts. Otherwise the client gets no code of a tenant, and the requests of such a script
+    /// fail.
     ScriptSandbox,
     /// A script for the outbound requests to some ports. Otherwise all outbound requests fail.
     ScriptPorts,
@@ -66,8 +72,8 @@ pub enum Feature {
 impl Client {
     /// Whether the compiler may rely on the feature.
     ///
-    /// gRPC is listed with the built-in proxy wherever it needs none of Envoy's substitutes. The crate `proxyless` then makes a
-    /// server deny the calls that depend on a listener filter which gRPC lacks.
+    /// gRPC is listed with the built-in proxy wherever it needs none of Envoy's substitutes. The crate `proxyless` then
+    /// makes a server deny the calls that depend on a listener filter which gRPC lacks.
     pub fn has(self, feature: Feature) -> bool {
         use Client::{BuiltIn, Envoy, Grpc};
         let clients: &[Self] = match feature {

@@ -107,8 +107,8 @@ impl ObserveState {
         Vec::from_iter(unserved.map(|id| format!("{}/{}", id.namespace, id.name)).collect::<BTreeSet<_>>())
     }
 
-    /// All members of the Raft group that have ever started, by their IDs. `listed` lacks a member that has stopped, or has
-    /// long been down.
+    /// All members of the Raft group that have ever started, by their IDs. `listed` lacks a member that has stopped, or
+    /// has long been down.
     pub(crate) async fn raft_members(
         &self,
         listed: &[ObservedMember],
@@ -124,7 +124,8 @@ impl ObserveState {
         Ok(started.map(|member| (member.id, observed(member.name))).collect())
     }
 
-    /// The result of `read`, unless the store has no quorum or is slow. The rest of a response must not wait for the store.
+    /// The result of `read`, unless the store has no quorum or is slow. The rest of a response must not wait for the
+    /// store.
     pub(crate) async fn if_store_responds<T>(&self, read: impl Future<Output = T>) -> Option<T> {
         if self.directory.has_leader() { timeout(STORE_TIMEOUT, read).await.ok() } else { None }
     }

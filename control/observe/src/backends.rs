@@ -1,7 +1,8 @@
 //! Telemetry backends: where members send spans, access logs, metrics and alerts.
 //!
 //! Owns: the queue of each backend, and the task that drains it.
-//! In:   the settings of the configuration; spans and access log entries from `requests`; the metrics of this member's proxies.
+//! In:   the settings of the configuration; spans and access log entries from `requests`; the metrics of this member's
+//!       proxies.
 //! Out:  the backends, and their state for `mesh status`.
 //!
 //! - Each backend has a queue of its own, so an unavailable one blocks no other.

@@ -1,8 +1,8 @@
 //! The distinct calls that the proxies of this member have reported in the last hours.
 //!
 //! - A report is untrusted input. Its calls are kept with the verified properties of the proxy that has sent it.
-//! - No call is evicted before it expires, so one workload cannot remove the calls of others. A call beyond the limit of its edge
-//!   is kept without details. One beyond the limit of its service account or of the member is only counted.
+//! - No call is evicted before it expires, so one workload cannot remove the calls of others. A call beyond the limit
+//!   of its edge is kept without details. One beyond the limit of its service account or of the member is only counted.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},

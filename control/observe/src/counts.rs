@@ -68,7 +68,8 @@ pub(crate) fn connections_without_response(traffic: &Traffic) -> u64 {
     if is_silent { traffic.connections - refused_connections(traffic) } else { 0 }
 }
 
-/// The percentage of requests without a response, with a server error or denied, and of refused connections. `None` without both.
+/// The percentage of requests without a response, with a server error or denied, and of refused connections. `None`
+/// without both.
 pub fn error_percent(traffic: &Traffic) -> Option<f64> {
     let all = requests(traffic).saturating_add(traffic.connections);
     let refused = refused_connections(traffic).saturating_add(traffic.denied_requests.min(traffic.client_errors));
@@ -107,8 +108,8 @@ impl Proportion {
         Self { value, lower: center - radius, upper: center + radius }
     }
 
-    /// Whether it significantly exceeds `baseline` by more than `tolerance`. Source: Newcombe's interval for the difference of two
-    /// proportions.
+    /// Whether it significantly exceeds `baseline` by more than `tolerance`. Source: Newcombe's interval for the
+    /// difference of two proportions.
     pub(crate) fn exceeds(self, baseline: Self, tolerance: f64) -> bool {
         self.value - baseline.value - tolerance > (self.value - self.lower).hypot(baseline.upper - baseline.value)
     }

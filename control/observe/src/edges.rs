@@ -17,8 +17,8 @@ pub(crate) fn both_sides(reports: TrafficResponse) -> (TrafficResponse, Vec<Edge
     (counted_once(reports), inbound)
 }
 
-/// The edges of all members, each once, ordered by source and destination. A destination-reported edge is dropped if the
-/// source proxy reports the same traffic. `reporting`: the service accounts whose proxies report.
+/// The edges of all members, each once, ordered by source and destination. A destination-reported edge is dropped if
+/// the source proxy reports the same traffic. `reporting`: the service accounts whose proxies report.
 pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<Edge> {
     let reported = source_reported_counts(&all);
     let once = |edge: Edge| {
@@ -74,8 +74,8 @@ fn source_reported_counts(all: &[Edge]) -> BTreeMap<ServiceAccountAndService, u6
     calls
 }
 
-/// Whether the source proxy also reports this destination-reported edge: it does so now, or what it has reported accounts for most of the edge.
-/// For plaintext traffic the source is unknown, so only the latter counts.
+/// Whether the source proxy also reports this destination-reported edge: it does so now, or what it has reported
+/// accounts for most of the edge. For plaintext traffic the source is unknown, so only the latter counts.
 fn is_reported_by_source(
     edge: &Edge,
     reporting: &BTreeSet<String>,

@@ -18,8 +18,8 @@ use crate::{
     requests::envoy,
 };
 
-/// Decodes `bytes` as a report, as access log entries and as Envoy's access log. Counts each twice, and renders the metrics and the
-/// logs. Returns the number of series.
+/// Decodes `bytes` as a report, as access log entries and as Envoy's access log. Counts each twice, and renders the
+/// metrics and the logs. Returns the number of series.
 ///
 /// # Panics
 /// If a sum overflows.

@@ -1,7 +1,7 @@
 //! The traffic that this member's proxies reported, by caller and callee.
 //!
-//! - The last minutes are in memory ([`buckets`]), and 30 days on disk ([`archive`]), downsampled with age ([`tiers`]). Each edge also has
-//!   cumulative counters.
+//! - The last minutes are in memory ([`buckets`]), and 30 days on disk ([`archive`]), downsampled with age ([`tiers`]).
+//!   Each edge also has cumulative counters.
 //! - Counts are bounded where they enter, so that no sum of them overflows: see [`COUNTS_PER_SECOND_MAX`].
 //! - When there are too many edges, those that have been idle for a minute are evicted. Their history stays.
 
@@ -41,9 +41,9 @@ pub(crate) use tiers::{HOUR, Inventory, MINUTE, MINUTES_RETENTION, RAW_RESOLUTIO
 /// An edge without traffic for this time may be replaced by another one.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The most that all counts of an edge may add up to in one second: some 3 million requests. Any workload can report anything,
-/// but with this bound the sum over 20,000 edges of 7 members and 31 days stays below 2^63. Sums over longer times, and those
-/// of bytes and microseconds, saturate.
+/// The most that all counts of an edge may add up to in one second: some 3 million requests. Any workload can report
+/// anything, but with this bound the sum over 20,000 edges of 7 members and 31 days stays below 2^63. Sums over longer
+/// times, and those of bytes and microseconds, saturate.
 const COUNTS_PER_SECOND_MAX: u64 = 1 << 24;
 
 /// The ID of an edge in memory. It is never reused.
@@ -57,7 +57,8 @@ pub(crate) struct EdgeKey {
     pub(crate) mutual_tls: bool,
     /// The destination's proxy reported the edge.
     pub(crate) inbound: bool,
-    /// The joined host of the reporter, where its reports can trigger a rollback. Elsewhere the hosts of a workload share an edge.
+    /// The joined host of the reporter, where its reports can trigger a rollback. Elsewhere the hosts of a workload
+    /// share an edge.
     pub(crate) reporter_host: Option<SpiffeId>,
     /// A route or a gRPC method. Such an edge has no instance, and its requests are also in other edges.
     pub(crate) route: String,
@@ -265,7 +266,8 @@ impl History {
         HistorySlice { buckets, oldest: self.buckets.oldest(), dropped_edges: self.dropped_edges }
     }
 
-    /// The buckets that no longer change, and the time before which there will be no others. Expired ones are returned a last time.
+    /// The buckets that no longer change, and the time before which there will be no others. Expired ones are returned
+    /// a last time.
     pub(crate) fn closed_buckets(&mut self, now: u64) -> (Vec<Arc<Segment>>, u64) {
         self.buckets.advance(now);
         let closed = self.buckets.between(&(0..self.buckets.start()));

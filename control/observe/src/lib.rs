@@ -8,8 +8,8 @@
 //!
 //! - A member counts only what its own proxies report. The member that receives a query fans it out to all others.
 //! - A member that does not respond in time is named in the response. Its past traffic is taken from replicas.
-//! - Memory is bounded: by the number of proxies, of edges, and the length of each string. No service account can take all of
-//!   it.
+//! - Memory is bounded: by the number of proxies, of edges, and the length of each string. No service account can take
+//!   all of it.
 
 mod aggregate;
 mod alerts;
@@ -105,7 +105,8 @@ types::limits! {
         pub plan_timeout: Duration = Duration::from_secs(20),
         /// Memory for the traffic history of the last 15 minutes. What does not fit is read from disk.
         pub history_bytes_max: usize = 64 << 20,
-        /// Disk space for the traffic history of 30 days, with the replicas of the other members; the oldest is dropped first.
+        /// Disk space for the traffic history of 30 days, with the replicas of the other members; the oldest is dropped
+        /// first.
         pub history_disk_bytes_max: u64 = 2 << 30,
         /// Interval at which a member saves its traffic history, and replicates that of the others.
         pub history_save_interval: Duration = Duration::from_secs(10),
@@ -115,11 +116,13 @@ types::limits! {
         pub recorder_bytes_max: usize = 32 << 20,
         /// Maximum size of a proxy's message with access log entries or spans.
         pub telemetry_bytes_max: usize = 4 << 20,
-        /// Bytes that the proxies of one service account or joined host send to a backend in a minute, as encoded spans and access logs.
+        /// Bytes that the proxies of one service account or joined host send to a backend in a minute, as encoded spans
+        /// and access logs.
         pub account_telemetry_bytes_max: u64 = 256 << 20,
         /// Concurrent taps on this member's proxies.
         pub taps_max: usize = 100,
-        /// Concurrent taps that one viewer or editor opens through this member. Each also counts against `taps-max` of every member.
+        /// Concurrent taps that one viewer or editor opens through this member. Each also counts against `taps-max` of
+        /// every member.
         pub user_taps_max: usize = 5,
         /// Access log entries per second that each tap receives.
         pub tap_rate_max: u32 = 10_000,

@@ -1,7 +1,8 @@
-//! What `observe` costs a member: 200 proxies that report 50 edges each, once a second, for twenty minutes. And the history of
-//! these edges on disk.
+//! What `observe` costs a member: 200 proxies that report 50 edges each, once a second, for twenty minutes. And the
+//! history of these edges on disk.
 //!
-//! `cargo test --release -p meshstore-observe --lib load_test -- --ignored --nocapture` prints it. `benches/README.md` has results.
+//! `cargo test --release -p meshstore-observe --lib load_test -- --ignored --nocapture` prints it. `benches/README.md`
+//! has results.
 
 use std::{collections::BTreeMap, fs, sync::Arc, time::Duration};
 

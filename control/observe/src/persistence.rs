@@ -1,7 +1,7 @@
 //! Saves the traffic history, and replicates it between members.
 //!
-//! - Each member pulls the segments that it lacks from all others, those of its own and of lost origins too. So a new member
-//!   gets the whole history, and a corrupt file is restored.
+//! - Each member pulls the segments that it lacks from all others, those of its own and of lost origins too. So a new
+//!   member gets the whole history, and a corrupt file is restored.
 //! - A failure is logged when it begins, and the work is retried. It never stops the member.
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};

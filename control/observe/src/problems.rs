@@ -2,11 +2,13 @@
 //!
 //! Owns: the kinds of problems, and since when this member has seen each problem.
 //! In:   [`Observations`] of the configuration, the members, the proxies and the traffic.
-//! Out:  [`Problems`]. The dashboard, the commands, the alerts and the metrics show that list, and have no rules of their own.
+//! Out:  [`Problems`]. The dashboard, the commands, the alerts and the metrics show that list, and have no rules of
+//!       their own.
 //!
 //! - [`evaluate`] is a pure function. Its input needs no quorum.
 //! - One fault is one problem. What follows from a listed problem is left out.
-//! - Any workload can report any service and any text. So texts are truncated, and the problems of each kind are bounded.
+//! - Any workload can report any service and any text. So texts are truncated, and the problems of each kind are
+//!   bounded.
 //!
 //! **A new problem** is a row in [`kinds`], and a check in one of the other modules.
 

@@ -1,8 +1,8 @@
 //! The last report of each proxy.
 //!
 //! - A proxy whose connection was lost stays listed for some time.
-//! - One that has stopped cleanly is kept for as long, as disconnected and stopping. That record hides the older ones which other
-//!   members have of the proxy, and is never shown: see [`dedup_proxies`].
+//! - One that has stopped cleanly is kept for as long, as disconnected and stopping. That record hides the older ones
+//!   which other members have of the proxy, and is never shown: see [`dedup_proxies`].
 
 mod dedup;
 mod propagation;
@@ -53,8 +53,8 @@ struct LastReport {
     is_of_pod: bool,
     first_received: Instant,
     received: Instant,
-    /// When the stream's last report was received, once the stream has closed. Members notice a lost connection after different
-    /// times, so the time of that would not tell which of their records is the newest.
+    /// When the stream's last report was received, once the stream has closed. Members notice a lost connection after
+    /// different times, so the time of that would not tell which of their records is the newest.
     disconnected: Option<Instant>,
 }
 
@@ -95,7 +95,8 @@ impl ProxyReports {
         if !self.proxies.contains_key(key) && !self.has_capacity(&key.quota_identity) {
             return;
         }
-        // After a hot restart, the replaced process still reports the traffic of its connections. The state is that of the current one.
+        // After a hot restart, the replaced process still reports the traffic of its connections. The state is that of
+        // the current one.
         let is_current = |last: &LastReport| last.stream != stream && !last.stopping && last.disconnected.is_none();
         if report.stopping && self.proxies.get(key).is_some_and(is_current) {
             return;
@@ -133,7 +134,8 @@ impl ProxyReports {
         self.proxies.get_mut(key).into_iter().for_each(|reported| reported.is_of_pod = true);
     }
 
-    /// Counts the proxies of pods that have ended as stopped. A proxy of the node agent loses its network before it can say so itself.
+    /// Counts the proxies of pods that have ended as stopped. A proxy of the node agent loses its network before it can
+    /// say so itself.
     pub(crate) fn stop_ended_pods(&mut self, configuration: &Snapshot) {
         for (key, reported) in self.proxies.iter_mut().filter(|(_, last)| last.is_of_pod && last.disconnected.is_some())
         {
@@ -149,7 +151,8 @@ impl ProxyReports {
         }
     }
 
-    /// Whether the service account may have one more proxy. At a limit, the proxy that has been disconnected for longest is evicted.
+    /// Whether the service account may have one more proxy. At a limit, the proxy that has been disconnected for
+    /// longest is evicted.
     fn has_capacity(&mut self, quota_identity: &SpiffeId) -> bool {
         let is_account_full = self.counts.get(quota_identity).copied().unwrap_or_default() >= self.service_account_max;
         if !is_account_full && self.proxies.len() < self.max {

@@ -1,6 +1,7 @@
 //! Receives the reports of one proxy.
 //!
-//! - A report is untrusted input. The proxy's own side of each edge is taken from its certificate, and the counts are bounded.
+//! - A report is untrusted input. The proxy's own side of each edge is taken from its certificate, and the counts are
+//!   bounded.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,7 +30,8 @@ use crate::{
 /// Characters of a name in a report.
 const NAME_LENGTH_MAX: usize = 253;
 
-/// The sum of all counts of requests and connections in one report. No proxy gets near it, and no sum of reports overflows.
+/// The sum of all counts of requests and connections in one report. No proxy gets near it, and no sum of reports
+/// overflows.
 const COUNTS_MAX: u64 = 1 << 26;
 
 /// The reports of one proxy. Dropping it marks the proxy as disconnected.
@@ -97,7 +99,8 @@ impl ReportingProxy {
     }
 }
 
-/// Where a proxy runs: its joined host or its Kubernetes node, which its certificate proves, or else the address that it claims.
+/// Where a proxy runs: its joined host or its Kubernetes node, which its certificate proves, or else the address that
+/// it claims.
 fn host_of<'a>(key: &'a ProxyKey, verified: Option<&'a config::Proxy>) -> &'a str {
     let node = || Some(verified.filter(|proxy| proxy.pod.is_some())?.labels.get(NODE_LABEL)?.as_str());
     let address = ProxyNode::parse(&key.node).address;

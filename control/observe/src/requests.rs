@@ -63,8 +63,8 @@ impl RequestTelemetry {
         }
     }
 
-    /// Runs `export`, unless `quota_identity` has sent too much to backends. It returns the encoded bytes, which may be a hundred times
-    /// those on the wire.
+    /// Runs `export`, unless `quota_identity` has sent too much to backends. It returns the encoded bytes, which may be
+    /// a hundred times those on the wire.
     fn export(&self, quota_identity: &SpiffeId, export: impl FnOnce() -> usize) -> bool {
         let is_allowed = self.rates.lock().take(quota_identity, 0, Instant::now()).is_ok();
         if is_allowed {

@@ -67,8 +67,8 @@ impl ObserveState {
         gateways: &BTreeSet<String>,
         now: u64,
     ) -> Result<(Sample, CanaryVerdict), Status> {
-        // Only whole buckets after the start count, since the one before may have the failures of an earlier attempt. After
-        // 15 minutes the buckets are whole minutes, and those failures a small share.
+        // Only whole buckets after the start count, since the one before may have the failures of an earlier attempt.
+        // After 15 minutes the buckets are whole minutes, and those failures a small share.
         let seconds =
             now.next_multiple_of(RAW_RESOLUTION).saturating_sub(rollout.state.since.next_multiple_of(RAW_RESOLUTION));
         if !is_analyzed(&rollout.state) || seconds == 0 {

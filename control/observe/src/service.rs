@@ -173,7 +173,8 @@ impl ObserveService {
         Dashboard::new(Arc::clone(&self.0))
     }
 
-    /// Sends telemetry to backends, evaluates SLOs and alerts, and runs rollouts, until `tasks` stops. Each of them is restarted on its own.
+    /// Sends telemetry to backends, evaluates SLOs and alerts, and runs rollouts, until `tasks` stops. Each of them is
+    /// restarted on its own.
     pub fn start(&self, tasks: &TaskGroup) {
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("telemetry-export", move || export(Arc::clone(&shared)));

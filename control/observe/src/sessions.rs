@@ -2,13 +2,15 @@
 //!
 //! - A session belongs to the certificate of the user that started it. It has that user's role, and is valid until
 //!   the certificate is revoked or expires, or its CA is removed.
-//! - A restore ends the sessions of browsers, since it may have lost their sign-outs. A script's token lasts as long as its certificate.
-//! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also after
-//!   a restart, and signing in needs no quorum.
+//! - A restore ends the sessions of browsers, since it may have lost their sign-outs. A script's token lasts as long as
+//!   its certificate.
+//! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also
+//!   after a restart, and signing in needs no quorum.
 //! - A sign-in link has a random token instead, which the member that issued it exchanges for a session once.
-//! - A session alone is read-only: a browser sends its cookie to every port of the host, and a script's token is stored in files. A change also
-//!   needs the session's CSRF token, which only the response to a link has.
-//! - The store has one key for each user who has signed out. Its size is bounded: beyond that, the oldest sessions are invalidated, too.
+//! - A session alone is read-only: a browser sends its cookie to every port of the host, and a script's token is stored
+//!   in files. A change also needs the session's CSRF token, which only the response to a link has.
+//! - The store has one key for each user who has signed out. Its size is bounded: beyond that, the oldest sessions are
+//!   invalidated, too.
 
 use std::{
     collections::HashMap,
@@ -136,8 +138,8 @@ impl Sessions {
         (unix_time().as_secs() < expires && self.user(&session).await.is_some()).then_some(session)
     }
 
-    /// The user of a session; `None` if there is no such session, or it has expired, or was revoked or signed out, or if
-    /// this member cannot read its own store.
+    /// The user of a session; `None` if there is no such session, or it has expired, or was revoked or signed out, or
+    /// if this member cannot read its own store.
     pub(crate) async fn user(&self, session: &str) -> Option<Caller> {
         let claims = self.claims(session)?;
         let user = Caller::authenticate(SpiffeId::parse(&claims.user).ok()?, &claims.serial, &*self.ca_log).ok()?;
@@ -212,7 +214,8 @@ impl oidc::Seal for Sessions {
     }
 }
 
-/// Sessions by the token of their link, each with the link's expiry in Unix seconds. When it is full, the one that expires first is evicted.
+/// Sessions by the token of their link, each with the link's expiry in Unix seconds. When it is full, the one that
+/// expires first is evicted.
 struct Links {
     max: usize,
     entries: HashMap<String, (String, u64)>,

@@ -1,4 +1,5 @@
-//! Removes from a response what a login with only some namespaces may not see. The dashboard and the gRPC API share these rules.
+//! Removes from a response what a login with only some namespaces may not see. The dashboard and the gRPC API share
+//! these rules.
 //!
 //! It sees the calls from and to its namespaces, and so the names and the health of the direct callers and callees.
 
@@ -56,7 +57,8 @@ pub(crate) fn callee_namespace(call: &ReportedCall) -> Option<&str> {
     service_of_host(ClusterName::parse(&call.cluster)?.host()?).map(|(_, namespace)| namespace)
 }
 
-/// Whether a call goes from a visible namespace to a Service in one. Its explanation names the resources and endpoints of both ends.
+/// Whether a call goes from a visible namespace to a Service in one. Its explanation names the resources and endpoints
+/// of both ends.
 pub(crate) fn may_explain(visible: &Namespaces, request: &ExplainRequest, snapshot: &Snapshot) -> bool {
     let caller = request.from.split_once('/').map_or("", |(namespace, _)| namespace);
     let labels: Vec<_> = request.to.split(':').next().unwrap_or_default().split('.').collect();

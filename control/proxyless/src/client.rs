@@ -102,7 +102,8 @@ fn virtual_host(table: RouteConfiguration, authority: &str) -> Option<VirtualHos
     ranked.max_by_key(|(rank, _)| *rank).map(|(_, host)| host)
 }
 
-/// The timeouts of gRPC's C core expire one to two seconds early, so a short one would fail every call. Measured with grpcio 1.85 and 1.86.
+/// The timeouts of gRPC's C core expire one to two seconds early, so a short one would fail every call. Measured with
+/// grpcio 1.85 and 1.86.
 fn extend_timeout(route: &mut Route) {
     if let Some(Action::Route(RouteAction { timeout: Some(timeout), .. })) = &mut route.action
         && *timeout != Duration::default()
@@ -111,7 +112,8 @@ fn extend_timeout(route: &mut Route) {
     }
 }
 
-/// Envoy draws one random number for a request, so the fractions of consecutive routes are cumulative. gRPC draws one for each route.
+/// Envoy draws one random number for a request, so the fractions of consecutive routes are cumulative. gRPC draws one
+/// for each route.
 fn make_fractions_independent(routes: &mut [Route]) {
     let mut taken = 0;
     for matched in routes.iter_mut().filter_map(|route| route.r#match.as_mut()) {

@@ -1,6 +1,7 @@
 //! Translates a cluster and its endpoints.
 //!
-//! - gRPC has one transport for a whole cluster. With automatic mTLS, it uses plaintext only if no endpoint accepts mTLS.
+//! - gRPC has one transport for a whole cluster. With automatic mTLS, it uses plaintext only if no endpoint accepts
+//!   mTLS.
 //! - A cluster whose transport or discovery type gRPC lacks has no endpoints. It never falls back to plaintext.
 
 use std::collections::BTreeSet;
@@ -119,8 +120,8 @@ fn assignment(name: &str, mut endpoints: Vec<LocalityLbEndpoints>) -> ClusterLoa
     ClusterLoadAssignment { cluster_name: name.to_owned(), endpoints, ..Default::default() }
 }
 
-/// gRPC does not count consecutive errors. It ejects an endpoint that has failed all calls of an interval, and at least that many.
-/// Source: gRFC A50.
+/// gRPC does not count consecutive errors. It ejects an endpoint that has failed all calls of an interval, and at least
+/// that many. Source: gRFC A50.
 fn outlier_detection(sidecar: &OutlierDetection) -> Option<OutlierDetection> {
     let thresholds = [
         (sidecar.enforcing_consecutive_5xx, sidecar.consecutive_5xx),

@@ -5,8 +5,10 @@
 //! Out:  a [`ProxyConfig`] with gRPC's listeners, routes, clusters and endpoints.
 //!
 //! - It never reads the mesh's configuration. So scopes, visibility and precedence are those of a sidecar.
-//! - gRPC silently ignores most fields. So each resource is built anew from an allow-list, and what gRPC cannot enforce denies.
-//! - Every target and every cluster of a route exists, if need be without endpoints. gRPC would wait 15 seconds for a missing one.
+//! - gRPC silently ignores most fields. So each resource is built anew from an allow-list, and what gRPC cannot enforce
+//!   denies.
+//! - Every target and every cluster of a route exists, if need be without endpoints. gRPC would wait 15 seconds for a
+//!   missing one.
 //! - A resource is translated again only if one changed that it was translated from.
 
 mod client;
@@ -117,7 +119,8 @@ impl Translator {
             let translation = current.unwrap_or_else(|| cluster::translate(name, TranslationBuilder::new(sidecar)));
             self.clusters.insert(name.to_owned(), translation);
         }
-        // gRPC acknowledges a route before it has that route's clusters, and uses the old ones until it unsubscribes from them.
+        // gRPC acknowledges a route before it has that route's clusters, and uses the old ones until it unsubscribes
+        // from them.
         let in_use = earlier.into_iter().filter(|(name, _)| self.cluster_names.contains(name));
         self.clusters.extend(in_use.take(UNROUTED_CLUSTERS_MAX));
     }

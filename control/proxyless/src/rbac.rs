@@ -1,7 +1,7 @@
 //! Translates RBAC rules. The result never allows a call that the sidecar's rules would deny. Source: gRFC A41.
 //!
-//! A condition that gRPC cannot evaluate is replaced by the value that denies: false in an `ALLOW` rule, true in a `DENY` rule, and
-//! the opposite below a negation. The rule's other conditions keep their effect.
+//! A condition that gRPC cannot evaluate is replaced by the value that denies: false in an `ALLOW` rule, true in a
+//! `DENY` rule, and the opposite below a negation. The rule's other conditions keep their effect.
 
 use std::collections::BTreeSet;
 

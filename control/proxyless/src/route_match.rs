@@ -1,4 +1,5 @@
-//! Translates the match of a route. The result never matches a call that the sidecar's match would not. Source: gRFC A28.
+//! Translates the match of a route. The result never matches a call that the sidecar's match would not. Source: gRFC
+//! A28.
 
 use proto::envoy::config::route::v3::{
     HeaderMatcher, RouteMatch, header_matcher::HeaderMatchSpecifier, route_match::PathSpecifier,
@@ -13,7 +14,8 @@ pub(crate) fn every_call() -> RouteMatch {
     RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() }
 }
 
-/// Disjoint matches for the calls to `target` that `sidecar` matches. Empty if it matches none, or if gRPC cannot evaluate it.
+/// Disjoint matches for the calls to `target` that `sidecar` matches. Empty if it matches none, or if gRPC cannot
+/// evaluate it.
 pub(crate) fn translate(sidecar: &RouteMatch, target: &str) -> Vec<RouteMatch> {
     let is_supported = |path: &PathSpecifier| {
         matches!(path, PathSpecifier::Prefix(_) | PathSpecifier::Path(_) | PathSpecifier::SafeRegex(_))

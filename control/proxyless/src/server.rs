@@ -45,7 +45,8 @@ const IGNORED_FILTERS: [&str; 5] = [
     "envoy.filters.http.header_mutation",
     "envoy.filters.http.router",
 ];
-/// A listener has at least this many RBAC filters for policies, so that it need not change with them: `CUSTOM`, `DENY`, `ALLOW` and a spare.
+/// A listener has at least this many RBAC filters for policies, so that it need not change with them: `CUSTOM`, `DENY`,
+/// `ALLOW` and a spare.
 const POLICY_FILTERS: usize = 4;
 const EXT_AUTHZ: &str = "envoy.filters.http.ext_authz";
 
@@ -109,7 +110,8 @@ impl Authorization {
                 && let Ok(config) = unpack::<RbacFilter>(config)
                 && config.matcher.is_none()
             {
-                // For a `CUSTOM` policy, these shadow rules select the calls that the next filter sends to the provider.
+                // For a `CUSTOM` policy, these shadow rules select the calls that the next filter sends to the
+                // provider.
                 if config.shadow_rules_stat_prefix.starts_with(EXT_AUTHZ_PREFIX) {
                     filters.next_if(|next| next.name == EXT_AUTHZ);
                 }

@@ -97,7 +97,8 @@ fn is_shop(principal: &Principal) -> bool {
     }
 }
 
-/// Checks which of the paths `/a` and `/b` a server serves with a resource, and whether `apply` and the agent warn of it.
+/// Checks which of the paths `/a` and `/b` a server serves with a resource, and whether `apply` and the agent warn of
+/// it.
 fn assert_serves(group: &str, kind: &str, spec: &str, paths: &str, is_unsupported: bool) {
     let resource = istio(kind, "one", spec).replace("networking.istio.io/v1", group);
     let config = translate(&mut subscribed(SERVER), &resource);

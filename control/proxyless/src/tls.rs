@@ -1,4 +1,5 @@
-//! The mesh's mutual TLS for gRPC, which takes its certificates from a provider in its bootstrap file. Source: gRFC A29.
+//! The mesh's mutual TLS for gRPC, which takes its certificates from a provider in its bootstrap file. Source: gRFC
+//! A29.
 
 use config::messages::transport_socket;
 use proto::{

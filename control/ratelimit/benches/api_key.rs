@@ -1,7 +1,8 @@
 //! Measures what an API key and a global rate limit cost one request at a gateway, with 100,000 keys.
 //!
-//! It calls the functions that the proxy calls, on one thread. The coordinator is a function that grants all requested tokens, so the
-//! figures include the proxy's work for leases, but not the network or the control plane. Run `make bench BENCH=api_key`.
+//! It calls the functions that the proxy calls, on one thread. The coordinator is a function that grants all requested
+//! tokens, so the figures include the proxy's work for leases, but not the network or the control plane. Run
+//! `make bench BENCH=api_key`.
 
 use std::{
     error::Error,
@@ -31,7 +32,8 @@ const KEYS: usize = 100_000;
 const BUCKETS_MAX: usize = 50_000;
 const ROUNDS: usize = 5;
 const BATCHES: usize = 5_000;
-/// Requests are built in batches, outside the measured time. A batch is small enough to stay in the CPU's cache, as a parsed request is.
+/// Requests are built in batches, outside the measured time. A batch is small enough to stay in the CPU's cache, as a
+/// parsed request is.
 const BATCH: usize = 100;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;

@@ -4,7 +4,8 @@
 //! In:   lookups and changes from proxies.
 //! Out:  entries, each with a part of its remaining uses.
 //!
-//! - The SPIFFE ID of the caller's certificate selects the entries. No workload reads or writes those of another identity.
+//! - The SPIFFE ID of the caller's certificate selects the entries. No workload reads or writes those of another
+//!   identity.
 //! - An identity evicts only its own entries. While the whole cache is full, a new entry is not stored.
 
 use std::{

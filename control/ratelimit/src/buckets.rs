@@ -1,7 +1,7 @@
 //! The global buckets, and their copy in the store.
 //!
-//! - No grant waits for a write. The buckets that have changed are stored once a second, and the next coordinator continues from
-//!   them. So after a failover, a bucket may grant the tokens of its last second again.
+//! - No grant waits for a write. The buckets that have changed are stored once a second, and the next coordinator
+//!   continues from them. So after a failover, a bucket may grant the tokens of its last second again.
 //! - The writes are bounded, however many limits and keys there are. The most used buckets are stored first.
 
 use std::{
@@ -22,10 +22,12 @@ pub(crate) const PREFIX: &str = "/mesh/rate-limits/";
 pub(crate) const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The buckets of one limit that are stored in each interval.
 const SAVED_BUCKETS_MAX: usize = 500;
-/// The same for all limits together, and the keys of all limits in the store. Beyond these, each limit gets an equal share.
+/// The same for all limits together, and the keys of all limits in the store. Beyond these, each limit gets an equal
+/// share.
 const SAVED_TOTAL_MAX: usize = 5_000;
 const STORED_TOTAL_MAX: usize = 250_000;
-/// A prefetch gets at most this fraction of a quota. What a proxy does not use of a quota is lost until the end of the day or month.
+/// A prefetch gets at most this fraction of a quota. What a proxy does not use of a quota is lost until the end of the
+/// day or month.
 const QUOTA_PREFETCH_DIVISOR: u64 = 1_000;
 /// How long a proxy counts as sharing a limit after its last call, in microseconds.
 const PROXY_RETENTION: u64 = 60_000_000;
@@ -125,7 +127,8 @@ impl GlobalBuckets {
         writes
     }
 
-    /// Removes the buckets that are full again, and the limits that no longer exist. Returns the keys to delete from the store.
+    /// Removes the buckets that are full again, and the limits that no longer exist. Returns the keys to delete from
+    /// the store.
     pub(crate) fn prune(&mut self, now: u64, exists: impl Fn(&str) -> bool) -> Vec<String> {
         let mut deleted = Vec::new();
         self.limits.retain(|id, limit| {

@@ -95,7 +95,8 @@ impl Coordinator {
         timeout(CALL_TIMEOUT, forwarded).await.unwrap_or_else(|_| Err(no_coordinator()))
     }
 
-    /// The connection to the member whose address is published. The address is read from the local replica of the store.
+    /// The connection to the member whose address is published. The address is read from the local replica of the
+    /// store.
     async fn channel(&self) -> Result<Channel, Status> {
         let found = self.store.get(Get { serializable: true, ..Get::key(ADDRESS_KEY) }).await;
         let address = found.ok().and_then(|found| String::from_utf8(found.kvs.first()?.value.to_vec()).ok());

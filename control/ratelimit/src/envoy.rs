@@ -1,8 +1,10 @@
-//! Envoy's rate limit service and external authorization. The member matches, leases and counts as our proxy does for itself.
+//! Envoy's rate limit service and external authorization. The member matches, leases and counts as our proxy does for
+//! itself.
 //!
 //! - A `Local` limit has separate buckets for each Envoy, on the member that it is connected to.
-//! - An Envoy may check an API request in up to three steps, with other filters between them. Only the last one charges it.
-//!   Envoy's filters cannot refund each other. So the rate limit service defers the descriptors of such a request to that step, by dynamic metadata.
+//! - An Envoy may check an API request in up to three steps, with other filters between them. Only the last one charges
+//!   it. Envoy's filters cannot refund each other. So the rate limit service defers the descriptors of such a request
+//!   to that step, by dynamic metadata.
 //! - A check does not see the status of the response, so usage has 0 for a request that is forwarded.
 
 use std::sync::Arc;
@@ -75,8 +77,8 @@ impl Caller {
 }
 
 impl MemberState {
-    /// What a request or connection costs that has matched the rule with this index. `value` gives an attribute by its name.
-    /// `None` also for a limit that was just deleted.
+    /// What a request or connection costs that has matched the rule with this index. `value` gives an attribute by its
+    /// name. `None` also for a limit that was just deleted.
     fn charge<'a>(
         &self,
         caller: &Caller,

@@ -1,4 +1,5 @@
-//! The tokens that each identity has leased through this member. It may return no more, or a compromised proxy could refill any bucket.
+//! The tokens that each identity has leased through this member. It may return no more, or a compromised proxy could
+//! refill any bucket.
 
 use std::time::SystemTime;
 

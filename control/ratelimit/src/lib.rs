@@ -63,7 +63,8 @@ types::limits! {
         pub buckets_max: usize = 50_000,
         /// How long the usage of APIs is kept.
         pub api_usage_retention: Duration = Duration::from_hours(93 * 24),
-        /// Bytes of API usage that the gateways of one service account store in an hour; a sixteenth in a namespace with editors. More is delayed.
+        /// Bytes of API usage that the gateways of one service account store in an hour; a sixteenth in a namespace
+        /// with editors. More is delayed.
         pub account_usage_bytes_max: u64 = 256 << 20,
         /// Bytes of cached responses of external authorization providers. Beyond that, new ones are not cached.
         pub ext_authz_cache_bytes_max: u64 = 256 << 20,
@@ -183,7 +184,8 @@ impl MemberState {
     }
 }
 
-/// Whether a gateway may charge the API clients of a namespace. An editor can run a gateway, and must not exhaust the quotas of others.
+/// Whether a gateway may charge the API clients of a namespace. An editor can run a gateway, and must not exhaust the
+/// quotas of others.
 fn is_trusted(gateway: &SpiffeId, namespace: &str, compiled: &CompiledMesh) -> bool {
     gateway.service_account().is_some_and(|(own, _)| own.as_str() == namespace) || !has_editors(gateway, compiled)
 }

@@ -1,6 +1,7 @@
 //! The usage of APIs in the store.
 //!
-//! - A key is `PREFIX/DAY/NAMESPACE/CLIENT/PRODUCT/STATUS/REPORTER/OPERATION`. Its value is the reporter's total, with leading zeros.
+//! - A key is `PREFIX/DAY/NAMESPACE/CLIENT/PRODUCT/STATUS/REPORTER/OPERATION`. Its value is the reporter's total, with
+//!   leading zeros.
 //! - A total is monotonic, so a duplicate or late report changes nothing.
 
 use std::{
@@ -33,7 +34,8 @@ fn parse_day(field: &str, text: &str) -> Result<NaiveDate, Status> {
     day.ok_or_else(|| Status::invalid_argument(format!("{field} is not a date: write it as YYYY-MM-DD")))
 }
 
-/// Checks that a gateway's report is small. Drops the rows of future days, which would not expire. Returns about how many bytes the rest takes.
+/// Checks that a gateway's report is small. Drops the rows of future days, which would not expire. Returns about how
+/// many bytes the rest takes.
 pub(crate) fn validate(report: &mut ReportUsageRequest) -> Result<u64, Status> {
     if report.usage.len() > ROWS_PER_CALL_MAX {
         return Err(Status::invalid_argument(format!("a report has at most {ROWS_PER_CALL_MAX} rows")));

@@ -1,7 +1,8 @@
 //! The host names that a resource claims, and since when. The oldest claim to a host decides which namespace owns it.
 //!
-//! The age of the resource is not enough. A tenant could add another team's host to an old resource, and would then own that host.
-//! A team would also lose its host when it renames a resource. So the store records the claims that have another age than their resource.
+//! The age of the resource is not enough. A tenant could add another team's host to an old resource, and would then own
+//! that host. A team would also lose its host when it renames a resource. So the store records the claims that have
+//! another age than their resource.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,8 @@ use crate::{
 };
 
 impl Resource {
-    /// The hosts of an Ingress with their aliases, of one of Istio's Gateways, or of a `ServiceEntry`. Other kinds claim none.
+    /// The hosts of an Ingress with their aliases, of one of Istio's Gateways, or of a `ServiceEntry`. Other kinds
+    /// claim none.
     pub fn claimed_hosts(&self) -> BTreeSet<String> {
         match &self.spec {
             Spec::ServiceEntry(entry) => entry.hosts.iter().cloned().collect(),
@@ -33,7 +35,8 @@ impl Resource {
         }
     }
 
-    /// Whether all proxies that get the version `next` had this version, too. A claim that no proxy has seen must not count as old.
+    /// Whether all proxies that get the version `next` had this version, too. A claim that no proxy has seen must not
+    /// count as old.
     pub fn has_proxies_of(&self, next: &Self) -> bool {
         match (&self.spec, &next.spec) {
             (Spec::ServiceEntry(old), Spec::ServiceEntry(new)) => {

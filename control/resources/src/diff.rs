@@ -18,7 +18,8 @@ pub struct FieldChange {
     pub after: String,
 }
 
-/// The fields in which two documents differ. `None` is a resource that does not exist. Pass redacted documents: the result quotes them.
+/// The fields in which two documents differ. `None` is a resource that does not exist. Pass redacted documents: the
+/// result quotes them.
 pub fn diff(before: Option<&Value>, after: Option<&Value>) -> Vec<FieldChange> {
     let mut changes = Vec::new();
     compare("", before, after, &mut changes);
@@ -53,8 +54,8 @@ fn compare(field: &str, before: Option<&Value>, after: Option<&Value>, changes: 
     }
 }
 
-/// Pairs the items between the common prefix and the common suffix. So one inserted route is one change, and a new order, which
-/// decides what matches first, is never hidden.
+/// Pairs the items between the common prefix and the common suffix. So one inserted route is one change, and a new
+/// order, which decides what matches first, is never hidden.
 fn compare_lists(field: &str, before: &[Value], after: &[Value], changes: &mut Vec<FieldChange>) {
     let prefix = before.iter().zip(after).take_while(|(old, new)| old == new).count();
     let [before, after] = [&before[prefix..], &after[prefix..]];

@@ -2,7 +2,8 @@
 //!
 //! Owns: the trait `ConfigKind`, the table of kinds at the end of this file, and one module for each kind.
 //!
-//! - Every upstream API field is either in a kind's structs or in its `UNSUPPORTED` list, with a reason. No field is ignored silently.
+//! - Every upstream API field is either in a kind's structs or in its `UNSUPPORTED` list, with a reason. No field is
+//!   ignored silently.
 //!
 //! # Adding a kind
 //!
@@ -12,8 +13,9 @@
 //!    `spec`, such as `Secret`, has `HAS_NO_SPEC`.
 //! 3. In this file, add its `mod` line and its line in the table, and delete it from `other_kinds.rs`.
 //! 4. Run `UPDATE_DOCS=1 cargo test -p meshstore-resources documentation`. It writes the kind's page in
-//!    `docs/reference/kinds/` from the doc comments, and adds its fields to `schema.txt`. List the page in `docs/SUMMARY.md`.
-//!    If dropping an unreadable resource of the kind would fail open, give it a substitute in `record/fail_closed.rs`.
+//!    `docs/reference/kinds/` from the doc comments, and adds its fields to `schema.txt`. List the page in
+//!    `docs/SUMMARY.md`. If dropping an unreadable resource of the kind would fail open, give it a substitute in
+//!    `record/fail_closed.rs`.
 //! 5. In the crate `config`: check what it refers to in `validate/references.rs`, and encode it in `encode/`.
 
 pub mod acme_certificate;
@@ -108,14 +110,16 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     /// Whether each resource belongs to a namespace. If not, the namespace in its name is empty.
     const IS_NAMESPACED: bool = true;
 
-    /// Whether all resources of the kind are encrypted at rest, and not only those with secrets. The mesh API shows them after [`Self::redact_secrets`].
+    /// Whether all resources of the kind are encrypted at rest, and not only those with secrets. The mesh API shows
+    /// them after [`Self::redact_secrets`].
     const IS_ENCRYPTED_AT_REST: bool = false;
 
     /// Whether resources of this kind refer to others, or others to them. Of a change that takes several transactions,
     /// the other kinds are stored first, so that no service appears before its policies.
     const HAS_REFERENCES: bool = true;
 
-    /// Whether the kind's resources come from other clusters, a CA or the control plane itself. `all` does not list them.
+    /// Whether the kind's resources come from other clusters, a CA or the control plane itself. `all` does not list
+    /// them.
     const IS_SYSTEM_MANAGED: bool = false;
 
     /// Redacts confidential values.

@@ -1,6 +1,7 @@
 //! The kinds of configuration as Rust types: Istio's, the Gateway API's, Kubernetes' and our own.
 //!
-//! Owns: the schema of each kind, parsing it from YAML, its canonical JSON, and the validation of one resource by itself.
+//! Owns: the schema of each kind, parsing it from YAML, its canonical JSON, and the validation of one resource by
+//!       itself.
 //! In:   YAML or JSON from users; values of the store.
 //! Out:  typed [`Resource`]s, and [`Diagnostic`]s with file, line and field.
 //!

@@ -26,7 +26,8 @@ const INVALID_DOCUMENTS_MAX: usize = 100;
 const ERRORS_MAX: usize = 10_000;
 
 impl SourceText {
-    /// Replaces the documents that are not valid YAML by empty lines, so that the others can be parsed. Returns their errors.
+    /// Replaces the documents that are not valid YAML by empty lines, so that the others can be parsed. Returns their
+    /// errors.
     pub fn remove_invalid_yaml(&mut self) -> Vec<Diagnostic> {
         // Errors without a line are about the size of the whole source.
         if !Node::documents(&self.text).is_err_and(|error| error.line > 0) {
@@ -61,7 +62,8 @@ fn syntax_error(source: &SourceText, error: &SyntaxError) -> Diagnostic {
     Diagnostic { source: source.name.clone(), line: error.line, message, ..Diagnostic::default() }
 }
 
-/// The document that a resource was parsed from. It gives errors that are found later their lines. The default is no document.
+/// The document that a resource was parsed from. It gives errors that are found later their lines. The default is no
+/// document.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     source: Arc<SourceText>,
@@ -87,8 +89,8 @@ impl Origin {
         Diagnostic { code, ..self.diagnostic(&id, &field, message, suggestion) }
     }
 
-    /// The `resourceVersion` that the stored resource must still have. A document with a `uid` comes from Kubernetes, whose
-    /// versions mean nothing here.
+    /// The `resourceVersion` that the stored resource must still have. A document with a `uid` comes from Kubernetes,
+    /// whose versions mean nothing here.
     pub fn expected_version(&self) -> Option<String> {
         let metadata = &self.document.as_ref()?.get("metadata")?.node;
         match &metadata.get("resourceVersion").filter(|_| metadata.get("uid").is_none())?.node.value {
@@ -145,7 +147,8 @@ impl Documents {
         Self::parse_within(sources, default_namespace, usize::MAX)
     }
 
-    /// As [`Self::parse`], for untrusted sources. A source is an error if it takes the estimated memory of all beyond `bytes_max`.
+    /// As [`Self::parse`], for untrusted sources. A source is an error if it takes the estimated memory of all beyond
+    /// `bytes_max`.
     pub fn parse_within(sources: &[SourceText], default_namespace: &str, bytes_max: usize) -> Self {
         let mut parser = Parser { default_namespace, bytes_left: bytes_max, found: Self::default() };
         for source in sources {

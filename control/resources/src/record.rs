@@ -1,7 +1,8 @@
 //! A resource as the store holds it: its key, its author, and its content, which may be unreadable.
 //!
 //! - The value is the resource's canonical JSON with one more field, `status`, which only the control plane writes.
-//! - A record exists for every value, also for one that this release cannot decode. So it can be listed, explained and deleted.
+//! - A record exists for every value, also for one that this release cannot decode. So it can be listed, explained and
+//!   deleted.
 
 mod fail_closed;
 
@@ -141,10 +142,12 @@ pub struct Status {
     /// No version was ever valid. The stored content is the invalid one, and is not used.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub never_valid: bool,
-    /// The revision that first created the resource, if a rollback has restored it. Of two resources that conflict, the older wins.
+    /// The revision that first created the resource, if a rollback has restored it. Of two resources that conflict, the
+    /// older wins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created: Option<i64>,
-    /// An editor has written the content, and a rollback has restored it. The content keeps the authority of that editor.
+    /// An editor has written the content, and a rollback has restored it. The content keeps the authority of that
+    /// editor.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub restored_from_editor: bool,
     /// Since when its namespace has claimed those hosts that are not as old as the resource.

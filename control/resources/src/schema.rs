@@ -1,7 +1,7 @@
 //! The kinds, fields and values that this release can decode, so that members of different releases can compare them.
 //!
-//! - `schema.txt` has one line for each: `GROUP/KIND`, then the path of a field, then `=VALUE` for a value of an enum. In a path,
-//!   `*` is any item of a list or map. A test generates the file from the kinds.
+//! - `schema.txt` has one line for each: `GROUP/KIND`, then the path of a field, then `=VALUE` for a value of an enum.
+//!   In a path, `*` is any item of a list or map. A test generates the file from the kinds.
 
 use std::collections::HashSet;
 
@@ -12,7 +12,8 @@ use crate::kinds::{Resource, config_map};
 /// The schema of this release, as a member publishes it.
 pub const SCHEMA: &str = include_str!("../schema.txt");
 
-/// The version skew: the lines of this release's schema that another member's lacks. Empty between members of the same release.
+/// The version skew: the lines of this release's schema that another member's lacks. Empty between members of the same
+/// release.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SchemaSkew(Vec<&'static str>);
 

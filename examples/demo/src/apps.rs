@@ -2,8 +2,8 @@
 //!
 //! Owns: their arguments, health checks, startup and shutdown.
 //!
-//! - An app only knows the address of its sidecar's outbound port. It calls other services through it, by `Host` header.
-//!   In a Kubernetes pod it resolves their names instead, and the sidecar captures the connection.
+//! - An app only knows the address of its sidecar's outbound port. It calls other services through it, by `Host`
+//!   header. In a Kubernetes pod it resolves their names instead, and the sidecar captures the connection.
 //! - Paths and responses are those of Istio's Bookinfo sample.
 
 mod details;

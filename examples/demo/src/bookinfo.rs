@@ -140,7 +140,8 @@ impl Bookinfo {
         Ok(explained["failure"]["resource"].as_str().unwrap_or_default().to_owned())
     }
 
-    /// The JSON that a `mesh` command prints. Its exit status is ignored: `explain` and `plan` report their findings by it.
+    /// The JSON that a `mesh` command prints. Its exit status is ignored: `explain` and `plan` report their findings by
+    /// it.
     pub(crate) async fn mesh(&self, args: &[&str]) -> anyhow::Result<Value> {
         let args = [&["mesh"], args, &["-o", "json"]].concat();
         let output = command_lines::administration(&self.dir, &self.topology, &args).output().await?;

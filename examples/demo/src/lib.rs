@@ -1,4 +1,5 @@
-//! `meshstore demo`: runs Istio's Bookinfo sample on loopback. `--tour` sends traffic through it and checks the results.
+//! `meshstore demo`: runs Istio's Bookinfo sample on loopback. `--tour` sends traffic through it and checks the
+//! results.
 //!
 //! Owns: the demo's processes, its files, and its output.
 //!

@@ -1,7 +1,7 @@
 //! Starts and stops the tasks of the agent.
 //!
-//! Owns: the tasks that renew the certificate, keep the connection to the control plane, serve the Workload API, check the
-//!       workload's health and register it.
+//! Owns: the tasks that renew the certificate, keep the connection to the control plane, serve the Workload API, check
+//!       the workload's health and register it.
 //! Out:  the first failure of any task that makes the proxy exit.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
@@ -119,8 +119,8 @@ impl Agent {
         })
     }
 
-    /// Keeps a workload with inbound ports registered while it is healthy and its listeners are `open`. `refused` signals that a
-    /// request found a port of the workload closed.
+    /// Keeps a workload with inbound ports registered while it is healthy and its listeners are `open`. `refused`
+    /// signals that a request found a port of the workload closed.
     pub fn register(
         &mut self,
         open: watch::Receiver<BTreeSet<SocketAddr>>,
@@ -171,14 +171,14 @@ impl Agent {
         self.serving.stop_token().cancel();
     }
 
-    /// Deregisters the workload, and waits until no other proxy sends requests here any more. Without a control plane, the
-    /// entry expires.
+    /// Deregisters the workload, and waits until no other proxy sends requests here any more. Without a control plane,
+    /// the entry expires.
     pub async fn deregister(&mut self) {
         self.deregister_until(Instant::now() + self.config.limits.deregister_timeout).await;
     }
 
-    /// As [`Self::deregister`], except that the application of `meshstore run` stays registered as terminating, if it can. Returns
-    /// whether it does. [`Self::finish_termination`] then has to follow.
+    /// As [`Self::deregister`], except that the application of `meshstore run` stays registered as terminating, if it
+    /// can. Returns whether it does. [`Self::finish_termination`] then has to follow.
     pub async fn start_termination(&mut self) -> bool {
         self.serving.stop_token().cancel();
         let deadline = Instant::now() + self.config.limits.deregister_timeout;
@@ -222,8 +222,8 @@ impl Agent {
     }
 }
 
-/// In a replaced proxy: uses each certificate that the current process saves. If both renewed the same certificate, a CA rotation
-/// would wait only for the first of them.
+/// In a replaced proxy: uses each certificate that the current process saves. If both renewed the same certificate, a
+/// CA rotation would wait only for the first of them.
 async fn follow_renewals(dir: &StateDir, credentials: &Credentials) {
     let mut last = Vec::new();
     loop {

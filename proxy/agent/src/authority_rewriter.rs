@@ -1,10 +1,9 @@
 //! Rewrites the `:authority` of a local application's HTTP/2 requests.
 //!
-//! Clients in C, C++, Python and Java send the path of a Unix socket there, as `tmp%2Fspiffe.sock` or `/tmp/spiffe.sock`.
-//! For gRPC's target `ipv4:A,B`, they send the list of addresses.
-//! `h2` rejects such requests, since no host has that name. So the characters that a host cannot have are replaced
-//! before it parses them. All lengths stay the same, and with them the frames (RFC 9113) and header compression
-//! (RFC 7541).
+//! Clients in C, C++, Python and Java send the path of a Unix socket there, as `tmp%2Fspiffe.sock` or
+//! `/tmp/spiffe.sock`. For gRPC's target `ipv4:A,B`, they send the list of addresses. `h2` rejects such requests, since
+//! no host has that name. So the characters that a host cannot have are replaced before it parses them. All lengths
+//! stay the same, and with them the frames (RFC 9113) and header compression (RFC 7541).
 //!
 //! - Huffman-encoded strings are left alone. Those clients do not use it here.
 

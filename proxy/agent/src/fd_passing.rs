@@ -74,7 +74,8 @@ pub fn send(socket: impl AsFd, payload: &str, fds: &[BorrowedFd<'_>]) -> io::Res
 pub async fn receive(socket: &UnixDatagram) -> io::Result<(String, Vec<OwnedFd>)> {
     loop {
         match socket.async_io(Interest::READABLE, || try_receive(socket)).await {
-            // The other process has exited with unread messages. The kernel reports that once, before its last messages.
+            // The other process has exited with unread messages. The kernel reports that once, before its last
+            // messages.
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {}
             received => return received,
         }

@@ -10,7 +10,8 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const AUTHORITIES: [[&str; 2]; 4] =
     [["a-b.c:80", "a-b.c:80"], ["[::1]:80", "[::1]:80"], ["/tmp/a.sock", "-tmp-a.sock"], ["a:1,b:2", "a:1-b-2"]];
 
-/// Rewrites `bytes` as frames, and then a valid connection that `bytes` describe. The first byte is the size of the reads.
+/// Rewrites `bytes` as frames, and then a valid connection that `bytes` describe. The first byte is the size of the
+/// reads.
 ///
 /// # Panics
 /// If the result depends on the size of the reads, or the rewriter changes anything but an invalid authority.
@@ -30,8 +31,8 @@ fn rewrite(mut bytes: Vec<u8>, size: usize) -> Vec<u8> {
     bytes
 }
 
-/// Each eight bytes of `script` describe a field block of three fields, in a HEADERS and a CONTINUATION frame. A DATA frame
-/// with a field as its payload follows.
+/// Each eight bytes of `script` describe a field block of three fields, in a HEADERS and a CONTINUATION frame. A DATA
+/// frame with a field as its payload follows.
 fn connection(script: &[u8], is_rewritten: bool) -> Vec<u8> {
     const PADDED: u8 = 0x8;
     const PRIORITY: u8 = 0x20;

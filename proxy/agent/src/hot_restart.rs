@@ -1,9 +1,10 @@
-//! Hot restart: what a proxy passes to the process that replaces it: its listening sockets, and the lock of its state directory.
+//! Hot restart: what a proxy passes to the process that replaces it: its listening sockets, and the lock of its state
+//! directory.
 //!
 //! - Both processes use the same sockets. So no connection is refused, and none is lost in the accept queue.
 //! - The workload stays registered: the child process continues the registration.
-//! - A replaced process keeps its connections. It has a socket to the current process, whose end each hot restart passes on. It exits
-//!   when that end is closed.
+//! - A replaced process keeps its connections. It has a socket to the current process, whose end each hot restart
+//!   passes on. It exits when that end is closed.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +26,8 @@ use tokio_util::sync::CancellationToken;
 /// File descriptors by their purpose. Releases must agree on these names.
 pub type NamedFds = BTreeMap<String, Vec<OwnedFd>>;
 
-/// The file descriptors that a proxy would hand over. Clones share them. By default it keeps none, and cannot be replaced.
+/// The file descriptors that a proxy would hand over. Clones share them. By default it keeps none, and cannot be
+/// replaced.
 #[derive(Clone, Debug, Default)]
 pub struct HotRestart {
     files: Option<Arc<Mutex<NamedFds>>>,

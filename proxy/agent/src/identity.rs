@@ -6,8 +6,9 @@
 //!
 //! - The proxy generates the private key. The key is never sent or logged.
 //! - Renewal starts at half of the certificate's lifetime: see [`schedule`].
-//! - Each attempt chooses its credential: the certificate; once that has expired or its CA is removed, the host's credentials, else a new token of
-//!   the [`TokenSource`](crate::TokenSource), else an unused token. With none left, the proxy exits.
+//! - Each attempt chooses its credential: the certificate; once that has expired or its CA is removed, the host's
+//!   credentials, else a new token of the [`TokenSource`](crate::TokenSource), else an unused token. With none left,
+//!   the proxy exits.
 //! - A certificate that has expired together with its CA is renewed by its key, as soon as the mesh has another CA.
 //! - In a pod, each attempt sends the service account token instead, which the kubelet keeps fresh.
 //! - A revoked certificate is reissued only with a token that an administrator gives to the proxy.
@@ -266,7 +267,8 @@ impl Identity {
         Ok(self.dir.remove(FIRST_KEY_FILE)?)
     }
 
-    /// The key for the first certificate. It survives a restart, since the control plane issues a token's certificate for one key.
+    /// The key for the first certificate. It survives a restart, since the control plane issues a token's certificate
+    /// for one key.
     fn first_key(&self) -> Result<KeyPair, IdentityError> {
         let saved = self.dir.read(FIRST_KEY_FILE)?.and_then(|saved| String::from_utf8(saved).ok());
         if let Some(key) = saved.and_then(|saved| KeyPair::from_pem(&saved).ok()) {
@@ -280,7 +282,8 @@ impl Identity {
     /// Renews the certificate at half of its lifetime, and when the active CA changes.
     ///
     /// # Errors
-    /// [`IdentityError`] if the certificate was revoked, has expired or has lost its CA, and no other credential is accepted.
+    /// [`IdentityError`] if the certificate was revoked, has expired or has lost its CA, and no other credential is
+    /// accepted.
     pub(crate) async fn renew(
         self,
         servers: &Servers,
@@ -397,8 +400,8 @@ impl Identity {
         }
     }
 
-    /// Renews the saved certificate by its key, if that certificate has expired together with its CA. `None` if it has not, or if the
-    /// control plane refuses.
+    /// Renews the saved certificate by its key, if that certificate has expired together with its CA. `None` if it has
+    /// not, or if the control plane refuses.
     async fn renew_after_ca_expiry(&self) -> Result<Option<IssuedCertificate>, IdentityError> {
         let saved = self.dir.read(IDENTITY_FILE)?.as_deref().and_then(parse_certificate);
         let Some(expired) = saved.filter(has_expired_with_ca) else { return Ok(None) };

@@ -1,6 +1,8 @@
-//! What a pod's proxy and the node agent that has started it agree on: the files of a directory, and the requests on a socket in it.
+//! What a pod's proxy and the node agent that has started it agree on: the files of a directory, and the requests on a
+//! socket in it.
 //!
-//! - The proxy has no token. The agent adds its own token to the proxy's CSR, and knows the pod by the socket that was called.
+//! - The proxy has no token. The agent adds its own token to the proxy's CSR, and knows the pod by the socket that was
+//!   called.
 //! - The agent's state reaches the proxy in files, so the proxy keeps working while the agent is down.
 //! - The two may be several releases apart.
 
@@ -23,10 +25,11 @@ use tokio::{
 
 use crate::{fd_passing::try_receive, sock_diag};
 
-/// The agent's socket. A connection carries one [`Request`], and then one `Result` with a message as its error. Both are JSON.
+/// The agent's socket. A connection carries one [`Request`], and then one `Result` with a message as its error. Both
+/// are JSON.
 pub const SOCKET: &str = "agent.sock";
-/// While the pod joins or leaves the mesh, its callers send either plaintext or mTLS, and both must work. This file has the `SystemTime` at
-/// which that transition ends, as JSON. So it also ends if the agent is down.
+/// While the pod joins or leaves the mesh, its callers send either plaintext or mTLS, and both must work. This file has
+/// the `SystemTime` at which that transition ends, as JSON. So it also ends if the agent is down.
 pub const TRANSITION_FILE: &str = "transition.json";
 /// The file with the [`PlaintextConnections`], as JSON.
 pub const PLAINTEXT_FILE: &str = "plaintext.json";
@@ -52,7 +55,8 @@ pub enum Request {
     Connect(String),
 }
 
-/// The inbound connections that the application has accepted before its pod joined the mesh. They do not pass the proxy.
+/// The inbound connections that the application has accepted before its pod joined the mesh. They do not pass the
+/// proxy.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct PlaintextConnections {
     /// After this time, a port under STRICT keeps none.
@@ -108,7 +112,8 @@ impl NodeAgent {
         self.load(PLAINTEXT_FILE)
     }
 
-    /// The recent incidents of the pod. The proxy reports them, because the agent has no connection to the control plane.
+    /// The recent incidents of the pod. The proxy reports them, because the agent has no connection to the control
+    /// plane.
     pub fn incidents(&self) -> impl Iterator<Item = Incident> {
         self.load::<BTreeMap<String, Incident>>(INCIDENTS_FILE)
             .unwrap_or_default()
@@ -120,8 +125,8 @@ impl NodeAgent {
         serde_json::from_slice(&fs::read(self.dir.join(file)).ok()?).ok()
     }
 
-    /// Whether root has opened a connection on the node itself, as the kubelet does. The source address cannot tell, because kube-proxy
-    /// gives the node's address to the clients of a node port, too.
+    /// Whether root has opened a connection on the node itself, as the kubelet does. The source address cannot tell,
+    /// because kube-proxy gives the node's address to the clients of a node port, too.
     pub fn is_from_root_of_node(&self, client: SocketAddr, server: SocketAddr) -> bool {
         matches!(sock_diag::find_in(&self.node_sockets.lock(), client, server), Ok(Some(socket)) if socket.uid == 0)
     }

@@ -1,7 +1,7 @@
 //! The sockets that carry a workload's outbound traffic.
 //!
-//! With `meshstore run --user` the proxy is root, but these sockets belong to the application's user. Otherwise the application would pass a
-//! firewall rule that allows only root, such as the usual one for a cloud's metadata service.
+//! With `meshstore run --user` the proxy is root, but these sockets belong to the application's user. Otherwise the
+//! application would pass a firewall rule that allows only root, such as the usual one for a cloud's metadata service.
 
 use std::{
     io,

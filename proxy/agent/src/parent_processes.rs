@@ -1,6 +1,8 @@
-//! The messages between the current process of a proxy and its parent processes, which hot restarts have replaced and which still have connections.
+//! The messages between the current process of a proxy and its parent processes, which hot restarts have replaced and
+//! which still have connections.
 //!
-//! - The current process accepts all new connections, also those that reauthenticate a connection of a parent. It forwards these.
+//! - The current process accepts all new connections, also those that reauthenticate a connection of a parent. It
+//!   forwards these.
 //! - When the workload stops, the parent processes drain, too. When the current process has exited, they exit
 //!   immediately.
 //! - The processes may be several releases apart. A message is JSON, and an unknown one is ignored.
@@ -77,7 +79,8 @@ impl ParentProcesses {
         join_all(self.sockets().into_iter().map(drain)).await;
     }
 
-    /// Duplicates for one use. If this process kept them after it is replaced, the others would not notice when their end is closed.
+    /// Duplicates for one use. If this process kept them after it is replaced, the others would not notice when their
+    /// end is closed.
     fn sockets(&self) -> Vec<UnixDatagram> {
         let sockets = self.hot_restart.get(HotRestart::PARENTS);
         sockets.and_then(|sockets| sockets.into_iter().map(UnixDatagram::from_std).collect()).unwrap_or_else(|error| {

@@ -23,7 +23,8 @@ const MISSING: &str = "the pod's nftables rules are missing, so its traffic bypa
                        recreate the pod, and let no container flush the ruleset";
 /// For up to this time after the application has opened a port, the rules still refuse its callers.
 const CLOSED_PORT_INTERVAL: Duration = Duration::from_millis(100);
-/// For up to this time after the application has closed a port, its TCP probe still passes. The kubelet's shortest period is a second.
+/// For up to this time after the application has closed a port, its TCP probe still passes. The kubelet's shortest
+/// period is a second.
 const OPEN_PORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Opens a connection that reaches the status port only if the rules redirect it.
@@ -31,7 +32,8 @@ pub async fn test() -> io::Result<()> {
     timeout(TEST_TIMEOUT, TcpStream::connect(REDIRECT_PROBE_ADDRESS)).await?.map(drop)
 }
 
-/// Reports that the rules are missing. The test has to fail twice in a row, which gives a node agent the time to install the rules.
+/// Reports that the rules are missing. The test has to fail twice in a row, which gives a node agent the time to
+/// install the rules.
 pub async fn report_missing(problems: Problems) {
     let mut were_missing = false;
     loop {

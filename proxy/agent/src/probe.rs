@@ -1,4 +1,5 @@
-//! One health check over one connection, of the proxy's own workload or of an endpoint; and the streak of their results.
+//! One health check over one connection, of the proxy's own workload or of an endpoint; and the streak of their
+//! results.
 
 use std::{io, pin::pin, time::Duration};
 
@@ -68,7 +69,8 @@ impl ResultStreak {
     }
 }
 
-/// Makes one check over a new connection. `scheme` is for requests by HTTP/2. Returns the `Location` of a redirect that has passed.
+/// Makes one check over a new connection. `scheme` is for requests by HTTP/2. Returns the `Location` of a redirect that
+/// has passed.
 pub async fn run(
     method: &CheckMethod,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,

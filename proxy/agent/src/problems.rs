@@ -13,7 +13,8 @@ pub enum ProblemSource {
     Listeners,
     /// The proxy sheds load.
     Overload,
-    /// The node agent is down or has repaired the pod, or connections from before a pod joined the mesh bypass its policies.
+    /// The node agent is down or has repaired the pod, or connections from before a pod joined the mesh bypass its
+    /// policies.
     NodeAgent,
     /// The application's ports or health checks.
     Application,

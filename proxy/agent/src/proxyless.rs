@@ -39,7 +39,8 @@ const SOCKET_FILE: &str = "xds.sock";
 /// After this time, a port without an xDS-enabled server is reported.
 const SERVER_WAIT: Duration = Duration::from_secs(20);
 
-/// Writes gRPC's files to `dir` once the control plane responds, and serves it until `tasks` stop. Returns the open inbound ports.
+/// Writes gRPC's files to `dir` once the control plane responds, and serves it until `tasks` stop. Returns the open
+/// inbound ports.
 pub async fn serve_proxyless(
     config: &Config,
     dir: &Path,

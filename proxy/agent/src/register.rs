@@ -4,12 +4,14 @@
 //! In:   the connection to the control plane, the open listeners, and the workload's health.
 //! Out:  the workload's entry in the mesh.
 //!
-//! - The workload is registered while it is ready: its inbound listeners are open, it is healthy, and its group's probe passes.
+//! - The workload is registered while it is ready: its inbound listeners are open, it is healthy, and its group's probe
+//!   passes.
 //! - The registration belongs to the workload. It fails over to another control plane server without a gap.
 //! - A workload that stops being ready is deregistered immediately. Its entry does not have to expire.
-//! - The application of `meshstore run` stays registered as terminating while it stops, so that its peers can still call it.
-//! - A gateway registers too, so that a Service can select it. If the control plane rejects that, the gateway serves traffic
-//!   anyway.
+//! - The application of `meshstore run` stays registered as terminating while it stops, so that its peers can still
+//!   call it.
+//! - A gateway registers too, so that a Service can select it. If the control plane rejects that, the gateway serves
+//!   traffic anyway.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -45,8 +47,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from
 const NAME_WAIT: Duration = Duration::from_secs(30);
 /// How often it tries meanwhile.
 const NAME_INTERVAL: Duration = Duration::from_millis(250);
-/// A ready application counts as started after this time, also without a registration. Otherwise systemd's start timeout would kill it
-/// while the control plane is down, or while its host is drained.
+/// A ready application counts as started after this time, also without a registration. Otherwise systemd's start
+/// timeout would kill it while the control plane is down, or while its host is drained.
 const START_WAIT: Duration = Duration::from_secs(20);
 /// Keep-alive messages per registration TTL.
 const KEEP_ALIVES: u32 = 3;
@@ -83,7 +85,8 @@ impl Registration {
     /// revision of the store since when it has no entry, or 0.
     ///
     /// # Errors
-    /// The control plane's rejection, if the workload was never registered and its settings or its token have to change.
+    /// The control plane's rejection, if the workload was never registered and its settings or its token have to
+    /// change.
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<i64, Status> {
         let (ready, is_ready) = watch::channel(false);
         let app = WorkloadNetwork::new(&self.config);
@@ -137,7 +140,8 @@ impl Registration {
                 {
                     return Err(status);
                 }
-                // The previous holder of the name is about to stop, and its callers have no instance until the next attempt.
+                // The previous holder of the name is about to stop, and its callers have no instance until the next
+                // attempt.
                 Err(status) if !was_registered && status.code() == Code::AlreadyExists && was_name_taken => {
                     may_be_registered = false;
                     tracing::debug!("the workload's name is still in use");
@@ -212,7 +216,8 @@ impl Registration {
         }
     }
 
-    /// Whether a stopping workload stays registered as terminating. Only in its own network namespace, the proxy sees when it closes its ports.
+    /// Whether a stopping workload stays registered as terminating. Only in its own network namespace, the proxy sees
+    /// when it closes its ports.
     fn may_be_terminating(&self) -> bool {
         let Config { application, capture, .. } = &self.config;
         capture.as_ref().is_some_and(|capture| capture.sockets.is_some())
@@ -269,7 +274,8 @@ impl Registration {
         tracing::info!(ttl_seconds = ttl.as_secs(), "workload registered");
     }
 
-    /// Keeps a terminating workload registered until it closes its ports. `response`: to the request that has marked it so.
+    /// Keeps a terminating workload registered until it closes its ports. `response`: to the request that has marked it
+    /// so.
     async fn keep_terminating(
         &self,
         connection: &ServerConnection,

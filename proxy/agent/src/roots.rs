@@ -1,7 +1,7 @@
 //! Gets the mesh's trust bundle for Envoy or gRPC, which read it from files.
 //!
-//! - This needs a separate ADS stream. The control plane counts it as a part of that data plane: an ACK here confirms that it has
-//!   the roots.
+//! - This needs a separate ADS stream. The control plane counts it as a part of that data plane: an ACK here confirms
+//!   that it has the roots.
 
 use futures_util::stream;
 use prost::Name;

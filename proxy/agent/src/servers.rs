@@ -5,7 +5,8 @@
 //! Out:  [`Servers::connect`] for single requests, and [`ServerConnections`] for streams.
 //!
 //! - One address is enough to discover all members.
-//! - If a member does not respond quickly, the next one is tried in parallel (Happy Eyeballs). The first to respond is used.
+//! - If a member does not respond quickly, the next one is tried in parallel (Happy Eyeballs). The first to respond is
+//!   used.
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
 //! - A proxy of the node agent gets its sockets from that agent. If that fails, the proxy dials by itself.
@@ -44,8 +45,9 @@ const FILE: &str = "servers";
 const SERVERS_MAX: usize = 64;
 /// Timeout of a DNS lookup, and of each connection with its TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// An idle connection is pinged after this time, and closed if the ping times out. Traffic does not wait for a server, so
-/// the proxy can afford patience. A short timeout would take a busy member for a dead one, and reconnecting adds to the load.
+/// An idle connection is pinged after this time, and closed if the ping times out. Traffic does not wait for a server,
+/// so the proxy can afford patience. A short timeout would take a busy member for a dead one, and reconnecting adds to
+/// the load.
 const KEEP_ALIVE: Duration = Duration::from_secs(4);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -105,7 +107,8 @@ pub(crate) struct Connection {
     pub(crate) expires: Option<SystemTime>,
 }
 
-/// The control plane addresses that an earlier run with this state directory has discovered. Empty if their file cannot be read.
+/// The control plane addresses that an earlier run with this state directory has discovered. Empty if their file cannot
+/// be read.
 pub fn saved_servers(state_dir: &Path) -> Vec<ServerAddress> {
     let saved = trusted_directory::check(state_dir).and_then(|()| std::fs::read(state_dir.join(FILE)));
     parse_saved(&saved.unwrap_or_default())
@@ -124,7 +127,8 @@ fn parse_saved(saved: &[u8]) -> Vec<ServerAddress> {
 }
 
 impl Servers {
-    /// The configured servers, and those that an earlier run discovered. `proxy`: the settings of the proxy, if its streams will use these servers.
+    /// The configured servers, and those that an earlier run discovered. `proxy`: the settings of the proxy, if its
+    /// streams will use these servers.
     pub fn load(
         configured: &[ServerAddress],
         credentials: &Credentials,
@@ -231,8 +235,8 @@ impl Servers {
         }
     }
 
-    /// Waits until the proxies of all members know that this proxy's pod is terminating. Returns whether a member has confirmed
-    /// that, and none has timed out. Members that cannot be reached are skipped.
+    /// Waits until the proxies of all members know that this proxy's pod is terminating. Returns whether a member has
+    /// confirmed that, and none has timed out. Members that cannot be reached are skipped.
     pub async fn await_termination(&self) -> bool {
         let await_member = |server| async move {
             let Ok(connection) = self.try_server(server).await else { return Code::Unavailable };

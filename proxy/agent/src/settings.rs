@@ -43,8 +43,8 @@ pub enum Role {
 pub struct InboundPort {
     /// Port name, as a Service's `targetPort` refers to it.
     pub name: String,
-    /// Protocol, named as in Kubernetes' `appProtocol`: `http`, `http2`, `grpc`, `grpc-web`, `tcp`. With `auto`, the port
-    /// has the protocol that its Service declares, or else uses protocol detection.
+    /// Protocol, named as in Kubernetes' `appProtocol`: `http`, `http2`, `grpc`, `grpc-web`, `tcp`. With `auto`, the
+    /// port has the protocol that its Service declares, or else uses protocol detection.
     pub protocol: String,
     /// The address on which the proxy listens.
     pub bind: SocketAddr,
@@ -99,7 +99,8 @@ impl JoinToken {
     }
 }
 
-/// Creates join tokens for the workload. The codes `Unauthenticated` and `PermissionDenied` mean that it never will again.
+/// Creates join tokens for the workload. The codes `Unauthenticated` and `PermissionDenied` mean that it never will
+/// again.
 #[derive(Clone, derive_more::Debug)]
 #[debug("TokenSource")]
 pub struct TokenSource(Arc<dyn Fn() -> BoxFuture<'static, Result<JoinToken, tonic::Status>> + Send + Sync>);
@@ -132,8 +133,8 @@ pub enum AccessLogTarget {
 pub struct Application {
     /// Its user, if that is not the proxy's.
     pub uid: Option<u32>,
-    /// The application has opened one of its ports, or that cannot be observed. The inbound listeners open only then, so that clients are
-    /// refused while it starts.
+    /// The application has opened one of its ports, or that cannot be observed. The inbound listeners open only then,
+    /// so that clients are refused while it starts.
     pub listening: CancellationToken,
     /// The application is registered for service discovery, or is ready and has waited for that long enough.
     pub registered: CancellationToken,
@@ -157,10 +158,11 @@ pub struct SocketRequest {
 /// The sockets by which a proxy serves a captured application. They are non-blocking.
 #[derive(Debug)]
 pub struct Capture {
-    /// Listeners to which the kernel redirects the application's outgoing connections. They have the configuration of the port
-    /// [`Config::http_outbound`].
+    /// Listeners to which the kernel redirects the application's outgoing connections. They have the configuration of
+    /// the port [`Config::http_outbound`].
     pub connections: Vec<StdListener>,
-    /// Receives the application's DNS queries over UDP, unless `meshstore run` passes them to the data plane's `Egress`.
+    /// Receives the application's DNS queries over UDP, unless `meshstore run` passes them to the data plane's
+    /// `Egress`.
     pub dns_udp: Option<StdUdpSocket>,
     /// Receives those over TCP.
     pub dns_tcp: StdListener,
@@ -175,7 +177,8 @@ pub struct Capture {
 /// How the proxy reaches a transparently proxied application, so that remote clients do not appear as localhost.
 #[derive(Clone, Debug)]
 pub struct InboundUpstream {
-    /// The address that the application sees as its caller's. In a network namespace of its own, only if the caller has no IPv4 address.
+    /// The address that the application sees as its caller's. In a network namespace of its own, only if the caller has
+    /// no IPv4 address.
     pub source: Ipv4Addr,
     /// An address of the application's network namespace, other than 127.0.0.1.
     pub destination: Ipv4Addr,
@@ -216,8 +219,8 @@ pub enum OutboundUser {
 pub struct Config {
     /// Sidecar or gateway. Default sidecar.
     pub role: Role,
-    /// Control plane ports of some members: ADS, CA and workload registry. One is enough, since the others are discovered from it. Default
-    /// 127.0.0.1:15012.
+    /// Control plane ports of some members: ADS, CA and workload registry. One is enough, since the others are
+    /// discovered from it. Default 127.0.0.1:15012.
     pub servers: Vec<ServerAddress>,
     /// Root certificates in PEM, which verify the control plane and peers and name the trust domain. Required.
     pub trust_bundle: Vec<u8>,
@@ -229,16 +232,19 @@ pub struct Config {
     pub host_dir: Option<PathBuf>,
     /// Provides a token if the certificate has expired. Default none.
     pub token_source: Option<TokenSource>,
-    /// In a Kubernetes pod: the file with its service account token, which authenticates each CSR. Such a proxy does not register,
-    /// since the control plane reads pods from the API server. Default none.
+    /// In a Kubernetes pod: the file with its service account token, which authenticates each CSR. Such a proxy does
+    /// not register, since the control plane reads pods from the API server. Default none.
     pub pod_token: Option<PathBuf>,
-    /// In a Kubernetes pod: the node agent that has started the proxy, and that attests it in place of a token. Default none.
+    /// In a Kubernetes pod: the node agent that has started the proxy, and that attests it in place of a token. Default
+    /// none.
     pub node_agent: Option<Arc<crate::node_agent::NodeAgent>>,
-    /// Why the last attempt to get a certificate or to reach a server has failed. A pod shows it while its proxy is not ready.
+    /// Why the last attempt to get a certificate or to reach a server has failed. A pod shows it while its proxy is not
+    /// ready.
     pub last_error: Arc<parking_lot::Mutex<Option<String>>>,
     /// Workload name. Default `proxy`.
     pub name: String,
-    /// Whether the workload has the same name after a restart, so that its DNS name is worth keeping while it is stopped. Default false.
+    /// Whether the workload has the same name after a restart, so that its DNS name is worth keeping while it is
+    /// stopped. Default false.
     pub has_stable_name: bool,
     /// Namespace. Default `default`.
     pub namespace: Namespace,
@@ -248,8 +254,8 @@ pub struct Config {
     pub service_account: ServiceAccount,
     /// Labels of the workload, which selectors and subsets match. Default none.
     pub labels: BTreeMap<String, String>,
-    /// Address at which other proxies reach this one. `None` takes that of an inbound listener, or this host's address on
-    /// the route to the control plane. Default none.
+    /// Address at which other proxies reach this one. `None` takes that of an inbound listener, or this host's address
+    /// on the route to the control plane. Default none.
     pub address: Option<IpAddr>,
     /// In a dual-stack pod: its address of the other family. Default none.
     pub second_address: Option<IpAddr>,
@@ -269,8 +275,8 @@ pub struct Config {
     pub http_outbound: Option<u16>,
     /// Listeners for the workload's outgoing TCP. Default none.
     pub tcp_outbound: Vec<TcpOutbound>,
-    /// The users that outbound listeners on loopback accept, besides root and the proxy's own. The listener of a captured user
-    /// accepts only these. Default none.
+    /// The users that outbound listeners on loopback accept, besides root and the proxy's own. The listener of a
+    /// captured user accepts only these. Default none.
     pub outbound_users: Vec<OutboundUser>,
     /// How the proxy reaches the workload's ports. Default none: at 127.0.0.1, from 127.0.0.6.
     pub inbound_upstream: Option<InboundUpstream>,
@@ -280,8 +286,8 @@ pub struct Config {
     pub application: Option<Application>,
     /// The proxy cancels it as soon as it is ready.
     pub ready: CancellationToken,
-    /// Watches the proxy's long-running tasks. The caller may add its own: they count for `/ready` and the metrics, and a fatal
-    /// failure stops the proxy. Default a new one.
+    /// Watches the proxy's long-running tasks. The caller may add its own: they count for `/ready` and the metrics, and
+    /// a fatal failure stops the proxy. Default a new one.
     pub supervisor: Supervisor,
     /// The file descriptors of a parent process, and those for a child process. Default none.
     pub hot_restart: HotRestart,
@@ -304,7 +310,8 @@ pub struct Config {
     pub access_log: Option<AccessLogTarget>,
     /// An Envoy binary that runs in place of our data plane; `None` for ours. Default none.
     pub envoy: Option<PathBuf>,
-    /// For proxyless gRPC, where no data plane runs: the directory of its bootstrap file, certificates and xDS socket. Default none.
+    /// For proxyless gRPC, where no data plane runs: the directory of its bootstrap file, certificates and xDS socket.
+    /// Default none.
     pub proxyless: Option<PathBuf>,
     /// Limits.
     pub limits: Limits,
@@ -403,8 +410,9 @@ impl Config {
         self.has_inbound() || outbound
     }
 
-    /// Whether a request may name this host's loopback as its destination. Not if the client lacks that access itself, or would gain
-    /// that of the proxy's user. An application with `no_proxy` names it only if it relays the `Host` of its own client.
+    /// Whether a request may name this host's loopback as its destination. Not if the client lacks that access itself,
+    /// or would gain that of the proxy's user. An application with `no_proxy` names it only if it relays the `Host` of
+    /// its own client.
     pub fn passes_through_to_loopback(&self) -> bool {
         self.capture.is_none() && self.outbound_users.is_empty() && self.application.is_none()
     }
@@ -450,11 +458,11 @@ types::limits! {
     pub struct Limits {
         /// Worker threads; 0 starts one for each core, but at most two in a sidecar.
         pub workers: usize = 0,
-        /// Concurrent client connections for each worker, and in total at most 7/16 of the open file limit. At the limit,
-        /// stalled and idle connections are closed.
+        /// Concurrent client connections for each worker, and in total at most 7/16 of the open file limit. At the
+        /// limit, stalled and idle connections are closed.
         pub connections_max: usize = 8_192,
-        /// The memory of the proxy; 0 for the limit of its cgroup, its process or its machine, or half of that under `meshstore run`.
-        /// The proxy sheds load when its clients together hold about half of this.
+        /// The memory of the proxy; 0 for the limit of its cgroup, its process or its machine, or half of that under
+        /// `meshstore run`. The proxy sheds load when its clients together hold about half of this.
         pub memory_bytes: usize = 0,
         /// Maximum number of headers in one message, at most 512.
         pub headers_max: usize = 100,
@@ -466,15 +474,16 @@ types::limits! {
         pub uri_bytes_max: usize = xds::URI_BYTES_MAX,
         /// Concurrent streams of a client's HTTP/2 connection to a gateway.
         pub gateway_h2_streams_max: u32 = 100,
-        /// Concurrent streams of a client's HTTP/2 connection to an inbound port. Each may buffer a flow control window.
+        /// Concurrent streams of a client's HTTP/2 connection to an inbound port. Each may buffer a flow control
+        /// window.
         pub h2_streams_max: u32 = 1_024,
         /// Concurrent streams of an HTTP/2 connection from a sidecar's own workload. A gRPC client opens no second
         /// connection.
         pub outbound_h2_streams_max: u32 = 16_384,
         /// Initial HTTP/2 flow control window of each stream, in either direction.
         pub h2_window_bytes: u32 = 64 << 10,
-        /// Bytes by which the HTTP/2 windows of all connections may grow, where they limit the throughput. One connection takes at
-        /// most 32 MiB.
+        /// Bytes by which the HTTP/2 windows of all connections may grow, where they limit the throughput. One
+        /// connection takes at most 32 MiB.
         pub h2_window_growth_bytes_max: usize = 256 << 20,
         /// Buckets of one `Local` rate limit, and leases of all `Global` ones. Beyond that, the least used are evicted.
         pub buckets_max: usize = 50_000,
@@ -489,8 +498,8 @@ types::limits! {
         pub tls_handshake_timeout: Duration = Duration::from_secs(5),
         /// Timeout for protocol detection, on listeners where it selects the filter chain.
         pub protocol_detection_timeout: Duration = Duration::from_secs(10),
-        /// If an application sends nothing on a new outbound connection for this time, the proxy checks for a server-first
-        /// protocol.
+        /// If an application sends nothing on a new outbound connection for this time, the proxy checks for a
+        /// server-first protocol.
         pub captured_protocol_detection_timeout: Duration = Duration::from_millis(100),
         /// How long an application's outbound connection waits for a service that has no endpoints yet.
         pub captured_endpoint_timeout: Duration = Duration::from_secs(2),
@@ -498,8 +507,8 @@ types::limits! {
         pub captured_hosts_max: usize = 65_536,
         /// An HTTP connection without a request is closed after this time.
         pub downstream_idle_timeout: Duration = Duration::from_mins(5),
-        /// A TCP connection without traffic in either direction is closed after this time; 0 for never. TCP keepalive detects
-        /// dead peers.
+        /// A TCP connection without traffic in either direction is closed after this time; 0 for never. TCP keepalive
+        /// detects dead peers.
         pub tcp_idle_timeout: Duration = Duration::ZERO,
         /// An idle connection to an endpoint is closed after this time.
         pub upstream_idle_timeout: Duration = Duration::from_mins(1),
@@ -509,11 +518,14 @@ types::limits! {
         pub upstream_h2_streams_max: u32 = 100,
         /// Bytes of a request body that are buffered for a retry. A request with a longer body is not retried.
         pub retry_buffer_bytes_max: usize = 1 << 20,
-        /// Bytes buffered for the retries of all requests, beyond 64 KiB for each. A request that needs more is not retried.
+        /// Bytes buffered for the retries of all requests, beyond 64 KiB for each. A request that needs more is not
+        /// retried.
         pub retry_buffer_total_bytes_max: usize = 64 << 20,
-        /// Bytes of one body that request buffering keeps in memory. A longer body goes to a temporary file in `$TMPDIR` or `/tmp`.
+        /// Bytes of one body that request buffering keeps in memory. A longer body goes to a temporary file in
+        /// `$TMPDIR` or `/tmp`.
         pub request_buffer_memory_bytes_max: usize = 64 << 10,
-        /// Bytes in all temporary files of request buffering. One client address gets at most half of what the others leave free.
+        /// Bytes in all temporary files of request buffering. One client address gets at most half of what the others
+        /// leave free.
         pub request_buffer_disk_bytes_max: u64 = 8 << 30,
         /// Mirrored requests and asynchronous calls of scripts in flight. Further ones are not sent.
         pub mirrored_requests_max: usize = 512,
@@ -525,8 +537,8 @@ types::limits! {
         pub compressed_responses_max: usize = 256,
         /// Maximum size of a response from an external authorization service.
         pub ext_authz_response_bytes_max: usize = 1 << 20,
-        /// Bytes of cached responses of external authorization services, a quarter of them for denials. Beyond that, the
-        /// least used are evicted.
+        /// Bytes of cached responses of external authorization services, a quarter of them for denials. Beyond that,
+        /// the least used are evicted.
         pub ext_authz_cache_bytes_max: u64 = 8 << 20,
         /// CPU time of one script for one request or response. A script that needs more fails with status 500.
         pub script_cpu_time: Duration = Duration::from_millis(200),
@@ -543,8 +555,9 @@ types::limits! {
         pub preloaded_hosts_max: usize = 50,
         /// Hosts that a sidecar has loaded by on-demand xDS. At the limit, the least recently used one is evicted.
         pub loaded_hosts_max: usize = 1_024,
-        /// How long the first request to a host waits for its routes, clusters and endpoints. Without a response of the control
-        /// plane, the request uses the standby configuration, or fails early: after 1.7 s, or after a third of this limit if that is longer.
+        /// How long the first request to a host waits for its routes, clusters and endpoints. Without a response of the
+        /// control plane, the request uses the standby configuration, or fails early: after 1.7 s, or after a third of
+        /// this limit if that is longer.
         pub host_load_timeout: Duration = Duration::from_secs(5),
         /// Endpoints of one cluster found by DNS; more are ignored.
         pub dns_endpoints_max: usize = 1_024,
@@ -574,17 +587,18 @@ types::limits! {
         pub deregister_timeout: Duration = Duration::from_secs(5),
         /// After deregistration, the proxy still accepts connections for this time, until its callers have the change.
         pub drain_delay: Duration = Duration::from_secs(1),
-        /// After `drain-delay`, the application of `meshstore run` gets SIGTERM when its requests have finished, or after this time.
-        /// The time that the deregistration has taken is subtracted.
+        /// After `drain-delay`, the application of `meshstore run` gets SIGTERM when its requests have finished, or
+        /// after this time. The time that the deregistration has taken is subtracted.
         pub application_signal_delay: Duration = Duration::from_secs(3),
-        /// After `drain-delay`, and when a listener closes, requests in flight have this time to finish. On shutdown, `meshstore run` waits for its application instead.
+        /// After `drain-delay`, and when a listener closes, requests in flight have this time to finish. On shutdown,
+        /// `meshstore run` waits for its application instead.
         pub drain_timeout: Duration = Duration::from_secs(30),
     }
 }
 
 impl Limits {
-    /// The sockets that the proxy may have towards its clients, and again towards endpoints. An eighth of the open file limit
-    /// remains for its other work.
+    /// The sockets that the proxy may have towards its clients, and again towards endpoints. An eighth of the open file
+    /// limit remains for its other work.
     pub fn sockets_per_side() -> usize {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         files.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX) / 16 * 7
@@ -622,7 +636,8 @@ impl Limits {
     }
 
     /// These limits with a sidecar's default number of workers, which does not grow with the host. Source: Istio's
-    /// `concurrency`. Each kind of optional buffer gets up to a quarter of the memory, because bulk transfers need large windows.
+    /// `concurrency`. Each kind of optional buffer gets up to a quarter of the memory, because bulk transfers need
+    /// large windows.
     #[must_use]
     pub fn for_sidecar(self) -> Self {
         let workers = if self.workers == 0 { self.worker_count().min(2) } else { self.workers };

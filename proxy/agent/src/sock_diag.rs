@@ -1,4 +1,5 @@
-//! Asks the kernel for TCP sockets with `sock_diag(7)`: one connection by its 4-tuple, or all listeners or connections of a network namespace.
+//! Asks the kernel for TCP sockets with `sock_diag(7)`: one connection by its 4-tuple, or all listeners or connections
+//! of a network namespace.
 //!
 //! The kernel responds within the system call, so nothing here waits.
 
@@ -24,13 +25,15 @@ const NLM_F_ACK: u16 = 4;
 const NLM_F_DUMP: u16 = 0x300;
 const TCP_LISTEN: u8 = 10;
 const IPPROTO_TCP: u8 = 6;
-/// The states in which a connection may still carry data: from `TCP_ESTABLISHED` to `TCP_FIN_WAIT2`, and `TCP_CLOSE_WAIT`.
+/// The states in which a connection may still carry data: from `TCP_ESTABLISHED` to `TCP_FIN_WAIT2`, and
+/// `TCP_CLOSE_WAIT`.
 const OPEN_STATES: u32 = 0b1_0011_1110;
 /// `INET_DIAG_NOCOOKIE`, which matches every socket.
 const ANY_COOKIE: u64 = u64::MAX;
 /// The size of `nlmsghdr` and `inet_diag_req_v2`.
 const REQUEST_BYTES: u32 = 72;
-/// The kernel fills a datagram up to this size, unless the reader has offered a larger buffer. Source: `NLMSG_GOODSIZE`.
+/// The kernel fills a datagram up to this size, unless the reader has offered a larger buffer. Source:
+/// `NLMSG_GOODSIZE`.
 const DATAGRAM_BYTES_MAX: usize = 8_192;
 /// Offsets in a response: in `nlmsghdr`, and in the `inet_diag_msg` or the error number that follows it.
 const TYPE_OFFSET: usize = 4;
@@ -94,7 +97,8 @@ pub fn find_in(kernel: &OwnedFd, local: SocketAddr, peer: SocketAddr) -> io::Res
     }
     let uid = u32::from_ne_bytes(field(&response, UID_OFFSET)?);
     let inode = u32::from_ne_bytes(field(&response, INODE_OFFSET)?);
-    // A closed socket has no inode, and the kernel may report UID 0 for it. Without the socket, it finds a listener on its port.
+    // A closed socket has no inode, and the kernel may report UID 0 for it. Without the socket, it finds a listener on
+    // its port.
     let is_known = response[STATE_OFFSET] != TCP_LISTEN && (inode != 0 || uid != 0);
     Ok(is_known.then_some(LocalSocket { uid, inode }))
 }
@@ -129,8 +133,8 @@ pub struct ListeningSockets {
 }
 
 impl ListeningSockets {
-    /// For the namespace of the process `pid`. `kernel`: a socket that [`open`] has made there. No other process may use that socket,
-    /// since each would read the other's responses.
+    /// For the namespace of the process `pid`. `kernel`: a socket that [`open`] has made there. No other process may
+    /// use that socket, since each would read the other's responses.
     pub fn new(kernel: Option<OwnedFd>, pid: u32) -> Self {
         Self { kernel: kernel.map(|kernel| Arc::new(Mutex::new(kernel))), pid }
     }
@@ -189,7 +193,8 @@ fn dump_family(kernel: &OwnedFd, states: u32, wildcard: IpAddr) -> io::Result<Ve
     }
 }
 
-/// Whether a message describes a socket. The others, `NLMSG_DONE` and `NLMSG_ERROR`, begin with a negated error number or 0.
+/// Whether a message describes a socket. The others, `NLMSG_DONE` and `NLMSG_ERROR`, begin with a negated error number
+/// or 0.
 fn describes_socket(message: &[u8]) -> io::Result<bool> {
     if u16::from_ne_bytes(field(message, TYPE_OFFSET)?) == SOCK_DIAG_BY_FAMILY {
         return Ok(true);

@@ -1,7 +1,8 @@
 //! Holds the first calls of a starting server until its callers know it.
 //!
-//! A member of a cluster listens, announces itself to a peer, and is called back at once. NATS does not retry that call. But the
-//! health check, the registration and the endpoint update take some 100 ms, and the member is refused meanwhile.
+//! A member of a cluster listens, announces itself to a peer, and is called back at once. NATS does not retry that
+//! call. But the health check, the registration and the endpoint update take some 100 ms, and the member is refused
+//! meanwhile.
 
 use std::{
     sync::{
@@ -14,10 +15,11 @@ use std::{
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// An application may need these calls to become ready, so the gate also opens after this time. It is below the connect timeout
-/// of one second that many clients have.
+/// An application may need these calls to become ready, so the gate also opens after this time. It is below the connect
+/// timeout of one second that many clients have.
 const HOLD_MAX: Duration = Duration::from_millis(750);
-/// The first calls check for a listener, which reads the kernel's socket tables. Later ones rely on the health check to have found it.
+/// The first calls check for a listener, which reads the kernel's socket tables. Later ones rely on the health check to
+/// have found it.
 const CHECKED_CALLS_MAX: usize = 32;
 
 /// It opens once, and stays open. Clones share it.
@@ -29,7 +31,8 @@ pub struct StartGate {
 }
 
 impl StartGate {
-    /// Waits until a call may pass. Before the application listens, no peer could call it back. `listens` finds that out, unless it `is_listening` already.
+    /// Waits until a call may pass. Before the application listens, no peer could call it back. `listens` finds that
+    /// out, unless it `is_listening` already.
     pub(crate) async fn pass(&self, is_listening: bool, listens: impl Future<Output = bool>) {
         if self.open.is_cancelled() {
             return;
@@ -42,7 +45,8 @@ impl StartGate {
         }
     }
 
-    /// Opens the gate of a workload that has just registered. `acknowledged` costs a call to each member, so it runs only if a call waits.
+    /// Opens the gate of a workload that has just registered. `acknowledged` costs a call to each member, so it runs
+    /// only if a call waits.
     pub(crate) async fn open_after(&self, acknowledged: impl Future<Output = ()>) {
         let for_waiting_call = async {
             self.has_waiting_call.cancelled().await;
@@ -59,7 +63,8 @@ mod tests {
 
     use super::*;
 
-    /// How long a call of a listening application waits on a paused clock, if its callers need `acknowledgement` after `registration`.
+    /// How long a call of a listening application waits on a paused clock, if its callers need `acknowledgement` after
+    /// `registration`.
     async fn held(registration: Duration, acknowledgement: Duration) -> Duration {
         let gate = StartGate::default();
         let started = Instant::now();

@@ -40,8 +40,8 @@ impl StateDir {
     /// Creates the directory if necessary, sets its mode, and locks it. A proxy shares the lock with its child process.
     ///
     /// # Errors
-    /// [`io::ErrorKind::ResourceBusy`] if another proxy uses it, [`io::ErrorKind::PermissionDenied`] if another user controls it;
-    /// otherwise the OS error.
+    /// [`io::ErrorKind::ResourceBusy`] if another proxy uses it, [`io::ErrorKind::PermissionDenied`] if another user
+    /// controls it; otherwise the OS error.
     pub fn open(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
         trusted_directory::create(path, MODE, FLAG)?;
         Self::lock(path, hot_restart)
@@ -53,7 +53,8 @@ impl StateDir {
         Self::lock(&config.state_dir, &config.hot_restart)
     }
 
-    /// The directory of the proxy `name`, if no flag names one. `default` has the usual parent, below the working directory.
+    /// The directory of the proxy `name`, if no flag names one. `default` has the usual parent, below the working
+    /// directory.
     pub fn default_path(default: &Config, name: &str) -> PathBuf {
         // A hot restart keeps the directory of its parent process, which has passed the lock file.
         let inherited = default.hot_restart.require::<File>(LOCK_FILE);
@@ -85,7 +86,8 @@ impl StateDir {
         }
     }
 
-    /// A handle that ignores writes and removals once the proxy is replaced. The files belong to the child process then.
+    /// A handle that ignores writes and removals once the proxy is replaced. The files belong to the child process
+    /// then.
     #[must_use]
     pub fn until_replaced(&self, hot_restart: &HotRestart) -> Self {
         Self { handed_over: hot_restart.replaced.clone(), ..self.clone() }
@@ -96,7 +98,8 @@ impl StateDir {
         &self.path
     }
 
-    /// A random string that stays the same as long as the directory exists. It distinguishes workloads with the same name.
+    /// A random string that stays the same as long as the directory exists. It distinguishes workloads with the same
+    /// name.
     pub fn instance(&self) -> io::Result<String> {
         if let Some(saved) = self.read(INSTANCE_FILE)?.and_then(|saved| String::from_utf8(saved).ok()) {
             return Ok(saved);

@@ -1,9 +1,12 @@
 //! Directories that no other user can change, as sshd's `StrictModes` demands them.
 //!
-//! A user who can replace a directory of root's proxy can give that proxy another trust bundle, or redirect its writes by a link.
+//! A user who can replace a directory of root's proxy can give that proxy another trust bundle, or redirect its writes
+//! by a link.
 //!
-//! - Each directory and symbolic link on the path belongs to root or to this user. The same holds for the target of each link.
-//! - No other user can write to these directories. An ancestor may be sticky, as `/tmp` is, since only the owner of an entry can replace it.
+//! - Each directory and symbolic link on the path belongs to root or to this user. The same holds for the target of
+//!   each link.
+//! - No other user can write to these directories. An ancestor may be sticky, as `/tmp` is, since only the owner of an
+//!   entry can replace it.
 //! - The path is checked from the root down, so no other user can change a part that has passed.
 
 use std::{
@@ -22,7 +25,8 @@ const WRITABLE_BY_OTHERS: u32 = 0o002;
 const STICKY: u32 = 0o1000;
 const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 
-/// Checks a directory, and creates what is missing of its path with `mode`. `flag`: the flag by which the user chooses another one.
+/// Checks a directory, and creates what is missing of its path with `mode`. `flag`: the flag by which the user chooses
+/// another one.
 ///
 /// # Errors
 /// [`io::ErrorKind::PermissionDenied`] if another user controls the directory; otherwise the OS error.
@@ -43,7 +47,8 @@ pub fn check(directory: &Path) -> io::Result<()> {
     check_mode(directory, &fs::metadata(directory)?)
 }
 
-/// As [`create`], for a directory of a proxy. A pod's volume is writable by all, but only the containers that mount it can reach it.
+/// As [`create`], for a directory of a proxy. A pod's volume is writable by all, but only the containers that mount it
+/// can reach it.
 pub(crate) fn create_for_proxy(config: &Config, directory: &Path, mode: u32, flag: &str) -> io::Result<()> {
     if config.is_in_pod() {
         return DirBuilder::new().recursive(true).mode(mode).create(directory);
@@ -101,12 +106,14 @@ fn check_mode(directory: &Path, metadata: &Metadata) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a POSIX ACL names further users or groups. The group's bits of the mode then show the most that any of them may do.
+/// Whether a POSIX ACL names further users or groups. The group's bits of the mode then show the most that any of them
+/// may do.
 fn has_acl(directory: &Path) -> bool {
     rustix::fs::getxattr(directory, ACL_ATTRIBUTE, &mut [0; 0][..]).is_ok()
 }
 
-/// Whether the group is the owner's user private group. Ubuntu and Fedora let that group write by default. Debian's sshd allows it too.
+/// Whether the group is the owner's user private group. Ubuntu and Fedora let that group write by default. Debian's
+/// sshd allows it too.
 fn has_private_group(metadata: &Metadata) -> bool {
     let owner = User::from_uid(metadata.uid().into()).ok().flatten();
     let group = Group::from_gid(metadata.gid().into()).ok().flatten();
@@ -151,7 +158,8 @@ mod tests {
     #[test]
     fn a_directory_whose_acl_lets_another_user_write_is_refused() {
         let root = tempfile::tempdir().expect("a directory");
-        // Version 2, and the tag, permissions and ID of each entry: the owner, the user 65533, the group, the mask, and others.
+        // Version 2, and the tag, permissions and ID of each entry: the owner, the user 65533, the group, the mask, and
+        // others.
         let entries =
             [(1_u16, 7_u16, u32::MAX), (2, 7, 65_533), (4, 0, u32::MAX), (0x10, 7, u32::MAX), (0x20, 0, u32::MAX)];
         let mut acl = 2_u32.to_le_bytes().to_vec();

@@ -1,9 +1,9 @@
 //! Connections to the workload's own ports.
 //!
-//! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace and in a pod, an application sees
-//!   the original source address of an IPv4 caller.
-//! - In its own network namespace, a caller outside the mesh reaches only a listener for its original destination, or a wildcard one.
-//!   A caller in the mesh reaches the workload on any of its addresses.
+//! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace and in a pod, an
+//!   application sees the original source address of an IPv4 caller.
+//! - In its own network namespace, a caller outside the mesh reaches only a listener for its original destination, or a
+//!   wildcard one. A caller in the mesh reaches the workload on any of its addresses.
 //! - With an [`InboundUpstream`], a port that the application has bound to loopback is refused, unless it is published.
 
 use std::{
@@ -38,7 +38,8 @@ const CLOSE_INTERVAL: Duration = Duration::from_millis(50);
 )]
 pub(crate) struct LoopbackOnly(pub(crate) u16);
 
-/// The addresses of a caller's connection that the workload sees. Only callers with equal ones may share a connection to it.
+/// The addresses of a caller's connection that the workload sees. Only callers with equal ones may share a connection
+/// to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct OriginalAddresses {
     source: Ipv4Addr,
@@ -70,7 +71,8 @@ impl WorkloadNetwork {
         })))
     }
 
-    /// The addresses on which the workload listens. `None` without a network namespace of its own, or if a sandbox hides them.
+    /// The addresses on which the workload listens. `None` without a network namespace of its own, or if a sandbox
+    /// hides them.
     pub(crate) fn listeners(&self) -> Option<Vec<SocketAddr>> {
         self.0.as_ref()?.upstream.as_ref()?.listeners.as_ref()?.read().ok()
     }
@@ -94,7 +96,8 @@ impl WorkloadNetwork {
         application.start_gate.pass(application.listening.is_cancelled(), listens).await;
     }
 
-    /// The addresses of a connection from `caller` to `local`, if they can be preserved. A caller on the same host has that of the host.
+    /// The addresses of a connection from `caller` to `local`, if they can be preserved. A caller on the same host has
+    /// that of the host.
     pub fn original_addresses(&self, caller: IpAddr, local: IpAddr, is_in_mesh: bool) -> Option<OriginalAddresses> {
         let workload = self.0.as_ref()?;
         let upstream = workload.upstream.as_ref().filter(|one| one.encodes_caller || workload.sockets.is_some())?;
@@ -114,7 +117,8 @@ impl WorkloadNetwork {
         Some(OriginalAddresses { source, destination: local.filter(|_| !is_in_mesh) })
     }
 
-    /// Connects for a caller, with what [`Self::original_addresses`] has returned. A loopback `address` means the workload.
+    /// Connects for a caller, with what [`Self::original_addresses`] has returned. A loopback `address` means the
+    /// workload.
     ///
     /// # Errors
     /// The OS error. That of a refused connection says if the port is bound to loopback only.
@@ -196,7 +200,8 @@ impl Workload {
         connect_to(&public).await.map_err(|error| io::Error::new(error.kind(), LoopbackOnly(port)))
     }
 
-    /// Where the application may get a connection to the host's address `original_dst`: there, or on a wildcard listener of the other family.
+    /// Where the application may get a connection to the host's address `original_dst`: there, or on a wildcard
+    /// listener of the other family.
     async fn addresses_for(&self, upstream: &InboundUpstream, original_dst: IpAddr) -> io::Result<Vec<IpAddr>> {
         // No application binds it, so only a wildcard listener accepts there.
         let wildcard = IpAddr::from(INBOUND_SOURCE);
@@ -210,14 +215,16 @@ impl Workload {
         Ok([ipv4].into_iter().chain(upstream.ipv6.map(|v6| v6.destination.into())).collect())
     }
 
-    /// Whether the application has this IPv4 address. It could not respond from one that only a local route gives the host.
+    /// Whether the application has this IPv4 address. It could not respond from one that only a local route gives the
+    /// host.
     async fn is_assigned(&self, address: IpAddr) -> io::Result<bool> {
         let socket = self.unbound_socket(false).await?;
         SockRef::from(&socket).set_ip_transparent_v4(false)?;
         Ok(socket.bind((address, 0).into()).is_ok())
     }
 
-    /// Connects to the first of these destinations that does not refuse. It skips those of IPv6 if the upstream lacks that.
+    /// Connects to the first of these destinations that does not refuse. It skips those of IPv6 if the upstream lacks
+    /// that.
     async fn connect_to_any(
         &self,
         upstream: &InboundUpstream,
@@ -263,7 +270,8 @@ impl Workload {
     }
 }
 
-/// The workload's address of each family. In a pod without IPv4, a loopback address reaches a listener on `0.0.0.0`, and comes last.
+/// The workload's address of each family. In a pod without IPv4, a loopback address reaches a listener on `0.0.0.0`,
+/// and comes last.
 fn own_addresses(upstream: &InboundUpstream) -> Vec<IpAddr> {
     let mut addresses = vec![IpAddr::V4(upstream.destination)];
     addresses.extend(upstream.ipv6.map(|v6| IpAddr::V6(v6.destination)));

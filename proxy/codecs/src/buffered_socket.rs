@@ -20,8 +20,8 @@ use crate::{ByteStream, Io, read_buffer::with_read_buffer};
 
 /// The size of one read, which bounds the memory of a body whose recipient is slow.
 const READ_BYTES: usize = 32 << 10;
-/// Tokio lets a task make 128 operations before it has to yield, whatever their size. A read counts once more for this many bytes,
-/// so a large body delays the other connections of its worker by 256 KiB at most.
+/// Tokio lets a task make 128 operations before it has to yield, whatever their size. A read counts once more for this
+/// many bytes, so a large body delays the other connections of its worker by 256 KiB at most.
 const BYTES_PER_COOP_UNIT: usize = 2 << 10;
 
 /// A peer that sends nothing for this time while its bytes are discarded has finished.
@@ -68,7 +68,8 @@ impl BufferedSocket {
         }
     }
 
-    /// Whether the peer has neither closed the connection nor sent anything unexpected, and its certificate is still valid.
+    /// Whether the peer has neither closed the connection nor sent anything unexpected, and its certificate is still
+    /// valid.
     ///
     /// It makes no system call, so it misses what has arrived since the runtime has last polled for I/O events.
     pub fn is_idle(&mut self) -> bool {

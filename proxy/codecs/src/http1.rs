@@ -5,7 +5,8 @@
 //! Out:  requests of clients, responses of endpoints.
 //!
 //! - A message has one length that every recipient agrees on, or it is rejected.
-//! - A connection holds one head and one part of a body for each direction. It reads more only after that was forwarded.
+//! - A connection holds one head and one part of a body for each direction. It reads more only after that was
+//!   forwarded.
 //! - A connection is reused only if both messages of the last exchange were complete.
 
 mod batch;

@@ -4,8 +4,8 @@
 //! In:   the streams of `h2`.
 //! Out:  bodies, and byte streams for tunnels.
 //!
-//! - A stream that is not read holds at most its flow control window, however small its frames are. It never resets or stalls
-//!   another stream.
+//! - A stream that is not read holds at most its flow control window, however small its frames are. It never resets or
+//!   stalls another stream.
 //! - One task drives both directions of a request. Dropping it resets the stream.
 
 mod flow_control;
@@ -31,7 +31,8 @@ pub use self::{
     window::{WindowBudget, Windows},
 };
 
-/// The connection-specific (hop-by-hop) headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.
+/// The connection-specific (hop-by-hop) headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added
+/// them.
 pub const CONNECTION_HEADERS: KnownHeaders =
     KnownHeaders::of(&[CONNECTION, KEEP_ALIVE, PROXY_CONNECTION, TRANSFER_ENCODING, UPGRADE]);
 

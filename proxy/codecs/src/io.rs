@@ -23,8 +23,8 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
     /// The connection, unless this is one stream of many.
     fn connection(&self) -> Option<&Io>;
 
-    /// Decides whether the peer sees a reset when the connection is dropped, or a graceful close (FIN). A reset discards unsent bytes. A
-    /// stream of HTTP/2 is reset unless it was shut down.
+    /// Decides whether the peer sees a reset when the connection is dropped, or a graceful close (FIN). A reset
+    /// discards unsent bytes. A stream of HTTP/2 is reset unless it was shut down.
     fn reset_on_close(&self, resets: bool) {
         // It fails only if the connection is closed.
         let _gone = self.connection().map(|io| io.socket().set_linger(resets.then_some(Duration::ZERO)));

@@ -22,8 +22,8 @@ pub struct ReadAhead {
     unread: BytesMut,
     /// Whether the last read has filled its caller's buffer, so that more is probably waiting.
     expects_more: bool,
-    /// Set during a server's handshake, whose last write is a session ticket. The client may have sent its data and reset the
-    /// connection by then, and that data must still be read. An incomplete handshake fails at its next read.
+    /// Set during a server's handshake, whose last write is a session ticket. The client may have sent its data and
+    /// reset the connection by then, and that data must still be read. An incomplete handshake fails at its next read.
     pub ignores_reset_on_write: bool,
     /// The kernel reports a reset only once. After a write has ignored it, reading would end with a plain EOF.
     was_reset: bool,

@@ -56,7 +56,8 @@ pub(crate) struct AdminState {
 }
 
 impl AdminState {
-    /// Serves the admin port and the metrics port, if the proxy has them. Returns the address that Prometheus should scrape.
+    /// Serves the admin port and the metrics port, if the proxy has them. Returns the address that Prometheus should
+    /// scrape.
     pub(crate) fn start(self, config: &Config, tasks: &TaskGroup) -> Result<Option<SocketAddr>, ProxyError> {
         let state = Arc::new(self);
         let mut scraped = None;

@@ -7,8 +7,8 @@
 //! - Resources of one response are accepted one by one: an invalid one is rejected (NACK) by name, and the valid ones
 //!   apply. The same holds for the virtual hosts of a route table.
 //! - While routes or listeners wait for the first DNS lookup of a cluster, the ACK of the last such response waits too.
-//!   The control plane cannot see that lookup, and would report the change as live. A further response with routes or listeners
-//!   releases the waiting ACK, so the earlier change can then count as live too soon.
+//!   The control plane cannot see that lookup, and would report the change as live. A further response with routes or
+//!   listeners releases the waiting ACK, so the earlier change can then count as live too soon.
 //! - A resource that arrives again unchanged changes nothing; connections stay open.
 //! - Without the control plane, the last accepted configuration stays active, also after a restart. A host that is not
 //!   loaded yet then comes from the [`standby`] configuration.
@@ -167,7 +167,8 @@ impl Client {
         }
     }
 
-    /// Loads the hosts for which the control plane has not responded in time. Returns whether that has added a resource.
+    /// Loads the hosts for which the control plane has not responded in time. Returns whether that has added a
+    /// resource.
     fn load_from_standby(&mut self) -> bool {
         let shared = self.shared.clone();
         let mut is_changed = false;
@@ -250,7 +251,8 @@ impl Client {
         let rebind_at = self.listeners.apply(&self.workers, &built.listeners);
         self.awaits_dns.send_replace(built.awaits_dns);
         self.reapply_at = built.rebuild_at.into_iter().chain(rebind_at).min();
-        // Neither a Gateway without a valid listener, nor a tenant's port that cannot be bound, may block the rollout of a gateway's pods.
+        // Neither a Gateway without a valid listener, nor a tenant's port that cannot be bound, may block the rollout
+        // of a gateway's pods.
         let is_gateway_pod = self.config.is_in_pod() && self.config.role == Role::Gateway;
         let is_waiting = built.rebuild_at.is_some() || (rebind_at.is_some() && !is_gateway_pod);
         let needs_none = is_gateway_pod

@@ -50,7 +50,8 @@ pub(crate) struct AuthzCache {
     changed: Notify,
 }
 
-/// The first of the concurrent misses of a key. The others continue when it is dropped, so also if its request is cancelled.
+/// The first of the concurrent misses of a key. The others continue when it is dropped, so also if its request is
+/// cancelled.
 pub(crate) struct PendingCheck<'a> {
     cache: &'a AuthzCache,
     key: CacheKey,
@@ -89,7 +90,8 @@ impl AuthzCache {
         entry.into_response()
     }
 
-    /// After a miss, waits for the pending check of this key. If there is none, the caller's check becomes the pending one.
+    /// After a miss, waits for the pending check of this key. If there is none, the caller's check becomes the pending
+    /// one.
     pub(crate) async fn coalesce(&self, key: CacheKey) -> Option<PendingCheck<'_>> {
         // The last response may have been uncacheable, and then waiting is pointless.
         if self.local.lock().is_denied(key) {
@@ -114,7 +116,8 @@ impl AuthzCache {
         let mut client = AuthzCacheClient::new(self.connections.get()?.current()?.channel);
         let slot = self.lookups.clone().try_acquire_owned().ok()?;
         let sent = Instant::now();
-        // In a task of its own, so that clients who cancel their requests cannot reset streams of the control plane's connection.
+        // In a task of its own, so that clients who cancel their requests cannot reset streams of the control plane's
+        // connection.
         let lookup = tokio::spawn(async move {
             let _slot = slot;
             let call = client.lookup(LookupRequest { key: Bytes::copy_from_slice(&key.0) });

@@ -298,7 +298,8 @@ impl StreamingBody {
         self.bytes_max = bytes_max;
     }
 
-    /// Lowers the idle timeout to `limit`. A request that claims to be gRPC gets it too, and its silence becomes a stall.
+    /// Lowers the idle timeout to `limit`. A request that claims to be gRPC gets it too, and its silence becomes a
+    /// stall.
     pub(crate) fn limit_idle_time(&mut self, limit: Duration) {
         if self.idle_timeout.is_none() && !self.ended {
             self.upload = overload::Upload::begin(&self.account, false);
@@ -333,8 +334,9 @@ impl StreamingBody {
         }
     }
 
-    /// Reads ahead until more than `bytes_max` bytes are there, or the body ends. It is sent as if nothing had been read.
-    /// `stop_at_max`: do not check whether more follows. Returns those bytes, and whether they are the whole body.
+    /// Reads ahead until more than `bytes_max` bytes are there, or the body ends. It is sent as if nothing had been
+    /// read. `stop_at_max`: do not check whether more follows. Returns those bytes, and whether they are the whole
+    /// body.
     pub(crate) async fn peek(&mut self, bytes_max: usize, stop_at_max: bool) -> Result<(Bytes, bool), BodyError> {
         let wanted = if stop_at_max { bytes_max } else { bytes_max.saturating_add(1) };
         while !self.ended && self.read_ahead.memory_bytes() < wanted {
@@ -360,7 +362,8 @@ impl StreamingBody {
         self.ended = true;
     }
 
-    /// Reads the whole body ahead, and returns its length in bytes. A long body takes a part of the disk budget of `client`.
+    /// Reads the whole body ahead, and returns its length in bytes. A long body takes a part of the disk budget of
+    /// `client`.
     ///
     /// # Errors
     /// The body is broken, too long, or could not be stored. What was read is lost, so the body must not be sent.

@@ -1,17 +1,20 @@
 //! Transparent proxying: handles the redirected traffic of an unmodified application.
 //!
-//! Owns: the virtual IPs that mesh hostnames have for the application, its DNS server, and the connections that were opened before
-//!       the application's TCP handshake completed.
+//! Owns: the virtual IPs that mesh hostnames have for the application, its DNS server, and the connections that were
+//!       opened before the application's TCP handshake completed.
 //! In:   connections that the kernel redirects to the proxy, and the application's DNS queries.
 //! Out:  the original destination of each connection and datagram.
 //!
 //! - The proxy stays in the host's network namespace. If the application has its own, the sockets were created there.
-//! - The address that the application has connected to chooses the service. `Host` and SNI only choose among the names that DNS
-//!   gives that address.
-//! - A mesh hostname gets a virtual IP in 240.0.0.0/4. An instance has its real address [where it can](real_addresses). All other names keep theirs.
-//! - Which instance a real address belongs to follows from the snapshot, not from the application's earlier connections.
+//! - The address that the application has connected to chooses the service. `Host` and SNI only choose among the names
+//!   that DNS gives that address.
+//! - A mesh hostname gets a virtual IP in 240.0.0.0/4. An instance has its real address [where it can](real_addresses).
+//!   All other names keep theirs.
+//! - Which instance a real address belongs to follows from the snapshot, not from the application's earlier
+//!   connections.
 //! - In a Kubernetes pod, the names and addresses of the cluster come first: see [`pod`].
-//! - A connection to an address outside the mesh is passed through as it is, unless the outbound traffic policy is `REGISTRY_ONLY`.
+//! - A connection to an address outside the mesh is passed through as it is, unless the outbound traffic policy is
+//!   `REGISTRY_ONLY`.
 
 mod destination;
 mod dns_proxy;
@@ -79,14 +82,14 @@ pub(crate) struct ApplicationState {
     own_ports: Vec<SocketAddr>,
     /// The host's address as the application sees it.
     host_address: Option<IpAddr>,
-    /// The names that the system's DNS servers have resolved to an address, the latest first. Applications keep addresses beyond their
-    /// TTL, so an entry does not expire.
+    /// The names that the system's DNS servers have resolved to an address, the latest first. Applications keep
+    /// addresses beyond their TTL, so an entry does not expire.
     resolved: Cache<IpAddr, Vec<Arc<str>>>,
     /// In a dual-stack pod: the IPv4 address that each name was last resolved to.
     ipv4_by_name: Option<Cache<Arc<str>, IpAddr>>,
     used: UsedHosts,
-    /// The authorities that the application has sent HTTP to. A refused connection to one counts as a failed request. Otherwise the
-    /// SLO of a service without instances would stay green. No routing decision reads it.
+    /// The authorities that the application has sent HTTP to. A refused connection to one counts as a failed request.
+    /// Otherwise the SLO of a service without instances would stay green. No routing decision reads it.
     pub(crate) http_services: Cache<Arc<str>, ()>,
     /// The HTTP configuration of the listener for the application's connections.
     listener: ArcSwapOption<HttpConfig>,
@@ -230,8 +233,9 @@ impl ApplicationState {
         Some(attempt.adopt())
     }
 
-    /// Closes the connections that the application has not taken. Requests the workload's own services by on-demand xDS: it may call their instances by
-    /// address without ever looking up their name. Also requests, once, each used host that now needs that.
+    /// Closes the connections that the application has not taken. Requests the workload's own services by on-demand
+    /// xDS: it may call their instances by address without ever looking up their name. Also requests, once, each used
+    /// host that now needs that.
     pub(crate) fn sweep(&self, shared: &ProxyShared, now: Instant) {
         self.preconnected.lock().retain(|_, (opened, _)| now.duration_since(*opened) < PRECONNECTED_TIMEOUT);
         let snapshot = shared.snapshot.load();

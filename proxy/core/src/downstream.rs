@@ -106,8 +106,8 @@ impl Destination {
         Self { instance: Some((cluster, instance)), ..Self::of_host(host, port) }
     }
 
-    /// The xDS cluster of what a route sends to `routed`. A call to an instance reaches it, whichever subset or Service of its
-    /// namespace the route chooses. It follows a route out of that namespace, such as to an egress gateway.
+    /// The xDS cluster of what a route sends to `routed`. A call to an instance reaches it, whichever subset or Service
+    /// of its namespace the route chooses. It follows a route out of that namespace, such as to an egress gateway.
     pub(crate) fn cluster<'a>(&'a self, routed: &'a Arc<str>) -> &'a Arc<str> {
         let Some((cluster, _)) = &self.instance else { return routed };
         let namespace = |host| service_of_host(host).map_or(host, |(_, namespace)| namespace);

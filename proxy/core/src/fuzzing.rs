@@ -50,8 +50,8 @@ static TELEMETRY: LazyLock<Arc<Telemetry>> = LazyLock::new(|| {
     Arc::new(Telemetry::new(own, &Config::default()).expect("there is no log to open"))
 });
 
-/// Mutates `resources` as `mutations` say, and accepts them as the proxy accepts what the control plane sends. Then builds
-/// snapshots, and sends requests to each route table, for paths that its routes name and for others.
+/// Mutates `resources` as `mutations` say, and accepts them as the proxy accepts what the control plane sends. Then
+/// builds snapshots, and sends requests to each route table, for paths that its routes name and for others.
 pub fn configuration(resources: &[Resource], mutations: &[u8]) {
     // DNS lookups never run, because nothing drives this runtime.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

@@ -1,15 +1,19 @@
 //! HTTP, from a client's request to an endpoint's response.
 //!
-//! Owns: the clients' HTTP connections, and everything that happens to a request between its connection and an endpoint's.
-//! In:   connections from `listener`, requests that `codecs::http1` and `h2` read from them, the configuration snapshot.
+//! Owns: the clients' HTTP connections, and everything that happens to a request between its connection and an
+//!       endpoint's.
+//! In:   connections from `listener`, requests that `codecs::http1` and `h2` read from them, the configuration
+//!       snapshot.
 //! Out:  requests to `upstream`, responses to clients, one record of each request to `telemetry`.
 //!
 //! Start with `role`, which lists the `steps` of a gateway, an inbound listener and an outbound listener. A server
-//! (`http1_server`, `http2_server`) turns each request into an `exchange`, which passes those steps. Then `forward` sends it.
+//! (`http1_server`, `http2_server`) turns each request into an `exchange`, which passes those steps. Then `forward`
+//! sends it.
 //!
 //! - A request is normalized and sanitized once. Routes, filters and endpoints see the same form.
 //! - Every request passes the listener's filters before the proxy acts on its route.
-//! - A request begins under the current configuration, and continues only while the current policies and routes allow it.
+//! - A request begins under the current configuration, and continues only while the current policies and routes allow
+//!   it.
 //! - Every request is recorded once, whatever its outcome.
 //! - A future is as large as its largest step, and is copied when it moves. So rare steps and large values are boxed.
 

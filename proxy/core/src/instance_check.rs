@@ -1,8 +1,8 @@
 //! Makes sure that a call to an instance by its name reaches that instance.
 //!
-//! The instances of a service have one identity, so mTLS does not distinguish them. If two on one host restart in the other order, their
-//! sidecars swap ports, while callers still have the old endpoints. So the caller adds the name to its ALPN protocols, and another
-//! sidecar aborts the handshake. Envoy ignores it.
+//! The instances of a service have one identity, so mTLS does not distinguish them. If two on one host restart in the
+//! other order, their sidecars swap ports, while callers still have the old endpoints. So the caller adds the name to
+//! its ALPN protocols, and another sidecar aborts the handshake. Envoy ignores it.
 
 use std::io;
 

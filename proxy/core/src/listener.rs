@@ -7,7 +7,8 @@
 //! - A port that cannot be bound is retried with exponential backoff. The failure is logged once and reported.
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
 //! - The listener of an application that `meshstore run` starts stays open until the application has exited.
-//! - Its inbound listeners open when it listens itself. While it is terminating, they stay open until it has closed its ports.
+//! - Its inbound listeners open when it listens itself. While it is terminating, they stay open until it has closed its
+//!   ports.
 //! - New configuration also applies to open connections, immediately: see [`serve`]. So do the new routes of an
 //!   outbound listener.
 //! - No policy reaches the connections of a removed listener, so they are closed within a second.
@@ -88,7 +89,8 @@ impl ListenerGeneration {
         Self { tls, replaced: CancellationToken::new(), access_secrets, config, policy_version: 0, routing_version }
     }
 
-    /// The next version, if anything has changed. If only secrets have, it keeps the last valid content of the TLS files.
+    /// The next version, if anything has changed. If only secrets have, it keeps the last valid content of the TLS
+    /// files.
     fn successor(&self, config: &Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Option<Self> {
         if self.is_current(config, shared) {
             let routing_version = shared.snapshot.load().routing_version;
@@ -273,7 +275,8 @@ impl Listeners {
         OptionFuture::from(self.application_listening.as_ref().map(CancellationToken::cancelled)).await
     }
 
-    /// Waits until the CAs or CRLs in the files of a listener have changed. [`Self::apply`] then checks its open connections.
+    /// Waits until the CAs or CRLs in the files of a listener have changed. [`Self::apply`] then checks its open
+    /// connections.
     pub(crate) async fn ca_files_changed(&self) {
         let all = self.open.values().map(|listener| listener.current.load_full());
         let watched: Vec<_> = all.filter(|one| one.tls.values().any(|server| server.ca_files().is_some())).collect();
@@ -383,7 +386,8 @@ impl Listeners {
         Ok(listener)
     }
 
-    /// The users that may connect to a listener. `None` if it does not use the workload's identity, or if it is meant for all.
+    /// The users that may connect to a listener. `None` if it does not use the workload's identity, or if it is meant
+    /// for all.
     fn users_of(&self, config: &ListenerConfig, captured: Option<&Arc<ApplicationState>>) -> Option<LocalUsers> {
         let is_local = config.direction == Direction::Outbound && config.address.ip().to_canonical().is_loopback();
         let named = self.users.clone().filter(|_| is_local)?;
@@ -439,7 +443,8 @@ fn hot_restart_name(config: &ListenerConfig) -> String {
 /// # Errors
 /// The port is in use, or needs privileges.
 pub fn listen(address: SocketAddr, count: usize) -> io::Result<Vec<StdListener>> {
-    // The kernel would also let another process of the same user share the port. Binding it alone first detects that conflict.
+    // The kernel would also let another process of the same user share the port. Binding it alone first detects that
+    // conflict.
     drop(net::bind(address, false)?);
     let one = |_| {
         let socket = net::bind(address, true)?;

@@ -31,7 +31,8 @@ pub(crate) const LOGOUT_PATH: &str = "/.login/logout";
 pub(crate) const STREAM_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest [`Login::pseudonym`]. A tenant can forge a cookie with a longer one, which the lists must not keep.
 const USER_BYTES_MAX: usize = 32;
-/// The longest request target to which a user returns. It is a part of the `state` parameter, whose length providers limit.
+/// The longest request target to which a user returns. It is a part of the `state` parameter, whose length providers
+/// limit.
 const TARGET_BYTES_MAX: usize = 1024;
 
 /// What all logins of a gateway share.

@@ -1,11 +1,13 @@
 //! Keeps a proxy within its memory and its open files, whatever its clients do.
 //!
-//! Owns: the size of the budgets, and what each part of a connection counts in them. `net::ConnectionTable` decides what is shed.
+//! Owns: the size of the budgets, and what each part of a connection counts in them. `net::ConnectionTable` decides
+//!       what is shed.
 //!
-//! - Memory is counted where it is taken, not measured. A few kilobytes on the wire can take megabytes before any measurement
-//!   would notice, and the allocator returns freed memory late.
+//! - Memory is counted where it is taken, not measured. A few kilobytes on the wire can take megabytes before any
+//!   measurement would notice, and the allocator returns freed memory late.
 //! - The counts are estimates, so the budget is only half of the memory.
-//! - Only a gateway changes socket options to save resources. A sidecar must not change what its application sees of a connection.
+//! - Only a gateway changes socket options to save resources. A sidecar must not change what its application sees of a
+//!   connection.
 
 use std::{
     io,
@@ -53,7 +55,8 @@ pub(crate) const PROBLEM_TIME: Duration = Duration::from_mins(5);
 pub(crate) fn budget(limits: &Limits, role: Role) -> Usage {
     let memory = limits.memory();
     let bytes = (memory.saturating_sub(BASE_BYTES) / 2).max(memory / 4);
-    // The last seventh is for idle upstream connections. A sidecar multiplexes many requests on few sockets, so only memory bounds them.
+    // The last seventh is for idle upstream connections. A sidecar multiplexes many requests on few sockets, so only
+    // memory bounds them.
     let sockets = if role == Role::Gateway { Limits::sockets_per_side() / 7 * 6 } else { usize::MAX };
     Usage { bytes, requests: sockets.min(bytes / REQUEST_BYTES) }
 }
@@ -129,7 +132,8 @@ pub(crate) fn edits_bytes(edits: &lua::Edits) -> usize {
 /// Detects an HPACK bomb (CVE-2016-6581): requests that name one large entry of the dynamic table many times.
 ///
 /// The budget would bound their memory. But a few megabytes a second would keep all workers busy with copying headers.
-/// Only a gateway checks this. At a sidecar, one request that repeats a header would close a connection that many clients share.
+/// Only a gateway checks this. At a sidecar, one request that repeats a header would close a connection that many
+/// clients share.
 #[derive(Default)]
 pub(crate) struct HeaderExpansion {
     /// The header bytes of a connection's requests that HPACK's tables do not explain.
@@ -140,7 +144,8 @@ impl HeaderExpansion {
     /// Twice the dynamic table, which leaves room for the static table.
     const INDEXED_BYTES_MAX: usize = 8 << 10;
 
-    /// Counts a request. `read_bytes` has all bytes of its connection, which Huffman coding expands to less than twice their size.
+    /// Counts a request. `read_bytes` has all bytes of its connection, which Huffman coding expands to less than twice
+    /// their size.
     pub(crate) fn is_bomb(&mut self, head: &RequestHead, read_bytes: impl FnOnce() -> u64) -> bool {
         self.unexplained_bytes += head.headers.http1_bytes_max().saturating_sub(Self::INDEXED_BYTES_MAX) as u64;
         self.unexplained_bytes > 0 && self.unexplained_bytes / 2 > read_bytes()
@@ -186,7 +191,8 @@ pub(crate) fn reserve_response_chunk(account: &Account, chunk: &mut Bytes) {
     *chunk = with_guard(std::mem::take(chunk), transfer);
 }
 
-/// Counts what an endpoint sends ahead of a client that does not read: a flow control window, or a read buffer of about that size.
+/// Counts what an endpoint sends ahead of a client that does not read: a flow control window, or a read buffer of about
+/// that size.
 ///
 /// The buffer grows by doubling. A window that has grown counts in a budget of its own.
 pub(crate) fn reserve_backlog(account: &Account, limits: &Limits) -> Reservation {
@@ -213,8 +219,8 @@ pub(crate) fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
 
 /// Opens an upstream connection that is reset when it is dropped, until its endpoint has responded once.
 ///
-/// Clients can abandon thousands of requests a second. A graceful close would keep the port of each in `TIME_WAIT` for a minute. With
-/// half of all ports taken, each `connect` blocks a worker for milliseconds.
+/// Clients can abandon thousands of requests a second. A graceful close would keep the port of each in `TIME_WAIT` for
+/// a minute. With half of all ports taken, each `connect` blocks a worker for milliseconds.
 pub(crate) async fn connect_resetting(address: std::net::SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
@@ -254,7 +260,8 @@ impl Drop for UpstreamPermit {
     }
 }
 
-/// Drives the clock of the table, and reports a problem for each resource that has recently made the proxy shed load. It never returns.
+/// Drives the clock of the table, and reports a problem for each resource that has recently made the proxy shed load.
+/// It never returns.
 pub(crate) async fn supervise(connections: Arc<ConnectionTable>, problems: Problems) {
     let mut last_shed = Resource::ALL.map(|resource| (resource, 0, Instant::now()));
     loop {

@@ -16,14 +16,15 @@ pub(crate) struct PasswordChecks {
 
 /// The checks for the routes of one namespace.
 struct NamespaceQueue {
-    /// Clients are hashed to these queues, and each queue has one check waiting for a thread. So a client that guesses passwords
-    /// delays the sign-in of most others by one check.
+    /// Clients are hashed to these queues, and each queue has one check waiting for a thread. So a client that guesses
+    /// passwords delays the sign-in of most others by one check.
     clients: [Mutex<()>; 256],
     threads: Arc<Semaphore>,
 }
 
 impl PasswordChecks {
-    /// A namespace gets half as many threads as the proxy has workers. One more thread remains for the other namespaces.
+    /// A namespace gets half as many threads as the proxy has workers. One more thread remains for the other
+    /// namespaces.
     pub(crate) fn new(workers: usize) -> Self {
         let threads_per_namespace = workers.div_ceil(2);
         let threads = Arc::new(Semaphore::new(threads_per_namespace + 1));

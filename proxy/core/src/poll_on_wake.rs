@@ -14,8 +14,8 @@ use std::{
 
 /// A future that is polled only after it has woken its task itself.
 ///
-/// `select!` polls all branches whenever one of them wakes the task. For a connection that waits for a drain, a revocation and
-/// its timeouts, that would be a dozen locks and timers on each read.
+/// `select!` polls all branches whenever one of them wakes the task. For a connection that waits for a drain, a
+/// revocation and its timeouts, that would be a dozen locks and timers on each read.
 pub(crate) struct PollOnWake<F> {
     future: F,
     gate: WakeGate,

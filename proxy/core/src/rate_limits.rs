@@ -16,7 +16,8 @@ use crate::{saved_quotas, saved_usage, worker::ProxyShared};
 
 /// How long a stopping proxy tries to store its usage.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a member may fail to reach the rate limit coordinator before the proxy tries another member. A failover of the coordinator takes less.
+/// How long a member may fail to reach the rate limit coordinator before the proxy tries another member. A failover of
+/// the coordinator takes less.
 const OUTAGE_MAX: Duration = Duration::from_secs(10);
 
 /// The member that could not reach the rate limit coordinator in the last calls, and the time of the first of them.
@@ -75,8 +76,8 @@ pub(crate) fn spawn_saved_usage(
     });
 }
 
-/// Tries to return the leased tokens, and to store the usage that is left. The ADS stream has to be open, since that proves
-/// which limits the proxy enforces.
+/// Tries to return the leased tokens, and to store the usage that is left. The ADS stream has to be open, since that
+/// proves which limits the proxy enforces.
 pub(crate) async fn flush(shared: &ProxyShared, connections: &ServerConnections) {
     let lease = |request| async move {
         let channel = connections.clone().next().await.channel;

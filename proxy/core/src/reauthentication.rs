@@ -1,16 +1,20 @@
-//! Lets an open mTLS connection outlive the certificates of its handshake. TLS 1.3 has no renegotiation, so a second connection does it.
+//! Lets an open mTLS connection outlive the certificates of its handshake. TLS 1.3 has no renegotiation, so a second
+//! connection does it.
 //!
 //! Owns: the [`ChannelBinding`] of each inbound connection.
 //!
-//! 1. The client opens another connection to the same endpoint, with the ALPN protocol [`ALPN`]. Both sides present their current certificates.
+//! 1. The client opens another connection to the same endpoint, with the ALPN protocol [`ALPN`]. Both sides present
+//!    their current certificates.
 //! 2. The client sends its half of the first connection's channel binding, and the server responds with the other half.
 //! 3. Each side now binds the first connection to the peer's new certificate: its expiry, and its revocation.
 //!
-//! - Only the two ends of a connection know its channel binding. So the renewal of a certificate does not extend the connection of an
-//!   attacker who has stolen the old one.
+//! - Only the two ends of a connection know its channel binding. So the renewal of a certificate does not extend the
+//!   connection of an attacker who has stolen the old one.
 //! - The SPIFFE ID has to be the same.
-//! - The client does this before a certificate expires, and as soon as both sides have rotated away from a superseded CA.
-//! - A connection whose peer does not support this, such as Envoy, is closed when a certificate expires or its CA is removed.
+//! - The client does this before a certificate expires, and as soon as both sides have rotated away from a superseded
+//!   CA.
+//! - A connection whose peer does not support this, such as Envoy, is closed when a certificate expires or its CA is
+//!   removed.
 
 use std::{
     collections::HashMap,
@@ -43,8 +47,8 @@ pub(crate) const ALPN: &[u8] = types::sidecar_protocol::REAUTHENTICATION_ALPN;
 const EXPORTER_LABEL: &[u8] = b"EXPERIMENTAL meshstore reauthentication";
 /// The shortest interval between two attempts.
 const RETRY_MIN: Duration = Duration::from_millis(250);
-/// How often a connection with a certificate of a superseded CA is reauthenticated or replaced, at least. The control plane removes
-/// that CA no sooner than three times this after the last renewal.
+/// How often a connection with a certificate of a superseded CA is reauthenticated or replaced, at least. The control
+/// plane removes that CA no sooner than three times this after the last renewal.
 pub(crate) const ROTATION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keying material that both ends export from one TLS connection (RFC 8446, section 7.5).
@@ -160,8 +164,8 @@ impl InboundBindings {
         stream.shutdown().await
     }
 
-    /// Binds a connection to a chain that a handshake has verified. Returns the server's half of its channel binding, or `None` if
-    /// this identity has no such connection.
+    /// Binds a connection to a chain that a handshake has verified. Returns the server's half of its channel binding,
+    /// or `None` if this identity has no such connection.
     pub(crate) fn reauthenticate(
         &self,
         key: &Secret,
@@ -225,7 +229,8 @@ enum Failure {
 }
 
 impl OutboundBinding {
-    /// Reauthenticates the connection in time, until the server's certificate expires or is revoked, or its CA is removed.
+    /// Reauthenticates the connection in time, until the server's certificate expires or is revoked, or its CA is
+    /// removed.
     ///
     /// `connect` opens a connection to the same endpoint that offers [`ALPN`]. `limit` is the timeout of one attempt.
     pub(crate) async fn maintain<Connecting>(mut self, connect: impl Fn() -> Connecting, limit: Duration)
@@ -272,8 +277,8 @@ impl OutboundBinding {
         }
     }
 
-    /// Waits until the CA of either certificate is superseded, and this proxy has a certificate of the active one. Only an attempt
-    /// shows whether the server has.
+    /// Waits until the CA of either certificate is superseded, and this proxy has a certificate of the active one. Only
+    /// an attempt shows whether the server has.
     async fn ca_rotated(&self) {
         tokio::select! {
             () = superseded(&self.own_rotation) => {}

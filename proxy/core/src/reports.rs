@@ -21,7 +21,8 @@ use crate::worker::ProxyShared;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Fields of the edges in one message, by which the control plane limits it. More are sent in further messages.
 const EDGE_FIELDS_MAX: usize = 15_000;
-/// Calls in one message. With the longest strings, they and the edges stay below the control plane's message size limit.
+/// Calls in one message. With the longest strings, they and the edges stay below the control plane's message size
+/// limit.
 const CALLS_MAX: usize = 300;
 /// Maximum number of unhealthy endpoints in a report.
 const UNHEALTHY_MAX: usize = 100;
@@ -80,7 +81,8 @@ impl Reporter {
         }
     }
 
-    /// The address at which others can scrape the proxy's metrics. `None` if only this host can, and the control plane is on another.
+    /// The address at which others can scrape the proxy's metrics. `None` if only this host can, and the control plane
+    /// is on another.
     fn metrics_address(&self, server: SocketAddr) -> Option<SocketAddr> {
         let mut address = self.metrics?;
         if address.ip().is_unspecified() {

@@ -37,15 +37,17 @@ use crate::{
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A proxy without inbound ports stops after this time, in which its last report is sent.
 const LAST_REPORT_DELAY: Duration = Duration::from_millis(100);
-/// How long a replaced proxy runs at least. Its DNS queries and its calls of the admin port and the Workload API finish in this time.
+/// How long a replaced proxy runs at least. Its DNS queries and its calls of the admin port and the Workload API finish
+/// in this time.
 const HANDOVER_DELAY: Duration = Duration::from_secs(2);
-/// How long the data of a client that has exited waits for its server. Linux retransmits for about as long. A service must restart sooner.
+/// How long the data of a client that has exited waits for its server. Linux retransmits for about as long. A service
+/// must restart sooner.
 const BACKLOG_TIMEOUT: Duration = Duration::from_mins(15);
 /// Grace period for forwarding the data that an application sent before it exited.
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a proxy until `stop`, then drains connections for the time that [`Limits`](crate::Limits) allow. A proxy that a hot restart has
-/// replaced also returns after its last connection.
+/// Runs a proxy until `stop`, then drains connections for the time that [`Limits`](crate::Limits) allow. A proxy that a
+/// hot restart has replaced also returns after its last connection.
 ///
 /// # Errors
 /// [`ProxyError`] if the proxy cannot start, if the control plane rejects its identity or its workload permanently, or
@@ -54,7 +56,8 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), ProxyErr
     Box::pin(run_captured(config, stop, oneshot::channel().0)).await
 }
 
-/// As [`run`]. If the workload is captured, `egress` gets the proxy's decisions about its packets before the proxy is ready.
+/// As [`run`]. If the workload is captured, `egress` gets the proxy's decisions about its packets before the proxy is
+/// ready.
 pub async fn run_captured(
     config: Config,
     stop: CancellationToken,
@@ -99,7 +102,8 @@ pub async fn run_captured(
     let reporter = Reporter { config: config.clone(), shared: shared.clone(), metrics, stopping: stopping.clone() };
     reporter.spawn(agent.connections.clone(), &tasks);
     client.spawn_caches(&dir, agent.connections.clone(), &exclusive);
-    // The ADS client owns the listeners. It outlives the drain, since open connections need new policies, CRLs and endpoints.
+    // The ADS client owns the listeners. It outlives the drain, since open connections need new policies, CRLs and
+    // endpoints.
     let draining = client.draining.clone();
     let updates = config.supervisor.group(CancellationToken::new());
     updates.spawn_graceful("ads", client.run(agent.connections.clone(), updates.stop_token().clone()));
@@ -137,7 +141,8 @@ pub async fn run_captured(
         workers.drain(Duration::ZERO).await + workers.application_connections.len()
     } else {
         ready.set(false);
-        // Without the control plane, stopping takes longer than a container's grace period. The last save replaces this one.
+        // Without the control plane, stopping takes longer than a container's grace period. The last save replaces this
+        // one.
         saved_usage::save(&usage_dir, shared.usage.unreported()).await;
         // A sidecar stops after its application, which has run the preStop hook.
         if config.is_in_pod() && config.role == Role::Gateway && failure.is_none() {
@@ -183,7 +188,8 @@ fn cookie_secrets(shared: &ProxyShared) -> Vec<bytes::Bytes> {
     snapshot.routes.values().flat_map(|table| table.all_logins()).map(|login| login.cookie_secret.clone()).collect()
 }
 
-/// Stops the tasks of a replaced proxy that would compete with its child process, and waits until its last connection has closed.
+/// Stops the tasks of a replaced proxy that would compete with its child process, and waits until its last connection
+/// has closed.
 async fn finish_connections(workers: &Workers, exclusive: &TaskGroup) {
     tokio::time::sleep(HANDOVER_DELAY).await;
     exclusive.stop_token().cancel();
@@ -277,8 +283,8 @@ impl DataPlane {
     }
 }
 
-/// Deregisters the workload or marks it as terminating, and continues serving until the callers have the update. Returns how much longer the
-/// application's stop signal may be delayed.
+/// Deregisters the workload or marks it as terminating, and continues serving until the callers have the update.
+/// Returns how much longer the application's stop signal may be delayed.
 async fn leave_load_balancing(
     failure: Option<&ProxyError>,
     agent: &mut Agent,
@@ -357,7 +363,8 @@ fn own_workload(config: &Config) -> Workload {
     }
 }
 
-/// Closes upstream connections that have been idle for too long, and all idle ones when there are more than `budget` allows.
+/// Closes upstream connections that have been idle for too long, and all idle ones when there are more than `budget`
+/// allows.
 async fn sweep(shared: Arc<ProxyShared>, captured: Option<Arc<ApplicationState>>, budget: Arc<UpstreamBudget>) {
     /// No idle timeout is longer.
     const IDLE_TIMEOUT_MAX: Duration = Duration::from_hours(24);

@@ -1,6 +1,7 @@
 //! Keeps what a gateway knows of quotas across its restart.
 //!
-//! Otherwise a restart during an outage would give each client a new quota, and the tokens of the outage would never be settled.
+//! Otherwise a restart during an outage would give each client a new quota, and the tokens of the outage would never be
+//! settled.
 //!
 //! - The file is deleted before its content is used, so no token is settled twice.
 //! - In a hot restart the old process exits after the new one has started. So a gateway keeps looking for the file.

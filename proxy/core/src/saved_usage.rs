@@ -2,7 +2,8 @@
 //!
 //! Owns: the files `usage-REPORTER.pb` of the state directory.
 //!
-//! - A file has totals under the ID of the process that counted them. So any process may report it, any number of times.
+//! - A file has totals under the ID of the process that counted them. So any process may report it, any number of
+//!   times.
 //! - A file is deleted only after the control plane has stored all of it.
 //! - In a hot restart the old process exits after the new one has started. So a gateway keeps looking for files.
 

@@ -1,11 +1,13 @@
 //! The accepted resources, and the configuration that they make up.
 //!
 //! - A snapshot is immutable. A request uses one snapshot from start to end.
-//! - Make before break: a new route table waits for the endpoints of the clusters that it references, and the old table stays active
-//!   meanwhile, with its clusters even if they were removed. So does a listener for its route tables and secrets.
-//! - A tenant chooses how slow its DNS names are. So all such clusters share one short deadline, which further changes do not extend.
-//! - As xDS demands, the control plane sends clusters before the routes that reference them, and removes them after these. So a
-//!   cluster that has not arrived does not exist, and its requests get 503.
+//! - Make before break: a new route table waits for the endpoints of the clusters that it references, and the old table
+//!   stays active meanwhile, with its clusters even if they were removed. So does a listener for its route tables and
+//!   secrets.
+//! - A tenant chooses how slow its DNS names are. So all such clusters share one short deadline, which further changes
+//!   do not extend.
+//! - As xDS demands, the control plane sends clusters before the routes that reference them, and removes them after
+//!   these. So a cluster that has not arrived does not exist, and its requests get 503.
 //! - That order holds only once a new stream has responded for all types. Until then, tables wait for all of their
 //!   clusters, and none that they reference is removed.
 
@@ -54,7 +56,8 @@ pub(crate) struct Snapshot {
     pub(crate) clusters: foldhash::HashMap<Arc<str>, Arc<Cluster>>,
     pub(crate) routes: foldhash::HashMap<Arc<str>, Arc<RouteTable>>,
     pub(crate) secrets: HashMap<Arc<str>, SecretContent>,
-    /// Grows when a route table changes or a cluster is removed, but not for endpoints. Open connections are checked again then.
+    /// Grows when a route table changes or a cluster is removed, but not for endpoints. Open connections are checked
+    /// again then.
     pub(crate) routing_version: u64,
     /// The route tables whose newest version is not active yet.
     warming_tables: Vec<Arc<str>>,
@@ -304,7 +307,8 @@ impl SnapshotBuilder {
                 self.joint_update = None;
             }
         }
-        // A removed cluster stays for an old route table or listener, which stays active until its replacement has warmed.
+        // A removed cluster stays for an old route table or listener, which stays active until its replacement has
+        // warmed.
         let old_routes = routes.iter().filter(|(name, table)| is_resuming || !is_accepted(&self.routes, name, table));
         let old_listeners =
             listeners.iter().filter(|(name, listener)| is_resuming || !is_accepted(&self.listeners, name, listener));

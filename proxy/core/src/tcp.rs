@@ -65,7 +65,8 @@ pub(crate) fn cluster(shared: &ProxyShared, name: &Arc<str>) -> Result<Arc<Clust
     shared.snapshot.load().clusters.get(name).cloned().ok_or_else(|| Failure::NoCluster(name.clone()))
 }
 
-/// Rejects a cluster that loops back to the client's listener. One connection would become as many as the proxy can hold.
+/// Rejects a cluster that loops back to the client's listener. One connection would become as many as the proxy can
+/// hold.
 pub(crate) fn without_loop(cluster: Arc<Cluster>, client: &ConnectionInfo) -> Result<Arc<Cluster>, Failure> {
     // A captured application has its sidecar's address, in another network namespace.
     let is_loop = !cluster.config.is_inbound()
@@ -221,7 +222,8 @@ pub(crate) fn report_refusal(
     }
 }
 
-/// Copies bytes both ways until both sides have closed, or one of the timeouts expires. Returns whether the endpoint has reset the connection.
+/// Copies bytes both ways until both sides have closed, or one of the timeouts expires. Returns whether the endpoint
+/// has reset the connection.
 pub(crate) async fn relay(
     shared: &ProxyShared,
     account: &net::Account,

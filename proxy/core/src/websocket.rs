@@ -1,4 +1,5 @@
-//! The two forms of a protocol upgrade, such as a WebSocket's handshake: `Upgrade` in HTTP/1.1, and extended `CONNECT` in HTTP/2 (RFC 8441).
+//! The two forms of a protocol upgrade, such as a WebSocket's handshake: `Upgrade` in HTTP/1.1, and extended `CONNECT`
+//! in HTTP/2 (RFC 8441).
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use h2::ext::Protocol;

@@ -61,10 +61,12 @@ pub(crate) struct ProxyShared {
     pub(crate) window_budget: WindowBudget,
     /// TCP connections whose endpoint is slower than their client.
     pub(crate) pending_uploads: TaskTracker,
-    /// In a pod's sidecar: notified when callers without a proxy should close their HTTP connections, since the application stops soon.
+    /// In a pod's sidecar: notified when callers without a proxy should close their HTTP connections, since the
+    /// application stops soon.
     pub(crate) app_stopping: Option<Arc<Notify>>,
     pub(crate) node_agent: Option<Arc<agent::node_agent::NodeAgent>>,
-    /// Cancelled when the open connections of a stopping application should drain, while its peers may still open new ones.
+    /// Cancelled when the open connections of a stopping application should drain, while its peers may still open new
+    /// ones.
     pub(crate) terminating: CancellationToken,
     /// Hosts outside the mesh.
     pub(crate) dynamic_forward_proxy: DynamicForwardProxy,
@@ -120,8 +122,8 @@ impl ProxyShared {
         }
     }
 
-    /// On-demand xDS: a snapshot that has the configuration for the host of `authority`, which is in lower case and may have a port.
-    /// The first request to a host waits for the control plane.
+    /// On-demand xDS: a snapshot that has the configuration for the host of `authority`, which is in lower case and may
+    /// have a port. The first request to a host waits for the control plane.
     ///
     /// # Errors
     /// The host may belong to the mesh, and neither the control plane nor the standby configuration has it in time.

@@ -38,13 +38,15 @@ struct LookupContext {
     telemetry: Arc<Telemetry>,
     /// Maximum number of endpoints of one cluster; more are ignored.
     endpoints_max: usize,
-    /// Whether any name may resolve to loopback. Otherwise only `localhost` does, which a namespace editor cannot declare.
+    /// Whether any name may resolve to loopback. Otherwise only `localhost` does, which a namespace editor cannot
+    /// declare.
     allows_loopback: bool,
     changed: Arc<Notify>,
 }
 
 impl DnsClusters {
-    /// `endpoints_max`: of one cluster. `allows_loopback`: whether names other than `localhost` may resolve to loopback.
+    /// `endpoints_max`: of one cluster. `allows_loopback`: whether names other than `localhost` may resolve to
+    /// loopback.
     pub fn new(resolver: Resolver, telemetry: Arc<Telemetry>, endpoints_max: usize, allows_loopback: bool) -> Self {
         let changed = Arc::new(Notify::new());
         Self {

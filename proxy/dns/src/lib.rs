@@ -1,6 +1,7 @@
 //! The proxy's DNS: its own lookups, and the protocol that it speaks with a captured application.
 //!
-//! Owns: the proxy's view of resolv.conf, the lookups of DNS clusters, and the virtual IPs of an application's mesh hostnames.
+//! Owns: the proxy's view of resolv.conf, the lookups of DNS clusters, and the virtual IPs of an application's mesh
+//!       hostnames.
 //! In:   host names, DNS clusters, and the responses of the system's DNS servers.
 //! Out:  addresses and endpoints, DNS messages, and where the search of an application's own resolver has to end.
 //!

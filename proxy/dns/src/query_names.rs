@@ -17,8 +17,8 @@ pub fn is_subdomain(name: &str, domain: &str) -> bool {
     name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
-/// Whether a resolver has made this name from one outside the mesh, such as `www.example.com`, and the cluster domain. A single label
-/// does not count: it is tried by itself afterwards, and musl stops searching at SERVFAIL.
+/// Whether a resolver has made this name from one outside the mesh, such as `www.example.com`, and the cluster domain.
+/// A single label does not count: it is tried by itself afterwards, and musl stops searching at SERVFAIL.
 pub fn is_external_with_suffix(name: &str, domain: &str) -> bool {
     let searched = name.strip_suffix(domain).and_then(|rest| rest.strip_suffix('.'));
     searched.and_then(|searched| searched.rsplit_once('.')).is_some_and(|(_, last)| last != "svc")

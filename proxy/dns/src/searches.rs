@@ -1,8 +1,8 @@
 //! Ends a resolver's search at a name of the mesh that has no address, or that on-demand xDS cannot load.
 //!
-//! After NODATA or SERVFAIL for `db.default.svc.cluster.local`, glibc and Go continue with the other search domains. If the system's DNS
-//! had `db.corp.example`, the calls for the Service would go there, in plaintext. A query for that full name looks the same, so it gets
-//! the same response for a while.
+//! After NODATA or SERVFAIL for `db.default.svc.cluster.local`, glibc and Go continue with the other search domains. If
+//! the system's DNS had `db.corp.example`, the calls for the Service would go there, in plaintext. A query for that
+//! full name looks the same, so it gets the same response for a while.
 
 use std::time::{Duration, Instant};
 
@@ -46,7 +46,8 @@ impl EndedSearches {
         }
     }
 
-    /// Records that a query which had failed now has a response. The search of another thread may already have continued, so it stays ended briefly.
+    /// Records that a query which had failed now has a response. The search of another thread may already have
+    /// continued, so it stays ended briefly.
     pub fn shorten_failure(&self, query: &str, kind: RecordType) {
         for name in self.searched_names(query) {
             let key = (name.to_owned(), kind);
@@ -57,8 +58,8 @@ impl EndedSearches {
         }
     }
 
-    /// The response code for a query that is the name of an ended search, followed by a search domain. A failure counts while its own
-    /// query may be for a Service.
+    /// The response code for a query that is the name of an ended search, followed by a search domain. A failure counts
+    /// while its own query may be for a Service.
     pub fn code_for(
         &self,
         query: &str,

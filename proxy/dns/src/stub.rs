@@ -91,7 +91,8 @@ pub enum LookupFailure {
 type Lookup = Result<DnsResponse, LookupFailure>;
 
 impl Resolver {
-    /// Uses `server`, or the servers of the system's resolv.conf. With `is_ipv6_only`, a lookup that prefers IPv4 prefers IPv6.
+    /// Uses `server`, or the servers of the system's resolv.conf. With `is_ipv6_only`, a lookup that prefers IPv4
+    /// prefers IPv6.
     ///
     /// # Errors
     /// The resolver cannot be created.
@@ -143,7 +144,8 @@ impl Resolver {
         self.stub().search.iter().map(text).collect()
     }
 
-    /// Whether it was one of the servers when the proxy started. An application's copy of resolv.conf may still name it.
+    /// Whether it was one of the servers when the proxy started. An application's copy of resolv.conf may still name
+    /// it.
     pub fn was_server(&self, address: SocketAddr) -> bool {
         self.0.initial_servers.contains(&address)
     }

@@ -105,8 +105,8 @@ impl Bootstrap<'_> {
             "name": "mesh",
             "type": "EDS",
             "connect_timeout": "1s",
-            // The kernel detects a dead host. Pings need a long timeout: after a large update, Envoy is too busy to read their
-            // response, and would reconnect and get the update again.
+            // The kernel detects a dead host. Pings need a long timeout: after a large update, Envoy is too busy to
+            // read their response, and would reconnect and get the update again.
             "upstream_connection_options": {
                 "tcp_keepalive": { "keepalive_time": 1, "keepalive_interval": 1, "keepalive_probes": 3 },
             },

@@ -1,6 +1,8 @@
-//! Enforces on Envoy's connections what Envoy cannot: revocation and expiry after the handshake, and the user of a local client.
+//! Enforces on Envoy's connections what Envoy cannot: revocation and expiry after the handshake, and the user of a
+//! local client.
 //!
-//! In:   one `ext_authz` check for each connection with the mesh's mTLS or to an outbound port, when its client first sends.
+//! In:   one `ext_authz` check for each connection with the mesh's mTLS or to an outbound port, when its client first
+//!       sends.
 //! Out:  the decision; later, the sockets to reset.
 //!
 //! - A check without a certificate is that of an outbound port.

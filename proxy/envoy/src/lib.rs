@@ -5,7 +5,8 @@
 //! Out:  the workload's registration, as with our own data plane.
 //!
 //! - Envoy gets its configuration from the control plane by itself. Certificate and roots are files, which it watches.
-//! - Envoy lets this process check each new connection, and this process resets those whose certificate is no longer valid.
+//! - Envoy lets this process check each new connection, and this process resets those whose certificate is no longer
+//!   valid.
 //! - If Envoy exits, so does the proxy. A service manager starts both again.
 
 mod bootstrap;
@@ -101,7 +102,8 @@ fn start(binary: &Path, dir: &Path) -> Result<Child, ProxyError> {
     let mut command = Command::new(absolute.as_deref().unwrap_or(binary));
     command.current_dir(dir);
     // By default, callers would continue using connections of a replaced listener, with its old policies, for minutes.
-    // Streams and TCP connections keep those policies until the drain ends. Source of its length: Istio's `drainDuration`.
+    // Streams and TCP connections keep those policies until the drain ends. Source of its length: Istio's
+    // `drainDuration`.
     command.args(["--drain-strategy", "immediate", "--drain-time-s", "45"]);
     // Hot restart would allow only one Envoy on a host. Older Envoys do not know every field. Istio sets both, too.
     command
@@ -114,7 +116,8 @@ fn start(binary: &Path, dir: &Path) -> Result<Child, ProxyError> {
     })
 }
 
-/// Points Envoy to each member that this process fails over to. Envoy knows neither the other members, nor which of them have a leader.
+/// Points Envoy to each member that this process fails over to. Envoy knows neither the other members, nor which of
+/// them have a leader.
 async fn watch_connection(mut connections: ServerConnections, dir: StateDir) {
     loop {
         let connection = connections.next().await;

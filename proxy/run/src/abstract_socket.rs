@@ -1,8 +1,8 @@
 //! The abstract Unix sockets by which commands find the proxies of their host.
 //!
 //! - They leave no file behind, and a program in its own network namespace cannot reach them.
-//! - A name is a prefix and a random number, so no other user can take it. Any user can bind a name with that prefix, so only peer
-//!   credentials identify the two sides.
+//! - A name is a prefix and a random number, so no other user can take it. Any user can bind a name with that prefix,
+//!   so only peer credentials identify the two sides.
 
 use std::{
     collections::BTreeSet,
@@ -23,7 +23,8 @@ pub(crate) fn bind(prefix: &str) -> io::Result<StdListener> {
     Ok(socket)
 }
 
-/// The addresses in this network namespace whose names start with `prefix`, each with the NUL byte that makes it abstract.
+/// The addresses in this network namespace whose names start with `prefix`, each with the NUL byte that makes it
+/// abstract.
 pub(crate) fn addresses(prefix: &str) -> anyhow::Result<BTreeSet<String>> {
     let sockets = fs::read("/proc/net/unix").context("cannot list the proxies by /proc/net/unix")?;
     let sockets = String::from_utf8_lossy(&sockets);

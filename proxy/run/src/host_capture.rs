@@ -3,7 +3,8 @@
 //! - One nftables table redirects connections to the service's ports, and those that its user opens, to the proxy.
 //! - The table belongs to an `nft` process that reads a pipe from the proxy. When the last proxy has exited, even by
 //!   SIGKILL, `nft` exits, and the kernel removes the table.
-//! - A second table, with the [`FailClosedRules`], outlives the proxy. It rejects what the first one has not redirected.
+//! - A second table, with the [`FailClosedRules`], outlives the proxy. It rejects what the first one has not
+//!   redirected.
 //! - The proxy runs as another user than the service, so its own connections are never redirected.
 
 mod fail_closed;
@@ -32,8 +33,8 @@ use crate::{
 const PORT_OFFSET: u16 = 10_000;
 /// The port for the service's own connections, unless it is in use or `--http-outbound` names another.
 const OUTBOUND_PORT: u16 = 15_001;
-/// The fwmark of packets that bypass the rules: those from the proxy to the service, and the service's datagrams while its proxy runs.
-/// It is Istio's. Only a process with `CAP_NET_ADMIN` or `CAP_NET_RAW` can set a mark.
+/// The fwmark of packets that bypass the rules: those from the proxy to the service, and the service's datagrams while
+/// its proxy runs. It is Istio's. Only a process with `CAP_NET_ADMIN` or `CAP_NET_RAW` can set a mark.
 const MARK: u32 = 1337;
 const REQUIREMENTS: &str = "cannot capture connections, which needs Linux 5.12 and root or CAP_NET_ADMIN";
 
@@ -53,8 +54,8 @@ pub struct RedirectRules {
 }
 
 impl RedirectRules {
-    /// Prepares a proxy for the connections to `ports`, and for those of `user`. They are rejected from now on, and not redirected
-    /// yet. The proxy listens on `bind`, and `upstream` is how it connects to the service.
+    /// Prepares a proxy for the connections to `ports`, and for those of `user`. They are rejected from now on, and not
+    /// redirected yet. The proxy listens on `bind`, and `upstream` is how it connects to the service.
     ///
     /// # Errors
     /// The user is unknown, a port is in use, or the system would not accept the rules.
@@ -85,8 +86,8 @@ impl RedirectRules {
         Ok(Self { table, command })
     }
 
-    /// Installs the rules, unless `hot_restart` has those of a parent process. The future yields an error if they disappear, since
-    /// the service is unreachable from then on.
+    /// Installs the rules, unless `hot_restart` has those of a parent process. The future yields an error if they
+    /// disappear, since the service is unreachable from then on.
     ///
     /// # Errors
     /// `nft` cannot be run, or rejects the rules.
@@ -144,7 +145,8 @@ fn inbound_port(config: &mut Config, ip: IpAddr, app_port: u16) -> anyhow::Resul
     Ok(bind.port())
 }
 
-/// Fails if another sidecar captures the same port or user. Both would find free ports, but only one would get the connections.
+/// Fails if another sidecar captures the same port or user. Both would find free ports, but only one would get the
+/// connections.
 fn capture_exclusively(config: &Config, what: &str) -> anyhow::Result<()> {
     if config.hot_restart.is_taking_over() {
         return Ok(());
@@ -178,7 +180,8 @@ fn open_outbound(config: &mut Config, uid: u32) -> anyhow::Result<Outbound> {
     Ok(Outbound { uid, port, dns_udp, dns_tcp: capture.dns_tcp.local_addr()?.port() })
 }
 
-/// Opens the sockets to which outbound connections and DNS queries are redirected. Returns them with the port of the former.
+/// Opens the sockets to which outbound connections and DNS queries are redirected. Returns them with the port of the
+/// former.
 pub(crate) fn open_sockets(config: &mut Config, dns_port: u16) -> anyhow::Result<(u16, Arc<Capture>)> {
     let port = *config.http_outbound.get_or_insert(OUTBOUND_PORT);
     let listen = || {
@@ -214,7 +217,8 @@ pub(crate) fn open_sockets(config: &mut Config, dns_port: u16) -> anyhow::Result
 
 /// A chain that puts the DNS queries that match `captured` into a conntrack zone. Empty if the kernel has no zones.
 ///
-/// Otherwise a query with the source port of an earlier query of the proxy matches that entry, and is not redirected (istio/istio#33469).
+/// Otherwise a query with the source port of an earlier query of the proxy matches that entry, and is not redirected
+/// (istio/istio#33469).
 pub(crate) fn dns_zone_chain(captured: &str, zone: u16) -> String {
     let rule = format!("{captured} udp dport 53 ct original zone set {zone};");
     let chain = format!("chain dns_zone {{ type filter hook output priority raw; {rule} }};");

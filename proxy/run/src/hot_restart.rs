@@ -1,7 +1,8 @@
-//! Hot restart: replaces a running proxy by a new process of the installed binary, on `meshstore proxy reload` or SIGUSR2.
+//! Hot restart: replaces a running proxy by a new process of the installed binary, on `meshstore proxy reload` or
+//! SIGUSR2.
 //!
-//! The proxy re-executes its own command line, and sends its file descriptors to the new process, one message for each name. Both
-//! accept connections until the new one reports that it is ready.
+//! The proxy re-executes its own command line, and sends its file descriptors to the new process, one message for each
+//! name. Both accept connections until the new one reports that it is ready.
 //!
 //! - If the new process fails or times out, the old one continues as before.
 //! - The old process drains: it keeps its connections until they close. At most [`PARENTS_MAX`] such processes run.
@@ -53,7 +54,8 @@ pub struct HotRestarter {
     binary: PathBuf,
     arguments: Vec<OsString>,
     requests: ReloadListener,
-    /// SIGUSR2, if the proxy is the main process of its service. `meshstore run` stays that process, and forwards the signal.
+    /// SIGUSR2, if the proxy is the main process of its service. `meshstore run` stays that process, and forwards the
+    /// signal.
     signals: Option<Signal>,
 }
 
@@ -103,7 +105,8 @@ impl HotRestarter {
         }
     }
 
-    /// Reports that the proxy is ready. Then handles requests, until it is replaced. `egress`: that of a captured workload.
+    /// Reports that the proxy is ready. Then handles requests, until it is replaced. `egress`: that of a captured
+    /// workload.
     pub async fn run(mut self, egress: Option<&Egress>) {
         self.take_over(egress).await;
         loop {
@@ -205,7 +208,8 @@ pub(crate) async fn pass_files(child: &UnixDatagram, files: NamedFds) -> anyhow:
     }
 }
 
-/// In a new process that has reported that it is ready: waits until the parent has stopped accepting, and closed the socket.
+/// In a new process that has reported that it is ready: waits until the parent has stopped accepting, and closed the
+/// socket.
 async fn finish_taking_over(parent: &UnixDatagram, hot_restart: &HotRestart, egress: Option<&Egress>) {
     let _closed = receive(parent).await;
     hot_restart.mark_taken_over();

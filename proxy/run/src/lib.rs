@@ -4,12 +4,15 @@
 //! In:   the proxy's configuration, and an application or the ports of a running service.
 //! Out:  listening sockets for the proxy.
 //!
-//! - [`run()`] starts an application in a network namespace. [`RedirectRules`] captures a service in the host's network namespace.
-//! - [`pod`] captures a Kubernetes pod, whose rules do not depend on a process. [`sandbox`] starts its proxy for the node agent.
+//! - [`run()`] starts an application in a network namespace. [`RedirectRules`] captures a service in the host's network
+//!   namespace.
+//! - [`pod`] captures a Kubernetes pod, whose rules do not depend on a process. [`sandbox`] starts its proxy for the
+//!   node agent.
 //! - [`HotRestarter`] hands the sockets of a running proxy over to its child process.
-//! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. The [`FailClosedRules`] stay,
-//!   so that no traffic bypasses the sidecar.
-//! - Helper processes re-execute the calling binary. It has to run [`HelperProcess`] for [`HELPER_COMMAND`], before it starts a thread.
+//! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. The
+//!   [`FailClosedRules`] stay, so that no traffic bypasses the sidecar.
+//! - Helper processes re-execute the calling binary. It has to run [`HelperProcess`] for [`HELPER_COMMAND`], before it
+//!   starts a thread.
 
 mod abstract_socket;
 mod helper_process;

@@ -9,7 +9,8 @@ use anyhow::{Context, bail};
 
 use crate::subprocess::SYSTEM_PATH;
 
-/// The optional parts of nftables that our rules use: the module, a text that rules contain if they need it, and a rule that needs only it.
+/// The optional parts of nftables that our rules use: the module, a text that rules contain if they need it, and a rule
+/// that needs only it.
 const MODULES: [(&str, &str, &str); 10] = [
     ("nft_chain_nat", "type nat ", "type nat hook output priority 0;"),
     ("nft_nat", "nat ip", "snat ip to 192.0.2.1;"),

@@ -10,8 +10,8 @@ use rustix::{
 /// The limit that the process started with.
 static INITIAL: OnceLock<Option<u64>> = OnceLock::new();
 
-/// Raises the soft limit to the hard limit. Many systems start an application with 1024, for the sake of applications that use
-/// `select`, and let it raise the limit.
+/// Raises the soft limit to the hard limit. Many systems start an application with 1024, for the sake of applications
+/// that use `select`, and let it raise the limit.
 pub fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
     INITIAL.get_or_init(|| limit.current);
@@ -24,8 +24,9 @@ pub(crate) fn initial() -> Option<u64> {
     INITIAL.get().copied().flatten()
 }
 
-/// Closes the descriptors that this process has inherited for an application, other than the standard streams. When the application closes one,
-/// a pipe's reader then gets EOF and a lock is released. One that a flag names as `/dev/fd/N` stays open, since a hot restart opens it again.
+/// Closes the descriptors that this process has inherited for an application, other than the standard streams. When the
+/// application closes one, a pipe's reader then gets EOF and a lock is released. One that a flag names as `/dev/fd/N`
+/// stays open, since a hot restart opens it again.
 pub(crate) fn close_inherited() {
     let entries = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let descriptors = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());

@@ -1,11 +1,16 @@
-//! Captures the traffic of a Kubernetes pod: the rules that `proxy redirect` or the node agent installs, and `proxy sidecar --pod`.
+//! Captures the traffic of a Kubernetes pod: the rules that `proxy redirect` or the node agent installs, and
+//! `proxy sidecar --pod`.
 //!
 //! - The rules belong to the pod's network namespace. While no proxy runs, the redirected connections are refused.
-//! - They always cover IPv4 and IPv6, because a pod may have addresses that Kubernetes does not list (istio/istio#45335).
-//! - They use only NAT and conntrack besides the core of nftables. The kernels of GKE, Azure Linux and WSL lack `fib` or `socket`.
-//! - The proxy has no capabilities, and sets no marks. The rules recognize it by its user, and its connections to the application by
-//!   their source address, as Istio's do. Its other connections to the pod's own address are inbound ones, with mTLS and policies.
-//! - The application sees its caller's address, which the rules decode from the sidecar's loopback addresses: see [`encode_caller`].
+//! - They always cover IPv4 and IPv6, because a pod may have addresses that Kubernetes does not list
+//!   (istio/istio#45335).
+//! - They use only NAT and conntrack besides the core of nftables. The kernels of GKE, Azure Linux and WSL lack `fib`
+//!   or `socket`.
+//! - The proxy has no capabilities, and sets no marks. The rules recognize it by its user, and its connections to the
+//!   application by their source address, as Istio's do. Its other connections to the pod's own address are inbound
+//!   ones, with mTLS and policies.
+//! - The application sees its caller's address, which the rules decode from the sidecar's loopback addresses: see
+//!   [`encode_caller`].
 
 use std::{
     fs, io,
@@ -102,8 +107,8 @@ fn ranges(text: &str) -> Result<List<IpNet>, String> {
 }
 
 impl Redirect {
-    /// Installs the rules in this thread's network namespace. It replaces earlier ones in the same transaction. Without `node_proxy`, they
-    /// are for a sidecar.
+    /// Installs the rules in this thread's network namespace. It replaces earlier ones in the same transaction. Without
+    /// `node_proxy`, they are for a sidecar.
     pub fn install(&self, resolv_conf: &str, node_proxy: Option<&NodeProxy>) -> anyhow::Result<()> {
         if node_proxy.is_some() {
             fs::write(INHERIT_MARKS, "1").context(INHERIT_MARKS)?;
@@ -119,7 +124,8 @@ impl Redirect {
             .context("cannot redirect the pod's connections, which needs nftables and CAP_NET_ADMIN")
     }
 
-    /// What [`list_rules`] returns after [`Self::install`]. The listing comes from a new network namespace, where no pod can interfere.
+    /// What [`list_rules`] returns after [`Self::install`]. The listing comes from a new network namespace, where no
+    /// pod can interfere.
     pub fn listing(&self, resolv_conf: &str, node_proxy: Option<&NodeProxy>) -> anyhow::Result<String> {
         let list = || {
             unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
@@ -134,7 +140,8 @@ impl Redirect {
         })
     }
 
-    /// Rules that redirect no new connection. The open ones need some rules, because the kernel stops translating addresses without any.
+    /// Rules that redirect no new connection. The open ones need some rules, because the kernel stops translating
+    /// addresses without any.
     pub fn nothing(addresses: Vec<IpAddr>) -> Self {
         Self {
             addresses,
@@ -166,8 +173,8 @@ impl Redirect {
         const NO_SYN: &str = "tcp flags & (syn|ack) != syn";
         let probed: Vec<_> = probe_ports.iter().copied().filter(|port| self.captures_inbound(*port)).collect();
         let probed = by_port(Some(&probed), "goto probed_port").join("\n");
-        // The proxy recognizes the kubelet by its source port, which a redirect changes if it is taken. So the socket gets the original as
-        // its mark. nftables 1.0 cannot assign a port to a mark, except bit by bit.
+        // The proxy recognizes the kubelet by its source port, which a redirect changes if it is taken. So the socket
+        // gets the original as its mark. nftables 1.0 cannot assign a port to a mark, except bit by bit.
         let bits = (0..u16::BITS).map(|bit| format!("tcp sport & {0} != 0 meta mark set meta mark | {0}", 1 << bit));
         let mark_source_port = bits.collect::<Vec<_>>().join("\n");
         format!(
@@ -199,8 +206,8 @@ impl Redirect {
         )
     }
 
-    /// The rules of the chain that redirects the application's connections and DNS queries. A redirect loses the destination of a
-    /// datagram, so only queries to the pod's own DNS servers are captured.
+    /// The rules of the chain that redirects the application's connections and DNS queries. A redirect loses the
+    /// destination of a datagram, so only queries to the pod's own DNS servers are captured.
     fn outbound_rules(&self, name_servers: &[IpAddr]) -> String {
         let by_range = |ranges: Option<&[IpNet]>, verdict: &str| -> Vec<String> {
             let rule = |range: &IpNet| format!("{} daddr {range} {verdict}", family(range.addr()));
@@ -228,9 +235,10 @@ impl Redirect {
 
     /// The input of `nft`.
     ///
-    /// Only connections to the pod's own addresses are inbound ones, because a pod may also forward packets, as with Docker in Docker or
-    /// a VPN. The sets `local_ip` and `local_ip6` have those addresses. If the pod gets another address later, the first SYN to that address
-    /// reaches the input hook without a redirect. The rules then learn the address and drop the SYN, and its retransmission is redirected.
+    /// Only connections to the pod's own addresses are inbound ones, because a pod may also forward packets, as with
+    /// Docker in Docker or a VPN. The sets `local_ip` and `local_ip6` have those addresses. If the pod gets another
+    /// address later, the first SYN to that address reaches the input hook without a redirect. The rules then learn the
+    /// address and drop the SYN, and its retransmission is redirected.
     fn script(&self, uid: u32, name_servers: &[IpAddr]) -> String {
         let inbound = self.inbound_rules(&format!("meta l4proto tcp redirect to :{INBOUND_PORT}"));
         let not_redirected = self.inbound_rules("goto learn_address");
@@ -297,7 +305,8 @@ impl Redirect {
     }
 }
 
-/// The rules in this thread's network namespace, without the elements of their sets, which change. Empty if there are no rules.
+/// The rules in this thread's network namespace, without the elements of their sets, which change. Empty if there are
+/// no rules.
 pub fn list_rules() -> anyhow::Result<String> {
     match nftables::nft(&["--terse", "list", "table", "inet", "meshstore"], "") {
         Err(error) if error.to_string().contains("No such file") => Ok(String::new()),
@@ -332,7 +341,8 @@ pub fn remove_rules() -> anyhow::Result<()> {
     nftables::apply("add table inet meshstore\ndelete table inet meshstore\n")
 }
 
-/// Waits without any privilege until the rules exist. It must run before the sidecar, because it listens on the status port.
+/// Waits without any privilege until the rules exist. It must run before the sidecar, because it listens on the status
+/// port.
 pub async fn wait_for_rules() -> anyhow::Result<()> {
     const INTERVAL: Duration = Duration::from_millis(20);
     let _status_port = TcpListener::bind((Ipv4Addr::LOCALHOST, STATUS_PORT)).await?;
@@ -374,8 +384,8 @@ fn name_servers(resolv_conf: &str) -> Vec<IpAddr> {
     resolv_conf.lines().filter_map(server).collect()
 }
 
-/// Prepares the sidecar of a pod for the connections that the rules redirect. With `original_source`, the application sees
-/// its caller's address, and the rules need the address of the pod.
+/// Prepares the sidecar of a pod for the connections that the rules redirect. With `original_source`, the application
+/// sees its caller's address, and the rules need the address of the pod.
 pub fn prepare(config: &mut Config, original_source: bool) -> anyhow::Result<()> {
     let upstream = host_upstream(config.pod_addresses(), false);
     // An IPv6 address is not checked, because it cannot be bound until duplicate address detection has finished.

@@ -1,6 +1,7 @@
 //! Free ports for the proxies of one host, which may start at the same time.
 //!
-//! A reservation is an abstract socket with the port in its name. A hot restart passes it on, and the kernel removes it with the proxy.
+//! A reservation is an abstract socket with the port in its name. A hot restart passes it on, and the kernel removes it
+//! with the proxy.
 
 use std::{
     fs, io,
@@ -19,7 +20,8 @@ use proxy::{HotRestart, StateDir, trusted_directory};
 use rustix::process::geteuid;
 use socket2::{Domain, SockAddr, Socket, Type};
 
-/// The ports that replace one that is in use. Unlike ephemeral ports, a firewall can name them. Istio uses none of them.
+/// The ports that replace one that is in use. Unlike ephemeral ports, a firewall can name them. Istio uses none of
+/// them.
 const FALLBACK_PORTS: RangeInclusive<u16> = 15_100..=15_399;
 /// Source: the default of `net.ipv4.ip_unprivileged_port_start`.
 const UNPRIVILEGED_PORT_START: u16 = 1_024;
@@ -60,7 +62,8 @@ fn reserve_name(hot_restart: &HotRestart, name: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// As [`reserve_name`], for something that needs privileges. Any user can bind any name, so only root and this user can be in the way.
+/// As [`reserve_name`], for something that needs privileges. Any user can bind any name, so only root and this user can
+/// be in the way.
 pub(crate) fn reserve_privileged_name(hot_restart: &HotRestart, name: &str) -> io::Result<()> {
     let is_trusted = |owner: u32| owner == 0 || owner == geteuid().as_raw();
     match reserve_name(hot_restart, name) {
@@ -77,8 +80,9 @@ fn owner_of(name: &str) -> io::Result<u32> {
     Ok(getsockopt(&socket, PeerCredentials)?.uid())
 }
 
-/// The address for a port that no flag names: `preferred` if it is free, or else another port. A hot restart keeps the choice, by the name
-/// `purpose`. So does the state directory: its saved configuration has the port, and the proxies of a host start in any order.
+/// The address for a port that no flag names: `preferred` if it is free, or else another port. A hot restart keeps the
+/// choice, by the name `purpose`. So does the state directory: its saved configuration has the port, and the proxies of
+/// a host start in any order.
 ///
 /// # Errors
 /// No port is free.

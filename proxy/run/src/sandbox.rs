@@ -1,6 +1,7 @@
 //! Starts the proxy of a pod for the node agent, and confines it much as a container would.
 //!
-//! - The proxy shares only the network namespace with its pod. It has a user of its own, no capabilities, and a seccomp filter.
+//! - The proxy shares only the network namespace with its pod. It has a user of its own, no capabilities, and a seccomp
+//!   filter.
 //! - It sees the files of its release, one directory, and its own processes.
 //! - It has left the agent's cgroups and mounts, so it outlives the agent's container and image.
 
@@ -77,8 +78,8 @@ pub(crate) fn run(Args { sandbox }: &Args) -> anyhow::Error {
 }
 
 impl Sandbox {
-    /// Starts the proxy, which replaces a running one by a hot restart. The future waits until it is ready, or says why it has failed.
-    /// `node_sockets`: see [`proxy::node_agent::NodeAgent::new`].
+    /// Starts the proxy, which replaces a running one by a hot restart. The future waits until it is ready, or says why
+    /// it has failed. `node_sockets`: see [`proxy::node_agent::NodeAgent::new`].
     pub fn spawn(
         &self,
         log: File,

@@ -4,11 +4,11 @@
 //! In:   the proxy's configuration, the application's command line, signals.
 //! Out:  the application's exit status.
 //!
-//! - The application runs in its own network namespace, with the host's addresses but without a link. All its traffic is
-//!   passed to the proxy, which runs in this process, in the host's namespace. The kernel removes the namespace with its last
-//!   process.
-//! - There are three processes: this one, the application, and the [`namespace_holder`]. When one exits, for any reason, so
-//!   do the others. A hot restart moves the proxy to a fourth, for which the same holds: see [`sidecar`].
+//! - The application runs in its own network namespace, with the host's addresses but without a link. All its traffic
+//!   is passed to the proxy, which runs in this process, in the host's namespace. The kernel removes the namespace with
+//!   its last process.
+//! - There are three processes: this one, the application, and the [`namespace_holder`]. When one exits, for any
+//!   reason, so do the others. A hot restart moves the proxy to a fourth, for which the same holds: see [`sidecar`].
 //! - Where network namespaces are unavailable, environment variables point the application to its proxy.
 
 mod addresses;
@@ -87,8 +87,8 @@ pub struct ApplicationSpec<'a> {
     pub stop_signal: StopSignal,
 }
 
-/// Runs the application with its proxy, until the application exits. With a `network`, the application runs in that namespace, and the proxy uses
-/// its `sockets`. Returns `None` if a signal came before the application was started.
+/// Runs the application with its proxy, until the application exits. With a `network`, the application runs in that
+/// namespace, and the proxy uses its `sockets`. Returns `None` if a signal came before the application was started.
 ///
 /// # Errors
 /// The proxy or the application cannot run, or the proxy has exited before the application.
@@ -194,7 +194,8 @@ fn not_ready(limit: Duration) -> anyhow::Error {
     )
 }
 
-/// Waits for the application to exit. After the first SIGTERM or stop signal, the workload leaves load balancing before the application is stopped.
+/// Waits for the application to exit. After the first SIGTERM or stop signal, the workload leaves load balancing before
+/// the application is stopped.
 async fn supervise(
     mut process: ApplicationProcess,
     signals: &mut Signals,

@@ -108,7 +108,8 @@ impl CallTable {
         Some(OpenCall(at))
     }
 
-    /// Records that the call has completed, if there is one. `duration`: `None` if it has failed, or if no route timeout applies to it.
+    /// Records that the call has completed, if there is one. `duration`: `None` if it has failed, or if no route
+    /// timeout applies to it.
     pub fn end(&self, call: &mut Option<OpenCall>, duration: Option<Duration>) {
         if let Some(OpenCall(at)) = call.take() {
             let micros = u64::try_from(duration.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
@@ -161,7 +162,8 @@ impl CallTable {
             }
             let is_kept = description.idle_reports < IDLE_REPORTS_MAX;
             if !is_kept {
-                // A worker that has just found the key counts one call for the slot's next one. A lock on each request costs more.
+                // A worker that has just found the key counts one call for the slot's next one. A lock on each request
+                // costs more.
                 slot.key.store(0, Relaxed);
                 edge_sizes.entry(description.edge).and_modify(|size| *size -= 1);
             }

@@ -1,4 +1,5 @@
-//! Counts the TLS handshakes with clients outside the mesh. A client whose handshake fails sends no request, so no other metric shows it.
+//! Counts the TLS handshakes with clients outside the mesh. A client whose handshake fails sends no request, so no
+//! other metric shows it.
 
 use std::time::{Duration, Instant};
 
@@ -36,7 +37,8 @@ impl EdgeHandshakes {
         windows.current.error = error;
     }
 
-    /// The recent handshakes, if any of them has failed. Each report calls this, which also starts the next window when it is due.
+    /// The recent handshakes, if any of them has failed. Each report calls this, which also starts the next window when
+    /// it is due.
     pub fn recent(&self, now: Instant) -> Option<Handshakes> {
         let mut windows = self.0.lock();
         if windows.start.is_none_or(|start| now - start >= WINDOW) {

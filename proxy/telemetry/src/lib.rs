@@ -8,7 +8,8 @@
 //! - Each worker counts in a shard of its own. A scrape merges the shards. Only the worker and the scrape lock a shard.
 //! - Label cardinality is bounded. Beyond the bound, the labels are `unknown`.
 //! - Logging a request or sending a span never waits. If a queue is full, the line or span is dropped and counted.
-//! - A request that is neither logged nor tapped nor traced is only counted, unless it has failed or is the slowest of its kind.
+//! - A request that is neither logged nor tapped nor traced is only counted, unless it has failed or is the slowest of
+//!   its kind.
 
 mod access_log;
 mod byte_counters;

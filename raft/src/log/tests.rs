@@ -25,7 +25,8 @@ pub(super) fn config() -> Config {
 
 /// The store on `engine`, with its writer on a thread.
 ///
-/// A test must wait for [`LogClosed`] before it ends. Otherwise that thread closes RocksDB while the process exits, and crashes.
+/// A test must wait for [`LogClosed`] before it ends. Otherwise that thread closes RocksDB while the process exits, and
+/// crashes.
 fn open(engine: Engine, fatal: Fatal) -> (LogStore, LogClosed) {
     let recovered = recover(&engine, &config(), None).unwrap();
     let (store, writer, closed) = LogStore::new(engine, recovered, usize::MAX, fatal);

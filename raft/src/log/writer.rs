@@ -1,7 +1,7 @@
 //! The thread that writes the log.
 //!
-//! - Group commit: all queued operations are written as one batch with one fsync. Entries that are appended during a write share the
-//!   next one.
+//! - Group commit: all queued operations are written as one batch with one fsync. Entries that are appended during a
+//!   write share the next one.
 //! - After a failed write nothing more is written: the state of the disk is unknown until a restart reads it again.
 
 use std::{io, sync::Arc};

@@ -114,7 +114,8 @@ pub(super) async fn stop_on_fatal(openraft: Openraft, fatal: Fatal, stop: Cancel
 
 /// Starts openraft's tasks.
 ///
-/// The future is boxed, so that openraft's generic code is compiled once in this crate, and not in each crate that starts a member.
+/// The future is boxed, so that openraft's generic code is compiled once in this crate, and not in each crate that
+/// starts a member.
 #[inline(never)]
 pub(super) fn start_openraft(
     member: MemberId,

@@ -252,8 +252,8 @@ impl Peers {
         response.is_ok_and(|response| response.is_ok_and(|response| is_same_boot(response.into_inner())))
     }
 
-    /// Requests the read index from the leader. `term` is the term in which this member voted for the leader. `open` is the
-    /// stream of the last request, and keeps the stream for the next one.
+    /// Requests the read index from the leader. `term` is the term in which this member voted for the leader. `open` is
+    /// the stream of the last request, and keeps the stream for the next one.
     pub(crate) async fn read_index(
         &self,
         open: &mut Option<ReadIndexStream>,

@@ -294,8 +294,8 @@ impl KnownPeers {
         self.fatal.report(RaftError::LostData { reason: reason.to_owned() });
     }
 
-    /// Records the release that a member reports in its response to a ping. If that member is the leader, checks whether this
-    /// member's release may run in the cluster, and stops if not.
+    /// Records the release that a member reports in its response to a ping. If that member is the leader, checks
+    /// whether this member's release may run in the cluster, and stops if not.
     pub(crate) fn check_ping_release(&self, member: u64, response: &pb::PingResponse) {
         let release = Release::from_number(response.release);
         self.releases.record(member, release);

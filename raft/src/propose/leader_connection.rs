@@ -1,5 +1,5 @@
-//! The connection to the leader on which entries are sent: openraft itself if this member is the leader, otherwise a stream to
-//! the leader.
+//! The connection to the leader on which entries are sent: openraft itself if this member is the leader, otherwise a
+//! stream to the leader.
 
 use std::{future::pending, sync::Arc, time::Duration};
 

@@ -16,8 +16,8 @@ struct LeaderClaim {
 }
 
 impl LeaderClaim {
-    /// `None` if `member` is not the leader, or has not committed an entry in its term. Only then does it know what earlier
-    /// leaders have committed.
+    /// `None` if `member` is not the leader, or has not committed an entry in its term. Only then does it know what
+    /// earlier leaders have committed.
     async fn read(raft: &Openraft, member: MemberId) -> Result<Option<Self>, ReadError> {
         let claim = raft.with_raft_state(move |state| {
             let vote = *state.vote_ref();
@@ -31,8 +31,8 @@ impl LeaderClaim {
     }
 }
 
-/// The read index, if this member is the leader of `term` and forms a quorum together with `voter`, which says that it voted for
-/// this member in `term` and for no later leader. `None` if more voters must confirm.
+/// The read index, if this member is the leader of `term` and forms a quorum together with `voter`, which says that it
+/// voted for this member in `term` and for no later leader. `None` if more voters must confirm.
 pub(crate) async fn read_index_with_vote(raft: &Openraft, member: MemberId, (voter, term): (u64, u64)) -> Option<u64> {
     // If openraft has stopped, the next request reports it.
     let claim = LeaderClaim::read(raft, member).await.ok()??;

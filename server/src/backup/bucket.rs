@@ -1,4 +1,5 @@
-//! Backups in object storage. The credentials come from each cloud's usual environment variables, or from the workload's identity.
+//! Backups in object storage. The credentials come from each cloud's usual environment variables, or from the
+//! workload's identity.
 
 use std::{collections::BTreeSet, fmt, fs::File, path::Path, str::FromStr, sync::Arc, time::Duration};
 
@@ -18,7 +19,8 @@ use super::{
     transport::{PART_BYTES, Transport},
 };
 
-/// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. A last segment that ends with `.backup` names one backup.
+/// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. A last segment that ends with `.backup` names
+/// one backup.
 #[derive(Clone, Debug)]
 pub struct BucketUrl {
     scheme: String,
@@ -116,7 +118,8 @@ impl Bucket {
         }
     }
 
-    /// Fetches the backup that the URL names, or else the newest one, into an unlinked file in `directory`. Also returns its URL.
+    /// Fetches the backup that the URL names, or else the newest one, into an unlinked file in `directory`. Also
+    /// returns its URL.
     pub async fn download(&self, directory: &Path) -> anyhow::Result<(File, String)> {
         let name = match &self.url.name {
             Some(name) => name.clone(),
@@ -134,7 +137,8 @@ impl Bucket {
     }
 }
 
-/// After a loss, a new and empty mesh may have written to the same prefix. Its backup would be the newest, but is not the wanted one.
+/// After a loss, a new and empty mesh may have written to the same prefix. Its backup would be the newest, but is not
+/// the wanted one.
 fn newest(mut names: Vec<String>) -> anyhow::Result<String> {
     names.sort_by(|one, other| other.cmp(one));
     let mut meshes = BTreeSet::new();

@@ -1,7 +1,9 @@
 //! Encrypts a stream with a passphrase, in the age format. Source: <https://c2sp.org/age>.
 //!
-//! - Only the recipient type `scrypt` is implemented. The crate `age` has all types, and would add 67 packages to the build.
-//! - A header holds a random file key, which is encrypted under the passphrase. The payload follows in authenticated chunks.
+//! - Only the recipient type `scrypt` is implemented. The crate `age` has all types, and would add 67 packages to the
+//!   build.
+//! - A header holds a random file key, which is encrypted under the passphrase. The payload follows in authenticated
+//!   chunks.
 //! - [`Decryptor`] returns only authenticated bytes, and reports the end only after the last chunk.
 //! - Each direction buffers one chunk, and zeroizes that buffer when it is dropped.
 
@@ -106,7 +108,8 @@ impl<W: Write> Write for Encryptor<W> {
     }
 }
 
-/// Decrypts a file. A read fails with [`io::ErrorKind::InvalidData`] if chunks were changed, reordered, removed or added.
+/// Decrypts a file. A read fails with [`io::ErrorKind::InvalidData`] if chunks were changed, reordered, removed or
+/// added.
 pub(super) struct Decryptor<R> {
     input: R,
     cipher: ChunkCipher,

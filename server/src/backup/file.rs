@@ -22,7 +22,8 @@ use super::encryption::{Decryptor, Encryptor, HeaderError};
 
 const FORMAT: &str = "meshstore-backup/v1";
 const HEADER_BYTES_MAX: u64 = 1 << 20;
-/// Is added to the revision, so that no proxy or etcd client sees a revision twice. Source: etcd's guide to disaster recovery.
+/// Is added to the revision, so that no proxy or etcd client sees a revision twice. Source: etcd's guide to disaster
+/// recovery.
 const REVISION_BUMP: u64 = 1_000_000_000;
 
 /// The first line.
@@ -56,7 +57,8 @@ impl Header {
     }
 }
 
-/// Writes a backup into an empty file, syncs it, and verifies it. `log_n`: the cost of scrypt, such as [`LOG_N`](super::LOG_N).
+/// Writes a backup into an empty file, syncs it, and verifies it. `log_n`: the cost of scrypt, such as
+/// [`LOG_N`](super::LOG_N).
 pub async fn save(
     file: &File,
     header: Header,
@@ -74,7 +76,8 @@ pub async fn save(
             writer.write_all(&chunk)?;
         }
         writer.finish()?.sync_all()?;
-        // The download verifies the snapshot's checksum, and the decryption authenticates each byte and the end of the file.
+        // The download verifies the snapshot's checksum, and the decryption authenticates each byte and the end of the
+        // file.
         decrypt(&file, "the new backup", &passphrase, &mut io::sink()).map(drop)
     });
     // If the writer has failed, its result says why.

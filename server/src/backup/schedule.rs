@@ -1,8 +1,8 @@
 //! Takes backups into a bucket, and deletes old ones.
 //!
 //! - A member takes a backup when it gets the job, and then at each interval.
-//! - A revocation or a step of a CA rotation causes one soon. Otherwise a restore would revive the certificate, or lack the CA that
-//!   all proxies trust.
+//! - A revocation or a step of a CA rotation causes one soon. Otherwise a restore would revive the certificate, or lack
+//!   the CA that all proxies trust.
 
 use std::{
     path::PathBuf,
@@ -22,7 +22,8 @@ use crate::job::Job;
 
 /// The shortest time between two backups, unless the interval is shorter.
 const PAUSE: Duration = Duration::from_mins(1);
-/// The cost of scrypt. It takes 32 MiB of a server's memory, in place of the usual 256 MiB. A long passphrase makes up for that.
+/// The cost of scrypt. It takes 32 MiB of a server's memory, in place of the usual 256 MiB. A long passphrase makes up
+/// for that.
 const LOG_N: u8 = 15;
 const PASSPHRASE_BYTES_MIN: usize = 20;
 /// The newest backups stay at any age. So the first backup after a long outage does not delete all earlier ones.

@@ -1,9 +1,10 @@
 //! What Kubernetes could not give back after the loss of all volumes. One member keeps it in the CA's Secret.
 //!
-//! - It has the CA's keys, a checkpoint of the CA log, and the resources that are not synced. Without those, a rebuild would drop the
-//!   policies of `mesh apply`, and with them the default that requires mutual TLS.
+//! - It has the CA's keys, a checkpoint of the CA log, and the resources that are not synced. Without those, a rebuild
+//!   would drop the policies of `mesh apply`, and with them the default that requires mutual TLS.
 //! - A revocation or a rotation is saved at once, and any other change within seconds. An idle mesh writes nothing.
-//! - A Secret holds 1 MiB. Beyond that, resources are left out by their [`rank`], so that no tenant displaces those of administrators.
+//! - A Secret holds 1 MiB. Beyond that, resources are left out by their [`rank`], so that no tenant displaces those of
+//!   administrators.
 
 use std::{
     collections::BTreeMap,
@@ -47,7 +48,8 @@ const LOCK_TTL: Duration = Duration::from_secs(5);
 const SECRET_BYTES_MAX: usize = 1 << 20;
 /// No more would fit after compression.
 const UNCOMPRESSED_BYTES_MAX: usize = 16 << 20;
-/// Each epoch adds this to the revision, so that no proxy sees a revision twice. Source: etcd's guide to disaster recovery.
+/// Each epoch adds this to the revision, so that no proxy sees a revision twice. Source: etcd's guide to disaster
+/// recovery.
 const REVISION_BUMP: i64 = 1_000_000_000;
 
 /// The keys of the Secret.
@@ -172,7 +174,8 @@ impl StatefulSetPod {
                 {
                     warn!("cannot save the checkpoint of the mesh, will try again: {error:#}");
                 }
-                // After each new certificate, a save reads the whole CA log. That must take only a small share of the time.
+                // After each new certificate, a save reads the whole CA log. That must take only a small share of the
+                // time.
                 let pause = (started.elapsed() * 20).clamp(SAVE_INTERVAL, SAVE_INTERVAL_MAX);
                 let _either = timeout(pause, trust_bundle.changed()).await;
             }
@@ -226,7 +229,8 @@ async fn read_kvs(store: &Client, compiled: &CompiledMesh, known: &[KeyValue]) -
     let known: BTreeMap<_, _> = known.iter().map(|kv| ((&kv.key[..], kv.mod_revision), kv)).collect();
     let mut wanted = Vec::new();
     for stored in compiled.snapshot.iter().filter(|one| is_saved(one)) {
-        // The enforced form of a grant sorts after its resource, so a full Secret never keeps access that no resource shows.
+        // The enforced form of a grant sorts after its resource, so a full Secret never keeps access that no resource
+        // shows.
         let keys = [stored.id().key()].into_iter().chain(StoreGrant::enforced_key(stored.id()));
         wanted.extend(keys.enumerate().map(|(position, key)| ((rank(stored), position), key, stored.modified)));
     }
@@ -248,8 +252,8 @@ async fn read_kvs(store: &Client, compiled: &CompiledMesh, known: &[KeyValue]) -
 
 fn is_saved(stored: &StoredResource) -> bool {
     match stored.id().kind {
-        // These are saved even if they are synced. The state of a rollout is valid only for the revision that created the rollout,
-        // and a JWKS is deleted while no policy names it.
+        // These are saved even if they are synced. The state of a rollout is valid only for the revision that created
+        // the rollout, and a JWKS is deleted while no policy names it.
         Kind::Rollout | Kind::RequestAuthentication => true,
         // A workload registers again.
         Kind::WorkloadEntry if stored.is_by_workload => false,
@@ -257,8 +261,8 @@ fn is_saved(stored: &StoredResource) -> bool {
     }
 }
 
-/// A full Secret keeps the resources with the lowest rank: those of administrators, then of editors, then the rest. In each group,
-/// security policies come first.
+/// A full Secret keeps the resources with the lowest rank: those of administrators, then of editors, then the rest. In
+/// each group, security policies come first.
 fn rank(stored: &StoredResource) -> [bool; 3] {
     let kind = stored.id().kind;
     // Only a `PeerState` has the revocations of a peer, and its roots since a rotation.

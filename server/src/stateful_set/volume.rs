@@ -61,7 +61,8 @@ impl Volume {
         Ok(if_exists(fs::remove_file(self.data_dir.with_extension(FORCE)))?.is_some())
     }
 
-    /// Empties the data directory. The last member that was set aside stays on the volume, for an operator who needs its data.
+    /// Empties the data directory. The last member that was set aside stays on the volume, for an operator who needs
+    /// its data.
     pub(super) fn set_aside(&self) -> anyhow::Result<()> {
         self.take_force_request()?;
         if member::last_boot(&self.data_dir)?.is_none() {

@@ -28,8 +28,8 @@ const MUTATION_BYTES: usize = 4;
 /// The smallest page size.
 const SMALL_PAGE_BYTES: u32 = 512;
 
-/// Parses `bytes` as a file. Then parses them as pages after two valid meta pages; the first two bytes are the root page
-/// and the freelist page.
+/// Parses `bytes` as a file. Then parses them as pages after two valid meta pages; the first two bytes are the root
+/// page and the freelist page.
 pub fn file(bytes: &[u8]) {
     // Errors are fine.
     let _summary = check(bytes);
@@ -49,8 +49,8 @@ pub fn file(bytes: &[u8]) {
     let _summary = check(&file[..]);
 }
 
-/// Reads a valid file after applying the mutations in `bytes`. Each mutation is four bytes: a page, a position in it, and the
-/// new value. The checksums of the meta pages are corrected, so that the parser continues.
+/// Reads a valid file after applying the mutations in `bytes`. Each mutation is four bytes: a page, a position in it,
+/// and the new value. The checksums of the meta pages are corrected, so that the parser continues.
 pub fn corrupt(bytes: &[u8]) {
     let mut corrupted = SAMPLE.clone();
     let pages = corrupted.len() / PAGE_BYTES;

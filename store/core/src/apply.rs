@@ -91,7 +91,8 @@ impl Store {
         }
     }
 
-    /// The approximate size of the history that this writer has added since it was opened. It is no part of the replicated state.
+    /// The approximate size of the history that this writer has added since it was opened. It is no part of the
+    /// replicated state.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes
     }

@@ -196,8 +196,8 @@ pub struct LeaseGrant {
 /// Revokes leases: one on a client's request, or all that have expired.
 ///
 /// Each lease with keys gets its own revision, in the given order. Unknown leases are skipped; if all are unknown, the
-/// command is rejected with [`Rejection::LeaseNotFound`]. The first lease is always revoked. Others are left for another
-/// command if they have too many keys.
+/// command is rejected with [`Rejection::LeaseNotFound`]. The first lease is always revoked. Others are left for
+/// another command if they have too many keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseRevoke {
     /// The leases to revoke.

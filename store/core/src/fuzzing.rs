@@ -23,8 +23,8 @@ const CLEAN_UP_LEASES: u8 = 2;
 /// Set if a command belongs to the batch of the previous one.
 const SAME_BATCH: u8 = 0x80;
 
-/// Runs commands, physical compactions and restarts on a store and on its model. Compares all responses, and much of what can be
-/// read. Each step is one byte; for a command, two bytes for its length and the encoded command follow.
+/// Runs commands, physical compactions and restarts on a store and on its model. Compares all responses, and much of
+/// what can be read. Each step is one byte; for a command, two bytes for its length and the encoded command follow.
 ///
 /// # Panics
 /// If the store and the model differ.

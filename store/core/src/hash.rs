@@ -3,8 +3,8 @@
 //! Owns: which writes are hashed, and in which order.
 //!
 //! - The hash is the CRC-32C of `key`, followed by the bucket entries of etcd for all writes in order: see [`etcd`].
-//! - The progress of a physical compaction makes no difference: of the compacted revisions, only the versions that are still visible
-//!   at the hashed revision count.
+//! - The progress of a physical compaction makes no difference: of the compacted revisions, only the versions that are
+//!   still visible at the hashed revision count.
 //! - Memory use is limited to [`WRITES_PER_BATCH`] writes. Each batch is read in key order, which is the order on disk.
 
 mod etcd;
@@ -68,8 +68,8 @@ impl CompleteHistory {
     /// Hashes the keys and their history. Reads all of it, and blocks on the disk.
     ///
     /// # Errors
-    /// [`Rejection::Compacted`](crate::Rejection) and [`Rejection::FutureRevision`](crate::Rejection); [`Failure::Storage`] if
-    /// the disk fails.
+    /// [`Rejection::Compacted`](crate::Rejection) and [`Rejection::FutureRevision`](crate::Rejection);
+    /// [`Failure::Storage`] if the disk fails.
     pub fn hash_keys(&self) -> Result<KeyHash, Failure> {
         HistoryHasher::start(&self.shared, self.revision, self.at)?.run()
     }
@@ -126,7 +126,8 @@ impl<'a> HistoryHasher<'a> {
     fn start(shared: &'a StoreState, revision: Revision, at: Option<Revision>) -> Result<Self, Failure> {
         let history = shared.engine.cursor(layout::HISTORY)?;
         let keys = shared.engine.cursor(KEYS)?;
-        // Read after the cursors were created: every row that a physical compaction deleted before belongs to a compacted revision.
+        // Read after the cursors were created: every row that a physical compaction deleted before belongs to a
+        // compacted revision.
         let compacted = shared.published().compacted;
         let at = at.map_or(Ok(revision), |requested| check_readable(requested, revision, compacted))?;
         // If no key exists at this revision, etcd hashes all versions that are left.

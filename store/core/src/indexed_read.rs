@@ -128,8 +128,8 @@ fn read_key(shared: &StoreState, range: &Range, key: &Bytes) -> Result<Option<Ra
         if let Some(row) = shared.version(&prefix, newest)? {
             return Ok(Some(response(vec![newest.key_value(key.clone(), Some(row))?])));
         }
-        // The version was superseded and physically compacted in between. This happens once, because the key then has a newer
-        // version.
+        // The version was superseded and physically compacted in between. This happens once, because the key then has a
+        // newer version.
         if missing.replace(newest) == Some(newest) {
             return Err(missing_version());
         }

@@ -54,8 +54,8 @@ pub(crate) struct Entry<'a> {
 /// All current keys in order.
 #[derive(Debug, Default)]
 pub(crate) struct KeyIndex {
-    /// Blocks are never empty. A block's separator key is at most its first key, and greater than all keys of the previous
-    /// block.
+    /// Blocks are never empty. A block's separator key is at most its first key, and greater than all keys of the
+    /// previous block.
     blocks: Run<Run<LatestVersion>>,
 }
 

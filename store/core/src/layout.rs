@@ -16,7 +16,8 @@
 //!
 //! - All versions of a key are adjacent, newest first. So a read at any revision is one seek.
 //! - A key has at most one version per revision.
-//! - The store's revision is that of the last row in `history`, which is never physically compacted, or that of the compaction.
+//! - The store's revision is that of the last row in `history`, which is never physically compacted, or that of the
+//!   compaction.
 
 mod key;
 mod row;
@@ -193,7 +194,8 @@ pub(crate) fn attached_from(
     Ok(keys)
 }
 
-/// The latest version of a key before a revision. `None` if there is none, or if it was physically compacted or is a tombstone.
+/// The latest version of a key before a revision. `None` if there is none, or if it was physically compacted or is a
+/// tombstone.
 pub(crate) fn version_before(engine: &Engine, key: &Bytes, before: Revision) -> Result<Option<KeyValue>, StoreError> {
     let Some(at) = before.previous() else { return Ok(None) };
     let versions = key_prefix(key);
@@ -230,7 +232,8 @@ pub(crate) fn attached_within(
     Ok(true)
 }
 
-/// The version of a key at exactly this revision. `None` if there is none, or if it was physically compacted or is a tombstone.
+/// The version of a key at exactly this revision. `None` if there is none, or if it was physically compacted or is a
+/// tombstone.
 pub(crate) fn version(engine: &Engine, key: &Bytes, revision: Revision) -> Result<Option<KeyValue>, StoreError> {
     let Some(row) = engine.get(KEYS, &version_key(key, revision))? else { return Ok(None) };
     let Row::Put(meta, value) = Row::decode(&row)? else { return Ok(None) };

@@ -2,10 +2,10 @@
 //!
 //! Owns: the list of these leases, and the rule which versions they hide.
 //!
-//! - A lease with many keys is revoked at one revision. From then on readers do not see its keys. Later commands delete the
-//!   rows in batches, which is invisible to readers.
-//! - History from that revision on is incomplete until all keys are deleted. Unsynced watchers, hashes, physical compactions and
-//!   exports wait for that.
+//! - A lease with many keys is revoked at one revision. From then on readers do not see its keys. Later commands delete
+//!   the rows in batches, which is invisible to readers.
+//! - History from that revision on is incomplete until all keys are deleted. Unsynced watchers, hashes, physical
+//!   compactions and exports wait for that.
 
 use std::sync::Arc;
 

@@ -38,8 +38,8 @@ pub enum Renewal {
 
 /// The deadlines of all leases while this member is the leader.
 ///
-/// The caller must confirm its leadership with the other members before it calls [`Lessor::expired`] or [`Lessor::renew`].
-/// A member that was suspended may have lost leadership without knowing.
+/// The caller must confirm its leadership with the other members before it calls [`Lessor::expired`] or
+/// [`Lessor::renew`]. A member that was suspended may have lost leadership without knowing.
 #[derive(Debug)]
 pub struct Lessor {
     /// Interval at which the remaining TTL of longer leases is checkpointed.
@@ -84,8 +84,8 @@ impl Lessor {
 
     /// Starts leading at `now`. Each lease gets its stored remaining TTL, or else its full TTL, plus `extension`.
     ///
-    /// `leases` are [`View::leases`](crate::View::leases), read after the first entry of the new leader's term was applied. A
-    /// lease that is granted meanwhile may also be reported by [`Lessor::granted`].
+    /// `leases` are [`View::leases`](crate::View::leases), read after the first entry of the new leader's term was
+    /// applied. A lease that is granted meanwhile may also be reported by [`Lessor::granted`].
     pub fn promote(&mut self, now: Duration, leases: impl IntoIterator<Item = Lease>, extension: Duration) {
         let mut deadlines = Deadlines::default();
         for Lease { id, ttl, remaining, .. } in leases {
@@ -194,8 +194,8 @@ impl Lessor {
         remaining
     }
 
-    /// Reports that a proposal of checkpoints has completed, successfully or not. It can no longer be applied after a later
-    /// one.
+    /// Reports that a proposal of checkpoints has completed, successfully or not. It can no longer be applied after a
+    /// later one.
     pub fn proposed(&mut self, leases: impl IntoIterator<Item = LeaseId>) {
         for id in leases {
             if let Some(deadline) = self.deadline(id)

@@ -54,8 +54,8 @@ pub enum AutoCompaction {
     Periodic(Duration),
     /// This number of revisions. Source: etcd mode `revision`.
     Revisions(NonZeroU64),
-    /// Everything, until a store with a mesh has used half of its quota; then the history of this time span. Registrations
-    /// and federation write without an operator, so their history must not fill the store.
+    /// Everything, until a store with a mesh has used half of its quota; then the history of this time span.
+    /// Registrations and federation write without an operator, so their history must not fill the store.
     WhenHalfFull(Duration),
 }
 

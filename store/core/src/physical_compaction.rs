@@ -4,9 +4,9 @@
 //! In:   published compactions.
 //! Out:  small batches of deletes, with pauses between them.
 //!
-//! - Only unreachable rows are deleted: versions that a write at or below the compaction superseded, and tombstones below
-//!   it. The newest version at or below the compaction stays. So does a tombstone exactly at it, for a watcher that starts
-//!   there.
+//! - Only unreachable rows are deleted: versions that a write at or below the compaction superseded, and tombstones
+//!   below it. The newest version at or below the compaction stays. So does a tombstone exactly at it, for a watcher
+//!   that starts there.
 //! - Rows that a paged read needs are kept until the read completes or its pin expires.
 //! - Commands and reads behave the same whatever its progress.
 //! - An interrupted physical compaction resumes. Deleting a row twice is harmless.
@@ -53,8 +53,8 @@ impl PhysicalCompactor {
         Self { shared: current.load_full(), current, progress: None }
     }
 
-    /// A factory of new physical compactors, to continue after a failure. Unlike an idle physical compactor, it keeps no old state
-    /// open.
+    /// A factory of new physical compactors, to continue after a failure. Unlike an idle physical compactor, it keeps
+    /// no old state open.
     pub fn factory(&self) -> impl Fn() -> Self + use<> {
         let current = Arc::clone(&self.current);
         move || Self::new(Arc::clone(&current))
@@ -62,7 +62,8 @@ impl PhysicalCompactor {
 
     /// Compacts whenever there is something to delete, until it is dropped or the disk fails.
     ///
-    /// A step that has begun outlives this future, and keeps the database open. It keeps `guard` too, so that the caller can wait for it.
+    /// A step that has begun outlives this future, and keeps the database open. It keeps `guard` too, so that the
+    /// caller can wait for it.
     ///
     /// # Errors
     /// [`StoreError`] if the engine fails.
@@ -127,8 +128,8 @@ impl PhysicalCompactor {
         }
     }
 
-    /// Starts the next physical compaction, if there is one. It starts at the last revision of the previous one, whose tombstones were
-    /// kept.
+    /// Starts the next physical compaction, if there is one. It starts at the last revision of the previous one, whose
+    /// tombstones were kept.
     fn begin(&self) -> Option<CompactionProgress> {
         let compacted = self.shared.published().compacted;
         let finished_compaction = *self.shared.finished_compaction.borrow();

@@ -1,8 +1,9 @@
 //! Keeps revisions readable for long reads.
 //!
-//! - The physical compactor does not delete rows that a pinned revision needs, even if the revision is compacted meanwhile.
-//! - A pin expires after a time limit. Reads then fail with [`Rejection::Compacted`] if the revision was compacted. They
-//!   never miss deleted rows.
+//! - The physical compactor does not delete rows that a pinned revision needs, even if the revision is compacted
+//!   meanwhile.
+//! - A pin expires after a time limit. Reads then fail with [`Rejection::Compacted`] if the revision was compacted.
+//!   They never miss deleted rows.
 
 use std::{ops::ControlFlow, sync::Arc};
 

@@ -1,7 +1,8 @@
 //! Measures how much an application's command reads.
 //!
-//! A short transaction can read a whole prefix thousands of times. Every member would do that on its apply thread, and hold the
-//! result in memory, while the mesh's own writes wait. So the reads of an application's command are measured first, and bounded.
+//! A short transaction can read a whole prefix thousands of times. Every member would do that on its apply thread, and
+//! hold the result in memory, while the mesh's own writes wait. So the reads of an application's command are measured
+//! first, and bounded.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -28,7 +29,8 @@ pub struct ReadCost {
     pub read_bytes: u64,
     /// The size of the keys that it writes again with their old value.
     pub rewritten_bytes: u64,
-    /// The rows that it visits, including old versions and tombstones. Members differ, because each deletes compacted rows by itself.
+    /// The rows that it visits, including old versions and tombstones. Members differ, because each deletes compacted
+    /// rows by itself.
     pub rows: u64,
 }
 

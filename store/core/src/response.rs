@@ -208,6 +208,7 @@ pub struct Lease {
     pub ttl: Duration,
     /// The stored remaining TTL; `None` for the full TTL. The next leader continues with it.
     pub remaining: Option<Duration>,
-    /// The service account that was granted the lease, as `NAMESPACE/NAME`; `None` for the lease of any other principal.
+    /// The service account that was granted the lease, as `NAMESPACE/NAME`; `None` for the lease of any other
+    /// principal.
     pub owner: Option<Arc<str>>,
 }

@@ -50,7 +50,8 @@ pub(crate) struct StoreState {
     pub(crate) grants: RwLock<Vec<GrantUsage>>,
     /// The compaction up to which the physical compactor has deleted rows.
     pub(crate) finished_compaction: watch::Sender<CompactedRevision>,
-    /// Number of rows that physical compactions have deleted since the store was opened, including those of replaced states.
+    /// Number of rows that physical compactions have deleted since the store was opened, including those of replaced
+    /// states.
     pub(crate) compacted_rows: Arc<AtomicU64>,
     /// The published compaction. Wakes the physical compactor.
     pub(crate) compacted: watch::Sender<CompactedRevision>,
@@ -130,8 +131,8 @@ impl StoreState {
 
     /// Creates a reader of the published revision.
     ///
-    /// The cursor is created before the compaction is read. So every row that a physical compaction deleted before belongs to a
-    /// revision that this compaction makes unreadable.
+    /// The cursor is created before the compaction is read. So every row that a physical compaction deleted before
+    /// belongs to a revision that this compaction makes unreadable.
     pub(crate) fn reader(&self) -> Result<RevisionReader<'_>, StoreError> {
         self.reader_with(Engine::cursor)
     }

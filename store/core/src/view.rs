@@ -38,8 +38,8 @@ impl View {
         Revision::new(self.shared().published().compacted.0)
     }
 
-    /// Waits until the physical compactor has deleted all rows that it can delete for the published compaction. Needs a running
-    /// [`PhysicalCompactor`](crate::PhysicalCompactor).
+    /// Waits until the physical compactor has deleted all rows that it can delete for the published compaction. Needs a
+    /// running [`PhysicalCompactor`](crate::PhysicalCompactor).
     pub async fn finished_compaction(&self) {
         loop {
             let shared = self.shared_owned();
@@ -132,8 +132,8 @@ impl View {
         Ok(shared.lease(id).is_some() && first.iter().any(|key| keys.contains(key)))
     }
 
-    /// Number of rows that physical compactions have deleted since the store was opened. Their space is free after the engine has
-    /// compacted its files.
+    /// Number of rows that physical compactions have deleted since the store was opened. Their space is free after the
+    /// engine has compacted its files.
     pub fn compacted_rows(&self) -> u64 {
         self.shared().compacted_rows.load(Ordering::Relaxed)
     }
@@ -216,13 +216,14 @@ impl View {
     /// Measures what the command of a service account would read at the published revision. Reads the disk.
     ///
     /// # Errors
-    /// [`AuthRejection::PermissionDenied`] for a key outside its grants. [`Rejection::Grant`] if a transaction reads too many
-    /// bytes, or more than `rows_max` rows.
+    /// [`AuthRejection::PermissionDenied`] for a key outside its grants. [`Rejection::Grant`] if a transaction reads
+    /// too many bytes, or more than `rows_max` rows.
     pub fn measure(&self, command: &Command, account: &str, rows_max: u64) -> Result<ReadCost, Failure> {
         ReadCost::of(command, self.auth().application(account)?, self.shared().reader()?, rows_max)
     }
 
-    /// Reads on behalf of a principal. `authorize` checks the permissions. A user's read fails if users or roles change meanwhile.
+    /// Reads on behalf of a principal. `authorize` checks the permissions. A user's read fails if users or roles change
+    /// meanwhile.
     ///
     /// # Errors
     /// The errors of `authorize`, `read` and [`Auth::access`]; [`AuthRejection::OldRevision`] after a change: retry.

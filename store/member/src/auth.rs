@@ -2,7 +2,8 @@
 //!
 //! Owns: passwords, simple tokens and JWTs.
 //! In:   the metadata and the client certificate of a request.
-//! Out:  a [`Caller`](caller::Caller) attached to every request. Its handler reads and proposes on that caller's behalf.
+//! Out:  a [`Caller`](caller::Caller) attached to every request. Its handler reads and proposes on that caller's
+//!       behalf.
 //!
 //! - Every method has a rule in [`types::access`]. A method without one needs the role `root`.
 //! - The rule says which callers may use a method at all. Permissions on keys are checked later: for writes when the

@@ -76,7 +76,8 @@ use crate::{
 
 /// How much longer a request may be than the command in it. Source: etcd `grpcOverheadBytes`.
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
-/// Maximum number of operations in a transaction of this member's own control plane, which applies many resources at once.
+/// Maximum number of operations in a transaction of this member's own control plane, which applies many resources at
+/// once.
 pub const CONTROL_PLANE_TXN_OPS_MAX: usize = 10_000;
 /// Longest command of this member's own control plane, bytes.
 const CONTROL_PLANE_REQUEST_BYTES_MAX: usize = 7 << 20;
@@ -363,9 +364,8 @@ impl Member {
         &self.core.supervisor
     }
 
-    /// The service by which new members join, for the control plane port. An administrator creates member tokens; a new member
-    /// uses one.
-    /// With `pods`, the servers' pods in Kubernetes may join with their service account tokens.
+    /// The service by which new members join, for the control plane port. An administrator creates member tokens; a new
+    /// member uses one. With `pods`, the servers' pods in Kubernetes may join with their service account tokens.
     pub fn membership(
         &self,
         issuer: Arc<Issuer>,
@@ -387,8 +387,8 @@ impl Member {
         self.ca_log.clone()
     }
 
-    /// Revokes all unused join tokens and all member tokens. For a member that continues without the latest writes, among
-    /// which may be their last use.
+    /// Revokes all unused join tokens and all member tokens. For a member that continues without the latest writes,
+    /// among which may be their last use.
     pub(crate) async fn revoke_tokens(&self) -> Result<ca::UnusedTokens, ServerError> {
         let revoked = ca_log::revoke_tokens(&self.core, &self.ca_log).await?;
         if !revoked.is_empty() {
@@ -420,8 +420,8 @@ impl Member {
         }
     }
 
-    /// Closes all streams, rejects new requests, transfers leadership to another member, and returns when everything is on
-    /// disk.
+    /// Closes all streams, rejects new requests, transfers leadership to another member, and returns when everything is
+    /// on disk.
     ///
     /// # Errors
     /// The error that had stopped the member before.

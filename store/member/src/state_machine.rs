@@ -127,7 +127,8 @@ impl StateMachine {
         Arc::clone(&self.has_trust_domain)
     }
 
-    /// The bytes of history that the control plane and applications have written since the start. It is no part of the replicated state.
+    /// The bytes of history that the control plane and applications have written since the start. It is no part of the
+    /// replicated state.
     pub(crate) fn mesh_bytes(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.mesh_bytes)
     }
@@ -236,8 +237,8 @@ impl raft::StateMachine for StateMachine {
         batch.put(RAFT, APPLIED_STATE, applied_state);
         self.state.write(batch, Durability::Buffered).map_err(StateMachineError::new)?;
         self.metrics.commits.record(started.elapsed());
-        // Tokens are revoked before the revision that revokes them is published. So a caller who is authenticated at that revision
-        // has no revoked token.
+        // Tokens are revoked before the revision that revokes them is published. So a caller who is authenticated at
+        // that revision has no revoked token.
         self.token_changes.drain(..).for_each(|token_changes| self.tokens.apply(token_changes));
         // Held until readers see the batch. So a lease whose revocation is reported is no longer visible to readers,
         // and a new leader that reads the leases misses no grant.

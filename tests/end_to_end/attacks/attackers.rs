@@ -86,7 +86,8 @@ impl Flood {
         })
     }
 
-    /// The number of connections, and what each sends. A library would neither index a cookie nor exceed the limit of streams.
+    /// The number of connections, and what each sends. A library would neither index a cookie nor exceed the limit of
+    /// streams.
     fn load(self) -> (usize, Vec<u8>) {
         let http1 = |line: &str, padding: usize, rest: &str| {
             format!("{line} HTTP/1.1\r\nhost: stalled.test\r\nx: {}\r\n{rest}", "a".repeat(padding)).into_bytes()
@@ -179,7 +180,8 @@ async fn upload(stream: TcpStream) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// With the large segments of loopback, the kernel would buffer megabytes for each connection before the proxy holds anything.
+/// With the large segments of loopback, the kernel would buffer megabytes for each connection before the proxy holds
+/// anything.
 fn small_socket() -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket2::SockRef::from(&socket).set_tcp_mss(1_400)?;

@@ -1,4 +1,5 @@
-//! Sidecars in a cluster of three: no request fails when a member dies, sidecars are rebalanced, an application dies or a sidecar stops.
+//! Sidecars in a cluster of three: no request fails when a member dies, sidecars are rebalanced, an application dies or
+//! a sidecar stops.
 
 use std::{
     net::SocketAddr,

@@ -1,6 +1,7 @@
 //! Rolling upgrades under load.
 //!
-//! The previous release is the binary that `MESHSTORE_PREVIOUS_RELEASE` names. Without it, this tests a rolling restart.
+//! The previous release is the binary that `MESHSTORE_PREVIOUS_RELEASE` names. Without it, this tests a rolling
+//! restart.
 
 use harness::{Cluster, eventually, peer_certificates};
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! Random operations for both servers.
 //!
-//! - An operation is derived from a random number and the state of the store. So a shrunk sequence still uses revisions around
-//!   the current one.
+//! - An operation is derived from a random number and the state of the store. So a shrunk sequence still uses revisions
+//!   around the current one.
 //! - There are few keys, leases and watches, so that operations conflict.
 
 use bytes::Bytes;
@@ -122,8 +122,8 @@ impl Generate for Generator<'_> {
         }
     }
 
-    /// Single keys, ranges and from-key ranges. Inverted ranges only with auth disabled: for these, etcd's permission check
-    /// depends on the shape of its interval tree.
+    /// Single keys, ranges and from-key ranges. Inverted ranges only with auth disabled: for these, etcd's permission
+    /// check depends on the shape of its interval tree.
     fn range_end(&mut self, key: &[u8]) -> Bytes {
         match self.below(20) {
             0..9 => Bytes::new(),

@@ -90,8 +90,8 @@ impl Watches {
         self.active.keys().copied().collect()
     }
 
-    /// Creates a watch and waits for the response, which becomes the last one in `received`. With `is_compacted`, waits for its
-    /// cancellation too.
+    /// Creates a watch and waits for the response, which becomes the last one in `received`. With `is_compacted`, waits
+    /// for its cancellation too.
     pub(crate) async fn create(
         &mut self,
         request: pb::WatchCreateRequest,

@@ -7,7 +7,8 @@ async fn shell(mesh: &Mesh, script: &str) {
     harness::outcome(Command::new("sh").args(["-ec", script]).current_dir(mesh.path(""))).await.unwrap();
 }
 
-/// Writes the files of `cacerts` to the directory `name`, as `tools/certs` of Istio does, but with shorter keys. All have the same subject and root.
+/// Writes the files of `cacerts` to the directory `name`, as `tools/certs` of Istio does, but with shorter keys. All
+/// have the same subject and root.
 pub(super) async fn cacerts(mesh: &Mesh, name: &str) -> String {
     let script = format!(
         "[ -e root.pem ] || openssl req -x509 -newkey rsa:2048 -nodes -keyout root.key -subj '/O=Istio/CN=Root CA' -out root.pem

@@ -190,7 +190,8 @@ async fn the_sni_selects_the_certificate() {
     }
 }
 
-/// Sends 50 requests a second until `stop`, with a new connection for every 25. Returns their number. Panics if one fails.
+/// Sends 50 requests a second until `stop`, with a new connection for every 25. Returns their number. Panics if one
+/// fails.
 async fn send_steadily(to: SocketAddr, known: &[&Certificate], stop: &CancellationToken) -> usize {
     let mut ticks = interval(Duration::from_millis(20));
     let mut sent = 0;

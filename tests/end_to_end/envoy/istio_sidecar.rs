@@ -1,5 +1,5 @@
-//! Workloads of an Istio mesh under the same root call ours, and are called by them. An Envoy has the TLS settings that istiod
-//! generates for a sidecar in `PERMISSIVE` mode, and trusts only the root.
+//! Workloads of an Istio mesh under the same root call ours, and are called by them. An Envoy has the TLS settings that
+//! istiod generates for a sidecar in `PERMISSIVE` mode, and trusts only the root.
 
 use std::{fs, net::SocketAddr, path::Path};
 

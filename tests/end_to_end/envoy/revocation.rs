@@ -1,5 +1,5 @@
-//! A workload is revoked: our proxy closes its connections, and neither our proxy nor an Envoy accepts another. Other workloads
-//! are unaffected.
+//! A workload is revoked: our proxy closes its connections, and neither our proxy nor an Envoy accepts another. Other
+//! workloads are unaffected.
 
 use std::{net::SocketAddr, sync::atomic::Ordering, time::Duration};
 

@@ -1,5 +1,5 @@
-//! The CA is rotated under constant load, between our proxies and an Envoy: to a plugged-in CA, to the next one, and back to a
-//! self-signed root. No request fails.
+//! The CA is rotated under constant load, between our proxies and an Envoy: to a plugged-in CA, to the next one, and
+//! back to a self-signed root. No request fails.
 
 use std::{
     net::SocketAddr,

@@ -7,7 +7,8 @@ use harness::{Mesh, eventually, free_port};
 use super::{Backends, Case, Proxy, Via, case, certificates, exchange, outcome};
 use crate::envoy::headers::start_proxy;
 
-/// A gateway for the Gateway `ours` and the Ingress class `ours`. Requests go to `{port:8080}`, or with TLS to `{port:8443}`.
+/// A gateway for the Gateway `ours` and the Ingress class `ours`. Requests go to `{port:8080}`, or with TLS to
+/// `{port:8443}`.
 pub(crate) struct Gateway {
     pub(crate) mesh: Mesh,
     backends: Backends,

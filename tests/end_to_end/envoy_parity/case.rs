@@ -12,24 +12,24 @@
 //! kind: VirtualService
 //! ```
 //!
-//! Before `=>`: `50x` repeats the request. `gateway` sends it to the gateway's port 80, `gateway:8080` to another; otherwise it
-//! goes through the sidecar of a client. `NAME:VALUE` is a header, and `body:N` sends N bytes. Quotes hold a value with spaces.
-//! `text:TEXT` sends this body, and `http:2` speaks HTTP/2. A URL with `https://` speaks TLS: `sni:NAME` sends
-//! another SNI than the host, and `cert:alice` presents a certificate. `tls:1.2`, `cipher:AES_128` and `curve:X25519`
-//! offer only what has this in its name. `connect:HOST:PORT` sends the request through a tunnel. There and in the URL,
-//! `{v1}` is a backend's port.
+//! Before `=>`: `50x` repeats the request. `gateway` sends it to the gateway's port 80, `gateway:8080` to another;
+//! otherwise it goes through the sidecar of a client. `NAME:VALUE` is a header, and `body:N` sends N bytes. Quotes hold
+//! a value with spaces. `text:TEXT` sends this body, and `http:2` speaks HTTP/2. A URL with `https://` speaks TLS:
+//! `sni:NAME` sends another SNI than the host, and `cert:alice` presents a certificate. `tls:1.2`, `cipher:AES_128` and
+//! `curve:X25519` offer only what has this in its name. `connect:HOST:PORT` sends the request through a tunnel. There
+//! and in the URL, `{v1}` is a backend's port.
 //!
-//! After `=>`: the status or `closed`, and then, as far as they matter, the backend that responds, `upstreams:v1,v2` for
-//! all backends that got the request, retried or mirrored; `NAME:VALUE` for a header of the response, `>NAME:VALUE` for
-//! one that the backend saw, `>NAME` for one that it did not, and `>path:PATH`. `<NAME` is a header that the response
-//! lacks, `text:PART` a part of its body, and `cert:shop` and `tls:1.3` are what the gateway chose. `upstreams:none` says
-//! that no backend got the request.
+//! After `=>`: the status or `closed`, and then, as far as they matter, the backend that responds, `upstreams:v1,v2`
+//! for all backends that got the request, retried or mirrored; `NAME:VALUE` for a header of the response, `>NAME:VALUE`
+//! for one that the backend saw, `>NAME` for one that it did not, and `>path:PATH`. `<NAME` is a header that the
+//! response lacks, `text:PART` a part of its body, and `cert:shop` and `tls:1.3` are what the gateway chose.
+//! `upstreams:none` says that no backend got the request.
 //!
-//! The backends are in `shared.yaml`. The header `x-do:503@v1` makes v1 respond with this status, `x-do:300ms@v1` delays
-//! its response, and `x-do:close@v1` makes it close the connection without a response. `x-do:once-503@v1` applies to the first
-//! attempt only. With `x-do:connection@v1` the response reports the HTTP `version`, the `client` certificate and the
-//! `tunnel` that v1 saw. The backends `secure` and `revoked` speak TLS. `certificates.rs` says how the configuration
-//! names certificates.
+//! The backends are in `shared.yaml`. The header `x-do:503@v1` makes v1 respond with this status, `x-do:300ms@v1`
+//! delays its response, and `x-do:close@v1` makes it close the connection without a response. `x-do:once-503@v1`
+//! applies to the first attempt only. With `x-do:connection@v1` the response reports the HTTP `version`, the `client`
+//! certificate and the `tunnel` that v1 saw. The backends `secure` and `revoked` speak TLS. `certificates.rs` says how
+//! the configuration names certificates.
 //!
 //! In addition to `requests`, `ready` lists requests that are repeated first, until they are as expected. `alone: true`
 //! gives a file a mesh of its own, for settings that would change the other cases.

@@ -1,8 +1,8 @@
 //! The certificates of the cases, generated in each run. The CA `ca` issues all but `untrusted`, and has revoked
 //! `revoked`.
 //!
-//! The certificate `NAME` is for `NAME.test` and `NAME.tls.localhost`, and `bob` and `secure` also for `spiffe://partner.test/NAME`.
-//! Only `rsa` has an RSA key.
+//! The certificate `NAME` is for `NAME.test` and `NAME.tls.localhost`, and `bob` and `secure` also for
+//! `spiffe://partner.test/NAME`. Only `rsa` has an RSA key.
 
 use std::{
     collections::BTreeMap,

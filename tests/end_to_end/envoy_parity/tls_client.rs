@@ -1,4 +1,5 @@
-//! The TLS handshake of a case. The client accepts every server, and the outcome names the certificate that it presented.
+//! The TLS handshake of a case. The client accepts every server, and the outcome names the certificate that it
+//! presented.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -11,8 +11,8 @@ const SERVERS: [Ipv4Addr; 3] = [host(1), host(2), host(3)];
 const WORKLOADS: [Ipv4Addr; 2] = [host(11), host(12)];
 /// Clients of `shop` on each host with workloads. Each sends one request at a time.
 const CLIENTS: usize = 4;
-/// Maximum number of requests of a host that may be in flight at a killed process: while the kernel terminates it, its port still accepts
-/// connections, so a client may lose two.
+/// Maximum number of requests of a host that may be in flight at a killed process: while the kernel terminates it, its
+/// port still accepts connections, so a client may lose two.
 const LOST_MAX: usize = 2 * CLIENTS;
 /// Requests from each host after each change.
 const REQUESTS: usize = 200;

@@ -1,4 +1,5 @@
-//! A global limit allows traffic, and about holds, while members and proxies die. A coordinator that shuts down releases its lock.
+//! A global limit allows traffic, and about holds, while members and proxies die. A coordinator that shuts down
+//! releases its lock.
 
 use harness::eventually;
 
@@ -6,8 +7,8 @@ use crate::federation::cluster::Cluster;
 
 const LIMIT: u32 = 4_000;
 
-/// Serves on port 9080, and writes the number of its requests to `served`. Sends requests to the ports of its arguments, until all
-/// that are open respond with 429.
+/// Serves on port 9080, and writes the number of its requests to `served`. Sends requests to the ports of its
+/// arguments, until all that are open respond with 429.
 const LOAD: &str = "import http.client, http.server, os, sys, threading, time
 ports = sys.argv[1:]
 served, lock, exhausted = 0, threading.Lock(), set()
@@ -117,7 +118,8 @@ async fn holds_with(proxies: u16) {
     let total: u32 =
         eventually("the limit is reached", || async { cluster.run("cat finished").await.ok()?.parse().ok() }).await;
     println!("{proxies} proxies have allowed {total} of {LIMIT} requests");
-    // Each of the two failovers forgets a second of about 200 requests, or more on a busy machine. The dead proxy loses its leases.
+    // Each of the two failovers forgets a second of about 200 requests, or more on a busy machine. The dead proxy loses
+    // its leases.
     assert!((LIMIT * 7 / 8..=LIMIT * 5 / 4).contains(&total), "{total}");
 }
 

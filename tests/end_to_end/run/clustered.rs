@@ -63,8 +63,8 @@ async fn etcd_elects_another_leader() {
     hosts[0].expect(&etcdctl((leader + 2) % 3, "get before --print-value-only"), "1").await;
 }
 
-/// The primary learns the addresses of its replicas from their connections, and Sentinel reports them to clients. It knows the first primary by its name,
-/// and must not take that for a third server.
+/// The primary learns the addresses of its replicas from their connections, and Sentinel reports them to clients. It
+/// knows the first primary by its name, and must not take that for a third server.
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_sentinel_promotes_a_replica() {
     let Some(mut hosts) = three_hosts("redis,sentinel").await else { return };

@@ -76,7 +76,8 @@ async fn a_command_does_not_keep_an_instance_running() {
     assert!(host.process("cache").wait().success());
 }
 
-/// As sshd does, serves each connection in a process that outlives the server. The client calls before and after a restart.
+/// As sshd does, serves each connection in a process that outlives the server. The client calls before and after a
+/// restart.
 const SESSIONS: &str = "import os, socket, sys, time
 if sys.argv[1] == 'call':
     session = socket.create_connection(('login', 2222))

@@ -1,4 +1,5 @@
-//! The name of an instance, `INSTANCE.SERVICE`, while it stops, is replaced or has yet to start, and the addresses behind it.
+//! The name of an instance, `INSTANCE.SERVICE`, while it stops, is replaced or has yet to start, and the addresses
+//! behind it.
 
 use harness::{Requirement, eventually, skip};
 use types::virtual_ip;

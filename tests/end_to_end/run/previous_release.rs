@@ -1,4 +1,5 @@
-//! Upgrades a mesh under load from the binary that `MESHSTORE_PREVIOUS_RELEASE` names, as `docs/operations/upgrade.md` says.
+//! Upgrades a mesh under load from the binary that `MESHSTORE_PREVIOUS_RELEASE` names, as `docs/operations/upgrade.md`
+//! says.
 
 use harness::{eventually, meshstore};
 use types::Release;

@@ -1,4 +1,5 @@
-//! Proxyless gRPC, with grpc-go and grpcio as clients and as servers. `programs/grpc_echo.py` describes both applications.
+//! Proxyless gRPC, with grpc-go and grpcio as clients and as servers. `programs/grpc_echo.py` describes both
+//! applications.
 
 use harness::{eventually, quick_or_long, tools};
 use serde_json::{Value, json};

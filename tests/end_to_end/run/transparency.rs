@@ -504,7 +504,8 @@ while True:
     udp.sendto(query[:2] + bytes.fromhex('81800001000100000000') + query[12:] + record, client)
 ";
 
-/// Changes the host's resolv.conf, first in place and then by a rename, and waits for the effects. Descriptor 9 is the host's mount namespace.
+/// Changes the host's resolv.conf, first in place and then by a rename, and waits for the effects. Descriptor 9 is the
+/// host's mount namespace.
 const CHANGES_RESOLV_CONF: &str = "import socket, subprocess, time
 def on_host(script):
     subprocess.run(['nsenter', '--mount=/proc/self/fd/9', 'sh', '-c', script], close_fds=False, check=True)
@@ -569,7 +570,8 @@ async fn a_burst_of_datagrams_arrives_completely() {
     host.expect(&format!("python3 count.py meshstore run --service shop -- python3 -c \"{burst}\""), "5000").await;
 }
 
-/// A client uses a socket for each exchange, more than the sidecar has flows. Then 50 of its sockets wait for a response together.
+/// A client uses a socket for each exchange, more than the sidecar has flows. Then 50 of its sockets wait for a
+/// response together.
 const SHORT_LIVED_SOCKETS: &str = "import socket, subprocess, sys
 server = ('10.0.0.1', 7551)
 def open_socket(port):
@@ -632,7 +634,8 @@ async fn the_egress_policy_terminates_a_udp_flow() {
     harness::eventually("no response", || async { host.log("sender").contains("blocked").then_some(()) }).await;
 }
 
-/// `serve` prints the port of each datagram. `call` uses one socket for an allowed port, another one, and the allowed one again.
+/// `serve` prints the port of each datagram. `call` uses one socket for an allowed port, another one, and the allowed
+/// one again.
 const TWO_PORTS: &str = "import select, socket, sys
 if sys.argv[1] == 'call':
     udp = socket.socket(type=socket.SOCK_DGRAM)

@@ -66,8 +66,8 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.ratelimit.v1.RateLimits", "GetUsage", "vea"),
 ];
 
-/// Which callers get the paths of the dashboard: without a session on `l`oopback or from a `r`emote address, and with the
-/// session of a `v`iewer, `e`ditor or `a`dministrator. No other caller can get a session: see `SignIn` above.
+/// Which callers get the paths of the dashboard: without a session on `l`oopback or from a `r`emote address, and with
+/// the session of a `v`iewer, `e`ditor or `a`dministrator. No other caller can get a session: see `SignIn` above.
 const PATHS: &[(&str, &str)] = &[
     ("/", "lrvea"),
     ("/dashboard", "lrvea"),

@@ -1,5 +1,5 @@
-//! xDS resources of a whole mesh with mutated fields, as the control plane sends them and as the proxy stores them. The proxy
-//! accepts or rejects them, and routes requests with them.
+//! xDS resources of a whole mesh with mutated fields, as the control plane sends them and as the proxy stores them. The
+//! proxy accepts or rejects them, and routes requests with them.
 #![no_main]
 
 use std::sync::LazyLock;

@@ -32,9 +32,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The crate etcd-client. Tests take it from here, because cargo leaves dev-dependencies out when it chooses features for
-/// `make build`. As a dev-dependency, its build script would change those features, and `make test` would compile RocksDB's
-/// bindings and all crates above them again.
+/// The crate etcd-client. Tests take it from here, because cargo leaves dev-dependencies out when it chooses features
+/// for `make build`. As a dev-dependency, its build script would change those features, and `make test` would compile
+/// RocksDB's bindings and all crates above them again.
 pub use etcd_client;
 
 pub use self::{

@@ -177,7 +177,8 @@ impl Mesh {
             .unwrap()
     }
 
-    /// Runs a command of a group, such as `identity`, as the administrator. Returns its output, or its stderr if it fails.
+    /// Runs a command of a group, such as `identity`, as the administrator. Returns its output, or its stderr if it
+    /// fails.
     pub async fn command(&self, group: &str, args: &[&str]) -> Result<String, String> {
         let flags = [
             "--credentials".to_owned(),
@@ -282,7 +283,8 @@ impl Drop for Mesh {
     }
 }
 
-/// A client of the control plane port at `address`, with the credentials that `cluster bootstrap` has written below `dir`.
+/// A client of the control plane port at `address`, with the credentials that `cluster bootstrap` has written below
+/// `dir`.
 pub(crate) fn administrator(dir: &Path, address: SocketAddr) -> Client {
     let [chain, key, roots] = ["admin.crt", "admin.key", "ca.crt"].map(|name| dir.join("credentials").join(name));
     let credentials = Credentials::from_files(chain.as_ref(), key.as_ref(), roots.as_ref()).unwrap();

@@ -8,13 +8,14 @@
 //! - Members run the production code of server, store and raft, over their own gRPC. Clients use the crate `client`.
 //!   Only what lies below is simulated: TCP and TLS, RocksDB, threads, and the certificates by which members
 //!   authenticate each other.
-//! - Everything random comes from the seed. A run is deterministic to the nanosecond, which `tests/simulation/seeds.rs` checks.
+//! - Everything random comes from the seed. A run is deterministic to the nanosecond, which `tests/simulation/seeds.rs`
+//!   checks.
 //! - In the first part of a run faults are injected, as the seed's `Plan` says. Then they end, and the cluster must
 //!   recover within a minute.
 //! - The recorded history must be linearizable; watches must be complete and in order; leases must expire in time;
 //!   permissions must hold; and in the end all members must have the same data.
-//! - Debug builds contain deliberate bugs (`types::Bug`), which are off unless injected. `tests/simulation/injected_bugs.rs` checks that
-//!   the simulation finds each of them.
+//! - Debug builds contain deliberate bugs (`types::Bug`), which are off unless injected.
+//!   `tests/simulation/injected_bugs.rs` checks that the simulation finds each of them.
 
 mod calls;
 mod churn;

@@ -76,7 +76,8 @@ impl StatusArgs {
     }
 }
 
-/// Prints the progress of one rollout until it is promoted. Fails if it is rolled back. `revision`: the oldest that counts.
+/// Prints the progress of one rollout until it is promoted. Fails if it is rolled back. `revision`: the oldest that
+/// counts.
 pub(super) async fn wait_for_completion(
     client: &Client,
     request: RolloutsRequest,

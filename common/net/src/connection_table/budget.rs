@@ -1,9 +1,11 @@
 //! One budget of memory and requests for all connections of a table, and load shedding when they exceed it.
 //!
-//! - New work may be refused, but a reservation for admitted work never fails. `shedding` chooses the connections to close.
+//! - New work may be refused, but a reservation for admitted work never fails. `shedding` chooses the connections to
+//!   close.
 //! - Each transfer has its own progress. So neither a connection's past nor its other streams hide a stalled one.
 //! - A reservation reads no clock. Time is the number of calls of [`ConnectionTable::tick`].
-//! - Only a connection's own task can free its memory. So the other tasks yield until it has: see [`Account::poll_turn`].
+//! - Only a connection's own task can free its memory. So the other tasks yield until it has: see
+//!   [`Account::poll_turn`].
 
 use std::{
     collections::{HashMap, HashSet},
@@ -126,7 +128,8 @@ struct Held {
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     transfers: usize,
-    /// For the latest even and odd tick: that tick, and the transfers whose last progress was in it. All others are stalled.
+    /// For the latest even and odd tick: that tick, and the transfers whose last progress was in it. All others are
+    /// stalled.
     recent: [(usize, usize); 2],
 }
 
@@ -141,7 +144,8 @@ pub struct Reservation {
 pub enum Awaits {
     /// The client has to send more. The proxy sees each byte that arrives.
     Sender,
-    /// A peer has to read more. Socket buffers hide its progress until it has read tens of kilobytes, so a reader gets more time.
+    /// A peer has to read more. Socket buffers hide its progress until it has read tens of kilobytes, so a reader gets
+    /// more time.
     Reader,
 }
 
@@ -168,7 +172,8 @@ impl Account {
         Self(table.budget.map(state).map(Arc::new))
     }
 
-    /// Whether the connection may begin a request. Above the budget, this may shed connections. A refusal counts in [`Load::shed`].
+    /// Whether the connection may begin a request. Above the budget, this may shed connections. A refusal counts in
+    /// [`Load::shed`].
     #[inline]
     pub fn admits_request(&self) -> bool {
         self.0.as_ref().is_none_or(|state| !state.is_over_budget() || state.admits_over_budget())
@@ -204,9 +209,11 @@ impl Account {
         }
     }
 
-    /// Yields while evicted connections wait for their tasks. Each task of a connection calls this before it does any work.
+    /// Yields while evicted connections wait for their tasks. Each task of a connection calls this before it does any
+    /// work.
     ///
-    /// A runtime may have thousands of runnable tasks ahead of an evicted one. Without this, all of them would allocate first.
+    /// A runtime may have thousands of runnable tasks ahead of an evicted one. Without this, all of them would allocate
+    /// first.
     #[inline]
     pub fn poll_turn(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.0.as_ref().is_none_or(|state| state.table.totals.closing.load(Relaxed) == 0) {

@@ -21,12 +21,14 @@ use super::{Resource, Usage};
 
 /// A connection is oversized if it holds this many times an equal share of the budget.
 const OVERSIZE_FACTOR: usize = 8;
-/// The share does not shrink beyond this many connections. Otherwise a flood of small ones would make a browser look oversized.
+/// The share does not shrink beyond this many connections. Otherwise a flood of small ones would make a browser look
+/// oversized.
 const SHARES_MAX: usize = 256;
-/// A connection is stalled if it has one stalled transfer for this many requests. A single stalled stream is not enough,
-/// because an HTTP/2 connection may carry the requests of many clients.
+/// A connection is stalled if it has one stalled transfer for this many requests. A single stalled stream is not
+/// enough, because an HTTP/2 connection may carry the requests of many clients.
 const REQUESTS_PER_STALL_MAX: usize = 4;
-/// The time that a client has for its first or its next head. Under overload, that head may have arrived and still wait for a worker.
+/// The time that a client has for its first or its next head. Under overload, that head may have arrived and still wait
+/// for a worker.
 const HEAD_GRACE: Duration = Duration::from_secs(2);
 
 /// A level of usage above the budget. The unit of its value is 1/32 of the budget.
@@ -141,7 +143,8 @@ fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Ca
     let amount = |one: &Candidate| one.usage.of(resource);
     let share = budget.div_ceil(all.iter().filter(|one| one.usage.requests > 0).count().clamp(1, SHARES_MAX));
     let sum = |selects: fn(&Candidate) -> bool| all.iter().filter(|one| selects(one)).map(amount).sum::<usize>();
-    // A busy listener always has a few connections in their handshake, and a few slow downloads that have just begun. Those are no flood.
+    // A busy listener always has a few connections in their handshake, and a few slow downloads that have just begun.
+    // Those are no flood.
     let has_many_new = sum(Candidate::is_new) > budget / 8;
     let has_many_unread = sum(Candidate::is_unread) > budget / 8;
     // A few idle connections free almost no memory, and the next request of each may already wait for a busy worker.

@@ -1,6 +1,8 @@
-//! Finds the frames in the bytes of an HTTP/2 connection, because `h2` does not report them, and limits a client's control frames.
+//! Finds the frames in the bytes of an HTTP/2 connection, because `h2` does not report them, and limits a client's
+//! control frames.
 //!
-//! A client's control frames take tokens from a bucket. Time refills the bucket, and so does data that the client has to acknowledge.
+//! A client's control frames take tokens from a bucket. Time refills the bucket, and so does data that the client has
+//! to acknowledge.
 
 use std::time::Duration;
 

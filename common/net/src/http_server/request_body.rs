@@ -2,11 +2,11 @@
 //!
 //! Owns: the budget of a listener for such requests.
 //!
-//! - A connection may hold at most as many bytes as are still free for all others. So one alone gets half of the budget,
-//!   two a third each, and the rest is always free for a well-behaved client.
-//!   Source: dynamic thresholds, Choudhury and Hahne, IEEE/ACM Transactions on Networking 6(2), 1998.
-//! - A request must arrive within the request timeout. In a stream of messages, each message counts alone, and pauses between messages
-//!   may last for any time.
+//! - A connection may hold at most as many bytes as are still free for all others. So one alone gets half of the
+//!   budget, two a third each, and the rest is always free for a well-behaved client. Source: dynamic thresholds,
+//!   Choudhury and Hahne, IEEE/ACM Transactions on Networking 6(2), 1998.
+//! - A request must arrive within the request timeout. In a stream of messages, each message counts alone, and pauses
+//!   between messages may last for any time.
 //! - Raft peers are trusted, and their listener has no budget.
 
 use std::{
@@ -35,8 +35,8 @@ types::limits! {
         pub pending_request_bytes_max: usize = 128 << 20,
         /// Timeout for receiving a complete request; in a stream, for each message.
         pub request_timeout: Duration = Duration::from_mins(1),
-        /// Maximum size of a request on the control plane port from an unauthenticated client, such as a proxy with a join
-        /// token.
+        /// Maximum size of a request on the control plane port from an unauthenticated client, such as a proxy with a
+        /// join token.
         pub unauthenticated_request_bytes_max: usize = 64 << 10,
         /// Concurrent requests on an unauthenticated connection to the control plane port.
         pub unauthenticated_streams_max: u32 = 8,

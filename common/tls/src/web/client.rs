@@ -38,8 +38,8 @@ pub enum ServerVerification {
     Insecure,
 }
 
-/// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, presented if the server requests
-/// a certificate. The files are read once.
+/// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, presented if the server
+/// requests a certificate. The files are read once.
 pub fn client_config(
     verification: &ServerVerification,
     identity: Option<(&Path, &Path)>,
@@ -48,8 +48,8 @@ pub fn client_config(
     client_config_for(&[], verification, identity, alpn)
 }
 
-/// As [`client_config`]. The server's certificate must have one of `names` as a SAN, if there are any, instead of the name
-/// that the client requests. A name is a host name, an address or a URI.
+/// As [`client_config`]. The server's certificate must have one of `names` as a SAN, if there are any, instead of the
+/// name that the client requests. A name is a host name, an address or a URI.
 pub fn client_config_for(
     names: &[String],
     verification: &ServerVerification,
@@ -128,7 +128,8 @@ impl ServerCertVerifier for SanVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let check = |name: &ServerName<'_>| self.verifier.verify_server_cert(leaf, intermediates, name, ocsp, now);
         if self.uris.iter().any(|uri| crate::peer::has_uri_san(leaf, uri)) {
-            // Verifiers do not match URI SANs. They check the host name last, so with this error everything else is valid.
+            // Verifiers do not match URI SANs. They check the host name last, so with this error everything else is
+            // valid.
             return match check(requested) {
                 Err(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
                     Ok(ServerCertVerified::assertion())

@@ -28,8 +28,8 @@ use crate::{CredentialsError, pem};
 /// The certificate is rotated this long before it expires.
 const RENEWED_BEFORE: Duration = Duration::from_hours(30 * 24);
 
-/// The files of a self-signed certificate, `cert.pem` and `key.pem` in `directory`. Generates them if they are missing or no
-/// longer usable.
+/// The files of a self-signed certificate, `cert.pem` and `key.pem` in `directory`. Generates them if they are missing
+/// or no longer usable.
 ///
 /// `hosts`: names and addresses at which the server is reached. `validity`: how long a new certificate is valid.
 ///

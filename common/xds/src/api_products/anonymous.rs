@@ -1,4 +1,5 @@
-//! Finds requests that certainly need no credential, so that an Envoy can allow them while the control plane is unreachable.
+//! Finds requests that certainly need no credential, so that an Envoy can allow them while the control plane is
+//! unreachable.
 
 use http::Method;
 use proto::ratelimit as wire;
@@ -17,7 +18,8 @@ pub struct AnonymousRequests {
     pub path: String,
 }
 
-/// Requests for which the most specific of these operations is anonymous. It leaves out an operation that one with a credential may override.
+/// Requests for which the most specific of these operations is anonymous. It leaves out an operation that one with a
+/// credential may override.
 pub fn anonymous_requests<'a>(operations: impl IntoIterator<Item = &'a wire::Operation>) -> Vec<AnonymousRequests> {
     let Ok(operations) = operations.into_iter().map(Operation::compile).collect::<Result<Vec<_>, _>>() else {
         return Vec::new();

@@ -1,8 +1,8 @@
 //! The path templates of API operations, such as `/v1/orders/{id}` and `/docs/**`.
 //!
-//! Applications differ in how they read a path, and none may reach an operation by a path that matches another. So an operation
-//! that needs a credential matches leniently, ignoring what many applications ignore: case, empty segments, and parameters after `;`. An anonymous
-//! one matches only exactly.
+//! Applications differ in how they read a path, and none may reach an operation by a path that matches another. So an
+//! operation that needs a credential matches leniently, ignoring what many applications ignore: case, empty segments,
+//! and parameters after `;`. An anonymous one matches only exactly.
 
 use std::borrow::Cow;
 
@@ -59,8 +59,8 @@ impl PathTemplate {
         self.segments.iter().map(Segment::specificity).chain([usize::from(!self.has_catch_all)]).collect()
     }
 
-    /// Whether another template that matches the same path is more specific because it has literal text in place of a parameter.
-    /// A final `**` is no parameter.
+    /// Whether another template that matches the same path is more specific because it has literal text in place of a
+    /// parameter. A final `**` is no parameter.
     pub(super) fn is_shadowed_by(&self, other: &Self) -> bool {
         let own = self.segments.iter().take(other.segments.len()).map(Segment::specificity);
         own.lt(other.segments.iter().take(self.segments.len()).map(Segment::specificity))

@@ -129,7 +129,8 @@ fn http_request(
     let pseudo_headers =
         [(":authority", view.authority), (":method", view.method.as_str()), (":path", &target), (":scheme", &scheme)];
     let withheld = request.head.extensions.get().into_iter().flat_map(|WithheldHeaders(withheld)| withheld);
-    // If an earlier filter has set a withheld header, the service gets the filter's value in place of the client's value.
+    // If an earlier filter has set a withheld header, the service gets the filter's value in place of the client's
+    // value.
     let joined = withheld.cloned().collect::<Headers>().joined().into_iter().chain(view.headers.joined());
     let mut headers: HashMap<_, _> = joined.map(|(name, value)| (name, text(&value))).collect();
     headers.extend(pseudo_headers.map(|(name, value)| (name.to_owned(), value.to_owned())));

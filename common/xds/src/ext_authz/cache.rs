@@ -87,7 +87,8 @@ impl CacheEntry {
         })
     }
 
-    /// A tombstone for a response that must not be cached. It serves no request, but displaces earlier ones as a denial does.
+    /// A tombstone for a response that must not be cached. It serves no request, but displaces earlier ones as a denial
+    /// does.
     pub(super) fn tombstone(created: Instant) -> Self {
         Self {
             response: Bytes::new(),

@@ -1,7 +1,8 @@
 //! Decides which checks share a cached response, and for how long a response may be cached.
 //!
 //! - The key is computed from the check request itself, so it covers all that the service can have read. Istio's Mixer
-//!   relied on the service to declare that, and served wrong allows when it declared too little. Only the operator can exclude the path.
+//!   relied on the service to declare that, and served wrong allows when it declared too little. Only the operator can
+//!   exclude the path.
 //! - Attributes that differ for each request are not sent, since they would make each key unique.
 //! - The service's `Cache-Control` and the request's JWT only shorten a lifetime, also that of a stale entry.
 
@@ -115,7 +116,8 @@ impl CachePolicy {
         Some(CacheKey(digest.finalize().into()))
     }
 
-    /// The entry for a response, which means `result`. Its lifetime counts from `sent`, since the service may have decided then.
+    /// The entry for a response, which means `result`. Its lifetime counts from `sent`, since the service may have
+    /// decided then.
     pub(super) fn entry(
         &self,
         request_headers: &Headers,
@@ -177,7 +179,8 @@ fn is_transient(status: StatusCode) -> bool {
     status.is_server_error() || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status)
 }
 
-/// The time until the JWT of an `Authorization` header expires. It needs no verification, since it only shortens a lifetime.
+/// The time until the JWT of an `Authorization` header expires. It needs no verification, since it only shortens a
+/// lifetime.
 fn lifetime_of_jwt(authorization: &[u8]) -> Option<Duration> {
     let payload = str::from_utf8(authorization).ok()?.split('.').nth(1)?;
     let payload = URL_SAFE_NO_PAD.decode(payload.trim_end_matches('=')).ok()?;

@@ -51,8 +51,8 @@ pub(super) struct HttpService {
     to_client_on_success: Vec<StringMatcher>,
     /// Whether all headers of the check response replace those of the request, except for [`OF_CHECK_RESPONSE`].
     pub(super) copies_all_headers: bool,
-    /// Whether a request loses its `Authorization` or `Cookie` if `to_upstream` names it and the check response lacks it.
-    /// A listener's service comes before JWT authentication, which still needs them.
+    /// Whether a request loses its `Authorization` or `Cookie` if `to_upstream` names it and the check response lacks
+    /// it. A listener's service comes before JWT authentication, which still needs them.
     pub(super) replaces_credentials: bool,
     /// Only if checks go to a fixed URL, as in nginx. It has the compiled target.
     pub(super) subrequest: Option<Box<(proto::route::Subrequest, Format)>>,

@@ -39,7 +39,8 @@ impl TimeFormat {
     }
 }
 
-/// Envoy rejects what looks like `%n` with any flags, also after an escaped `%`, and with it the whole route table or listener.
+/// Envoy rejects what looks like `%n` with any flags, also after an escaped `%`, and with it the whole route table or
+/// listener.
 fn has_line_break(format: &str) -> bool {
     let is_flag = |char: char| char.is_ascii_digit() || "-_^#EO".contains(char);
     format.split('%').skip(1).any(|specifier| specifier.trim_start_matches(is_flag).starts_with('n'))

@@ -56,8 +56,9 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     Ok(Arc::new(policy(unpack(config)?)?))
 }
 
-/// A policy with the responses of ingress-nginx, whose default allows all origins and credentials. That default is safe only with a
-/// literal `*`, for which browsers send no credentials. Echoing the origin would let every site read a user's data.
+/// A policy with the responses of ingress-nginx, whose default allows all origins and credentials. That default is safe
+/// only with a literal `*`, for which browsers send no credentials. Echoing the origin would let every site read a
+/// user's data.
 pub(super) fn compile_for_route(encoded: &[u8]) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let policy = policy(prost::Message::decode(encoded).map_err(|error| XdsError::invalid("cors", error))?)?;
     Ok(Arc::new(Policy { sends_wildcard: policy.allows(b"*"), preflight_status: StatusCode::NO_CONTENT, ..policy }))

@@ -1,5 +1,5 @@
-//! gRPC-Web: recognizes the calls of browsers, and rewrites their headers to those of a gRPC call. The proxy translates the
-//! bodies and the response.
+//! gRPC-Web: recognizes the calls of browsers, and rewrites their headers to those of a gRPC call. The proxy translates
+//! the bodies and the response.
 
 use http::header::ACCEPT;
 use message::known::{CONTENT_LENGTH, CONTENT_TYPE, TE};

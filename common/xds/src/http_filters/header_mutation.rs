@@ -1,4 +1,5 @@
-//! Header operations for all requests and responses of a listener. Source: Envoy's `envoy.filters.http.header_mutation`.
+//! Header operations for all requests and responses of a listener. Source: Envoy's
+//! `envoy.filters.http.header_mutation`.
 //!
 //! - Unlike the mutations of a route, each operation sees the result of the one before it.
 //! - The proxy applies them, since command operators read its `StreamInfo`.

@@ -3,8 +3,8 @@
 //!
 //! - Every JWT in a configured location must be valid. A request without one passes if the requirement has
 //!   `allow_missing`.
-//! - A client cannot set the headers in which the workload gets claims, not even with `_` for `-`: many applications read
-//!   both as the same name.
+//! - A client cannot set the headers in which the workload gets claims, not even with `_` for `-`: many applications
+//!   read both as the same name.
 
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
@@ -325,7 +325,8 @@ impl JwtLocation {
         }
     }
 
-    /// Removes the header lines that have something like a JWT without its prefix. The application would take it for the verified one.
+    /// Removes the header lines that have something like a JWT without its prefix. The application would take it for
+    /// the verified one.
     fn remove_unverified(&self, headers: &mut Headers, is_verified: impl Fn(&str) -> bool) {
         let Self::Header { name, prefix } = self else { return };
         let is_unverified = |word: &str| word.matches('.').count() >= 2 && !is_verified(word);
@@ -355,9 +356,11 @@ impl JwtLocation {
     }
 }
 
-/// The JWT in a header. The prefix may be anywhere in the value, and separators may follow it. Source: Envoy's `ExtractorImpl`.
+/// The JWT in a header. The prefix may be anywhere in the value, and separators may follow it. Source: Envoy's
+/// `ExtractorImpl`.
 ///
-/// Unlike in Envoy, the prefix matches in any case and with a tab for a space, because applications accept these spellings.
+/// Unlike in Envoy, the prefix matches in any case and with a tab for a space, because applications accept these
+/// spellings.
 fn after_prefix<'a>(value: &'a str, prefix: &str) -> Option<&'a str> {
     let is_separator = |letter: char| !prefix.is_empty() && !letter.is_ascii_alphanumeric() && !"-_.".contains(letter);
     let fold = |byte: &u8| if *byte == b'\t' { b' ' } else { byte.to_ascii_lowercase() };

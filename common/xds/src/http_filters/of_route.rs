@@ -1,6 +1,8 @@
-//! The filters that one route has of its own. They run after the listener's filters, so they see the request's final route.
+//! The filters that one route has of its own. They run after the listener's filters, so they see the request's final
+//! route.
 //!
-//! Envoy's routes can only reconfigure filters that the listener has. Here, the routes without such filters pay nothing for them.
+//! Envoy's routes can only reconfigure filters that the listener has. Here, the routes without such filters pay nothing
+//! for them.
 
 mod basic_auth;
 mod client_certificate;
@@ -63,7 +65,8 @@ impl OwnFilters {
         let body_limit = (wire.body_bytes_max > 0).then(|| Ok(Arc::new(RequestBodyLimit(wire.body_bytes_max)) as _));
         let real_ip = wire.forwarded_headers.as_ref().and_then(clients::real_ip).transpose()?;
         let mut own = Self::default();
-        // CORS comes first, because a preflight request has no credentials, and a browser needs CORS headers to read a denial.
+        // CORS comes first, because a preflight request has no credentials, and a browser needs CORS headers to read a
+        // denial.
         own.add((!wire.cors.is_empty()).then(|| cors::compile_for_route(&wire.cors)), &[])?;
         // The forwarded headers and the client certificate set headers that an authorization service may read.
         own.add(wire.forwarded_headers.map(|settings| Ok(Arc::new(settings) as _)), &[])?;
@@ -77,7 +80,8 @@ impl OwnFilters {
         own.add(wire.client_limits.map(clients::limits), &[sources.client_limits])?;
         own.add(wire.basic_auth.iter().map(basic_auth::compile), &[sources.basic_auth])?;
         own.add(login.clone().map(|login| Ok(login as _)), &[])?;
-        // An authorization service is the last check. So it sees the user of a login, and no password that the route has checked.
+        // An authorization service is the last check. So it sees the user of a login, and no password that the route
+        // has checked.
         own.add(wire.external_auth.iter().map(ext_authz::compile_for_route), &sources.external_auth)?;
         own.add(wire.location_rewrite.iter().map(headers::location_rewrite), &[])?;
         for conditional in wire.status_headers {
@@ -127,7 +131,8 @@ impl OwnFilters {
     /// The filters of a route whose namespace has these identity headers on its host.
     pub(crate) fn reserving(own: Option<&Self>, reserved: &Arc<Sanitizer>) -> Self {
         let mut own = own.cloned().unwrap_or_else(|| Self { sanitizer: reserved.clone(), ..Self::default() });
-        // The route's sanitizer comes first, since it withholds some of these headers for the route's authorization service.
+        // The route's sanitizer comes first, since it withholds some of these headers for the route's authorization
+        // service.
         let sanitizer =
             own.filters.iter().position(|filter| std::ptr::addr_eq(Arc::as_ptr(filter), Arc::as_ptr(&own.sanitizer)));
         own.filters.insert(sanitizer.map_or(0, |at| at + 1), Arc::new(IdentityHeaders(reserved.clone())));
@@ -140,7 +145,8 @@ impl OwnFilters {
     }
 }
 
-/// The headers by which any route of a namespace proves an identity on one host. Its other routes may lead to the same application.
+/// The headers by which any route of a namespace proves an identity on one host. Its other routes may lead to the same
+/// application.
 #[derive(Debug)]
 struct IdentityHeaders(Arc<Sanitizer>);
 

@@ -70,7 +70,8 @@ fn report_keys(class: Class<'_>, config_map: &ParsedResource, warnings: &mut Vec
     }
 }
 
-/// What other namespaces have to allow before an Ingress moves. In ingress-nginx, any namespace may use any host, and call any Service.
+/// What other namespaces have to allow before an Ingress moves. In ingress-nginx, any namespace may use any host, and
+/// call any Service.
 fn needed_grants<'a>(stored: &'a StoredResource, translator: &Translator<'a>) -> Vec<FieldError> {
     let (id, snapshot) = (stored.id(), &translator.mesh.snapshot);
     let class = match Class::of_ingress(snapshot, stored) {

@@ -1,6 +1,7 @@
 //! Splits the traffic of a Service between the two versions of its `Rollout`.
 //!
-//! Each backend of the Service becomes two backends with the same policies. A backend that names a subset stays as it is.
+//! Each backend of the Service becomes two backends with the same policies. A backend that names a subset stays as it
+//! is.
 
 use model::{Backend, Destination, Endpoints, Target};
 
@@ -12,7 +13,8 @@ pub(crate) fn apply(backends: &mut Vec<Backend>, mesh: &Mesh, namespace: &str) {
     if versions.iter().all(Option::is_none) {
         return;
     }
-    // Envoy limits the sum of the weights to 32 bits. Weights near that limit are precise enough without the factor of 100.
+    // Envoy limits the sum of the weights to 32 bits. Weights near that limit are precise enough without the factor of
+    // 100.
     let total: u64 = backends.iter().map(|backend| u64::from(backend.weight)).sum();
     let divisor = if total * 100 > u32::MAX.into() { 100 } else { 1 };
     for (backend, versions) in std::mem::take(backends).into_iter().zip(versions) {

@@ -38,7 +38,8 @@ pub(crate) struct Settings<'a> {
 
 /// Applies all settings that target a rule of each route. Settings that cannot be enforced close the route.
 ///
-/// `routes` has all routes of a resource, or of a host of Ingresses. They are changed one by one, so a caller can stop early.
+/// `routes` has all routes of a resource, or of a host of Ingresses. They are changed one by one, so a caller can stop
+/// early.
 pub(crate) fn apply<'a>(
     routes: Vec<HttpRoute>,
     resolver: Resolver<'a>,
@@ -54,8 +55,8 @@ pub(crate) fn apply<'a>(
     })
 }
 
-/// The resources that lack a rule which a protection names. Any of their other rules may be that rule under a new name, or may get
-/// its requests now. So all their routes are closed.
+/// The resources that lack a rule which a protection names. Any of their other rules may be that rule under a new name,
+/// or may get its requests now. So all their routes are closed.
 fn lost_protections(routes: &[HttpRoute], snapshot: &Snapshot) -> HashMap<Arc<ResourceName>, Reason> {
     let lost = |resource: &ResourceName| {
         snapshot.all_in::<RouteSettings>(&resource.namespace).find_map(|stored| {
@@ -91,7 +92,8 @@ fn attach(route: &mut HttpRoute, resolver: Resolver<'_>, at: Placement<'_>) {
     }
 }
 
-/// The headers that the settings of a resource set. Their `sectionName` is ignored, so that a renamed rule still reserves them.
+/// The headers that the settings of a resource set. Their `sectionName` is ignored, so that a renamed rule still
+/// reserves them.
 fn identity_headers(snapshot: &Snapshot, resource: &ResourceName) -> Vec<String> {
     let is_target = |target: &RouteTarget| {
         target.name == resource.name && target.id(&resource.namespace).kind.name() == resource.kind
@@ -125,7 +127,8 @@ fn targeting<'a>(snapshot: &'a Snapshot, route: &HttpRoute, rule: &Rule) -> Vec<
 }
 
 impl Settings<'_> {
-    /// The authentication and the policies for bodies. A sidecar gets neither, because a caller could evade a check in its own sidecar.
+    /// The authentication and the policies for bodies. A sidecar gets neither, because a caller could evade a check in
+    /// its own sidecar.
     pub(crate) fn protections(self, resolver: Resolver<'_>, at: Placement<'_>) -> Result<Vec<Policy>, Reason> {
         let (id, spec, source) = (self.stored.id(), self.spec, self.source());
         let mut policies = Vec::new();

@@ -1,7 +1,7 @@
 //! Finds the proxies that a change affects, at a cost that does not depend on the number of the others.
 //!
-//! The index has two levels: from a part of the configuration to read sets, and from those to proxies. Equal proxies have equal
-//! read sets, so each takes a few entries, however many hosts it has.
+//! The index has two levels: from a part of the configuration to read sets, and from those to proxies. Equal proxies
+//! have equal read sets, so each takes a few entries, however many hosts it has.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -25,8 +25,8 @@ pub struct AffectedProxies {
 }
 
 impl AffectedProxies {
-    /// Records that a proxy depends on what `config` was compiled from, and on `more`. Returns `false` if any of that has
-    /// changed in the meantime, which [`Self::advance_to`] will not report again.
+    /// Records that a proxy depends on what `config` was compiled from, and on `more`. Returns `false` if any of that
+    /// has changed in the meantime, which [`Self::advance_to`] will not report again.
     #[must_use]
     pub fn insert(&mut self, proxy: u64, config: &ProxyConfig, more: &ReadSet) -> bool {
         let sets = || config.reads().chain([more]);

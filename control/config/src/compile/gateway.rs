@@ -3,7 +3,8 @@
 //!
 //! - HTTP servers with the same address and port share a listener and a route table.
 //! - If several virtual services route the same host, their routes are merged. As in Istio, those with a narrower
-//!   `exportTo` come first, then the oldest. Catch-all routes come last, so that they shadow none of a later virtual service.
+//!   `exportTo` come first, then the oldest. Catch-all routes come last, so that they shadow none of a later virtual
+//!   service.
 //! - A host redirects to HTTPS if any of the servers that route it does.
 
 mod acme;
@@ -74,7 +75,8 @@ type PortListeners<'a> = Vec<DeclaredListener<'a>>;
 /// The routes of each host.
 type Hosts = BTreeMap<String, Vec<EncodedRoutes>>;
 
-/// How a virtual service is visible to a gateway proxy, in the order of precedence. Source: Istio's `VirtualServicesForGateway`.
+/// How a virtual service is visible to a gateway proxy, in the order of precedence. Source: Istio's
+/// `VirtualServicesForGateway`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ExportScope {
     /// It is in the proxy's namespace, and not exported to all.
@@ -132,8 +134,8 @@ impl<'a> Gateways<'a> {
         all.map(|secret| (secret.name.clone(), secret)).collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
-    /// The virtual services of the Gateway `NAMESPACE/NAME`. As in Istio, `exportTo` has to name the namespace of the proxy,
-    /// not that of the Gateway.
+    /// The virtual services of the Gateway `NAMESPACE/NAME`. As in Istio, `exportTo` has to name the namespace of the
+    /// proxy, not that of the Gateway.
     fn virtual_services(self, gateway: &str) -> Vec<BoundVirtualService<'a>> {
         let mut services = bound_to(&self.compiled.snapshot, gateway, &self.proxy.namespace);
         services.sort_by_cached_key(|service| self.export_scope(service));
@@ -171,12 +173,14 @@ impl<'a> Gateways<'a> {
         snapshot.get(gateway).is_some_and(|stored| is_confined_in(snapshot, stored, &self.proxy.namespace))
     }
 
-    /// Whether `namespace` may route a host through a Gateway. A tenant's Gateway gives no rights that the host's owner withholds.
+    /// Whether `namespace` may route a host through a Gateway. A tenant's Gateway gives no rights that the host's owner
+    /// withholds.
     fn may_route(self, gateway: &Id, host: &str, namespace: &str) -> bool {
         self.other_owner(gateway, host).is_none_or(|owner| owner.admits(host, namespace))
     }
 
-    /// Whether a server takes nothing from other namespaces. A listener with its own address would get all connections of its port.
+    /// Whether a server takes nothing from other namespaces. A listener with its own address would get all connections
+    /// of its port.
     fn may_serve(self, gateway: &Id, server: &Server) -> bool {
         (server.bind.is_empty() || !self.is_confined(gateway))
             && server.host_names().all(|host| self.may_route(gateway, host, &gateway.namespace))
@@ -268,7 +272,8 @@ impl GatewayPort<'_> {
             || self.ingress.is_some_and(|ingress| ingress.has_tls)
     }
 
-    /// Attaches policies to the routes of the Gateway API or of Ingresses. Their gateway is always in the namespace of its proxy.
+    /// Attaches policies to the routes of the Gateway API or of Ingresses. Their gateway is always in the namespace of
+    /// its proxy.
     fn attach(self, routes: Vec<HttpRoute>) -> Vec<HttpRoute> {
         self.gateways.pipeline().attach(routes, &format!("{}/*", self.gateways.proxy.namespace), self.number)
     }

@@ -39,7 +39,8 @@ pub(super) fn loads_addresses(proxy: &Proxy) -> bool {
     proxy.on_demand.as_ref().is_some_and(|on_demand| on_demand.loads_addresses)
 }
 
-/// The metadata of the table `http_proxy`. A pod uses on-demand xDS for the addresses of other pods, nodes and load balancers even if it has all hosts.
+/// The metadata of the table `http_proxy`. A pod uses on-demand xDS for the addresses of other pods, nodes and load
+/// balancers even if it has all hosts.
 pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Option<Metadata> {
     let hosts = (!has_all_hosts).then(|| mesh.host_names.domains(&proxy.namespace)).into_iter().flatten();
     let pods = proxy.pod.iter().flat_map(|_| mesh.workload_addresses.pod_ranges());
@@ -54,8 +55,8 @@ pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Optio
     (!has_all_hosts || proxy.pod.is_some()).then(|| wire::metadata([(METADATA, wire::fields([("domains", domains)]))]))
 }
 
-/// The table `http_proxy/NAME`, and the cluster if `name` is the address of a pod. The table is empty if the mesh has no such
-/// host, or only a wildcard for it.
+/// The table `http_proxy/NAME`, and the cluster if `name` is the address of a pod. The table is empty if the mesh has
+/// no such host, or only a wildcard for it.
 pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> (RouteConfiguration, Option<Cluster>) {
     let Mesh { snapshot, registry, virtual_services, host_names, workload_addresses, .. } = &compiled.mesh;
     let mut candidates = host_names.candidates(name, &proxy.namespace, &snapshot.domain);

@@ -3,8 +3,9 @@
 //! - A request is routed by its host and port. The virtual service with the most specific host wins.
 //! - As in Istio, a port keeps its default route if no route of the virtual service is for this port and this sidecar.
 //! - Routes of the Gateway API that are attached to the port replace the virtual service.
-//! - A request for a host outside the service registry goes to the dynamic forward proxy (`PassthroughCluster`), unless a `Sidecar` with
-//!   `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does not exist.
+//! - A request for a host outside the service registry goes to the dynamic forward proxy (`PassthroughCluster`), unless
+//!   a `Sidecar` with `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does
+//!   not exist.
 //! - A host that the `Sidecar` does not import is unknown.
 
 mod connections;
@@ -151,7 +152,8 @@ impl<'a> Router<'a> {
         all.find(|routes| !routes.is_empty())
     }
 
-    /// Whether a virtual service or a service entry may decide where the sidecar's calls of `name` go, which is a host name in any form or an address.
+    /// Whether a virtual service or a service entry may decide where the sidecar's calls of `name` go, which is a host
+    /// name in any form or an address.
     fn may_claim(&self, stored: &StoredResource, name: &str) -> bool {
         let caller = &self.proxy.namespace;
         if !stored.resource.is_from_kubernetes() || stored.id().namespace == *caller {
@@ -196,7 +198,8 @@ impl<'a> Router<'a> {
         self.pipeline().http_routes(service, [name.to_owned()].into(), MESH, port)
     }
 
-    /// The routes of the Gateway API that are attached to a port and have this kind, by resource. The oldest comes first.
+    /// The routes of the Gateway API that are attached to a port and have this kind, by resource. The oldest comes
+    /// first.
     fn attached(&self, host: &Host, port: &Port, has_kind: impl Fn(Route<'a>) -> bool) -> Vec<Routes> {
         let resolver = Resolver::of(self.mesh);
         let translate = |route| {
@@ -206,7 +209,8 @@ impl<'a> Router<'a> {
         resolver.routes_of_port(host, port, &self.proxy.namespace, has_kind).into_iter().map(translate).collect()
     }
 
-    /// The attached HTTP and gRPC routes of a port, in the order of their precedence. `None` if no such resource is attached.
+    /// The attached HTTP and gRPC routes of a port, in the order of their precedence. `None` if no such resource is
+    /// attached.
     fn attached_http_routes(&self, host: &Host, port: &Port) -> Option<Vec<HttpRoute>> {
         let resources = Some(self.attached(host, port, Route::is_l7)).filter(|all| !all.is_empty())?;
         let routes = resources.into_iter().flat_map(|routes| self.pipeline().attach(routes.http, MESH, port.number));
@@ -224,8 +228,8 @@ impl<'a> Router<'a> {
         Some(self.attached(host, port, applies).first()?.backends().cloned().collect())
     }
 
-    /// The names of a host: `reviews.default.svc.cluster.local`, `reviews.default.svc`, `reviews.default` unless that is
-    /// ambiguous, and `reviews` for clients of the same namespace.
+    /// The names of a host: `reviews.default.svc.cluster.local`, `reviews.default.svc`, `reviews.default` unless that
+    /// is ambiguous, and `reviews` for clients of the same namespace.
     fn names_of(&self, host: &Host) -> Vec<String> {
         let mut names = vec![host.name.clone()];
         if host.is_service() {
@@ -239,8 +243,9 @@ impl<'a> Router<'a> {
         names
     }
 
-    /// Whether the workload may mean something else by `NAME.NAMESPACE`, which the editors of that namespace must not capture: an instance
-    /// of a Service in its own namespace, which comes first in Kubernetes' search order, or an external host.
+    /// Whether the workload may mean something else by `NAME.NAMESPACE`, which the editors of that namespace must not
+    /// capture: an instance of a Service in its own namespace, which comes first in Kubernetes' search order, or an
+    /// external host.
     fn is_ambiguous(&self, namespace: &str) -> bool {
         let Mesh { snapshot, registry, .. } = self.mesh;
         let own = || registry.named(&snapshot.domain.fqdn(namespace, &self.proxy.namespace));
@@ -277,8 +282,8 @@ impl<'a> Router<'a> {
         table
     }
 
-    /// The routes of virtual services whose host is `NAME.NAMESPACE` or `NAME.NAMESPACE.svc` of a Service. Istio takes a host with a
-    /// dot literally, so they apply only to requests for port 80 with exactly that authority.
+    /// The routes of virtual services whose host is `NAME.NAMESPACE` or `NAME.NAMESPACE.svc` of a Service. Istio takes
+    /// a host with a dot literally, so they apply only to requests for port 80 with exactly that authority.
     fn partial_name_routes(&self, host: &Host) -> Vec<HttpRoute> {
         let may_route = |service: &BoundVirtualService<'_>| {
             service.stored.id().namespace == self.proxy.namespace
@@ -337,8 +342,8 @@ impl<'a> Router<'a> {
         tunnels(name, self.connection_routes(service, name, addresses, port))
     }
 
-    /// Adds a host that only a virtual service names. It has the ports of the `wildcards` that cover it. On other ports,
-    /// traffic that the virtual service does not route is that of an unknown host.
+    /// Adds a host that only a virtual service names. It has the ports of the `wildcards` that cover it. On other
+    /// ports, traffic that the virtual service does not route is that of an unknown host.
     fn add_undeclared(
         &self,
         table: &mut PartialRouteTable,

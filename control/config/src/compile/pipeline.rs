@@ -3,7 +3,8 @@
 //! 1. A front end translates a resource to the model.
 //! 2. [`Pipeline::attach`] keeps the matches that apply at the proxy, and adds the policies of `RouteSettings`.
 //! 3. The caller orders the routes, and assigns them to virtual hosts.
-//! 4. [`Pipeline::encode`] closes what the proxy cannot enforce, applies rollouts, confines the routes, and calls the back end.
+//! 4. [`Pipeline::encode`] closes what the proxy cannot enforce, applies rollouts, confines the routes, and calls the
+//!    back end.
 
 use model::{Action, Backend, Cause, Destination, Hosts, HttpMatch, HttpRoute, Placement, Routes, TcpRoute};
 use proto::envoy::config::route::v3::Route;
@@ -31,7 +32,8 @@ pub(super) struct Pipeline<'a> {
 }
 
 impl<'a> Pipeline<'a> {
-    /// The attached HTTP routes of a virtual service, up to the first catch-all. Later routes would only give the proxy more clusters.
+    /// The attached HTTP routes of a virtual service, up to the first catch-all. Later routes would only give the proxy
+    /// more clusters.
     pub(super) fn http_routes(
         self,
         service: &BoundVirtualService<'a>,

@@ -1,8 +1,8 @@
 //! The configuration scope of one proxy.
 //!
 //! - Its `Sidecar` and its on-demand subscriptions select its routes.
-//! - It gets the clusters and endpoints of the hosts that its routes and listeners refer to. So, as in Istio, the destination of an
-//!   imported virtual service need not be imported itself.
+//! - It gets the clusters and endpoints of the hosts that its routes and listeners refer to. So, as in Istio, the
+//!   destination of an imported virtual service need not be imported itself.
 
 use std::sync::Arc;
 
@@ -66,7 +66,8 @@ fn referrers<'a>(own: &'a [ReadSet], tables: &'a [Arc<RouteTables>]) -> impl Ite
 
 /// Records references to the clusters that a proxy may still use after its configuration has stopped referring to them.
 pub(super) fn retain_clusters(snapshot: &Snapshot, proxy: &Proxy) {
-    // When a `CUSTOM` policy is deleted, Envoy's draining connections keep calling its provider, for a time that we do not know.
+    // When a `CUSTOM` policy is deleted, Envoy's draining connections keep calling its provider, for a time that we do
+    // not know.
     let providers =
         snapshot.mesh_config.extension_providers.iter().filter(|_| !proxy.client.has(Feature::ConnectionRechecks));
     let authorizers =

@@ -1,7 +1,7 @@
 //! Which hosts a sidecar's route table is compiled from, and whose clusters a proxy gets.
 //!
-//! - Code for sidecars lists hosts and virtual services only through a [`HostSelection`]. Any other list of them would make a
-//!   change's cost proportional to the mesh. Lookups by name are not restricted.
+//! - Code for sidecars lists hosts and virtual services only through a [`HostSelection`]. Any other list of them would
+//!   make a change's cost proportional to the mesh. Lookups by name are not restricted.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -62,7 +62,8 @@ impl HostSelection {
         }
     }
 
-    /// The virtual services that apply to sidecars of the namespace `client_namespace`, each with its selected hosts. The oldest first.
+    /// The virtual services that apply to sidecars of the namespace `client_namespace`, each with its selected hosts.
+    /// The oldest first.
     pub(super) fn virtual_services<'a>(&self, mesh: &'a Mesh, client_namespace: &str) -> Vec<BoundVirtualService<'a>> {
         let Self::Only(names) = self else { return bound_to(&mesh.snapshot, MESH, client_namespace) };
         let mut services: Vec<_> =

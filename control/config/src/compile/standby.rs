@@ -3,8 +3,8 @@
 //! It has an entry for each host and each workload address, with what on-demand xDS would send for that name. So a call
 //! without a server has the same routes, policies and mutual TLS as any other.
 //!
-//! Compiling every name for every sidecar would cost the size of the mesh times the number of sidecars. But most hosts look
-//! the same to all callers. So there are three layers, each for a narrower group of sidecars:
+//! Compiling every name for every sidecar would cost the size of the mesh times the number of sidecars. But most hosts
+//! look the same to all callers. So there are three layers, each for a narrower group of sidecars:
 //!
 //! 1. All sidecars of a locality. This layer has every name.
 //! 2. The sidecars of that locality in one namespace. This layer replaces the entries that [differ](differences) for
@@ -100,8 +100,8 @@ pub(super) struct Layer {
 }
 
 impl CompiledMesh {
-    /// The standby configuration of a sidecar. The first call compiles the whole mesh, which may take seconds. Calls must not
-    /// go back to an earlier revision.
+    /// The standby configuration of a sidecar. The first call compiles the whole mesh, which may take seconds. Calls
+    /// must not go back to an earlier revision.
     pub fn standby(&self, proxy: &Proxy) -> StandbyConfig {
         let mut groups = self.groups_of(&complete_proxy(&self.snapshot, proxy));
         groups.dedup();

@@ -2,7 +2,8 @@
 //!
 //! - A host is compiled once for all callers that have the same destination rules for it, unless those distinguish
 //!   them.
-//! - It is compiled again only if its resource, its rules, its workloads or something else that it was compiled from changed.
+//! - It is compiled again only if its resource, its rules, its workloads or something else that it was compiled from
+//!   changed.
 //! - The cost of the next view is proportional to the change. Without an earlier one, all selected hosts are visited.
 
 use std::{

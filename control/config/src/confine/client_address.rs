@@ -1,7 +1,8 @@
 //! Keeps a tenant from choosing the client address that another namespace's workload sees.
 //!
-//! A sidecar takes that address from the `x-forwarded-for` of a gateway, and its policies decide by it. A `ReferenceGrant` lets a
-//! tenant call the workload, but not from any address. For its own backends a tenant may change the header, as snippets often do.
+//! A sidecar takes that address from the `x-forwarded-for` of a gateway, and its policies decide by it. A
+//! `ReferenceGrant` lets a tenant call the workload, but not from any address. For its own backends a tenant may change
+//! the header, as snippets often do.
 
 use model::{AuthProtocol, Backend, Destination, HttpRoute, PolicyKind, Reason};
 use types::names::fold_header_name;

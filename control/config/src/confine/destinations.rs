@@ -1,7 +1,7 @@
 //! The one check for each destination that a tenant names for the proxy of another namespace, whatever field it is in.
 //!
-//! That proxy calls the destination with its own identity, and from its own place in the network. So a host of another namespace needs a
-//! `ReferenceGrant`, and a name that DNS resolves gets [`AddressLimits`].
+//! That proxy calls the destination with its own identity, and from its own place in the network. So a host of another
+//! namespace needs a `ReferenceGrant`, and a name that DNS resolves gets [`AddressLimits`].
 
 use model::{AddressLimits, Destination, Endpoints, Feature, Reason, Source};
 use resources::{
@@ -21,7 +21,8 @@ use crate::{
 /// What the check has to know about the route of a destination.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Call<'a> {
-    /// The rule that delegates to the route. Its author chooses the hosts and the headers, so it needs the same rights as the delegate.
+    /// The rule that delegates to the route. Its author chooses the hosts and the headers, so it needs the same rights
+    /// as the delegate.
     pub(super) root: Option<&'a Source>,
     /// The hosts that the client has called.
     pub(super) hosts: &'a [String],
@@ -47,8 +48,8 @@ impl Confinement<'_> {
         Ok(())
     }
 
-    /// Checks a host of the service registry. It is looked up as the proxy sees it, because the tenant may have declared its own host
-    /// with the same name.
+    /// Checks a host of the service registry. It is looked up as the proxy sees it, because the tenant may have
+    /// declared its own host with the same name.
     fn check_host(self, tenant: &StoredResource, name: &str, call: Call<'_>) -> Result<(), String> {
         let host = self.mesh.registry.find(name, self.namespace).map(|host| &**host);
         self.check_grant(tenant, name, host)?;
@@ -60,7 +61,8 @@ impl Confinement<'_> {
         if host.has_address_limits(self.namespace, self.node_type == NodeType::Gateway) {
             return self.check_client(name);
         }
-        // The cluster has no limits, because a sidecar's workload may call this name by itself. So no other call may be sent there.
+        // The cluster has no limits, because a sidecar's workload may call this name by itself. So no other call may be
+        // sent there.
         let is_called = !call.hosts.is_empty() && call.hosts.iter().all(|called| covers(name, called));
         if is_called && !(host.resolution == Resolution::Passthrough && call.rewrites_host) {
             return Ok(());
@@ -70,7 +72,8 @@ impl Confinement<'_> {
         ))
     }
 
-    /// Checks that the host belongs to the tenant, or that its namespace has granted it. The error does not reveal whether a Service exists.
+    /// Checks that the host belongs to the tenant, or that its namespace has granted it. The error does not reveal
+    /// whether a Service exists.
     fn check_grant(self, tenant: &StoredResource, name: &str, host: Option<&Host>) -> Result<(), String> {
         let snapshot = &self.mesh.snapshot;
         let by_name = || Some(Id::new(Kind::Service, snapshot.domain.namespace_of(name)?, name.split('.').next()?));

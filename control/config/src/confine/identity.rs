@@ -1,7 +1,7 @@
 //! Keeps a tenant from using the identity of another namespace's proxy.
 //!
-//! A tenant's pod can relay a connection to any server. So the address of an endpoint does not decide which server a proxy authenticates to.
-//! Only the names that the proxy accepts in the server's certificate decide that.
+//! A tenant's pod can relay a connection to any server. So the address of an endpoint does not decide which server a
+//! proxy authenticates to. Only the names that the proxy accepts in the server's certificate decide that.
 
 use model::Reason;
 use resources::{Id, Kind, Spec, StoredResource, kinds::destination_rule::ClientTlsMode};

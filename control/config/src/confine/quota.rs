@@ -1,8 +1,9 @@
-//! The quota on the routes that tenants write in one namespace. The resources get their share in the order of their age.
+//! The quota on the routes that tenants write in one namespace. The resources get their share in the order of their
+//! age.
 //!
 //! - A resource beyond the quota is closed. So its requests do not fall through to a route without its protections.
-//! - Closed routes have a second quota of the same size. A resource beyond that is dropped. If it has a protection, the namespace's other
-//!   routes for the same hosts are closed in its place.
+//! - Closed routes have a second quota of the same size. A resource beyond that is dropped. If it has a protection, the
+//!   namespace's other routes for the same hosts are closed in its place.
 //! - A resource is measured again only if something has changed that its translation has read.
 
 mod measure;
@@ -24,10 +25,11 @@ use crate::{
     translate::{Translator, resource_of, source_of},
 };
 
-/// An Envoy may try all matches of a host on one request, while the other requests of its worker wait. Each rewrite has a cache of
-/// up to [`types::Substitution::CACHE_BYTES`].
+/// An Envoy may try all matches of a host on one request, while the other requests of its worker wait. Each rewrite has
+/// a cache of up to [`types::Substitution::CACHE_BYTES`].
 const QUOTA: RouteCost = RouteCost { bytes: 32 << 20, rewrites: 1_024, matches: 10_000, regex_matches: 256 };
-/// Beyond this sum, the further resources of a namespace are not even measured. That bounds the work of the control plane.
+/// Beyond this sum, the further resources of a namespace are not even measured. That bounds the work of the control
+/// plane.
 const MEASURED_BYTES_MAX: usize = 8 * QUOTA.bytes;
 
 impl Mesh {

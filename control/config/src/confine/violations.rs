@@ -1,4 +1,5 @@
-//! Tells an author what the confinement does to a resource. It runs the same pass as the compiler, for each kind of proxy that gets the resource.
+//! Tells an author what the confinement does to a resource. It runs the same pass as the compiler, for each kind of
+//! proxy that gets the resource.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -30,7 +31,8 @@ use crate::{
 /// Stands for the namespaces that a resource does not name.
 const OTHER_NAMESPACE: &str = "";
 
-/// What a tenant's resource may not do: its excess of the quota, the hosts of other namespaces, and the forbidden destinations.
+/// What a tenant's resource may not do: its excess of the quota, the hosts of other namespaces, and the forbidden
+/// destinations.
 pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
     let mesh = translator.mesh;
     let mut found = Vec::new();
@@ -143,7 +145,8 @@ fn proxies<'a>(mesh: &'a Mesh, stored: &'a StoredResource) -> BTreeSet<(&'a str,
                     AttachmentPoint::Gateway => {
                         (set.map_or(target, |set| set.parent_ref.target(target.namespace)).namespace, NodeType::Gateway)
                     }
-                    // A route for the Service of another namespace applies only to the callers in the route's namespace.
+                    // A route for the Service of another namespace applies only to the callers in the route's
+                    // namespace.
                     AttachmentPoint::Sidecar => {
                         (if target.namespace == own { OTHER_NAMESPACE } else { own }, NodeType::Sidecar)
                     }
@@ -182,12 +185,14 @@ fn proxies_of_service<'a>(
     gateways.chain(sidecars).collect()
 }
 
-/// Istio's Gateway does not name the namespace of its proxies. They are taken to be in its own namespace if that has any gateway.
+/// Istio's Gateway does not name the namespace of its proxies. They are taken to be in its own namespace if that has
+/// any gateway.
 fn has_gateway_proxy(mesh: &Mesh, namespace: &str) -> bool {
     mesh.gateway_service_accounts.namespaces().any(|known| known == namespace)
 }
 
-/// The hosts that a tenant's resource does not get at shared gateways, and the servers that it does not get for their `bind`.
+/// The hosts that a tenant's resource does not get at shared gateways, and the servers that it does not get for their
+/// `bind`.
 fn foreign_hosts<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
     let (mesh, own) = (translator.mesh, &stored.id().namespace);
     let reason = |field: &str, message, suggestion| Reason {

@@ -17,8 +17,8 @@ use crate::{
 };
 
 impl MeshDescription {
-    /// The Gateways that have a listener which accepts no connections, each with the reason. `namespaces`: where gateway proxies
-    /// run. A Gateway of Istio takes its Secrets from there.
+    /// The Gateways that have a listener which accepts no connections, each with the reason. `namespaces`: where
+    /// gateway proxies run. A Gateway of Istio takes its Secrets from there.
     pub fn broken_gateways(&self, namespaces: &BTreeSet<&str>) -> Vec<(Id, String)> {
         let Some(compiled) = self.compiled() else { return Vec::new() };
         let snapshot = &compiled.snapshot;
@@ -43,7 +43,8 @@ impl MeshDescription {
             .collect()
     }
 
-    /// The Gateways of both APIs, and the classes with Ingresses, that none of `proxies` serves. Gateways of another controller's class are left out.
+    /// The Gateways of both APIs, and the classes with Ingresses, that none of `proxies` serves. Gateways of another
+    /// controller's class are left out.
     pub fn unserved_gateways(&self, proxies: &[Arc<Proxy>]) -> Vec<Id> {
         let Some(compiled) = self.compiled() else { return Vec::new() };
         let snapshot = &compiled.snapshot;

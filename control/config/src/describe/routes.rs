@@ -48,7 +48,8 @@ pub(super) fn routes_to(routes: &Routes, host: &str) -> bool {
     routes.backends().filter_map(Backend::destination).any(|to| to.host == host) || revoked.any(|own| own == host)
 }
 
-/// Describes the routes with a backend that the resource `id` names. So a delegate and a canary are described by themselves.
+/// Describes the routes with a backend that the resource `id` names. So a delegate and a canary are described by
+/// themselves.
 fn splits(mesh: &Mesh, id: &Id, routes: &Routes) -> Vec<SplitDescription> {
     let split = |index: Option<usize>, matches, backends| SplitDescription {
         label: index.map(|index| route_label(&id.to_string(), index)).unwrap_or_default(),

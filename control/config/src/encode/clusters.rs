@@ -66,8 +66,8 @@ pub(crate) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::fro
 const PEER_CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 /// The interval between DNS queries. Source: Istio's `dnsRefreshRate`.
 const DNS_REFRESH: std::time::Duration = std::time::Duration::from_mins(1);
-/// The base interval of the backoff after a failed DNS query. It grows up to the refresh rate. With Istio's default, which is the
-/// refresh rate from the first failure on, one lost packet makes a host unavailable for a minute.
+/// The base interval of the backoff after a failed DNS query. It grows up to the refresh rate. With Istio's default,
+/// which is the refresh rate from the first failure on, one lost packet makes a host unavailable for a minute.
 const DNS_FAILURE_REFRESH: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The cluster of a destination.
@@ -157,7 +157,8 @@ fn set_dns_records(cluster: &mut Cluster, destination: &ClusterTarget<'_>) {
     cluster.metadata.get_or_insert_default().filter_metadata.insert(DISCOVERY_METADATA.to_owned(), records);
 }
 
-/// The names that resolve without an endpoint, and their addresses. Envoy has no DNS proxy, and would drain the cluster's connections for each new name.
+/// The names that resolve without an endpoint, and their addresses. Envoy has no DNS proxy, and would drain the
+/// cluster's connections for each new name.
 fn instance_names(
     ClusterTarget { host, port, caller, snapshot, .. }: &ClusterTarget<'_>,
 ) -> Vec<(&'static str, Value)> {

@@ -83,8 +83,8 @@ pub(crate) fn set_hostname(endpoint: &mut LbEndpoint, instance: &str, cluster: &
     discovery.fields.insert(types::names::HOSTNAME_KEY.to_owned(), string_value(&format!("{instance}.{cluster}")));
 }
 
-/// Adds the terminating instances to the assignment of all instances of a host. They are `DRAINING`, and have a priority of their own, so
-/// that they change the load of no locality.
+/// Adds the terminating instances to the assignment of all instances of a host. They are `DRAINING`, and have a
+/// priority of their own, so that they change the load of no locality.
 pub(crate) fn add_terminating(assignment: &mut ClusterLoadAssignment, destination: &ClusterTarget<'_>) {
     let ClusterTarget { host, port, subset: None, version: None, peer_authentications: policies, .. } = *destination
     else {
@@ -136,7 +136,8 @@ pub(crate) fn local_assignment(destination: &ClusterTarget<'_>) -> ClusterLoadAs
     ClusterLoadAssignment { cluster_name: destination.name(), endpoints, ..Default::default() }
 }
 
-/// Adds priorities after those of `endpoints`, each with its endpoints by locality. `distribute`: the percentage of each locality pattern.
+/// Adds priorities after those of `endpoints`, each with its endpoints by locality. `distribute`: the percentage of
+/// each locality pattern.
 pub(crate) fn add_priorities<'a>(
     endpoints: &mut Vec<LocalityLbEndpoints>,
     priorities: impl Iterator<Item = BTreeMap<Locality<'a>, Vec<LbEndpoint>>>,
@@ -187,8 +188,8 @@ fn by_address<'a>(destination: &ClusterTarget<'a>) -> BTreeMap<String, (&'a Work
     found
 }
 
-/// The weight of a locality is that of its endpoints. With `distribute`, the localities of each pattern divide its share by
-/// these weights, and all others are omitted.
+/// The weight of a locality is that of its endpoints. With `distribute`, the localities of each pattern divide its
+/// share by these weights, and all others are omitted.
 fn locality_weights<'a>(
     localities: &BTreeMap<Locality<'a>, Vec<LbEndpoint>>,
     distribute: Option<&BTreeMap<String, u32>>,
@@ -279,7 +280,8 @@ pub(crate) fn supports_mtls(workload: &WorkloadEntry) -> bool {
     workload.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == TLS_MODE)
 }
 
-/// `NAME;NAMESPACE;APP;VERSION;CLUSTER`: the source of labels in telemetry. The cluster is empty, since the certificate names it.
+/// `NAME;NAMESPACE;APP;VERSION;CLUSTER`: the source of labels in telemetry. The cluster is empty, since the certificate
+/// names it.
 pub(crate) fn telemetry_metadata(name: &str, namespace: &str, workload: &WorkloadEntry) -> (&'static str, Struct) {
     let label = |names: [&str; 2]| names.iter().find_map(|name| workload.labels.get(*name)).map_or("", String::as_str);
     let app = label(["service.istio.io/canonical-name", "app"]);

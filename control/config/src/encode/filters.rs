@@ -30,7 +30,8 @@ pub(crate) const FAULT: &str = "envoy.filters.http.fault";
 /// The CORS filter. It has per-route configuration.
 pub(crate) const CORS: &str = "envoy.filters.http.cors";
 pub(crate) const GRPC_WEB: &str = "envoy.filters.http.grpc_web";
-/// The dynamic forward proxy filter, which resolves hosts outside the service registry. It has an effect only on requests to their cluster.
+/// The dynamic forward proxy filter, which resolves hosts outside the service registry. It has an effect only on
+/// requests to their cluster.
 pub(crate) const DYNAMIC_FORWARD_PROXY: &str = "envoy.filters.http.dynamic_forward_proxy";
 pub(crate) const ROUTER: &str = "envoy.filters.http.router";
 

@@ -178,7 +178,8 @@ pub(crate) fn connection_manager(
         // nginx proxies by HTTP/1.0 by default. Istio responds to that with 426, unless `PILOT_HTTP10` is set.
         http_protocol_options: (!matches!(class, ListenerClass::Gateway { .. }))
             .then(|| Http1ProtocolOptions { accept_http_10: true, ..Default::default() }),
-        // WebSockets between proxies. At a gateway, browsers would use it too, and Envoy would forward them without a key.
+        // WebSockets between proxies. At a gateway, browsers would use it too, and Envoy would forward them without a
+        // key.
         http2_protocol_options: (!matches!(class, ListenerClass::Gateway { .. }))
             .then(|| Http2ProtocolOptions { allow_connect: true, ..Default::default() }),
         // Routes have timeouts for requests. As in Istio, idle streams have none.

@@ -27,7 +27,8 @@ pub(crate) fn cluster_of(Destination { source, host, port, endpoints }: &Destina
         // The subset of a `DestinationRule` has no dot in its name.
         Endpoints::Udp => ClusterName::Outbound { port: *port, subset: "protocol.udp", host }.to_string(),
         Endpoints::Dns { has_tls, limits } => {
-            // No subset of a `DestinationRule` can have these names. The limits differ between tenants, so each has its own cluster.
+            // No subset of a `DestinationRule` can have these names. The limits differ between tenants, so each has its
+            // own cluster.
             let mut subset = vec!["auth-url", if *has_tls { "https" } else { "http" }];
             subset.extend(limits.as_ref().and(source.resource.as_ref()).map(|resource| resource.namespace.as_str()));
             ClusterName::Outbound { port: *port, subset: &subset.join("."), host }.to_string()

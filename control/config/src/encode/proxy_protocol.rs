@@ -1,5 +1,5 @@
-//! The PROXY protocol, which carries the client's address at the start of a connection: from load balancers to gateways, and from
-//! proxies to servers.
+//! The PROXY protocol, which carries the client's address at the start of a connection: from load balancers to
+//! gateways, and from proxies to servers.
 
 use proto::envoy::{
     config::{

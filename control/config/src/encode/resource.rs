@@ -67,8 +67,8 @@ impl EncodedResource {
     }
 }
 
-/// Resources by name. A changed map shares the rest with its predecessor, so the cost of comparing both is proportional to the
-/// change, not to the mesh.
+/// Resources by name. A changed map shares the rest with its predecessor, so the cost of comparing both is proportional
+/// to the change, not to the mesh.
 #[derive(Debug, Default, derive_more::Deref)]
 pub struct ResourceMap(OrderedMap<Arc<str>, Arc<EncodedResource>>);
 

@@ -1,9 +1,10 @@
 //! Encodes the routes of the [`model`] as Envoy's routes. Nothing changes what a route does after that.
 //!
-//! - Each match becomes a route of its own. A prefix of segments becomes two: the path itself, and the prefix with a slash.
+//! - Each match becomes a route of its own. A prefix of segments becomes two: the path itself, and the prefix with a
+//!   slash.
 //! - Backends become weighted clusters, which can differ only in their headers and their host.
-//! - Backends that differ in more become *shares*: consecutive routes with the same match and a `runtime_fraction`. So a backend can
-//!   have any policy, and the share of a closed backend fails alone.
+//! - Backends that differ in more become *shares*: consecutive routes with the same match and a `runtime_fraction`. So
+//!   a backend can have any policy, and the share of a closed backend fails alone.
 
 mod actions;
 mod matches;
@@ -46,7 +47,8 @@ pub(crate) struct RouteDefaults {
 
 /// The requests of a route that one of Envoy's routes can serve.
 struct Share<'a> {
-    /// Envoy draws one random number for each request, so the fraction includes the earlier shares. `None` for the last share.
+    /// Envoy draws one random number for each request, so the fraction includes the earlier shares. `None` for the last
+    /// share.
     fraction: Option<Fraction>,
     /// The policies of its backends that a weighted cluster does not carry.
     policies: Vec<&'a Policy>,
@@ -109,7 +111,8 @@ fn split<'a>(backends: &'a [Backend], route_policies: &[Policy]) -> Vec<Share<'a
     let weight = |group: &[&Backend]| group.iter().map(|backend| u64::from(backend.weight)).sum::<u64>();
     let has_checks = backends.iter().flat_map(|backend| &backend.policies).any(|policy| policy.kind.restricts_access());
     let (backends, drained): (Vec<_>, Vec<_>) = backends.iter().partition(|backend| backend.weight > 0);
-    // A backend with weight 0 may still have open streams. Its empty share tells the proxy which checks those have to pass.
+    // A backend with weight 0 may still have open streams. Its empty share tells the proxy which checks those have to
+    // pass.
     let drained = drained.into_iter().filter(|_| has_checks).filter_map(|backend| {
         let outcome = Outcome::Forward(backend.destination()?);
         Some(Share { fraction: Some(Fraction(0)), policies: backend.policies.iter().collect(), outcome })
@@ -179,8 +182,8 @@ impl Share<'_> {
     }
 }
 
-/// Names the resource of a route in Istio's format, which a proxy puts into its errors and metrics. Also lists the revoked hosts
-/// and the identity headers.
+/// Names the resource of a route in Istio's format, which a proxy puts into its errors and metrics. Also lists the
+/// revoked hosts and the identity headers.
 fn source_metadata(route: &HttpRoute) -> Option<Metadata> {
     let ResourceName { api_version, kind, namespace, name } = route.source.resource.as_deref()?;
     let path = match *kind {
@@ -206,7 +209,8 @@ fn source_metadata(route: &HttpRoute) -> Option<Metadata> {
 
 /// Removes what an Envoy sidecar does not read of an outbound route, which is a fifth of a route table.
 ///
-/// None of its filters or log formats uses the metadata. Envoy finds a retry predicate by its type, and not by its name.
+/// None of its filters or log formats uses the metadata. Envoy finds a retry predicate by its type, and not by its
+/// name.
 pub(crate) fn compact(route: &mut Route) {
     route.metadata = None;
     if let Some(WireAction::Route(RouteAction { retry_policy: Some(policy), .. })) = &mut route.action {
@@ -218,8 +222,8 @@ pub(crate) fn compact(route: &mut Route) {
 
 /// The route from a sidecar to its own workload.
 ///
-/// The workload may close an idle connection or send a GOAWAY at any time. Istio's retry policy lacks `refused-stream`, so the
-/// streams that race with a GOAWAY get a 503, where a client would have retried them.
+/// The workload may close an idle connection or send a GOAWAY at any time. Istio's retry policy lacks `refused-stream`,
+/// so the streams that race with a GOAWAY get a 503, where a client would have retried them.
 pub(crate) fn to_workload(cluster: String) -> Route {
     let conditions = ["refused-stream", "reset-before-request"].map(str::to_owned).into();
     to_cluster(cluster, &Retry { conditions, avoids_tried_endpoints: false, ..Retry::default() })

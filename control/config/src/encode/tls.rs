@@ -1,6 +1,7 @@
 //! Mutual TLS between workloads, for both sides of a connection.
 //!
-//! - A client checks the SPIFFE ID of the server, not its host name. A server accepts every workload of the trust domain.
+//! - A client checks the SPIFFE ID of the server, not its host name. A server accepts every workload of the trust
+//!   domain.
 //! - Certificates are the proxy's own secrets `default` and `ROOTCA`. They are never in the store.
 
 mod server;
@@ -73,8 +74,9 @@ impl SanPolicy {
 
 /// The upstream TLS context for the traffic of applications, with the proxy's own certificate.
 ///
-/// With that certificate, the control plane port gives out certificates and secrets. An application must not get those through a
-/// `ServiceEntry` for the port. So each connection that could reach the port has the SNI for which it serves only the store.
+/// With that certificate, the control plane port gives out certificates and secrets. An application must not get those
+/// through a `ServiceEntry` for the port. So each connection that could reach the port has the SNI for which it serves
+/// only the store.
 pub(crate) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protocol) -> TransportSocket {
     let mut sni = if accept.accepts_control_plane() { STORE_SNI.to_owned() } else { server_name };
     // The names of a subset and its host can add up to more, and Envoy would reject the cluster.
@@ -283,7 +285,8 @@ fn versions() -> TlsParameters {
     }
 }
 
-/// The same resource for an Envoy that reads its secrets from files in `directory`. It watches the directory for rotations.
+/// The same resource for an Envoy that reads its secrets from files in `directory`. It watches the directory for
+/// rotations.
 pub fn with_secrets_from(directory: &str, resource: &EncodedResource) -> EncodedResource {
     let mut body = resource.body.clone();
     edit(&mut body, |cluster: &mut Cluster| {

@@ -1,6 +1,7 @@
 //! Indexes the addresses of a Kubernetes cluster by their owners: pods, nodes and Services.
 //!
-//! Sidecars use it to recognize a Service by a node port or an external address. It also says which addresses a tenant must not claim.
+//! Sidecars use it to recognize a Service by a node port or an external address. It also says which addresses a tenant
+//! must not claim.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -110,7 +111,8 @@ impl ClusterAddresses {
         self.blocks.from(&block(first)).next().is_some_and(|(next, _)| *next <= block(last))
     }
 
-    /// The CIDR ranges that cover the nodes, the pods and the cluster IPs. They change far less often than the addresses.
+    /// The CIDR ranges that cover the nodes, the pods and the cluster IPs. They change far less often than the
+    /// addresses.
     pub(crate) fn ranges(&self) -> Vec<String> {
         record_read(|| Read::AddressRanges);
         let mut ranges = self.service_ranges.clone();
@@ -131,7 +133,8 @@ impl ClusterAddresses {
         self.pod_subnets.contains_key(&subnet(address)) && !self.node_subnets.contains_key(&subnet(address))
     }
 
-    /// The addresses at which kube-proxy serves Services, besides their cluster IPs. They are written as the hosts of URLs.
+    /// The addresses at which kube-proxy serves Services, besides their cluster IPs. They are written as the hosts of
+    /// URLs.
     pub(crate) fn frontends(&self) -> impl Iterator<Item = String> {
         record_read(|| Read::Frontends);
         let nodes = self.nodes.keys().filter(|_| self.with_node_ports.len() > 0);
@@ -149,7 +152,8 @@ fn subnet(address: IpAddr) -> IpNet {
     IpNet::new_assert(address, if address.is_ipv4() { 24 } else { 64 }).trunc()
 }
 
-/// The smallest prefixes that cover sorted addresses, one for each /16 or /64. A single prefix could span what lies between two Service CIDRs.
+/// The smallest prefixes that cover sorted addresses, one for each /16 or /64. A single prefix could span what lies
+/// between two Service CIDRs.
 fn covering_prefixes(addresses: impl Iterator<Item = IpAddr>) -> Vec<IpNet> {
     let mut prefixes = Vec::<IpNet>::new();
     for address in addresses {

@@ -1,11 +1,12 @@
 //! The Services that span clusters, with the hosts `NAME.NAMESPACE.svc.clusterset.local`. Source: KEP-1645.
 //!
-//! Such a service combines the exports of one name: the local one, and those of the peers. It is never stored. The indexes get it as
-//! a derived resource, which has the spec of a Service and the ID `ServiceImport NAMESPACE/NAME`. So it selects its local workloads as
-//! any Service does, and `encode/endpoints/remote.rs` adds the workloads of the peers.
+//! Such a service combines the exports of one name: the local one, and those of the peers. It is never stored. The
+//! indexes get it as a derived resource, which has the spec of a Service and the ID `ServiceImport NAMESPACE/NAME`. So
+//! it selects its local workloads as any Service does, and `encode/endpoints/remote.rs` adds the workloads of the
+//! peers.
 //!
-//! - It has the ports of all exports. Where exports conflict, the local one wins, and then the peer with the first name. The KEP
-//!   prefers the oldest export, but a peer could claim any age.
+//! - It has the ports of all exports. Where exports conflict, the local one wins, and then the peer with the first
+//!   name. The KEP prefers the oldest export, but a peer could claim any age.
 //! - A local Service takes part only while it is exported.
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -71,7 +72,8 @@ impl<'a> ClustersetService<'a> {
                 spec.ports.push(ServicePort {
                     name: port.name.clone(),
                     port: port.number,
-                    // No port of a workload can have this name, so no local workload serves a port that only peers export.
+                    // No port of a workload can have this name, so no local workload serves a port that only peers
+                    // export.
                     target_port: Some(TargetPort::Name("(remote)".to_owned())),
                     app_protocol: port.protocol.clone(),
                     ..ServicePort::default()

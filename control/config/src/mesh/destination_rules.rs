@@ -101,7 +101,8 @@ impl DestinationRules {
         }
     }
 
-    /// The rules and health checks that apply to `caller` for `host`, whose Service is in namespace `owner`. The oldest first.
+    /// The rules and health checks that apply to `caller` for `host`, whose Service is in namespace `owner`. The oldest
+    /// first.
     pub(crate) fn effective(&self, host: &str, owner: &str, caller: &Caller) -> Vec<Arc<StoredResource>> {
         let is_for_caller =
             |stored: &StoredResource| selector(stored).is_none_or(|wanted| selects(wanted, &caller.labels));

@@ -1,8 +1,9 @@
 //! The east-west gateways of this cluster, and the addresses at which peers reach them.
 //!
 //! - On a host, each gateway registers its own address.
-//! - On Kubernetes, the gateways are the pods behind one Service of the chart. Its annotations have their settings, so adding
-//!   the gateways restarts no server. They also forward the peering streams to the servers, so one load balancer is enough.
+//! - On Kubernetes, the gateways are the pods behind one Service of the chart. Its annotations have their settings, so
+//!   adding the gateways restarts no server. They also forward the peering streams to the servers, so one load balancer
+//!   is enough.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -23,11 +24,13 @@ pub const GATEWAY_SERVICE_ACCOUNT: &str = "east-west-gateway";
 /// The name under which a gateway on a host registers its port.
 pub const GATEWAY_PORT_NAME: &str = "east-west";
 
-/// The namespace of the chart's gateways. The chart cannot own `istio-system`, and no proxy gets a certificate in `meshstore-system`.
+/// The namespace of the chart's gateways. The chart cannot own `istio-system`, and no proxy gets a certificate in
+/// `meshstore-system`.
 pub const POD_NAMESPACE: &str = "meshstore-east-west";
 /// The port of the chart's gateways, and of their load balancer. Source: Istio.
 pub const POD_PORT: u16 = 15_443;
-/// The annotation with the advertised `HOST:PORT`s, separated by commas. If the chart sets none, the syncer takes the load balancer's.
+/// The annotation with the advertised `HOST:PORT`s, separated by commas. If the chart sets none, the syncer takes the
+/// load balancer's.
 pub const ADDRESSES_ANNOTATION: &str = "meshstore.io/advertised-addresses";
 /// The annotation with the chart's value `clusterName`.
 pub const CLUSTER_NAME_ANNOTATION: &str = "meshstore.io/cluster-name";

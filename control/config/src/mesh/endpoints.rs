@@ -1,7 +1,8 @@
 //! The endpoints that `EndpointSlice`s and `Endpoints` list for a Service, as workloads.
 //!
-//! An endpoint that is a pod of the Service's namespace has that pod's identity and labels. A pod of another namespace does not.
-//! Otherwise a tenant could make a shared gateway call any pod with the gateway's identity, as in CVE-2021-25740.
+//! An endpoint that is a pod of the Service's namespace has that pod's identity and labels. A pod of another namespace
+//! does not. Otherwise a tenant could make a shared gateway call any pod with the gateway's identity, as in
+//! CVE-2021-25740.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -81,15 +82,16 @@ pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id, addresses: &Cluster
             let pod = pod_at(address);
             let name = pod.map_or_else(|| format!("{}-{}", id.name, workloads.len()), |pod| pod.id().name.clone());
             let mut entry = entry(service, address, ports, pod.and_then(|pod| pod.spec()));
-            // A dual-stack Service has a slice for each family, and both list the same pods. Pods on their node's network share
-            // their addresses, so the ports count too.
+            // A dual-stack Service has a slice for each family, and both list the same pods. Pods on their node's
+            // network share their addresses, so the ports count too.
             if pod.is_some() && !listed_pods.insert((name.clone(), entry.ports.clone())) {
                 continue;
             }
             entry.labels.extend((!node.is_empty()).then(|| (NODE_LABEL.to_owned(), node.to_owned())));
             let mut resource =
                 Resource::new(Id::new(Kind::WorkloadEntry, &id.namespace, &name), Spec::WorkloadEntry(entry));
-            // The workload has the author of its list, so that confinement knows whether a tenant has chosen the address.
+            // The workload has the author of its list, so that confinement knows whether a tenant has chosen the
+            // address.
             let uid = list.resource.annotations.get(UID_ANNOTATION);
             resource.annotations.extend(uid.map(|uid| (UID_ANNOTATION.to_owned(), uid.clone())));
             let stored = StoredResource::new(resource, list.created, list.modified);

@@ -1,7 +1,8 @@
 //! The service accounts of the mesh's gateways. Sidecars trust what these write into `x-forwarded-client-cert`.
 //!
 //! - A workload can register as a gateway only if an administrator has made its service account one.
-//! - In Kubernetes, any user who may create a pod can run a gateway. Such a gateway is trusted only in its own namespace, unless that is trusted.
+//! - In Kubernetes, any user who may create a pod can run a gateway. Such a gateway is trusted only in its own
+//!   namespace, unless that is trusted.
 
 use std::collections::BTreeMap;
 

@@ -22,7 +22,8 @@ pub(crate) struct HostNames {
     wildcards: OrderedMap<String, usize>,
     /// Keyed by the namespace of the resources, then by host.
     by_namespace: OrderedMap<(String, String), usize>,
-    /// Single IP addresses, each with a host that has it. Also the virtual IPs that sidecars derive from the names of hosts and instances.
+    /// Single IP addresses, each with a host that has it. Also the virtual IPs that sidecars derive from the names of
+    /// hosts and instances.
     addresses: OrderedMap<(String, String), usize>,
 }
 
@@ -91,7 +92,8 @@ impl HostNames {
     }
 
     /// Every name with a dot that may mean a host other than a wildcard. `*.shop` matches one more label, and `10.96.*`
-    /// a CIDR range. So the list does not grow with the number of Services. It has only what is exported to `namespace`.
+    /// a CIDR range. So the list does not grow with the number of Services. It has only what is exported to
+    /// `namespace`.
     pub(crate) fn domains(&self, namespace: &str) -> BTreeSet<&String> {
         record_read(|| Read::Domains);
         let exported = ["*", namespace].into_iter().flat_map(|to| {

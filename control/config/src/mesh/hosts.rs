@@ -160,7 +160,8 @@ impl Host {
     }
 }
 
-/// Merges the service entries of a host into the oldest that each [merges with](Host::merges_with). The oldest comes first.
+/// Merges the service entries of a host into the oldest that each [merges with](Host::merges_with). The oldest comes
+/// first.
 pub(super) fn merge_entries(mut declared: Vec<Arc<Host>>) -> Vec<Arc<Host>> {
     for host in &mut declared {
         if let Some(own) = host.merged.first() {

@@ -59,7 +59,8 @@ impl Mesh {
         let mut changed = snapshot.differences(&before.snapshot);
         changed.extend(clusterset::derived_changes(&changed, &before.snapshot, &snapshot));
         snapshot.apply_visibility(&mut changed);
-        // The `MeshConfig` does not hide the store's Service, because the grants alone decide which namespaces may use it.
+        // The `MeshConfig` does not hide the store's Service, because the grants alone decide which namespaces may use
+        // it.
         store_service::add_derived_change(&mut changed, &before.snapshot, &snapshot);
         let mut mesh = Self { snapshot, route_quota: Arc::default(), ..before.clone() };
         let history = Arc::make_mut(&mut mesh.changes);

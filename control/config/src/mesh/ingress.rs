@@ -1,4 +1,5 @@
-//! Resolves Ingresses: which class has them, which gateway serves that class, and how the Ingresses of one host are merged.
+//! Resolves Ingresses: which class has them, which gateway serves that class, and how the Ingresses of one host are
+//! merged.
 //!
 //! Owns: the meaning of classes, hosts and paths, and the parsing of ingress-nginx's annotations.
 //! Out:  an `IngressHost` for each host. The front end translates it to the model.
@@ -142,7 +143,8 @@ pub(crate) fn has_certificate(snapshot: &Snapshot, secret: &Id) -> bool {
     snapshot.secret(&secret.namespace, &secret.name).is_some_and(|secret| secret.certificate().is_some())
 }
 
-/// What an Ingress attaches to besides the hosts that it claims: the Services of its backends, and `*` for a default backend.
+/// What an Ingress attaches to besides the hosts that it claims: the Services of its backends, and `*` for a default
+/// backend.
 pub(super) fn parents(id: &Id, ingress: &Ingress) -> Vec<Id> {
     let services = ingress.backends().filter_map(|(_, backend)| backend.service.as_ref());
     let services = services.map(|service| Id::new(Kind::Service, &id.namespace, &service.name));

@@ -46,7 +46,8 @@ pub(crate) fn registered_name<'a>(id: &'a Id, workload: &WorkloadEntry) -> &'a s
     name.unwrap_or(&id.name)
 }
 
-/// What a workload's `InstanceName` says. It has the address only if that is verified, and if the Service maps no port to another number.
+/// What a workload's `InstanceName` says. It has the address only if that is verified, and if the Service maps no port
+/// to another number.
 fn spec_for(host: &Host, workload: &WorkloadEntry) -> InstanceName {
     let served = host.ports.iter().filter_map(|port| Some((port.number, port.at(workload)?)));
     let is_direct = served.clone().all(|(number, target)| workload.app_port(target).unwrap_or(target) == number);
@@ -84,7 +85,8 @@ impl Mesh {
             let id = InstanceName::id(instance, host.stored.id());
             let name = Resource::new(id, Spec::InstanceName(spec_for(host, workload)));
             if let Some(stored) = self.snapshot.get(&name.id) {
-                // Workloads of two service accounts may have one name, and would overwrite each other's address forever.
+                // Workloads of two service accounts may have one name, and would overwrite each other's address
+                // forever.
                 let is_namesake = |(id, other): &(Option<&Id>, &WorkloadEntry)| {
                     id.is_some_and(|id| *id != entry.id && registered_name(id, other) == instance)
                 };

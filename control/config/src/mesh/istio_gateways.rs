@@ -1,6 +1,7 @@
 //! Which proxies serve one of Istio's Gateways. Its selector spans namespaces.
 //!
-//! - Any user who may create a pod chooses that pod's labels. So a pod serves another namespace's Gateway only if its own namespace is trusted.
+//! - Any user who may create a pod chooses that pod's labels. So a pod serves another namespace's Gateway only if its
+//!   own namespace is trusted.
 //! - Outside Kubernetes, an administrator has bound the labels of each gateway, so the selector alone decides.
 
 use std::collections::BTreeSet;
@@ -25,7 +26,8 @@ use crate::proxy::Proxy;
 
 /// Whether a gateway proxy gets the servers of one of Istio's Gateways.
 pub(crate) fn serves(snapshot: &Snapshot, proxy: &Proxy, stored: &StoredResource, gateway: &Gateway) -> bool {
-    // A Gateway of the Gateway API, or an `IngressClass`, decides which namespaces its proxies serve. Others are shared, as in Istio.
+    // A Gateway of the Gateway API, or an `IngressClass`, decides which namespaces its proxies serve. Others are
+    // shared, as in Istio.
     let is_managed = [MANAGED_LABEL, GATEWAY_LABEL, CLASS_LABEL].iter().any(|label| proxy.labels.contains_key(*label));
     // The chart's east-west gateway carries the traffic of all namespaces, and serves nothing else.
     let is_east_west = proxy.pod.is_some() && east_west_gateway::listen_address(proxy).is_some();

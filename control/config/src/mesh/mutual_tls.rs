@@ -83,7 +83,8 @@ fn read_of(namespace: &str) -> Read {
 /// The policies that can apply to workloads of one namespace: the current ones, and those that were just replaced.
 pub(crate) type Policies = [Vec<Arc<StoredResource>>; 2];
 
-/// The mode of one port of a workload, which has these labels. `ports` are the numbers by which a policy may name the port.
+/// The mode of one port of a workload, which has these labels. `ports` are the numbers by which a policy may name the
+/// port.
 ///
 /// Clients and the workload's proxy do not receive a new mode at the same time. Between `DISABLE` and `STRICT` the port
 /// is permissive for a moment, so that no connection fails.

@@ -1,6 +1,8 @@
-//! Says which resources a *tenant* has written. A tenant is an editor, or a user of a Kubernetes namespace that is not trusted.
+//! Says which resources a *tenant* has written. A tenant is an editor, or a user of a Kubernetes namespace that is not
+//! trusted.
 //!
-//! The service registry depends on the trust of namespaces. So a change of trust invalidates everything, and these functions record no read for it.
+//! The service registry depends on the trust of namespaces. So a change of trust invalidates everything, and these
+//! functions record no read for it.
 
 use resources::{
     Id, Kind, ROOT_NAMESPACE, Resource, StoredResource, covers, kinds::editor_grant::EditorGrant, visible,
@@ -58,14 +60,16 @@ pub(super) fn trust_changed(snapshot: &Snapshot, before: &Snapshot) -> bool {
     !snapshot.shares(before, [Kind::Namespace]) && !trusted(snapshot).eq(trusted(before))
 }
 
-/// Whether a tenant of another namespace than `owner` may have written the resource: it is untrusted, or its namespace has editors.
+/// Whether a tenant of another namespace than `owner` may have written the resource: it is untrusted, or its namespace
+/// has editors.
 pub(crate) fn is_tenant_of_other(snapshot: &Snapshot, stored: &StoredResource, owner: &str) -> bool {
     let own = &stored.id().namespace;
     is_from_untrusted_namespace(snapshot, stored, owner)
         || own != owner && snapshot.all_in::<EditorGrant>(own).next().is_some()
 }
 
-/// The `exportTo` of a service entry's host that lies in the cluster domain or the clusterset domain, or covers it. `None` if the entry's own, `export_to`, applies.
+/// The `exportTo` of a service entry's host that lies in the cluster domain or the clusterset domain, or covers it.
+/// `None` if the entry's own, `export_to`, applies.
 ///
 /// A pod's resolver tries such names first, as `web.shop.cluster.local` for `web.shop`. No label overrides this, so
 /// that the hosts do not depend on the Namespaces.

@@ -1,4 +1,5 @@
-//! Which namespace owns a host name. A tenant may route a host only if its namespace owns the host, or if the owner shares it.
+//! Which namespace owns a host name. A tenant may route a host only if its namespace owns the host, or if the owner
+//! shares it.
 //!
 //! - The oldest claim wins. A wildcard claims all names below it, so it owns the names that have no older claim.
 //! - A namespace keeps its claim for as long as any of its resources has the host.
@@ -20,7 +21,8 @@ pub(crate) fn claiming_names(host: &str) -> impl Iterator<Item = String> {
     (!host.starts_with('*')).then(|| host.to_owned()).into_iter().chain(wildcards)
 }
 
-/// The key under which the snapshot indexes the resources of one kind that name a host. It lacks a namespace, so no resource has it.
+/// The key under which the snapshot indexes the resources of one kind that name a host. It lacks a namespace, so no
+/// resource has it.
 pub(super) fn host_key(kind: Kind, host: &str) -> Id {
     Id { kind, namespace: String::new(), name: host.to_owned() }
 }

@@ -98,8 +98,8 @@ pub(crate) fn authorization_policies(
 
 /// The URLs of all JWKS that have to be fetched.
 ///
-/// Each has the patterns of the hosts that may have a private address, or `None` if all may. Only the URLs that no one but editors
-/// has written have such a list.
+/// Each has the patterns of the hosts that may have a private address, or `None` if all may. Only the URLs that no one
+/// but editors has written have such a list.
 pub fn jwks_urls(snapshot: &Snapshot) -> BTreeMap<String, Option<Vec<String>>> {
     let mut urls = BTreeMap::new();
     for (stored, policy) in snapshot.all::<RequestAuthentication>() {

@@ -41,8 +41,8 @@ impl<'a> AppliedSettings<'a> {
         self.0.iter().rev().copied().find_map(field)
     }
 
-    /// The number of proxies that a sidecar trusts. Settings for a whole namespace or mesh set it only for gateways, since any
-    /// caller of such a sidecar can spoof its address.
+    /// The number of proxies that a sidecar trusts. Settings for a whole namespace or mesh set it only for gateways,
+    /// since any caller of such a sidecar can spoof its address.
     pub(crate) fn trusted_proxies_of_sidecar(&self) -> u32 {
         self.get(|one| one.connection.as_ref()?.num_trusted_proxies.filter(|_| selects_workloads(one))).unwrap_or(0)
     }

@@ -2,9 +2,10 @@
 //! configuration, and whether that has changed since.
 //!
 //! Owns: the read set of the running computation, one for each thread.
-//! In:   [`record_read`], which all lookups of [`Snapshot`](super::Snapshot), [`ServiceRegistry`](super::ServiceRegistry) and the other indexes call.
-//! Out:  [`recording`], which returns a result together with its [`ReadSet`]; [`Changes`], which says whether it is still
-//!       current.
+//! In:   [`record_read`], which all lookups of [`Snapshot`](super::Snapshot),
+//!       [`ServiceRegistry`](super::ServiceRegistry) and the other indexes call.
+//! Out:  [`recording`], which returns a result together with its [`ReadSet`]; [`Changes`], which says whether it is
+//!       still current.
 //!
 //! - That way, nothing has to declare what it depends on, and no dependency can be forgotten.
 //! - Looking up a name that does not exist is a read too, so creating that name invalidates the result.
@@ -57,7 +58,8 @@ pub(crate) enum Read {
     Clusters(String),
     /// A host by its FQDN, with its destination rules and virtual services.
     Host(String),
-    /// The workloads of a host. They change far more often than the rest, and only the route of a canary Ingress depends on them.
+    /// The workloads of a host. They change far more often than the rest, and only the route of a canary Ingress
+    /// depends on them.
     Workloads(String),
     /// Which domains have hosts.
     Domains,
@@ -83,8 +85,8 @@ pub(crate) enum Read {
     VirtualIp(String),
     /// The services that select workloads of a namespace by a label.
     Selector { namespace: String, label: String, value: String },
-    /// A resource with a route or a script that is closed for the client. Like [`Self::Clusters`], it never changes. It is
-    /// recorded as a read so that it passes through all caches. It sorts last.
+    /// A resource with a route or a script that is closed for the client. Like [`Self::Clusters`], it never changes. It
+    /// is recorded as a read so that it passes through all caches. It sorts last.
     Unenforced(String),
 }
 

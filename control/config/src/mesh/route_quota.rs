@@ -1,4 +1,5 @@
-//! The index of what the routes of tenants cost, and of the resources beyond the quota. The stage `confine` keeps it current.
+//! The index of what the routes of tenants cost, and of the resources beyond the quota. The stage `confine` keeps it
+//! current.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -13,7 +14,8 @@ use super::{ByAge, OrderedMap, Read, ReadSet, record_read};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RouteQuota {
     pub(crate) namespaces: OrderedMap<String, NamespaceRoutes>,
-    /// The resources whose measurements have read each part of the configuration. `None` is only the lower bound of a search.
+    /// The resources whose measurements have read each part of the configuration. `None` is only the lower bound of a
+    /// search.
     pub(crate) readers: OrderedMap<(Read, Option<Id>), ()>,
 }
 

@@ -1,6 +1,7 @@
 //! The service registry: the hosts of the mesh with their ports and workloads.
 //!
-//! - A change of the configuration replaces the hosts that it affects. All others are shared with the earlier service registry.
+//! - A change of the configuration replaces the hosts that it affects. All others are shared with the earlier service
+//!   registry.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -104,9 +105,9 @@ impl Host {
         self.is_by_tenant && self.namespace() != namespace
     }
 
-    /// Whether a proxy of `namespace` must check the addresses of the host, because a tenant of another namespace has chosen them.
-    /// A sidecar needs no check to resolve the very name that its workload has called. It also follows a Service's
-    /// `EndpointSlice`s wherever kube-proxy would: those of `default/kubernetes` list nodes.
+    /// Whether a proxy of `namespace` must check the addresses of the host, because a tenant of another namespace has
+    /// chosen them. A sidecar needs no check to resolve the very name that its workload has called. It also follows a
+    /// Service's `EndpointSlice`s wherever kube-proxy would: those of `default/kubernetes` list nodes.
     pub(crate) fn has_address_limits(&self, namespace: &str, is_gateway: bool) -> bool {
         let has_endpoints = |entry: &ServiceEntry| !entry.endpoints.is_empty() || entry.workload_selector.is_some();
         let selects_written = || {
@@ -258,7 +259,8 @@ impl Host {
 /// All hosts of a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServiceRegistry {
-    /// By name. Several namespaces may declare the same host. A Service or an import comes first, then the oldest service entry.
+    /// By name. Several namespaces may declare the same host. A Service or an import comes first, then the oldest
+    /// service entry.
     hosts: OrderedMap<String, Vec<Arc<Host>>>,
     /// The names of the hosts that select workloads.
     selecting: OrderedMap<SelectorKey, ()>,
@@ -506,8 +508,8 @@ impl ServiceRegistry {
         self.hosts.keys().map(String::as_str)
     }
 
-    /// The host that the FQDN `name` means in the namespace `client_namespace`: the one that the namespace declares itself, else
-    /// the first one that is visible to it.
+    /// The host that the FQDN `name` means in the namespace `client_namespace`: the one that the namespace declares
+    /// itself, else the first one that is visible to it.
     pub(crate) fn find(&self, name: &str, client_namespace: &str) -> Option<&Arc<Host>> {
         record_read(|| Read::Host(name.to_owned()));
         self.first_visible(self.hosts.get(name)?, client_namespace)
@@ -527,7 +529,8 @@ impl ServiceRegistry {
         .last()
     }
 
-    /// Whether the callers of an alias are sent to its target. Otherwise their proxies resolve the external name by DNS.
+    /// Whether the callers of an alias are sent to its target. Otherwise their proxies resolve the external name by
+    /// DNS.
     fn may_follow(&self, alias: &Host, target: &Host, client_namespace: &str) -> bool {
         let is_granted = || {
             record_read(|| Read::KindIn(Kind::ReferenceGrant, target.namespace().to_owned()));
@@ -552,8 +555,8 @@ impl ServiceRegistry {
         visible().find(|host| host.namespace() == client_namespace).or_else(|| visible().find(|host| may_declare(host)))
     }
 
-    /// The namespace that owns a name for the callers in `client_namespace`. A Service belongs to its namespace. An external host
-    /// belongs to the callers' own `ServiceEntry`, or else to the oldest that they see.
+    /// The namespace that owns a name for the callers in `client_namespace`. A Service belongs to its namespace. An
+    /// external host belongs to the callers' own `ServiceEntry`, or else to the oldest that they see.
     pub(crate) fn owner(&self, name: &str, client_namespace: &str) -> Option<&str> {
         record_read(|| Read::Host(name.to_owned()));
         let claims = claiming_names(name).filter_map(|name| self.hosts.get(&name)).flatten();
@@ -593,8 +596,8 @@ impl ServiceRegistry {
         self.hosts.values().flatten()
     }
 
-    /// The hosts that select workloads of `namespace` with these labels, ordered by name. A clusterset host would only repeat
-    /// its Service, and is left out.
+    /// The hosts that select workloads of `namespace` with these labels, ordered by name. A clusterset host would only
+    /// repeat its Service, and is left out.
     pub(crate) fn serving(&self, namespace: &str, labels: &BTreeMap<String, String>) -> Vec<&Arc<Host>> {
         let names = labels.iter().flat_map(|(label, value)| {
             record_read(|| Read::Selector {

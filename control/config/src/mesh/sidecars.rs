@@ -60,8 +60,8 @@ impl<'a> SidecarScope<'a> {
         }))
     }
 
-    /// Whether the sidecar imports a port of `host` from a resource of the namespace `owner`. A listener for the port has
-    /// precedence over those for all ports.
+    /// Whether the sidecar imports a port of `host` from a resource of the namespace `owner`. A listener for the port
+    /// has precedence over those for all ports.
     pub(crate) fn imports(self, owner: &str, host: &str, port: u16) -> bool {
         let wanted = Some(port).filter(|port| self.egress.iter().any(|listener| listener.only_port() == Some(*port)));
         let mut listeners = self.egress.iter().filter(|listener| listener.only_port() == wanted);

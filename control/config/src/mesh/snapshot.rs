@@ -76,7 +76,8 @@ impl Snapshot {
         }
     }
 
-    /// Adds or replaces what the store holds under a key. An unreadable resource fails closed: see [`Record::substitute`].
+    /// Adds or replaces what the store holds under a key. An unreadable resource fails closed: see
+    /// [`Record::substitute`].
     pub fn load(&mut self, record: Record) {
         let Err(unreadable) = &record.content else {
             return record.into_stored().into_iter().for_each(|stored| self.replace(stored));
@@ -224,8 +225,9 @@ impl Snapshot {
         self.get(&Id::new(Kind::Secret, namespace, name))?.spec()
     }
 
-    /// The local export with the namespace and name of `id`, and the imports of that name with their peers. The export's `to` limits
-    /// those peers. They all count as a part of `host`, so that a change of one recompiles only the hosts of its name.
+    /// The local export with the namespace and name of `id`, and the imports of that name with their peers. The
+    /// export's `to` limits those peers. They all count as a part of `host`, so that a change of one recompiles only
+    /// the hosts of its name.
     pub(crate) fn exports_of(&self, id: &Id, host: &str) -> (Option<&ServiceExport>, Vec<(&str, &ServiceImport)>) {
         record_read(|| Read::Host(host.to_owned()));
         let exports = self.kinds.get(&Kind::ServiceExport);

@@ -1,11 +1,12 @@
 //! The Service `store.meshstore-system`, by which applications call the store.
 //!
-//! It is never stored. The indexes get it as a derived resource while a `StoreGrant` exists. Its endpoints are the control plane ports
-//! of the members, which register themselves as workloads.
+//! It is never stored. The indexes get it as a derived resource while a `StoreGrant` exists. Its endpoints are the
+//! control plane ports of the members, which register themselves as workloads.
 //!
-//! - No resource changes its TLS settings. The SNI limits a connection to etcd's API. With another SNI, an application could call
-//!   the CA with its proxy's certificate.
-//! - It selects only registered workloads. No proxy gets a certificate in its namespace, so only members can register there.
+//! - No resource changes its TLS settings. The SNI limits a connection to etcd's API. With another SNI, an application
+//!   could call the CA with its proxy's certificate.
+//! - It selects only registered workloads. No proxy gets a certificate in its namespace, so only members can register
+//!   there.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -36,7 +37,8 @@ pub fn exists(snapshot: &Snapshot) -> bool {
     snapshot.all_in::<StoreGrant>(ROOT_NAMESPACE).next().is_some()
 }
 
-/// The workload that the member with this ID registers. `host` and `port` are the advertised address of its control plane port.
+/// The workload that the member with this ID registers. `host` and `port` are the advertised address of its control
+/// plane port.
 pub fn member_entry(member: &str, host: &str, port: u16) -> Resource {
     let service_account = ServiceAccount::server().as_str().to_owned();
     let id = Id::new(Kind::WorkloadEntry, SYSTEM_NAMESPACE, &format!("{STORE_SERVICE}-{member}.{service_account}"));
@@ -59,8 +61,8 @@ pub(super) fn add_derived_change(changed: &mut Vec<ChangedResource>, before: &Sn
     }
 }
 
-/// The host as its cluster is compiled. If a member advertises a DNS name, proxies resolve it, because the member itself may get
-/// another address for its own name, such as a loopback address.
+/// The host as its cluster is compiled. If a member advertises a DNS name, proxies resolve it, because the member
+/// itself may get another address for its own name, such as a loopback address.
 pub(crate) fn with_resolution(host: &Host) -> Host {
     let has_only_ips = host.endpoints().iter().all(|(_, member)| member.has_ip());
     Host { resolution: if has_only_ips { Resolution::Static } else { Resolution::Dns }, ..host.clone() }

@@ -34,7 +34,8 @@ pub(crate) fn telemetry_of<'a>(
     all.sort_by_key(|&(stored, _)| stored.age());
     let oldest = |owner: &str, is_namespace_wide: bool| {
         let mut found = all.iter().filter(|(stored, telemetry)| {
-            // Of the narrower resources in the root namespace, only those for a `GatewayClass` apply in other namespaces.
+            // Of the narrower resources in the root namespace, only those for a `GatewayClass` apply in other
+            // namespaces.
             let is_in_scope = owner == namespace || telemetry.labels().is_none();
             stored.id().namespace == owner
                 && telemetry.is_namespace_wide() == is_namespace_wide

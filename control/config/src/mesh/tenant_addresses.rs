@@ -1,7 +1,9 @@
 //! Decides at which addresses the proxies of other namespaces call a tenant's host.
 //!
-//! - The control plane drops the literal addresses that are refused, for all clients. The proxy checks those that DNS returns.
-//! - Only an address that a tenant has written is dropped. A selected pod stays, also on its node's network, and so does a registered workload.
+//! - The control plane drops the literal addresses that are refused, for all clients. The proxy checks those that DNS
+//!   returns.
+//! - Only an address that a tenant has written is dropped. A selected pod stays, also on its node's network, and so
+//!   does a registered workload.
 
 use std::{collections::BTreeSet, net::IpAddr, ptr};
 
@@ -34,7 +36,8 @@ impl<'a> TenantAddresses<'a> {
             let entry = stored.spec::<ServiceEntry>().filter(|_| is_by_tenant(&mesh.snapshot, stored));
             let written =
                 workloads.iter().chain(listed).filter(|one| !one.is_by_workload && is_by_tenant(&mesh.snapshot, one));
-            // Admission keeps the labels of a pod from a `WorkloadEntry`. An inline endpoint can have them, so they do not count there.
+            // Admission keeps the labels of a pod from a `WorkloadEntry`. An inline endpoint can have them, so they do
+            // not count there.
             let chosen = written.filter_map(|one| one.spec::<WorkloadEntry>()).filter(|one| !one.is_pod());
             let chosen = chosen.chain(entry.into_iter().flat_map(|entry| &entry.endpoints));
             dropped.extend(
@@ -49,7 +52,8 @@ impl<'a> TenantAddresses<'a> {
         !self.dropped.contains(&ptr::from_ref(endpoint))
     }
 
-    /// The limits of a cluster that resolves names. The exceptions are the pods and Services that the host names and may call.
+    /// The limits of a cluster that resolves names. The exceptions are the pods and Services that the host names and
+    /// may call.
     pub(crate) fn limits(&self) -> AddressLimits {
         let Self { mesh, host, .. } = *self;
         let endpoints = host.endpoints().into_iter().map(|(_, endpoint)| endpoint.address.as_str());

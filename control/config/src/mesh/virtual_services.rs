@@ -49,8 +49,8 @@ impl VirtualServices {
         self.source_labels.keys()
     }
 
-    /// The virtual service that applies to sidecars in the namespace `client_namespace` for `host`: the one with the most specific host, and
-    /// of several the oldest. `applies` filters the candidates.
+    /// The virtual service that applies to sidecars in the namespace `client_namespace` for `host`: the one with the
+    /// most specific host, and of several the oldest. `applies` filters the candidates.
     pub(crate) fn best_match<'a>(
         &'a self,
         host: &str,
@@ -69,8 +69,8 @@ impl VirtualServices {
         })
     }
 
-    /// The virtual services at `gateway` that are visible to `client_namespace`, and that have exactly `host` among their hosts.
-    /// The oldest first.
+    /// The virtual services at `gateway` that are visible to `client_namespace`, and that have exactly `host` among
+    /// their hosts. The oldest first.
     pub(crate) fn for_host(&self, host: &str, gateway: &str, client_namespace: &str) -> Vec<BoundVirtualService<'_>> {
         self.of_host(host).iter().filter_map(|stored| bind(stored, gateway, client_namespace)).collect()
     }

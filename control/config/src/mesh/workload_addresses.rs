@@ -1,7 +1,7 @@
 //! Indexes the workloads with a sidecar by their addresses, which are written as the hosts of URLs.
 //!
-//! A workload may claim any unverified address. So those count only in its own namespace, whose sidecars alone get their ranges.
-//! The same holds for the address of an `InstanceName`.
+//! A workload may claim any unverified address. So those count only in its own namespace, whose sidecars alone get
+//! their ranges. The same holds for the address of an `InstanceName`.
 
 use std::{
     collections::BTreeSet,
@@ -130,13 +130,15 @@ impl WorkloadAddresses {
     }
 }
 
-/// Hosts share their network with servers outside the mesh, whose first call also needs the control plane. So their ranges are narrow.
+/// Hosts share their network with servers outside the mesh, whose first call also needs the control plane. So their
+/// ranges are narrow.
 fn host_range(address: Ipv4Addr) -> String {
     let [first, second, third, _] = address.octets();
     format!("{first}.{second}.{third}.*")
 }
 
-/// The addresses of a workload, if it has a sidecar. Only a pod's IPv6 address counts, because an instance on an IPv6 host has a virtual IP.
+/// The addresses of a workload, if it has a sidecar. Only a pod's IPv6 address counts, because an instance on an IPv6
+/// host has a virtual IP.
 fn addresses_of(entry: &WorkloadEntry) -> impl Iterator<Item = IpAddr> {
     let has_sidecar = entry.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == "istio");
     entry.ips().filter(move |ip| has_sidecar && (entry.is_pod() || (ip.is_ipv4() && !ip.is_loopback())))

@@ -24,7 +24,8 @@ pub(crate) fn with_return_url(format: &str, parameter: &str) -> String {
     format!("{format}{separator}{parameter}=%REQ(:scheme)%://%REQ(:authority)%%REQ(:path)%")
 }
 
-/// Matches an origin that may have wildcards. Browsers write an origin in lower case, and without the default port of its scheme.
+/// Matches an origin that may have wildcards. Browsers write an origin in lower case, and without the default port of
+/// its scheme.
 pub(super) fn origin_match(origin: &str) -> StringMatch {
     let origin = origin.to_ascii_lowercase();
     let default_port = if origin.starts_with("https:") { ":443" } else { ":80" };

@@ -19,8 +19,8 @@ use filters::Filters;
 pub(crate) use filters::{external_auth, session_persistence};
 pub(crate) use matches::Precedence;
 
-/// The quota measures a route before validation has limited a rule's backends and filters to 16. Each of them may copy the rule's
-/// headers. So a rule with a much longer list counts as too large, and is not built.
+/// The quota measures a route before validation has limited a rule's backends and filters to 16. Each of them may copy
+/// the rule's headers. So a rule with a much longer list counts as too large, and is not built.
 const MEASURED_LIST_MAX: usize = 32;
 
 /// One route at one listener of a Gateway, or at one port of a Service.
@@ -86,8 +86,8 @@ impl<'a> Translation<'a> {
         let mut policies = timing(rule, &source);
         policies.extend(rule.session_persistence.map(|spec| session_persistence(spec, &source, id, &name)));
 
-        // The filters of a backend override the filters of its rule, but in the model the route has the last word. So if any
-        // backend has filters, each backend gets the rule's filters together with its own.
+        // The filters of a backend override the filters of its rule, but in the model the route has the last word. So
+        // if any backend has filters, each backend gets the rule's filters together with its own.
         let mut of_route = self.filters(Filters::default(), rule.filters, &source, errors);
         let has_backend_filters = rule.backends.iter().any(|backend| backend.weight > 0 && !backend.filters.is_empty());
         let inherited = if has_backend_filters { std::mem::take(&mut of_route) } else { Filters::default() };
@@ -165,8 +165,8 @@ impl<'a> Translation<'a> {
 
     /// Omits the scheme's default port from a route's redirects, as the specification demands.
     ///
-    /// A redirect can replace the port of the request's host, but cannot remove that port. So the requests that name a port keep a
-    /// copy of the route, which names the default port.
+    /// A redirect can replace the port of the request's host, but cannot remove that port. So the requests that name a
+    /// port keep a copy of the route, which names the default port.
     fn without_default_ports(&self, mut route: HttpRoute) -> Vec<HttpRoute> {
         let has_default_port = |redirect: &&mut Redirect| {
             let named = [Scheme::Http, Scheme::Https].into_iter().find(|scheme| scheme.name() == redirect.scheme);
@@ -231,7 +231,8 @@ fn timing(api::Rule { timeouts, retry, .. }: &api::Rule<'_>, source: &Source) ->
         backoff: spec.backoff.map(|backoff| backoff.0),
         ..Retry::default()
     });
-    // Without retries, at most one attempt reaches a backend. So the timeout of that attempt is the timeout of the request.
+    // Without retries, at most one attempt reaches a backend. So the timeout of that attempt is the timeout of the
+    // request.
     let has_retries = retry.as_ref().is_some_and(|retry| retry.retries_max > 0);
     let timeout = of_attempt.filter(|_| !has_retries).or(timeouts.request);
     let timeout = timeout.map(|timeout| Policy::new(source.at("timeouts"), PolicyKind::Timeout(timeout.0)));

@@ -1,7 +1,8 @@
-//! The front end for Ingress. It translates all Ingresses of a host together, because their paths are ordered among each other.
+//! The front end for Ingress. It translates all Ingresses of a host together, because their paths are ordered among
+//! each other.
 //!
-//! This file has what Kubernetes specifies. [`nginx`] adds what ingress-nginx does with a request, and [`access`] adds which clients
-//! it lets in.
+//! This file has what Kubernetes specifies. [`nginx`] adds what ingress-nginx does with a request, and [`access`] adds
+//! which clients it lets in.
 
 pub(crate) mod access;
 mod client_rules;
@@ -76,8 +77,8 @@ impl Translation<'_> {
         routes
     }
 
-    /// The route of TLS that the backend terminates. `None` if the gateway terminates the host's TLS, which it also does to respond
-    /// that a route is closed.
+    /// The route of TLS that the backend terminates. `None` if the gateway terminates the host's TLS, which it also
+    /// does to respond that a route is closed.
     pub(crate) fn passthrough(self) -> Option<TcpRoute> {
         let location = self.host.passthrough().filter(|location| self.access_policies(location).is_ok())?;
         let server_names = vec![self.host.name.to_owned()];
@@ -100,7 +101,8 @@ impl Translation<'_> {
     fn routes_without_snippets(self, location: &Location<'_>) -> Vec<HttpRoute> {
         let mut route = self.route(location);
         let mut routes = if self.host.class.dialect == Dialect::Nginx {
-            // nginx redirects before it checks access. But an invalid expression has a wider match, which only a closed route may have.
+            // nginx redirects before it checks access. But an invalid expression has a wider match, which only a closed
+            // route may have.
             if let Some(mut redirect) =
                 self.own_redirect(location, &route).filter(|_| access::check_regex(location).is_ok())
             {
@@ -158,7 +160,8 @@ impl Translation<'_> {
         }
     }
 
-    /// The source of a setting: an annotation of the Ingress, or else the `ConfigMap` of its class, or else the compiler's default.
+    /// The source of a setting: an annotation of the Ingress, or else the `ConfigMap` of its class, or else the
+    /// compiler's default.
     fn source(self, ingress: ServedIngress<'_>, setting: &str) -> Source {
         match ingress.annotations.as_written(setting) {
             Some(_) => source_of(ingress.stored.id()).at(Annotations::field(setting)),
@@ -170,7 +173,8 @@ impl Translation<'_> {
         self.host.class.parameters().map(|id| source_of(&id).at("data")).unwrap_or_default()
     }
 
-    /// A policy for each kind that is present. Its source is the first of its settings that the Ingress has as an annotation.
+    /// A policy for each kind that is present. Its source is the first of its settings that the Ingress has as an
+    /// annotation.
     fn policies<const N: usize>(
         self,
         ingress: ServedIngress<'_>,
@@ -197,7 +201,8 @@ fn path(location: &Location<'_>) -> PathMatch {
         PathKind::Characters => PathMatch::Prefix(path),
         PathKind::Default => PathMatch::Any,
         PathKind::Regex if access::check_regex(location).is_ok() => PathMatch::Regex(location.regex()),
-        // The route is closed. It matches at least what the expression would, so that no open route gets those requests.
+        // The route is closed. It matches at least what the expression would, so that no open route gets those
+        // requests.
         PathKind::Regex => {
             let end = path.find(|c: char| !c.is_ascii_alphanumeric() && !"/-_".contains(c)).unwrap_or(path.len());
             let end = if has_alternatives(&path) { 0 } else { end };

@@ -1,6 +1,7 @@
 //! The front end for Istio's `VirtualService`.
 //!
-//! As in Istio, a destination that does not exist closes nothing. Its cluster is missing, so its requests get status 503.
+//! As in Istio, a destination that does not exist closes nothing. Its cluster is missing, so its requests get status
+//! 503.
 
 mod delegation;
 mod matches;
@@ -158,7 +159,8 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// Resolves a destination in the namespace of `source`. Without a port, it has the host's only port, or else `called_port`.
+/// Resolves a destination in the namespace of `source`. Without a port, it has the host's only port, or else
+/// `called_port`.
 pub(crate) fn destination(
     Resolver { snapshot, registry, .. }: Resolver<'_>,
     spec: &api::Destination,

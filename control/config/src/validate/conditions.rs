@@ -1,8 +1,9 @@
 //! The conditions in the `status` of stored resources.
 //!
 //! - They are computed when they are read, so they are always those of the current revision, and cost no write.
-//! - Gateway API kinds have the status that their standard defines. An `AcmeCertificate` has `Ready`. All others have `Accepted` and `ResolvedRefs`,
-//!   a `Rollout` also `Promoted`, and a security policy from Kubernetes also `Enforced`. For exports, see [`super::export_conditions`].
+//! - Gateway API kinds have the status that their standard defines. An `AcmeCertificate` has `Ready`. All others have
+//!   `Accepted` and `ResolvedRefs`, a `Rollout` also `Promoted`, and a security policy from Kubernetes also `Enforced`.
+//!   For exports, see [`super::export_conditions`].
 
 use std::{cell::RefCell, collections::HashMap};
 
@@ -30,7 +31,8 @@ use crate::{
     translate::{Translator, field_error},
 };
 
-/// Computes the status of resources of one configuration. The cost depends on their number, not on the size of the mesh.
+/// Computes the status of resources of one configuration. The cost depends on their number, not on the size of the
+/// mesh.
 pub struct Conditions<'a> {
     compiled: &'a CompiledMesh,
     translator: Translator<'a>,
@@ -131,8 +133,8 @@ impl<'a> Conditions<'a> {
         scope.has_targets() && found.unresolved.len() == scope.targets().count()
     }
 
-    /// The condition `Enforced` of a security policy: whether a workload that it applies to has a proxy. Only Kubernetes reports the
-    /// workloads that have none.
+    /// The condition `Enforced` of a security policy: whether a workload that it applies to has a proxy. Only
+    /// Kubernetes reports the workloads that have none.
     fn enforced(&self, id: &Id, generation: i64) -> Option<Value> {
         let snapshot = &self.compiled.snapshot;
         let is_policy =

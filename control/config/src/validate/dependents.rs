@@ -1,6 +1,7 @@
 //! Finds the checks of references that a change can affect.
 //!
-//! - What each check reads is [recorded](recording). A check whose reads did not change has the same result, and is not run.
+//! - What each check reads is [recorded](recording). A check whose reads did not change has the same result, and is not
+//!   run.
 
 use std::collections::BTreeSet;
 

@@ -28,7 +28,8 @@ fn blocks(document: &str) -> Vec<(&str, String)> {
     blocks
 }
 
-/// `yaml`, or `yaml` and the name of a file. Prometheus' configuration, an OpenAPI document and the chart's values are no resources.
+/// `yaml`, or `yaml` and the name of a file. Prometheus' configuration, an OpenAPI document and the chart's values are
+/// no resources.
 fn is_example(info: &str) -> bool {
     info == "yaml"
         || info

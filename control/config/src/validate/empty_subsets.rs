@@ -99,7 +99,8 @@ fn routed(id: &Id, mesh: &Mesh) -> Vec<FieldError> {
     found
 }
 
-/// A host without any endpoints gets no warning: its workloads are just not started yet. Nor does one whose instances may be in another cluster.
+/// A host without any endpoints gets no warning: its workloads are just not started yet. Nor does one whose instances
+/// may be in another cluster.
 fn if_empty(id: &Id, field: &str, subset: &Subset, host: &Host, mesh: &Mesh) -> Option<FieldError> {
     if !imports(&mesh.snapshot, host).is_empty() {
         return None;

@@ -81,8 +81,8 @@ impl<'a> StatusBuilder<'a> {
         json!({ "parents": parents.collect::<Vec<_>>() })
     }
 
-    /// The ancestors of a policy are the Gateways with a route to its Service. Without one only sidecars apply it, and the
-    /// Service is the ancestor.
+    /// The ancestors of a policy are the Gateways with a route to its Service. Without one only sidecars apply it, and
+    /// the Service is the ancestor.
     fn policy(&mut self, policy: &BackendTlsPolicy) -> Value {
         let id = self.stored.id();
         let ca_certificates = policy_ca_certificates(policy, id, self.resolver.snapshot);
@@ -158,7 +158,8 @@ impl<'a> StatusBuilder<'a> {
         json!({ "addresses": addresses, "conditions": conditions, "listeners": listeners, "attachedListenerSets": sets.len() })
     }
 
-    /// `Accepted` and `Programmed`, which are true if one listener is programmed. `not_programmed` is the reason if none is.
+    /// `Accepted` and `Programmed`, which are true if one listener is programmed. `not_programmed` is the reason if
+    /// none is.
     fn summary(&self, listeners: &[&DeclaredListener<'a>], not_programmed: &'static str) -> Vec<Value> {
         let invalid = listeners.iter().filter(|listener| self.resolver.programmed(listener).is_err());
         let invalid: Vec<_> = invalid.map(|listener| listener.spec.name.as_str()).collect();

@@ -1,4 +1,5 @@
-//! Warns of a change after which the mesh accepts plaintext, because another mesh-wide `PeerAuthentication` applies, or none.
+//! Warns of a change after which the mesh accepts plaintext, because another mesh-wide `PeerAuthentication` applies, or
+//! none.
 
 use resources::{
     FieldError, ROOT_NAMESPACE, StoredResource,

@@ -1,6 +1,8 @@
-//! Warns of a `DestinationRule` that turns off mTLS towards workloads whose `PeerAuthentication` is `STRICT`, since all its calls fail.
+//! Warns of a `DestinationRule` that turns off mTLS towards workloads whose `PeerAuthentication` is `STRICT`, since all
+//! its calls fail.
 //!
-//! Source: Istio's `MTLSPolicyConflict`. Like [`empty_subsets`](super::empty_subsets), it does not run when a workload starts.
+//! Source: Istio's `MTLSPolicyConflict`. Like [`empty_subsets`](super::empty_subsets), it does not run when a workload
+//! starts.
 
 use std::collections::BTreeSet;
 

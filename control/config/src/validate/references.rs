@@ -54,8 +54,8 @@ impl Mesh {
     }
 }
 
-/// Whether a hint about the resource `id` may offer a name from `namespace`. The readers of a resource may see no other namespace,
-/// and a condition or an event does not know its reader. So the rule depends only on the resource.
+/// Whether a hint about the resource `id` may offer a name from `namespace`. The readers of a resource may see no other
+/// namespace, and a condition or an event does not know its reader. So the rule depends only on the resource.
 fn may_suggest(id: &Id, namespace: &str) -> bool {
     id.namespace == namespace
 }
@@ -166,8 +166,8 @@ fn check_kind(kind: Kind, mesh: &Mesh, trust_domain: &TrustDomain, references: &
 pub(crate) struct References {
     /// Resources that contradict each other. No later resource can repair that, so the mesh API rejects the change.
     pub(super) conflicts: Vec<FieldError>,
-    /// Resources without effect while an older one has their host or port. A renamed resource is in this state until the tool
-    /// that has applied it deletes the old one, so they count as unresolved.
+    /// Resources without effect while an older one has their host or port. A renamed resource is in this state until
+    /// the tool that has applied it deletes the old one, so they count as unresolved.
     pub(super) shadowed: Vec<FieldError>,
     /// References to something that is missing. It may be applied later, since tools apply and delete in any order.
     pub(super) unresolved: Vec<FieldError>,

@@ -1,7 +1,7 @@
 //! Rejects a server that conflicts with a Gateway of an unrelated selector, if a running proxy has the labels of both.
 //!
-//! Otherwise a change of the older Gateway could displace the servers of a newer one. This runs only for the resources of a
-//! change: as a check of references, it would reject the registration of that proxy.
+//! Otherwise a change of the older Gateway could displace the servers of a newer one. This runs only for the resources
+//! of a change: as a check of references, it would reject the registration of that proxy.
 
 use resources::{
     Code, FieldError, Resource, Typed,

@@ -1,6 +1,7 @@
 //! Warns of a security policy whose selector matches no workload, since a typo there leaves a workload unprotected.
 //!
-//! Source: Istio's `NoMatchingWorkloadsFound`. Like [`empty_subsets`](super::empty_subsets), it runs only for the resources of a change.
+//! Source: Istio's `NoMatchingWorkloadsFound`. Like [`empty_subsets`](super::empty_subsets), it runs only for the
+//! resources of a change.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +64,8 @@ pub(super) fn warning(resource: &Resource, snapshot: &Snapshot) -> Option<FieldE
     })
 }
 
-/// Whether a script is meant for a gateway, by its targets or by the labels of a Gateway, and matches only inbound requests.
+/// Whether a script is meant for a gateway, by its targets or by the labels of a Gateway, and matches only inbound
+/// requests.
 fn misses_its_gateway(extension: &TrafficExtension, snapshot: &Snapshot) -> bool {
     let scope = extension.scope();
     let is_of_gateway = |(key, value): (&String, &String)| {

@@ -110,8 +110,8 @@ fn as_envoy(node: &Node) -> Node {
     Node { user_agent_name: "envoy".to_owned(), extensions: vec![filter_chain], ..node.clone() }
 }
 
-/// The outbound routes of an Envoy sidecar have no metadata, and a short name for their retry predicate. Each snapshot would
-/// repeat that. So a virtual host that differs in nothing else is replaced by that of the built-in proxy.
+/// The outbound routes of an Envoy sidecar have no metadata, and a short name for their retry predicate. Each snapshot
+/// would repeat that. So a virtual host that differs in nothing else is replaced by that of the built-in proxy.
 fn without_compaction(mut envoy: Xds, built_in: &Xds) -> Xds {
     for (label, host) in envoy.iter_mut().filter(|(label, _)| label.starts_with("rds http_proxy ")) {
         let text = host.to_string();

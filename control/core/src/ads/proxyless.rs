@@ -1,7 +1,7 @@
 //! The part of an xDS stream that is specific to proxyless gRPC.
 //!
-//! The stream compiles the configuration of an on-demand sidecar, whose hosts and ports are the listeners that gRPC subscribes to.
-//! The session gets its translation.
+//! The stream compiles the configuration of an on-demand sidecar, whose hosts and ports are the listeners that gRPC
+//! subscribes to. The session gets its translation.
 
 use config::{CompiledMesh, Proxy, ProxyConfig, ResourceType};
 use proxyless::Translator;

@@ -1,7 +1,7 @@
 //! Keeps the clusters that a proxy may still use after its configuration has stopped referring to them.
 //!
-//! - Envoy looks up a cluster for each retry, and for each `ext_authz` check of a draining connection. Without the cluster, such
-//!   a request fails, or passes unchecked.
+//! - Envoy looks up a cluster for each retry, and for each `ext_authz` check of a draining connection. Without the
+//!   cluster, such a request fails, or passes unchecked.
 //! - A proxy that has rejected its listeners or routes keeps using its old ones.
 //! - The clusters of a deleted host are not retained.
 
@@ -37,8 +37,8 @@ impl RetainedHosts {
         self.draining.extend(hosts.into_iter().map(|host| (host, Instant::now() + DRAIN_TIME)));
     }
 
-    /// Retains the hosts of the `clusters` with which an Envoy reconnects, if `config` lacks them: one may be the previous external
-    /// authorizer. Returns whether there are any.
+    /// Retains the hosts of the `clusters` with which an Envoy reconnects, if `config` lacks them: one may be the
+    /// previous external authorizer. Returns whether there are any.
     pub(super) fn resume(&mut self, clusters: &[(String, String)], config: &ProxyConfig, mesh: &Mesh) -> bool {
         let mut providers = mesh.snapshot.mesh_config.extension_providers.iter();
         if !self.draining.is_empty() || !providers.any(|provider| provider.authorizer().is_some()) {

@@ -4,8 +4,8 @@
 //! In:   [`Session::request`] for each request, [`Session::set_config`] for each new configuration.
 //! Out:  [`Session::next`], until it returns `None`.
 //!
-//! - A resource is never sent before the resources it refers to, and these are removed last ("make before break"). If the
-//!   client rejected listeners or routes, it keeps everything that its old configuration refers to.
+//! - A resource is never sent before the resources it refers to, and these are removed last ("make before break"). If
+//!   the client rejected listeners or routes, it keeps everything that its old configuration refers to.
 //! - Listeners and routes wait for the ACK of new clusters. Envoy applies a route immediately, and responds with 503
 //!   while its cluster warms, but delays that ACK until the cluster is warm.
 //! - A resource is sent again only when its content changes or the client subscribes again, also after a NACK.
@@ -13,8 +13,9 @@
 //!   with delta xDS does not request them.
 //! - In delta, a response says which requested names do not exist. In state-of-the-world they are just missing.
 //! - A slow client does not get every revision, but the newest one as soon as it is ready.
-//! - Virtual hosts change atomically, since Envoy rejects two with the same domain. Envoy gets all of them again after a NACK and a
-//!   change. They are also sent again after their route table: Envoy does not subscribe again when it recreates that.
+//! - Virtual hosts change atomically, since Envoy rejects two with the same domain. Envoy gets all of them again after
+//!   a NACK and a change. They are also sent again after their route table: Envoy does not subscribe again when it
+//!   recreates that.
 //! - The trust bundle is sent in its own response, so that its ACK shows that the client has it.
 //! - Listeners count as acknowledged only when the client has responded to everything that their revision has led to.
 //!   A client ACKs a listener at once, but binds its port only when it has the listener's routes and secrets.
@@ -187,7 +188,8 @@ impl Session {
 
     /// The sync status of each type that the client subscribed to.
     ///
-    /// A starting Envoy subscribes to listeners only when its first clusters are warm. Its listeners are pending until then.
+    /// A starting Envoy subscribes to listeners only when its first clusters are warm. Its listeners are pending until
+    /// then.
     pub(super) fn ack_state(&self, is_envoy: bool) -> impl Iterator<Item = (ResourceType, AckState)> {
         let needs_listeners = is_envoy && self.subscriptions[&ResourceType::Cluster].is_open;
         let open = self.subscriptions.iter().filter(move |(resource_type, subscription)| {
@@ -346,7 +348,8 @@ impl Session {
             self.subscription(ResourceType::VirtualHost).resend_hosts_of(&changed);
         }
         let subscription = self.subscription(resource_type);
-        // Such a response removes everything that it leaves out. So it contains old resources until they may be removed.
+        // Such a response removes everything that it leaves out. So it contains old resources until they may be
+        // removed.
         let resources = if protocol == Protocol::StateOfTheWorld && resource_type.is_wildcard() {
             subscription.client_resources.values().flatten().cloned().collect()
         } else {
@@ -399,7 +402,8 @@ impl Session {
 
     /// Whether the client has accepted all listeners and routes that were sent.
     fn referrers_are_acked(&self) -> bool {
-        // A client that reconnects subscribes to all types before its first ACK. Until then, its routes may be unknown and outdated.
+        // A client that reconnects subscribes to all types before its first ACK. Until then, its routes may be unknown
+        // and outdated.
         let mut oldest = self.subscriptions.values().filter_map(|subscription| subscription.unacked.front());
         !oldest.any(|response| response.nonce == FIRST_NONCE)
             && !self.has_rejected_referrers()
@@ -438,7 +442,8 @@ impl Session {
         Response { resource_type, nonce, revision, resources, removed, precedes_virtual_hosts }
     }
 
-    /// Whether the built-in proxy lacks some changes of virtual hosts. It then gets a response, even if a later revision undoes them.
+    /// Whether the built-in proxy lacks some changes of virtual hosts. It then gets a response, even if a later
+    /// revision undoes them.
     fn promise_virtual_hosts(&mut self) -> bool {
         let config = self.config.clone();
         let resources = config.resources(ResourceType::VirtualHost);
@@ -564,7 +569,8 @@ impl Subscription {
             return;
         }
         self.ack_state.acknowledged = Some(revision);
-        // A NACK does not say which resource is bad, so a change of any of them may be the fix. The ACK of other resources is not.
+        // A NACK does not say which resource is bad, so a change of any of them may be the fix. The ACK of other
+        // resources is not.
         let is_unchanged = |nacked: &Arc<EncodedResource>| {
             self.client_resources
                 .get(&nacked.name)
@@ -581,8 +587,8 @@ impl Subscription {
         }
     }
 
-    /// Handles the names of a state-of-the-world request, which replace the subscription. An empty list is a legacy wildcard subscription to all
-    /// resources, unless the client has named some before.
+    /// Handles the names of a state-of-the-world request, which replace the subscription. An empty list is a legacy
+    /// wildcard subscription to all resources, unless the client has named some before.
     fn replace(&mut self, first: bool, resource_type: ResourceType, mut names: Vec<String>, resources: &Resources) {
         let was_named = !self.names.is_empty();
         let implicit_wildcard =

@@ -52,16 +52,19 @@ const BYTES_PER_UNKNOWN_NAME: usize = 4096;
 /// The built-in sidecar keeps no more.
 const UNKNOWN_NAMES_FREE: usize = 128;
 
-/// How long listeners and routes wait for new clusters to warm. One whose DNS server does not respond must not delay a policy.
+/// How long listeners and routes wait for new clusters to warm. One whose DNS server does not respond must not delay a
+/// policy.
 const WARMING_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// After a change, a stream pauses this long for each proxy that the change has affected: several times what a push costs. So
-/// the rest of a burst is pushed in batches and takes a fraction of one core, while the first change waits for no timer.
+/// After a change, a stream pauses this long for each proxy that the change has affected: several times what a push
+/// costs. So the rest of a burst is pushed in batches and takes a fraction of one core, while the first change waits
+/// for no timer.
 const PUSH_INTERVAL_PER_PROXY: Duration = Duration::from_micros(400);
 /// The longest such pause.
 const PUSH_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
-/// How long the stream of a pod waits until the kubelet has reported its address, and the pod is synced from the API server.
+/// How long the stream of a pod waits until the kubelet has reported its address, and the pod is synced from the API
+/// server.
 const POD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The estimated memory of the listener and the cluster of one port of a proxy.
@@ -152,8 +155,8 @@ impl<F: XdsVariant> Connection<F> {
                     None => return Ok(None),
                 },
                 () = invalidated => {
-                    // While changes arrive faster than they compile, this loop never waits. Its thread also reads the sockets, so
-                    // without this yield the proxies would get no response to their pings, and fail over.
+                    // While changes arrive faster than they compile, this loop never waits. Its thread also reads the
+                    // sockets, so without this yield the proxies would get no response to their pings, and fail over.
                     yield_now().await;
                     self.recompile()?;
                 }
@@ -252,8 +255,8 @@ impl<F: XdsVariant> Connection<F> {
         Ok(())
     }
 
-    /// Turns VHDS off for an Envoy that reconnects with another route table, as after an upgrade of the control plane. It would use the
-    /// new table before it has the virtual hosts, and respond with 404.
+    /// Turns VHDS off for an Envoy that reconnects with another route table, as after an upgrade of the control plane.
+    /// It would use the new table before it has the virtual hosts, and respond with 404.
     fn keep_inline_virtual_hosts(&mut self, tables: &ResourceNames) -> Result<(), Status> {
         let (ResourceNames::Change { client_resources, .. }, Some((proxy, session))) = (tables, &mut self.state) else {
             return Ok(());
@@ -296,8 +299,8 @@ impl<F: XdsVariant> Connection<F> {
         Ok(())
     }
 
-    /// Parses the node of the first request and compiles the proxy's first configuration. If no revision has been compiled
-    /// yet, waits for it.
+    /// Parses the node of the first request and compiles the proxy's first configuration. If no revision has been
+    /// compiled yet, waits for it.
     async fn start(&mut self, node: Option<&Node>) -> Result<(), Status> {
         let node = node.ok_or_else(|| Status::invalid_argument("the first request must contain the node"))?;
         let metadata = node.metadata.as_ref().map_or(0, Message::encoded_len);
@@ -415,7 +418,8 @@ fn port_bytes(proxy: &Proxy) -> usize {
     proxy.port_count().saturating_sub(PORTS_FREE) * BYTES_PER_PORT
 }
 
-/// Gives the proxy of a pod the pod's labels and ports. Returns whether they have changed. A deleted pod keeps its last ones.
+/// Gives the proxy of a pod the pod's labels and ports. Returns whether they have changed. A deleted pod keeps its last
+/// ones.
 fn sync_with_pod(certificate: Option<&IssuedCertificate>, compiled: &CompiledMesh, proxy: &mut Proxy) -> bool {
     let Some((labels, pod)) = certificate.and_then(|one| pod_of(one, &compiled.snapshot)) else { return false };
     let has_changed = proxy.labels != labels || proxy.pod.as_ref() != Some(&pod);

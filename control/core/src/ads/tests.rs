@@ -218,7 +218,8 @@ impl Proxy {
     }
 }
 
-/// Regression test: while routes were added, a gateway's stream compiled without a pause, and its member responded to no ping.
+/// Regression test: while routes were added, a gateway's stream compiled without a pause, and its member responded to
+/// no ping.
 #[tokio::test]
 async fn a_stream_that_never_catches_up_does_not_block_its_thread() {
     let fixture = Fixture::start(RATINGS).await;

@@ -1,4 +1,5 @@
-//! Admits the calls that parse and validate configuration. A few bytes of YAML can take a second of CPU time, also in a dry run.
+//! Admits the calls that parse and validate configuration. A few bytes of YAML can take a second of CPU time, also in a
+//! dry run.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -27,7 +28,8 @@ impl Default for Admission {
 }
 
 impl Admission {
-    /// Runs a call of `user` once it has a permit. Once started, it runs to completion, since its blocking work cannot be cancelled.
+    /// Runs a call of `user` once it has a permit. Once started, it runs to completion, since its blocking work cannot
+    /// be cancelled.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         user: &SpiffeId,

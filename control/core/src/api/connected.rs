@@ -27,7 +27,8 @@ impl ConnectedProxies {
         self.registry.list().into_iter().map(wire::proxy).collect()
     }
 
-    /// The proxies whose streams have closed recently, the latest last. Each has the revisions that have affected it since.
+    /// The proxies whose streams have closed recently, the latest last. Each has the revisions that have affected it
+    /// since.
     pub fn departed(&self) -> Vec<ProxyState> {
         self.registry.departed().into_iter().map(wire::proxy).collect()
     }

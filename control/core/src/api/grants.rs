@@ -1,7 +1,8 @@
 //! Keeps an editor's routes from serving a hostname that its `EditorGrant` no longer has.
 //!
 //! - A grant cannot lose a hostname while a resource of its editor uses it.
-//! - A grant can always be deleted, since that revokes the editor. Its resources stay, and each that uses a hostname gets a warning.
+//! - A grant can always be deleted, since that revokes the editor. Its resources stay, and each that uses a hostname
+//!   gets a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,8 +67,8 @@ fn no_longer_allowed(snapshot: &Snapshot, grant: &Id, changes: &[Change]) -> Vec
         .collect()
 }
 
-/// Whether an administrator or another editor has written a resource, and so needed no grant of `editor`. An editor who has logged in
-/// may have had any grant.
+/// Whether an administrator or another editor has written a resource, and so needed no grant of `editor`. An editor who
+/// has logged in may have had any grant.
 fn is_other_user(author: Option<&Author>, editor: &str) -> bool {
     let Some(Author::Administrator(id)) = author else { return false };
     SpiffeId::parse(id)

@@ -44,7 +44,8 @@ impl MeshApi {
         self.config_store.newest().await.map_err(|error| status(&error))
     }
 
-    /// Makes a dry run as `author`, with all checks of its role. Returns the result, and a preview if that has no errors.
+    /// Makes a dry run as `author`, with all checks of its role. Returns the result, and a preview if that has no
+    /// errors.
     ///
     /// # Errors
     /// The store has failed.

@@ -1,7 +1,9 @@
 //! Serves `mesh get`, `mesh history`, `mesh diff` and `mesh rollback`.
 //!
-//! - A rollback is an ordinary all-or-nothing commit of its user: validated, restricted to an editor's namespaces, and itself in the history.
-//! - It never restores or removes credentials and grants. Otherwise undoing a route could revive a revoked API key or a removed host.
+//! - A rollback is an ordinary all-or-nothing commit of its user: validated, restricted to an editor's namespaces, and
+//!   itself in the history.
+//! - It never restores or removes credentials and grants. Otherwise undoing a route could revive a revoked API key or a
+//!   removed host.
 //! - For the same reason, it brings back a secret that a resource has had before only if the user names that resource.
 
 use std::collections::BTreeMap;
@@ -280,7 +282,8 @@ fn restarts_rollout(now: Option<&Record>, then: Option<&Record>) -> bool {
     versions(now) != versions(then)
 }
 
-/// A Secret may have been deleted because it has leaked. The deletion of another kind is more often a mistake, and can be undone.
+/// A Secret may have been deleted because it has leaked. The deletion of another kind is more often a mistake, and can
+/// be undone.
 fn revives_secret(now: Option<&Record>, then: Option<&Record>) -> bool {
     if now.is_none() {
         return then.and_then(|record| record.key.id()).is_some_and(|id| id.kind == Kind::Secret);
@@ -299,7 +302,8 @@ fn exports_audit_log(record: &Record) -> bool {
     matches!(spec, Ok(Spec::TelemetryBackend(backend)) if backend.signals.contains(&Signal::Audit))
 }
 
-/// `None` if both are the same. A user's resource that was deleted and created again differs by its age, which decides conflicts.
+/// `None` if both are the same. A user's resource that was deleted and created again differs by its age, which decides
+/// conflicts.
 fn diff(key: &Key, before: Option<&Record>, after: Option<&Record>) -> Option<ResourceDiff> {
     let documents = [before, after].map(|record| record.map(Record::document));
     let [old, new] = [before, after].map(|record| record.and_then(|record| record.content.as_ref().ok()));

@@ -47,7 +47,8 @@ impl WriteRateLimiter {
         }
     }
 
-    /// Runs a commit with `bytes_max` [chargeable bytes](chargeable_bytes), unless its author has exceeded its rate limit.
+    /// Runs a commit with `bytes_max` [chargeable bytes](chargeable_bytes), unless its author has exceeded its rate
+    /// limit.
     pub(super) async fn within(
         &self,
         author: &SpiffeId,
@@ -78,7 +79,8 @@ impl Drop for Charge<'_> {
     }
 }
 
-/// Maximum number of bytes that count against the rate limit of `author`. Deletions are free, so that an editor can always revoke access.
+/// Maximum number of bytes that count against the rate limit of `author`. Deletions are free, so that an editor can
+/// always revoke access.
 pub(super) fn chargeable_bytes(author: &SpiffeId, changes: &[Change]) -> usize {
     let Some((UserRole::Editor, _)) = author.user() else { return 0 };
     changes.iter().map(Change::bytes).sum()

@@ -1,6 +1,7 @@
 //! Streams the changes of resources to a user.
 //!
-//! - Each stream has its own watch of the store, and reads it only as fast as the client receives. So nothing queues up here.
+//! - Each stream has its own watch of the store, and reads it only as fast as the client receives. So nothing queues up
+//!   here.
 //! - A user loses access by the revocation of its certificate, which closes the connection.
 
 use std::{sync::Arc, time::Duration};

@@ -42,8 +42,8 @@ impl Change {
         Ok(Self { created: Some(record.version.created), restored_from_editor, ..Self::put(record.content?) })
     }
 
-    /// Marks the resource of a per-object commit as invalid, if there are `errors`. It may then be incomplete: all that a
-    /// document with errors has yielded.
+    /// Marks the resource of a per-object commit as invalid, if there are `errors`. It may then be incomplete: all that
+    /// a document with errors has yielded.
     #[must_use]
     pub fn with_errors(self, errors: Vec<Diagnostic>) -> Self {
         Self { errors, ..self }
@@ -106,7 +106,8 @@ impl Change {
         self.origin.diagnostic(&self.key, field, message, suggestion.into())
     }
 
-    /// Whether the store has this change already. Then it needs no check, so a call whose response was lost may be retried.
+    /// Whether the store has this change already. Then it needs no check, so a call whose response was lost may be
+    /// retried.
     pub(super) fn is_stored(&self, current: &Record, author: &Author) -> bool {
         let Some(parsed) = &self.put else { return false };
         let has_content = current.content.as_ref().is_ok_and(|stored| *stored == parsed.resource);
@@ -119,8 +120,9 @@ impl Change {
         has_content && has_age && current.status.rejected.is_empty() && (is_own || is_copy)
     }
 
-    /// Checks the owner. Administrators may take over what a workload has registered, or a Secret from ACME, and may delete what cannot be decoded.
-    /// Kubernetes takes over what administrators and workloads have written, and no author takes anything from it.
+    /// Checks the owner. Administrators may take over what a workload has registered, or a Secret from ACME, and may
+    /// delete what cannot be decoded. Kubernetes takes over what administrators and workloads have written, and no
+    /// author takes anything from it.
     pub(super) fn check_owner(&self, current: Option<&Record>, author: &Author) -> Result<(), Box<Diagnostic>> {
         let kind = self.key.id().map(|id| id.kind);
         let acme = || Owner::Controller(acme_certificate::CONTROLLER.to_owned());

@@ -4,8 +4,9 @@
 //!
 //! - A group is what has arrived while the previous group ran. A single commit waits for no timer.
 //! - Each commit is validated against the configuration with its predecessors.
-//! - Each has its own transaction, and so its own revision and history entry. The transactions are pipelined, so the store
-//!   syncs them together. Each requires that its predecessor was the last change; otherwise its commit is validated again.
+//! - Each has its own transaction, and so its own revision and history entry. The transactions are pipelined, so the
+//!   store syncs them together. Each requires that its predecessor was the last change; otherwise its commit is
+//!   validated again.
 //! - A group runs in its own task, so a caller that cancels its commit does not cancel the others.
 //! - Members that keep conflicting serialize their commits by a lock. It only prevents starvation: no commit is correct
 //!   because of it.
@@ -146,8 +147,8 @@ impl ConfigStore {
         }
     }
 
-    /// Queues for the lock if this member keeps losing against others, or another member has queued. A failure is no reason to
-    /// reject commits.
+    /// Queues for the lock if this member keeps losing against others, or another member has queued. A failure is no
+    /// reason to reject commits.
     async fn lock_if_contended(&self) -> Option<Session> {
         if self.queue.waiting.lock().front()?.conflicts < CONFLICTS_BEFORE_LOCK {
             let queued = Get { serializable: true, count_only: true, ..Get::prefix(LOCK) };
@@ -213,7 +214,8 @@ impl ConfigStore {
 
     async fn store_group(&self, group: Vec<ValidatedCommit>, known: &mut Option<Arc<Dependents>>) {
         let transactions: Vec<_> = group.iter().map(|validated| self.store_commit(validated)).collect();
-        // Tokio's cooperative scheduling would reorder the transactions, and those out of order would have to be retried.
+        // Tokio's cooperative scheduling would reorder the transactions, and those out of order would have to be
+        // retried.
         let results = unconstrained(join_all(transactions)).await;
         let mut retries = VecDeque::new();
         let mut has_predecessors = true;

@@ -62,7 +62,8 @@ impl Planner {
         plan
     }
 
-    /// All changes or none. `current`: what the store has for each change. `before`: `base` with the commit's predecessors.
+    /// All changes or none. `current`: what the store has for each change. `before`: `base` with the commit's
+    /// predecessors.
     pub(super) fn all_or_nothing(
         &self,
         current: &[Option<Record>],

@@ -1,4 +1,5 @@
-//! Per-object commits, group commits and owners, against an in-memory store. The tests of the mesh API make single all-or-nothing commits.
+//! Per-object commits, group commits and owners, against an in-memory store. The tests of the mesh API make single
+//! all-or-nothing commits.
 
 use client::{Compare, Put};
 use config::testing::{istio, read};

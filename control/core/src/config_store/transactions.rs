@@ -1,7 +1,7 @@
 //! Writes a validated change to the store.
 //!
-//! - Every transaction of an all-or-nothing commit also writes the key [`LAST_CHANGE_KEY`], and fails if another commit has written it
-//!   since the validation. So one comparison covers all resources that the change was validated against.
+//! - Every transaction of an all-or-nothing commit also writes the key [`LAST_CHANGE_KEY`], and fails if another commit
+//!   has written it since the validation. So one comparison covers all resources that the change was validated against.
 //! - A change is one transaction, unless it exceeds the store's limits for one.
 //! - A `StoreGrant` changes in the same transaction as the key from which the store enforces it.
 
@@ -119,7 +119,8 @@ pub(super) enum Predecessor {
     Commit(CommitId),
 }
 
-/// Identifies an attempt of an all-or-nothing commit. Once all of it is stored, this is the value of [`LAST_CHANGE_KEY`].
+/// Identifies an attempt of an all-or-nothing commit. Once all of it is stored, this is the value of
+/// [`LAST_CHANGE_KEY`].
 #[derive(Clone, Copy, derive_more::Display)]
 pub(super) struct CommitId(u64);
 

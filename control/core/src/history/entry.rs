@@ -14,8 +14,8 @@ use crate::peer::Caller;
 
 /// The prefix of the [`HistoryEntry`]s.
 pub(super) const ENTRIES: &str = "/mesh/history/entries/";
-/// The prefix of their [`ReplacedVersions`], which only a diff or a rollback reads. They are encrypted: a change may have
-/// removed a credential from a resource, and clients of the store can read `/mesh/`.
+/// The prefix of their [`ReplacedVersions`], which only a diff or a rollback reads. They are encrypted: a change may
+/// have removed a credential from a resource, and clients of the store can read `/mesh/`.
 pub(super) const VERSIONS: &str = "/mesh/history/versions/";
 /// The operations that an entry adds to a transaction.
 pub(crate) const OPS_PER_ENTRY: usize = 2;

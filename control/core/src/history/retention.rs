@@ -1,7 +1,7 @@
 //! Deletes old entries of the history.
 //!
-//! - Audit events, changes and replaced versions each have a share of the limit. So large resources evict only replaced versions,
-//!   and no number of changes evicts an audit event.
+//! - Audit events, changes and replaced versions each have a share of the limit. So large resources evict only replaced
+//!   versions, and no number of changes evicts an audit event.
 //! - Changes are deleted oldest first, so the undo log has no gap.
 //! - Every member does this. A transaction succeeds only if no other member has committed it, so they need no leader.
 

@@ -2,8 +2,8 @@
 //!
 //! - The registration of a revoked certificate or of a drained host is removed immediately, not when its lease expires.
 //! - A certificate that no grant covers any more is revoked, and so is that of a host without a grant.
-//! - Every member does this, so that it needs no leader. Each step is idempotent, and decides by the store and the CA log
-//!   themselves, because the compiled configuration may be behind.
+//! - Every member does this, so that it needs no leader. Each step is idempotent, and decides by the store and the CA
+//!   log themselves, because the compiled configuration may be behind.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

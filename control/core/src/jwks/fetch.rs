@@ -42,7 +42,8 @@ struct Discovery {
 }
 
 impl Discovery {
-    /// The JWKS URL. `source`: that of this document. A JWKS fetched in plaintext would let an on-path attacker forge JWTs.
+    /// The JWKS URL. `source`: that of this document. A JWKS fetched in plaintext would let an on-path attacker forge
+    /// JWTs.
     fn jwks_url(self, source: &str) -> Result<String, FetchError> {
         let is_https = |url: &str| url.parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
         if is_https(source) && !is_https(&self.jwks_uri) {

@@ -5,7 +5,8 @@
 //! - A loopback address is allowed if the proxy connected over loopback itself. Then it is on this member's host, and
 //!   so are its clients, unless the mesh has more hosts. On another host, mTLS fails, since no process there has the
 //!   workload's certificate.
-//! - Callers of a gateway might not require a certificate. So a gateway can register only the address that it connects from.
+//! - Callers of a gateway might not require a certificate. So a gateway can register only the address that it connects
+//!   from.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -31,7 +32,8 @@ pub(super) fn check_address(address: &str, peer: Option<SocketAddr>) -> Result<(
 pub(super) fn is_verified(address: &str, peer: Option<SocketAddr>) -> bool {
     let (Ok(ip), Some(peer)) = (address.parse::<IpAddr>(), peer) else { return false };
     let peer = peer.ip().to_canonical();
-    // The kernel reaches a primary address of this host from that address. A bind would also succeed with `ip_nonlocal_bind`.
+    // The kernel reaches a primary address of this host from that address. A bind would also succeed with
+    // `ip_nonlocal_bind`.
     peer == ip.to_canonical()
         || (peer.is_loopback() && (ip.is_loopback() || net::source_address((ip, 1).into()).is_ok_and(|own| own == ip)))
 }

@@ -1,11 +1,12 @@
 //! Keeps registrations from expiring while the control plane is late.
 //!
-//! A registration expires when its proxy's keep-alives stop, which is meant to detect a dead workload. But they also stop when
-//! a member is too busy to read them, or hangs until its proxies have failed over. Removing those healthy workloads would
-//! break traffic, and registering them again would add to the load. So a member that finds the control plane late renews all
-//! registrations itself.
+//! A registration expires when its proxy's keep-alives stop, which is meant to detect a dead workload. But they also
+//! stop when a member is too busy to read them, or hangs until its proxies have failed over. Removing those healthy
+//! workloads would break traffic, and registering them again would add to the load. So a member that finds the control
+//! plane late renews all registrations itself.
 //!
-//! - A workload that dies meanwhile stays registered for longer. Its callers retry at other instances, as they do before any expiry.
+//! - A workload that dies meanwhile stays registered for longer. Its callers retry at other instances, as they do
+//!   before any expiry.
 
 use std::{sync::Arc, time::Duration};
 

@@ -23,7 +23,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
 /// The wait after a deletion has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Stores the names that the workload of `entry` lacks, and its new address. Usually nothing has changed, and this does no I/O.
+/// Stores the names that the workload of `entry` lacks, and its new address. Usually nothing has changed, and this does
+/// no I/O.
 pub(super) async fn create_or_update(
     shared: &WorkloadsState,
     stream: &OpenStream,
@@ -43,7 +44,8 @@ pub(super) async fn create_or_update(
     commit(&config.store, changes, Author::Workload(stream.spiffe_id().to_string())).await
 }
 
-/// Deletes the names of deleted Services, until the control plane stops. All members do so: each deletion is a compare-and-swap.
+/// Deletes the names of deleted Services, until the control plane stops. All members do so: each deletion is a
+/// compare-and-swap.
 pub(super) async fn delete_orphaned(store: ConfigStore, mut compiled: watch::Receiver<Option<Arc<CompiledMesh>>>) {
     // Only the owner of a resource may delete it. A deletion stores no author, so this needs no SPIFFE ID.
     let owner = Author::Workload(String::new());

@@ -1,9 +1,9 @@
 //! Which workload a name belongs to.
 //!
 //! - The service account is a part of the name, so only workloads of one service account can have the same name.
-//! - A name belongs to the workload that registered it, until it is terminating, deregisters or its lease expires. The workload is
-//!   recognized by its random instance ID, which its proxy keeps on disk. So it keeps its name when it restarts or
-//!   fails over to another member.
+//! - A name belongs to the workload that registered it, until it is terminating, deregisters or its lease expires. The
+//!   workload is recognized by its random instance ID, which its proxy keeps on disk. So it keeps its name when it
+//!   restarts or fails over to another member.
 
 use resources::{Owner, Record, Resource, Typed, kinds::workload_entry::WorkloadEntry};
 use tonic::Status;

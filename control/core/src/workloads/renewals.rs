@@ -1,7 +1,7 @@
 //! Renews the leases of registrations in batches.
 //!
-//! Each renewal is a call to the leader, which confirms its leadership with a quorum first. With one such call for each keep-alive,
-//! 10,000 idle workloads would keep two cores busy.
+//! Each renewal is a call to the leader, which confirms its leadership with a quorum first. With one such call for each
+//! keep-alive, 10,000 idle workloads would keep two cores busy.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,6 +1,7 @@
 //! Routes the calls of the gRPC service `Workloads`.
 //!
-//! The generated server handles all methods but `Standby`. Its first response has the whole mesh, so it needs [`grpc_stream`].
+//! The generated server handles all methods but `Standby`. Its first response has the whole mesh, so it needs
+//! [`grpc_stream`].
 
 use std::{
     convert::Infallible,

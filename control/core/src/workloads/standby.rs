@@ -1,7 +1,8 @@
 //! Sends sidecars their standby configuration, by which they make first calls while no server responds.
 //!
-//! Every change of the mesh concerns every sidecar here, and none of it is urgent. So one task updates the sidecars in turn,
-//! and rests after each. With more sidecars or more changes the updates take longer, but they cost no more CPU time.
+//! Every change of the mesh concerns every sidecar here, and none of it is urgent. So one task updates the sidecars in
+//! turn, and rests after each. With more sidecars or more changes the updates take longer, but they cost no more CPU
+//! time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,8 +20,8 @@ use tonic::Status;
 use super::{Responses, WorkloadsState};
 use crate::stream_limiter::{OpenStream, stopping};
 
-/// The pause between two rounds. A round has all sidecars that wait, and brings them to the same revision. So the layers that
-/// they share are compiled once in a round, however often the mesh changes.
+/// The pause between two rounds. A round has all sidecars that wait, and brings them to the same revision. So the
+/// layers that they share are compiled once in a round, however often the mesh changes.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The task rests at least this long after each sidecar.
 const REST: Duration = Duration::from_millis(2);

@@ -1,6 +1,7 @@
 //! Streams that watch the settings of an agent: its labels, its probe and its registration entries.
 //!
-//! - Every proxy has such a stream. So a change wakes only those of the namespaces that it [may affect](affected_agents).
+//! - Every proxy has such a stream. So a change wakes only those of the namespaces that it
+//!   [may affect](affected_agents).
 
 use std::{collections::HashMap, sync::Arc};
 

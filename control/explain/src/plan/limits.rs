@@ -1,7 +1,7 @@
 //! Compares changed timeouts and rate limits with the observed latencies and rates.
 //!
-//! Only the number of calls in a time range is known, not their bursts. So a stricter limit breaks calls only if no order of them
-//! would fit, and is harmless only if each order would. In between, the calls are not evaluated.
+//! Only the number of calls in a time range is known, not their bursts. So a stricter limit breaks calls only if no
+//! order of them would fit, and is harmless only if each order would. In between, the calls are not evaluated.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,6 +1,7 @@
 //! Finds the changes whose effect a replay does not show, such as a rewritten path or a limit on bodies.
 //!
-//! It lists the fields that a replay does evaluate. So a new field of these kinds counts as not evaluated until it is added here.
+//! It lists the fields that a replay does evaluate. So a new field of these kinds counts as not evaluated until it is
+//! added here.
 
 use std::collections::BTreeSet;
 
@@ -22,8 +23,8 @@ pub(super) struct UnevaluatedChange {
     pub(super) resource: String,
     /// The first such field, for example `spec.http[0].rewrite.uri`.
     pub(super) field: String,
-    /// It concerns all calls of a proxy whose xDS of these types changes. Routes and destination rules have none, since the steps of
-    /// a call name them.
+    /// It concerns all calls of a proxy whose xDS of these types changes. Routes and destination rules have none, since
+    /// the steps of a call name them.
     pub(super) xds_types: &'static [ResourceType],
 }
 

@@ -1,5 +1,5 @@
-//! Confinement: nothing that a tenant writes makes a shared proxy call another namespace's Service without a grant, or a
-//! forbidden address.
+//! Confinement: nothing that a tenant writes makes a shared proxy call another namespace's Service without a grant, or
+//! a forbidden address.
 
 use std::{collections::HashMap, net::IpAddr};
 
@@ -54,7 +54,8 @@ fn a_shared_proxy_calls_nothing_that_its_tenant_may_not() {
     });
 }
 
-/// How often the listeners and routes name a cluster. A search of their bytes finds it on any port and in any field, also a new one.
+/// How often the listeners and routes name a cluster. A search of their bytes finds it on any port and in any field,
+/// also a new one.
 fn references(proxy: &SharedProxy, cluster: &str) -> usize {
     let all =
         [ResourceType::Listener, ResourceType::Route].into_iter().flat_map(|kind| proxy.config.resources(kind).iter());

@@ -1,5 +1,5 @@
-//! Failing closed: deleting, renaming or corrupting the rule, Secret, provider or grant that a protection refers to never lets a
-//! denied request reach its backend.
+//! Failing closed: deleting, renaming or corrupting the rule, Secret, provider or grant that a protection refers to
+//! never lets a denied request reach its backend.
 
 use std::collections::HashSet;
 

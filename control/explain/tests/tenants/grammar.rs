@@ -1,7 +1,7 @@
 //! Generates YAML from the grammars in `data/`.
 //!
-//! A rule is `name = first | second`, and continues on indented lines. An alternative may be empty. `<name>` stands for any
-//! alternative of that rule, and ` --- ` separates documents. No rule may be recursive.
+//! A rule is `name = first | second`, and continues on indented lines. An alternative may be empty. `<name>` stands for
+//! any alternative of that rule, and ` --- ` separates documents. No rule may be recursive.
 
 use std::{collections::HashMap, sync::LazyLock};
 

@@ -1,5 +1,5 @@
-//! Isolation: the newer resources of a tenant change no outcome on a host that another namespace owns and does not share.
-//! On any other host, they change no request that the other namespace's route serves.
+//! Isolation: the newer resources of a tenant change no outcome on a host that another namespace owns and does not
+//! share. On any other host, they change no request that the other namespace's route serves.
 
 use std::collections::HashMap;
 
@@ -21,7 +21,8 @@ const SERVES_OWN: &str = "the tenant serves its own host";
 const SERVES_SHARED: &str = "the tenant serves a path of the shared host";
 const KEEPS_SHARED: &str = "the bank serves a path of the shared host";
 
-/// Whether `data/world.txt` gives the host to the bank alone. At a gateway, the name of a Service is a host like any other.
+/// Whether `data/world.txt` gives the host to the bank alone. At a gateway, the name of a Service is a host like any
+/// other.
 fn is_private(entry: Entry, host: &str) -> bool {
     matches!(host, "bank.test" | "a.wild.test") || entry.is_sidecar() && host == BANK_SERVICE
 }

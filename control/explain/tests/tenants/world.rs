@@ -1,4 +1,5 @@
-//! The mesh of a case: a shared proxy, the resources of the victim `bank`, and the newer resources of the tenant `evil`.
+//! The mesh of a case: a shared proxy, the resources of the victim `bank`, and the newer resources of the tenant
+//! `evil`.
 
 use std::{cell::RefCell, collections::HashMap, fmt, sync::LazyLock};
 

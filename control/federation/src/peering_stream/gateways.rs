@@ -2,8 +2,8 @@
 //!
 //! - A gateway that fails a probe is marked unreachable, not removed: the proxies may have a route to it that this
 //!   member lacks.
-//! - While the clusters do not trust each other, all gateways count as unreachable. They still accept a probe's TCP connection, but
-//!   every call through them fails.
+//! - While the clusters do not trust each other, all gateways count as unreachable. They still accept a probe's TCP
+//!   connection, but every call through them fails.
 //! - A failed lookup removes no address.
 
 use std::{collections::BTreeMap, convert::Infallible, net::SocketAddr, time::Duration};

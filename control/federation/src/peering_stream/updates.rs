@@ -2,7 +2,8 @@
 //!
 //! - A part that is rejected is reported, and does not block the others. So a bad service never delays a
 //!   revocation.
-//! - If its roots and CRLs are rejected, the peer is suspended: the old ones would accept certificates that it has revoked.
+//! - If its roots and CRLs are rejected, the peer is suspended: the old ones would accept certificates that it has
+//!   revoked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,7 +44,8 @@ const RECONNECT: Backoff = Backoff::new(Duration::from_millis(50), Duration::fro
 const FIRST_FAILURES: u64 = 6;
 /// While a peer is unreachable, a new reason is stored at most this often. Each of its servers has another.
 const REASON_INTERVAL: Duration = Duration::from_secs(10);
-/// A refusal counts only if all attempts are refused for this long. A server that restarts can close a connection in the same way.
+/// A refusal counts only if all attempts are refused for this long. A server that restarts can close a connection in
+/// the same way.
 const REFUSAL_GRACE_PERIOD: Duration = Duration::from_secs(4);
 /// Maximum number of rejections that are kept.
 const REJECTIONS_MAX: usize = 16;

@@ -25,7 +25,8 @@ use crate::{context::Context, namespace_scope::NamespaceScope, watched::watch_ap
 /// The objects of one kind, by the namespace of their watch. The key `None` stands for the whole cluster.
 pub(super) struct ScopedCache<K: Resource<DynamicType = ()> + 'static>(BTreeMap<Option<String>, Store<K>>);
 
-/// A cache of the objects with the [`MANAGED_LABEL`], and the future that keeps it in sync. That notifies `changed`, and never returns.
+/// A cache of the objects with the [`MANAGED_LABEL`], and the future that keeps it in sync. That notifies `changed`,
+/// and never returns.
 pub(super) fn watch_managed<K>(context: &Context, changed: &Notify) -> (ScopedCache<K>, impl Future<Output = ()>)
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug + Send + 'static,

@@ -28,8 +28,8 @@ use types::pod::{CONTAINER, MANAGED_LABEL};
 
 use crate::{json::items, names::INJECT_LABEL, proxy_container, proxy_resources::ProxyResources, settings::Settings};
 
-/// The fields that a patch may have, each as its key and its path. The server applies a patch with its own permissions, so none may choose
-/// what runs, its security context or its service account.
+/// The fields that a patch may have, each as its key and its path. The server applies a patch with its own permissions,
+/// so none may choose what runs, its security context or its service account.
 const PATCHABLE: &[&str] = &[
     "serviceAccount.metadata.labels",
     "serviceAccount.metadata.annotations",
@@ -198,7 +198,8 @@ impl Patches {
         Ok(Self(patches))
     }
 
-    /// Removes the patch of the proxy's container, and returns its resources. A patch for Istio calls that container `istio-proxy`.
+    /// Removes the patch of the proxy's container, and returns its resources. A patch for Istio calls that container
+    /// `istio-proxy`.
     fn take_resources(&mut self) -> Result<ProxyResources, InvalidParameters> {
         let containers = self.0.pointer_mut("/deployment/spec/template/spec/containers").map(Value::take);
         match containers.as_ref().map(items) {

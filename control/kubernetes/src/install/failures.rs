@@ -50,7 +50,8 @@ pub(super) async fn of_set(cluster: &Cluster, set: &Value) -> Result<Vec<String>
     Ok(failed_create(cluster, set).await.into_iter().chain(of_pods.unwrap_or_default()).collect())
 }
 
-/// The latest `FailedCreate` Event of a `StatefulSet` or a `DaemonSet` that lacks pods. `None` also if Events cannot be read.
+/// The latest `FailedCreate` Event of a `StatefulSet` or a `DaemonSet` that lacks pods. `None` also if Events cannot be
+/// read.
 pub(super) async fn failed_create(cluster: &Cluster, set: &Value) -> Option<String> {
     let status = &set["status"];
     let desired = set["spec"]["replicas"].as_u64().or(status["desiredNumberScheduled"].as_u64());

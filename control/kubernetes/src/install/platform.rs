@@ -1,4 +1,5 @@
-//! Checks whether the version and the network plugin of a cluster suit the mesh. `install` and `doctor` share these checks.
+//! Checks whether the version and the network plugin of a cluster suit the mesh. `install` and `doctor` share these
+//! checks.
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{ApiResource, ListParams};

@@ -20,8 +20,8 @@ use crate::{json::text, node::has_container, server_pod::installed_namespace, wa
 const AGENTS: &str = "app.kubernetes.io/name=meshstore,app.kubernetes.io/component=node-agent";
 
 impl Cluster {
-    /// The lines of the proxy's container, or else the pod's lines in the log of its node's agent. `namespace`: by default that of the
-    /// kubeconfig's context. With `follow`, the stream lasts as long as the container.
+    /// The lines of the proxy's container, or else the pod's lines in the log of its node's agent. `namespace`: by
+    /// default that of the kubeconfig's context. With `follow`, the stream lasts as long as the container.
     pub async fn proxy_log(
         &self,
         namespace: Option<&str>,

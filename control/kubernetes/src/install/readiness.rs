@@ -90,7 +90,8 @@ fn server_unready_reason(pod: &Value, claim: &Value) -> Option<String> {
     })
 }
 
-/// Why no node agent runs, if there should be any. One is enough, because a rolling update may take hours, and a node may be down.
+/// Why no node agent runs, if there should be any. One is enough, because a rolling update may take hours, and a node
+/// may be down.
 pub(super) async fn of_node_agents(cluster: &Cluster, namespace: &str) -> Result<Option<String>, InstallError> {
     let set = cluster.get(&reference("apps/v1", "DaemonSet", namespace, NODE_AGENT)).await?;
     let count = |field: &str| set["status"][field].as_u64().unwrap_or_default();

@@ -18,7 +18,8 @@ const CONCURRENT_REVIEWS: usize = 16;
 
 /// A verb, a resource and its subresource.
 type Permission = [&'static str; 3];
-/// A viewer sees the paths of requests, which is about what the logs of pods show. The role `view` of Kubernetes has it.
+/// A viewer sees the paths of requests, which is about what the logs of pods show. The role `view` of Kubernetes has
+/// it.
 const VIEW: Permission = ["get", "pods", "log"];
 /// An editor can shift the traffic of a rollout, as a change of the Service can. The role `edit` of Kubernetes has it.
 const EDIT: Permission = ["update", "services", ""];

@@ -72,7 +72,8 @@ impl LoginServer {
         response.expect("the headers are constants").map(Body::new)
     }
 
-    /// The chain for the `CertificateSigningRequest` with this name, as JSON. It is of use only to the holder of that request's key.
+    /// The chain for the `CertificateSigningRequest` with this name, as JSON. It is of use only to the holder of that
+    /// request's key.
     async fn certificate(&self, name: &str, namespaces: impl FnOnce() -> BTreeSet<String>) -> Result<String, Refusal> {
         let Context { api, ca_log, .. } = &*self.context;
         let _permit = self.logins.acquire().await;
@@ -95,7 +96,8 @@ impl LoginServer {
         Ok(json!(chain).to_string())
     }
 
-    /// The control plane port authenticates the user. The serial number only keeps other clients from using up the tunnels.
+    /// The control plane port authenticates the user. The serial number only keeps other clients from using up the
+    /// tunnels.
     fn open_tunnel(&self, request: Request<Incoming>) -> Result<(), Refusal> {
         let serial = request.headers().get(SERIAL_HEADER).and_then(|serial| const_hex::decode_to_array(serial).ok());
         let serial = serial.filter(|serial| !self.context.ca_log.is_revoked(serial));

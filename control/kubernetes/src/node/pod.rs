@@ -84,7 +84,8 @@ pub struct ProxySpec {
     pub millicores: Option<u64>,
     /// The memory limit, if there is one.
     pub memory_bytes: Option<u64>,
-    /// Why the annotations of the pod or of its namespace are invalid. The defaults then apply, which capture all traffic.
+    /// Why the annotations of the pod or of its namespace are invalid. The defaults then apply, which capture all
+    /// traffic.
     pub ignored: Vec<String>,
 }
 
@@ -120,7 +121,8 @@ pub(crate) fn is_eligible(pod: &Value, own_namespace: &str) -> bool {
         && !matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed")
 }
 
-/// Whether a pod has a proxy of the node agent. A pod with the gate counts from its creation, since it cannot start without one.
+/// Whether a pod has a proxy of the node agent. A pod with the gate counts from its creation, since it cannot start
+/// without one.
 pub(crate) fn is_in_mesh(pod: &Value) -> bool {
     condition(pod).map_or_else(|| has_container(pod, PROXY_GATE), |condition| condition.is_in_mesh)
 }
@@ -157,7 +159,8 @@ fn mode(pod: &Value, namespace: &Value, istio_ambient: bool) -> Mode {
         (has_label(metadata, "node", "ambient") || has_label(namespace, "node", "ambient"))
             && !has_label(metadata, "none", "none")
     };
-    // A gate would wait forever if the label was removed. So its pod gets a proxy, and leaves the mesh once it has started.
+    // A gate would wait forever if the label was removed. So its pod gets a proxy, and leaves the mesh once it has
+    // started.
     let has_passed = |status: &Value| status["name"] == PROXY_GATE && status["state"]["terminated"]["exitCode"] == 0;
     let is_waiting =
         has_container(pod, PROXY_GATE) && !items(&pod["status"]["initContainerStatuses"]).iter().any(has_passed);

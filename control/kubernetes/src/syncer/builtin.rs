@@ -1,4 +1,5 @@
-//! Converts Kubernetes' built-in kinds. Only known fields are taken, so that those of a newer Kubernetes reject nothing.
+//! Converts Kubernetes' built-in kinds. Only known fields are taken, so that those of a newer Kubernetes reject
+//! nothing.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,8 @@ use crate::{
 const LOCALITY_LABELS: [&str; 3] =
     ["topology.kubernetes.io/region", "topology.kubernetes.io/zone", "topology.istio.io/subzone"];
 
-/// A Service, `EndpointSlice`, Namespace, Secret or `ConfigMap`. `None` for an `EndpointSlice` of the address type FQDN.
+/// A Service, `EndpointSlice`, Namespace, Secret or `ConfigMap`. `None` for an `EndpointSlice` of the address type
+/// FQDN.
 pub(super) fn resource(kind: Kind, object: &Value) -> Option<Resource> {
     let id = id(kind, object);
     let mut metadata = pick(&object["metadata"], &["name", "namespace", "labels"]);
@@ -160,8 +162,8 @@ pub(super) fn locality(node: &Value) -> String {
     parts.join("/").trim_end_matches('/').to_owned()
 }
 
-/// The `WorkloadEntry` of a pod, without its locality. `None` if it has no address, or has finished: then another pod may
-/// have its address.
+/// The `WorkloadEntry` of a pod, without its locality. `None` if it has no address, or has finished: then another pod
+/// may have its address.
 pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
     let metadata = &pod["metadata"];
     let spec = &pod["spec"];
@@ -212,7 +214,8 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
     Some((Resource::new(id, Spec::WorkloadEntry(entry)), details))
 }
 
-/// `None` without a proxy. Callers map only the addresses of proxies to identities, so a pod with its node's address has none.
+/// `None` without a proxy. Callers map only the addresses of proxies to identities, so a pod with its node's address
+/// has none.
 fn tls_mode(pod: &Value) -> Option<&'static str> {
     let spec = &pod["spec"];
     let has_proxy = |containers: &str| items(&spec[containers]).iter().any(|container| container["name"] == CONTAINER);

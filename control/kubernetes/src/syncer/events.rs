@@ -1,6 +1,7 @@
 //! The Events about rejected objects, about ignored settings, and about resources that Kubernetes has adopted.
 //!
-//! - The name of an Event follows from its object, its generation and its note. So a new leader repeats none that the API server still has.
+//! - The name of an Event follows from its object, its generation and its note. So a new leader repeats none that the
+//!   API server still has.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

@@ -114,7 +114,8 @@ impl Object {
             }
             Source::Kind(kind) if is_custom(kind) || matches!(kind, Kind::Ingress | Kind::IngressClass) => {
                 let ParsedObject { resource, errors, .. } = parse(kind, object);
-                // An invalid export is withdrawn. Its previous version may admit a peer that this version is meant to exclude.
+                // An invalid export is withdrawn. Its previous version may admit a peer that this version is meant to
+                // exclude.
                 let resource = resource.filter(|_| kind != Kind::ServiceExport || errors.is_empty());
                 (resource, errors, ObjectDetails::Custom(Box::new(CustomResourceDetails::of(object))))
             }
@@ -156,7 +157,8 @@ impl Object {
         Some(Self { version, uid, resource, errors, ignored, details })
     }
 
-    /// Rejects a `ClusterPeer` with this cluster's own trust domain. A repository may apply the manifests of all clusters to each.
+    /// Rejects a `ClusterPeer` with this cluster's own trust domain. A repository may apply the manifests of all
+    /// clusters to each.
     pub(super) fn unless_own_peer(self, own: &TrustDomain) -> Self {
         let spec = self.resource.as_ref().map(|resource| &resource.spec);
         if !matches!(spec, Some(Spec::ClusterPeer(peer)) if peer.trust_domain == own.as_str()) {
@@ -169,7 +171,8 @@ impl Object {
     }
 }
 
-/// Removes the labels and annotations that the mesh does not read. Otherwise each change of them would be a write to the store.
+/// Removes the labels and annotations that the mesh does not read. Otherwise each change of them would be a write to
+/// the store.
 fn retain_read_metadata(resource: &mut Resource) {
     let is_of_mesh = |key: &str| {
         let domain = key.split_once('/').map_or("", |(domain, _)| domain);

@@ -1,4 +1,5 @@
-//! Syncs the Secrets and `ConfigMap` resources that the configuration references. Of all others, only the versions are watched.
+//! Syncs the Secrets and `ConfigMap` resources that the configuration references. Of all others, only the versions are
+//! watched.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,7 +1,7 @@
 //! The objects of the cluster, and which resources of the store may differ from them. It does no I/O.
 //!
-//! - Several objects may claim one resource: the name of a pod's entry is also a valid name of a `WorkloadEntry`. A pod wins, then the
-//!   older object.
+//! - Several objects may claim one resource: the name of a pod's entry is also a valid name of a `WorkloadEntry`. A pod
+//!   wins, then the older object.
 //! - The newest Services and service entries beyond a namespace's quota are not stored. No earlier version of them is
 //!   retained either, since it would count, too.
 
@@ -22,7 +22,8 @@ use super::{
 };
 use crate::{context::DeployFailures, namespace_scope::NamespaceScope};
 
-/// The ports that all hosts of an untrusted namespace may have together. Each is an xDS cluster, which delays the changes of all namespaces.
+/// The ports that all hosts of an untrusted namespace may have together. Each is an xDS cluster, which delays the
+/// changes of all namespaces.
 const PORTS_MAX: usize = 4_000;
 
 pub(super) const GATEWAY: Source = Source::Kind(Kind::KubernetesGateway);
@@ -199,8 +200,8 @@ impl State {
         self.status_changes.extend(self.entries.keys().filter(|name| name.source == INGRESS).cloned());
     }
 
-    /// Kubernetes deletes the pods of a namespace before its Ingresses. Meanwhile those Ingresses would keep their paths from
-    /// newer ones, as between the scenarios of ingress-controller-conformance.
+    /// Kubernetes deletes the pods of a namespace before its Ingresses. Meanwhile those Ingresses would keep their
+    /// paths from newer ones, as between the scenarios of ingress-controller-conformance.
     fn is_terminating_ingress(&self, id: &Id) -> bool {
         let namespace = || self.winner(&Id::new(Kind::Namespace, "", &id.namespace));
         id.kind == Kind::Ingress && namespace().is_some_and(|(_, object)| object.details == ObjectDetails::Terminating)
@@ -337,8 +338,8 @@ impl State {
         !self.status_changes.is_empty()
     }
 
-    /// The view of the objects that have changed since the last call, and of `others`. `None` while it would lack the Services or
-    /// pods of Gateways.
+    /// The view of the objects that have changed since the last call, and of `others`. `None` while it would lack the
+    /// Services or pods of Gateways.
     pub(super) fn take_status_view(&mut self, others: impl IntoIterator<Item = ObjectKey>) -> Option<StatusView> {
         self.status_changes.extend(others);
         if ![Source::Pod, Source::Kind(Kind::Service)].iter().all(|source| self.listed.contains(source)) {

@@ -1,7 +1,7 @@
 //! Writes the status of custom resources, and Events.
 //!
-//! - A status is computed only if its object has changed, or something that the status has read of the configuration. So the cost
-//!   of a change does not depend on the number of other objects.
+//! - A status is computed only if its object has changed, or something that the status has read of the configuration.
+//!   So the cost of a change does not depend on the number of other objects.
 //! - A status is written only if our entries in it differ.
 //! - Each write names the `resourceVersion` that it was merged with, so no other controller's entry is lost.
 
@@ -56,10 +56,12 @@ use crate::{
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The backoff while a proxy has not acknowledged a change, or a write has failed.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-/// How often the state of the peerings is read, while there is a `ClusterPeer`. That state is no part of the configuration.
+/// How often the state of the peerings is read, while there is a `ClusterPeer`. That state is no part of the
+/// configuration.
 const PEERS_INTERVAL: Duration = Duration::from_secs(1);
 const CONCURRENT_WRITES: usize = 8;
-/// How long the problem of an Ingress has to last for an Event. Its Secrets are synced only after it, and its Services may follow, too.
+/// How long the problem of an Ingress has to last for an Event. Its Secrets are synced only after it, and its Services
+/// may follow, too.
 const INGRESS_EVENT_DELAY: Duration = Duration::from_secs(5);
 
 const CLUSTER_PEER: Source = Source::Kind(resources::Kind::ClusterPeer);

@@ -120,7 +120,8 @@ async fn custom(
     }
 }
 
-/// Creates our `GatewayClass`, as istiod does. A chart that is rendered without a cluster cannot know whether its CRD exists.
+/// Creates our `GatewayClass`, as istiod does. A chart that is rendered without a cluster cannot know whether its CRD
+/// exists.
 async fn create_class(context: &Context, version: &str) {
     let resource = Source::Kind(Kind::GatewayClass).api_resource(version);
     let class =
@@ -196,8 +197,9 @@ struct Watch<K> {
     plural: String,
     events: BoxStream<'static, Result<Event<K>, Error>>,
     is_listing: bool,
-    /// Whether a forbidden list counts as empty, so that one namespace does not block the sync of the others. That holds only for the
-    /// first list of a namespace: an API server that is starting may refuse a later one, which must not remove certificates.
+    /// Whether a forbidden list counts as empty, so that one namespace does not block the sync of the others. That
+    /// holds only for the first list of a namespace: an API server that is starting may refuse a later one, which must
+    /// not remove certificates.
     may_be_forbidden: bool,
     backoff: Backoff,
 }

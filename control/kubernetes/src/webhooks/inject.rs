@@ -1,7 +1,9 @@
 //! Adds the sidecar to a pod: a pure function of the pod and its namespace.
 //!
-//! - The first init container redirects the pod's traffic, and the second is the sidecar. So all others are in the mesh.
-//! - With the node agent, the first init container is a gate: it only waits for the agent. A pod whose proxy the agent runs gets only a gate.
+//! - The first init container redirects the pod's traffic, and the second is the sidecar. So all others are in the
+//!   mesh.
+//! - With the node agent, the first init container is a gate: it only waits for the agent. A pod whose proxy the agent
+//!   runs gets only a gate.
 //! - Injecting again only covers the containers that other webhooks have added. Their changes to ours stay.
 //! - The pod stays JSON, which keeps the fields of a newer Kubernetes.
 
@@ -132,7 +134,8 @@ impl Injector<'_> {
         Ok(InjectedPod { pod, warnings })
     }
 
-    /// Prepares a pod whose proxy the node agent runs. Its probes stay as they are, because the pod may leave the mesh while it runs.
+    /// Prepares a pod whose proxy the node agent runs. Its probes stay as they are, because the pod may leave the mesh
+    /// while it runs.
     pub(super) fn add_proxy_gate(&self, pod: &Value) -> Result<InjectedPod, InjectionError> {
         // This checks all types, as in `inject`.
         let metadata = Pod::deserialize(pod)?.metadata;
@@ -173,7 +176,8 @@ impl Injector<'_> {
         }
     }
 
-    /// The init container that waits for the node agent. The kubelet runs it again for each new network namespace, as after a reboot.
+    /// The init container that waits for the node agent. The kubelet runs it again for each new network namespace, as
+    /// after a reboot.
     fn gate(&self, name: &str, awaited: &str, resources: &Value) -> Value {
         let proxy = proxy_container::container(self.settings, "sidecar", &[], &ProxyResources::default());
         let mut gate = pick(&proxy, &["image", "imagePullPolicy", "securityContext", "terminationMessagePolicy"]);
@@ -220,8 +224,8 @@ impl Injector<'_> {
         let mut sidecar = proxy_container::container(self.settings, "sidecar", &flags, &resources);
         proxy_user::assign(&mut sidecar, &self.namespace);
         sidecar["restartPolicy"] = json!("Always");
-        // The kubelet starts the next container once the first hook has returned. It runs the second when the pod is deleted.
-        // A sidecar has no probes: a restarted kubelet reports a pod as unready until it has run them again
+        // The kubelet starts the next container once the first hook has returned. It runs the second when the pod is
+        // deleted. A sidecar has no probes: a restarted kubelet reports a pod as unready until it has run them again
         // (kubernetes/kubernetes#100277).
         sidecar["lifecycle"] = json!({
             "postStart": {"exec": {"command": ["meshstore", "proxy", "wait"]}},
@@ -260,8 +264,8 @@ impl Injector<'_> {
     }
 }
 
-/// Removes the container `istio-proxy` with the image `auto`, by which users of Istio tune a sidecar, and returns its resources.
-/// As the only container it stays: that pod is a gateway.
+/// Removes the container `istio-proxy` with the image `auto`, by which users of Istio tune a sidecar, and returns its
+/// resources. As the only container it stays: that pod is a gateway.
 fn take_istio_proxy(pod: &mut Value, warnings: &mut Vec<String>) -> Result<ProxyResources, serde_json::Error> {
     let is_override = |container: &mut Value| container["name"] == "istio-proxy" && container["image"] == "auto";
     let found = [("initContainers", 1), ("containers", 2)].into_iter().find_map(|(list, length_min)| {
@@ -273,8 +277,8 @@ fn take_istio_proxy(pod: &mut Value, warnings: &mut Vec<String>) -> Result<Proxy
     Ok(Option::deserialize(&container["resources"])?.unwrap_or_default())
 }
 
-/// Gives each container without a `preStop` hook one that lets the pod's callers learn of its termination, and adds that time to the
-/// grace period.
+/// Gives each container without a `preStop` hook one that lets the pod's callers learn of its termination, and adds
+/// that time to the grace period.
 fn delay_termination(spec: &mut Value) {
     let hook = json!({"sleep": {"seconds": PRE_STOP_DELAY.as_secs()}});
     // The API server has filled in the default. Zero asks for an immediate kill.
@@ -290,7 +294,8 @@ fn delay_termination(spec: &mut Value) {
     }
 }
 
-/// The webhook's selectors have chosen the pod, which may opt out. Our label takes precedence, then Istio's, then its annotation.
+/// The webhook's selectors have chosen the pod, which may opt out. Our label takes precedence, then Istio's, then its
+/// annotation.
 fn wants_sidecar(metadata: &ObjectMeta) -> Result<bool, InvalidValue> {
     let invalid =
         |key: &str, value: &str, expected| InvalidValue { key: key.to_owned(), value: value.to_owned(), expected };
@@ -322,7 +327,8 @@ fn warnings_of(container: &Value) -> Vec<String> {
     hooks.chain(template).collect()
 }
 
-/// Points a probe at the sidecar, and returns the flag by which the sidecar runs it. `None` if the probe stays as it is.
+/// Points a probe at the sidecar, and returns the flag by which the sidecar runs it. `None` if the probe stays as it
+/// is.
 fn rewrite_probe(container: &mut Value, kind: &str) -> Option<Value> {
     let Probe { name, handler, flag, .. } = Probe::of(container, kind)?;
     let probe = container[format!("{kind}Probe")].as_object_mut()?;

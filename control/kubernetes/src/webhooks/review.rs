@@ -42,8 +42,8 @@ impl AdmissionResponse {
     }
 }
 
-/// Denies a resource that the syncer would reject. One that exists already can still get a status, lose its finalizers and be deleted.
-/// Warns of what the mesh ignores.
+/// Denies a resource that the syncer would reject. One that exists already can still get a status, lose its finalizers
+/// and be deleted. Warns of what the mesh ignores.
 pub(super) fn validate(request: &Value, settings: &Settings) -> AdmissionResponse {
     let object = &request["object"];
     let old = &request["oldObject"];

@@ -48,7 +48,8 @@ pub struct SourceRanges {
     pub denies: bool,
 }
 
-/// The longest body of a request: `maxRequestBodyBytes` of a `ProxySettings` or a `RouteSettings`, or `proxy-body-size`.
+/// The longest body of a request: `maxRequestBodyBytes` of a `ProxySettings` or a `RouteSettings`, or
+/// `proxy-body-size`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum BodyLimit {
     /// Lifts an earlier limit of the same route.
@@ -126,6 +127,7 @@ pub struct Login {
     pub jwt_audiences: Vec<String>,
     /// Whether the backend gets the ID token in the header `Authorization`.
     pub forwards_id_token: bool,
-    /// Whether the gateway's policies must not see the claims. A tenant knows its cookie secret, and can forge any claim.
+    /// Whether the gateway's policies must not see the claims. A tenant knows its cookie secret, and can forge any
+    /// claim.
     pub is_untrusted: bool,
 }

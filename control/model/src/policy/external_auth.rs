@@ -1,5 +1,5 @@
-//! External authorization. Users write it in four ways: as the provider of a `CUSTOM` policy, as a filter of an `HTTPRoute`, in a
-//! `RouteSettings`, and as the annotation `auth-url`.
+//! External authorization. Users write it in four ways: as the provider of a `CUSTOM` policy, as a filter of an
+//! `HTTPRoute`, in a `RouteSettings`, and as the annotation `auth-url`.
 //!
 //! A list of headers has names, `PREFIX*` and `*SUFFIX`.
 
@@ -30,7 +30,8 @@ pub struct ExternalAuth {
     pub reroutes: bool,
     /// How the proxy reuses decisions. `None` if each request is checked. Only a listener's filter has a cache.
     pub cache: Option<AuthCache>,
-    /// The format of the URL to which a denial with status 401 is redirected. It may be empty. Only a route's filter redirects.
+    /// The format of the URL to which a denial with status 401 is redirected. It may be empty. Only a route's filter
+    /// redirects.
     pub sign_in_url: String,
     /// The clients that pass without this check, in the form of [`SourceRanges::ranges`](crate::SourceRanges::ranges).
     pub exempt_ranges: Vec<String>,
@@ -89,7 +90,8 @@ pub struct HttpAuth {
     pub headers_to_denied_client: Vec<String>,
 }
 
-/// A check at a fixed URL. Any status 2xx allows, 401 and 403 deny, and all others are errors. Source: nginx's `auth_request`.
+/// A check at a fixed URL. Any status 2xx allows, 401 and 403 deny, and all others are errors. Source: nginx's
+/// `auth_request`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Subrequest {
     /// The method of the check, in upper case.

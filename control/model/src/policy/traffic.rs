@@ -7,7 +7,8 @@ use crate::{Destination, StringMatch};
 /// Changes to the headers of a message. The removals come first. The values are formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HeaderChanges {
-    /// Headers to overwrite, or to add if they are missing. A request's `host` is a literal, and a `HostRewrite` wins over it.
+    /// Headers to overwrite, or to add if they are missing. A request's `host` is a literal, and a `HostRewrite` wins
+    /// over it.
     pub set: BTreeMap<String, String>,
     /// Values to append.
     pub add: BTreeMap<String, String>,
@@ -65,8 +66,8 @@ pub struct Retry {
     pub tries_other_localities: bool,
 }
 
-/// By default, a request is retried only if no server can have processed it. Istio's default also retries some requests that a
-/// server may have processed.
+/// By default, a request is retried only if no server can have processed it. Istio's default also retries some requests
+/// that a server may have processed.
 impl Default for Retry {
     fn default() -> Self {
         Self {
@@ -150,8 +151,8 @@ pub struct Cors {
     pub allows_credentials: Option<bool>,
     /// Whether the backend gets the preflight requests of other origins.
     pub forwards_unmatched_preflights: bool,
-    /// Whether a policy for all origins responds with a literal `*`, for which browsers send no credentials. Otherwise the response
-    /// repeats the request's origin. As in ingress-nginx, a preflight request then gets status 204.
+    /// Whether a policy for all origins responds with a literal `*`, for which browsers send no credentials. Otherwise
+    /// the response repeats the request's origin. As in ingress-nginx, a preflight request then gets status 204.
     pub sends_wildcard: bool,
 }
 

@@ -35,7 +35,8 @@ const PREFIX: &str = "/mesh/alerts/";
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which each member evaluates the problems, even if nobody asks for them.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
-/// How often Alertmanager gets the firing alerts again, which it loses at a restart. Source: Prometheus' `--rules.alert.resend-delay`.
+/// How often Alertmanager gets the firing alerts again, which it loses at a restart. Source: Prometheus'
+/// `--rules.alert.resend-delay`.
 const RESEND_INTERVAL: Duration = Duration::from_mins(1);
 /// The requests to one webhook after one evaluation.
 const REQUESTS_MAX: usize = 20;
@@ -67,7 +68,8 @@ async fn notify_as_leader(observe: &ObserveState, fence: Comparison) -> Result<(
     notifier.save().await
 }
 
-/// Runs on each member, so that each one knows when a problem began. It sends the alert about a lost quorum. Runs until dropped.
+/// Runs on each member, so that each one knows when a problem began. It sends the alert about a lost quorum. Runs until
+/// dropped.
 pub(crate) async fn monitor(observe: Arc<ObserveState>) {
     let mut notifier = None;
     loop {
@@ -167,7 +169,8 @@ impl<'a> Notifier<'a> {
                 let is_due = self.delivered.get(name).is_none_or(|at| at.elapsed() >= RESEND_INTERVAL);
                 let next = Notification::next(&self.tracker.alerts, name, protocol, is_due, unix_time().as_secs());
                 let Some(Notification { ids, body }) = next else { continue };
-                // A deposed evaluator would repeat what its successor sends. A transaction without operations only reads.
+                // A deposed evaluator would repeat what its successor sends. A transaction without operations only
+                // reads.
                 self.write(Vec::new()).await?;
                 requests.push(async move {
                     observe.backends.notify(name, body.to_string().into()).await.then_some((name, protocol, count, ids))

@@ -9,7 +9,8 @@ use crate::{
     states::{Severity, parse_state},
 };
 
-/// Alertmanager resolves an alert that is not resent within this time. A shorter outage of the control plane resolves none.
+/// Alertmanager resolves an alert that is not resent within this time. A shorter outage of the control plane resolves
+/// none.
 const VALID_SECONDS: u64 = 3600;
 /// The alerts in one Slack message.
 const SLACK_ALERTS_MAX: usize = 10;
@@ -72,7 +73,8 @@ fn postable_alert(alert: &Alert, now: u64) -> Value {
     })
 }
 
-/// As Alertmanager sends it with `group_by: ['...']`. Source: <https://prometheus.io/docs/alerting/latest/configuration/#webhook_config>
+/// As Alertmanager sends it with `group_by: ['...']`. Source:
+/// <https://prometheus.io/docs/alerting/latest/configuration/#webhook_config>
 fn webhook_message(alert: &Alert, receiver: &str) -> Value {
     let labels: Vec<_> = alert.labels.iter().map(|(name, value)| format!("{name}={value:?}")).collect();
     json!({

@@ -1,6 +1,7 @@
 //! Silences, which keep alerts from firing for some time. The problems of those alerts stay listed.
 //!
-//! - Only administrators change silences, because a silence can hide the alerts of any namespace. Each change is an audit event.
+//! - Only administrators change silences, because a silence can hide the alerts of any namespace. Each change is an
+//!   audit event.
 //! - An expired silence stays in the store until the next one is created.
 
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! The lifecycle of an alert: pending, firing, resolved, and deleted once all receivers are notified.
 //!
 //! - It has no clock and does no I/O. All times are seconds of Unix time.
-//! - Only [`Alert`]s are stored. After a failover `keep_firing_for` starts again, which delays a notification but loses none.
+//! - Only [`Alert`]s are stored. After a failover `keep_firing_for` starts again, which delays a notification but loses
+//!   none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,7 +70,8 @@ impl Tracker {
         Self { alerts, ..Self::default() }
     }
 
-    /// Fires the alerts of the problems that are due and that `may_fire` allows, and resolves the alerts whose problems are over.
+    /// Fires the alerts of the problems that are due and that `may_fire` allows, and resolves the alerts whose problems
+    /// are over.
     pub(super) fn update(&mut self, found: &Problems, may_fire: impl Fn(&Problem) -> bool) {
         for problem in found.active.iter().filter(|problem| problem.is_due(found.now) && may_fire(problem)) {
             self.fire(problem, found.now);

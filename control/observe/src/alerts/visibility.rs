@@ -1,4 +1,5 @@
-//! A login with only some namespaces sees each problem that affects them or the whole mesh, without the details that could name others.
+//! A login with only some namespaces sees each problem that affects them or the whole mesh, without the details that
+//! could name others.
 
 use control::Namespaces;
 use proto::mesh::AlertsResponse;

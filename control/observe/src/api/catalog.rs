@@ -91,7 +91,8 @@ impl NodeKey {
         }
     }
 
-    /// The name in a sentence: with its namespace unless that is `default`, and with its cluster unless that is this one.
+    /// The name in a sentence: with its namespace unless that is `default`, and with its cluster unless that is this
+    /// one.
     pub(crate) fn qualified_name(&self) -> String {
         let namespace = Some(self.namespace()).filter(|namespace| !["", "default"].contains(namespace));
         let name = [self.name()].into_iter().chain(namespace).collect::<Vec<_>>().join(".");

@@ -64,8 +64,8 @@ pub(super) fn time_above(traffic: &Traffic, limit: Duration) -> f64 {
     slow.map(|(micros, count)| number(*micros) * number(*count)).sum()
 }
 
-/// Whether an unhealthy edge can be why its source is unhealthy. It must account for a quarter of that: a callee that fails
-/// now and then does not explain a caller that fails half of the time.
+/// Whether an unhealthy edge can be why its source is unhealthy. It must account for a quarter of that: a callee that
+/// fails now and then does not explain a caller that fails half of the time.
 fn explains((edge, sent): (Symptom, &Traffic), (source, received): (Symptom, &Traffic)) -> bool {
     use Symptom::{ClientErrors, Denials, Errors, Hung, Retries, Slo, Slow};
     let times_out = received.no_response > 0 || received.statuses.contains_key(&504);
@@ -131,7 +131,8 @@ impl<'a> CauseAnalysis<'a> {
         // An error budget burns for long after its errors, so it explains nothing that happens now.
         let is_unhealthy =
             |node| diagnosis.nodes.get(node).is_some_and(|one| one.is_unhealthy() && one.symptom != Symptom::Slo);
-        // For each unhealthy node: its callers with an unhealthy edge, and whether that explains the caller's own health.
+        // For each unhealthy node: its callers with an unhealthy edge, and whether that explains the caller's own
+        // health.
         let mut callers = BTreeMap::<_, Vec<_>>::new();
         let mut explained = BTreeSet::new();
         for (from, to, sent) in
@@ -207,7 +208,8 @@ impl<'a> CauseAnalysis<'a> {
         hosts.next().filter(|first| !first.is_empty() && hosts.all(|host| host == *first))
     }
 
-    /// Whether the proxies of a service see the symptom that its callers see. `None` if they report too few of the calls.
+    /// Whether the proxies of a service see the symptom that its callers see. `None` if they report too few of the
+    /// calls.
     pub(super) fn is_seen_by_callee(self, cause: &RootCause) -> Option<bool> {
         let received = self.sums.nodes.get(&cause.node)?;
         let is_complete = |served: &&Traffic| requests(served) > 0 && 2 * requests(served) >= requests(received);
@@ -221,8 +223,8 @@ impl<'a> CauseAnalysis<'a> {
         Some(2 * affected(own_symptom, served) >= affected(cause.status.symptom, received))
     }
 
-    /// A host's network explains the slowness of the services that run there or call them. It also explains a symptom of the calls
-    /// to or from the host that the callee's own proxy does not see.
+    /// A host's network explains the slowness of the services that run there or call them. It also explains a symptom
+    /// of the calls to or from the host that the callee's own proxy does not see.
     fn merge_by_network(self, causes: &mut Vec<RootCause>, network: &SlowNetwork<'_>) {
         let there: BTreeSet<_> = self.catalog.nodes_with(|placement| placement.host == network.host).collect();
         let mut dependent = there.clone();
@@ -244,7 +246,8 @@ impl<'a> CauseAnalysis<'a> {
         causes.extend(RootCause::of_host(network.host, reason, &parts));
     }
 
-    /// Several services that are unhealthy only on one host have that host as their cause, unless an instance there is healthy.
+    /// Several services that are unhealthy only on one host have that host as their cause, unless an instance there is
+    /// healthy.
     fn merge_by_host(self, causes: &mut Vec<RootCause>) {
         let mut suspects = BTreeMap::<_, usize>::new();
         for host in causes.iter().filter_map(|cause| self.host_of(cause)) {

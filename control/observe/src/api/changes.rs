@@ -1,6 +1,7 @@
 //! The history of the configuration, the diff of a change, rollbacks, and rollouts.
 //!
-//! - All sessions with the same namespaces read the history as a viewer does, so they share cached responses. Audit events are left out.
+//! - All sessions with the same namespaces read the history as a viewer does, so they share cached responses. Audit
+//!   events are left out.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

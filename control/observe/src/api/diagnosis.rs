@@ -1,7 +1,8 @@
-//! The health of each service and edge. The graph and the lists show it, and the problems of the mesh are derived from it.
+//! The health of each service and edge. The graph and the lists show it, and the problems of the mesh are derived from
+//! it.
 //!
-//! - A service is as bad as the worst of: its requests, its endpoints, its SLOs, any one caller, and any one instance. So an average
-//!   hides neither a denied caller nor a bad replica.
+//! - A service is as bad as the worst of: its requests, its endpoints, its SLOs, any one caller, and any one instance.
+//!   So an average hides neither a denied caller nor a bad replica.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,13 +26,13 @@ use crate::{
     states::{SloState, parse_state},
 };
 
-/// The earlier time ranges that latencies are compared with: the age of the end, the length, and the multiple that the end is rounded
-/// down to, so that the range can be cached. All in seconds. A slowdown shows until all of these baselines include it.
-/// The last one starts so early that it is read from six hourly buckets, which is cheap.
+/// The earlier time ranges that latencies are compared with: the age of the end, the length, and the multiple that the
+/// end is rounded down to, so that the range can be cached. All in seconds. A slowdown shows until all of these
+/// baselines include it. The last one starts so early that it is read from six hourly buckets, which is cheap.
 const BASELINES: [(u64, u32, u64); 5] =
     [(20, 60, 10), (60, 180, 30), (180, 480, 60), (600, 3600, 300), (3600, 21_600, 3600)];
-/// Traffic is steady if each of the first three [`BASELINES`] has this many calls: about one call a second, for some minutes.
-/// The first baseline needs only a few, because it overlaps the minute in which the traffic has stopped.
+/// Traffic is steady if each of the first three [`BASELINES`] has this many calls: about one call a second, for some
+/// minutes. The first baseline needs only a few, because it overlaps the minute in which the traffic has stopped.
 const STEADY_CALLS_MIN: [u64; 3] = [10, 120, 60];
 /// Failures from which one caller or instance degrades its service.
 const FAILURES_MIN: u64 = 5;

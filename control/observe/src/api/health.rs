@@ -200,7 +200,8 @@ fn slowdown(now: &Traffic, baseline: &Traffic) -> Option<HealthStatus> {
     )
 }
 
-/// Waiting is normal where about as many requests have waited and then succeeded after about as long, as in long polling.
+/// Waiting is normal where about as many requests have waited and then succeeded after about as long, as in long
+/// polling.
 fn hang(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
     let longest = Duration::from_micros(now.longest_wait_micros);
     let polls = |traffic: &&Traffic| {
@@ -220,7 +221,8 @@ fn hang(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
     ))
 }
 
-/// A stalled chunked response looks like an idle stream. But if requests keep arriving and none completes any more, they are stalled.
+/// A stalled chunked response looks like an idle stream. But if requests keep arriving and none completes any more,
+/// they are stalled.
 fn pile_up(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
     let is_growing = now.active_requests >= baselines.first()?.active_requests + PILED_UP_MIN;
     let used_to_complete = baselines.iter().any(|baseline| requests(baseline) >= PILED_UP_MIN);
@@ -230,7 +232,8 @@ fn pile_up(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
     })
 }
 
-/// A TCP server that used to respond, and does not although clients keep connecting. That of a one-way protocol, such as syslog, never did.
+/// A TCP server that used to respond, and does not although clients keep connecting. That of a one-way protocol, such
+/// as syslog, never did.
 fn unresponsive_server(now: &Traffic, baselines: &[&Traffic]) -> Option<HealthStatus> {
     let without_response = connections_without_response(now);
     (without_response >= REPEATED_MIN && baselines.iter().any(|baseline| baseline.tcp_sent_bytes > 0)).then(|| {

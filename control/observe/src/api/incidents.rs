@@ -28,8 +28,8 @@ const INCIDENTS_MAX: usize = 200;
 const ONSET_QUERIES_MAX: usize = 3;
 /// The items that an enumeration names.
 const NAMED_MAX: usize = 4;
-/// How far the excess of bad requests must fall for a period to count as a recovery. A period without bad requests gets there
-/// once six were expected, which is unlikely while the incident lasts.
+/// How far the excess of bad requests must fall for a period to count as a recovery. A period without bad requests gets
+/// there once six were expected, which is unlikely while the incident lasts.
 const RECOVERY_DEFICIT_MIN: f64 = 3.0;
 
 /// Formats `a, b and 3 more`. `None` without names.
@@ -137,8 +137,8 @@ impl<'a> CauseAnalysis<'a> {
     }
 }
 
-/// The start of the step from which a symptom shows. It maximizes the excess of bad requests from there on, as CUSUM does.
-/// It looks back only as far as the last recovery.
+/// The start of the step from which a symptom shows. It maximizes the excess of bad requests from there on, as CUSUM
+/// does. It looks back only as far as the last recovery.
 fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     let counts = |traffic: &Traffic| match symptom {
         Symptom::Hung => (u64::from(traffic.hung_requests + connections_without_response(traffic) > 0), 1),
@@ -238,7 +238,8 @@ async fn find_onset(source: &impl DiagnosisSource, catalog: &Catalog, cause: &Ro
 
 #[cfg(test)]
 impl Diagnosis {
-    /// The health of `edges` against one baseline, and their incidents without a start time. Inbound edges only provide timings.
+    /// The health of `edges` against one baseline, and their incidents without a start time. Inbound edges only provide
+    /// timings.
     pub(crate) fn with_incidents(catalog: &Catalog, edges: &[mesh::Edge], baseline: &[mesh::Edge]) -> Self {
         use super::network::Timings;
         let (inbound, edges): (Vec<_>, Vec<_>) = edges.iter().cloned().partition(|edge| edge.inbound);
@@ -306,8 +307,8 @@ mod tests {
         diagnosis.incidents.into_iter().map(|incident| incident.summary).collect()
     }
 
-    /// Each row has a caller, the called instance, the failures among 100 calls, and the milliseconds at the caller and at the
-    /// callee. The last letter of an instance is its host. The baseline has 10 ms everywhere.
+    /// Each row has a caller, the called instance, the failures among 100 calls, and the milliseconds at the caller and
+    /// at the callee. The last letter of an instance is its host. The baseline has 10 ms everywhere.
     fn summaries_on_hosts(calls: &[(&str, &str, u64, u64, u64)]) -> Vec<String> {
         let link = |from, to: &str, inbound, failed, millis| {
             let [from, service] = [from, to].map(types::names::workload_name);

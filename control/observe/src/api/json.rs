@@ -74,8 +74,8 @@ impl<S: Sync> FromRequestParts<S> for ApiQuery {
     }
 }
 
-/// The response bodies of the last second. Unauthenticated clients have a cache of their own, and cannot fill it: only routes reach
-/// it, and their query does not count.
+/// The response bodies of the last second. Unauthenticated clients have a cache of their own, and cannot fill it: only
+/// routes reach it, and their query does not count.
 #[derive(Debug)]
 pub(super) struct BodyCache {
     signed_in: ResponseCache<String, Result<CachedBody, ApiError>>,

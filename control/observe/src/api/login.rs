@@ -1,9 +1,9 @@
 //! Single sign-on: a login at the provider of the `SingleSignOn`, for the dashboard and for `meshstore login`.
 //!
-//! - Either login gets a certificate: see [`control::Login`]. For a browser, the member starts a session with that certificate, and
-//!   discards its key.
-//! - The command line uses the same client and redirect URI. The browser then carries a ticket to the command's port on loopback
-//!   (RFC 8252). The ticket is valid once, and only for the command's CSR.
+//! - Either login gets a certificate: see [`control::Login`]. For a browser, the member starts a session with that
+//!   certificate, and discards its key.
+//! - The command line uses the same client and redirect URI. The browser then carries a ticket to the command's port on
+//!   loopback (RFC 8252). The ticket is valid once, and only for the command's CSR.
 //! - Another user of the machine could send a link with its own port and CSR. So the browser gets the ticket only after
 //!   the person has typed the code that the command shows (RFC 8252, section 8.6).
 

@@ -1,7 +1,9 @@
 //! Tells the time in the network from the time in a service, and finds a host whose network is slow.
 //!
-//! - The proxies of the caller and of the callee both time a call. The difference is spent in the network, or in the caller's proxy.
-//! - Packet loss at a host delays the calls to its workloads, and also the calls from them. So it makes healthy services look slow.
+//! - The proxies of the caller and of the callee both time a call. The difference is spent in the network, or in the
+//!   caller's proxy.
+//! - Packet loss at a host delays the calls to its workloads, and also the calls from them. So it makes healthy
+//!   services look slow.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -91,8 +93,8 @@ impl Timings {
         timings
     }
 
-    /// The host whose network explains most delayed links. They must lead to several services, since a route can inject a delay
-    /// into the calls to one service.
+    /// The host whose network explains most delayed links. They must lead to several services, since a route can inject
+    /// a delay into the calls to one service.
     pub(super) fn slow_network<'a>(
         &self,
         catalog: &'a Catalog,

@@ -1,7 +1,9 @@
 //! Correlates the start of an incident with the configuration changes that may have caused it.
 //!
-//! - Metrics tell the start only to within a step. A change in that step may be the cause, or a reaction to the incident.
-//! - So a change is ruled out if a recorded failure precedes it. Otherwise the summary does not claim that it came first.
+//! - Metrics tell the start only to within a step. A change in that step may be the cause, or a reaction to the
+//!   incident.
+//! - So a change is ruled out if a recorded failure precedes it. Otherwise the summary does not claim that it came
+//!   first.
 
 use std::{fmt, ops::Range};
 
@@ -86,7 +88,8 @@ fn shows(symptom: Symptom, request: &AccessLogEntry) -> bool {
 }
 
 impl ObserveState {
-    /// The suspects for an incident of the service `host`, which began in `step`, in seconds of Unix time. `None` without any.
+    /// The suspects for an incident of the service `host`, which began in `step`, in seconds of Unix time. `None`
+    /// without any.
     pub(super) async fn suspects(&self, host: &str, symptom: Symptom, step: Range<u64>) -> Option<Suspects> {
         let micros = |seconds| i64::try_from(seconds).ok()?.checked_mul(MICROS_PER_SECOND);
         let since = micros(step.start.saturating_sub(MINUTE))?;
@@ -125,8 +128,8 @@ impl ObserveState {
         failures.map(|request| request.time.saturating_add_unsigned(request.duration_micros)).min()
     }
 
-    /// Whether a revision can have affected `host`, to which `applied` applies now. Telemetry cannot, nor can the routes and
-    /// policies of other services.
+    /// Whether a revision can have affected `host`, to which `applied` applies now. Telemetry cannot, nor can the
+    /// routes and policies of other services.
     async fn may_affect(
         &self,
         entry: &HistoryEntry,

@@ -1,7 +1,7 @@
 //! The response bodies of the JSON API. The dashboard's `app/api.generated.ts` is made from them: see the test below.
 //!
-//! Times are seconds of Unix time, unless noted. All requests need the session cookie; without it the status is 401. An error
-//! response has the body `{ "error": string }`. Every response covers the whole cluster.
+//! Times are seconds of Unix time, unless noted. All requests need the session cookie; without it the status is 401. An
+//! error response has the body `{ "error": string }`. Every response covers the whole cluster.
 
 use std::collections::BTreeMap;
 
@@ -145,8 +145,8 @@ pub(crate) struct Graph {
     pub(crate) problems: Vec<Problem>,
 }
 
-/// A service or host that is unhealthy by itself, and the services that it affects. Like all health, it is of the last minute if the
-/// time range ends now, and of the whole range otherwise.
+/// A service or host that is unhealthy by itself, and the services that it affects. Like all health, it is of the last
+/// minute if the time range ends now, and of the whole range otherwise.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct Incident {
@@ -175,8 +175,9 @@ pub(crate) struct IncidentNode {
     pub(crate) reason: Option<String>,
 }
 
-/// "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host outside the
-/// mesh. "client": a caller without a proxy. "host": a machine, which is only ever the cause of an incident.
+/// "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host
+/// outside the mesh. "client": a caller without a proxy. "host": a machine, which is only ever the cause of an
+/// incident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
@@ -199,7 +200,8 @@ pub(crate) struct GraphNode {
     /// The display name: "reviews", "v2", "api.example.com".
     pub(crate) name: String,
     pub(crate) namespace: String,
-    /// The name of a peer, or the trust domain of another mesh; empty for this one. Services of other clusters have no page here.
+    /// The name of a peer, or the trust domain of another mesh; empty for this one. Services of other clusters have no
+    /// page here.
     pub(crate) cluster: String,
     /// It is slower than its baseline, or it has hung requests.
     pub(crate) slow: bool,
@@ -257,8 +259,8 @@ pub(crate) struct ServiceSummary {
 
 /// `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900&instance=NAME`
 ///
-/// Also the page of a gateway, with the requests that it forwards. `instance`: only the requests to that one, in `stats`, `series`,
-/// `callers` and `statuses`. Without `seconds`, `series` covers 15 minutes and the rest one.
+/// Also the page of a gateway, with the requests that it forwards. `instance`: only the requests to that one, in
+/// `stats`, `series`, `callers` and `statuses`. Without `seconds`, `series` covers 15 minutes and the rest one.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
@@ -535,8 +537,9 @@ pub(crate) enum SearchResultKind {
 
 /// `GET /v1/mesh/tap?service=NAMESPACE/NAME&failed=true`: the data of each server-sent event.
 ///
-/// `GET /v1/mesh/requests?service=NAMESPACE/NAME&workload=NAME&failed=true&slowest=true&id=REQUEST_OR_TRACE_ID&until=UNIX&seconds=900`: a
-/// list of those that the flight recorder has kept. All parameters are optional, but an editor must name a service.
+/// `GET
+/// /v1/mesh/requests?service=NAMESPACE/NAME&workload=NAME&failed=true&slowest=true&id=REQUEST_OR_TRACE_ID&until=UNIX&seconds=900`:
+/// a list of those that the flight recorder has kept. All parameters are optional, but an editor must name a service.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
@@ -569,7 +572,8 @@ pub(crate) struct TappedRequest {
     pub(crate) trace_id: Option<String>,
 }
 
-/// `GET /v1/mesh/traces/TRACE_ID`: a list in which each span follows its parent. It is empty if the trace was not sampled, or is too old.
+/// `GET /v1/mesh/traces/TRACE_ID`: a list in which each span follows its parent. It is empty if the trace was not
+/// sampled, or is too old.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
@@ -589,7 +593,8 @@ pub struct TraceSpan {
     pub(crate) message: String,
 }
 
-/// `GET /v1/mesh/api-usage?from=2030-01-01&to=2030-01-31&by=day,client,product,operation,status`; with `&csv=true` as CSV.
+/// `GET /v1/mesh/api-usage?from=2030-01-01&to=2030-01-31&by=day,client,product,operation,status`; with `&csv=true` as
+/// CSV.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct ApiUsage {
@@ -609,8 +614,8 @@ pub(crate) struct ApiUsageRow {
     pub(crate) requests: u64,
 }
 
-/// `GET /v1/session`, or 401. `DELETE` signs out. `POST` with `{ "token": string }` signs in and sets the cookie. The token is
-/// in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
+/// `GET /v1/session`, or 401. `DELETE` signs out. `POST` with `{ "token": string }` signs in and sets the cookie. The
+/// token is in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
@@ -621,7 +626,8 @@ pub(crate) struct Session {
     pub(crate) user: Option<String>,
     /// The namespaces that all responses are limited to; null for the whole mesh.
     pub(crate) namespaces: Option<Vec<String>>,
-    /// Whether the request may roll back: its user is at least an editor, and it has the header `x-csrf-token` of the response to `POST`.
+    /// Whether the request may roll back: its user is at least an editor, and it has the header `x-csrf-token` of the
+    /// response to `POST`.
     pub(crate) may_write: bool,
 }
 
@@ -635,7 +641,8 @@ pub(crate) struct ConfigChanges {
     pub(crate) more: bool,
 }
 
-/// One revision of the configuration. `GET /v1/mesh/changes/REVISION` returns a `ResourceDiff` for each of its resources.
+/// One revision of the configuration. `GET /v1/mesh/changes/REVISION` returns a `ResourceDiff` for each of its
+/// resources.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
@@ -717,7 +724,8 @@ pub(crate) struct RolloutVersion {
     pub(crate) p95_ms: Option<f64>,
 }
 
-/// `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
+/// `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number,
+/// "message"?: string }`.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]

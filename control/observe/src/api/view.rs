@@ -124,8 +124,8 @@ pub(crate) fn too_many_queries<T>() -> Result<T, Status> {
 }
 
 impl MeshView {
-    /// The proxies that should be running. That leaves out a proxy that is stopping, and a disconnected proxy whose workload has
-    /// started another one since, as a supervisor does after a crash.
+    /// The proxies that should be running. That leaves out a proxy that is stopping, and a disconnected proxy whose
+    /// workload has started another one since, as a supervisor does after a crash.
     pub(crate) fn current_proxies(&self) -> Vec<&ObservedProxy> {
         let running = self.proxies.proxies.iter().filter(|proxy| !proxy.stopping);
         let mut youngest = HashMap::new();

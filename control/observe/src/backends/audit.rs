@@ -1,7 +1,7 @@
 //! Exports the mesh's history to the backends that have the signal `audit`.
 //!
-//! - One member exports for the cluster. The store has the last revision that each backend has accepted, so delivery is at least
-//!   once, in order, over restarts and for as long as the history keeps an entry.
+//! - One member exports for the cluster. The store has the last revision that each backend has accepted, so delivery is
+//!   at least once, in order, over restarts and for as long as the history keeps an entry.
 //! - It bypasses the backend's queue, which drops its oldest data when access logs fill it.
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
@@ -26,8 +26,8 @@ use super::{
 const LOCK: &str = "/mesh/audit-export/leader";
 /// After this time, another member takes over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
-/// Followed by `NAME/DESTINATION` of a backend: the last revision that it has accepted. A new destination gets all entries, and an earlier one
-/// those that it has missed.
+/// Followed by `NAME/DESTINATION` of a backend: the last revision that it has accepted. A new destination gets all
+/// entries, and an earlier one those that it has missed.
 const EXPORTED: &str = "/mesh/audit-export/revisions/";
 
 impl Backends {
@@ -74,7 +74,8 @@ impl Backends {
         }
     }
 
-    /// Whether the backend has accepted the entries. A permanent error is retried too: a wrong credential must lose no entry.
+    /// Whether the backend has accepted the entries. A permanent error is retried too: a wrong credential must lose no
+    /// entry.
     async fn deliver_entries(&self, sink: &AuditSink, entries: &[HistoryEntry]) -> bool {
         let name = sink.name.as_str();
         let backend = self.current().get(name).cloned();

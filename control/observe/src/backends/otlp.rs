@@ -70,8 +70,8 @@ impl Exporter for Otlp {
     }
 }
 
-/// A collector without a service for the signal, or that cannot decode the batch, will never accept it. Wrong credentials
-/// can be fixed; until then the batch stays queued.
+/// A collector without a service for the signal, or that cannot decode the batch, will never accept it. Wrong
+/// credentials can be fixed; until then the batch stays queued.
 fn error(status: &Status) -> ExportError {
     let text = call_error(status);
     match status.code() {

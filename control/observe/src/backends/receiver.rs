@@ -38,7 +38,8 @@ impl Exporter for AlertReceiver {
 }
 
 impl Backends {
-    /// Whether the receiver has accepted a notification. No error is permanent: a wrong URL or credential must lose no alert.
+    /// Whether the receiver has accepted a notification. No error is permanent: a wrong URL or credential must lose no
+    /// alert.
     pub(crate) async fn notify(&self, name: &str, body: Bytes) -> bool {
         let backend = self.current().get(name).cloned();
         let Some(backend) = backend.filter(|backend| is_receiver(&backend.settings.target)) else { return false };

@@ -2,7 +2,8 @@
 //!
 //! Owns: the directory `traffic/` of the data directory.
 //!
-//! - Files are written atomically, and never changed. A corrupt one is deleted with a warning, so that replication restores it.
+//! - Files are written atomically, and never changed. A corrupt one is deleted with a warning, so that replication
+//!   restores it.
 //! - The history never takes the last free space of the disk, which the store needs.
 //! - Methods that take a [`TrafficQuery`], or return an [`io::Result`], block on the disk.
 
@@ -29,7 +30,8 @@ use super::{
 
 /// The file with the member's ID and its origin.
 const ORIGIN_FILE: &str = "origin";
-/// Bytes of the disk that stay free, or a fifth of a small disk. That is twice as much as when the store raises NOSPACE.
+/// Bytes of the disk that stay free, or a fifth of a small disk. That is twice as much as when the store raises
+/// NOSPACE.
 const RESERVE_BYTES_MAX: u64 = 512 << 20;
 
 /// The segments that a member has on disk.
@@ -57,8 +59,8 @@ impl Archive {
             Inventory::default()
         });
         let end_of = |origin| inventory.0.keys().filter(|name| name.origin == origin).map(|name| name.end).max();
-        // An origin has one writer, whose time never goes backward. So a directory that was copied from another member, or
-        // written with a clock in the future, continues under a new origin.
+        // An origin has one writer, whose time never goes backward. So a directory that was copied from another member,
+        // or written with a clock in the future, continues under a new origin.
         let stored = fs::read_to_string(directory.join(ORIGIN_FILE))
             .ok()
             .and_then(|text| Origin::from_str_radix(text.strip_prefix(member)?.strip_prefix(' ')?.trim(), 16).ok())
@@ -157,7 +159,8 @@ impl Archive {
         TrafficResponse { origin: self.origin, dropped_edges: sum.dropped_edges + recent.dropped_edges, ..sum }
     }
 
-    /// The traffic that the members' responses lack, for each origin. `first_buckets`: by origin, as in these responses.
+    /// The traffic that the members' responses lack, for each origin. `first_buckets`: by origin, as in these
+    /// responses.
     pub(crate) fn replicated_traffic(
         &self,
         query: &TrafficQuery,

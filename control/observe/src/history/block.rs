@@ -1,8 +1,8 @@
 //! The counts of all edges in one time bucket, packed.
 //!
 //! For each edge with traffic, in the order of their indexes: the delta to the previous index, the length of the rest,
-//! a bitmap of the non-zero counters and gauges, those values, and for each map its length and its entries, with the delta of
-//! each key. All are varints. Blocks are stored, so a change to this needs a new version of the files.
+//! a bitmap of the non-zero counters and gauges, those values, and for each map its length and its entries, with the
+//! delta of each key. All are varints. Blocks are stored, so a change to this needs a new version of the files.
 
 use prost::encoding::{decode_varint, encode_varint};
 use proto::{mesh::Traffic, traffic_fields};

@@ -70,8 +70,8 @@ impl TimeBuckets {
         }
     }
 
-    /// Drops the buckets that are too old. It is apart from [`advance`](Self::advance), so that they can be saved before, even if the
-    /// member was paused or its clock jumped forward.
+    /// Drops the buckets that are too old. It is apart from [`advance`](Self::advance), so that they can be saved
+    /// before, even if the member was paused or its clock jumped forward.
     pub(super) fn expire(&mut self) {
         while self.oldest() + RAW_RETENTION + MINUTE <= self.start {
             self.drop_oldest();

@@ -80,8 +80,8 @@ impl TrafficQuery {
             || self.callers.iter().any(|(namespace, name)| is_workload(&edge.source, namespace, name))
     }
 
-    /// Aggregates the traffic of each edge in the segments of one origin, which come in the order of time. Edges without traffic are
-    /// left out.
+    /// Aggregates the traffic of each edge in the segments of one origin, which come in the order of time. Edges
+    /// without traffic are left out.
     pub(super) fn sum(&self, segments: impl Iterator<Item = Arc<Segment>>, capacity: Capacity) -> TrafficResponse {
         let grouping = match self.resolution {
             _ if self.request.merged => Grouping::Mesh,

@@ -1,7 +1,7 @@
 //! A self-contained part of the history, and its file format.
 //!
-//! A file is a Snappy stream, whose frames have CRC-32C checksums. It contains one length-delimited protobuf message, so truncation
-//! is detected too. The message repeats the file's name, which has the version of the format.
+//! A file is a Snappy stream, whose frames have CRC-32C checksums. It contains one length-delimited protobuf message,
+//! so truncation is detected too. The message repeats the file's name, which has the version of the format.
 
 use std::{
     io::{self, Read, Write},

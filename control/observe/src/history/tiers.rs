@@ -108,8 +108,8 @@ impl Inventory {
         coarser.any(|tier| self.0.contains_key(&name.within(*tier)))
     }
 
-    /// The coarsest segments of a time range whose buckets are at most `resolution`, by origin and time. Those of one origin do not
-    /// overlap.
+    /// The coarsest segments of a time range whose buckets are at most `resolution`, by origin and time. Those of one
+    /// origin do not overlap.
     pub(super) fn select(&self, times: &Range<u64>, resolution: u64) -> Vec<SegmentName> {
         let in_range = self.0.keys().copied().filter(|name| name.start < times.end && name.end > times.start);
         let mut names: Vec<_> =
@@ -118,8 +118,8 @@ impl Inventory {
         names
     }
 
-    /// The segments to keep: the newest that have not expired, and fit into `bytes_max`. Covered segments of the two finest tiers
-    /// take half of it at most, so that they cannot displace older history.
+    /// The segments to keep: the newest that have not expired, and fit into `bytes_max`. Covered segments of the two
+    /// finest tiers take half of it at most, so that they cannot displace older history.
     pub(super) fn retained(&self, bytes_max: u64, now: u64) -> Self {
         let mut newest_first: Vec<_> = self.0.iter().map(|(name, bytes)| (*name, *bytes)).collect();
         // A segment outlasts those that it covers, or they would be rolled up again.

@@ -1,7 +1,7 @@
 //! Burn rates: how fast an SLO's error budget is spent.
 //!
-//! - The windows and thresholds are those of Google's SRE workbook, "Alerting on SLOs": a budget burns only if it does so over a long
-//!   and over a short window. So neither a short outage counts, nor one that is over.
+//! - The windows and thresholds are those of Google's SRE workbook, "Alerting on SLOs": a budget burns only if it does
+//!   so over a long and over a short window. So neither a short outage counts, nor one that is over.
 
 use std::time::Duration;
 

@@ -160,7 +160,8 @@ impl SloEvaluator<'_> {
         slo.from = if has_returned { 0 } else { (now / 60).saturating_sub(RECOUNTED_MINUTES - 1) };
     }
 
-    /// Backfills what was not stored before an outage longer than the per-minute retention: from the hour `first`, at most to `last`.
+    /// Backfills what was not stored before an outage longer than the per-minute retention: from the hour `first`, at
+    /// most to `last`.
     async fn count_hours(&self, slo: &mut TrackedSlo, settings: &SloSettings, first: u64, last: u64) {
         let hours = (last + 1 - first).min(OUTAGE_HOURS_MAX);
         if let Some(reports) = sli::query(self.observe, settings, (first + hours) * HOUR, hours * HOUR).await {

@@ -38,7 +38,8 @@ impl SliCounts {
     }
 }
 
-/// Queries all members for the reports about the SLO's service in the `seconds` before `until`, which is 0 for now. Logs a failure.
+/// Queries all members for the reports about the SLO's service in the `seconds` before `until`, which is 0 for now.
+/// Logs a failure.
 pub(super) async fn query(
     observe: &ObserveState,
     settings: &SloSettings,

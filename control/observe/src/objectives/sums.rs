@@ -1,8 +1,10 @@
 //! Request counts, aggregated by minute and hour.
 //!
-//! - The last six hours are kept per minute. They may change until they are closed, because proxies report a little later.
+//! - The last six hours are kept per minute. They may change until they are closed, because proxies report a little
+//!   later.
 //! - Earlier times are kept per hour. Each minute is added to its hour once.
-//! - Late samples, from a member that was down, are backfilled by setting their hour to its new total. So they never count twice.
+//! - Late samples, from a member that was down, are backfilled by setting their hour to its new total. So they never
+//!   count twice.
 
 use std::{collections::BTreeMap, time::Duration};
 

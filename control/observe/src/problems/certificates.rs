@@ -77,8 +77,8 @@ fn expiry(der: &[u8], notice: Duration, now: u64) -> Option<u64> {
     is_expiring(not_after, not_after.saturating_sub(not_before), notice, now).then_some(not_after)
 }
 
-/// The earliest `notAfter` among the expiring certificates of a chain in PEM, and that certificate's position. The leaf is at 0.
-/// Clients may reject a chain as soon as any of its certificates has expired.
+/// The earliest `notAfter` among the expiring certificates of a chain in PEM, and that certificate's position. The leaf
+/// is at 0. Clients may reject a chain as soon as any of its certificates has expired.
 fn chain_expiry(chain: &[u8], now: u64) -> Option<(u64, usize)> {
     let certificates = Pem::iter_from_buffer(chain).map_while(Result::ok).filter(|pem| pem.label == "CERTIFICATE");
     certificates.enumerate().filter_map(|(position, pem)| Some((expiry(&pem.contents, NOTICE, now)?, position))).min()

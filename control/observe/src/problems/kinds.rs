@@ -50,7 +50,8 @@ macro_rules! kinds {
     };
 }
 
-// Health covers the last minute, so the `for` of errors and latency is longer than that. One burst of errors then fires no alert.
+// Health covers the last minute, so the `for` of errors and latency is longer than that. One burst of errors then fires
+// no alert.
 kinds! {
     NO_QUORUM: "MeshNoQuorum", Critical, Some(15), 10,
         "No member that responds has a leader.",
@@ -212,7 +213,8 @@ mod tests {
             "  - record: problem:meshstore_problem:max".to_owned(),
             format!("    expr: max by (problem, cluster, {labels}) (meshstore_problem)"),
         ];
-        // Without a quorum, a Kubernetes Service may have no ready member to scrape. So that rule reads each member's own metrics.
+        // Without a quorum, a Kubernetes Service may have no ready member to scrape. So that rule reads each member's
+        // own metrics.
         for kind in ALL.iter().filter(|kind| **kind != NO_QUORUM) {
             let Kind { name, severity, for_seconds: Some(for_seconds), condition, next_step, .. } = kind else {
                 continue;

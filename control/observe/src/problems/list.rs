@@ -52,7 +52,8 @@ impl Problem {
 #[derive(Clone, Copy, Debug)]
 struct Seen {
     first: u64,
-    /// It is the same problem if it returns by this time. So a problem that flickers at a threshold still fires its alert.
+    /// It is the same problem if it returns by this time. So a problem that flickers at a threshold still fires its
+    /// alert.
     continues_until: u64,
 }
 
@@ -64,7 +65,8 @@ pub(crate) struct Problems {
     pub(crate) now: u64,
     /// The most severe is first.
     pub(crate) active: Vec<Problem>,
-    /// Problems whose alerts do not resolve even if they are not listed, for example because another problem explains them.
+    /// Problems whose alerts do not resolve even if they are not listed, for example because another problem explains
+    /// them.
     superseded: BTreeSet<Labels>,
     /// The kinds that could not be evaluated completely.
     unknown: BTreeSet<&'static str>,
@@ -128,7 +130,8 @@ impl Problems {
         self.active.extend(kinds.iter().flat_map(|kind| previous.of_kind(kind)).cloned());
     }
 
-    /// Whether a suspected problem is certain enough to be listed: it is listed already, or it has been suspected for `seconds`.
+    /// Whether a suspected problem is certain enough to be listed: it is listed already, or it has been suspected for
+    /// `seconds`.
     pub(super) fn confirm(&mut self, previous: &Self, kind: &Kind, subject: &Subject<'_>, seconds: u64) -> bool {
         let labels = self.labels(kind, subject);
         let first = previous.first_seen(kind, subject).unwrap_or(self.now);

@@ -35,7 +35,8 @@ fn is_gateway(proxy: &ObservedProxy) -> bool {
 pub(super) fn check_gateways(observed: &Observations, previous: &Problems, found: &mut Problems) {
     let proxies = &observed.view.proxies;
     let is_moving = |proxy: &ObservedProxy| is_gateway(proxy) && proxy.disconnected_seconds > 0 && !is_lost(proxy);
-    // The proxy of a Gateway may only be changing its member. Without a quorum, it may be with a member that this one cannot reach.
+    // The proxy of a Gateway may only be changing its member. Without a quorum, it may be with a member that this one
+    // cannot reach.
     let wait_seconds = if found.of_kind(kinds::NO_QUORUM).next().is_some() {
         u64::MAX
     } else if found.is_unknown(kinds::GATEWAY_WITHOUT_PROXY) {
@@ -123,7 +124,8 @@ pub(super) fn check(observed: &Observations, previous: &Problems, found: &mut Pr
     }
 }
 
-/// Compares the pods in node mode with the proxies. A node without an agent reports nothing, and the conditions of its pods stay as they were.
+/// Compares the pods in node mode with the proxies. A node without an agent reports nothing, and the conditions of its
+/// pods stay as they were.
 fn check_pods(configuration: &Snapshot, all: &ProxiesResponse, previous: &Problems, found: &mut Problems) {
     let knows_all = all.members.iter().all(|member| member.problem.is_empty() && !member.starting);
     let known: BTreeSet<_> =
@@ -143,7 +145,8 @@ fn check_pods(configuration: &Snapshot, all: &ProxiesResponse, previous: &Proble
     );
 }
 
-/// The namespace and the name of each pod that should have a proxy of the node agent, and whether it counts as a part of the mesh.
+/// The namespace and the name of each pod that should have a proxy of the node agent, and whether it counts as a part
+/// of the mesh.
 fn pods_in_node_mode(configuration: &Snapshot) -> impl Iterator<Item = (&str, &str, bool)> {
     let has_mode = |labels: &BTreeMap<String, String>, modes: &[&str]| {
         [MODE_LABEL, ISTIO_MODE_LABEL]
@@ -176,7 +179,8 @@ fn check_lost<'a>(lost: impl Iterator<Item = &'a ObservedProxy>, found: &mut Pro
     }
 }
 
-/// Only a registered endpoint counts, since a workload can invent others. An unhealthy service is already in an incident.
+/// Only a registered endpoint counts, since a workload can invent others. An unhealthy service is already in an
+/// incident.
 fn check_endpoint(view: &MeshView, caller: &ObservedProxy, endpoint: &UnhealthyEndpoint, found: &mut Problems) {
     let UnhealthyEndpoint { service, address, reason } = endpoint;
     let Some(service) = view.catalog.service_at(service) else { return };

@@ -7,8 +7,8 @@ use super::is_proxyless;
 /// The xDS type of certificates and roots.
 const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 
-/// The proxies of all members, each once. The newest record of a proxy hides its older ones. So a proxy that has moved to
-/// another member is not listed as disconnected, and one that has stopped cleanly is not listed at all.
+/// The proxies of all members, each once. The newest record of a proxy hides its older ones. So a proxy that has moved
+/// to another member is not listed as disconnected, and one that has stopped cleanly is not listed at all.
 pub(crate) fn dedup_proxies(mut proxies: Vec<ObservedProxy>) -> Vec<ObservedProxy> {
     // Its address, which is the second part of its ID, may differ from member to member.
     let id = |proxy: &ObservedProxy| {
@@ -28,7 +28,8 @@ fn has_stopped(proxy: &ObservedProxy) -> bool {
     proxy.stopping && proxy.disconnected_seconds > 0
 }
 
-/// Merges two streams of a proxyless workload into `earlier`, if they are such. Its agent has one, and gRPC one for each target.
+/// Merges two streams of a proxyless workload into `earlier`, if they are such. Its agent has one, and gRPC one for
+/// each target.
 fn merge_proxyless(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bool {
     let (Some(later), Some(merged)) = (&mut later.state, &mut earlier.state) else { return false };
     if !is_proxyless(later) || !is_proxyless(merged) {

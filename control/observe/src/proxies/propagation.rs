@@ -1,7 +1,7 @@
 //! Which proxies run a revision of the configuration.
 //!
-//! A proxy that a change does not affect runs it as soon as its member has compiled it, even if the proxy lags behind other changes
-//! or is disconnected.
+//! A proxy that a change does not affect runs it as soon as its member has compiled it, even if the proxy lags behind
+//! other changes or is disconnected.
 
 use proto::mesh::{ObservedProxy, ProxiesResponse};
 use serde::Serialize;

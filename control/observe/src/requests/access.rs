@@ -1,4 +1,5 @@
-//! Authorization of taps and of the flight recorder. Access log entries show paths and clients, so an editor sees only those of its own services.
+//! Authorization of taps and of the flight recorder. Access log entries show paths and clients, so an editor sees only
+//! those of its own services.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,8 +19,8 @@ use crate::ObserveState;
 /// How often the access to an open tap is checked again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Opens a tap that closes when `user` loses permission, or when the dashboard's `session` becomes invalid. `user` is `None` where
-/// the dashboard allows anonymous access.
+/// Opens a tap that closes when `user` loses permission, or when the dashboard's `session` becomes invalid. `user` is
+/// `None` where the dashboard allows anonymous access.
 pub(crate) async fn tap_as(
     shared: &Arc<ObserveState>,
     request: TapRequest,

@@ -1,7 +1,7 @@
 //! A tap of the whole cluster.
 //!
-//! - The member that serves the tap reads the access log entries of all others, and merges the two proxies' entries of each
-//!   request.
+//! - The member that serves the tap reads the access log entries of all others, and merges the two proxies' entries of
+//!   each request.
 //! - Members that start later, or become reachable again, are read too.
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
@@ -27,8 +27,9 @@ const QUEUE_MESSAGES: usize = 64;
 /// How often the list of members is read.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The live access log entries of the whole cluster, or those of this member's proxies alone. Each request appears once,
-/// although two proxies log it. Dropping the result closes the tap. `user`: the viewer or editor whose limit it counts against.
+/// The live access log entries of the whole cluster, or those of this member's proxies alone. Each request appears
+/// once, although two proxies log it. Dropping the result closes the tap. `user`: the viewer or editor whose limit it
+/// counts against.
 pub(super) fn tap(
     shared: &Arc<ObserveState>,
     request: TapRequest,

@@ -72,7 +72,8 @@ pub(super) fn paired(entries: Vec<AccessLogEntry>) -> Vec<AccessLogEntry> {
     all
 }
 
-/// Whether both entries belong to one request. An application propagates its request's ID, so the called service has to be the same.
+/// Whether both entries belong to one request. An application propagates its request's ID, so the called service has to
+/// be the same.
 fn is_same(one: &AccessLogEntry, other: &AccessLogEntry) -> bool {
     let service =
         |request: &AccessLogEntry| request.destination.as_ref().map(|traffic_peer| traffic_peer.service.clone());

@@ -1,7 +1,7 @@
 //! Parses the entries of Envoy's access logs.
 //!
-//! - The configuration of the mesh adds tags for what Envoy does not log: the direction, the called service, and the workload
-//!   behind the endpoint.
+//! - The configuration of the mesh adds tags for what Envoy does not log: the direction, the called service, and the
+//!   workload behind the endpoint.
 
 use std::time::Duration;
 

@@ -16,7 +16,8 @@ use crate::{
 
 /// Maximum length of a string field of an entry. Longer ones are truncated.
 const TEXT_LENGTH_MAX: usize = 2048;
-/// Maximum number of entries in one message. Even an empty one takes kilobytes as a log record. Our proxy sends at most 1,000.
+/// Maximum number of entries in one message. Even an empty one takes kilobytes as a log record. Our proxy sends at most
+/// 1,000.
 pub(super) const ENTRIES_MAX: usize = 4096;
 
 /// Receives the access log entries of a proxy, and sends it the tap filters.

@@ -277,7 +277,8 @@ impl ObserveState {
         }
     }
 
-    /// The recorded requests of the whole cluster that match. `user` is `None` where the dashboard allows anonymous access.
+    /// The recorded requests of the whole cluster that match. `user` is `None` where the dashboard allows anonymous
+    /// access.
     pub(crate) async fn recorded_requests(
         &self,
         query: RecordedRequestsRequest,

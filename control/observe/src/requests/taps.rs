@@ -62,8 +62,8 @@ impl Taps {
         self.tap_config.subscribe()
     }
 
-    /// Sends matching access log entries of this member's proxies to `sender`, until the result is dropped. `user`: the viewer or editor
-    /// whose limit it counts against.
+    /// Sends matching access log entries of this member's proxies to `sender`, until the result is dropped. `user`: the
+    /// viewer or editor whose limit it counts against.
     pub(super) fn open(
         self: &Arc<Self>,
         user: Option<SpiffeId>,

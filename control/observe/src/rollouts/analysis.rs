@@ -1,9 +1,9 @@
 //! Compares the canary of a rollout with the stable version.
 //!
 //! - Both are compared over the same time, so an outage of a dependency counts against neither.
-//! - There are three verdicts, because a few requests prove little. The canary is worse only if the excess is statistically
-//!   significant, and good only if it is within the thresholds. In between, the step continues and collects more
-//!   requests.
+//! - There are three verdicts, because a few requests prove little. The canary is worse only if the excess is
+//!   statistically significant, and good only if it is within the thresholds. In between, the step continues and
+//!   collects more requests.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::{
     series::number,
 };
 
-/// The tolerated difference of the shares of 4xx responses, and of redirects. It is wide, since callers cause most of both.
+/// The tolerated difference of the shares of 4xx responses, and of redirects. It is wide, since callers cause most of
+/// both.
 const STATUS_SHARE_INCREASE: f64 = 0.1;
 /// Fewer active requests are normal at any rate.
 const UNFINISHED_MIN: u64 = 10;
@@ -45,8 +46,9 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// A hung request may never complete. It counts as failed, unless waiting is normal for the service, as in long polling.
-    /// `step_age`: how long the step has lasted. Older requests may be left from an earlier attempt of a canary that has recovered.
+    /// A hung request may never complete. It counts as failed, unless waiting is normal for the service, as in long
+    /// polling. `step_age`: how long the step has lasted. Older requests may be left from an earlier attempt of a
+    /// canary that has recovered.
     fn new(stable: Traffic, mut canary: Traffic, step_age: Duration) -> Self {
         if stable.hung_requests == 0 && Duration::from_micros(canary.longest_wait_micros) <= step_age {
             canary.no_response += canary.hung_requests;
@@ -71,8 +73,9 @@ impl Sample {
         sample
     }
 
-    /// A request that finds no healthy endpoint has no version. Such failures count against a canary that has served less than half
-    /// of its share, up to the shortfall. Injected faults have no version either, but take from both versions alike.
+    /// A request that finds no healthy endpoint has no version. Such failures count against a canary that has served
+    /// less than half of its share, up to the shortfall. Injected faults have no version either, but take from both
+    /// versions alike.
     fn add_unattributed(&mut self, failures: u64, weight: u32) {
         let expected = expected_share(requests(&self.stable), weight);
         let served = requests(&self.canary);
@@ -111,7 +114,8 @@ impl Sample {
 
     /// A canary with a wrong path or audience has no server errors: it responds with 404, or redirects to a login.
     ///
-    /// Any caller can cause such responses at the instance of its choice. So in [`Self::verdict`] they only keep the step from passing.
+    /// Any caller can cause such responses at the instance of its choice. So in [`Self::verdict`] they only keep the
+    /// step from passing.
     pub(super) fn statuses(&self) -> CanaryVerdict {
         let compare = |class: &str, count: fn(&Traffic) -> u64| {
             let [stable, canary] = [&self.stable, &self.canary].map(|traffic| Proportion::new(count(traffic), traffic));
@@ -126,7 +130,8 @@ impl Sample {
         compare("4xx", |traffic| traffic.client_errors).max(compare("redirects", redirects)).max(self.unfinished())
     }
 
-    /// A chunked response that stalls has the status 200, and is not hung, since it may be an idle stream. But such responses pile up.
+    /// A chunked response that stalls has the status 200, and is not hung, since it may be an idle stream. But such
+    /// responses pile up.
     fn unfinished(&self) -> CanaryVerdict {
         if self.canary.active_requests < UNFINISHED_MIN {
             return CanaryVerdict::Good;
@@ -141,8 +146,8 @@ impl Sample {
         })
     }
 
-    /// Whether the canary has less than half of its share of the successful responses. A scanner that session affinity keeps on the
-    /// canary adds 4xx responses, but takes no successful ones away.
+    /// Whether the canary has less than half of its share of the successful responses. A scanner that session affinity
+    /// keeps on the canary adds 4xx responses, but takes no successful ones away.
     pub(super) fn lacks_successes(&self, weight: u32) -> bool {
         let [stable, canary] =
             [&self.stable, &self.canary].map(|traffic| traffic.succeeded.saturating_sub(redirects(traffic)));

@@ -47,8 +47,9 @@ impl<'a> Reporters<'a> {
         Self { host, namespace: &rollout.id.namespace, endpoints: observe.description.service_accounts(host), gateways }
     }
 
-    /// Whether `is_regression` holds for the confirmed reports, and also without the calls that any one [`Scope`] reports.
-    /// The exception is a caller of the service's namespace that is the service's only one: the route affects no other.
+    /// Whether `is_regression` holds for the confirmed reports, and also without the calls that any one [`Scope`]
+    /// reports. The exception is a caller of the service's namespace that is the service's only one: the route affects
+    /// no other.
     pub(super) fn agree(&self, reports: TrafficResponse, is_regression: impl Fn(TrafficResponse) -> bool) -> bool {
         let callers: BTreeSet<_> = reports.edges.iter().filter(|edge| self.is_callee(edge)).map(caller).collect();
         let reports = self.confirmed(reports);
@@ -80,8 +81,8 @@ impl<'a> Reporters<'a> {
         [by_identity].into_iter().chain(by_host)
     }
 
-    /// Keeps the reports of the service's sidecars, of gateways, and of the callers that the service has served. If it has served
-    /// none, the callers in the service's namespace count.
+    /// Keeps the reports of the service's sidecars, of gateways, and of the callers that the service has served. If it
+    /// has served none, the callers in the service's namespace count.
     pub(super) fn confirmed(&self, mut reports: TrafficResponse) -> TrafficResponse {
         reports.edges.retain(|edge| self.is_callee(edge));
         reports

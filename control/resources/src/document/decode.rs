@@ -1,7 +1,8 @@
 //! Deserializes typed values from the tree of a YAML document, with serde.
 //!
 //! - Unknown and unsupported fields do not stop the decoder: one pass reports all of them.
-//! - A value of the wrong type stops it. The decoder then starts again without that value, until it has found all of them.
+//! - A value of the wrong type stops it. The decoder then starts again without that value, until it has found all of
+//!   them.
 
 use std::{borrow::Cow, cell::RefCell, fmt};
 

@@ -109,7 +109,8 @@ impl From<&Percent> for f64 {
     }
 }
 
-/// A duration. It is parsed in Go's format (`1.5s`, `300ms`, `1h30m`) and written in seconds, as in protobuf's JSON mapping.
+/// A duration. It is parsed in Go's format (`1.5s`, `300ms`, `1h30m`) and written in seconds, as in protobuf's JSON
+/// mapping.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GoDuration(pub Duration);
 

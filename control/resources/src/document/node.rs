@@ -18,13 +18,15 @@ const DOCUMENTS_MAX: usize = 100_000;
 const NODES_MAX: usize = 4_000_000;
 /// The memory of a key or a value, about.
 const NODE_BYTES: usize = 100;
-/// The memory of a document or of a map in a list, about. It is decoded into a struct with all fields, even if it is empty.
+/// The memory of a document or of a map in a list, about. It is decoded into a struct with all fields, even if it is
+/// empty.
 const ITEM_BYTES: usize = 1_000;
 /// Maximum number of anchors, and of aliases, of a source.
 const ALIASES_MAX: usize = 1_000;
 /// The deepest nesting of lists and maps. API fields need about 12 levels.
 const DEPTH_MAX: usize = 40;
-/// The longest name of a field, a resource or a source in a diagnostic. Each of thousands of diagnostics may have a copy of it.
+/// The longest name of a field, a resource or a source in a diagnostic. Each of thousands of diagnostics may have a
+/// copy of it.
 pub(crate) const NAME_BYTES_MAX: usize = 1024;
 /// Maximum number of duplicate keys that one document reports.
 const DUPLICATES_MAX: usize = 50;
@@ -104,7 +106,8 @@ impl Node {
         Self::documents_within(text, usize::MAX).map(|(documents, _)| documents)
     }
 
-    /// As [`Self::documents`], if decoding the documents takes at most `bytes_max` of memory. Also returns that estimate.
+    /// As [`Self::documents`], if decoding the documents takes at most `bytes_max` of memory. Also returns that
+    /// estimate.
     pub(crate) fn documents_within(text: &str, bytes_max: usize) -> Result<(Vec<Self>, usize), SyntaxError> {
         let nodes_max = NODES_MAX.min(bytes_max / NODE_BYTES);
         if text.len() > SOURCE_BYTES_MAX {
@@ -216,7 +219,8 @@ impl Node {
         }
     }
 
-    /// The line of the field at `path`, for example `spec.http[0].route`. If it does not exist, that of its closest parent.
+    /// The line of the field at `path`, for example `spec.http[0].route`. If it does not exist, that of its closest
+    /// parent.
     pub(crate) fn line_of(&self, path: &str) -> u32 {
         self.closest(path).1
     }

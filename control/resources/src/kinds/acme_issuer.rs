@@ -15,8 +15,8 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 message! {
     /// An ACME server (RFC 8555), such as Let's Encrypt, that issues and renews the certificates of gateways.
     ///
-    /// A Gateway names it in the annotation `meshstore.io/acme-issuer`. It must be in the Gateway's namespace, or in the root
-    /// namespace. By using it you agree to the CA's terms of service.
+    /// A Gateway names it in the annotation `meshstore.io/acme-issuer`. It must be in the Gateway's namespace, or in
+    /// the root namespace. By using it you agree to the CA's terms of service.
     AcmeIssuer {
         /// The `https` URL of the ACME directory. Default: that of Let's Encrypt.
         server: String,
@@ -34,7 +34,8 @@ message! {
     ExternalAccountBinding {
         /// Required. The key identifier.
         key_id: String,
-        /// Required. A Secret in the issuer's namespace. Its key `hmac` holds the MAC key in base64url, as CAs provide it.
+        /// Required. A Secret in the issuer's namespace. Its key `hmac` holds the MAC key in base64url, as CAs provide
+        /// it.
         secret_name: String,
     }
 }

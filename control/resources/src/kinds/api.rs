@@ -1,4 +1,5 @@
-//! API management: `ApiProduct` says what is offered, `ApiClient` which client uses it, and `ApiKey` how a client authenticates.
+//! API management: `ApiProduct` says what is offered, `ApiClient` which client uses it, and `ApiKey` how a client
+//! authenticates.
 //!
 //! A key is a resource of its own, so that applying a client's file again keeps its keys.
 
@@ -24,14 +25,15 @@ const DEFAULT_HEADER: &str = "x-api-key";
 message! {
     /// An API, or a plan for one, that gateways offer only to known clients.
     ///
-    /// Once a product names a host, every gateway denies all requests to that host except for anonymous operations and the operations
-    /// of the client's products: with status 401 without a valid credential, and else with 403. The application gets the
-    /// headers `x-api-client` and `x-api-product`, and not the key.
+    /// Once a product names a host, every gateway denies all requests to that host except for anonymous operations and
+    /// the operations of the client's products: with status 401 without a valid credential, and else with 403. The
+    /// application gets the headers `x-api-client` and `x-api-product`, and not the key.
     ApiProduct {
         /// Required. Host names, or `*.SUFFIX`.
         hosts: Vec<String>,
-        /// What clients may call. Of several that match, the one with the most specific path applies. A parameter does not match
-        /// where another product of this namespace and host has a more specific operation with a literal; `**` does. Default: everything.
+        /// What clients may call. Of several that match, the one with the most specific path applies. A parameter does
+        /// not match where another product of this namespace and host has a more specific operation with a literal;
+        /// `**` does. Default: everything.
         operations: Option<Vec<ApiOperation>>,
         /// Where a request has its credential. Default: the header `x-api-key`.
         credentials: Option<ApiCredentials>,
@@ -39,10 +41,11 @@ message! {
         limit: Option<Rate>,
         /// The quota of each client, per `day` or `month`. Default: none.
         quota: Option<Rate>,
-        /// Only counts, and reports what it would deny. The application still gets the key. All products of a host need it for that.
+        /// Only counts, and reports what it would deny. The application still gets the key. All products of a host need
+        /// it for that.
         dry_run: bool,
-        /// Allows all requests of a known client while its limit or quota cannot be checked, because the control plane is unavailable.
-        /// Default: each gateway enforces its share of them.
+        /// Allows all requests of a known client while its limit or quota cannot be checked, because the control plane
+        /// is unavailable. Default: each gateway enforces its share of them.
         fail_open: bool,
         /// Responds with status 503 in that case. Mutually exclusive with `failOpen`.
         fail_closed: bool,
@@ -56,10 +59,11 @@ message! {
         name: String,
         /// HTTP methods. `GET` includes `HEAD`. Default: all.
         methods: Vec<String>,
-        /// Required. A template: `*` matches one segment, `{NAME}` one or a part of one, and a final `**` any number. Unless the operation is
-        /// anonymous, case, empty segments and parameters after `;` are ignored.
+        /// Required. A template: `*` matches one segment, `{NAME}` one or a part of one, and a final `**` any number.
+        /// Unless the operation is anonymous, case, empty segments and parameters after `;` are ignored.
         path: String,
-        /// Needs no credential, and uses no limit or quota. A valid credential still names its client, and any other is ignored.
+        /// Needs no credential, and uses no limit or quota. A valid credential still names its client, and any other is
+        /// ignored.
         anonymous: bool,
         /// What one request counts as, against the limit and the quota. Default: 1.
         cost: Option<u32>,
@@ -75,7 +79,8 @@ message! {
         query: String,
         /// A cookie with the API key.
         cookie: String,
-        /// A claim, such as `client_id`, of a JWT that a `RequestAuthentication` of the gateway has verified. An `ApiClient` names its value.
+        /// A claim, such as `client_id`, of a JWT that a `RequestAuthentication` of the gateway has verified. An
+        /// `ApiClient` names its value.
         jwt_claim: String,
     }
 }
@@ -113,7 +118,8 @@ message! {
     ApiKey {
         /// Required. An `ApiClient` of the same namespace.
         client: String,
-        /// Required. SHA-256 of the key, in hexadecimal. Viewers and gateways can read it, so the key has to be long and random.
+        /// Required. SHA-256 of the key, in hexadecimal. Viewers and gateways can read it, so the key has to be long
+        /// and random.
         sha256: String,
         /// An RFC 3339 timestamp such as `2030-01-31T00:00:00Z`. Default: never.
         expires: String,

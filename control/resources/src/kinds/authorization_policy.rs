@@ -122,7 +122,8 @@ message! {
         /// Peer addresses that must not match.
         not_ip_blocks: Vec<String>,
         /// IP addresses or CIDR ranges of the original client, from `x-forwarded-for` or the PROXY protocol. A sidecar
-        /// trusts only the `x-forwarded-for` of the mesh's gateways, unless its `ProxySettings` has `numTrustedProxies`.
+        /// trusts only the `x-forwarded-for` of the mesh's gateways, unless its `ProxySettings` has
+        /// `numTrustedProxies`.
         remote_ip_blocks: Vec<String>,
         /// Client addresses that must not match.
         not_remote_ip_blocks: Vec<String>,

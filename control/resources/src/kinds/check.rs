@@ -97,8 +97,8 @@ impl ResourceCheck {
         }
     }
 
-    /// Labels consist of ASCII letters, digits and some punctuation, so that metrics can have them, too. They are as long as in
-    /// Kubernetes.
+    /// Labels consist of ASCII letters, digits and some punctuation, so that metrics can have them, too. They are as
+    /// long as in Kubernetes.
     pub(crate) fn labels(&mut self, field: impl Display, labels: &BTreeMap<String, String>) {
         for (key, value) in labels {
             let word = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte));

@@ -18,8 +18,8 @@ message! {
     /// Federates this cluster with another one: its trust domain, root certificates and addresses.
     ///
     /// `meshstore federation join` creates it in both clusters, in the namespace `meshstore-system`. Its name becomes
-    /// the `PEER` in the imported hosts `SERVICE.NAMESPACE.PEER.mesh`. `meshstore federation manifest` prints the one that describes
-    /// this cluster. On Kubernetes it is cluster-scoped.
+    /// the `PEER` in the imported hosts `SERVICE.NAMESPACE.PEER.mesh`. `meshstore federation manifest` prints the one
+    /// that describes this cluster. On Kubernetes it is cluster-scoped.
     ClusterPeer {
         /// Required. The peer's SPIFFE trust domain. It must differ from this cluster's, from every other peer's, and
         /// from `cluster.local`.

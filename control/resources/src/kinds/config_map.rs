@@ -123,8 +123,8 @@ pub fn mesh_config(resource: &Resource) -> Option<MeshConfig> {
     Some(decode_text(map.mesh(), MeshConfig::UNSUPPORTED).0.unwrap_or_default())
 }
 
-/// Checks that all settings in a stored resource can be parsed. They are embedded YAML, which decoding the JSON does not
-/// check.
+/// Checks that all settings in a stored resource can be parsed. They are embedded YAML, which decoding the JSON does
+/// not check.
 pub(crate) fn check_mesh_config(resource: &Resource) -> Result<(), UnreadableResource> {
     let Some(map) = ConfigMap::of(&resource.spec).filter(|_| is_mesh_config(&resource.id)) else { return Ok(()) };
     let (_, issues) = decode_text::<MeshConfig>(map.mesh(), MeshConfig::UNSUPPORTED);

@@ -217,8 +217,8 @@ enumeration! {
 message! {
     /// Outlier detection (passive health checking): each client proxy temporarily ejects endpoints that keep failing.
     OutlierDetection {
-        /// Ejects an endpoint after this many consecutive 5xx responses or connection failures; 0 disables that. Default:
-        /// 5.
+        /// Ejects an endpoint after this many consecutive 5xx responses or connection failures; 0 disables that.
+        /// Default: 5.
         consecutive_5xx_errors: Option<u32>,
         /// Deprecated. Used as `consecutive5xxErrors` if that is unset.
         consecutive_errors: u32,
@@ -253,9 +253,9 @@ message! {
     ClientTlsSettings {
         /// Which kind of TLS to use.
         mode: ClientTlsMode,
-        /// The server certificate must have one of these names: SPIFFE IDs for `ISTIO_MUTUAL`; DNS names, wildcards or URIs
-        /// for `SIMPLE` and `MUTUAL`. Default: those of the `ServiceEntry`, else the endpoints' service accounts for
-        /// `ISTIO_MUTUAL`, else the host and `sni`.
+        /// The server certificate must have one of these names: SPIFFE IDs for `ISTIO_MUTUAL`; DNS names, wildcards or
+        /// URIs for `SIMPLE` and `MUTUAL`. Default: those of the `ServiceEntry`, else the endpoints' service accounts
+        /// for `ISTIO_MUTUAL`, else the host and `sni`.
         subject_alt_names: Vec<String>,
         /// The server name (SNI) in the handshake. Default: the host for `SIMPLE` and `MUTUAL`.
         sni: String,

@@ -1,4 +1,5 @@
-//! Generates `docs/reference/kinds/`, `schema.txt` and the schemas of the CRDs from the kinds, and tests that the committed files are current.
+//! Generates `docs/reference/kinds/`, `schema.txt` and the schemas of the CRDs from the kinds, and tests that the
+//! committed files are current.
 //!
 //! `UPDATE_DOCS=1 cargo test -p meshstore-resources documentation` rewrites them.
 

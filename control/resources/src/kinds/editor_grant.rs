@@ -11,23 +11,25 @@ use crate::{document::field::message, host::ROOT_NAMESPACE};
 
 pub use scope::EditorScope;
 
-/// Top-level domains of private networks, which the Public Suffix List lacks. Source: RFC 6761, RFC 6762 with its appendix G.
+/// Top-level domains of private networks, which the Public Suffix List lacks. Source: RFC 6761, RFC 6762 with its
+/// appendix G.
 const PRIVATE_DOMAINS: [&str; 8] = ["corp", "home", "internal", "intranet", "lan", "local", "localhost", "private"];
 
 message! {
     /// Lets a user with the role `editor` change the configuration of a namespace.
     ///
-    /// `meshstore cluster credential create --role editor` creates it. It has the name of the editor, and covers only its own
-    /// namespace.
+    /// `meshstore cluster credential create --role editor` creates it. It has the name of the editor, and covers only
+    /// its own namespace.
     EditorGrant {
-        /// Groups of the `SingleSignOn` provider. Each of their members is an editor with this grant, too. Default: none.
+        /// Groups of the `SingleSignOn` provider. Each of their members is an editor with this grant, too. Default:
+        /// none.
         groups: Vec<String>,
         /// Host names that belong to the editor besides the namespace's Services, such as `shop.example.com` or
         /// `*.shop.example.com`. It may route them at the gateways of other namespaces, and get ACME certificates for
         /// them. Default: none.
         hostnames: Vec<String>,
-        /// The hosts in private networks that the editor's JWKS, authorization and OIDC URLs may name, such as `keycloak.corp`,
-        /// `*.idp.corp` or `10.8.0.2`. Default: those URLs reach only public addresses.
+        /// The hosts in private networks that the editor's JWKS, authorization and OIDC URLs may name, such as
+        /// `keycloak.corp`, `*.idp.corp` or `10.8.0.2`. Default: those URLs reach only public addresses.
         jwks_hosts: Vec<String>,
     }
 }

@@ -1,7 +1,8 @@
 //! Rejects a null or an empty list that makes a security policy allow more.
 //!
-//! Such a field decodes like one that is left out, which often means "any". Its author has rather commented out the last entry,
-//! or a template has lacked a value. Only the document shows the difference, so stored resources are not affected.
+//! Such a field decodes like one that is left out, which often means "any". Its author has rather commented out the
+//! last entry, or a template has lacked a value. Only the document shows the difference, so stored resources are not
+//! affected.
 
 use super::{
     Resource, Spec, authorization_policy::Action, check::ResourceCheck, peer_authentication::MutualTlsMode,

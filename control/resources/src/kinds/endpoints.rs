@@ -1,7 +1,7 @@
 //! Kubernetes' `EndpointSlice` and its predecessor `Endpoints`: the addresses of a Service without a selector.
 //!
-//! - For a Service with a selector they count only if they are synced. An applied one is usually exported from a cluster, whose
-//!   pods are not here.
+//! - For a Service with a selector they count only if they are synced. An applied one is usually exported from a
+//!   cluster, whose pods are not here.
 
 use super::{ConfigKind, KindNames, check::ResourceCheck, service::Transport};
 use crate::document::{
@@ -15,7 +15,8 @@ pub const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 message! {
     /// Lists the addresses of a Service without a selector.
     ///
-    /// The label `kubernetes.io/service-name` names the Service. Outside Kubernetes, a slice for a Service with a selector has no effect.
+    /// The label `kubernetes.io/service-name` names the Service. Outside Kubernetes, a slice for a Service with a
+    /// selector has no effect.
     EndpointSlice {
         /// The address family. Informational: each address is parsed by itself.
         address_type: AddressType,

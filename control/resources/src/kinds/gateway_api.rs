@@ -3,8 +3,10 @@
 //! Owns: their fields and their validation. The `config` crate attaches routes to listeners and Services.
 //!
 //! - A resource is rejected for what Kubernetes rejects: errors that show without looking at other resources.
-//! - An unresolved reference is a [`ConditionError`]. The resource is stored, and its status and a warning report the error.
-//! - Statuses are not stored. They come from the same functions as the proxies' configuration, so the two cannot differ.
+//! - An unresolved reference is a [`ConditionError`]. The resource is stored, and its status and a warning report the
+//!   error.
+//! - Statuses are not stored. They come from the same functions as the proxies' configuration, so the two cannot
+//!   differ.
 
 mod backend_tls;
 mod class;

@@ -1,4 +1,5 @@
-//! Our `HealthCheck`, for active health checking: each client proxy probes each endpoint of a host, and sends requests only to those that pass.
+//! Our `HealthCheck`, for active health checking: each client proxy probes each endpoint of a host, and sends requests
+//! only to those that pass.
 //!
 //! - Callers find the checks of a host as they find its destination rules. For each port, the oldest one that matches
 //!   wins.
@@ -17,8 +18,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(2);
 message! {
     /// Active health checking: client proxies probe each endpoint of a host, and send traffic only to healthy ones.
     ///
-    /// Set exactly one of `http`, `grpc` and `tcp`. Clients look it up as they do a `DestinationRule`. If several match a
-    /// port, the oldest wins.
+    /// Set exactly one of `http`, `grpc` and `tcp`. Clients look it up as they do a `DestinationRule`. If several match
+    /// a port, the oldest wins.
     HealthCheck {
         /// Required. The host of a Service or `ServiceEntry`, or a wildcard. A name without dots is a Service in the
         /// same namespace.

@@ -12,8 +12,8 @@ use crate::document::field::message;
 message! {
     /// Specifies which service accounts a joined host may run workloads as.
     ///
-    /// `meshstore host add` creates it. It has the name of the host, and covers only its own namespace. What it no longer covers is
-    /// revoked, and so is the certificate of a host whose last grant is deleted.
+    /// `meshstore host add` creates it. It has the name of the host, and covers only its own namespace. What it no
+    /// longer covers is revoked, and so is the certificate of a host whose last grant is deleted.
     HostGrant {
         /// Required. Service accounts of this namespace, or `*` for all.
         service_accounts: Vec<String>,

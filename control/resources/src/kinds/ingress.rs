@@ -36,10 +36,11 @@ const PATHS_MAX: usize = 1_024;
 message! {
     /// Routes HTTP and HTTPS requests from outside the mesh to Services, by their host and path.
     ///
-    /// The gateway of its `IngressClass` serves it. Ingresses with the same host are merged, also across namespaces. The longest
-    /// path wins, then an exact one, then the oldest Ingress.
+    /// The gateway of its `IngressClass` serves it. Ingresses with the same host are merged, also across namespaces.
+    /// The longest path wins, then an exact one, then the oldest Ingress.
     Ingress {
-        /// The name of its `IngressClass`. Default: the annotation `kubernetes.io/ingress.class`, else the default class.
+        /// The name of its `IngressClass`. Default: the annotation `kubernetes.io/ingress.class`, else the default
+        /// class.
         ingress_class_name: String,
         /// Gets the requests that no rule matches.
         default_backend: Option<IngressBackend>,
@@ -93,8 +94,8 @@ message! {
 enumeration! {
     /// How the path of an Ingress is matched.
     PathType {
-        /// As `Prefix`, but a final `*` matches any characters. In a class for ingress-nginx, it is a prefix of characters. In
-        /// a class for Istio, a path without `*` is exact.
+        /// As `Prefix`, but a final `*` matches any characters. In a class for ingress-nginx, it is a prefix of
+        /// characters. In a class for Istio, a path without `*` is exact.
         ImplementationSpecific = "ImplementationSpecific",
         /// The whole path.
         Exact = "Exact",
@@ -152,11 +153,11 @@ message! {
 message! {
     /// Says which controller serves the Ingresses of a class.
     ///
-    /// The gateway proxies with the label `meshstore.io/ingress-class=NAME` serve a class of this mesh. On Kubernetes, the mesh
-    /// deploys them. Elsewhere, the classes `meshstore` and `istio` exist without this resource.
+    /// The gateway proxies with the label `meshstore.io/ingress-class=NAME` serve a class of this mesh. On Kubernetes,
+    /// the mesh deploys them. Elsewhere, the classes `meshstore` and `istio` exist without this resource.
     IngressClass {
-        /// Required. `meshstore.io/ingress-controller`, or `meshstore.io/ingress-nginx` for the annotations and defaults of
-        /// ingress-nginx. The annotation `meshstore.io/controller` overrides it.
+        /// Required. `meshstore.io/ingress-controller`, or `meshstore.io/ingress-nginx` for the annotations and
+        /// defaults of ingress-nginx. The annotation `meshstore.io/controller` overrides it.
         controller: String,
         /// A `ConfigMap` with the settings of the class.
         parameters: Option<TypedReference>,

@@ -9,13 +9,15 @@ use super::{
 use crate::document::field::message;
 
 message! {
-    /// Keeps the DNS name `INSTANCE.SERVICE` resolvable while that instance is not registered. Connections to it are refused meanwhile.
+    /// Keeps the DNS name `INSTANCE.SERVICE` resolvable while that instance is not registered. Connections to it are
+    /// refused meanwhile.
     ///
-    /// The resource has that name. A workload creates and updates it when it registers, if it has a `--name`; it is then deleted with its
-    /// Service. Apply one for an instance that has never run: that stays as it is until you delete it.
+    /// The resource has that name. A workload creates and updates it when it registers, if it has a `--name`; it is
+    /// then deleted with its Service. Apply one for an instance that has never run: that stays as it is until you
+    /// delete it.
     InstanceName {
-        /// The IPv4 address that the name has under `meshstore run` while the instance is not registered. Sidecars of its
-        /// namespace refuse connections to it meanwhile. Default: a virtual IP.
+        /// The IPv4 address that the name has under `meshstore run` while the instance is not registered. Sidecars of
+        /// its namespace refuse connections to it meanwhile. Default: a virtual IP.
         address: String,
         /// The ports of the Service that the instance has at that address. Default: all.
         ports: Vec<u32>,

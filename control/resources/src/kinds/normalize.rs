@@ -59,7 +59,8 @@ fn destination(destination: &mut Destination) {
     destination.subset.make_ascii_lowercase();
 }
 
-/// DNS ignores case and the trailing dot. A single label keeps its dot: without it, it would be the short name of a Service.
+/// DNS ignores case and the trailing dot. A single label keeps its dot: without it, it would be the short name of a
+/// Service.
 fn host(host: &mut String) {
     // Other addresses, such as paths, are errors that should quote them as written.
     if host.contains("://") {

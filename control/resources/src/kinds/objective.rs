@@ -36,7 +36,8 @@ message! {
 message! {
     /// A request is good if it completes within the threshold.
     Latency {
-        /// Required. From 1ms to 1h. Latencies are counted in buckets, so a request may exceed it by up to 6 % and be good.
+        /// Required. From 1ms to 1h. Latencies are counted in buckets, so a request may exceed it by up to 6 % and be
+        /// good.
         threshold: Option<GoDuration>,
         /// Required. The percentage of good requests, above 0 and below 100, such as 99.
         target: f64,

@@ -28,15 +28,16 @@ const RESERVED_PARAMETERS: [&str; 9] = [
 message! {
     /// A client that is registered at an OIDC provider for the authorization code flow.
     OidcClient {
-        /// Required. The provider's issuer URL, exactly as its discovery document has it. It needs `https`, except on loopback.
+        /// Required. The provider's issuer URL, exactly as its discovery document has it. It needs `https`, except on
+        /// loopback.
         issuer: String,
         /// Required. The ID of the client.
         client_id: String,
-        /// A Secret with the key `client-secret`, which only a public client lacks. A `RouteSettings` also needs the key
-        /// `cookie-secret`, with at least 32 random bytes.
+        /// A Secret with the key `client-secret`, which only a public client lacks. A `RouteSettings` also needs the
+        /// key `cookie-secret`, with at least 32 random bytes.
         secret_name: String,
-        /// The scopes to request besides `openid`. Many providers need `groups` for the groups, and `offline_access` for a refresh
-        /// token. Default: `email` and `profile`.
+        /// The scopes to request besides `openid`. Many providers need `groups` for the groups, and `offline_access`
+        /// for a refresh token. Default: `email` and `profile`.
         scopes: Option<Vec<String>>,
         /// More query parameters for the provider's login page, such as `prompt: consent`.
         authorization_parameters: BTreeMap<String, String>,

@@ -1,6 +1,7 @@
 //! Kinds that commonly appear in users' manifests, but that the mesh does not store.
 //!
-//! - A kind of another system is skipped with a warning, also if one of ours has its name, as Argo's `Rollout` and Knative's `Service` do.
+//! - A kind of another system is skipped with a warning, also if one of ours has its name, as Argo's `Rollout` and
+//!   Knative's `Service` do.
 //! - A kind of a mesh API is rejected if traffic would be less protected, or go elsewhere, without it.
 //! - An unknown name in a group of the mesh is rejected: it is probably misspelled.
 

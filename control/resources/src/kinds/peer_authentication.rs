@@ -15,10 +15,11 @@ message! {
     /// Sets whether workloads require mutual TLS (mTLS) on inbound connections.
     ///
     /// The narrowest policy that sets a mode wins: port, workload, namespace, then the mesh-wide one in `istio-system`.
-    /// Among policies of the same scope, the oldest wins, but the default of a new mesh always loses. Without any, the mode is `PERMISSIVE`.
+    /// Among policies of the same scope, the oldest wins, but the default of a new mesh always loses. Without any, the
+    /// mode is `PERMISSIVE`.
     PeerAuthentication {
-        /// The workloads that the policy applies to. In `istio-system`, a policy with a selector has no effect. Default: all workloads of the
-        /// namespace; in `istio-system`, of the whole mesh.
+        /// The workloads that the policy applies to. In `istio-system`, a policy with a selector has no effect.
+        /// Default: all workloads of the namespace; in `istio-system`, of the whole mesh.
         selector: Option<MatchLabels>,
         /// The mode for all ports. Default: inherited.
         mtls: Option<MutualTls>,

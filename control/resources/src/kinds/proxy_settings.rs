@@ -45,14 +45,16 @@ message! {
         /// The workloads that the settings apply to. Default: all workloads of the namespace; in `istio-system`, of the
         /// whole mesh.
         selector: Option<MatchLabels>,
-        /// Applies the settings to at most 16 Gateways, gateway classes or Services. Mutually exclusive with `selector`.
+        /// Applies the settings to at most 16 Gateways, gateway classes or Services. Mutually exclusive with
+        /// `selector`.
         target_refs: Vec<PolicyTargetReference>,
         /// Changes the headers of all requests and responses.
         headers: Option<HeaderSettings>,
         /// Compresses responses for clients that accept it. Default: off.
         compression: Option<Compression>,
-        /// A request with a larger body gets status 413. An accepted upgrade is exempt, and so is a gRPC call whose route or
-        /// port is declared as gRPC or HTTP/2. Envoy buffers each body up to this size. Default: 0, which is no limit.
+        /// A request with a larger body gets status 413. An accepted upgrade is exempt, and so is a gRPC call whose
+        /// route or port is declared as gRPC or HTTP/2. Envoy buffers each body up to this size. Default: 0, which is
+        /// no limit.
         max_request_body_bytes: Option<u32>,
         /// Settings for downstream connections.
         connection: Option<ConnectionSettings>,
@@ -78,7 +80,8 @@ message! {
         copy: Vec<HeaderCopy>,
         /// Removes these headers.
         remove: Vec<String>,
-        /// Sets these headers, and replaces their values. An empty value removes the header, unless it reads that header.
+        /// Sets these headers, and replaces their values. An empty value removes the header, unless it reads that
+        /// header.
         set: BTreeMap<String, String>,
         /// Appends a value to these headers.
         add: BTreeMap<String, String>,
@@ -105,7 +108,8 @@ message! {
         algorithms: Option<Vec<CompressionAlgorithm>>,
         /// A response with a smaller `Content-Length` is not compressed. Default: 30.
         min_bytes: Option<u32>,
-        /// The media types to compress, without parameters. Default: HTML, CSS, JavaScript, JSON, XML, SVG and plain text.
+        /// The media types to compress, without parameters. Default: HTML, CSS, JavaScript, JSON, XML, SVG and plain
+        /// text.
         content_types: Vec<String>,
     }
 }
@@ -129,12 +133,13 @@ message! {
         /// The destination port in a PROXY header which means that the load balancer has terminated TLS, usually 443.
         /// Only for gateways with the built-in proxy. Default: none, and 443 for a class of ingress-nginx.
         proxy_protocol_https_port: Option<u32>,
-        /// Whether redirects and logins use the `x-forwarded-host` and `x-forwarded-port` of trusted proxies. Set it only
-        /// if those overwrite what a client sends. Only for gateways with the built-in proxy. Default: false.
+        /// Whether redirects and logins use the `x-forwarded-host` and `x-forwarded-port` of trusted proxies. Set it
+        /// only if those overwrite what a client sends. Only for gateways with the built-in proxy. Default: false.
         trust_forwarded_host: Option<bool>,
         /// The number of proxies in front whose `x-forwarded-for` entries are trusted. A sidecar needs a `selector` or
-        /// `targetRefs` for it, and then trusts every caller. A gateway's flag `--trusted-proxies` overrides it. Default: for a gateway,
-        /// `gatewayTopology.numTrustedProxies` of the mesh config; a sidecar trusts only the mesh's gateways.
+        /// `targetRefs` for it, and then trusts every caller. A gateway's flag `--trusted-proxies` overrides it.
+        /// Default: for a gateway, `gatewayTopology.numTrustedProxies` of the mesh config; a sidecar trusts only the
+        /// mesh's gateways.
         num_trusted_proxies: Option<u32>,
         /// Closes an HTTP connection that has had no request for this long. Default: that of the proxy.
         idle_timeout: Option<GoDuration>,
@@ -242,7 +247,8 @@ fn is_reserved(name: &str) -> bool {
     PROXY_HEADERS.contains(&name) || name.starts_with("x-meshstore-")
 }
 
-/// The next hop trusts `x-forwarded-for` and the headers of API products, and Envoy's router obeys the `x-envoy-` headers.
+/// The next hop trusts `x-forwarded-for` and the headers of API products, and Envoy's router obeys the `x-envoy-`
+/// headers.
 fn is_reserved_in_requests(name: &str) -> bool {
     is_reserved(name) || name == "x-forwarded-for" || name.starts_with("x-envoy-") || API_HEADERS.contains(&name)
 }

@@ -25,10 +25,11 @@ const INTERVAL_MIN: Duration = Duration::from_millis(10);
 message! {
     /// Limits the requests or new connections that workloads and gateways accept.
     ///
-    /// A request beyond it gets status 429 with `Retry-After`, a gRPC call `RESOURCE_EXHAUSTED`, and a connection is closed. A request
-    /// has to pass all limits that match it. What an `AuthorizationPolicy` denies is not counted.
+    /// A request beyond it gets status 429 with `Retry-After`, a gRPC call `RESOURCE_EXHAUSTED`, and a connection is
+    /// closed. A request has to pass all limits that match it. What an `AuthorizationPolicy` denies is not counted.
     RateLimit {
-        /// The workloads or gateways that enforce it. Default: all of the namespace; in `istio-system`, of the whole mesh.
+        /// The workloads or gateways that enforce it. Default: all of the namespace; in `istio-system`, of the whole
+        /// mesh.
         selector: Option<MatchLabels>,
         /// Applies it to at most 16 Gateways, gateway classes or Services. Mutually exclusive with `selector`.
         target_refs: Vec<PolicyTargetReference>,
@@ -42,20 +43,20 @@ message! {
         unit: Unit,
         /// Local rate limiting in each proxy, or global rate limiting across all of them.
         scope: LimitScope,
-        /// Each combination of these attributes has a bucket of its own: `source.principal`, `remote.ip` (for public IPv6 its /64),
-        /// `request.host`, `request.headers[NAME]`, `request.auth.claims[NAME]`, `route.name` and `api.client`. Requests that lack an attribute
-        /// share a bucket. Default: one bucket for all.
+        /// Each combination of these attributes has a bucket of its own: `source.principal`, `remote.ip` (for public
+        /// IPv6 its /64), `request.host`, `request.headers[NAME]`, `request.auth.claims[NAME]`, `route.name` and
+        /// `api.client`. Requests that lack an attribute share a bucket. Default: one bucket for all.
         by: Vec<String>,
         /// What is counted, and its cost. The first rule that matches applies. Default: everything, at a cost of 1.
         rules: Vec<LimitRule>,
         /// At a gateway, counts only the requests of the routes with these names. An `HTTPRoute` or `GRPCRoute` is
-        /// `[NAMESPACE.]NAME[.RULE]`, and an Ingress is `[NAMESPACE.]NAME[.SERVICE]`. The namespace defaults to the limit's own.
-        /// Default: all routes.
+        /// `[NAMESPACE.]NAME[.RULE]`, and an Ingress is `[NAMESPACE.]NAME[.SERVICE]`. The namespace defaults to the
+        /// limit's own. Default: all routes.
         routes: Vec<String>,
         /// Only reports what it would deny, in `meshstore mesh tap` and access logs.
         dry_run: bool,
-        /// Allows all requests while a `Global` limit cannot be checked, because the control plane is unavailable. Default: each proxy
-        /// enforces its share of the limit.
+        /// Allows all requests while a `Global` limit cannot be checked, because the control plane is unavailable.
+        /// Default: each proxy enforces its share of the limit.
         fail_open: bool,
         /// Responds with status 503 in that case. Mutually exclusive with `failOpen`.
         fail_closed: bool,

@@ -1,5 +1,5 @@
-//! Redacts the credentials in kinds that are otherwise public: private and symmetric JWKs, the password and the query of a URL,
-//! and the values of headers such as `authorization` that the mesh sends.
+//! Redacts the credentials in kinds that are otherwise public: private and symmetric JWKs, the password and the query
+//! of a URL, and the values of headers such as `authorization` that the mesh sends.
 //!
 //! - What is redacted is also encrypted at rest, and a rollback does not replace it: see [`Resource::secrets`].
 //! - It works on JSON, so it also covers a resource that this release cannot decode.

@@ -38,7 +38,8 @@ message! {
 message! {
     /// How to find and verify the JWTs of one issuer.
     JwtRule {
-        /// The value of the `iss` claim. Required without `jwksUri`. Default: any, so the JWKS can sign for every issuer.
+        /// The value of the `iss` claim. Required without `jwksUri`. Default: any, so the JWKS can sign for every
+        /// issuer.
         issuer: String,
         /// The `aud` claim must contain one of these. Default: any audience.
         audiences: Vec<String>,

@@ -16,7 +16,8 @@ pub const KEY_PREFIX: &str = "/mesh/config/";
 pub const KUBERNETES_CONTROLLER: &str = "kubernetes";
 /// The annotation of a synced resource that has its `metadata.uid`.
 pub const UID_ANNOTATION: &str = "meshstore.io/uid";
-/// The annotation of a resource that a command has created, so that `--prune` keeps it. Applying a file over it removes the annotation.
+/// The annotation of a resource that a command has created, so that `--prune` keeps it. Applying a file over it removes
+/// the annotation.
 pub const CREATED_BY: &str = "meshstore.io/created-by";
 /// The annotation of a synced resource that has its `metadata.creationTimestamp`: RFC 3339, in UTC and whole seconds.
 pub const CREATED_ANNOTATION: &str = "meshstore.io/creation-timestamp";
@@ -264,11 +265,13 @@ impl Resource {
         if named != *id {
             return Err(UnreadableResource::NameMismatch(named));
         }
-        // serde gives each list room for at least four items, and a route takes a kilobyte. A clone has no spare capacity.
+        // serde gives each list room for at least four items, and a route takes a kilobyte. A clone has no spare
+        // capacity.
         Ok(Self { id: named, labels: metadata.labels, annotations: metadata.annotations, spec: spec.clone() })
     }
 
-    /// Decodes a document of the mesh API, for analysis. Also returns whether it has redacted values, which do not validate.
+    /// Decodes a document of the mesh API, for analysis. Also returns whether it has redacted values, which do not
+    /// validate.
     pub fn from_redacted(id: &Id, json: &str) -> Result<(Self, bool), UnreadableResource> {
         let mut document: Json = serde_json::from_str(json)?;
         if let Some(Json::Object(metadata)) = document.get_mut("metadata") {
@@ -289,7 +292,8 @@ impl Resource {
         check.into_errors_and_warnings()
     }
 
-    /// Like [`Self::validate`], with the rules that apply only to a write. A stored resource that breaks them stays in effect.
+    /// Like [`Self::validate`], with the rules that apply only to a write. A stored resource that breaks them stays in
+    /// effect.
     pub(crate) fn validate_write(&self, document: Option<&Node>) -> [Vec<super::FieldError>; 2] {
         let [errors, warnings] = self.validate();
         let mut check = super::ResourceCheck::new(&self.id);
@@ -341,7 +345,8 @@ pub struct StoredResource {
     pub created: Revision,
     /// The revision that last changed it.
     pub modified: Revision,
-    /// The cluster domain of the snapshot that has it, which qualifies its short host names. Source: Istio's `config.Meta`.
+    /// The cluster domain of the snapshot that has it, which qualifies its short host names. Source: Istio's
+    /// `config.Meta`.
     pub domain: ClusterDomain,
     /// Whether an editor has written this version. That remains so after its `EditorGrant` is deleted.
     pub is_by_editor: bool,

@@ -1,7 +1,7 @@
 //! `Rollout`: shifts the traffic of a Service from one version to another, in steps. `RolloutState`: its progress.
 //!
-//! The state is a resource of its own, so a rollout changes nothing that a user or Kubernetes has written, and xDS stays a
-//! function of the store.
+//! The state is a resource of its own, so a rollout changes nothing that a user or Kubernetes has written, and xDS
+//! stays a function of the store.
 
 mod state;
 
@@ -32,18 +32,20 @@ const VERSION_BYTES_MAX: usize = 63;
 message! {
     /// A progressive rollout of the Service with the same name and namespace.
     ///
-    /// It splits the traffic of all routes that name no subset between two values of the label `version`. Workloads of other
-    /// versions get none. A change of `stable` or `canary` starts it again.
+    /// It splits the traffic of all routes that name no subset between two values of the label `version`. Workloads of
+    /// other versions get none. A change of `stable` or `canary` starts it again.
     Rollout {
         /// Required. The version that serves the traffic now.
         stable: String,
         /// Required. The new version.
         canary: String,
-        /// The canary's share of the traffic, in ascending order. After the last step it gets all. Default: 10, 25 and 50 percent.
+        /// The canary's share of the traffic, in ascending order. After the last step it gets all. Default: 10, 25 and
+        /// 50 percent.
         steps: Vec<RolloutStep>,
         /// When the canary counts as worse than the stable version.
         analysis: Option<RolloutAnalysis>,
-        /// How long the canary may take to start, and a step may stay inconclusive after its duration, at most `24h`. Then the canary is rolled back. Default: `10m`.
+        /// How long the canary may take to start, and a step may stay inconclusive after its duration, at most `24h`.
+        /// Then the canary is rolled back. Default: `10m`.
         progress_deadline: Option<GoDuration>,
     }
 }

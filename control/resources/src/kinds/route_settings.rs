@@ -12,31 +12,35 @@ use crate::document::{
 };
 
 message! {
-    /// Adds authentication, a body limit, request buffering, an idle timeout or session persistence to routes of its namespace.
+    /// Adds authentication, a body limit, request buffering, an idle timeout or session persistence to routes of its
+    /// namespace.
     ///
-    /// Gateways enforce all fields, and sidecars only `idleTimeout` and `sessionPersistence`. If several resources set a
-    /// limit for one route, one with a `sectionName` wins, then the oldest. A request has to pass the authentication of all.
+    /// Gateways enforce all fields, and sidecars only `idleTimeout` and `sessionPersistence`. If several resources set
+    /// a limit for one route, one with a `sectionName` wins, then the oldest. A request has to pass the authentication
+    /// of all.
     RouteSettings {
         /// Required. Up to 16 routes.
         target_refs: Vec<RouteTarget>,
         /// Requires a user name and a password.
         basic_auth: Option<BasicAuth>,
-        /// Requires a login at an OIDC provider. The client's redirect URI is `/.login/callback` at each host of the routes. The user's
-        /// claims serve the gateway's `AuthorizationPolicy` resources as the claims of a JWT do.
+        /// Requires a login at an OIDC provider. The client's redirect URI is `/.login/callback` at each host of the
+        /// routes. The user's claims serve the gateway's `AuthorizationPolicy` resources as the claims of a JWT do.
         oidc: Option<OidcClient>,
         /// Sends the ID token of `oidc` to the backend, as `Authorization: Bearer`.
         forward_id_token: bool,
         /// Asks a service whether to allow each request, as the filter of an `HTTPRoute` does.
         external_auth: Option<ExternalAuth>,
-        /// Redirects a client to this URL if `externalAuth` denies it with status 401. The query parameter `rd` is added, with
-        /// the URL that the client has requested.
+        /// Redirects a client to this URL if `externalAuth` denies it with status 401. The query parameter `rd` is
+        /// added, with the URL that the client has requested.
         sign_in_url: String,
-        /// A request with a longer body gets status 413; 0 for no limit. The limit of the gateway's `ProxySettings` applies, too.
+        /// A request with a longer body gets status 413; 0 for no limit. The limit of the gateway's `ProxySettings`
+        /// applies, too.
         max_request_body_bytes: Option<u64>,
-        /// Reads the whole body before an endpoint is chosen, and sends it with `Content-Length`. Envoy ignores this. If it is
-        /// unset, only an Ingress whose class behaves as ingress-nginx buffers requests.
+        /// Reads the whole body before an endpoint is chosen, and sends it with `Content-Length`. Envoy ignores this.
+        /// If it is unset, only an Ingress whose class behaves as ingress-nginx buffers requests.
         request_buffering: Option<bool>,
-        /// Ends a request, a stream or a WebSocket that carries no data in either direction for this time; `0s` for never.
+        /// Ends a request, a stream or a WebSocket that carries no data in either direction for this time; `0s` for
+        /// never.
         idle_timeout: Option<GoDuration>,
         /// Sends all requests of a client to the same endpoint.
         session_persistence: Option<SessionPersistence>,

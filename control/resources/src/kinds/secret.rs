@@ -24,8 +24,8 @@ message! {
     ///
     /// It is encrypted at rest, and `meshstore mesh get` redacts private keys.
     Secret {
-        /// The type. Both may hold a certificate. A Secret of another type is stored as `Opaque` if it has one of the keys
-        /// below, and skipped otherwise.
+        /// The type. Both may hold a certificate. A Secret of another type is stored as `Opaque` if it has one of the
+        /// keys below, and skipped otherwise.
         r#type: SecretType,
         /// Base64 values by key. Proxies read `tls.crt` with `tls.key` (or `cert` with `key`), `ca.crt` (or `cacert`),
         /// and `ca.crl` (or `crl`), all in PEM. Basic authentication reads `auth` (or `.htpasswd`).
@@ -112,7 +112,8 @@ fn has_other_type(document: &Node) -> bool {
     name.is_some_and(|name| !["Opaque", "kubernetes.io/tls"].contains(&name))
 }
 
-/// Why a document is skipped, if it is a Secret such as an image pull secret. The store should not hold its credentials.
+/// Why a document is skipped, if it is a Secret such as an image pull secret. The store should not hold its
+/// credentials.
 pub(crate) fn unsupported_type(document: &Node) -> Option<Unsupported> {
     let has_used_key = |field| {
         let data = document.get(field).map(|entry| &entry.node.value);

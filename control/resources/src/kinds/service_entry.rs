@@ -22,9 +22,9 @@ const SUGGESTED_PORTS_MAX: usize = 32;
 message! {
     /// Adds hosts that are not Services to the service registry, typically external services for egress traffic.
     ///
-    /// The entries of a namespace for one host are merged: each adds its ports, addresses and endpoints. They need the same
-    /// `resolution`, `exportTo` and `subjectAltNames`. With `DNS`, all or none of them need endpoints, and with `DNS_ROUND_ROBIN` the
-    /// same endpoint. Otherwise the oldest applies.
+    /// The entries of a namespace for one host are merged: each adds its ports, addresses and endpoints. They need the
+    /// same `resolution`, `exportTo` and `subjectAltNames`. With `DNS`, all or none of them need endpoints, and with
+    /// `DNS_ROUND_ROBIN` the same endpoint. Otherwise the oldest applies.
     ServiceEntry {
         /// Required. DNS names, or wildcards such as `*.example.com`.
         hosts: Vec<String>,
@@ -36,16 +36,17 @@ message! {
         location: Location,
         /// How proxies find the addresses of endpoints.
         resolution: Resolution,
-        /// The endpoints, for the resolutions `STATIC`, `DNS` and `DNS_ROUND_ROBIN`. Mutually exclusive with `workloadSelector`.
-        /// Default: with DNS resolution, the host itself.
+        /// The endpoints, for the resolutions `STATIC`, `DNS` and `DNS_ROUND_ROBIN`. Mutually exclusive with
+        /// `workloadSelector`. Default: with DNS resolution, the host itself.
         endpoints: Vec<WorkloadEntry>,
         /// Takes the endpoints from the `WorkloadEntry` resources of the namespace with these labels.
         workload_selector: Option<WorkloadSelector>,
         /// The namespaces that the hosts are exported to: names, `.` for its own, `*` for all, `~` for none. Default:
         /// `defaultServiceExportTo` of the `MeshConfig`, else `*`.
         export_to: Vec<String>,
-        /// An endpoint's certificate must have one of these DNS names or URIs, unless a `DestinationRule` names others. With
-        /// mesh mTLS only SPIFFE IDs can match. Default: the endpoints' service accounts, or with TLS origination the host.
+        /// An endpoint's certificate must have one of these DNS names or URIs, unless a `DestinationRule` names others.
+        /// With mesh mTLS only SPIFFE IDs can match. Default: the endpoints' service accounts, or with TLS origination
+        /// the host.
         subject_alt_names: Vec<String>,
     }
 }

@@ -1,4 +1,5 @@
-//! `ServiceImport`: a service that a peer exports to this cluster. The control plane writes it, under the name `SERVICE.PEER`.
+//! `ServiceImport`: a service that a peer exports to this cluster. The control plane writes it, under the name
+//! `SERVICE.PEER`.
 //!
 //! - Its content comes from the peer. It has no address and no trust domain, and its hosts are below `PEER.mesh` and
 //!   `clusterset.local`. So a peer cannot hijack the traffic of any other host.

@@ -14,10 +14,11 @@ const NAME: &str = "default";
 message! {
     /// Lets people log in to the dashboard and the command line at an OIDC provider.
     ///
-    /// A mesh has at most one, with the name `default`. This resource names the groups of administrators and viewers. The
-    /// field `groups` of an `EditorGrant` names the groups of editors. A person without such a group cannot log in.
+    /// A mesh has at most one, with the name `default`. This resource names the groups of administrators and viewers.
+    /// The field `groups` of an `EditorGrant` names the groups of editors. A person without such a group cannot log in.
     SingleSignOn {
-        /// Required. The provider, and the mesh's client. Its redirect URI is `dashboardUrl` with the path `/v1/login/callback`.
+        /// Required. The provider, and the mesh's client. Its redirect URI is `dashboardUrl` with the path
+        /// `/v1/login/callback`.
         oidc: OidcClient,
         /// The namespace of the client's Secret. Default: `meshstore-system`.
         secret_namespace: Option<String>,

@@ -17,9 +17,11 @@ message! {
     /// It is valid only in the root namespace. While a grant exists, applications reach etcd's API at
     /// `store.meshstore-system:2379`. Grants may overlap. Deleting a grant deletes no keys.
     StoreGrant {
-        /// Required. The prefix of the keys, such as `/service/`. It cannot cover the mesh's own keys, which start with `/mesh/`.
+        /// Required. The prefix of the keys, such as `/service/`. It cannot cover the mesh's own keys, which start with
+        /// `/mesh/`.
         prefix: String,
-        /// The service accounts that may read, watch and write the keys, and hold leases. Each is `NAMESPACE/NAME`. Default: none.
+        /// The service accounts that may read, watch and write the keys, and hold leases. Each is `NAMESPACE/NAME`.
+        /// Default: none.
         writers: Vec<String>,
         /// The service accounts that may only read and watch the keys. Default: none.
         readers: Vec<String>,
@@ -93,7 +95,8 @@ impl StoreGrant {
         }
     }
 
-    /// The key at which the store reads the [enforced](Self::enforced) form. `None` unless `id` is a grant in the root namespace.
+    /// The key at which the store reads the [enforced](Self::enforced) form. `None` unless `id` is a grant in the root
+    /// namespace.
     pub fn enforced_key(id: &Id) -> Option<String> {
         (id.kind == Kind::StoreGrant && id.namespace == ROOT_NAMESPACE).then(|| format!("{KEY_PREFIX}{}", id.name))
     }

@@ -1,7 +1,7 @@
 //! One rule for all strings of the kinds that compile to xDS: a single line of bounded length.
 //!
-//! Envoy demands that of many fields, and rejects a whole route configuration or listener for one value. So one namespace
-//! could block the route updates of all others.
+//! Envoy demands that of many fields, and rejects a whole route configuration or listener for one value. So one
+//! namespace could block the route updates of all others.
 
 use serde_json::Value;
 

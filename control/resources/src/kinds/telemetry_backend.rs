@@ -26,10 +26,12 @@ use crate::{
 };
 
 message! {
-    /// Exports traces, metrics and access logs by OTLP, by Prometheus remote write, or to a file. Or receives the mesh's alerts.
+    /// Exports traces, metrics and access logs by OTLP, by Prometheus remote write, or to a file. Or receives the
+    /// mesh's alerts.
     ///
-    /// Set exactly one of `otlp`, `prometheusRemoteWrite`, `file`, `alertmanager` and `webhook`. Proxies report to the control plane, which
-    /// exports. `Telemetry` resources refer to a backend by its name, which must be unique across namespaces.
+    /// Set exactly one of `otlp`, `prometheusRemoteWrite`, `file`, `alertmanager` and `webhook`. Proxies report to the
+    /// control plane, which exports. `Telemetry` resources refer to a backend by its name, which must be unique across
+    /// namespaces.
     TelemetryBackend {
         /// Exports by the OpenTelemetry protocol (OTLP) over gRPC.
         otlp: Option<Otlp>,
@@ -75,7 +77,8 @@ message! {
 message! {
     /// A Prometheus Alertmanager.
     Alertmanager {
-        /// Required. Its `http` or `https` URL without `/api/v2/alerts`, such as `http://alertmanager.example.com:9093`.
+        /// Required. Its `http` or `https` URL without `/api/v2/alerts`, such as
+        /// `http://alertmanager.example.com:9093`.
         url: String,
         /// Headers for each request, such as credentials. They are encrypted at rest and always redacted.
         headers: BTreeMap<String, SecretString>,
@@ -249,7 +252,8 @@ impl TelemetryBackend {
         }
     }
 
-    /// The Secret with the URL of its webhook. It is in the root namespace, so that an editor of another one cannot redirect the alerts.
+    /// The Secret with the URL of its webhook. It is in the root namespace, so that an editor of another one cannot
+    /// redirect the alerts.
     pub fn url_secret(&self) -> Option<Id> {
         let name = self.webhook.as_ref().map(|webhook| &webhook.url_secret_name).filter(|name| !name.is_empty())?;
         Some(Id::new(Kind::Secret, ROOT_NAMESPACE, name))

@@ -56,7 +56,8 @@ message! {
         /// The direction of the requests.
         mode: WorkloadMode,
         /// The ports on which the workload or the gateway listens, or which the workload calls. At most 16 in all
-        /// entries together. An Envoy sidecar cannot select outbound requests by port, and fails all of them. Default: all ports.
+        /// entries together. An Envoy sidecar cannot select outbound requests by port, and fails all of them. Default:
+        /// all ports.
         ports: Vec<PortSelector>,
     }
 }

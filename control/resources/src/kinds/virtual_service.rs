@@ -30,8 +30,8 @@ message! {
     /// Routes traffic for some hosts: matching, traffic splitting, timeouts, retries, fault injection and mirroring.
     ///
     /// Sidecars use one `VirtualService` for a host: that with the most specific host, then the oldest. If none of its
-    /// routes is for a sidecar or port, the next for exactly that host applies, else the default route. Gateways merge all that are
-    /// bound to them.
+    /// routes is for a sidecar or port, the next for exactly that host applies, else the default route. Gateways merge
+    /// all that are bound to them.
     VirtualService {
         /// The hosts that clients call: DNS names, wildcards or IP addresses. A name without dots is a Service in the
         /// same namespace. Required, except in a delegate.
@@ -427,7 +427,8 @@ impl VirtualService {
         matches.map(|matched| &matched.source_labels).chain(tls).chain(tcp).flat_map(BTreeMap::keys)
     }
 
-    /// Whether its routes may differ between callers: by their labels, by their namespace, or by what a delegate exports.
+    /// Whether its routes may differ between callers: by their labels, by their namespace, or by what a delegate
+    /// exports.
     pub fn depends_on_caller(&self) -> bool {
         let http = self.http.iter().flat_map(|route| &route.r#match).map(|matched| &matched.source_namespace);
         let tls = self.tls.iter().flat_map(|route| &route.r#match).map(|matched| &matched.source_namespace);

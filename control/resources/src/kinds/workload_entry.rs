@@ -18,8 +18,8 @@ use crate::document::field::message;
 message! {
     /// One instance of a workload, with its address, ports, labels and service account.
     ///
-    /// Sidecars and gateways register their own, named `NAME.SERVICE_ACCOUNT`. Write one by hand for a workload without a
-    /// proxy.
+    /// Sidecars and gateways register their own, named `NAME.SERVICE_ACCOUNT`. Write one by hand for a workload without
+    /// a proxy.
     WorkloadEntry {
         /// An IP address; a DNS name works only for a `ServiceEntry` with DNS resolution. Required, except in the
         /// template of a `WorkloadGroup`.
@@ -55,8 +55,8 @@ const APP_PORT_PREFIX: &str = "app-port.meshstore.io/";
 /// See [`WorkloadEntry::is_terminating`].
 pub const TERMINATING_LABEL: &str = "meshstore.io/terminating";
 
-/// Whether any workload may have this label, with any value. Every other label, except `app` with the name of the workload's
-/// service account, needs an administrator's binding.
+/// Whether any workload may have this label, with any value. Every other label, except `app` with the name of the
+/// workload's service account, needs an administrator's binding.
 pub fn is_self_assignable_label(key: &str) -> bool {
     ["version", ISTIO_LOCALITY_LABEL, TLS_MODE_LABEL, GROUP_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL]
         .contains(&key)
@@ -127,7 +127,8 @@ impl WorkloadEntry {
         self.labels.contains_key(pod::UID_LABEL)
     }
 
-    /// Whether a registered workload is stopping, and still listens. Only the other instances of its Services can call it then.
+    /// Whether a registered workload is stopping, and still listens. Only the other instances of its Services can call
+    /// it then.
     pub fn is_terminating(&self) -> bool {
         self.labels.contains_key(TERMINATING_LABEL)
     }

@@ -2,8 +2,8 @@
 //!
 //! - A workload belongs to the group of its namespace whose labels it has. Of several, the one with the most labels
 //!   wins.
-//! - A workload of the group's service account may name the group instead, by a label. It then gets the group's labels, for its
-//!   entry and for its proxy alike. So a policy that selects the entry is never missing in the proxy.
+//! - A workload of the group's service account may name the group instead, by a label. It then gets the group's labels,
+//!   for its entry and for its proxy alike. So a policy that selects the entry is never missing in the proxy.
 //! - A workload's own values take precedence. A group never changes an identity.
 
 mod probe;

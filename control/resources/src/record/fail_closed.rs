@@ -2,8 +2,8 @@
 //!
 //! - Dropping it would fail open: a DENY policy would allow, a route that blocks a path would allow it, TLS origination
 //!   would become plaintext. So a substitute denies all traffic that the resource may have applied to.
-//! - The substitute keeps the fields that say where the resource applies, if they can be decoded by themselves. If not, a policy
-//!   denies all requests of its namespace.
+//! - The substitute keeps the fields that say where the resource applies, if they can be decoded by themselves. If not,
+//!   a policy denies all requests of its namespace.
 //! - Other kinds only make something available, such as a Gateway or a Secret. Their absence already fails closed.
 
 use serde_json::{Value, json};
@@ -86,7 +86,8 @@ impl Record {
         for (field, value) in scope.iter().filter_map(|field| Some((field, self.raw_json["spec"].get(field)?))) {
             scoped[field] = value.clone();
         }
-        // A later release may have added fields to ports and to matches. Of each, the part that selects traffic is kept.
+        // A later release may have added fields to ports and to matches. Of each, the part that selects traffic is
+        // kept.
         if let Some(ports) = scoped.get_mut("ports").and_then(Value::as_array_mut) {
             for port in ports.iter_mut().filter_map(Value::as_object_mut) {
                 port.retain(|field, _| ["number", "protocol", "name"].contains(&field.as_str()));
@@ -114,7 +115,8 @@ impl Record {
         })
     }
 
-    /// A `TrafficExtension` without code, which fails its requests. Unlike a DENY policy, it also covers outbound requests.
+    /// A `TrafficExtension` without code, which fails its requests. Unlike a DENY policy, it also covers outbound
+    /// requests.
     fn failing_script(&self) -> Option<Resource> {
         let candidates: [&[&str]; 3] = [&["selector", "targetRefs", "match"], &["selector", "targetRefs"], &[]];
         candidates.into_iter().find_map(|kept| {
@@ -131,7 +133,8 @@ impl Record {
         })
     }
 
-    /// The hosts and paths of an Ingress, without their backends. Otherwise a shorter path of another Ingress would get their requests.
+    /// The hosts and paths of an Ingress, without their backends. Otherwise a shorter path of another Ingress would get
+    /// their requests.
     fn closed_ingress(&self) -> Value {
         let backend = json!({"service": {"name": UNRESOLVABLE, "port": {"number": 1}}});
         let rules = self.raw_json["spec"]["rules"].as_array().into_iter().flatten().map(|rule| {
@@ -159,7 +162,8 @@ impl Record {
     }
 }
 
-/// A path of an Ingress with its type. If the path may be a regular expression, also the literal text with which all its matches begin.
+/// A path of an Ingress with its type. If the path may be a regular expression, also the literal text with which all
+/// its matches begin.
 fn closed_paths(path: &Value) -> impl Iterator<Item = (&str, &str)> {
     const BY_CLASS: &str = "ImplementationSpecific";
     let text = path["path"].as_str().unwrap_or("/");

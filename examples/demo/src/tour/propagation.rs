@@ -1,7 +1,7 @@
 //! Measures the propagation delay of a configuration change.
 //!
-//! - The delay starts with the apply call, and ends with the first response that only the new route can give. It includes
-//!   validation, commit, the proxy's update and one request.
+//! - The delay starts with the apply call, and ends with the first response that only the new route can give. It
+//!   includes validation, commit, the proxy's update and one request.
 
 use std::{
     future::Future,

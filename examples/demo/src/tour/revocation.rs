@@ -31,8 +31,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The workload whose certificate is stolen.
 const COMPROMISED: App = App::Productpage;
 
-/// An attacker calls details with a copied certificate. Its open connection is closed, new ones are rejected, and no request
-/// fails.
+/// An attacker calls details with a copied certificate. Its open connection is closed, new ones are rejected, and no
+/// request fails.
 pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<StepResult> {
     let (results, closed_after) = during(load, async |mut counter| {
         counter.more().await?;

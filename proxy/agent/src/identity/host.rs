@@ -1,6 +1,7 @@
 //! The identity of a host that has joined the mesh. It attests the first certificates of the host's workloads.
 //!
-//! - No process belongs to the host. Its certificate is valid for weeks, and each of its workloads renews it when it is due.
+//! - No process belongs to the host. Its certificate is valid for weeks, and each of its workloads renews it when it is
+//!   due.
 //! - A host has no SDS stream. It detects a CA rotation through the proxies of its workloads, and gets the roots with a
 //!   new certificate.
 
@@ -30,7 +31,8 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityError> {
     let dir = lock(config).await?;
     let identity = match Identity::load(config, dir.clone()) {
-        // A host that has missed a CA rotation knows none of its new token's roots. Its certificate still has to have the same identity.
+        // A host that has missed a CA rotation knows none of its new token's roots. Its certificate still has to have
+        // the same identity.
         Err(IdentityError::OtherMesh(_)) if config.token.is_some() => {
             Identity::with_bundle(config, dir, TrustBundle::from_pem(&config.trust_bundle)?)?
         }
@@ -70,8 +72,8 @@ pub async fn renew_host(config: &Config, expected: Option<&TrustBundle>) -> Resu
     Ok(identity.credentials)
 }
 
-/// Renews the host's certificate daily, and at each step of a CA rotation. `shared`: the [`Config::host`] of a running proxy, which
-/// keeps their roots current, and needs their certificate if its own expires.
+/// Renews the host's certificate daily, and at each step of a CA rotation. `shared`: the [`Config::host`] of a running
+/// proxy, which keeps their roots current, and needs their certificate if its own expires.
 pub async fn keep_host_renewed(config: &Config, shared: &Credentials) -> Infallible {
     let mut rotations = shared.rotations();
     let mut saved = shared.bundle();

@@ -77,8 +77,8 @@ pub(super) async fn request_by_node_agent(
     issued(&chain, id, key)
 }
 
-/// In the node agent: sends the CSR of the pod `NAMESPACE/NAME/UID` with the agent's own `token`. Returns the certificates in PEM,
-/// from the leaf to the root.
+/// In the node agent: sends the CSR of the pod `NAMESPACE/NAME/UID` with the agent's own `token`. Returns the
+/// certificates in PEM, from the leaf to the root.
 pub async fn relay_csr(
     servers: &Servers,
     token: &JoinToken,

@@ -2,8 +2,8 @@
 //!
 //! - Renewal starts near the middle of the certificate's lifetime, by this host's clock. The time by which the CA has
 //!   backdated the certificate does not count.
-//! - A new certificate that is already past half of its lifetime shows that this host's clock is ahead. Renewal then backs off
-//!   exponentially between certificates, by the monotonic clock.
+//! - A new certificate that is already past half of its lifetime shows that this host's clock is ahead. Renewal then
+//!   backs off exponentially between certificates, by the monotonic clock.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -33,8 +33,8 @@ impl RenewalSchedule {
         Self { due: due(validity, now), arrived: None, backoff: Duration::ZERO }
     }
 
-    /// For a certificate that arrived at `arrived`, when this host's clock showed `now`. `earlier`: the schedule of the one
-    /// before it.
+    /// For a certificate that arrived at `arrived`, when this host's clock showed `now`. `earlier`: the schedule of the
+    /// one before it.
     pub(crate) fn arrived(validity: Validity, now: SystemTime, arrived: Instant, earlier: Option<&Self>) -> Self {
         let half = validity.lifetime() / 2;
         let left = validity.half_life().duration_since(now).unwrap_or_default();

@@ -3,8 +3,8 @@
 //! Owns: their copy in the state directory.
 //! In:   the bootstrap trust bundle; then the secret `ROOTCA`, which the control plane sends.
 //!
-//! - What the control plane sends replaces all that the proxy trusted before, also the bootstrap bundle. So a removed root
-//!   is trusted no more.
+//! - What the control plane sends replaces all that the proxy trusted before, also the bootstrap bundle. So a removed
+//!   root is trusted no more.
 //! - It is on disk before the proxy acknowledges it. So a proxy that has acknowledged a new root can always reconnect.
 
 use std::{io, sync::Arc};
@@ -49,8 +49,8 @@ pub(super) fn load(configured: &[u8], dir: &StateDir) -> Result<TrustBundle, Ide
     if !configured.roots().iter().any(known) {
         return Err(IdentityError::OtherMesh(dir.path().to_owned()));
     }
-    // A bundle that the administrator has changed may hold a root that has superseded all saved ones while the proxy was
-    // stopped.
+    // A bundle that the administrator has changed may hold a root that has superseded all saved ones while the proxy
+    // was stopped.
     let changed = before.is_none_or(|before| before.roots() != configured.roots());
     Ok(if changed { union(&saved, &configured)? } else { saved })
 }
@@ -83,7 +83,8 @@ impl TrustStore {
         Ok(self.save()?)
     }
 
-    /// Also trusts the root of a new certificate's chain, PEM. The control plane sends the others as soon as the proxy is connected.
+    /// Also trusts the root of a new certificate's chain, PEM. The control plane sends the others as soon as the proxy
+    /// is connected.
     pub(super) fn add(&self, root: &[u8]) -> Result<(), CredentialsError> {
         let credentials = &self.0.credentials;
         credentials.replace_bundle(&union(&credentials.bundle(), &TrustBundle::from_pem(root)?)?)

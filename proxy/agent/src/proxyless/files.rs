@@ -1,7 +1,8 @@
 //! The files that gRPC reads: its bootstrap file, and the certificates for its `file_watcher` provider.
 //!
 //! - Certificate, key and roots change together, by one rename of a symbolic link.
-//! - Only the application's user can read the key. In a pod that user is unknown, and the pod's volume protects the key.
+//! - Only the application's user can read the key. In a pod that user is unknown, and the pod's volume protects the
+//!   key.
 //! - The directories stay the agent's, so an application of another user cannot redirect the agent's writes.
 
 use std::{

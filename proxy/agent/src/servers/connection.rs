@@ -2,11 +2,12 @@
 //!
 //! - The member sends the list of all members on this connection. If that stream closes, the member is down or delivers
 //!   no changes, and the proxy fails over to another one.
-//! - After a stable connection, another member is tried after a short jitter. Only repeated failures back off, and not for
-//!   long: the proxy reconnects soon after an outage of the whole cluster.
-//! - Members that are down refuse at once, and overloaded ones time out. So a slow attempt also backs off by up to its own duration.
-//! - Rebalancing: a member with more than its share of proxies redirects some. The proxy disconnects only once it has connected to
-//!   the other member.
+//! - After a stable connection, another member is tried after a short jitter. Only repeated failures back off, and not
+//!   for long: the proxy reconnects soon after an outage of the whole cluster.
+//! - Members that are down refuse at once, and overloaded ones time out. So a slow attempt also backs off by up to its
+//!   own duration.
+//! - Rebalancing: a member with more than its share of proxies redirects some. The proxy disconnects only once it has
+//!   connected to the other member.
 
 use std::{
     net::SocketAddr,
@@ -28,7 +29,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 const SLOW_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// After a connection of this length, the next attempt does not back off.
 const STABLE: Duration = Duration::from_secs(2);
-/// The proxies of a member that fails reconnect within this time. It is short, since requests may wait for the control plane.
+/// The proxies of a member that fails reconnect within this time. It is short, since requests may wait for the control
+/// plane.
 const JITTER: Duration = Duration::from_millis(250);
 /// How often a persistent failure is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
@@ -118,7 +120,8 @@ async fn reconnect(servers: &Servers, publish: &watch::Sender<Option<ServerConne
     }
 }
 
-/// Offers the connection to the proxy's streams until it is lost. After a redirect, returns the connection that replaces it.
+/// Offers the connection to the proxy's streams until it is lost. After a redirect, returns the connection that
+/// replaces it.
 async fn use_connection(
     servers: &Servers,
     publish: &watch::Sender<Option<ServerConnection>>,

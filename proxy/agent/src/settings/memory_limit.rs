@@ -15,7 +15,8 @@ pub(super) fn of_process() -> usize {
     all.into_iter().flatten().min().and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX)
 }
 
-/// The limit of any ancestor applies, too. In a container, the root of the mount may be the process's own cgroup. Source: cgroups(7).
+/// The limit of any ancestor applies, too. In a container, the root of the mount may be the process's own cgroup.
+/// Source: cgroups(7).
 fn of_cgroups(membership: &str, mount: &Path) -> Option<u64> {
     let mut files = Vec::new();
     for (controllers, cgroup) in membership.lines().filter_map(|line| line.split_once(':')?.1.split_once(':')) {

@@ -1,8 +1,8 @@
 //! Workload attestation: identifies the workload at the other end of a Unix socket by its peer credentials.
 //!
 //! - UID and GID are those of the process that connected. The kernel recorded them then, so they are certain.
-//! - The path is that of the process's executable file. A user can make any executable of its own do something else, so a path
-//!   counts only together with the user.
+//! - The path is that of the process's executable file. A user can make any executable of its own do something else, so
+//!   a path counts only together with the user.
 
 use std::{fs, io, path::Path, sync::Arc};
 
@@ -14,8 +14,8 @@ use tokio::net::UnixStream;
 pub(crate) struct Caller {
     /// The effective UID.
     pub(super) uid: u32,
-    /// What is known of it, in the form of SPIRE's selectors: `unix:uid:70`. The path is missing if this proxy may not read
-    /// it, as with other users' workloads unless it runs as root.
+    /// What is known of it, in the form of SPIRE's selectors: `unix:uid:70`. The path is missing if this proxy may not
+    /// read it, as with other users' workloads unless it runs as root.
     pub(super) selectors: Arc<[String]>,
 }
 

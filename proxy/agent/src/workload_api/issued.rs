@@ -75,7 +75,8 @@ impl SvidCache {
         self.changed.subscribe()
     }
 
-    /// The certificate of the entry. `caller` matches the entry: its selectors attest the request if there is no certificate yet.
+    /// The certificate of the entry. `caller` matches the entry: its selectors attest the request if there is no
+    /// certificate yet.
     pub(super) fn get(self: &Arc<Self>, entry: &RegistrationEntry, caller: &Caller) -> Arc<CachedSvid> {
         let mut cached = self.cached.lock();
         if let Some(found) = cached.get(&entry.name).filter(|found| found.entry == *entry) {

@@ -3,7 +3,8 @@
 //! Owns: the JWT bundle of the trust domain, in memory.
 //! In:   the control plane, which signs each token and has the keys.
 //!
-//! - The JWT bundle is fetched again when the X.509 bundle changes, since both are rotated together, and every few minutes.
+//! - The JWT bundle is fetched again when the X.509 bundle changes, since both are rotated together, and every few
+//!   minutes.
 
 use std::{
     sync::atomic::Ordering::Relaxed,

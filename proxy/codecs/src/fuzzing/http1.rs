@@ -69,7 +69,8 @@ struct Message {
 
 impl Message {
     fn request(method: &Method, uri: &Uri, headers: &HeaderMap) -> Self {
-        // The codec always writes the origin form. It escapes these characters only if the target has invalid ones, too.
+        // The codec always writes the origin form. It escapes these characters only if the target has invalid ones,
+        // too.
         let path = uri.path_and_query().map_or("/", |target| target.path());
         let query = uri.query().map(|query| format!("?{}", query.replace('`', "%60"))).unwrap_or_default();
         let mut message = Self::new(format!("{method} {path}{query}"), headers);
@@ -115,7 +116,8 @@ struct Pipeline<'a> {
 }
 
 impl<'a> Pipeline<'a> {
-    /// Forwards messages until one is malformed, is incomplete, or closes the connection. They are responses if `to` is set.
+    /// Forwards messages until one is malformed, is incomplete, or closes the connection. They are responses if `to` is
+    /// set.
     fn forward(mut received: &'a [u8], sizes: &[usize], limits: HeadLimits, to: Option<&ResponseContext>) -> Self {
         let mut pipeline = Self::default();
         for size in sizes.iter().cycle() {

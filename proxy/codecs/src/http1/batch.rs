@@ -25,10 +25,10 @@ impl Drop for OpenRequest {
 
 /// Moves the task to the back of its worker's run queue. Call it between preparing a message and writing it.
 ///
-/// A busy worker then prepares all its messages first, and writes them back to back. The receiving process wakes up once for many
-/// of them, and the kernel and the proxy do not evict each other's code from the CPU's caches. Unlike
-/// `tokio::task::yield_now`, this does not poll for I/O events. A worker with only one [`OpenRequest`] has nothing to batch, and
-/// saves the second poll of the task.
+/// A busy worker then prepares all its messages first, and writes them back to back. The receiving process wakes up
+/// once for many of them, and the kernel and the proxy do not evict each other's code from the CPU's caches. Unlike
+/// `tokio::task::yield_now`, this does not poll for I/O events. A worker with only one [`OpenRequest`] has nothing to
+/// batch, and saves the second poll of the task.
 pub async fn yield_before_write() {
     let mut is_its_turn = OPEN_REQUESTS.get() <= 1;
     poll_fn(|cx| {

@@ -140,8 +140,8 @@ fn take(input: &mut BytesMut, left: &mut u64) -> Decoded {
     Decoded::Data(input.split_to(bytes).freeze())
 }
 
-/// Parses a chunk-size line: the length in hexadecimal digits, then perhaps extensions. Some servers pad it with spaces.
-/// That cannot smuggle a request, since the next hop gets chunks of our own.
+/// Parses a chunk-size line: the length in hexadecimal digits, then perhaps extensions. Some servers pad it with
+/// spaces. That cannot smuggle a request, since the next hop gets chunks of our own.
 fn chunk_line(input: &mut BytesMut) -> Result<Option<u64>, Malformed> {
     let Some(end) = memchr::memchr(b'\n', input) else {
         return if input.len() > CHUNK_LINE_MAX { Err(Malformed::Chunk) } else { Ok(None) };

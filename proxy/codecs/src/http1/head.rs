@@ -17,8 +17,8 @@ use super::{
 
 /// Maximum number of headers of one message, whatever the settings say.
 const HEADERS_MAX: usize = 512;
-/// The parser starts over after each read. So a head that is incomplete at this length is not parsed again before its end
-/// has arrived. A shorter one is, so that a client that speaks no HTTP is rejected immediately.
+/// The parser starts over after each read. So a head that is incomplete at this length is not parsed again before its
+/// end has arrived. A shorter one is, so that a client that speaks no HTTP is rejected immediately.
 const REPARSED_BYTES_MAX: usize = 1 << 10;
 
 /// Limits of a head.
@@ -73,7 +73,8 @@ pub(crate) fn head_length(input: &[u8], searched: &mut usize, strict: bool) -> R
     Ok(None)
 }
 
-/// Consumes a request's head from `input`, once it is complete. `searched` is 0 at first, and keeps the progress between calls.
+/// Consumes a request's head from `input`, once it is complete. `searched` is 0 at first, and keeps the progress
+/// between calls.
 pub fn take_request(
     input: &mut BytesMut,
     searched: &mut usize,
@@ -180,7 +181,8 @@ fn parse_utf8_request(input: &[u8], limits: HeadLimits) -> Result<Option<Parsed<
     Ok(Some(Parsed { head, length, keep_alive, bytes }))
 }
 
-/// Whether a client waits for `100 Continue` before it sends a body. One of HTTP/1.0 never does (RFC 9110, section 10.1.1).
+/// Whether a client waits for `100 Continue` before it sends a body. One of HTTP/1.0 never does (RFC 9110, section
+/// 10.1.1).
 pub fn expects_continue(head: &RequestHead) -> bool {
     let is_continue = |value: &[u8]| value.eq_ignore_ascii_case(b"100-continue");
     head.version != Version::HTTP_10 && head.headers.get(EXPECT).is_some_and(is_continue)
@@ -212,8 +214,8 @@ fn parse_response(
     Ok(Some(Parsed { head, length, keep_alive, bytes }))
 }
 
-/// Returns the head, its version and its length. With `repairs`, it accepts spaces after a name and values that continue on the next line.
-/// A proxy removes both from a response (RFC 9112, sections 5.1 and 5.2).
+/// Returns the head, its version and its length. With `repairs`, it accepts spaces after a name and values that
+/// continue on the next line. A proxy removes both from a response (RFC 9112, sections 5.1 and 5.2).
 fn parse_status_and_headers(
     input: &[u8],
     limits: HeadLimits,

@@ -1,7 +1,7 @@
 //! The receiving side of one connection: its flow control windows, and the frames that wait for slow readers.
 //!
-//! `h2` spends some hundred bytes on each waiting frame, whatever the frame's size. A window of small gRPC messages would cost
-//! megabytes. So the connection's task regularly moves the waiting frames of each body into one buffer.
+//! `h2` spends some hundred bytes on each waiting frame, whatever the frame's size. A window of small gRPC messages
+//! would cost megabytes. So the connection's task regularly moves the waiting frames of each body into one buffer.
 
 use std::sync::{Arc, Weak};
 
@@ -32,7 +32,8 @@ struct State {
 }
 
 impl FlowControl {
-    /// For a connection that begins with these `windows`. Their growth is charged to `budget` until the last clone is dropped.
+    /// For a connection that begins with these `windows`. Their growth is charged to `budget` until the last clone is
+    /// dropped.
     pub fn new(windows: Windows, budget: WindowBudget, pinger: Pinger) -> Self {
         let windows = WindowSizer::new(windows, budget);
         Self(Arc::new(Mutex::new(State {
@@ -45,9 +46,9 @@ impl FlowControl {
         })))
     }
 
-    /// The connection's task calls this before each poll of `h2`, with the bytes that it has read since the last call, and the
-    /// number of open streams. If the windows should grow, `set_windows` gets the connection's window, and the streams' window if
-    /// that has changed. `set_windows` returns whether `h2` has applied them.
+    /// The connection's task calls this before each poll of `h2`, with the bytes that it has read since the last call,
+    /// and the number of open streams. If the windows should grow, `set_windows` gets the connection's window, and the
+    /// streams' window if that has changed. `set_windows` returns whether `h2` has applied them.
     pub fn begin_poll(&self, read_bytes: usize, streams: usize, set_windows: impl FnOnce(u32, Option<u32>) -> bool) {
         let mut state = self.0.lock();
         let State { windows, pinger, bodies, bytes_since_coalescing, buffered_bytes, .. } = &mut *state;
@@ -70,13 +71,14 @@ impl FlowControl {
         state.bodies.retain(|body| body.upgrade().map(|body| body.lock().coalesce_frames()).is_some());
     }
 
-    /// Grows the connection's receive window, so that this many streams can stall without blocking each other. Returns false if it
-    /// cannot grow that far.
+    /// Grows the connection's receive window, so that this many streams can stall without blocking each other. Returns
+    /// false if it cannot grow that far.
     pub fn cover_streams(&self, streams: usize) -> bool {
         self.0.lock().windows.cover(streams)
     }
 
-    /// Estimates the memory of the payloads that wait for slow readers. The connection's task calls this after each poll.
+    /// Estimates the memory of the payloads that wait for slow readers. The connection's task calls this after each
+    /// poll.
     ///
     /// A connection may have thousands of quiet streams. So the more bodies it has, the more rarely they are counted.
     pub fn buffered_bytes(&self) -> usize {

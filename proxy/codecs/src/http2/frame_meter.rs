@@ -1,5 +1,5 @@
-//! Estimates the memory that `h2` holds for a client's frames before any request sees them. `h2` has no API for that, so this reads the
-//! header of each frame (RFC 9113, section 4.1).
+//! Estimates the memory that `h2` holds for a client's frames before any request sees them. `h2` has no API for that,
+//! so this reads the header of each frame (RFC 9113, section 4.1).
 
 const PREFACE_BYTES: usize = 24;
 const DATA: u8 = 0;
@@ -12,7 +12,8 @@ const FIELD_BYTES: usize = 128;
 const FIELD_BLOCK_BYTES_MAX: usize = 384 << 10;
 /// A slot in the queue of received frames. That queue grows by doubling, and never shrinks.
 const QUEUED_FRAME_BYTES: usize = 640;
-/// The DATA frames that may wait in the queue from one poll to the next. Each stream adds one, because coalescing visits all streams.
+/// The DATA frames that may wait in the queue from one poll to the next. Each stream adds one, because coalescing
+/// visits all streams.
 const WAITING_FRAMES_MAX: usize = 16;
 
 /// Follows the bytes that a server reads from one connection.
@@ -87,7 +88,8 @@ impl FrameMeter {
         self.read_bytes
     }
 
-    /// The estimate in bytes after a poll of `h2` with this many open streams, and whether the caller has to coalesce the waiting frames now.
+    /// The estimate in bytes after a poll of `h2` with this many open streams, and whether the caller has to coalesce
+    /// the waiting frames now.
     pub fn end_poll(&mut self, streams: usize) -> (usize, bool) {
         self.trailers = self.trailers.min(streams * FIELD_BLOCK_BYTES_MAX);
         self.queue_slots = self.queue_slots.max(self.waiting_frames);

@@ -54,7 +54,8 @@ impl ReceiveBuffer {
 
     /// Coalesces the frames that wait in `h2`, where each takes some hundred bytes whatever its size.
     pub(super) fn coalesce_frames(&mut self) {
-        // `h2` keeps one waker, which has to stay the reader's. It repeats an error or the end of stream for the reader.
+        // `h2` keeps one waker, which has to stay the reader's. It repeats an error or the end of stream for the
+        // reader.
         let mut cx = Context::from_waker(&self.reader);
         while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut cx) {
             self.coalesced.extend_from_slice(&data);

@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 
 use crate::with_guard;
 
-/// A stream has at most two batches of this many DATA frames in `h2`. Flow control bounds only their payload, and `h2` spends some
-/// hundred bytes on each frame.
+/// A stream has at most two batches of this many DATA frames in `h2`. Flow control bounds only their payload, and `h2`
+/// spends some hundred bytes on each frame.
 const BATCH_FRAMES: usize = 32;
 
 /// The sending half of a stream.
@@ -93,7 +93,8 @@ impl Outgoing {
         }
     }
 
-    /// Waits until the stream takes another frame. Call it only with data to send: reserved window is withheld from other streams.
+    /// Waits until the stream takes another frame. Call it only with data to send: reserved window is withheld from
+    /// other streams.
     pub(super) fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
         if let Some(previous) = self.previous_batch.as_mut().filter(|_| self.batch_frames + 1 == BATCH_FRAMES) {
             let _written = ready!(Pin::new(previous).poll(cx));

@@ -27,8 +27,8 @@ struct Shared {
 impl Pinger {
     /// Runs beside the connection, and returns when the peer is dead.
     ///
-    /// `keepalive` has the interval between PINGs, and how long the peer may take to acknowledge one. No keepalive PING is sent
-    /// while `is_wanted` returns false. Without `keepalive`, this function never returns.
+    /// `keepalive` has the interval between PINGs, and how long the peer may take to acknowledge one. No keepalive PING
+    /// is sent while `is_wanted` returns false. Without `keepalive`, this function never returns.
     pub async fn run(
         &self,
         pings: Option<PingPong>,
@@ -62,8 +62,8 @@ impl Pinger {
         self.0.sent_at.lock().is_some_and(|sent| sent.elapsed() > limit)
     }
 
-    /// The round-trip time. If it is not known yet, a PING measures it for a later call. Only connections that carry bulk data need
-    /// that PING, and gRPC servers accept a PING that follows data.
+    /// The round-trip time. If it is not known yet, a PING measures it for a later call. Only connections that carry
+    /// bulk data need that PING, and gRPC servers accept a PING that follows data.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         let round_trip = *self.0.round_trip.lock();
         if round_trip.is_none() {

@@ -1,9 +1,12 @@
-//! Flow control windows that grow with the bandwidth-delay product of a connection, within a budget of the whole process.
+//! Flow control windows that grow with the bandwidth-delay product of a connection, within a budget of the whole
+//! process.
 //!
 //! - The window of streams grows while it limits the throughput: the peer sends a whole window in a few round trips.
-//! - The connection's window grows with it and with the number of streams. While it covers them all, a stalled stream blocks no other.
+//! - The connection's window grows with it and with the number of streams. While it covers them all, a stalled stream
+//!   blocks no other.
 //! - No window shrinks. That could not take back the data in flight, and Go's HTTP/2 client overruns a reduced window.
-//! - A peer may use the window that it was once given at any time. So a connection returns its share only when it closes.
+//! - A peer may use the window that it was once given at any time. So a connection returns its share only when it
+//!   closes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -99,7 +102,8 @@ impl WindowSizer {
         }
     }
 
-    /// Grows the connection's window towards covering this many streams. Returns false if that exceeds its limit or the budget.
+    /// Grows the connection's window towards covering this many streams. Returns false if that exceeds its limit or the
+    /// budget.
     pub(super) fn cover(&mut self, streams: usize) -> bool {
         let growth = (self.wanted.stream - self.initial.stream) as usize;
         let streams_max = CONNECTION_GROWTH_BYTES_MAX.checked_div(growth).unwrap_or(usize::MAX);
@@ -124,7 +128,8 @@ impl WindowSizer {
         true
     }
 
-    /// Passes a change to `apply`, until that returns true: the connection's window, and the streams' window if it has changed.
+    /// Passes a change to `apply`, until that returns true: the connection's window, and the streams' window if it has
+    /// changed.
     pub(super) fn apply(&mut self, apply: impl FnOnce(u32, Option<u32>) -> bool) {
         let Windows { stream, connection } = self.wanted;
         if self.wanted != self.applied && apply(connection, (stream != self.applied.stream).then_some(stream)) {

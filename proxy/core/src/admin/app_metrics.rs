@@ -1,6 +1,8 @@
-//! Serves the metrics of a pod's application together with those of its sidecar, so that Prometheus needs no mutual TLS.
+//! Serves the metrics of a pod's application together with those of its sidecar, so that Prometheus needs no mutual
+//! TLS.
 //!
-//! - Only the URL of the pod's annotations is fetched, and one redirect to the same port. Nothing of a client's request reaches the application.
+//! - Only the URL of the pod's annotations is fetched, and one redirect to the same port. Nothing of a client's request
+//!   reaches the application.
 //! - The sidecar's metrics are served even if the application fails. A gauge then says so.
 
 use std::{io, net::Ipv4Addr, time::Duration};

@@ -1,4 +1,5 @@
-//! Detects cross-origin browser requests. A page in a browser on this host or in its network can send them to the admin server.
+//! Detects cross-origin browser requests. A page in a browser on this host or in its network can send them to the admin
+//! server.
 //!
 //! - In a cross-origin request, a browser sends the page's origin in `Origin`.
 //! - A page can make its hostname resolve to this server (DNS rebinding). Then `Host` has a name of the public DNS. No

@@ -1,4 +1,5 @@
-//! The status port of a proxy in a Kubernetes pod: its readiness, the application's probes, the `preStop` hook, and metrics.
+//! The status port of a proxy in a Kubernetes pod: its readiness, the application's probes, the `preStop` hook, and
+//! metrics.
 //!
 //! The kubelet has no certificate, so the port is open to all clients.
 //!
@@ -32,11 +33,13 @@ use crate::worker::ProxyShared;
 
 /// The path that load balancers check in front of the gateways of Istio's charts.
 const ISTIO_READY_PATH: &str = "/healthz/ready";
-/// The minimum time for which a terminating gateway accepts connections, in which kube-proxy and load balancers remove it.
+/// The minimum time for which a terminating gateway accepts connections, in which kube-proxy and load balancers remove
+/// it.
 const GATEWAY_WAIT_MIN: Duration = Duration::from_secs(2);
 /// The maximum time, if some proxies do not acknowledge its termination.
 const GATEWAY_WAIT_MAX: Duration = Duration::from_secs(10);
-/// For how long after the `preStop` hook plaintext HTTP connections are drained. Source: Kubernetes' default grace period.
+/// For how long after the `preStop` hook plaintext HTTP connections are drained. Source: Kubernetes' default grace
+/// period.
 const DRAIN_PERIOD: Duration = Duration::from_secs(30);
 /// The kubelet cannot stop a pod while its `postStart` hook runs, so that must end.
 const READY_TIMEOUT: Duration = Duration::from_mins(1);
@@ -195,8 +198,8 @@ impl StatusPort {
         probe::run_on_workload(&probe.method(authority, defaults), tcp, probe.is_https).await
     }
 
-    /// Moves the callers without a proxy to other pods, by draining their HTTP connections. It does so repeatedly, because a
-    /// caller may reconnect to this pod until kube-proxy has removed it.
+    /// Moves the callers without a proxy to other pods, by draining their HTTP connections. It does so repeatedly,
+    /// because a caller may reconnect to this pod until kube-proxy has removed it.
     async fn drain_after_hook(self: Arc<Self>, app_stopping: Arc<Notify>) {
         loop {
             self.hook_called.notified().await;
@@ -219,7 +222,8 @@ pub(crate) async fn await_gateway_removal(servers: &Servers) {
     let (_confirmed, ()) = tokio::join!(timeout(GATEWAY_WAIT_MAX, confirmed), sleep(GATEWAY_WAIT_MIN));
 }
 
-/// Waits until the proxy of this pod is ready. The kubelet would run a startup probe only once a second, and again after its own restart.
+/// Waits until the proxy of this pod is ready. The kubelet would run a startup probe only once a second, and again
+/// after its own restart.
 ///
 /// # Errors
 /// Why it is not ready after a minute.

@@ -38,8 +38,8 @@ const INVALID_ARGUMENT: i32 = 3;
 /// Longest error message of a NACK, bytes.
 const REASON_BYTES_MAX: usize = 4_096;
 
-/// A gateway with more bytes in the names of its virtual hosts does not list them when it reconnects. The control plane accepts
-/// requests of 4 MiB.
+/// A gateway with more bytes in the names of its virtual hosts does not list them when it reconnects. The control plane
+/// accepts requests of 4 MiB.
 const LISTED_HOSTS_BYTES_MAX: usize = 1 << 20;
 
 /// Why a stream closed. The next attempt may succeed.
@@ -126,19 +126,20 @@ struct Session {
     subscribed: HashMap<&'static str, HashSet<Arc<str>>>,
     /// Whether an on-demand xDS request is pending. Further hosts wait for the response, and then share one request.
     awaits_hosts: bool,
-    /// The ACK of the last routes or listeners, while a cluster waits for DNS. Only one ACK is delayed, because the control plane
-    /// stops sending updates to a proxy that owes several.
+    /// The ACK of the last routes or listeners, while a cluster waits for DNS. Only one ACK is delayed, because the
+    /// control plane stops sending updates to a proxy that owes several.
     delayed_ack: Option<DeltaDiscoveryRequest>,
-    /// The virtual hosts from before this stream that the control plane was not told of. Its first VHDS response has all current
-    /// virtual hosts, so the others among these are removed then.
+    /// The virtual hosts from before this stream that the control plane was not told of. Its first VHDS response has
+    /// all current virtual hosts, so the others among these are removed then.
     unlisted_hosts: HashMap<String, String>,
 }
 
 impl Session {
     /// Sends the first requests, which say what the proxy has already.
     fn open(&mut self, client: &mut Client) -> Result<(), SessionError> {
-        // The control plane has to know the on-demand subscriptions first, or it would remove their clusters. New hosts come last, or their routes
-        // would arrive before their clusters: the downstream requests that wait for them subscribe again.
+        // The control plane has to know the on-demand subscriptions first, or it would remove their clusters. New hosts
+        // come last, or their routes would arrive before their clusters: the downstream requests that wait for them
+        // subscribe again.
         client.builder.unsubscribe_unresolved_hosts();
         client.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         if let Some(routes) = ResourceType::find(&RouteConfiguration::type_url())
@@ -154,7 +155,8 @@ impl Session {
             })?;
             self.subscribe(client, false)?;
         }
-        // The control plane responds to the first request for clusters, listeners and routes even if nothing has changed.
+        // The control plane responds to the first request for clusters, listeners and routes even if nothing has
+        // changed.
         let routes = self.subscribed.iter().filter(|(url, names)| has_routes(url) && !names.is_empty());
         let wildcards = RESOURCE_TYPES.iter().filter(|known| known.names.is_none()).map(|known| known.type_url);
         client.builder.awaited_types = wildcards.chain(routes.map(|(url, _)| *url)).collect();

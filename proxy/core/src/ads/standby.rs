@@ -5,7 +5,8 @@
 //! Out:  the resources for one name, as if on-demand xDS had sent them.
 //!
 //! - Those resources have no version, so the next xDS stream replaces them.
-//! - The entries change often, and only a restart during an outage needs the file. So it is written when a stream closes.
+//! - The entries change often, and only a restart during an outage needs the file. So it is written when a stream
+//!   closes.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},

@@ -20,7 +20,8 @@ use super::{BodyError, temporary_file::FileReader};
 /// A chunk takes further frames until it has this size.
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// A queue of the data and the trailers of a body. Reading it as a [`Body`] consumes it, and ends when the queue is empty.
+/// A queue of the data and the trailers of a body. Reading it as a [`Body`] consumes it, and ends when the queue is
+/// empty.
 ///
 /// The default buffer counts against no connection, so its owner needs a budget of its own.
 #[derive(Default)]

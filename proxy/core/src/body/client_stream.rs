@@ -102,7 +102,8 @@ impl SharedSocket {
         self.0.lock().decoder.is_done()
     }
 
-    /// Waits until the client has closed the connection. While the request or the next one still arrives, only a failed read or write detects that.
+    /// Waits until the client has closed the connection. While the request or the next one still arrives, only a failed
+    /// read or write detects that.
     ///
     /// # Errors
     /// The connection has failed. Otherwise the client may have half-closed.
@@ -129,7 +130,8 @@ impl SharedSocket {
         decoder.is_done()
     }
 
-    /// Discards the rest of the request's body as it arrives. Ready also if the client disconnects, or the body is malformed.
+    /// Discards the rest of the request's body as it arrives. Ready also if the client disconnects, or the body is
+    /// malformed.
     pub(crate) fn poll_discard(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.0.lock();
         loop {

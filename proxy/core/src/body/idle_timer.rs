@@ -1,4 +1,5 @@
-//! The idle timeout of a route. Unlike a timeout for the whole request, it lets a download or a stream last for any time.
+//! The idle timeout of a route. Unlike a timeout for the whole request, it lets a download or a stream last for any
+//! time.
 
 use std::{
     pin::Pin,

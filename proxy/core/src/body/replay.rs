@@ -1,7 +1,8 @@
 //! A request body that can be sent again.
 //!
 //! - The data that attempts read is buffered, up to a limit. A longer body still streams, but only once.
-//! - Large bodies also share a budget, so that many uploads cannot exhaust the proxy's memory. Small ones never depend on it.
+//! - Large bodies also share a budget, so that many uploads cannot exhaust the proxy's memory. Small ones never depend
+//!   on it.
 //! - A body that request buffering has read needs no second copy, so neither the limit nor the budget applies to it.
 //! - Only the latest attempt can read. Earlier attempts get an error.
 

@@ -1,7 +1,7 @@
 //! Mirrors a request's body, within a budget that all requests share.
 //!
-//! What waits for a mirror counts only in that budget, and not against the client's connection. So a slow mirror is aborted, and
-//! never makes the proxy shed the client.
+//! What waits for a mirror counts only in that budget, and not against the client's connection. So a slow mirror is
+//! aborted, and never makes the proxy shed the client.
 
 use std::{
     pin::Pin,

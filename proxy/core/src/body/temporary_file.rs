@@ -3,9 +3,10 @@
 //! Owns: the files, and the budget of disk space and open files that all clients share.
 //!
 //! - A file has no name, so the kernel frees it even if the proxy crashes.
-//! - A client may hold only as much of the budget as then remains free. So a load balancer that hides the addresses of all
-//!   clients gets half of the budget.
-//! - Before a body is refused, other uploads are shed: first those that are stalled, then those of a client that holds far more.
+//! - A client may hold only as much of the budget as then remains free. So a load balancer that hides the addresses of
+//!   all clients gets half of the budget.
+//! - Before a body is refused, other uploads are shed: first those that are stalled, then those of a client that holds
+//!   far more.
 //! - Bytes count when they are written. A client reserves nothing by announcing a length.
 //! - Blocking threads do the I/O, so that a slow disk delays no other traffic.
 
@@ -122,7 +123,8 @@ impl DiskBudget {
     /// Appends `chunks` to `file`, or to a new file of `client`.
     ///
     /// # Errors
-    /// [`BodyError::NotStored`] if the budget or the disk is full. The file is gone then, so a part of a body cannot be sent.
+    /// [`BodyError::NotStored`] if the budget or the disk is full. The file is gone then, so a part of a body cannot be
+    /// sent.
     pub(super) async fn append(
         self: &Arc<Self>,
         file: Option<TemporaryFile>,
@@ -271,8 +273,8 @@ async fn run_blocking<T: Send + 'static>(
     operations: Arc<Semaphore>,
     operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    // A task waits for the permit, because the caller may pause while its peer does not read. A paused waiter would keep the
-    // permit from all other requests.
+    // A task waits for the permit, because the caller may pause while its peer does not read. A paused waiter would
+    // keep the permit from all other requests.
     let task = tokio::spawn(async move {
         let permit = operations.acquire_owned().await;
         let blocking = tokio::task::spawn_blocking(move || {

@@ -55,8 +55,8 @@ pub(crate) struct CapturedRoutes<'a> {
 }
 
 impl CapturedRoutes<'_> {
-    /// Requests the hosts of an address by on-demand xDS, which may show whose it is. In a pod, one that has routes needs no name, and is
-    /// treated as a virtual IP.
+    /// Requests the hosts of an address by on-demand xDS, which may show whose it is. In a pod, one that has routes
+    /// needs no name, and is treated as a virtual IP.
     ///
     /// # Errors
     /// Outside a pod: the address may be an instance's, and the control plane does not respond.
@@ -76,7 +76,8 @@ impl CapturedRoutes<'_> {
         Ok(loaded)
     }
 
-    /// Gives an address outside the mesh the first of its [possible names](possible_names) that the mesh has routes for.
+    /// Gives an address outside the mesh the first of its [possible names](possible_names) that the mesh has routes
+    /// for.
     pub(crate) async fn named(self, destination: &Destination, requested: Option<RequestedName<&str>>) -> Destination {
         let Some(address) = destination.address else { return destination.clone() };
         let resolved = self.state.resolved.get(&address.ip()).unwrap_or_default();
@@ -97,8 +98,9 @@ impl CapturedRoutes<'_> {
         destination.clone()
     }
 
-    /// Whether an open TCP connection, which uses `cluster`, may continue. Its address may get another name for that: a `ServiceEntry` that
-    /// comes together with `REGISTRY_ONLY` keeps the connections that have passed through to its host.
+    /// Whether an open TCP connection, which uses `cluster`, may continue. Its address may get another name for that: a
+    /// `ServiceEntry` that comes together with `REGISTRY_ONLY` keeps the connections that have passed through to its
+    /// host.
     pub(crate) async fn still_allows(
         self,
         destination: &mut Destination,
@@ -116,25 +118,28 @@ impl CapturedRoutes<'_> {
         !is_revoked(destination)
     }
 
-    /// Whether an address that has no name can only be a virtual IP. If it passed through, plaintext for the mesh would reach the default gateway.
+    /// Whether an address that has no name can only be a virtual IP. If it passed through, plaintext for the mesh would
+    /// reach the default gateway.
     fn is_virtual_ip(self, destination: &Destination) -> bool {
         let Some(IpAddr::V4(ip)) = destination.address.map(|address| address.ip()) else { return false };
         // A cluster may use that range for its pods.
         virtual_ip::contains(ip) && !self.state.is_in_pod && self.state.resolved.get(&IpAddr::V4(ip)).is_none()
     }
 
-    /// Whether it is an allowed port of the host's loopback. Neither the egress policy nor an egress proxy applies there.
+    /// Whether it is an allowed port of the host's loopback. Neither the egress policy nor an egress proxy applies
+    /// there.
     fn is_host_loopback(self, destination: &Destination) -> bool {
         let is_allowed = |port| self.state.sockets.iter().any(|sockets| sockets.host_loopback_ports.contains(&port));
         destination.address.is_some_and(|address| address.ip() == Ipv4Addr::LOCALHOST && is_allowed(address.port()))
     }
 
-    /// A Service has only its virtual IP, whatever the upstream DNS returns for its short name. In a pod, the cluster's DNS
-    /// gives an `ExternalName` Service the addresses of its target.
+    /// A Service has only its virtual IP, whatever the upstream DNS returns for its short name. In a pod, the cluster's
+    /// DNS gives an `ExternalName` Service the addresses of its target.
     fn is_service(self, name: &str) -> bool {
         let snapshot = self.shared.snapshot.load();
         let found = self.state.names.find(&snapshot, name).filter(|name| name.is_service);
-        // If the cluster's DNS has resolved a clusterset host, another controller, such as Submariner, serves that address.
+        // If the cluster's DNS has resolved a clusterset host, another controller, such as Submariner, serves that
+        // address.
         let is_kubernetes_name =
             |host| snapshot.services().is_in_cluster_dns(host) || types::names::is_in_clusterset(host);
         found.as_ref().is_some_and(|name| !self.state.is_in_pod || is_kubernetes_name(&name.host))
@@ -148,8 +153,9 @@ impl CapturedRoutes<'_> {
             && self.shared.snapshot.load().services().port(destination.host(), destination.port).is_none()
     }
 
-    /// The clusters whose endpoints decide whether `connect` succeeds on a port that may carry HTTP. An application that waits for a
-    /// port to open, or fails over to another server, has to be refused. `None` if the proxy may respond without them.
+    /// The clusters whose endpoints decide whether `connect` succeeds on a port that may carry HTTP. An application
+    /// that waits for a port to open, or fails over to another server, has to be refused. `None` if the proxy may
+    /// respond without them.
     pub(super) async fn backends(self, destination: &Destination) -> Option<Vec<Arc<Cluster>>> {
         if !destination.is_instance() {
             return self.service_backends(destination);
@@ -196,7 +202,8 @@ impl CapturedRoutes<'_> {
         if table.is_some_and(|table| !table.has_requests(&destination.authority)) {
             return true;
         }
-        // A wildcard, a CIDR range, or a host that only a VirtualService names, shares its virtual host with the routes of others.
+        // A wildcard, a CIDR range, or a host that only a VirtualService names, shares its virtual host with the routes
+        // of others.
         let name = async |method| Some(self.route(method, &destination.authority).await.ok()??.name.clone());
         if name(Method::GET).await.is_some_and(|name| &*name == TCP_ONLY_ROUTE || UNKNOWN_HOSTS.contains(&&*name))
             && name(Method::CONNECT).await.is_some_and(|name| !UNKNOWN_HOSTS.contains(&&*name))
@@ -209,7 +216,8 @@ impl CapturedRoutes<'_> {
         (passes_through || self.is_virtual_ip(destination)) && !self.is_known(&destination.authority).await
     }
 
-    /// Whether a destination has HTTP routes, and an endpoint or a local reply. Without either, `CONNECT` has to fail, as `connect` would.
+    /// Whether a destination has HTTP routes, and an endpoint or a local reply. Without either, `CONNECT` has to fail,
+    /// as `connect` would.
     pub(crate) async fn may_serve_requests(self, destination: &Destination) -> bool {
         self.shared.load_host(&destination.authority).await.is_ok()
             && self.is_known(&destination.authority).await
@@ -217,8 +225,8 @@ impl CapturedRoutes<'_> {
             && self.service_backends(destination).is_none_or(|all| !all.iter().all(|one| has_no_endpoints(one)))
     }
 
-    /// Waits for a while if a mesh host has no endpoint yet. Its workloads may have been started together with this one.
-    /// An instance has been an endpoint before, or the application would not have its address.
+    /// Waits for a while if a mesh host has no endpoint yet. Its workloads may have been started together with this
+    /// one. An instance has been an endpoint before, or the application would not have its address.
     pub(crate) async fn await_endpoint(self, destination: &Destination) {
         if destination.address.is_some()
             || self.shared.load_host(&destination.authority).await.is_err()
@@ -299,7 +307,8 @@ fn has_no_endpoints(cluster: &Cluster) -> bool {
     cluster.config.dynamic_forward_proxy_family().is_none() && cluster.balancer.endpoints().next().is_none()
 }
 
-/// The requested name, else those that the application has looked up for the address. The latest overrides a `Host` that is none of them.
+/// The requested name, else those that the application has looked up for the address. The latest overrides a `Host`
+/// that is none of them.
 fn possible_names<'a>(looked_up: &'a [Arc<str>], requested: Option<RequestedName<&'a str>>) -> Vec<&'a str> {
     let looked_up: Vec<_> = looked_up.iter().map(|name| &**name).collect();
     match requested {
@@ -328,7 +337,8 @@ pub(crate) async fn original_dst_cluster(
         Some(address) if !originates_tls => address.to_string(),
         _ => destination.authority.to_string(),
     };
-    // A captured application never reaches loopback this way, and its connection has the server's address in place of the listener's.
+    // A captured application never reaches loopback this way, and its connection has the server's address in place of
+    // the listener's.
     let proxy = &shared.dynamic_forward_proxy;
     let own = if proxy.allows_loopback { client.local_address } else { (Ipv4Addr::UNSPECIFIED, 0).into() };
     // A ServiceEntry may allow only the address that was called.

@@ -1,10 +1,11 @@
 //! The DNS proxy of a captured application: the system's DNS, and the names of the mesh.
 //!
-//! This is the part of DNS that needs the snapshot. The crate [`dns`] has the rest: messages, transports, lookups and virtual IPs.
+//! This is the part of DNS that needs the snapshot. The crate [`dns`] has the rest: messages, transports, lookups and
+//! virtual IPs.
 //!
 //! - It has the addresses of the mesh's names, for all queries by UDP, and for those by TCP to the system's servers.
-//! - All other queries are forwarded unchanged to the server that the application queried, and so are their responses. The application's
-//!   own resolver fails over to the next server.
+//! - All other queries are forwarded unchanged to the server that the application queried, and so are their responses.
+//!   The application's own resolver fails over to the next server.
 //! - In a Kubernetes pod, the cluster's DNS responds first. The mesh only adds the names that it lacks.
 //! - A server other than the system's has to be allowed by the egress policy.
 
@@ -46,7 +47,8 @@ const TASKS_MAX: usize = 256;
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Where the application cannot fail over itself, the next server is tried after this time.
 const FAILOVER_DELAY: Duration = Duration::from_millis(500);
-/// The search path tries every short name in the cluster domain first, which a server seldom has. It must not wait long there.
+/// The search path tries every short name in the cluster domain first, which a server seldom has. It must not wait long
+/// there.
 const CLUSTER_DOMAIN_TIMEOUT: Duration = Duration::from_millis(750);
 /// A resolver may time out, and continue its search, before on-demand xDS does. Its shortest timeout is a second.
 const SLOW_LOAD: Duration = Duration::from_millis(500);
@@ -113,7 +115,8 @@ async fn serve_connection(egress: Egress, mut stream: TcpStream) {
     }
 }
 
-/// The response to a query that the application has sent to `server`. `None` for a malformed query, and if the server does not respond.
+/// The response to a query that the application has sent to `server`. `None` for a malformed query, and if the server
+/// does not respond.
 pub(super) async fn respond(
     egress: &Egress,
     bytes: &[u8],
@@ -166,7 +169,8 @@ pub(super) async fn respond(
     match (forwarded, without_server) {
         (Ok(Ok(response)), None) => Some(response),
         (Ok(Ok(response)), Some(_)) if is_success(&response) => Some(response),
-        // glibc reports the result of the last search domain. NXDOMAIN would turn an outage into a name that does not exist.
+        // glibc reports the result of the last search domain. NXDOMAIN would turn an outage into a name that does not
+        // exist.
         (Ok(Err(_)), Some(ResponseCode::NXDomain)) if is_external_with_suffix(&name, state.names.domain.as_str()) => {
             respond_locally(ResponseCode::ServFail, Vec::new())
         }
@@ -220,7 +224,8 @@ async fn respond_in_pod(
 }
 
 /// The records of a name that is not Kubernetes' own. With `ndots:5` most queries are for names that do not exist. So a
-/// control plane that is down delays each only briefly, and fails none: the resolver has to continue with its search list.
+/// control plane that is down delays each only briefly, and fails none: the resolver has to continue with its search
+/// list.
 async fn records_beyond_cluster(egress: &Egress, query: &Query) -> Option<Vec<Record>> {
     let Egress { shared, state } = egress;
     let name = name_of(query);
@@ -239,8 +244,8 @@ async fn records_beyond_cluster(egress: &Egress, query: &Query) -> Option<Vec<Re
     }
 }
 
-/// Sends a query to `server`. Without one, for an address of the application's network namespace, and for a server that resolv.conf no longer
-/// names, to the system's servers.
+/// Sends a query to `server`. Without one, for an address of the application's network namespace, and for a server that
+/// resolv.conf no longer names, to the system's servers.
 async fn forward(
     egress: &Egress,
     query: &[u8],
@@ -270,7 +275,8 @@ async fn forward(
     };
     let attempts = (0..).zip(servers).map(|(position, server)| Box::pin(send_to(server, FAILOVER_DELAY * position)));
     let (response, _) = select_ok(attempts).await?;
-    // Only the system's servers are trusted: with a server of its choice, an application could give an allowed name any address.
+    // Only the system's servers are trusted: with a server of its choice, an application could give an allowed name any
+    // address.
     if let Ok(message) = Message::from_vec(&response)
         && let Some(name) = message.queries.first().map(name_of)
     {

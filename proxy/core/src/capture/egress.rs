@@ -58,7 +58,8 @@ pub struct Egress {
 }
 
 impl Egress {
-    /// Connects to the server before the application's `connect` returns, so that it fails where it would without the mesh.
+    /// Connects to the server before the application's `connect` returns, so that it fails where it would without the
+    /// mesh.
     pub async fn decide_connect(&self, client: SocketAddr, server: SocketAddr) -> ConnectDecision {
         let Self { shared, state } = self;
         // The application does not listen there yet. On the host, its own sidecar does.
@@ -100,9 +101,9 @@ impl Egress {
         decision
     }
 
-    /// Where the application's datagrams to `server` go: where a plain TCP connection would. `None` if the egress policy forbids that,
-    /// or if the connection would use TLS or another proxy, unless the application calls an instance, by its address or by a name. `preferred` is
-    /// chosen if it is allowed.
+    /// Where the application's datagrams to `server` go: where a plain TCP connection would. `None` if the egress
+    /// policy forbids that, or if the connection would use TLS or another proxy, unless the application calls an
+    /// instance, by its address or by a name. `preferred` is chosen if it is allowed.
     pub async fn datagram_target(
         &self,
         client: SocketAddr,
@@ -117,8 +118,8 @@ impl Egress {
         self.route_datagrams(client, instance, preferred).await
     }
 
-    /// Whether an open flow may keep the `target` that [`Self::datagram_target`] has given it. It may while on-demand xDS has evicted its
-    /// address: many flows would otherwise load and evict one another's forever.
+    /// Whether an open flow may keep the `target` that [`Self::datagram_target`] has given it. It may while on-demand
+    /// xDS has evicted its address: many flows would otherwise load and evict one another's forever.
     pub async fn still_allows_datagrams(&self, client: SocketAddr, server: SocketAddr, target: SocketAddr) -> bool {
         let instance = self.state.instance_address(&self.shared, server, Some(target)).unwrap_or(server);
         if self.needs_loading(instance) {
@@ -133,8 +134,8 @@ impl Egress {
             && self.datagram_destination(address).is_some_and(|to| to.address.is_some())
     }
 
-    /// The destination whose route decides about the datagrams to an address. `None` if they pass, because an instance is registered
-    /// there: gossip uses the same port for TCP and UDP.
+    /// The destination whose route decides about the datagrams to an address. `None` if they pass, because an instance
+    /// is registered there: gossip uses the same port for TCP and UDP.
     fn datagram_destination(&self, address: SocketAddr) -> Option<Destination> {
         let Self { shared, state } = self;
         match state.endpoint_at(&shared.snapshot.load(), address) {
@@ -183,8 +184,9 @@ impl Egress {
     }
 }
 
-/// The attempt that decides a `connect`. `None` if the proxy accepts it without a connection to the server. An HTTP request has its own
-/// route, and an mTLS connection has to be opened by the worker that serves it. For both, it is enough that there is an endpoint.
+/// The attempt that decides a `connect`. `None` if the proxy accepts it without a connection to the server. An HTTP
+/// request has its own route, and an mTLS connection has to be opened by the worker that serves it. For both, it is
+/// enough that there is an endpoint.
 async fn preconnect(routes: CapturedRoutes<'_>, destination: &Destination) -> Option<ConnectAttempt> {
     let may_be_http = !routes.is_opaque(destination).await && !routes.is_closed_port(destination).await;
     if may_be_http {

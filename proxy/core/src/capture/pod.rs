@@ -15,8 +15,8 @@ use crate::{
 };
 
 impl ApplicationState {
-    /// The instance of a headless Service at an address. A workload may have any address, so one of another namespace counts
-    /// only if DNS has given its address to a name of that namespace.
+    /// The instance of a headless Service at an address. A workload may have any address, so one of another namespace
+    /// counts only if DNS has given its address to a name of that namespace.
     pub(super) fn headless_instance(&self, services: &ServiceIndex, address: SocketAddr) -> Option<Destination> {
         let names = self.resolved.get(&address.ip()).unwrap_or_default();
         let is_trusted = |namespace: &str| {
@@ -31,8 +31,9 @@ impl ApplicationState {
 }
 
 impl CapturedRoutes<'_> {
-    /// How long a silent client may still begin a request, after its server has refused or closed a TCP connection. In a pod,
-    /// `connect` succeeds even for a closed port, so the client of a server-first protocol waits this long for the error.
+    /// How long a silent client may still begin a request, after its server has refused or closed a TCP connection. In
+    /// a pod, `connect` succeeds even for a closed port, so the client of a server-first protocol waits this long for
+    /// the error.
     pub(crate) fn request_grace(self) -> Duration {
         let limit = self.shared.limits.protocol_detection_timeout;
         if self.state.is_in_pod { limit.min(LINE_TIMEOUT) } else { limit }

@@ -1,9 +1,13 @@
-//! Maps between instances and their real addresses. Servers see those, and clustered software compares them with what DNS returns.
+//! Maps between instances and their real addresses. Servers see those, and clustered software compares them with what
+//! DNS returns.
 //!
 //! - An address and port belongs to the endpoint that is registered there.
-//! - Otherwise it belongs to a stopped instance of the application's namespace, if an `InstanceName` has it. Connections to it are refused.
-//! - A workload of another namespace takes no address from an instance of the application's namespace, whether that runs or not.
-//! - The name of an instance resolves to its real address only if that address belongs to the instance. Otherwise the name has a virtual IP.
+//! - Otherwise it belongs to a stopped instance of the application's namespace, if an `InstanceName` has it.
+//!   Connections to it are refused.
+//! - A workload of another namespace takes no address from an instance of the application's namespace, whether that
+//!   runs or not.
+//! - The name of an instance resolves to its real address only if that address belongs to the instance. Otherwise the
+//!   name has a virtual IP.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -24,7 +28,8 @@ enum AddressOwner<'a> {
 }
 
 impl ApplicationState {
-    /// The instance that a connection to a real address goes to. `None` also if on-demand xDS has to load the address first.
+    /// The instance that a connection to a real address goes to. `None` also if on-demand xDS has to load the address
+    /// first.
     pub(super) fn instance_at(&self, snapshot: &Snapshot, address: SocketAddr) -> Option<Destination> {
         let (port, owner) = self.owner_of(snapshot, address)?;
         let instance = match owner {
@@ -48,8 +53,8 @@ impl ApplicationState {
         }
     }
 
-    /// The sidecar that serves an address. The criteria, in order: it is in the application's namespace, its address is verified, it is
-    /// not terminating, and the sidecar itself has that port.
+    /// The sidecar that serves an address. The criteria, in order: it is in the application's namespace, its address is
+    /// verified, it is not terminating, and the sidecar itself has that port.
     pub(super) fn endpoint_at<'a>(
         &self,
         snapshot: &'a Snapshot,
@@ -62,7 +67,8 @@ impl ApplicationState {
         })
     }
 
-    /// The addresses that an instance at `address` may have registered. In a mesh of one host, the sidecars listen on loopback.
+    /// The addresses that an instance at `address` may have registered. In a mesh of one host, the sidecars listen on
+    /// loopback.
     fn registered_as(&self, address: SocketAddr) -> impl Iterator<Item = SocketAddr> + use<> {
         let is_own_host = Some(address.ip()) == self.host_address;
         [address].into_iter().chain(is_own_host.then(|| (Ipv4Addr::LOCALHOST, address.port()).into()))

@@ -1,5 +1,5 @@
-//! Runs the state machines of both HTTP/1.1 connections of a proxy, between a client that sends any bytes and an endpoint that
-//! misbehaves in turn.
+//! Runs the state machines of both HTTP/1.1 connections of a proxy, between a client that sends any bytes and an
+//! endpoint that misbehaves in turn.
 //!
 //! The sockets are real. The clock is paused, so a timeout expires as soon as nothing else can happen.
 
@@ -32,9 +32,9 @@ const LIMITS: HeadLimits = HeadLimits { bytes: 1 << 20, headers: 500, target_byt
 /// Longer than all timeouts of a connection, for each of many requests.
 const HANG: Duration = Duration::from_hours(24 * 100);
 
-/// Sends bytes through a proxy. The first of `bytes` chooses the proxy's role, whether the connection drains, and whether the client
-/// half-closes. The next three are the sizes of the client's writes, and the four after them choose what the endpoint does with each
-/// request. The client's bytes follow.
+/// Sends bytes through a proxy. The first of `bytes` chooses the proxy's role, whether the connection drains, and
+/// whether the client half-closes. The next three are the sizes of the client's writes, and the four after them choose
+/// what the endpoint does with each request. The client's bytes follow.
 ///
 /// # Panics
 /// - If the connection does not end.
@@ -237,7 +237,8 @@ fn check_responses(received: &[u8], requests: &[Request]) {
             assert!(body == b"ok" || !is_complete || parsed.length == BodyLength::Exact(0), "the body differs");
         }
         if !is_complete || !parsed.keep_alive {
-            // The proxy's own limits may reject a HEAD request before its method is known, and that response has a body.
+            // The proxy's own limits may reject a HEAD request before its method is known, and that response has a
+            // body.
             return assert!(
                 input.is_empty() || !is_complete || method == Method::HEAD,
                 "bytes follow the last response"

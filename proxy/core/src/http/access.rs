@@ -1,11 +1,13 @@
 //! Re-authorizes an in-flight request when policies or routes change, its API key expires, or its session ends.
 //!
-//! - When the listener or the route's own filters change, the request's original head passes the new filters that control access. The request pauses
-//!   meanwhile, and is aborted if they deny it. The other requests of its connection are not affected.
+//! - When the listener or the route's own filters change, the request's original head passes the new filters that
+//!   control access. The request pauses meanwhile, and is aborted if they deny it. The other requests of its connection
+//!   are not affected.
 //! - An external authorization service is called again only if it did not check the request before, or if its
 //!   settings have changed. It then gets no body.
 //! - A script never runs again, because it may have side effects. `scripted` has its recorded edits.
-//! - When routes change, an outbound request is aborted if they have revoked its access: see `Snapshot::revokes_request`.
+//! - When routes change, an outbound request is aborted if they have revoked its access: see
+//!   `Snapshot::revokes_request`.
 
 mod scripted;
 
@@ -114,10 +116,12 @@ impl RequestAuthorization {
         self.grant = grant;
     }
 
-    /// Runs a part of the request, such as sending its response, for as long as the policies and routes allow the request.
+    /// Runs a part of the request, such as sending its response, for as long as the policies and routes allow the
+    /// request.
     ///
     /// # Errors
-    /// [`Failure::Filter`] with the local reply that a new request would get from a policy, or with one for a revoked route.
+    /// [`Failure::Filter`] with the local reply that a new request would get from a policy, or with one for a revoked
+    /// route.
     pub(super) async fn guard<T>(&mut self, mut part: Pin<&mut impl Future<Output = T>>) -> Result<T, Failure> {
         let is_watched = self.grant.authorized.is_some() || self.grant.forwarded.is_some();
         loop {
@@ -218,10 +222,11 @@ impl AuthorizedRequest {
         connection.shared.logins.update_stream(&mut self.head)
     }
 
-    /// Takes the route that the request would get now, if that route has other filters of its own. Returns whether it has.
+    /// Takes the route that the request would get now, if that route has other filters of its own. Returns whether it
+    /// has.
     ///
-    /// If the backends of its rule have a route each, the request follows its own backend. Another backend's filters apply only
-    /// once that backend is removed, and no other backend has its filters.
+    /// If the backends of its rule have a route each, the request follows its own backend. Another backend's filters
+    /// apply only once that backend is removed, and no other backend has its filters.
     fn follow_route(&mut self, connection: &HttpConnection, forwarded: &ForwardedRequest) -> bool {
         let head = if let RoutedBy::FilteredHead(head) = &forwarded.routed_by { head } else { &self.head };
         let request = RequestView::new(head, &connection.downstream.info);
@@ -272,7 +277,8 @@ impl AuthorizedRequest {
     }
 }
 
-/// A request in flight that passes the filters again. Limits have counted it when it began, so they do not count it now.
+/// A request in flight that passes the filters again. Limits have counted it when it began, so they do not count it
+/// now.
 struct Recheck<'a> {
     connection: &'a HttpConnection,
     authorized: &'a AuthorizedRequest,

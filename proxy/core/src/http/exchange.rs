@@ -72,7 +72,8 @@ pub(super) struct Exchange {
     pub(super) upgrade: Option<Vec<u8>>,
     /// The `cookie` metadata of a gRPC call, if it has several values. Routes and policies see them concatenated.
     pub(super) cookies: Vec<Vec<u8>>,
-    /// The number of gateways that the request has passed, with this one. An inbound listener with scripts counts as one.
+    /// The number of gateways that the request has passed, with this one. An inbound listener with scripts counts as
+    /// one.
     pub(super) hops: Option<u8>,
     pub(super) routed: Option<Routed>,
     /// Whether a filter has changed the request so that it has another route, or a script has changed its target.
@@ -109,7 +110,8 @@ impl Routed {
 }
 
 impl Exchange {
-    /// Begins the exchange for a request whose head has arrived. The endpoint's interim responses will be put into `interim`.
+    /// Begins the exchange for a request whose head has arrived. The endpoint's interim responses will be put into
+    /// `interim`.
     pub(super) fn new(
         connection: Arc<HttpConnection>,
         head: RequestHead,
@@ -185,7 +187,8 @@ impl Exchange {
         None
     }
 
-    /// Turns the outcome of [`Self::run`] into the response for the client. The request is recorded when that response is dropped.
+    /// Turns the outcome of [`Self::run`] into the response for the client. The request is recorded when that response
+    /// is dropped.
     pub(super) async fn finish(mut self: Box<Self>, outcome: Outcome) -> Box<Response> {
         self.record.count_api_call(&outcome);
         let mut response = outcome.unwrap_or_else(|failure| self.local_reply(&failure));

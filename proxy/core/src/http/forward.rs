@@ -3,7 +3,8 @@
 //! 1. The timeout covers all attempts together, and the response's body.
 //! 2. A failed attempt is retried, if the retry policy and the cluster's circuit breaker allow it.
 //! 3. The circuit breaker for requests rejects an attempt immediately, and queues nothing.
-//! 4. The per-try timeout covers one attempt, up to the response's head. The idle timeout begins anew with each attempt.
+//! 4. The per-try timeout covers one attempt, up to the response's head. The idle timeout begins anew with each
+//!    attempt.
 //! 5. The load balancer chooses the attempt's endpoint.
 
 use std::{
@@ -298,8 +299,8 @@ impl<'a> UpstreamRequest<'a> {
         if let Some(spans) = &mut self.attempts.spans {
             spans.end(Ok(status.as_u16()));
         }
-        // Only a sidecar that mutual TLS has authenticated is believed: any other server might echo what a client has sent. The
-        // header is always removed, so that a workload's own copy never reaches the next proxy.
+        // Only a sidecar that mutual TLS has authenticated is believed: any other server might echo what a client has
+        // sent. The header is always removed, so that a workload's own copy never reaches the next proxy.
         let is_closed = headers.get(WORKLOAD_CLOSED) == Some(WORKLOAD_CLOSED_VALUE.as_bytes());
         headers.remove(WORKLOAD_CLOSED);
         let closed = self.endpoint.take().filter(|endpoint| is_closed && endpoint.connector.settings.is_proxy);
@@ -321,8 +322,8 @@ impl<'a> UpstreamRequest<'a> {
         Ok(response)
     }
 
-    /// Reports to outlier detection that the attempt under way got no response. A slow or broken upload does not count against the
-    /// endpoint: otherwise any client could eject endpoints.
+    /// Reports to outlier detection that the attempt under way got no response. A slow or broken upload does not count
+    /// against the endpoint: otherwise any client could eject endpoints.
     fn record_no_response(&mut self, failure: Failure) -> Failure {
         let awaits_client = self.options.upload.is_some_and(|(body_stats, _)| body_stats.awaits_client());
         if let Some(endpoint) = self.endpoint.take().filter(|_| !awaits_client) {
@@ -362,9 +363,11 @@ pub(super) async fn send_once(
     UpstreamRequest::new(cluster, worker, (&mut head, body), &options, &mut Attempts::default()).send().await
 }
 
-/// Runs `future` with an optional timeout. `None` if that expires. The caller pins the future, so that it is never copied.
+/// Runs `future` with an optional timeout. `None` if that expires. The caller pins the future, so that it is never
+/// copied.
 ///
-/// The future is polled in only one place, so that the compiler can inline it. A request passes several such layers on each poll.
+/// The future is polled in only one place, so that the compiler can inline it. A request passes several such layers on
+/// each poll.
 pub(super) fn within<F: Future>(
     limit: Option<Duration>,
     mut future: Pin<&mut F>,

@@ -30,8 +30,8 @@ pub(super) fn strip_hop_by_hop(headers: &mut Headers) {
     strip_connection_headers(headers);
 }
 
-/// The protocols of a valid upgrade request. An offer of HTTP/2 or TLS is ignored, and its client continues with HTTP/1.1: such a
-/// tunnel would carry requests that no policy sees.
+/// The protocols of a valid upgrade request. An offer of HTTP/2 or TLS is ignored, and its client continues with
+/// HTTP/1.1: such a tunnel would carry requests that no policy sees.
 pub(super) fn requested_upgrade(headers: &Headers) -> Option<Vec<u8>> {
     let value = headers.get_str(UPGRADE).filter(|value| value.is_ascii())?;
     let mut names = value.split(',').map(|protocol| protocol.split('/').next().unwrap_or_default().trim());

@@ -3,10 +3,12 @@
 //! - One request at a time: the next one is read after the response was written.
 //! - The task that forwards a request reads its body from the connection. Nothing reads ahead of it.
 //! - An endpoint that responds early gets the rest of the request afterwards. What it does not take is discarded.
-//! - A client that sends a malformed request gets a response, and time to read it, before the connection closes (lingering close).
-//! - A client's FIN cancels its request, as in Envoy. If the role allows it, a client may half-close after its last request.
-//! - A client cannot be signalled to disconnect between two requests. When its connection drains, it gets a grace period for one
-//!   more request, whose response has `Connection: close`.
+//! - A client that sends a malformed request gets a response, and time to read it, before the connection closes
+//!   (lingering close).
+//! - A client's FIN cancels its request, as in Envoy. If the role allows it, a client may half-close after its last
+//!   request.
+//! - A client cannot be signalled to disconnect between two requests. When its connection drains, it gets a grace
+//!   period for one more request, whose response has `Connection: close`.
 
 use std::{
     future::poll_fn,
@@ -350,7 +352,8 @@ impl Server {
                 match frame {
                     Poll::Ready(frame) => {
                         if matches!(frame, Some(Err(_))) {
-                            // Without the head, the client could not distinguish this from a request that was never processed.
+                            // Without the head, the client could not distinguish this from a request that was never
+                            // processed.
                             let _best_effort = self.outgoing.poll_write(&mut self.shared.0.lock().socket()?.io, cx);
                         }
                         self.add(frame.transpose().map_err(io::Error::other)?, body.is_end_stream())?;

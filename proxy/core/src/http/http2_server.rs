@@ -1,6 +1,7 @@
 //! A client's HTTP/2 connection.
 //!
-//! - Each stream is a task of the connection. A change of policy resets only the streams that it denies, and sends no GOAWAY.
+//! - Each stream is a task of the connection. A change of policy resets only the streams that it denies, and sends no
+//!   GOAWAY.
 //! - `h2` closes the connection of a client that floods it with resets, stream errors, or empty or tiny DATA frames.
 
 use std::{
@@ -63,8 +64,8 @@ const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from
 /// Locally reset streams, whose state is kept for a second. Trailers that are in flight on an evicted one would close
 /// the connection. A connection with few concurrent streams keeps ten times their number.
 const RESET_STREAMS_MAX: usize = 10_000;
-/// Stream errors that a client may cause on one connection. Each queues an `RST_STREAM`, which takes memory until the client
-/// reads it.
+/// Stream errors that a client may cause on one connection. Each queues an `RST_STREAM`, which takes memory until the
+/// client reads it.
 const STREAM_ERRORS_MAX: usize = 10_000;
 /// Interim responses to one request. Flow control does not bound them, so more are dropped.
 const INTERIM_MAX: u32 = 32;
@@ -343,8 +344,9 @@ fn builder(connection: &HttpConnection, streams_max: u32, windows: Windows) -> B
         // A client may cancel all its calls at once. More resets than that in one read are a Rapid Reset attack.
         .max_pending_accept_reset_streams(streams_max as usize);
     if connection.downstream.info.peer_identity.is_some() {
-        // Another proxy carries many clients on this connection. `h2` never returns the budget of the small frames that were in
-        // flight on a reset stream, so one client could use it up and close the connection. `FlowControl` bounds their memory.
+        // Another proxy carries many clients on this connection. `h2` never returns the budget of the small frames that
+        // were in flight on a reset stream, so one client could use it up and close the connection. `FlowControl`
+        // bounds their memory.
         builder.data_frame_budget(usize::MAX);
     }
     if connection.config.upgrades.websocket {
@@ -355,8 +357,8 @@ fn builder(connection: &HttpConnection, streams_max: u32, windows: Windows) -> B
 
 /// The byte stream of a connection.
 ///
-/// It discards what still arrives before it closes. Otherwise the kernel would reset the connection, and the client could
-/// lose the GOAWAY frame.
+/// It discards what still arrives before it closes. Otherwise the kernel would reset the connection, and the client
+/// could lose the GOAWAY frame.
 struct LingeringSocket {
     socket: BufferedSocket,
     /// Only for a captured application, whose `:authority` does not choose the service.

@@ -52,7 +52,8 @@ pub(super) fn add_headers(decision: &RateLimitDecision, headers: &mut Headers) {
 
 /// The status in the usage of a gRPC call that has status 200 in HTTP. Source: `google/rpc/code.proto`.
 ///
-/// A call without a gRPC status counts as served. Otherwise a client could cancel each stream once it has what it wants.
+/// A call without a gRPC status counts as served. Otherwise a client could cancel each stream once it has what it
+/// wants.
 pub(super) fn usage_status(grpc_status: Option<u32>) -> u16 {
     match grpc_status {
         None | Some(0) => 200,

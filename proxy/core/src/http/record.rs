@@ -64,7 +64,8 @@ pub(super) struct RequestRecord {
     is_body_due: bool,
     /// Since when the proxy has waited for that.
     stalled: Option<Instant>,
-    /// The time until the head of a response that may be a stream. For gRPC, the time until its first data, if it has any.
+    /// The time until the head of a response that may be a stream. For gRPC, the time until its first data, if it has
+    /// any.
     stream_latency: Option<Duration>,
     _active: net::ActiveRequestGuard,
     _open: OpenRequest,
@@ -301,8 +302,8 @@ impl RequestRecord {
         self.summary.denial = failure.denial();
     }
 
-    /// Counts the call of an API client by its status. A gRPC call that an endpoint serves has its status at the end of the
-    /// response, so it is counted then.
+    /// Counts the call of an API client by its status. A gRPC call that an endpoint serves has its status at the end of
+    /// the response, so it is counted then.
     pub(super) fn count_api_call(&mut self, outcome: &Outcome) {
         let Some(call) = self.api_call.take() else { return };
         let status = match outcome {

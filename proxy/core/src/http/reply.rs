@@ -17,7 +17,8 @@ use crate::{
     upstream::{ConnectFailure, HostFailure, SendFailure},
 };
 
-/// Each response has its own copy of `grpc-message`, unlike of a body. By default, gRPC clients accept 8 KiB of metadata.
+/// Each response has its own copy of `grpc-message`, unlike of a body. By default, gRPC clients accept 8 KiB of
+/// metadata.
 const GRPC_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// The type of a local reply with a body.

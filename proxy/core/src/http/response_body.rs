@@ -25,7 +25,8 @@ use crate::{
 /// A response's body on its way to the client.
 pub(crate) struct ResponseBody {
     inner: Inner,
-    /// The request may continue after its response has ended: on this connection over HTTP/1.1, and as `upload` over HTTP/2.
+    /// The request may continue after its response has ended: on this connection over HTTP/1.1, and as `upload` over
+    /// HTTP/2.
     pooled: Option<PooledConnection>,
     upload: Option<Box<H2Upload>>,
     deadline: Option<Pin<Box<Sleep>>>,
@@ -143,7 +144,8 @@ impl ResponseBody {
         self.pooled.is_some() || self.upload.is_some()
     }
 
-    /// Whether the endpoint has announced that it closes its connection, so that it may never read the rest of the request.
+    /// Whether the endpoint has announced that it closes its connection, so that it may never read the rest of the
+    /// request.
     pub(super) fn endpoint_closes(&mut self) -> bool {
         self.pooled.as_mut().and_then(PooledConnection::h1).is_some_and(|connection| !connection.keeps_alive())
     }
@@ -210,7 +212,8 @@ impl ResponseBody {
         Ok(whole)
     }
 
-    /// Replaces the data. The trailers stay if the body was read completely. Otherwise the endpoint's response is cancelled.
+    /// Replaces the data. The trailers stay if the body was read completely. Otherwise the endpoint's response is
+    /// cancelled.
     pub(super) fn replace(&mut self, data: Bytes) {
         let full = Self::full(data);
         if self.is_streaming() {

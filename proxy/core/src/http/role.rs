@@ -1,15 +1,19 @@
 //! What a gateway, an inbound listener and an outbound listener do with a request.
 //!
 //! A step never asks which role runs it: a role that needs other behaviour lists another step. The rules for paths and
-//! reserved headers also differ between the roles. `xds` compiles those into the listener, because `mesh explain` needs them too.
+//! reserved headers also differ between the roles. `xds` compiles those into the listener, because `mesh explain` needs
+//! them too.
 //!
 //! Security depends on the order of the steps. All roles keep these rules:
 //!
 //! 1. The arrival is recorded before normalization, so that the log has the target as the client has sent it.
-//! 2. Normalization, sanitizing and the forwarded headers come before routing, so that routes and policies read nothing forged.
+//! 2. Normalization, sanitizing and the forwarded headers come before routing, so that routes and policies read nothing
+//!    forged.
 //! 3. Routing comes before the filters, because a route has filters of its own.
-//! 4. The filters come before redirects, direct responses and mirrors, so that no request reaches those around a policy.
-//! 5. The watch for revocation follows the filters, which may change the route. It precedes the rewrites, which change what has matched.
+//! 4. The filters come before redirects, direct responses and mirrors, so that no request reaches those around a
+//!    policy.
+//! 5. The watch for revocation follows the filters, which may change the route. It precedes the rewrites, which change
+//!    what has matched.
 //! 6. Mirrors follow the rewrites, so that they get the same request as the endpoint.
 
 use std::net::IpAddr;
@@ -122,15 +126,17 @@ static INBOUND: Role = Role {
     ],
     client_address: forwarded::client_of_gateway,
     requires_crlf: false,
-    // BusyBox's wget half-closes after a request with `Connection: close` (RFC 9112, section 9.6; envoyproxy/envoy#2066).
+    // BusyBox's wget half-closes after a request with `Connection: close` (RFC 9112, section 9.6;
+    // envoyproxy/envoy#2066).
     allows_half_close: true,
     h2_streams_max: |limits| limits.h2_streams_max,
 };
 
-/// Carries the requests of the proxy's own workload. They were captured, or the workload uses the proxy as its HTTP proxy.
+/// Carries the requests of the proxy's own workload. They were captured, or the workload uses the proxy as its HTTP
+/// proxy.
 ///
-/// The credentials for the proxy are removed before a trace or a filter can copy them. On-demand xDS loads the host before routing,
-/// because the request would otherwise match the route for unknown hosts.
+/// The credentials for the proxy are removed before a trace or a filter can copy them. On-demand xDS loads the host
+/// before routing, because the request would otherwise match the route for unknown hosts.
 static OUTBOUND: Role = Role {
     steps: &[
         receive::record_arrival,
@@ -161,13 +167,13 @@ static OUTBOUND: Role = Role {
     h2_streams_max: |limits| limits.outbound_h2_streams_max,
 };
 
-/// Every response passes these steps, in all roles, whether it comes from an endpoint or is a local reply. A step does nothing
-/// if the request has not come far enough for it, for example if the request has no route.
+/// Every response passes these steps, in all roles, whether it comes from an endpoint or is a local reply. A step does
+/// nothing if the request has not come far enough for it, for example if the request has no route.
 ///
 /// An error page comes first, so that it gets the same headers as any other response.
-/// Scripts precede the other filters, so that the response to a failed script still gets CORS headers and gRPC-Web framing.
-/// As in Envoy, the route changes the response before the filters do. The listener's header operations follow, so that no route can
-/// undo them. Compression follows those, because it depends on the final headers.
+/// Scripts precede the other filters, so that the response to a failed script still gets CORS headers and gRPC-Web
+/// framing. As in Envoy, the route changes the response before the filters do. The listener's header operations follow,
+/// so that no route can undo them. Compression follows those, because it depends on the final headers.
 pub(super) const RESPONSE_STEPS: &[ResponseStep] = &[
     error_page::replace,
     rewrite::response,

@@ -65,7 +65,8 @@ pub(crate) struct AcceptLoop {
     pub(super) removal_grace: Duration,
     /// Whether the proxy runs under `meshstore run`.
     pub(super) has_application: bool,
-    /// Only for the listener of an application's outbound connections, which the kernel redirects to it or `CONNECT` opens.
+    /// Only for the listener of an application's outbound connections, which the kernel redirects to it or `CONNECT`
+    /// opens.
     pub(crate) application: Option<Arc<ApplicationState>>,
     /// Only if the listener is for some users of this host.
     pub(super) users: Option<LocalUsers>,
@@ -323,8 +324,9 @@ impl AcceptLoop {
         CloseReason::Drained
     }
 
-    /// Waits until a connection has drained for too long, or until its client's certificate is revoked or expires. Unless the client has
-    /// reauthenticated it, it begins to drain before the expiry, so that the client sends its next requests on a new one.
+    /// Waits until a connection has drained for too long, or until its client's certificate is revoked or expires.
+    /// Unless the client has reauthenticated it, it begins to drain before the expiry, so that the client sends its
+    /// next requests on a new one.
     async fn certificate_deadline(
         &self,
         drain: CancellationToken,
@@ -357,7 +359,8 @@ impl AcceptLoop {
         }
     }
 
-    /// Waits for the drain timeout. On shutdown, an application's connections stay open until it exits, as long as they get new policies.
+    /// Waits for the drain timeout. On shutdown, an application's connections stay open until it exits, as long as they
+    /// get new policies.
     async fn drain_timeout(&self) {
         // Boxed, so that the future of every connection does not grow by it.
         let drained = Box::pin(self.removed.run_until_cancelled(sleep(self.shared.limits.drain_timeout)));
@@ -434,8 +437,8 @@ impl AcceptLoop {
         }
     }
 
-    /// Lets policies match the client certificate that a gateway has verified. An ID of the mesh's own trust domain counts only
-    /// if the mesh's CA has issued it.
+    /// Lets policies match the client certificate that a gateway has verified. An ID of the mesh's own trust domain
+    /// counts only if the mesh's CA has issued it.
     fn set_client_principals(&self, chain: &FilterChain, io: &Io, connection: &mut ConnectionInfo) {
         let Some(certificate) = connection.certificate.as_mut().filter(|_| verifies_edge_clients(chain)) else {
             return;

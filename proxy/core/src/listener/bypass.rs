@@ -2,8 +2,9 @@
 //!
 //! Such a pod joins and leaves the mesh while it runs, so its spec cannot change. That has two consequences:
 //!
-//! - Its callers learn of the change at different times. During this transition, plaintext reaches the application as it would without
-//!   the mesh. Those connections, and those from before the proxy, are reported. Under STRICT they are closed at a deadline.
+//! - Its callers learn of the change at different times. During this transition, plaintext reaches the application as
+//!   it would without the mesh. Those connections, and those from before the proxy, are reported. Under STRICT they are
+//!   closed at a deadline.
 //! - The kubelet sends its probes to the application's own ports.
 
 use std::{
@@ -56,7 +57,8 @@ pub(super) struct Bypass {
 /// Why a connection bypasses the listener's filter chains.
 pub(super) enum Reason<'a> {
     Transition,
-    /// The status port runs the probe, so the client gets only its result. The number is the length of the request's method and path.
+    /// The status port runs the probe, so the client gets only its result. The number is the length of the request's
+    /// method and path.
     HttpProbe(&'a PodProbe, usize),
     /// A probe by HTTPS or gRPC, which reaches the application unchanged.
     OpaqueProbe,
@@ -92,7 +94,8 @@ impl Bypass {
         if probes.iter().any(|probe| probe.is_opaque()) {
             return Some(Reason::OpaqueProbe);
         }
-        // The kubelet writes its request at once. Probes with the same path may differ in their timeout, which the kubelet enforces itself.
+        // The kubelet writes its request at once. Probes with the same path may differ in their timeout, which the
+        // kubelet enforces itself.
         let find = |head: &[u8]| {
             let matching = probes.iter().filter_map(|probe| Some((*probe, probe.match_request(head)?)));
             Poll::Ready(matching.max_by_key(|(probe, _)| probe.timeout))
@@ -177,7 +180,8 @@ impl Bypass {
     }
 }
 
-/// The address of a client before the redirect. On the port of a probe, the pod's rules put its source port into the mark.
+/// The address of a client before the redirect. On the port of a probe, the pod's rules put its source port into the
+/// mark.
 fn original_source(stream: &TcpStream, client: SocketAddr) -> SocketAddr {
     let marked = socket2::SockRef::from(stream).mark().ok().and_then(|mark| u16::try_from(mark).ok());
     SocketAddr::new(client.ip(), marked.filter(|port| *port != 0).unwrap_or(client.port()))

@@ -71,8 +71,8 @@ pub(super) async fn detect(
     Ok((destination, DetectedProtocol::Tcp(Box::new(attempt), requested)))
 }
 
-/// Waits until either side speaks. Returns what the client begins with, if it is first. `preconnected` gets the connection to the server,
-/// if one is needed for that.
+/// Waits until either side speaks. Returns what the client begins with, if it is first. `preconnected` gets the
+/// connection to the server, if one is needed for that.
 async fn client_speaks_first(
     routes: CapturedRoutes<'_>,
     destination: &Destination,

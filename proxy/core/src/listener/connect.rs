@@ -1,7 +1,7 @@
 //! Serves the `CONNECT` tunnel of an application that uses its sidecar as an HTTP proxy like a captured connection.
 //!
-//! gRPC reaches `http_proxy` only by `CONNECT`. As plain TCP, its calls would bypass routes and load balancing, and the server's
-//! sidecar would deny them under any policy that reads paths.
+//! gRPC reaches `http_proxy` only by `CONNECT`. As plain TCP, its calls would bypass routes and load balancing, and the
+//! server's sidecar would deny them under any policy that reads paths.
 
 use std::{io, task::Poll};
 
@@ -19,8 +19,8 @@ const METHOD: &[u8] = b"CONNECT ";
 /// Clients send two or three.
 const HEADERS_MAX: usize = 32;
 
-/// If a connection begins with `CONNECT` to a destination with HTTP routes, opens the tunnel and returns that destination. Otherwise
-/// it consumes nothing, and the HTTP server handles the request.
+/// If a connection begins with `CONNECT` to a destination with HTTP routes, opens the tunnel and returns that
+/// destination. Otherwise it consumes nothing, and the HTTP server handles the request.
 ///
 /// # Errors
 /// The client's connection failed.

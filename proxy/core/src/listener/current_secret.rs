@@ -1,6 +1,7 @@
 //! The content of a listener's secret at the time of a handshake.
 //!
-//! - Files are reloaded when their content is needed, at most twice a second. While they are unusable, their last valid content is used.
+//! - Files are reloaded when their content is needed, at most twice a second. While they are unusable, their last valid
+//!   content is used.
 
 use std::{
     fmt, fs, io,

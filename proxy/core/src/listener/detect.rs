@@ -16,7 +16,8 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// The backoff between peeks at a client's first bytes.
 const PEEK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
 
-/// Detects the properties that the listener's filter chains match on. `limit`: the timeout, unless the listener sets one.
+/// Detects the properties that the listener's filter chains match on. `limit`: the timeout, unless the listener sets
+/// one.
 ///
 /// A client that sends nothing may wait for the server to speak first, which a TLS client never does. If the listener
 /// allows it, it counts as plaintext after the timeout.
@@ -128,8 +129,8 @@ fn client_hello(mut start: &[u8]) -> Poll<InspectedConnection> {
     Poll::Pending
 }
 
-/// The version of HTTP as Envoy's HTTP inspector names it; `None` for another protocol. CONNECT or a request to an HTTP proxy counts
-/// as another protocol, since it has to arrive unchanged.
+/// The version of HTTP as Envoy's HTTP inspector names it; `None` for another protocol. CONNECT or a request to an HTTP
+/// proxy counts as another protocol, since it has to arrive unchanged.
 fn http_version(start: &[u8]) -> Poll<Option<&'static str>> {
     let method = start.iter().take_while(|byte| byte.is_ascii_uppercase()).count();
     match &start[method..] {

@@ -8,7 +8,8 @@ use xds::ProxiedConnection;
 
 use super::detect::peek_until;
 
-/// Consumes exactly the header. Returns the client's address and connection; `None` for the load balancer's own health checks.
+/// Consumes exactly the header. Returns the client's address and connection; `None` for the load balancer's own health
+/// checks.
 ///
 /// # Errors
 /// The connection failed, or does not begin with such a header.

@@ -2,8 +2,8 @@
 //!
 //! - After a change, the connection is matched to a filter chain and authorized again. It pauses meanwhile.
 //! - A connection that the new configuration would reject is closed immediately, whatever its client does.
-//! - A connection that is still allowed continues, and its requests get the new configuration. It drains only if it would now
-//!   be served in another way.
+//! - A connection that is still allowed continues, and its requests get the new configuration. It drains only if it
+//!   would now be served in another way.
 //! - An outbound TCP connection is closed if new routes revoke its access. Each HTTP request checks that itself.
 
 use std::{io, pin::pin, sync::Arc};
@@ -113,7 +113,8 @@ impl ActiveConnection<'_> {
         self.generation.config.for_port(self.downstream.info.local_address.port())
     }
 
-    /// Whether an inbound port has another chain for HTTP. Neither silence nor ALPN proves that a client will send none.
+    /// Whether an inbound port has another chain for HTTP. Neither silence nor ALPN proves that a client will send
+    /// none.
     fn is_undeclared(&self) -> bool {
         let config = self.config();
         config.direction == Direction::Inbound
@@ -278,7 +279,8 @@ impl ActiveConnection<'_> {
                 self.identity.as_ref().map_or(!require_client_certificate, |identity| peers.accept(identity))
             }
             (Some(DownstreamTls::Edge(before)), Some(context @ DownstreamTls::Edge(now))) => {
-                // A wildcard server without client authentication now matches the SNI. Streams to the deleted server must not continue under it.
+                // A wildcard server without client authentication now matches the SNI. Streams to the deleted server
+                // must not continue under it.
                 if before.clients.is_some() && now.clients.is_none() && before.certificates != now.certificates {
                     return Err(CloseReason::Changed);
                 }
@@ -294,7 +296,8 @@ impl ActiveConnection<'_> {
         if is_accepted { Ok(chain.clone()) } else { Err(CloseReason::Changed) }
     }
 
-    /// Runs a chain's network filters. An external authorization service that has allowed the connection is not called again.
+    /// Runs a chain's network filters. An external authorization service that has allowed the connection is not called
+    /// again.
     async fn run_network_filters(&mut self, chain: &FilterChain) -> Result<(), CloseReason> {
         let AcceptLoop { shared, worker, rejections, .. } = self.listener;
         // It remains a gateway: a gateway deregisters before it drains.

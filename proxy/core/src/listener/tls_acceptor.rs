@@ -76,7 +76,8 @@ impl TlsServer {
         }
     }
 
-    /// Performs the handshake. Internal protocols have configurations of their own: a server with any ALPN protocol rejects the clients that offer only others.
+    /// Performs the handshake. Internal protocols have configurations of their own: a server with any ALPN protocol
+    /// rejects the clients that offer only others.
     pub(super) async fn accept(&self, stream: TcpStream, shared: &ProxyShared) -> io::Result<TlsStream<ReadAhead>> {
         let mut stream = ReadAhead::new(stream);
         stream.ignores_reset_on_write = true;

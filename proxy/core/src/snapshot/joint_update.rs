@@ -1,7 +1,7 @@
 //! Switches the listeners and the route tables of a gateway together, if one revision changes both.
 //!
-//! A protection may move between a listener and a route. A request would pass neither if it met the listener of one revision and the
-//! route of the other.
+//! A protection may move between a listener and a route. A request would pass neither if it met the listener of one
+//! revision and the route of the other.
 //!
 //! - The old listeners and tables stay active until all new ones are ready, but no longer than the warming timeout.
 //! - A connection gets its new listener a moment after the switch. Until then, it finds the old table.
@@ -17,13 +17,15 @@ use xds::{ListenerConfig, RouteTable};
 use super::{Snapshot, SnapshotBuilder};
 
 const VIRTUAL_HOSTS: &str = "type.googleapis.com/envoy.config.route.v3.VirtualHost";
-/// The snapshots that are built within this time have the tables of a replaced listener. Its connections need only to be scheduled once.
+/// The snapshots that are built within this time have the tables of a replaced listener. Its connections need only to
+/// be scheduled once.
 const RETENTION: Duration = Duration::from_secs(1);
 
 /// The tables of the listeners that the last joint update has replaced.
 #[derive(Debug)]
 pub(super) struct RetiredTables {
-    /// By the address of the table's name in a filter chain, which no other version of that chain has. Each entry keeps that name alive.
+    /// By the address of the table's name in a filter chain, which no other version of that chain has. Each entry keeps
+    /// that name alive.
     tables: HashMap<usize, (Arc<str>, Arc<RouteTable>)>,
     pub(super) until: Instant,
 }

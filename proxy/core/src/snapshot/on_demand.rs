@@ -5,8 +5,8 @@
 //! Out:  subscriptions to route tables `http_proxy/HOST`. The control plane adds the clusters that they name.
 //!
 //! - The control plane decides: if its table `http_proxy` lists no domains of the mesh, it is complete.
-//! - A name that may belong to the mesh is never treated as external. Without the control plane's response, the host comes from
-//!   the standby configuration. If that lacks it, the call fails.
+//! - A name that may belong to the mesh is never treated as external. Without the control plane's response, the host
+//!   comes from the standby configuration. If that lacks it, the call fails.
 //! - A host that is loaded, and a name outside the mesh, need no xDS request and take no lock.
 //! - At the limit, the least recently used host is evicted.
 
@@ -35,10 +35,11 @@ const UNKNOWN_ADDRESSES_MAX: usize = 96;
 /// Hosts, and as many addresses, that are subscribed to once they need on-demand xDS.
 const USED_HOSTS_MAX: usize = 256;
 
-/// After this silence of the control plane, hosts come from the standby configuration. A server usually takes milliseconds.
+/// After this silence of the control plane, hosts come from the standby configuration. A server usually takes
+/// milliseconds.
 const STANDBY_AFTER: Duration = Duration::from_millis(500);
-/// After this silence, a call fails unless the standby configuration has its host. An operator who raises `host-load-timeout`
-/// expects a slow control plane, so a third of that limit applies if it is longer.
+/// After this silence, a call fails unless the standby configuration has its host. An operator who raises
+/// `host-load-timeout` expects a slow control plane, so a third of that limit applies if it is longer.
 const FAILURE_AFTER: Duration = Duration::from_millis(1_700);
 
 /// The host whose routes a table has, if the table belongs to on-demand xDS.
@@ -107,8 +108,8 @@ pub(crate) struct AwaitedHosts {
     pub(crate) overdue_added: Notify,
     pub(crate) snapshot_replaced: Notify,
     pub(crate) standby: Mutex<StandbyEntries>,
-    /// Since when the control plane owes the proxy its routes. One clock serves all calls, so only the first calls of an
-    /// outage wait for a server.
+    /// Since when the control plane owes the proxy its routes. One clock serves all calls, so only the first calls of
+    /// an outage wait for a server.
     unanswered_since: Mutex<Option<Instant>>,
 }
 
@@ -118,8 +119,9 @@ impl AwaitedHosts {
         Self { unanswered_since: Mutex::new(Some(Instant::now())), ..Self::default() }
     }
 
-    /// Requests a host from the control plane, or from the standby configuration if the control plane is silent. Returns
-    /// `false` if neither can be expected to have it. With too many hosts waiting, the caller's next attempt adds it.
+    /// Requests a host from the control plane, or from the standby configuration if the control plane is silent.
+    /// Returns `false` if neither can be expected to have it. With too many hosts waiting, the caller's next attempt
+    /// adds it.
     pub(crate) fn request(&self, host: &str, limits: &Limits) -> bool {
         let add = |hosts: &Mutex<HashSet<Arc<str>>>, added: &Notify| {
             let mut hosts = hosts.lock();
@@ -161,8 +163,8 @@ impl AwaitedHosts {
     }
 }
 
-/// The hosts that a captured application has used without a subscription. If the mesh grows, they need one before the control
-/// plane fails, and a pooled connection makes no new call that would load them.
+/// The hosts that a captured application has used without a subscription. If the mesh grows, they need one before the
+/// control plane fails, and a pooled connection makes no new call that would load them.
 pub(crate) struct UsedHosts {
     names: Cache<Box<str>, ()>,
     /// Most addresses are outside the mesh, and must not evict the names.
@@ -251,7 +253,8 @@ impl SubscribedHosts {
         self.hosts.retain(|host, _| keep(&table_of(host)));
     }
 
-    /// Evicts the least recently used hosts beyond the limit. `snapshot` shows which names are not in the service registry.
+    /// Evicts the least recently used hosts beyond the limit. `snapshot` shows which names are not in the service
+    /// registry.
     pub(crate) fn evict(&mut self, hosts_max: usize, snapshot: &Snapshot) {
         let table = |host: &str| snapshot.loaded.as_ref()?.hosts.get(host);
         let is_unknown = |host: &str| table(host).is_some_and(|(table, _)| table.is_empty());
@@ -278,7 +281,8 @@ impl SubscribedHosts {
         self.hosts.keys().map(|host| table_of(host).into())
     }
 
-    /// The hosts of the next snapshot, which has these tables. `None` if it has the whole mesh: then nothing is subscribed.
+    /// The hosts of the next snapshot, which has these tables. `None` if it has the whole mesh: then nothing is
+    /// subscribed.
     pub(super) fn loaded(&mut self, tables: &foldhash::HashMap<Arc<str>, Arc<RouteTable>>) -> Option<LoadedHosts> {
         let base = tables.get(HTTP_PROXY_ROUTES)?;
         if base.on_demand.is_none() {

@@ -1,7 +1,7 @@
 //! Decides whether the current routes have revoked the access of an open connection or request.
 //!
-//! - Access is revoked if `REGISTRY_ONLY` blocks the destination, if a gateway has no route for it, or if its route still names a
-//!   backend that has lost its `ReferenceGrant` or its `ServiceEntry`.
+//! - Access is revoked if `REGISTRY_ONLY` blocks the destination, if a gateway has no route for it, or if its route
+//!   still names a backend that has lost its `ReferenceGrant` or its `ServiceEntry`.
 //! - A gateway's route that always responds with a client error revokes the access of long-lived requests.
 //! - A route to another cluster, a redirect, any other direct response and a missing Service revoke nothing.
 //! - A route table that is missing, not loaded or warming revokes nothing. Its arrival starts the next check.

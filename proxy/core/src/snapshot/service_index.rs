@@ -1,4 +1,5 @@
-//! The hosts and instances of a snapshot, by name and by address. Only the sidecar of a captured application builds this index.
+//! The hosts and instances of a snapshot, by name and by address. Only the sidecar of a captured application builds
+//! this index.
 
 use std::{
     collections::{BTreeMap, HashMap},

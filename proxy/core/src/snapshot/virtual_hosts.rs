@@ -1,8 +1,9 @@
-//! VHDS: assembles the route tables whose virtual hosts arrive one by one. So a change of one host sends a gateway only that host.
+//! VHDS: assembles the route tables whose virtual hosts arrive one by one. So a change of one host sends a gateway only
+//! that host.
 //!
 //! - The proxy subscribes to all virtual hosts, and never on demand. So no request waits for the control plane.
-//! - The control plane sends all changes of a revision in one response, and each table has at least one virtual host. A table
-//!   without any is either incomplete or about to be removed, so it is not assembled.
+//! - The control plane sends all changes of a revision in one response, and each table has at least one virtual host. A
+//!   table without any is either incomplete or about to be removed, so it is not assembled.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -90,7 +91,8 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Why virtual hosts are rejected, after the last build. Each VHDS response is rejected until all of them are valid.
+    /// Why virtual hosts are rejected, after the last build. Each VHDS response is rejected until all of them are
+    /// valid.
     pub(crate) fn rejected_virtual_hosts(&self) -> impl Iterator<Item = String> {
         self.virtual_hosts.rejected.values().flatten().cloned()
     }

@@ -17,12 +17,12 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use crate::overload::RELAY_BUFFER_BYTES;
 
-/// A peer may send its last bytes and then reset the connection. The error of a write waits this long for them to be read. No
-/// longer, since their reader may be blocked in a write itself.
+/// A peer may send its last bytes and then reset the connection. The error of a write waits this long for them to be
+/// read. No longer, since their reader may be blocked in a write itself.
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A stream whose peer sees a graceful close (FIN) only if the other side had one. Whatever else closes it, also a crash of this
-/// process, is a reset.
+/// A stream whose peer sees a graceful close (FIN) only if the other side had one. Whatever else closes it, also a
+/// crash of this process, is a reset.
 pub(super) struct RelayedStream<'a, S> {
     pub(super) stream: S,
     write_error: Option<(io::Error, Pin<Box<Sleep>>)>,

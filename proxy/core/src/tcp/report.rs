@@ -111,7 +111,8 @@ impl<'a> ConnectionReporter<'a> {
         self.open = Some(telemetry.shard(self.worker).tcp_opened(self.key, self.counters.clone()));
     }
 
-    /// Also counts the request that a refused connection would have carried. SLOs count only requests, and must not miss an outage.
+    /// Also counts the request that a refused connection would have carried. SLOs count only requests, and must not
+    /// miss an outage.
     pub(super) fn count_failed_request(&self) {
         let TcpKey { direction, source, destination, flags, tags, is_denied } = self.key;
         let key = RequestKey {

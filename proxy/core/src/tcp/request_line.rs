@@ -1,11 +1,12 @@
 //! Recognizes HTTP on an inbound port without a declared protocol.
 //!
-//! Servers accept far more than the RFC allows. A request that passed as TCP would keep the identity headers that its client has
-//! forged. So whatever a server might parse as a request line counts as one, and gets the proxy's strict parser.
+//! Servers accept far more than the RFC allows. A request that passed as TCP would keep the identity headers that its
+//! client has forged. So whatever a server might parse as a request line counts as one, and gets the proxy's strict
+//! parser.
 //!
 //! - A connection is HTTP if its first bytes say so, however late they come.
-//! - A connection that is forwarded as TCP already is closed before a request line reaches the workload. Otherwise a caller
-//!   could wait until a gRPC server has sent its SETTINGS, and then send calls with forged headers.
+//! - A connection that is forwarded as TCP already is closed before a request line reaches the workload. Otherwise a
+//!   caller could wait until a gRPC server has sent its SETTINGS, and then send calls with forged headers.
 
 use std::{
     future::poll_fn,
@@ -136,7 +137,8 @@ fn first_line(start: &[u8]) -> FirstLine {
         // Servers accept methods and targets of any length.
         None if is_too_long && http::Method::from_bytes(method).is_ok() => FirstLine::Request,
         None if is_too_long => FirstLine::Other,
-        // Git and clamd end a command and its path with NUL, and wait. If a version follows after all, `TcpClient` closes the connection.
+        // Git and clamd end a command and its path with NUL, and wait. If a version follows after all, `TcpClient`
+        // closes the connection.
         None if line.contains(&0) => FirstLine::Undecided,
         None if !has_space && METHODS.iter().any(|known| known.starts_with(method)) => FirstLine::LikelyRequest,
         None if is_path || (has_space && is_method && (target == b"*" || starts_with(b"http:/", target))) => {

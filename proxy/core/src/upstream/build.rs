@@ -101,7 +101,8 @@ impl Cluster {
         self.balancer.endpoints().chain(self.terminating.values())
     }
 
-    /// Whether a call needs the endpoint to confirm its name. One without an `InstanceName` has another after each restart.
+    /// Whether a call needs the endpoint to confirm its name. One without an `InstanceName` has another after each
+    /// restart.
     pub(crate) fn checks_name(&self, instance: Option<&Instance>, endpoint: &Endpoint) -> bool {
         instance.is_some() && self.config.instance_names.contains(&endpoint.workload.name)
     }
@@ -114,7 +115,8 @@ impl Cluster {
         }
     }
 
-    /// The endpoints that an application can call one by one. An endpoint behind an east-west gateway needs a name for that.
+    /// The endpoints that an application can call one by one. An endpoint behind an east-west gateway needs a name for
+    /// that.
     pub(crate) fn instances(&self) -> impl Iterator<Item = &EndpointConfig> {
         self.endpoints.iter().filter(|one| !one.is_remote_gateway() || one.hostname.is_some())
     }
@@ -222,8 +224,9 @@ impl ClusterBuilder {
         self.cluster_of_host(config, endpoints, old, || false)
     }
 
-    /// As [`Self::cluster`]. `is_own`: whether its host selects this proxy's workload, which can then call terminating endpoints. Other
-    /// clients have to fail over before the application gets its signal, or their requests would arrive while it closes its port.
+    /// As [`Self::cluster`]. `is_own`: whether its host selects this proxy's workload, which can then call terminating
+    /// endpoints. Other clients have to fail over before the application gets its signal, or their requests would
+    /// arrive while it closes its port.
     pub(crate) fn cluster_of_host(
         &self,
         config: &Arc<ClusterConfig>,

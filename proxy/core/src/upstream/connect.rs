@@ -35,8 +35,9 @@ use crate::{
 
 /// If connecting takes longer than this, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);
-/// Without settings of the cluster, a connection to a proxy closes 40 s after its host has failed. It outlasts an outage of 25 s.
-/// The sidecar acknowledges the application's own probes, so only this detects the failure (istio/istio#36818).
+/// Without settings of the cluster, a connection to a proxy closes 40 s after its host has failed. It outlasts an
+/// outage of 25 s. The sidecar acknowledges the application's own probes, so only this detects the failure
+/// (istio/istio#36818).
 const MESH_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(6), idle: Some(Duration::from_secs(10)), interval: Some(Duration::from_secs(5)) };
 /// For connections to other servers. A server that has restarted is detected after 30 s.
@@ -104,8 +105,8 @@ impl CertificateExpiry {
 }
 
 impl Endpoint {
-    /// Opens a connection. The connect timeout includes the TLS handshake. Other requests prefer other endpoints as soon
-    /// as this takes long, and after a failure. `http`: `None` for another protocol.
+    /// Opens a connection. The connect timeout includes the TLS handshake. Other requests prefer other endpoints as
+    /// soon as this takes long, and after a failure. `http`: `None` for another protocol.
     pub(super) async fn connect(
         &self,
         http: Option<HttpVersion>,
@@ -226,8 +227,8 @@ impl Endpoint {
 }
 
 impl Connector {
-    /// The ALPN protocols by which a sidecar in `PERMISSIVE` mode distinguishes mutual TLS from the application's own TLS.
-    /// Istio's sidecars always need them. Ours need them only without the usual SNI. Source:
+    /// The ALPN protocols by which a sidecar in `PERMISSIVE` mode distinguishes mutual TLS from the application's own
+    /// TLS. Istio's sidecars always need them. Ours need them only without the usual SNI. Source:
     /// `pilot/pkg/networking/core/filterchain_options.go` of Istio.
     fn istio_alpn(&self, http: Option<HttpVersion>) -> Vec<Vec<u8>> {
         let (Transport::Tls(_), Ok(Some((_, name)))) = (&self.settings.transport, &self.tls) else { return Vec::new() };

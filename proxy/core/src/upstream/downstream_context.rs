@@ -15,7 +15,8 @@ const WAITING_MAX: usize = 16;
 #[derive(Clone, Copy, Default)]
 pub(crate) struct DownstreamContext<'a> {
     pub(crate) addresses: Option<ClientAddresses>,
-    /// Keeps the connections on which the client authenticates. Without it, such a connection is closed after its response.
+    /// Keeps the connections on which the client authenticates. Without it, such a connection is closed after its
+    /// response.
     pub(crate) pinned: Option<&'a Arc<PinnedConnections>>,
     pub(crate) interim: Option<&'a InterimResponses>,
     /// Only if the request does not share an HTTP/2 connection with those of other clients.
@@ -23,7 +24,8 @@ pub(crate) struct DownstreamContext<'a> {
     pub(crate) multiplexing: Multiplexing,
 }
 
-/// Whether a request travels in HTTP/2 between two sidecars, although the application behind the second one is to get HTTP/1.1.
+/// Whether a request travels in HTTP/2 between two sidecars, although the application behind the second one is to get
+/// HTTP/1.1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Multiplexing {
     #[default]
@@ -34,8 +36,8 @@ pub(crate) enum Multiplexing {
     Ends,
 }
 
-/// The 1xx responses of an endpoint on their way to the client (RFC 9110, section 15.2). One task adds and takes them, so
-/// nothing has to be woken.
+/// The 1xx responses of an endpoint on their way to the client (RFC 9110, section 15.2). One task adds and takes them,
+/// so nothing has to be woken.
 #[derive(Default)]
 pub(crate) struct InterimResponses(Mutex<Interim>);
 

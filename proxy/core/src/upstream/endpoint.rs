@@ -46,7 +46,8 @@ pub(crate) struct Connector {
 pub(crate) struct ConnectionSettings {
     pub(crate) transport: Transport,
     pub(crate) address_filter: AddressFilter,
-    /// The endpoint's address of the other family, which is tried second. An application without a proxy may listen on only one.
+    /// The endpoint's address of the other family, which is tried second. An application without a proxy may listen on
+    /// only one.
     pub(crate) fallback_ip: Option<IpAddr>,
     /// Whether the endpoint is a sidecar of the mesh, and not an application with mutual TLS of its own.
     pub(crate) is_proxy: bool,
@@ -96,7 +97,8 @@ impl Connector {
             || settings.max_connection_duration.is_some()
     }
 
-    /// Whether a connection has reached its maximum number of requests or its max connection duration, or has expiring or rotated certificates.
+    /// Whether a connection has reached its maximum number of requests or its max connection duration, or has expiring
+    /// or rotated certificates.
     pub(super) fn should_drain(&self, served: u32, opened: Instant, certificates: Option<&CertificateExpiry>) -> bool {
         let settings = &self.settings;
         // With the PROXY protocol, a connection belongs to the client of its first request.

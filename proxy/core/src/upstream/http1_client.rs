@@ -1,10 +1,11 @@
 //! An HTTP/1.1 connection to an endpoint.
 //!
 //! - The request's body is sent while the response is awaited and read, by the task that polls the response.
-//! - An endpoint may respond and close before it has read the request. Its response is still read. If it does not close, it gets
-//!   the rest of a client's request.
+//! - An endpoint may respond and close before it has read the request. Its response is still read. If it does not
+//!   close, it gets the rest of a client's request.
 //! - An endpoint may close an idle connection just when a request is sent. The request is returned if nothing of it was
-//!   written, or if its method is idempotent. If the endpoint advertises a keep-alive timeout, the connection is drained before.
+//!   written, or if its method is idempotent. If the endpoint advertises a keep-alive timeout, the connection is
+//!   drained before.
 
 use std::{
     future::poll_fn,
@@ -75,7 +76,8 @@ impl Client {
         }
     }
 
-    /// Whether the connection can carry another request, unless the endpoint has closed it. [`Self::exchange`] checks that.
+    /// Whether the connection can carry another request, unless the endpoint has closed it. [`Self::exchange`] checks
+    /// that.
     pub(crate) fn is_reusable(&self) -> bool {
         self.is_complete() && self.closes_at.is_none_or(|closes_at| Instant::now() < closes_at)
     }
@@ -283,8 +285,8 @@ impl Client {
         self.socket.poll_fill(cx).map(drop)
     }
 
-    /// Whether it may carry the requests of other clients. An endpoint that has responded early might take the rest of the body for the
-    /// start of a request, which another client's would complete.
+    /// Whether it may carry the requests of other clients. An endpoint that has responded early might take the rest of
+    /// the body for the start of a request, which another client's would complete.
     pub(crate) fn is_shareable(&self) -> bool {
         !self.has_responded_early
     }

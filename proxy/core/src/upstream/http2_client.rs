@@ -41,8 +41,8 @@ use crate::{
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// After this time without a response, its streams fail. They outlast a network outage of 25 s, with TCP's backoff.
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
-/// After this many cancelled requests, a connection gets no more. Servers mistake many resets for a Rapid Reset attack, Envoy
-/// from 250 on and nghttp2 from 1,000, and would close the connection and fail all its streams.
+/// After this many cancelled requests, a connection gets no more. Servers mistake many resets for a Rapid Reset attack,
+/// Envoy from 250 on and nghttp2 from 1,000, and would close the connection and fail all its streams.
 const CANCELLED_MAX: u32 = 200;
 
 /// Opens streams. The connection closes when this and all its streams are dropped.
@@ -63,8 +63,8 @@ pub(crate) struct H2Upload {
 }
 
 impl Client {
-    /// Returns the client, and the future that runs its connection. It waits for the endpoint's `SETTINGS_MAX_CONCURRENT_STREAMS`, beyond which
-    /// requests would be refused.
+    /// Returns the client, and the future that runs its connection. It waits for the endpoint's
+    /// `SETTINGS_MAX_CONCURRENT_STREAMS`, beyond which requests would be refused.
     pub(super) async fn handshake(
         io: Io,
         connector: &Connector,
@@ -128,7 +128,8 @@ impl Client {
         streams < streams_max && (streams as usize) < self.sender.current_max_send_streams() && self.has_window()
     }
 
-    /// Whether the connection's receive window covers another stream. It may not, once the windows of streams have grown.
+    /// Whether the connection's receive window covers another stream. It may not, once the windows of streams have
+    /// grown.
     pub(super) fn has_window(&self) -> bool {
         self.flow_control.cover_streams(self.streams.load(Relaxed) as usize + 1)
     }
@@ -181,8 +182,8 @@ impl Client {
 }
 
 impl H2Upload {
-    /// Sends what it can, and removes an upload that has completed. An endpoint that stops reading is not an error, because it
-    /// may still respond.
+    /// Sends what it can, and removes an upload that has completed. An endpoint that stops reading is not an error,
+    /// because it may still respond.
     pub(crate) fn progress(upload: &mut Option<Box<Self>>, cx: &mut Context<'_>) -> Result<(), BodyError> {
         let Some(Self { outgoing, body }) = upload.as_deref_mut() else { return Ok(()) };
         let Poll::Ready(sent) = outgoing.poll_send(cx, body) else { return Ok(()) };
@@ -198,7 +199,8 @@ impl H2Upload {
     }
 }
 
-/// Slow clients must not make the proxy buffer more than the flow control windows, nor stall the other streams of the connection.
+/// Slow clients must not make the proxy buffer more than the flow control windows, nor stall the other streams of the
+/// connection.
 fn builder(settings: &ConnectionSettings) -> Builder {
     let mut builder = Builder::new();
     builder
@@ -207,10 +209,11 @@ fn builder(settings: &ConnectionSettings) -> Builder {
         .initial_window_size(settings.h2_windows.stream)
         .initial_connection_window_size(settings.h2_windows.connection)
         .max_send_buffer_size(settings.h2_windows.stream as usize)
-        // Enough for the largest head of HTTP/1.1 that another sidecar accepts. HTTP/2 counts 32 more bytes for each header.
+        // Enough for the largest head of HTTP/1.1 that another sidecar accepts. HTTP/2 counts 32 more bytes for each
+        // header.
         .max_header_list_size(80 << 10)
-        // Both limits close the connection, and both count the frames that were in flight when a client cancelled. So one client
-        // could end the streams of all others. `FlowControl` bounds the memory of small frames.
+        // Both limits close the connection, and both count the frames that were in flight when a client cancelled. So
+        // one client could end the streams of all others. `FlowControl` bounds the memory of small frames.
         .max_local_error_reset_streams(None)
         .data_frame_budget(usize::MAX);
     builder

@@ -148,8 +148,8 @@ impl OutlierState {
         over(gateway, &self.failures_gateway, outlier.consecutive_gateway) || by_5xx
     }
 
-    /// Ejects the endpoint for the base ejection time multiplied by its ejections so far. Each interval without an ejection
-    /// reduces that number by one. Source: Envoy's ejection algorithm.
+    /// Ejects the endpoint for the base ejection time multiplied by its ejections so far. Each interval without an
+    /// ejection reduces that number by one. Source: Envoy's ejection algorithm.
     pub(crate) fn eject(&self, outlier: &OutlierDetection, now: Instant) {
         let now = self.millis(now);
         let since = now.saturating_sub(self.ejected_until.load(Relaxed));

@@ -1,5 +1,5 @@
-//! Connections that are pinned to one client. With NTLM and Negotiate, a server authenticates the connection and not the
-//! request, so a proxy must not use it for another client (RFC 4559, section 6).
+//! Connections that are pinned to one client. With NTLM and Negotiate, a server authenticates the connection and not
+//! the request, so a proxy must not use it for another client (RFC 4559, section 6).
 
 use std::sync::Arc;
 

@@ -1,12 +1,12 @@
 //! The connection pool of one worker for one endpoint.
 //!
-//! - Besides the pool's worker, only the occasional eviction of idle connections locks the pool, so requests do not wait for the
-//!   lock.
+//! - Besides the pool's worker, only the occasional eviction of idle connections locks the pool, so requests do not
+//!   wait for the lock.
 //! - A connection returns to the pool only after its request was sent and its response was read completely.
 //! - A connection gets no more requests well before a certificate of its handshake expires. Those in flight continue.
 //! - Requests that wait for an HTTP/2 connection share one attempt to open it, and its failure.
-//! - An HTTP/2 connection carries the exclusive streams of one downstream connection at a time. Otherwise one client's unread
-//!   upload could use up the server's flow control window for the whole connection, and stall the other clients.
+//! - An HTTP/2 connection carries the exclusive streams of one downstream connection at a time. Otherwise one client's
+//!   unread upload could use up the server's flow control window for the whole connection, and stall the other clients.
 
 use std::{
     collections::HashMap,
@@ -47,7 +47,8 @@ pub(crate) struct Pool {
     freed: Arc<Notify>,
 }
 
-/// Identifies the downstream connection of an exclusive stream: any stream of a sidecar's HTTP/2 client, and an upload at a gateway or an inbound port.
+/// Identifies the downstream connection of an exclusive stream: any stream of a sidecar's HTTP/2 client, and an upload
+/// at a gateway or an inbound port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct DownstreamId(usize);
 
@@ -58,7 +59,8 @@ impl DownstreamId {
     }
 }
 
-/// Held by the one attempt to open an HTTP/2 connection, with the last failure. Requests that wait for it share its result.
+/// Held by the one attempt to open an HTTP/2 connection, with the last failure. Requests that wait for it share its
+/// result.
 type ConnectLock = AsyncMutex<Option<FailedAttempt>>;
 
 /// An attempt to connect that has failed.
@@ -72,8 +74,8 @@ struct PoolState {
     #[expect(clippy::vec_box, reason = "a pooled connection takes the box as it is")]
     idle: Vec<Box<Http1Connection>>,
     h2: Vec<Arc<Http2Connection>>,
-    /// Downstream connections with exclusive streams need an upstream connection each, and connect in parallel. So do calls that name
-    /// the instance, which may fail for that.
+    /// Downstream connections with exclusive streams need an upstream connection each, and connect in parallel. So do
+    /// calls that name the instance, which may fail for that.
     connect_locks: HashMap<(Option<DownstreamId>, bool), Weak<ConnectLock>>,
 }
 
@@ -324,8 +326,8 @@ impl Endpoint {
             }
             // As in Envoy, each worker may always open one connection, even beyond the circuit breaker's limit.
             // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
-            // An HTTP/2 connection that a certificate or a GOAWAY has draining does not count: its streams may last for hours.
-            // Nor does one whose grown windows allow only a few streams.
+            // An HTTP/2 connection that a certificate or a GOAWAY has draining does not count: its streams may last for
+            // hours. Nor does one whose grown windows allow only a few streams.
             let counts =
                 |one: &Arc<Http2Connection>| one.key == key && one.is_usable(connector) && one.client.has_window();
             let has_h2 = || pool.state.lock().h2.iter().any(counts);
@@ -354,8 +356,8 @@ impl Endpoint {
                 };
                 return opened.map_err(SendFailure::Connect);
             }
-            // The circuit breaker allows no further connection. An idle one that this request cannot use is evicted for it, or else
-            // one will be returned or closed.
+            // The circuit breaker allows no further connection. An idle one that this request cannot use is evicted for
+            // it, or else one will be returned or closed.
             if !pool.evict_idle() {
                 pool.freed.notified().await;
             }

@@ -43,8 +43,8 @@ pub(crate) enum SendFailure {
 
 /// Sends a request and waits for the response's head.
 ///
-/// `body` is taken when the request is written. It is there again after a failure if the request is safe to send again, and after a
-/// 503 if the whole body is still at hand.
+/// `body` is taken when the request is written. It is there again after a failure if the request is safe to send again,
+/// and after a 503 if the whole body is still at hand.
 pub(crate) async fn send(
     cluster: &Cluster,
     endpoint: &Arc<Endpoint>,
@@ -96,7 +96,8 @@ pub(crate) async fn send(
         }
         let is_reused = checkout.is_reused();
         let exchanged = match &mut checkout {
-            // The request itself may have crashed the server. On the next pooled connection, it could crash the next worker.
+            // The request itself may have crashed the server. On the next pooled connection, it could crash the next
+            // worker.
             Checkout::H1(_) if was_written && is_reused => continue,
             Checkout::H1(connection) => {
                 if has_connection_auth(&head.headers) {

@@ -15,7 +15,8 @@ use tokio_rustls::{
 };
 use xds::{SecretContent, TlsOrigination};
 
-/// The certificates of the accepted secrets. Each handshake reads them, so a renewed one needs no new cluster. Clones share them.
+/// The certificates of the accepted secrets. Each handshake reads them, so a renewed one needs no new cluster. Clones
+/// share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientCertificates(Arc<Mutex<HashMap<Arc<str>, SecretContent>>>);
 

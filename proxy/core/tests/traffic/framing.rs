@@ -133,7 +133,8 @@ async fn point_to(fixture: &Fixture, endpoint: &Endpoint) {
     .await;
 }
 
-/// Requests after the request line and `host: a`, and what the endpoint receives. The others get their status, and the connection closes.
+/// Requests after the request line and `host: a`, and what the endpoint receives. The others get their status, and the
+/// connection closes.
 const REQUESTS: &[(&str, &str, Result<&str, u16>)] = &[
     ("GET /", "\r\n", Ok("GET / HTTP/1.1|host: a|")),
     ("GET /", "content-length: 4\r\n\r\nbody", Ok("GET / HTTP/1.1|host: a|content-length: 4|body")),

@@ -67,7 +67,8 @@ async fn a_call_fails_at_its_deadline() {
     assert_eq!(response.unwrap().headers["grpc-status"], "4");
 }
 
-/// Serves HTTP/2 with `SETTINGS_MAX_CONCURRENT_STREAMS`. Each response has `chunks` chunks of 16 KiB, and begins after a moment.
+/// Serves HTTP/2 with `SETTINGS_MAX_CONCURRENT_STREAMS`. Each response has `chunks` chunks of 16 KiB, and begins after
+/// a moment.
 async fn server(streams_max: u32, chunks: usize) -> (std::net::SocketAddr, AbortOnDropHandle<()>) {
     static CHUNK: [u8; 16_384] = [0; 16_384];
     let listener = TcpListener::bind(local(0)).await.unwrap();
@@ -103,7 +104,8 @@ async fn a_servers_max_concurrent_streams_fails_no_call() {
     assert_eq!(join_all((0..120).map(|_| client.status("GET", "/"))).await, [200; 120]);
 }
 
-/// Forwards connections to `server` in rounds: what the server has sent arrives once every 40 ms. Counts the rounds that had data.
+/// Forwards connections to `server` in rounds: what the server has sent arrives once every 40 ms. Counts the rounds
+/// that had data.
 async fn slow_link(
     server: std::net::SocketAddr,
     rounds: Arc<AtomicU32>,

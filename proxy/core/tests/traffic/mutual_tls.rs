@@ -163,7 +163,8 @@ async fn an_idle_stream_outlives_the_certificates_of_its_handshake() {
         let mut upload = TcpStream::connect(local(pair.outbound)).await.unwrap();
         upload.write_all(b"POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n").await.unwrap();
         receive(&mut upload, "\r\n\r\n").await.unwrap();
-        // Each proxy renews at half of the lifetime, so its third renewal comes after the first certificate has expired.
+        // Each proxy renews at half of the lifetime, so its third renewal comes after the first certificate has
+        // expired.
         let mut issued = pair.mesh.state.issued.subscribe();
         let at_handshake = *issued.borrow();
         issued.wait_for(|issued| *issued >= at_handshake + 7).await.unwrap();

@@ -118,7 +118,8 @@ async fn tcp_connections_close_at_the_idle_timeout_or_max_connection_duration() 
     }
 }
 
-/// A proxy whose only endpoint speaks HTTP/2 over TLS and never completes a handshake, and the number of connection attempts.
+/// A proxy whose only endpoint speaks HTTP/2 over TLS and never completes a handshake, and the number of connection
+/// attempts.
 async fn with_unresponsive_endpoint(connect_timeout_ms: i64) -> (Fixture, Arc<AtomicUsize>) {
     let listener = TcpListener::bind(local(0)).await.unwrap();
     let endpoints = mesh_assignment("c", &[listener.local_addr().unwrap()]);

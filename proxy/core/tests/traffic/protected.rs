@@ -181,8 +181,8 @@ async fn echo_bytes(socket: impl ByteStream) {
     let _ = tokio::io::copy(&mut reader, &mut writer).await;
 }
 
-/// Echoes tunnels and the bodies of POST requests as they arrive. `/hang` never reads or responds, and `/small` sends small
-/// messages endlessly. Other requests get their `x-forwarded-client-cert` back.
+/// Echoes tunnels and the bodies of POST requests as they arrive. `/hang` never reads or responds, and `/small` sends
+/// small messages endlessly. Other requests get their `x-forwarded-client-cert` back.
 pub(crate) async fn streaming_app() -> App {
     App::start(|mut request, _| {
         Box::pin(async move {

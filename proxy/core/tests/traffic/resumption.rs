@@ -1,4 +1,5 @@
-//! TLS session resumption for TCP connections between proxies. The test is the other proxy, and never renews its certificate.
+//! TLS session resumption for TCP connections between proxies. The test is the other proxy, and never renews its
+//! certificate.
 
 use std::{
     io::{self, Write},
@@ -100,7 +101,8 @@ async fn a_server_is_resumed_only_until_its_certificate_expires() {
     assert_eq!(connect().await, None);
 }
 
-/// Sends the last handshake flight and `data` in one write, and resets the connection before the session ticket can arrive.
+/// Sends the last handshake flight and `data` in one write, and resets the connection before the session ticket can
+/// arrive.
 fn send_and_reset(config: Arc<ClientConfig>, port: u16, data: &[u8]) {
     let mut tcp = std::net::TcpStream::connect(local(port)).unwrap();
     socket2::SockRef::from(&tcp).set_linger(Some(Duration::ZERO)).unwrap();

@@ -1,4 +1,5 @@
-//! On connections that clients share, one never resets or stalls the streams of another, or gets another's NTLM session.
+//! On connections that clients share, one never resets or stalls the streams of another, or gets another's NTLM
+//! session.
 
 use std::{future::poll_fn, time::Duration};
 

@@ -24,7 +24,8 @@ impl RefreshInterval {
         self.jittered(if use_ttl { ttl } else { self.refresh.rate })
     }
 
-    /// The backoff after a failed lookup. Its bound doubles with each failure, and the delay is random in the upper half.
+    /// The backoff after a failed lookup. Its bound doubles with each failure, and the delay is random in the upper
+    /// half.
     pub(super) fn failed(&mut self) -> Duration {
         let wait = self.backoff.as_mut().map_or(self.refresh.rate, Backoff::next_delay);
         self.jittered(wait)

@@ -1,8 +1,9 @@
 //! The nftables table that rejects traffic of a captured service that bypasses its sidecar (fail closed).
 //!
-//! - The table only filters, and sees packets after the redirects. While the sidecar runs, redirected connections pass. When it
-//!   has been killed, its redirects are removed, and the same connections are rejected.
-//! - No process owns the table. It stays until [`FailClosedRules::remove`], or until a sidecar of the same name replaces it.
+//! - The table only filters, and sees packets after the redirects. While the sidecar runs, redirected connections pass.
+//!   When it has been killed, its redirects are removed, and the same connections are rejected.
+//! - No process owns the table. It stays until [`FailClosedRules::remove`], or until a sidecar of the same name
+//!   replaces it.
 //! - Loopback stays open.
 
 use std::process::Command;
@@ -86,10 +87,12 @@ fn tables() -> anyhow::Result<Vec<String>> {
 
 /// The content of the table.
 ///
-/// An inbound packet has no UID. So a port of the user that is not captured shows only when it responds to another host: the
-/// response is dropped, and the port is added to an nftables set. Dropping alone would not do, since SYN cookies are sent without a UID.
+/// An inbound packet has no UID. So a port of the user that is not captured shows only when it responds to another
+/// host: the response is dropped, and the port is added to an nftables set. Dropping alone would not do, since SYN
+/// cookies are sent without a UID.
 ///
-/// The sidecars of other workloads connect from this host. So outside loopback, the user accepts only the marked connections of a proxy.
+/// The sidecars of other workloads connect from this host. So outside loopback, the user accepts only the marked
+/// connections of a proxy.
 fn rules(ports: &[u16], uid: Option<u32>) -> String {
     let close = |port| format!("tcp dport {port} jump refuse; iif != lo udp dport {port} ct direction original drop;");
     let captured: Vec<_> = ports.iter().map(close).collect();

@@ -1,7 +1,8 @@
-//! Starts the new process of a hot restart through a short-lived launcher, which has the effect of a daemon's double fork.
+//! Starts the new process of a hot restart through a short-lived launcher, which has the effect of a daemon's double
+//! fork.
 //!
-//! systemd waits for a main process to drain, and gets its exit status, only if that process is its own child. The old proxy may run
-//! for days, so it must not be the parent.
+//! systemd waits for a main process to drain, and gets its exit status, only if that process is its own child. The old
+//! proxy may run for days, so it must not be the parent.
 
 use std::{
     ffi::OsString,

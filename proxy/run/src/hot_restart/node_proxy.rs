@@ -1,7 +1,8 @@
 //! The hot restart of a proxy that the node agent has started.
 //!
-//! The proxy cannot start its successor, which needs the files of another release. So the agent starts it, and the new process looks for
-//! the running one at a socket, as Envoy does. The agent therefore need not know whether a proxy still runs.
+//! The proxy cannot start its successor, which needs the files of another release. So the agent starts it, and the new
+//! process looks for the running one at a socket, as Envoy does. The agent therefore need not know whether a proxy
+//! still runs.
 
 use std::{
     fs, io,
@@ -32,7 +33,8 @@ pub struct NodeProxyRestarter {
 }
 
 impl NodeProxyRestarter {
-    /// Adds the node agent of the directory `dir` to `config`, and the file descriptors of the running proxy, if there is one.
+    /// Adds the node agent of the directory `dir` to `config`, and the file descriptors of the running proxy, if there
+    /// is one.
     pub async fn open(dir: &Path, config: &mut Config) -> anyhow::Result<Self> {
         let from_agent = receive_named(&parent_socket()?).await.ok();
         let node_sockets = from_agent.and_then(|mut files| files.remove(NODE_SOCKETS)?.pop());

@@ -110,7 +110,8 @@ impl RunningProxy {
         for address in abstract_socket::addresses(NAME_PREFIX)? {
             all.extend(Self::at(address).await);
         }
-        // A socket can outlive its process, whose PID is then reused. Root's socket comes first, so no other user can stand in for it.
+        // A socket can outlive its process, whose PID is then reused. Root's socket comes first, so no other user can
+        // stand in for it.
         all.sort_by_key(|proxy| (proxy.pid, proxy.uid));
         Ok(all)
     }

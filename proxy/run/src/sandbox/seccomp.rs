@@ -1,7 +1,7 @@
 //! The system calls that a proxy of the node agent may make.
 //!
-//! All other calls fail with `ENOSYS`. Libraries take that for an older kernel, and fall back. For example, the C library then uses
-//! `clone` in place of `clone3`, whose flags a filter cannot read.
+//! All other calls fail with `ENOSYS`. Libraries take that for an older kernel, and fall back. For example, the C
+//! library then uses `clone` in place of `clone3`, whose flags a filter cannot read.
 
 use std::{collections::BTreeMap, env::consts::ARCH};
 

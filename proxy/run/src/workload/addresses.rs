@@ -1,5 +1,5 @@
-//! The addresses of an application's network namespace. They are those of the host, so that the application can listen where it would
-//! without the mesh, and advertise an address that others can reach.
+//! The addresses of an application's network namespace. They are those of the host, so that the application can listen
+//! where it would without the mesh, and advertise an address that others can reach.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,8 @@ use tokio::net::UdpSocket;
 /// The address of an application whose host has none.
 const FALLBACK: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 1);
 const FALLBACK_INTERFACE: &str = "eth0";
-/// A caller without an IPv4 address, such as a probe. It belongs to no interface, so the application does not take it for its own.
+/// A caller without an IPv4 address, such as a probe. It belongs to no interface, so the application does not take it
+/// for its own.
 pub(super) const CALLER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 2);
 /// The addresses of the application and of such a caller in IPv6.
 pub(super) const OWN_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 0, 0, 0, 1);
@@ -156,7 +157,8 @@ impl HostAddresses {
         Ok(Self { ipv4, ipv6: ipv6.into_iter().take(ADDRESSES_MAX).collect(), interfaces, default_route })
     }
 
-    /// The current addresses. The application keeps its own with its interface, and keeps or lacks IPv6: the proxy's sockets depend on both.
+    /// The current addresses. The application keeps its own with its interface, and keeps or lacks IPv6: the proxy's
+    /// sockets depend on both.
     pub(super) fn read_again(&self) -> io::Result<Self> {
         let known: Vec<_> = self.ipv4_addresses().into_iter().map(IpAddr::V4).collect();
         let mut current = Self::read(&known)?;
@@ -182,8 +184,9 @@ impl HostAddresses {
     }
 }
 
-/// An `/etc/hosts` in which the hostname has the address `own`. `None` unless the name is an alias of loopback, such as Debian's
-/// 127.0.1.1, or DNS would return the virtual IP of `service` for it. Many servers listen on the address of that name by default, and advertise it.
+/// An `/etc/hosts` in which the hostname has the address `own`. `None` unless the name is an alias of loopback, such as
+/// Debian's 127.0.1.1, or DNS would return the virtual IP of `service` for it. Many servers listen on the address of
+/// that name by default, and advertise it.
 pub(super) fn hosts_file(hosts: &str, hostname: &str, service: &str, own: Ipv4Addr) -> Option<String> {
     let mut lines: Vec<_> = hosts.split_inclusive('\n').map(str::to_owned).collect();
     let alias = lines.iter().enumerate().find_map(|(at, line)| {
@@ -214,7 +217,8 @@ impl AddressEvents {
         UdpSocket::from_std(events.into()).map(Self)
     }
 
-    /// Waits until something has changed. The caller reads all addresses again, so neither the content of events matters, nor their loss.
+    /// Waits until something has changed. The caller reads all addresses again, so neither the content of events
+    /// matters, nor their loss.
     pub(super) async fn changed(&self) -> io::Result<()> {
         match self.0.recv(&mut [0]).await {
             Err(error) if Errno::from_io_error(&error) != Some(Errno::NOBUFS) => return Err(error),

@@ -1,4 +1,5 @@
-//! Starts the application with the environment, working directory, user and standard streams of this process, unless `--user` names another user.
+//! Starts the application with the environment, working directory, user and standard streams of this process, unless
+//! `--user` names another user.
 
 use std::{
     ffi::OsString,
@@ -116,8 +117,8 @@ pub(super) fn start(
     notify_socket: Option<PathBuf>,
 ) -> anyhow::Result<Child> {
     let mut helper = context.helper(spec.user);
-    // Otherwise a signal to this process's group would reach the application twice, and before it has deregistered. Under a
-    // terminal it stays in the group, for job control.
+    // Otherwise a signal to this process's group would reach the application twice, and before it has deregistered.
+    // Under a terminal it stays in the group, for job control.
     if context.holder.is_some() && File::open("/dev/tty").is_err() {
         helper.process_group(0);
     }
@@ -131,7 +132,8 @@ pub(super) fn start(
         helper.env("NOTIFY_SOCKET", socket);
     }
     let child = helper.spawn().context("cannot start the application")?;
-    // From now on, stdout is the application's alone: its reader gets EOF when the application closes it, and no access log of the proxy.
+    // From now on, stdout is the application's alone: its reader gets EOF when the application closes it, and no access
+    // log of the proxy.
     if let Err(error) = dup2_stdout(io::stderr()) {
         tracing::warn!(%error, "cannot leave stdout to the application");
     }
@@ -178,6 +180,7 @@ fn prepare(args: &Args) -> anyhow::Result<()> {
     if let Some(user) = user {
         user.drop_privileges()?;
     }
-    // When `meshstore run` is killed, the application is killed as well. This comes last, since a change of credentials resets it.
+    // When `meshstore run` is killed, the application is killed as well. This comes last, since a change of credentials
+    // resets it.
     Ok(set_parent_process_death_signal(args.supervised.then_some(Signal::TERM))?)
 }

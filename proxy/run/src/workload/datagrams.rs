@@ -3,8 +3,8 @@
 //! In:   datagrams that the kernel redirects by TPROXY.
 //! Out:  DNS queries to the proxy; all others to where the egress policy allows; and the responses to the application.
 //!
-//! - A flow has a socket of its own on the host. Only its server can send to that, from any port, as TFTP needs: RFC 4787 calls this
-//!   address-dependent filtering.
+//! - A flow has a socket of its own on the host. Only its server can send to that, from any port, as TFTP needs: RFC
+//!   4787 calls this address-dependent filtering.
 //! - A port that the policy no longer allows is closed within a second.
 
 use std::{
@@ -36,8 +36,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{packets::PacketWriter, published::PublishedPort, rules::PROXY_PORT};
 
-/// Beyond this, a new flow evicts the least recently used one. A scan-resistant cache would instead evict new flows, which still
-/// wait for their response, and keep those of closed sockets.
+/// Beyond this, a new flow evicts the least recently used one. A scan-resistant cache would instead evict new flows,
+/// which still wait for their response, and keep those of closed sockets.
 const FLOWS_MAX: usize = 1_024;
 /// DNS queries that wait for their response. More are dropped.
 const QUERIES_MAX: usize = 1_024;

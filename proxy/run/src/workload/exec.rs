@@ -1,8 +1,9 @@
 //! Both ends of `meshstore exec`, which runs a command in the namespaces of a running instance.
 //!
-//! - `meshstore run` describes its instance on an [abstract socket](abstract_socket). The command's process then enters the
-//!   namespaces itself. So it keeps its PID, its terminal and its supervisor, and the kernel checks its permission.
-//! - Both sides must be the same user. Root is no exception: another user could describe a mount namespace with other applications in it.
+//! - `meshstore run` describes its instance on an [abstract socket](abstract_socket). The command's process then enters
+//!   the namespaces itself. So it keeps its PID, its terminal and its supervisor, and the kernel checks its permission.
+//! - Both sides must be the same user. Root is no exception: another user could describe a mount namespace with other
+//!   applications in it.
 
 use std::{
     collections::BTreeSet, convert::Infallible, ffi::OsString, io, os::unix::process::CommandExt, time::Duration,
@@ -103,7 +104,8 @@ impl RunningInstances {
 }
 
 impl RunningInstance {
-    /// Replaces this process by `command`, in the instance's namespaces. It runs as `user`, or else as the application's user.
+    /// Replaces this process by `command`, in the instance's namespaces. It runs as `user`, or else as the
+    /// application's user.
     ///
     /// # Errors
     /// It returns only if it has failed: the user is unknown, or the instance has stopped.

@@ -1,5 +1,5 @@
-//! Delays the SYN of each connection of an application until the proxy has connected to the server. So `connect` succeeds, fails or
-//! hangs as it would without the mesh.
+//! Delays the SYN of each connection of an application until the proxy has connected to the server. So `connect`
+//! succeeds, fails or hangs as it would without the mesh.
 //!
 //! In:   SYN packets, which the kernel delivers by NFLOG and then drops. ICMP echo requests take the same path.
 //! Out:  the same SYN, marked so that it reaches the proxy's listener; or a reset, or an ICMP error.
@@ -41,7 +41,8 @@ const MESSAGE_HEADER_BYTES: usize = 16;
 const HEADERS_BYTES: usize = 20;
 const ATTRIBUTE_HEADER_BYTES: usize = 4;
 
-/// Opens the socket that gets the packets of [`LOG_GROUP`] in the current network namespace. By default they are copied whole.
+/// Opens the socket that gets the packets of [`LOG_GROUP`] in the current network namespace. By default they are copied
+/// whole.
 pub(super) fn open_nflog() -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, Some(netlink::NETFILTER))?;
@@ -66,7 +67,8 @@ pub(super) fn open_nflog() -> io::Result<OwnedFd> {
     }
 }
 
-/// Accepts, resets or drops each SYN, and relays echo requests. After `replaced`, it only finishes those that it has read.
+/// Accepts, resets or drops each SYN, and relays echo requests. After `replaced`, it only finishes those that it has
+/// read.
 ///
 /// # Errors
 /// The NFLOG socket cannot be read.

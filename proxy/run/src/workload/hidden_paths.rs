@@ -1,6 +1,7 @@
 //! The files with which an application could impersonate another identity, or administer the mesh.
 //!
-//! Directories are hidden as a whole, because a renewed key is a new file, which a mount over the old one would not cover.
+//! Directories are hidden as a whole, because a renewed key is a new file, which a mount over the old one would not
+//! cover.
 
 use std::{
     env, fs,

@@ -1,6 +1,7 @@
 //! Explains why an application's connection to a server on the host's loopback was refused.
 //!
-//! That loopback is closed to an application, since the store and many databases trust it. The application itself only gets `ECONNREFUSED`.
+//! That loopback is closed to an application, since the store and many databases trust it. The application itself only
+//! gets `ECONNREFUSED`.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -24,7 +25,8 @@ pub(super) struct LoopbackRefusals {
 }
 
 impl LoopbackRefusals {
-    /// Also returns the task that logs a warning, once for each port. It skips `own_ports`, on which the application's own sidecar listens.
+    /// Also returns the task that logs a warning, once for each port. It skips `own_ports`, on which the application's
+    /// own sidecar listens.
     pub(super) fn new(
         allowed_ports: Vec<u16>,
         own_ports: HashSet<u16>,
@@ -51,7 +53,8 @@ async fn explain(mut queue: mpsc::Receiver<u16>, mut skipped: HashSet<u16>) -> i
             continue;
         }
         checked_at.insert(port, Instant::now());
-        // The blocking task also logs, so the warning appears even if the application exits on the refusal and this task is stopped.
+        // The blocking task also logs, so the warning appears even if the application exits on the refusal and this
+        // task is stopped.
         if spawn_blocking(move || warn_if_open_on_host(port)).await? {
             skipped.insert(port);
         }

@@ -1,6 +1,7 @@
 //! The interfaces, addresses and routes of an application's network namespace, configured by netlink.
 //!
-//! All routes that carry packets point to loopback. They are in the local table, which takes precedence and which `ip route` does not list.
+//! All routes that carry packets point to loopback. They are in the local table, which takes precedence and which
+//! `ip route` does not list.
 
 use std::{
     fs,
@@ -106,7 +107,8 @@ async fn add_ipv4(netlink: &Handle, addresses: &HostAddresses) -> Result<(), rtn
     netlink.route().add(outbound_route(addresses.own()).build()).execute().await
 }
 
-/// Creates or updates a veth interface that looks like one of the host. Applications look for their address there. It carries no packets.
+/// Creates or updates a veth interface that looks like one of the host. Applications look for their address there. It
+/// carries no packets.
 async fn set_interface(netlink: &Handle, name: &str, interface: Interface) -> Result<(), rtnetlink::Error> {
     if if_nametoindex(name).is_err() {
         // Its addresses are then on loopback.
@@ -146,7 +148,8 @@ fn peer_name(index: u32) -> String {
     format!("peer-{index}")
 }
 
-/// Puts the host's default route into the main table, where applications look for their gateway and their primary interface.
+/// Puts the host's default route into the main table, where applications look for their gateway and their primary
+/// interface.
 async fn show_default_route(netlink: &Handle, addresses: &HostAddresses) {
     let Some(DefaultRoute { interface, gateway }) = &addresses.default_route else { return };
     let route = RouteMessageBuilder::<Ipv4Addr>::new().output_interface(device_of(interface));
@@ -162,7 +165,8 @@ async fn show_default_route(netlink: &Handle, addresses: &HostAddresses) {
 fn address_routes(addresses: &HostAddresses) -> Vec<RouteMessage> {
     let of_address = |(metric, address): (u32, &InterfaceAddress)| {
         let device = device_of(&address.interface);
-        // For a socket with `SO_BINDTODEVICE`, which cannot take the default route. A local route points to loopback, too.
+        // For a socket with `SO_BINDTODEVICE`, which cannot take the default route. A local route points to loopback,
+        // too.
         let of_device = local_route(device, address.ip);
         // A datagram loops back to the members of a group only on the interface on which they have joined it.
         let multicast = unicast_route(device, address.ip).destination_prefix(MULTICAST.0, MULTICAST.1);
@@ -173,7 +177,8 @@ fn address_routes(addresses: &HostAddresses) -> Vec<RouteMessage> {
     (1..).zip(addresses.ipv4.iter().filter(is_up)).flat_map(of_address).collect()
 }
 
-/// Captured traffic needs none of them, so one that the kernel rejects is no reason to run an application without a network namespace.
+/// Captured traffic needs none of them, so one that the kernel rejects is no reason to run an application without a
+/// network namespace.
 async fn add_routes(netlink: &Handle, addresses: &HostAddresses) {
     // First, since the kernel rejects a gateway that has a local route.
     show_default_route(netlink, addresses).await;
@@ -190,7 +195,8 @@ fn subnet_route(address: &InterfaceAddress) -> Option<RouteMessageBuilder<Ipv4Ad
 
 /// A route for the traffic that the proxy captures.
 fn outbound_route(source: Ipv4Addr) -> RouteMessageBuilder<Ipv4Addr> {
-    // With this sysctl, the application may listen on any address, such as a standby virtual IP, but can respond only from a local one.
+    // With this sysctl, the application may listen on any address, such as a standby virtual IP, but can respond only
+    // from a local one.
     let binds_any = fs::read_to_string("/proc/sys/net/ipv4/ip_nonlocal_bind").is_ok_and(|value| value.trim() == "1");
     if binds_any { local_route(LOOPBACK, source) } else { unicast_route(LOOPBACK, source) }
 }

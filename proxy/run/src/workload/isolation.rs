@@ -3,7 +3,8 @@
 /// How an application's connections reach its proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum CaptureMode {
-    /// By a network namespace, or by proxy variables where this system allows none; with --port, only if --server is on loopback
+    /// By a network namespace, or by proxy variables where this system allows none; with --port, only if --server is on
+    /// loopback
     Auto,
     /// By a network namespace
     Namespace,

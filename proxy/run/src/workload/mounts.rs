@@ -28,8 +28,8 @@ const REMOUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// The modes of mounted files.
 const PUBLIC: u32 = 0o644;
 const PRIVATE: u32 = 0o600;
-/// Files, and directories of files, that their reader rejects unless they belong to root or to its own user. An unprivileged user
-/// namespace cannot map root, whose files appear to belong to `nobody`.
+/// Files, and directories of files, that their reader rejects unless they belong to root or to its own user. An
+/// unprivileged user namespace cannot map root, whose files appear to belong to `nobody`.
 const OWNER_CHECKED: [&str; 3] = [
     // What the default ssh_config includes: OpenSSH's `readconf.c` checks it.
     "/etc/ssh/ssh_config.d",
@@ -38,7 +38,8 @@ const OWNER_CHECKED: [&str; 3] = [
     "/etc/ssl/private/ssl-cert-snakeoil.key",
 ];
 
-/// The files that the application sees differently. When the host replaces one by a rename, the kernel detaches the mount over it.
+/// The files that the application sees differently. When the host replaces one by a rename, the kernel detaches the
+/// mount over it.
 pub(super) struct FileMounts {
     service: String,
     namespace: String,
@@ -54,7 +55,8 @@ pub(super) struct FileMounts {
 }
 
 impl FileMounts {
-    /// Mounts them in the current mount namespace. `namespace` and `domain` give the DNS search domains, and `service` and `address` are the application's own.
+    /// Mounts them in the current mount namespace. `namespace` and `domain` give the DNS search domains, and `service`
+    /// and `address` are the application's own.
     pub(super) fn create(
         service: &str,
         namespace: &str,
@@ -81,7 +83,8 @@ impl FileMounts {
         })
     }
 
-    /// Bind-mounts copies of the [`OWNER_CHECKED`] files, or updates them. They belong to the application's user, who can read the originals too.
+    /// Bind-mounts copies of the [`OWNER_CHECKED`] files, or updates them. They belong to the application's user, who
+    /// can read the originals too.
     pub(super) fn copy_owner_checked_files(&mut self) {
         let copies = self.copies.get_or_insert_default();
         copies.retain(|path, _| path.is_file());
@@ -164,7 +167,8 @@ fn hide(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Redirects the application's DNS queries to the proxy, and returns its servers and its resolv.conf. Only processes in its mount namespace see these files.
+/// Redirects the application's DNS queries to the proxy, and returns its servers and its resolv.conf. Only processes in
+/// its mount namespace see these files.
 fn use_own_dns(namespace: &str, domain: &str) -> io::Result<(Vec<Ipv4Addr>, Option<MountedFile>)> {
     let resolv = Path::new(RESOLV_CONF);
     let host = read_text(resolv).ok();
@@ -210,7 +214,8 @@ fn replace(path: &Path, content: &str, mode: u32) -> io::Result<MountedFile> {
     Ok(MountedFile { host, own: file.into_file(), content: content.to_owned() })
 }
 
-/// The servers of a resolv.conf, or its default. The namespace may lack a route to one with an IPv6 address, which gets an alias.
+/// The servers of a resolv.conf, or its default. The namespace may lack a route to one with an IPv6 address, which gets
+/// an alias.
 fn name_servers(resolv_conf: &str) -> Vec<Ipv4Addr> {
     let named =
         resolv_conf.lines().filter_map(|line| line.trim().strip_prefix("nameserver")?.split_whitespace().next());
@@ -228,8 +233,8 @@ fn resolv_conf(host: &str, servers: &[Ipv4Addr], namespace: &str, domain: &str) 
     let hostname = gethostname().unwrap_or_default();
     let hostname = hostname.to_string_lossy();
     let domains = search_domains(host, &hostname);
-    // Unlike in Kubernetes, `svc.DOMAIN` is missing. It would expand every `SERVICE.NAMESPACE`, which the DNS proxy does only
-    // where that name is unambiguous.
+    // Unlike in Kubernetes, `svc.DOMAIN` is missing. It would expand every `SERVICE.NAMESPACE`, which the DNS proxy
+    // does only where that name is unambiguous.
     let search = format!("search {namespace}.svc.{domain} {domain} {domains}");
     let options = host.lines().filter(|line| line.trim().starts_with("options"));
     let servers = servers.iter().map(|server| format!("nameserver {server}"));
@@ -237,7 +242,8 @@ fn resolv_conf(host: &str, servers: &[Ipv4Addr], namespace: &str, domain: &str) 
     lines.join("\n") + "\n"
 }
 
-/// The search list of a resolv.conf: its last `search` or `domain` line, or else the domain of the hostname. Source: resolv.conf(5).
+/// The search list of a resolv.conf: its last `search` or `domain` line, or else the domain of the hostname. Source:
+/// resolv.conf(5).
 fn search_domains<'a>(resolv_conf: &'a str, hostname: &'a str) -> &'a str {
     let value = |line: &'a str| ["search", "domain"].into_iter().find_map(|key| line.trim().strip_prefix(key));
     let named = resolv_conf.lines().rev().filter_map(value).map(str::trim).find(|domains| !domains.is_empty());

@@ -1,5 +1,5 @@
-//! The namespace holder: the first process of an application's network namespace. It creates and configures the namespace, and
-//! keeps it alive.
+//! The namespace holder: the first process of an application's network namespace. It creates and configures the
+//! namespace, and keeps it alive.
 //!
 //! - A socket belongs to the network namespace in which it was created. The holder creates those that the proxy needs,
 //!   and passes them to it.
@@ -56,8 +56,8 @@ const SOCKETS: usize = 16;
 /// The first message of a holder that has succeeded, without and with IPv6 in its namespace.
 pub(super) const READY: &str = "ready";
 pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
-/// The requests for TCP sockets of each address family, and for one `sock_diag` socket. An unknown request is one for IPv4.
-/// A request carries the socket for its response, since several processes send requests after a hot restart.
+/// The requests for TCP sockets of each address family, and for one `sock_diag` socket. An unknown request is one for
+/// IPv4. A request carries the socket for its response, since several processes send requests after a hot restart.
 pub(super) const IPV4_SOCKETS: &str = "sockets";
 pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
 pub(super) const SOCK_DIAG_SOCKET: &str = "sock_diag socket";
@@ -195,7 +195,8 @@ fn transparent_sockets(domain: Domain) -> io::Result<Vec<OwnedFd>> {
     (0..SOCKETS).map(open).collect()
 }
 
-/// Sets up the namespace. Returns the first message, the file descriptors that follow it, and the application's DNS servers.
+/// Sets up the namespace. Returns the first message, the file descriptors that follow it, and the application's DNS
+/// servers.
 async fn prepare(args: &Args) -> anyhow::Result<(&'static str, NamedFds, Vec<Ipv4Addr>)> {
     // A user namespace rejects the host's range, of which it has only this group.
     let group = rustix::process::getgid().as_raw();

@@ -64,7 +64,8 @@ impl NamespaceSockets {
     /// The port by which the control plane knows the listener of the application's connections. It is Istio's.
     pub const PORT: u16 = 15_001;
 
-    /// `None` if the application has no network namespace. The datagrams for the host's `udp_ports` go to the same ports of the application.
+    /// `None` if the application has no network namespace. The datagrams for the host's `udp_ports` go to the same
+    /// ports of the application.
     ///
     /// # Errors
     /// A UDP port is in use, or needs privileges.

@@ -16,7 +16,8 @@ use rustix::{
     },
 };
 
-/// The ambient capabilities that an application keeps in its user namespace. With others, it could remove its masks or its nftables rules.
+/// The ambient capabilities that an application keeps in its user namespace. With others, it could remove its masks or
+/// its nftables rules.
 const KEPT_CAPABILITIES: CapabilitySet = CapabilitySet::NET_BIND_SERVICE.union(CapabilitySet::NET_RAW);
 /// The sysctls that forbid namespaces, each with the value that does so, and the remedy.
 const RESTRICTIONS: [(&str, &str, &str); 4] = [
@@ -41,7 +42,8 @@ const RESTRICTIONS: [(&str, &str, &str); 4] = [
 const OTHER_RESTRICTION: &str = "allow user namespaces, or run as root; a container or a systemd unit needs CAP_SYS_ADMIN and \
                                  CAP_NET_ADMIN, and no seccomp filter or RestrictNamespaces= that forbids them";
 
-/// Moves this process to a new network namespace and a new mount namespace. An unprivileged user needs a user namespace for that.
+/// Moves this process to a new network namespace and a new mount namespace. An unprivileged user needs a user namespace
+/// for that.
 ///
 /// # Errors
 /// Why the system does not allow it, and what would help.
@@ -80,12 +82,14 @@ fn raise_ambient(ambient: CapabilitySet) -> io::Result<()> {
     Ok(ambient.iter().try_for_each(|capability| configure_capability_in_ambient_set(capability, true))?)
 }
 
-/// Moves this process to the namespaces that the process `holder` has created. That changes its working directory to `/`.
+/// Moves this process to the namespaces that the process `holder` has created. That changes its working directory to
+/// `/`.
 pub(super) fn enter(holder: u32, with_user_namespace: bool) -> io::Result<()> {
     let kinds = with_user_namespace.then_some("user").into_iter().chain(["net", "mnt"]);
     let namespaces =
         kinds.map(|kind| File::open(format!("/proc/{holder}/ns/{kind}"))).collect::<io::Result<Vec<_>>>()?;
-    // Entering a user namespace clears those that systemd's `AmbientCapabilities=` has given, such as the one for port 80.
+    // Entering a user namespace clears those that systemd's `AmbientCapabilities=` has given, such as the one for port
+    // 80.
     let is_ambient = |capability: &CapabilitySet| capability_is_in_ambient_set(*capability).unwrap_or(false);
     let ambient = KEPT_CAPABILITIES.iter().filter(is_ambient).collect();
     namespaces.iter().try_for_each(|namespace| setns(namespace, CloneFlags::empty()))?;

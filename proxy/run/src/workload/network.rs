@@ -63,7 +63,8 @@ pub struct NetworkNamespace {
     netns_id: PathBuf,
     /// Whether it also has a user namespace, which an unprivileged user needs.
     pub(super) has_user_namespace: bool,
-    /// Where the application sees the sockets of the Workload API and for `sd_notify`. The holder removes it, unless it is killed.
+    /// Where the application sees the sockets of the Workload API and for `sd_notify`. The holder removes it, unless it
+    /// is killed.
     pub(super) api_mount_point: TempDir,
 }
 

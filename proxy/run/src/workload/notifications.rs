@@ -1,4 +1,5 @@
-//! Relays an application's `sd_notify` messages. systemd accepts them only from the main process of a unit, which is `meshstore run`.
+//! Relays an application's `sd_notify` messages. systemd accepts them only from the main process of a unit, which is
+//! `meshstore run`.
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf};
 

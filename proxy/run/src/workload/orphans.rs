@@ -1,7 +1,8 @@
 //! The processes that `meshstore run` adopts as a child subreaper (`PR_SET_CHILD_SUBREAPER`).
 //!
-//! The kernel makes each orphan a child of the main thread, and lists the children of each thread apart. So the children that other
-//! threads start, such as the launcher of a hot restart, are never reaped here, and their owners get their exit status.
+//! The kernel makes each orphan a child of the main thread, and lists the children of each thread apart. So the
+//! children that other threads start, such as the launcher of a hot restart, are never reaped here, and their owners
+//! get their exit status.
 
 use std::{
     fs::File,
@@ -38,8 +39,8 @@ impl Orphans {
         self.sigchld.recv().await;
     }
 
-    /// Reaps the orphans that have exited, and returns the application's other ones. Their PIDs stay valid until the next call.
-    /// `started`: the application's first process, until tokio has reaped it.
+    /// Reaps the orphans that have exited, and returns the application's other ones. Their PIDs stay valid until the
+    /// next call. `started`: the application's first process, until tokio has reaped it.
     pub(super) fn reap(&mut self, started: Option<Pid>) -> Vec<Pid> {
         loop {
             let mut orphans = self.read_children().unwrap_or_default();

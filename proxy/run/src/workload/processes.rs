@@ -1,7 +1,7 @@
 //! Which processes are the application, and how they are stopped.
 //!
-//! - The application is the process that was started and, after that has succeeded, the [`Orphans`] that it leaves. A daemon counts
-//!   only if the [`DaemonPolicy`] says so.
+//! - The application is the process that was started and, after that has succeeded, the [`Orphans`] that it leaves. A
+//!   daemon counts only if the [`DaemonPolicy`] says so.
 //! - Signals go to these processes.
 //! - Only the supervisor limits how long they take to stop, since a database may need minutes to save its data.
 
@@ -30,7 +30,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long killed processes may take to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_millis(20);
-/// The orphans are checked once more this long after an exit. No event reports that one has left the session, or has opened a port.
+/// The orphans are checked once more this long after an exit. No event reports that one has left the session, or has
+/// opened a port.
 const SETTLE_DELAY: Duration = Duration::from_secs(3);
 
 /// The ID of a process's network namespace (`net:[INODE]`). `process`: its PID, or `self`.
@@ -75,8 +76,8 @@ fn processes_in(netns: &Path) -> Vec<Pid> {
 pub(super) enum DaemonPolicy {
     Ignore,
     Await,
-    /// Unless the function holds after [`SETTLE_DELAY`]: the application has served in the foreground, and its ports are closed.
-    /// Its daemons are then helpers, such as Erlang's `epmd`.
+    /// Unless the function holds after [`SETTLE_DELAY`]: the application has served in the foreground, and its ports
+    /// are closed. Its daemons are then helpers, such as Erlang's `epmd`.
     AwaitUnless(Box<dyn Fn() -> bool + Send + Sync>),
 }
 
@@ -89,8 +90,8 @@ pub(super) struct ApplicationProcess {
     pub(super) stop_signal: StopSignal,
     /// When the orphans have settled after the last exit.
     settled_at: Option<Instant>,
-    /// The processes that have the stop signal. Many abort their graceful shutdown if they get it again. `None` until the
-    /// application is stopped.
+    /// The processes that have the stop signal. Many abort their graceful shutdown if they get it again. `None` until
+    /// the application is stopped.
     signalled: Option<HashSet<Pid>>,
     /// The signals that all processes of the application have already.
     pub(super) sent_by_systemd: Vec<Signal>,

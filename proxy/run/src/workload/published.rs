@@ -1,8 +1,11 @@
-//! The UDP ports of an application that `--udp-port` opens on its host. Their datagrams are neither encrypted nor authenticated.
+//! The UDP ports of an application that `--udp-port` opens on its host. Their datagrams are neither encrypted nor
+//! authenticated.
 //!
-//! - The application sees each client's own address. A client on the host's loopback has the host's address, as with TCP.
+//! - The application sees each client's own address. A client on the host's loopback has the host's address, as with
+//!   TCP.
 //! - A datagram arrives at its original destination address, so a socket that is bound to another one does not get it.
-//! - A response to a recent client leaves from the original destination address and port, whatever the egress policy says.
+//! - A response to a recent client leaves from the original destination address and port, whatever the egress policy
+//!   says.
 
 use std::{
     io::{self, IoSlice, IoSliceMut},

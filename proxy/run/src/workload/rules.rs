@@ -1,14 +1,15 @@
 //! The nftables rules of an application's network namespace.
 //!
-//! The default route points to loopback, so every packet re-enters at `prerouting`. There TPROXY diverts it to a socket of the proxy,
-//! with its addresses unchanged. Nothing needs connection tracking, whose entries would expire under an idle connection.
+//! The default route points to loopback, so every packet re-enters at `prerouting`. There TPROXY diverts it to a socket
+//! of the proxy, with its addresses unchanged. Nothing needs connection tracking, whose entries would expire under an
+//! idle connection.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::addresses::OWN_V6;
 
-/// The port of the proxy's TCP and UDP sockets, and that of its TCP socket for DNS. IANA has assigned neither, so that the application
-/// can bind every assigned port.
+/// The port of the proxy's TCP and UDP sockets, and that of its TCP socket for DNS. IANA has assigned neither, so that
+/// the application can bind every assigned port.
 pub(super) const PROXY_PORT: u16 = 4;
 pub(super) const DNS_LISTENER_PORT: u16 = 6;
 /// The fwmark of the proxy's connections to the application.
@@ -37,9 +38,9 @@ pub(super) struct Table<'a> {
 impl Table<'_> {
     /// The input of `nft`. It replaces earlier rules atomically.
     ///
-    /// The SYN of a connection goes to the proxy by NFLOG, which re-injects it once it has reached the server. In a burst,
-    /// connections are accepted without that, since the NFLOG buffer would overflow. Of a SYN to a closed port of 127.0.0.1, the proxy
-    /// only gets a copy: see [`host_loopback`](super::host_loopback).
+    /// The SYN of a connection goes to the proxy by NFLOG, which re-injects it once it has reached the server. In a
+    /// burst, connections are accepted without that, since the NFLOG buffer would overflow. Of a SYN to a closed port
+    /// of 127.0.0.1, the proxy only gets a copy: see [`host_loopback`](super::host_loopback).
     pub(super) fn rules(&self) -> String {
         let own = list(self.addresses);
         let own_v6 = list(&[self.ipv6_addresses, &[OWN_V6]].concat());

@@ -1,9 +1,11 @@
-//! The proxy of an application: at first in the process of `meshstore run`, and after a hot restart in a process of its own.
+//! The proxy of an application: at first in the process of `meshstore run`, and after a hot restart in a process of its
+//! own.
 //!
-//! The cancellation tokens of [`Application`] then cross processes. `meshstore run` is never replaced, so later releases have to understand this:
+//! The cancellation tokens of [`Application`] then cross processes. `meshstore run` is never replaced, so later
+//! releases have to understand this:
 //!
-//! - `meshstore run` closes one pipe when the workload has to stop, and one when the application has exited. Unlike a message, that
-//!   reaches every process of the proxy.
+//! - `meshstore run` closes one pipe when the workload has to stop, and one when the application has exited. Unlike a
+//!   message, that reaches every process of the proxy.
 //! - The current process of the proxy sends its events over a socket. When either end is closed, the other side stops.
 
 use std::{convert::Infallible, future::pending, io, os::fd::OwnedFd, sync::Arc};
@@ -149,7 +151,8 @@ async fn send_events(hot_restart: &HotRestart, application: &Application) -> any
     let should_exit = async {
         application.should_exit.cancelled().await;
         if hot_restart.is_taking_over() {
-            // This process has failed, and the old one continues with the application. The proxy returns its error once it stops waiting for that.
+            // This process has failed, and the old one continues with the application. The proxy returns its error once
+            // it stops waiting for that.
             application.exited.cancel();
             return Ok(());
         }

@@ -16,8 +16,8 @@ use tokio::signal::unix::{Signal as Source, SignalKind, signal};
 
 use super::processes::has_signal;
 
-/// The signals that a supervisor or an operator sends. SIGSEGV, SIGBUS, SIGILL, SIGFPE, SIGCHLD, SIGPIPE and job control
-/// concern only this process.
+/// The signals that a supervisor or an operator sends. SIGSEGV, SIGBUS, SIGILL, SIGFPE, SIGCHLD, SIGPIPE and job
+/// control concern only this process.
 const FORWARDED: [Signal; 20] = [
     Signal::TERM,
     Signal::INT,
@@ -91,7 +91,8 @@ fn real_time() -> impl Iterator<Item = Signal> {
 pub(super) struct Signals(Vec<(Signal, Source)>);
 
 impl Signals {
-    /// An ignored SIGHUP, as under `nohup`, stays so until [`Self::handle_remaining`], so that the application inherits that.
+    /// An ignored SIGHUP, as under `nohup`, stays so until [`Self::handle_remaining`], so that the application inherits
+    /// that.
     pub(super) fn install() -> io::Result<Self> {
         let ignores_hangup = has_signal(getpid(), "SigIgn:", Signal::HUP);
         let handled = FORWARDED.into_iter().filter(|signal| *signal != Signal::HUP || !ignores_hangup);
@@ -127,8 +128,8 @@ impl Signals {
 
 /// The stop signals and SIGHUP that reach the namespace holder. It outlives them all.
 ///
-/// With its default `KillMode`, systemd signals each process of a unit. So if the holder gets a signal from systemd, the application has it, too.
-/// The sender matters: `pkill meshstore` also reaches the holder, but not the application.
+/// With its default `KillMode`, systemd signals each process of a unit. So if the holder gets a signal from systemd,
+/// the application has it, too. The sender matters: `pkill meshstore` also reaches the holder, but not the application.
 pub(super) struct HolderSignals {
     signals: SignalFd,
     /// The PID of the service manager, if this process belongs to a unit. Source: `systemd.exec(5)`.

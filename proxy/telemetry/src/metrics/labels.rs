@@ -51,8 +51,8 @@ impl Telemetry {
     }
 }
 
-/// Unlike Istio's sidecars, a caller's proxy reports whether it used mutual TLS. It does not know when no connection was
-/// established.
+/// Unlike Istio's sidecars, a caller's proxy reports whether it used mutual TLS. It does not know when no connection
+/// was established.
 fn security(direction: Direction, peer: &PeerLabels) -> &'static str {
     match direction {
         _ if peer.mutual_tls => "mutual_tls",

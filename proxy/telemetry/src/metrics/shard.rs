@@ -226,7 +226,8 @@ impl Shard {
         InFlightId(self.open.insert(OpenConnection { key, bytes, counted: (0, 0) }))
     }
 
-    /// `is_reset`: by the server, in place of a response. Returns whether the flight recorder should get the connection.
+    /// `is_reset`: by the server, in place of a response. Returns whether the flight recorder should get the
+    /// connection.
     pub fn tcp_closed(&mut self, open: InFlightId, is_reset: bool) -> bool {
         let Some(mut connection) = self.open.try_remove(open.0) else { return false };
         let entry = tcp(&mut self.connections, connection.key);

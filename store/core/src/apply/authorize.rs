@@ -14,7 +14,8 @@ use crate::{
 };
 
 impl Store {
-    /// Rejects a command that its principal may not run, according to the users, roles and grants at this point of the log.
+    /// Rejects a command that its principal may not run, according to the users, roles and grants at this point of the
+    /// log.
     pub(super) fn authorize(&self, principal: &Principal, command: &Command) -> Result<(), Failure> {
         if self.auth.is_unrestricted(principal) {
             return Ok(());

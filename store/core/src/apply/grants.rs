@@ -61,7 +61,8 @@ impl Store {
         Ok(())
     }
 
-    /// Revoking a lease with many keys hides them without visiting them. So the prefixes with such keys have to be counted again.
+    /// Revoking a lease with many keys hides them without visiting them. So the prefixes with such keys have to be
+    /// counted again.
     pub(super) fn recount_prefixes_of(&mut self, lease: LeaseId) -> Result<(), StoreError> {
         for usage in std::mem::take(&mut self.ledger.grants) {
             if !self.first_keys_of(lease, usage.keys.start(), 1)?.iter().any(|key| usage.keys.contains(key)) {
@@ -72,8 +73,8 @@ impl Store {
         Ok(())
     }
 
-    /// Rejects the puts of one command if they grow a prefix beyond its limit. Puts that do not grow it always pass, so an
-    /// application whose prefix is full can still update its keys.
+    /// Rejects the puts of one command if they grow a prefix beyond its limit. Puts that do not grow it always pass, so
+    /// an application whose prefix is full can still update its keys.
     pub(super) fn check_granted_bytes(&self, account: &str, puts: &[&Put]) -> Result<(), Failure> {
         for usage in self.ledger.grants.iter().filter(|usage| usage.grant.writers.contains(account)) {
             let mut bytes = usage.bytes;

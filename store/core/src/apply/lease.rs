@@ -2,8 +2,8 @@
 //!
 //! Owns: which leases exist, and the deletion of a lease's keys with the lease.
 //!
-//! - A revocation deletes the lease's keys in key order at one revision. A lease without keys does not increment the revision. If
-//!   there are many keys, later commands delete the rows: see [`super::lease_cleanup`].
+//! - A revocation deletes the lease's keys in key order at one revision. A lease without keys does not increment the
+//!   revision. If there are many keys, later commands delete the rows: see [`super::lease_cleanup`].
 //! - No command reads or deletes many more than [`KEYS_PER_CLEANUP`] keys of leases.
 //! - Deadlines are not stored here: the leader's [`Lessor`](crate::Lessor) has them. Checkpoints store remaining TTLs
 //!   for the next leader.

@@ -2,8 +2,8 @@
 //!
 //! Owns: the command that revokes such a lease, and the commands that delete its keys afterwards.
 //!
-//! - All tombstones are written at the revision that revoked the lease. The final rows are the same as if one command had
-//!   written them.
+//! - All tombstones are written at the revision that revoked the lease. The final rows are the same as if one command
+//!   had written them.
 //! - A lease id can only be granted again after all keys of the old lease are deleted.
 
 use std::ops::ControlFlow;

@@ -1,8 +1,8 @@
 //! Opens a store, and replaces its state by a later one.
 //!
 //! - A state is replaced atomically: a read uses either the old or the new one.
-//! - Watches continue. They read the revisions between both states from the new state's history, or are canceled if those
-//!   are compacted.
+//! - Watches continue. They read the revisions between both states from the new state's history, or are canceled if
+//!   those are compacted.
 
 use std::{
     ops::ControlFlow,
@@ -60,7 +60,8 @@ impl Store {
     }
 
     /// Replaces the state by that of another engine, which must have applied more of the same log. Existing views,
-    /// watches and physical compactors use the new state from now on. Reads that are in progress finish on the old state.
+    /// watches and physical compactors use the new state from now on. Reads that are in progress finish on the old
+    /// state.
     ///
     /// # Errors
     /// [`StoreError`] if the engine fails, or has invalid data or an earlier state. Readers then keep the old state,

@@ -10,7 +10,8 @@ pub enum Principal {
     /// An unauthenticated client.
     #[default]
     Anonymous,
-    /// The member itself, or its control plane, which authenticates its own clients. It is exempt from the alarm NOSPACE.
+    /// The member itself, or its control plane, which authenticates its own clients. It is exempt from the alarm
+    /// NOSPACE.
     Trusted,
     /// An administrator of the mesh. It has the permissions of the role `root`, and needs no user in the store.
     Administrator,

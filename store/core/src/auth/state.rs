@@ -138,8 +138,8 @@ impl Auth {
     /// The principal's permissions for keys. While authentication is disabled, only service accounts are restricted.
     ///
     /// # Errors
-    /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::OldRevision`] if users or roles
-    /// changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
+    /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::OldRevision`] if users or
+    /// roles changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
     pub fn access(&self, principal: &Principal) -> Result<Access<'_>, AuthRejection> {
         if let Some(account) = principal.service_account() {
             return self.application(account).map(Application::access);
@@ -151,12 +151,12 @@ impl Auth {
         Ok(self.user_entries.get(name).ok_or(AuthRejection::PermissionDenied)?.access())
     }
 
-    /// Like [`Auth::access`], for a principal who was authenticated when a long-lived stream began. Later changes of other users
-    /// and roles do not matter.
+    /// Like [`Auth::access`], for a principal who was authenticated when a long-lived stream began. Later changes of
+    /// other users and roles do not matter.
     ///
     /// # Errors
-    /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::OldRevision`] if the password
-    /// changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
+    /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::OldRevision`] if the
+    /// password changed since, [`AuthRejection::PermissionDenied`] if the user does not exist.
     pub fn access_now(&self, principal: &Principal) -> Result<Access<'_>, AuthRejection> {
         if let Some(account) = principal.service_account() {
             return self.application(account).map(Application::access);
@@ -165,11 +165,12 @@ impl Auth {
         self.authenticated_user(named, AuthRejection::PermissionDenied).map(UserEntry::access)
     }
 
-    /// Requires an existing user, or a service account with a grant. Allows every other principal if authentication is disabled.
+    /// Requires an existing user, or a service account with a grant. Allows every other principal if authentication is
+    /// disabled.
     ///
     /// # Errors
-    /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::PermissionDenied`] if the user does
-    /// not exist, [`AuthRejection::OldRevision`] if the password changed since.
+    /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::PermissionDenied`] if the
+    /// user does not exist, [`AuthRejection::OldRevision`] if the password changed since.
     pub fn require_user(&self, principal: &Principal) -> Result<(), AuthRejection> {
         if let Some(account) = principal.service_account() {
             return self.application(account).map(drop);
@@ -178,7 +179,8 @@ impl Auth {
         self.authenticated_user(named, AuthRejection::PermissionDenied).map(drop)
     }
 
-    /// Requires the role `root`, which no service account has. Allows every other principal if authentication is disabled.
+    /// Requires the role `root`, which no service account has. Allows every other principal if authentication is
+    /// disabled.
     ///
     /// An administrator's token stays valid after changes of users and roles, as in etcd, but not after a change of the
     /// administrator's password.

@@ -11,7 +11,8 @@ fn account(name: &str) -> Principal {
     Principal::ServiceAccount(format!("ns/{name}").into())
 }
 
-/// Lets the service account `prefix` write that prefix, and `reader` read it. Two keys of up to 22 bytes fit, and two leases.
+/// Lets the service account `prefix` write that prefix, and `reader` read it. Two keys of up to 22 bytes fit, and two
+/// leases.
 fn store_grant(prefix: &str) -> Command {
     let grant = Grant {
         prefix: prefix.to_owned(),

@@ -99,7 +99,8 @@ impl Event {
         &self.change
     }
 
-    /// The previous key-value. `None` if the key was created, if the version is compacted, or if no watcher requested it.
+    /// The previous key-value. `None` if the key was created, if the version is compacted, or if no watcher requested
+    /// it.
     pub fn previous(&self) -> Option<&KeyValue> {
         self.previous.get()?.as_ref()
     }

@@ -30,8 +30,8 @@ pub(super) struct Chunk {
     pub(super) through: Revision,
 }
 
-/// Reads revisions from `from` up to `to`, or fewer. A physical compaction may delete rows meanwhile, so the caller must check the
-/// compaction afterwards.
+/// Reads revisions from `from` up to `to`, or fewer. A physical compaction may delete rows meanwhile, so the caller
+/// must check the compaction afterwards.
 pub(super) fn read(
     shared: &StoreState,
     from: Revision,
@@ -71,8 +71,8 @@ pub(super) fn read(
     Ok(chunk)
 }
 
-/// The delete events of a revoked lease with many keys, whether they are on the engine yet or not. `None` if some may be
-/// compacted.
+/// The delete events of a revoked lease with many keys, whether they are on the engine yet or not. `None` if some may
+/// be compacted.
 pub(super) fn lease_delete_events(
     shared: &StoreState,
     revision: Revision,

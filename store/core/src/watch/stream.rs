@@ -5,7 +5,8 @@
 //! - A stream has a single owner and shares only its queue. So a slow client delays only itself.
 //! - A watcher's `next` is the first revision that it has not processed. Earlier revisions are never delivered, and all
 //!   others always are: from the queue if the watcher is synced, otherwise from history.
-//! - A watcher is unsynced while `next` is at most `unsynced_through`. It then ignores the queue, and `unsynced_through` advances instead.
+//! - A watcher is unsynced while `next` is at most `unsynced_through`. It then ignores the queue, and
+//!   `unsynced_through` advances instead.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -118,7 +119,8 @@ impl WatchStream {
 
     /// Makes the stream hold one of these permits from reading a chunk of history until that chunk is delivered.
     ///
-    /// Streams share new events, but each reads its own copy of old ones. So the permits bound the memory of many streams that catch up.
+    /// Streams share new events, but each reads its own copy of old ones. So the permits bound the memory of many
+    /// streams that catch up.
     pub fn share_history_reads(&mut self, permits: Arc<Semaphore>) {
         self.history_reads = Some(permits);
     }

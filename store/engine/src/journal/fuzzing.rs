@@ -44,9 +44,9 @@ fn open(dir: &Path) -> Result<Journal, EngineError> {
     Journal::with_segments(dir, &[LOG, META], SEGMENT_BYTES)
 }
 
-/// Opens a valid journal after applying the mutations in `bytes`. The first byte says whether to correct the checksums, each
-/// three further bytes are one mutation. The journal must either be rejected as corrupt, or be readable and writable, and
-/// have the same rows when it is opened again.
+/// Opens a valid journal after applying the mutations in `bytes`. The first byte says whether to correct the checksums,
+/// each three further bytes are one mutation. The journal must either be rejected as corrupt, or be readable and
+/// writable, and have the same rows when it is opened again.
 ///
 /// # Panics
 /// If it does neither.

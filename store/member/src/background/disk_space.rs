@@ -1,4 +1,5 @@
-//! Watches the space of the store: updates the alarm, compacts the mesh's history early, and reclaims the space of compacted history.
+//! Watches the space of the store: updates the alarm, compacts the mesh's history early, and reclaims the space of
+//! compacted history.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -13,11 +14,11 @@ use crate::core::Core;
 
 /// Interval between two measurements.
 const TICK: Duration = Duration::from_secs(1);
-/// After many writes, the control plane deletes the oldest part of its change history. That frees space only with a compaction.
-/// So if the store is still nearly full this long after an early compaction, one more follows.
+/// After many writes, the control plane deletes the oldest part of its change history. That frees space only with a
+/// compaction. So if the store is still nearly full this long after an early compaction, one more follows.
 const FOLLOW_UP_DELAY: Duration = Duration::from_secs(10);
-/// Each use of a lock leaves a tombstone, which all later transactions on that lock visit. An application cannot compact its
-/// tombstones. So a member does that after its applications' commands have visited this many rows.
+/// Each use of a lock leaves a tombstone, which all later transactions on that lock visit. An application cannot
+/// compact its tombstones. So a member does that after its applications' commands have visited this many rows.
 const SCANNED_ROWS_MAX: u64 = 500_000_000;
 
 /// Runs until it is dropped.
@@ -38,7 +39,8 @@ pub(crate) async fn run(core: Arc<Core>) {
         if let Err(error) = core.update_space_alarm().await {
             warn!(error = error.message(), "cannot raise or clear the alarm NOSPACE, will try again");
         }
-        // Only the writes of the mesh and of its applications count. Any other client that fills the store with its history gets NOSPACE, as from etcd.
+        // Only the writes of the mesh and of its applications count. Any other client that fills the store with its
+        // history gets NOSPACE, as from etcd.
         let mesh_bytes = core.mesh_bytes.load(Ordering::Relaxed);
         let has_written_much = mesh_bytes - mesh_bytes_at_compaction >= space.mesh_history_bytes_max();
         let is_follow_up = follow_up_at.take_if(|at| *at <= core.clock.now()).is_some() && space.is_nearly_full();

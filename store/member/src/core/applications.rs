@@ -33,9 +33,11 @@ use crate::{
 
 /// The writes of this much time may come at once.
 const BURST: Duration = Duration::from_secs(1);
-/// A command counts as one more write for this many bytes that it writes. So the rate also bounds the growth of the history.
+/// A command counts as one more write for this many bytes that it writes. So the rate also bounds the growth of the
+/// history.
 const WRITTEN_BYTES_PER_WRITE: u64 = 16 << 10;
-/// A command counts as one more write for this many bytes or rows that it reads. So the rate also bounds the work of the apply thread.
+/// A command counts as one more write for this many bytes or rows that it reads. So the rate also bounds the work of
+/// the apply thread.
 const READ_BYTES_PER_WRITE: u64 = 256 << 10;
 const ROWS_PER_WRITE: u64 = 4096;
 /// The rows that one transaction may visit.
@@ -46,18 +48,21 @@ const READS_MAX: usize = 16;
 const SCANS_MAX: usize = 2;
 /// The bytes that may wait for the clients of one service account. Beyond them, each response with a large frame fails.
 const UNREAD_BYTES_MAX: usize = 64 << 20;
-/// From this many unread bytes on, watches wait with their large events. So clients that do read stay below [`UNREAD_BYTES_MAX`].
+/// From this many unread bytes on, watches wait with their large events. So clients that do read stay below
+/// [`UNREAD_BYTES_MAX`].
 const UNREAD_EVENT_BYTES_MAX: usize = UNREAD_BYTES_MAX / 4;
-/// The buffers of one service account's open streams. tonic never shrinks a stream's buffer, so each is as large as the stream's largest
-/// frame. Beyond this total, a stream ends after such a frame, and its client resumes on a new stream.
+/// The buffers of one service account's open streams. tonic never shrinks a stream's buffer, so each is as large as the
+/// stream's largest frame. Beyond this total, a stream ends after such a frame, and its client resumes on a new stream.
 const STREAM_BUFFER_BYTES_MAX: usize = 256 << 20;
-/// The longest message that an application sends on a stream. tonic does not shrink the buffer of a stream's requests either.
+/// The longest message that an application sends on a stream. tonic does not shrink the buffer of a stream's requests
+/// either.
 pub(crate) const STREAM_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The watch streams of one service account that hold a chunk of history at the same time.
 const HISTORY_READS_MAX: usize = 4;
 /// How long a response may wait for an application to receive it.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// A smaller frame always passes, so that a lease is still renewed while another client of the service account does not read.
+/// A smaller frame always passes, so that a lease is still renewed while another client of the service account does not
+/// read.
 const LARGE_FRAME_BYTES: usize = 16 << 10;
 
 /// The usage of each service account that has called this member while it had a grant.
@@ -66,7 +71,8 @@ pub(crate) struct Applications(Mutex<BTreeMap<Arc<str>, Arc<Usage>>>);
 
 #[derive(Debug)]
 struct Usage {
-    /// The theoretical arrival time of the next write on the member's clock, as in the generic cell rate algorithm (GCRA).
+    /// The theoretical arrival time of the next write on the member's clock, as in the generic cell rate algorithm
+    /// (GCRA).
     next_write_at: Mutex<Duration>,
     watches: Gauge,
     streams: Gauge,
@@ -183,7 +189,8 @@ impl Core {
 impl ApplicationLimiter {
     /// Counts a call of the gRPC method `path`, or waits until it may read.
     ///
-    /// A call with a large request must not wait here: its unread body would fill the flow-control window of its connection.
+    /// A call with a large request must not wait here: its unread body would fill the flow-control window of its
+    /// connection.
     pub(crate) async fn admit_call(&self, path: &str) -> Result<CallPermit, Status> {
         let mut permit = CallPermit::default();
         match path.rsplit('/').next().unwrap_or_default() {
@@ -220,7 +227,8 @@ impl ApplicationLimiter {
         self.deliver_in_time(reserving).await.map(Some)
     }
 
-    /// Runs work that waits for the application to read. Fails after [`DELIVERY_TIMEOUT`], which frees what the work holds.
+    /// Runs work that waits for the application to read. Fails after [`DELIVERY_TIMEOUT`], which frees what the work
+    /// holds.
     pub(crate) async fn deliver_in_time<T>(&self, delivery: impl Future<Output = T>) -> Result<T, Status> {
         timeout(DELIVERY_TIMEOUT, delivery)
             .await
@@ -250,7 +258,8 @@ impl ApplicationLimiter {
         Ok(())
     }
 
-    /// A command that costs more than the burst passes, too. The following commands then fail until the average is within the rate again.
+    /// A command that costs more than the burst passes, too. The following commands then fail until the average is
+    /// within the rate again.
     fn charge(&self, writes: u64, burst: Duration, now: Duration) -> Result<(), Status> {
         let rate = self.limits.writes_per_second;
         // A service account that may only read has no rate.
@@ -298,7 +307,8 @@ impl ApplicationLimiter {
         Body::new(StreamBody::new(frames))
     }
 
-    /// Like [`Self::meter`], for the JSON that the gateway makes of a response. JSON has no trailers, so the stream is reset instead.
+    /// Like [`Self::meter`], for the JSON that the gateway makes of a response. JSON has no trailers, so the stream is
+    /// reset instead.
     pub(crate) fn meter_json(self, body: Body) -> Body {
         if body.size_hint().exact().is_some_and(|bytes| bytes < LARGE_FRAME_BYTES as u64) {
             return body;

@@ -18,7 +18,8 @@ use crate::{
 impl Core {
     /// Authenticates the caller of a stream again, because a stream may outlive its user's password and permissions.
     ///
-    /// A stream stays authenticated after its token has expired, since a client cannot send another token on it (etcd-io/etcd#12385).
+    /// A stream stays authenticated after its token has expired, since a client cannot send another token on it
+    /// (etcd-io/etcd#12385).
     pub(crate) async fn reauthenticate(&self, caller: &Caller) -> Result<Principal, Status> {
         let Caller::Client { principal, credential: Some(credential), .. } = caller else {
             return Ok(caller.principal());
@@ -34,8 +35,8 @@ impl Core {
         })
     }
 
-    /// Checks whether the caller of a stream may still read its keys. The expiry of a token does not close a stream, but a
-    /// change of its user's password does.
+    /// Checks whether the caller of a stream may still read its keys. The expiry of a token does not close a stream,
+    /// but a change of its user's password does.
     pub(crate) fn check_still_readable(&self, caller: &Caller, keys: &KeyRange) -> Result<(), Status> {
         let auth = self.view.auth();
         let principal = match caller {

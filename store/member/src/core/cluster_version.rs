@@ -60,8 +60,8 @@ impl Core {
         self.raft.members().into_iter().map(with_release).collect()
     }
 
-    /// Proposes a command, and returns its response once it is applied. Rejects a command that some member cannot decode
-    /// yet. `deadline`: that of the call that it belongs to.
+    /// Proposes a command, and returns its response once it is applied. Rejects a command that some member cannot
+    /// decode yet. `deadline`: that of the call that it belongs to.
     pub(crate) async fn replicate(
         &self,
         proposal: Proposal,

@@ -19,7 +19,8 @@ use crate::{
 };
 
 impl Core {
-    /// Rejects a client's command that writes under `/mesh/`, attaches a key to the lease of such a key, or raises an alarm.
+    /// Rejects a client's command that writes under `/mesh/`, attaches a key to the lease of such a key, or raises an
+    /// alarm.
     pub(crate) fn check_mesh_keys(&self, command: &Command, caller: &Caller) -> Result<(), Status> {
         if !self.protects_mesh_from(caller) {
             return Ok(());

@@ -22,14 +22,15 @@ use crate::{
     wire::status::{database_failed, rejected},
 };
 
-/// The file of the data directory that exists if this member's last alarm clears itself. So it also does after a restart, which
-/// a larger disk or quota needs.
+/// The file of the data directory that exists if this member's last alarm clears itself. So it also does after a
+/// restart, which a larger disk or quota needs.
 const SELF_CLEARING_FILE: &str = "nospace-clears-itself";
 /// How long another member may take to report its disk space.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Core {
-    /// Rejects a client's command for which there is no space, and raises the alarm. When a command is applied, the alarm alone decides.
+    /// Rejects a client's command for which there is no space, and raises the alarm. When a command is applied, the
+    /// alarm alone decides.
     pub(super) async fn check_space(&self, command: &Command) -> Result<(), Status> {
         let shortage = || self.space.shortage(command).map_err(|error| database_failed(&error));
         if shortage()?.is_none() {
@@ -63,7 +64,8 @@ impl Core {
 
     /// Lets the cluster go on without this member's disk, if a quorum of the others has space. Returns whether it has.
     ///
-    /// The member gives up its leadership. It keeps replicating into its reserve, so that it can still vote if another member fails.
+    /// The member gives up its leadership. It keeps replicating into its reserve, so that it can still vote if another
+    /// member fails.
     async fn try_stepping_aside(&self) -> bool {
         let voters: Vec<_> = self.raft.members().into_iter().filter(|member| member.role == Role::Voter).collect();
         let others = voters.iter().filter(|member| member.id != self.member);

@@ -14,8 +14,8 @@ use crate::{
     },
 };
 
-/// Maximum number of keys of a range that is read on a worker thread. It reads only what is in memory, which takes less time than
-/// sending the response.
+/// Maximum number of keys of a range that is read on a worker thread. It reads only what is in memory, which takes less
+/// time than sending the response.
 const KEYS_FROM_MEMORY_MAX: usize = 2_000;
 
 impl Core {
@@ -35,7 +35,8 @@ impl Core {
         read(&self.view).map_err(|failure| self.failed(&failure))
     }
 
-    /// Runs a read that visits many keys on the blocking pool, within the share of `principal` if that is an application.
+    /// Runs a read that visits many keys on the blocking pool, within the share of `principal` if that is an
+    /// application.
     pub(crate) async fn scan_as<T, F>(&self, principal: &Principal, read: F) -> Result<T, Status>
     where
         T: Send + 'static,
@@ -62,7 +63,8 @@ impl Core {
         failed(failure)
     }
 
-    /// Reads a range as `principal`. Returns `None` if the response would need more than `bytes_max` bytes of new memory.
+    /// Reads a range as `principal`. Returns `None` if the response would need more than `bytes_max` bytes of new
+    /// memory.
     ///
     /// Reads inline if all of it is in memory, else on the blocking pool.
     pub(crate) async fn read_range(

@@ -2,7 +2,8 @@
 //!
 //! - The task exits when its client disconnects, and when the member stops.
 //! - The queue always has capacity for the final status, so a slow client gets it, too. etcd's client switches to
-//!   another member when it receives "server stopped", but treats EOF without a status as the cancellation of its watch.
+//!   another member when it receives "server stopped", but treats EOF without a status as the cancellation of its
+//!   watch.
 
 use std::future::Future;
 

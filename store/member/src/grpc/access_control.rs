@@ -1,7 +1,8 @@
 //! Authenticates and authorizes every gRPC call.
 //!
 //! - Every service for clients is behind this check, because only [`AccessControl`] makes the list of services.
-//! - An identity of the mesh is a principal by itself: an administrator is root, and a workload has what its grants give it.
+//! - An identity of the mesh is a principal by itself: an administrator is root, and a workload has what its grants
+//!   give it.
 //! - For other clients, the check costs one read of a flag while authentication is disabled.
 
 use std::{
@@ -145,7 +146,8 @@ where
         })
     }
 
-    /// Passes on the request of a viewer, an editor or an application, if its rule and the application's limits allow that.
+    /// Passes on the request of a viewer, an editor or an application, if its rule and the application's limits allow
+    /// that.
     fn call_as_service_account(&mut self, account: Arc<str>, id: SpiffeId, request: Request<Body>) -> ResponseFuture {
         let mut service = self.take_ready_service();
         let core = Arc::clone(&self.core);
@@ -168,7 +170,8 @@ where
             }
             let permit = application.admit_call(request.uri().path()).await?;
             let Ok(response) = service.call(request).await;
-            // An application cannot choose a member. So its streams always end without a leader, and its proxy then picks another one.
+            // An application cannot choose a member. So its streams always end without a leader, and its proxy then
+            // picks another one.
             Ok(response.map(|body| application.meter(Body::new(LeaderRequired::new(body, core)), permit)))
         })
     }

@@ -7,8 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Names, up to their first dot, that a new file system has, or that a member or a restore writes before its identity file. The empty
-/// name stands for hidden files.
+/// Names, up to their first dot, that a new file system has, or that a member or a restore writes before its identity
+/// file. The empty name stands for hidden files.
 const OWN_NAMES: [&str; 8] = ["", "lost+found", "addresses", "ca", "fixtures", "joining", "members", "state"];
 /// The extensions of certificates, settings and process files, which operators put beside the data.
 const OPERATOR_EXTENSIONS: [&str; 16] = [

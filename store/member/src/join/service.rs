@@ -1,8 +1,8 @@
 //! The service with which members join, and with which users list them and back up the cluster.
 //!
 //! - Only an administrator can create join tokens. Only the holder of one can join.
-//! - In Kubernetes, a server's pod joins with its service account token instead. It replaces the member of its name, whose
-//!   volume it has lost. So each repetition of its request gets another member ID.
+//! - In Kubernetes, a server's pod joins with its service account token instead. It replaces the member of its name,
+//!   whose volume it has lost. So each repetition of its request gets another member ID.
 //! - The cluster adds the member before it responds. Joining is idempotent: the same request gets the same
 //!   response again.
 

@@ -1,11 +1,11 @@
 //! Expires leases while this member is the leader.
 //!
-//! - The remaining TTL of long leases is regularly checkpointed in the log, so that a new leader does not reset them to their
-//!   full TTL.
+//! - The remaining TTL of long leases is regularly checkpointed in the log, so that a new leader does not reset them to
+//!   their full TTL.
 //! - A leader expires leases only right after a quorum has confirmed its leadership. A leader that was paused may have
 //!   been replaced, and does not know which leases the new one has renewed.
-//! - No client can renew a lease while the leader is paused or has no quorum. So a leader that returns from such a stall renews
-//!   the leases before it expires any.
+//! - No client can renew a lease while the leader is paused or has no quorum. So a leader that returns from such a
+//!   stall renews the leases before it expires any.
 
 use std::{sync::Arc, time::Duration};
 

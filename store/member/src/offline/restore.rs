@@ -1,7 +1,7 @@
 //! Restores a snapshot, or a checkpoint of a mesh, to a new data directory.
 //!
-//! - Everything is created in a staging directory next to the data directory, and renamed once a member has started from it. An
-//!   interrupted restore leaves that directory, and the next one removes it.
+//! - Everything is created in a staging directory next to the data directory, and renamed once a member has started
+//!   from it. An interrupted restore leaves that directory, and the next one removes it.
 //! - The restored member is a new one, with its own log, in a cluster of its own.
 //! - Join tokens that are unused in the snapshot may have been used since. So they are revoked.
 
@@ -171,7 +171,8 @@ fn load(
     Ok(loaded)
 }
 
-/// The restored cluster gets a new version. But this release must be able to read a file that was `saved` at that version.
+/// The restored cluster gets a new version. But this release must be able to read a file that was `saved` at that
+/// version.
 pub(super) fn check_release(saved: Option<Release>) -> Result<(), SnapshotError> {
     match saved {
         Some(of) if !(Release::FIRST..=Release::CURRENT).contains(&of) => Err(SnapshotError::UnsupportedRelease(of)),

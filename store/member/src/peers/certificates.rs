@@ -2,8 +2,8 @@
 //!
 //! - The cluster's own CA issues certificates that name one member of one cluster.
 //! - With an operator's certificates, any certificate of the configured CA is accepted as a member's. A server's
-//!   certificate must have a SAN for the address at which it is reached. The listener reloads changed files; a client reads them
-//!   for each connection.
+//!   certificate must have a SAN for the address at which it is reached. The listener reloads changed files; a client
+//!   reads them for each connection.
 
 use std::{sync::Arc, time::Duration};
 

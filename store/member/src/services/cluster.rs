@@ -31,8 +31,8 @@ use crate::{
 
 /// The host and port by which an application has called the store through its proxy, as an extension of the request.
 ///
-/// `MemberList` returns it as the client URL of each member. Clients that discover members, such as Patroni, would otherwise dial the
-/// client ports, for which they have no certificate.
+/// `MemberList` returns it as the client URL of each member. Clients that discover members, such as Patroni, would
+/// otherwise dial the client ports, for which they have no certificate.
 #[derive(Clone, Debug)]
 pub struct ServiceAuthority(pub Authority);
 

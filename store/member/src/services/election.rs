@@ -186,7 +186,8 @@ struct Observer {
 }
 
 impl Observer {
-    /// Sends each leader and what it proclaims, until a read fails. As in etcd, the stream then closes without a status.
+    /// Sends each leader and what it proclaims, until a read fails. As in etcd, the stream then closes without a
+    /// status.
     async fn run(&self) {
         while let Ok(leader) = self.leader().await {
             if self.follow(leader).await.is_err() {

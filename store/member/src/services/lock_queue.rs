@@ -150,7 +150,8 @@ pub(crate) struct Changes<'a> {
 }
 
 impl Changes<'_> {
-    /// The next change. `None` if it was compacted first: read the keys again. Fails as soon as the client may no longer read them.
+    /// The next change. `None` if it was compacted first: read the keys again. Fails as soon as the client may no
+    /// longer read them.
     pub(crate) async fn next(&mut self) -> Result<Option<Change>, Status> {
         let core = self.session.core();
         loop {

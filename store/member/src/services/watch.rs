@@ -265,7 +265,8 @@ impl ServerWatchStream {
         self.send(WatchResponse { header, watch_id: id, canceled: true, ..Default::default() }).await
     }
 
-    /// Sends a response, together with others that are ready. An application's responses are counted, and sent, one by one.
+    /// Sends a response, together with others that are ready. An application's responses are counted, and sent, one by
+    /// one.
     async fn deliver(&mut self, first: store::WatchResponse) -> Result<(), Status> {
         let unread = match (&self.application, &first) {
             (Some(application), store::WatchResponse::Events(events)) => {

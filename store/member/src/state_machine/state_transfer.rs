@@ -1,5 +1,5 @@
-//! Raft's `InstallSnapshot`: sends the state to a member that is too far behind the log, and receives it there. The snapshot is a
-//! RocksDB checkpoint, unlike the snapshot files of `meshstore snapshot`.
+//! Raft's `InstallSnapshot`: sends the state to a member that is too far behind the log, and receives it there. The
+//! snapshot is a RocksDB checkpoint, unlike the snapshot files of `meshstore snapshot`.
 //!
 //! - Store, CA log and raft's applied state are in one database, so the checkpoint is consistent.
 

@@ -2,7 +2,8 @@
 //!
 //! - Writes are checked against a cheap estimate. Only when the estimate reaches the limit is the space measured.
 //! - There are two limits: the quota, which counts live data, and the disk, which other processes fill, too. Beyond a
-//!   limit no client's keys may grow, but deletes and reads continue. So does the control plane, which bounds its own writes.
+//!   limit no client's keys may grow, but deletes and reads continue. So does the control plane, which bounds its own
+//!   writes.
 //! - Space is reclaimed automatically: a manual RocksDB compaction drops deleted history when that is worth it,
 //!   and immediately when space runs out. Reads and writes continue meanwhile.
 
@@ -26,13 +27,15 @@ use crate::{command_cost::cost, storage::free_space::free_bytes};
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// How long a request waits for space to be reclaimed. The compaction continues after that.
 const RECLAIM_WAIT: Duration = Duration::from_secs(1);
-/// Write amplification: bytes are written to the Raft log, to RocksDB's WAL and to SST files, which compaction rewrites.
+/// Write amplification: bytes are written to the Raft log, to RocksDB's WAL and to SST files, which compaction
+/// rewrites.
 const WRITE_AMPLIFICATION: u64 = 4;
 /// Fewer deleted rows than this are not worth a compaction of the database.
 const COMPACTED_ROWS_MIN: u64 = 20_000;
 /// The least that the mesh writes between two early compactions, unless the quota is small.
 const MESH_HISTORY_BYTES_MIN: u64 = 8 << 20;
-/// The free disk space, beyond the reserve, at which an alarm clears itself. The largest request of a client fits into it.
+/// The free disk space, beyond the reserve, at which an alarm clears itself. The largest request of a client fits into
+/// it.
 const AMPLE_DISK_BYTES: u64 = 8 << 20;
 
 /// The limit that a command would exceed.
@@ -129,8 +132,8 @@ impl SpaceQuota {
         self.quota_bytes.is_some_and(|quota| self.measured_bytes.load(Ordering::Relaxed) >= quota / 10 * 9)
     }
 
-    /// How much history the mesh may add before it is compacted early: as much as there is space left. So the mesh's history
-    /// alone fills about half of the store.
+    /// How much history the mesh may add before it is compacted early: as much as there is space left. So the mesh's
+    /// history alone fills about half of the store.
     pub(crate) fn mesh_history_bytes_max(&self) -> u64 {
         let quota = self.quota_bytes.unwrap_or(u64::MAX);
         let of_quota = quota.saturating_sub(self.measured_bytes.load(Ordering::Relaxed));

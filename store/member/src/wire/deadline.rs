@@ -1,9 +1,10 @@
 //! Deadlines of gRPC calls, from the header `grpc-timeout`.
 //!
-//! - [`GrpcService`](crate::GrpcService) reads the header once for every call, and cancels the call at its deadline. That
-//!   includes streams.
-//! - A call that exceeds its deadline is cancelled, as if its client had disconnected. A command that is not in the log by then is never
-//!   written. One that is in the log may be applied, so `DeadlineExceeded` means that the write may have happened.
+//! - [`GrpcService`](crate::GrpcService) reads the header once for every call, and cancels the call at its deadline.
+//!   That includes streams.
+//! - A call that exceeds its deadline is cancelled, as if its client had disconnected. A command that is not in the log
+//!   by then is never written. One that is in the log may be applied, so `DeadlineExceeded` means that the write may
+//!   have happened.
 //! - A call with a deadline has one timer, started when the call first waits. Other waits in the server need no timer
 //!   of their own if they would time out later.
 //!

@@ -82,7 +82,8 @@ fn equal_requests_have_one_key_at_all_replicas() {
     }
 }
 
-/// For how many seconds the response is fresh, and for how many it may be served stale. `None` if the service has failed.
+/// For how many seconds the response is fresh, and for how many it may be served stale. `None` if the service has
+/// failed.
 fn lifetimes(authorizer: &Authorizer, response: &AuthzResponse, authorization: &str) -> Option<(u64, u64)> {
     let sent = Instant::now();
     let (entry, _) = with_request(|request| {

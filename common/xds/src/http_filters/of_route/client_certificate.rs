@@ -1,6 +1,8 @@
-//! Requires a client certificate for a route, and describes it to the endpoint. Source: ingress-nginx's `auth-tls-` annotations.
+//! Requires a client certificate for a route, and describes it to the endpoint. Source: ingress-nginx's `auth-tls-`
+//! annotations.
 //!
-//! The handshake has verified the certificate with the CAs of the connection's SNI. So a request for any other host is misdirected.
+//! The handshake has verified the certificate with the CAs of the connection's SNI. So a request for any other host is
+//! misdirected.
 
 use std::sync::Arc;
 
@@ -84,7 +86,8 @@ impl CertificateCheck {
     }
 }
 
-/// Many clients also send the root. As for a path length constraint, a self-issued certificate does not count (RFC 5280, section 6.1).
+/// Many clients also send the root. As for a path length constraint, a self-issued certificate does not count (RFC
+/// 5280, section 6.1).
 fn intermediates(certificate: &ClientCertificate) -> usize {
     let (_, sent) = certificate.chain();
     sent.chunks(1).filter_map(ClientCertificate::new).filter(|one| one.subject() != one.issuer()).count()

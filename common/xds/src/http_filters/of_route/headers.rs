@@ -1,4 +1,5 @@
-//! The filters that change headers as ingress-nginx does: the forwarded headers of a request, and the `Location` of a response.
+//! The filters that change headers as ingress-nginx does: the forwarded headers of a request, and the `Location` of a
+//! response.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! A route that requires a login by OIDC.
 //!
-//! The proxy finds the user before any filter runs, so that the listener's policies see the claims. This filter then checks that the
-//! user has logged in for the request's final route, and tells the endpoint who the user is.
-//! A JWT of the same provider can replace the session. Only the listener's JWT filter verifies it, which no tenant of a
-//! shared gateway can configure.
+//! The proxy finds the user before any filter runs, so that the listener's policies see the claims. This filter then
+//! checks that the user has logged in for the request's final route, and tells the endpoint who the user is. A JWT of
+//! the same provider can replace the session. Only the listener's JWT filter verifies it, which no tenant of a shared
+//! gateway can configure.
 
 use std::{sync::Arc, time::SystemTime};
 

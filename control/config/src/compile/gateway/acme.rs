@@ -1,7 +1,9 @@
 //! Serves the pending HTTP-01 challenges of ACME (RFC 8555, section 8.3) at a gateway's ports for plain HTTP.
 //!
-//! - A gateway serves only the challenges of its own namespace. So it does not validate its hosts for another namespace.
-//! - The CA has no credentials, so a challenge's route disables the filters that could deny it. That route forwards nothing.
+//! - A gateway serves only the challenges of its own namespace. So it does not validate its hosts for another
+//!   namespace.
+//! - The CA has no credentials, so a challenge's route disables the filters that could deny it. That route forwards
+//!   nothing.
 //! - All other requests are routed or redirected as they are without a challenge.
 
 use proto::envoy::config::route::v3::{
@@ -26,8 +28,9 @@ use crate::{
     mesh::scripts::scripts_of,
 };
 
-/// The filters that a challenge skips. It must include every filter that clears the route cache, as JWT and `ext_authz` do: Envoy
-/// keeps the filters disabled when a request gets another route. The buffer is here so that an unauthorized client cannot fill it.
+/// The filters that a challenge skips. It must include every filter that clears the route cache, as JWT and `ext_authz`
+/// do: Envoy keeps the filters disabled when a request gets another route. The buffer is here so that an unauthorized
+/// client cannot fill it.
 const DISABLED_FILTERS: [&str; 8] = [
     JWT_AUTHN,
     ext_authz::HTTP,

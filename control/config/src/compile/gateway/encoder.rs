@@ -1,7 +1,8 @@
 //! Keeps the encoded routes of a gateway, and assembles its route tables from those bytes.
 //!
-//! A gateway may have thousands of routes in one table. A change compiles only the resources that it affects, and merges only
-//! their hosts again. With VHDS, the other hosts keep their resources. Without it, their bytes are copied into the new table.
+//! A gateway may have thousands of routes in one table. A change compiles only the resources that it affects, and
+//! merges only their hosts again. With VHDS, the other hosts keep their resources. Without it, their bytes are copied
+//! into the new table.
 
 use std::{
     cell::RefCell,
@@ -30,18 +31,20 @@ use crate::{
 /// The number of the field `routes` of a `VirtualHost`.
 const ROUTES_FIELD: u32 = 3;
 
-/// One or more routes, encoded as elements of the field `routes` of a `VirtualHost`. Protobuf allows the elements of a repeated
-/// field anywhere in a message, so these bytes can be appended to an encoded virtual host.
+/// One or more routes, encoded as elements of the field `routes` of a `VirtualHost`. Protobuf allows the elements of a
+/// repeated field anywhere in a message, so these bytes can be appended to an encoded virtual host.
 pub(super) type EncodedRoutes = Arc<[u8]>;
 
-/// The position of a route among the routes of its host. The lowest comes first. With equal ranks, the older resource comes first.
+/// The position of a route among the routes of its host. The lowest comes first. With equal ranks, the older resource
+/// comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
     VirtualService { is_catch_all: bool, scope: ExportScope },
     GatewayApi(Reverse<Precedence>),
 }
 
-/// The part of a Gateway or `ListenerSet` that routes are compiled for. It has all the settings that the routes depend on.
+/// The part of a Gateway or `ListenerSet` that routes are compiled for. It has all the settings that the routes depend
+/// on.
 #[derive(Debug, PartialEq)]
 pub(super) enum Section {
     /// Servers of Istio's Gateway on one port.
@@ -83,7 +86,8 @@ pub(super) struct SectionRoutes {
 /// The number of a port, whether it has TLS, and a host of Ingresses.
 type IngressKey = (u16, bool, String);
 
-/// The routes of a host in their order, each with its Ingress. Another name of the host gets only the routes of some Ingresses.
+/// The routes of a host in their order, each with its Ingress. Another name of the host gets only the routes of some
+/// Ingresses.
 pub(super) type IngressRoutes = Arc<[(Arc<StoredResource>, EncodedRoutes)]>;
 
 /// The routes from which the tables of a gateway were assembled.
@@ -121,9 +125,9 @@ impl<'a> Encoder<'a> {
         self.used.into_inner()
     }
 
-    /// The routes of a section of `parent`. `compile` is called for an attached resource only if that resource, or anything that
-    /// `compile` has read for it, has changed. It returns `None` if the resource does not apply to the section. Otherwise all
-    /// its routes have the same hosts, without duplicates.
+    /// The routes of a section of `parent`. `compile` is called for an attached resource only if that resource, or
+    /// anything that `compile` has read for it, has changed. It returns `None` if the resource does not apply to the
+    /// section. Otherwise all its routes have the same hosts, without duplicates.
     pub(super) fn routes_of(
         &self,
         parent: &Id,
@@ -149,8 +153,8 @@ impl<'a> Encoder<'a> {
         routes
     }
 
-    /// The routes of all Ingresses with one host. They depend on each other, so `compile` makes them together. It is called only if
-    /// something that it has read has changed.
+    /// The routes of all Ingresses with one host. They depend on each other, so `compile` makes them together. It is
+    /// called only if something that it has read has changed.
     pub(super) fn routes_of_host(&self, key: IngressKey, compile: impl FnOnce() -> Vec<HttpRoute>) -> IngressRoutes {
         let compiled = self.gateways.compiled;
         let earlier = self.earlier.and_then(|all| all.ingress_hosts.get(&key));
@@ -209,7 +213,8 @@ impl<'a> Encoder<'a> {
 }
 
 impl SectionRoutes {
-    /// A proxy searches only one virtual host. So each of `hosts` also gets the routes of the wildcards among them that cover it.
+    /// A proxy searches only one virtual host. So each of `hosts` also gets the routes of the wildcards among them that
+    /// cover it.
     pub(super) fn add_fallbacks(&self, hosts: &mut Hosts, snapshot: &Snapshot) {
         // `*` sorts before all letters.
         let wildcards = self.hosts.iter().take_while(|(host, _)| host.starts_with('*'));

@@ -1,7 +1,8 @@
 //! What the listeners of the Gateway API add to a port of a gateway proxy.
 //!
 //! - They share a port with Istio's servers if both are for plain HTTP, or both for TLS. Otherwise the servers keep it.
-//! - A host belongs to the listener with the most specific hostname. The routes of other listeners never get its requests.
+//! - A host belongs to the listener with the most specific hostname. The routes of other listeners never get its
+//!   requests.
 //! - The routes of the most specific hostname come first. Among them the match decides, then the route's age, then the
 //!   rule's position.
 //! - Each HTTPS listener has its own route table, which responds with status 421 to requests for the other listeners.

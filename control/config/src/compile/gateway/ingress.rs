@@ -1,8 +1,9 @@
 //! What the Ingresses of its class add to a gateway proxy: a port for HTTP, and one for HTTPS.
 //!
-//! - The servers and listeners of Gateways take precedence, for a port, for a server name, and within the routes of a host.
-//! - All hosts share one route table for HTTPS, because browsers reuse a connection for all names of its certificate. A route that
-//!   needs a client certificate checks the SNI itself.
+//! - The servers and listeners of Gateways take precedence, for a port, for a server name, and within the routes of a
+//!   host.
+//! - All hosts share one route table for HTTPS, because browsers reuse a connection for all names of its certificate. A
+//!   route that needs a client certificate checks the SNI itself.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -70,7 +71,8 @@ pub(super) struct IngressPort<'a> {
 enum Handshake {
     /// The clusters that get the connection.
     Passthrough(WeightedClusters),
-    /// Without a certificate, the proxy signs one itself. `clients` has their CAs, and whether any other CA is accepted.
+    /// Without a certificate, the proxy signs one itself. `clients` has their CAs, and whether any other CA is
+    /// accepted.
     Terminate { certificate: Option<Id>, clients: Option<(Id, bool)> },
 }
 
@@ -213,8 +215,8 @@ impl<'a> IngressPort<'a> {
         table
     }
 
-    /// Adds the rules without a host to the hosts that their Ingresses may use, because a proxy searches only one virtual host.
-    /// In nginx, only a name that is too deep for a wildcard gets to those rules.
+    /// Adds the rules without a host to the hosts that their Ingresses may use, because a proxy searches only one
+    /// virtual host. In nginx, only a name that is too deep for a wildcard gets to those rules.
     fn add_fallback(self, table: &mut Hosts, of_any_host: &IngressRoutes) {
         let falls_back = |host: &str| host.starts_with("*.") || host != "*" && self.class.dialect != Dialect::Nginx;
         let count = table.keys().filter(|host| falls_back(host)).count();
@@ -240,7 +242,8 @@ impl<'a> IngressPort<'a> {
         for (name, NamedHandshake { namespace, own }) in &named {
             let wider = claiming_names(name).chain(["*".to_owned()]).filter(|wider| wider != name);
             let inherited: Vec<_> = wider.filter_map(|wider| named.get(&wider)?.own.as_ref()).collect();
-            // A name without a filter chain gets the chain of a wildcard. That must not be the chain of another namespace's tenant.
+            // A name without a filter chain gets the chain of a wildcard. That must not be the chain of another
+            // namespace's tenant.
             let usable = inherited.iter().position(|(author, _)| !is_confined_in(snapshot, author, namespace));
             let mut handshake = match (own, usable) {
                 (Some((_, own)), _) => own.clone(),
@@ -279,7 +282,8 @@ impl<'a> IngressPort<'a> {
                 host.deciding().map(|one| one.stored).max_by_key(|stored| is_by_tenant(self.class.snapshot, stored));
             NamedHandshake { namespace: host.decider, own: author.zip(handshake) }
         };
-        // Names are claimed in the same order as in the route table, so that no host gets the CAs of another host's clients.
+        // Names are claimed in the same order as in the route table, so that no host gets the CAs of another host's
+        // clients.
         let mut named: BTreeMap<_, _> = hosts.iter().map(|host| (host.name.to_owned(), of_host(host))).collect();
         for host in &hosts {
             for (_, other) in aliases(host).into_iter().chain(twin(host)) {
@@ -377,8 +381,8 @@ fn select(routes: &IngressRoutes, is_selected: impl Fn(&StoredResource) -> bool)
     routes.iter().filter(|(author, _)| is_kept(author)).map(|(_, routes)| routes.clone()).collect()
 }
 
-/// The further names of a host, each with its author. They get the routes of all Ingresses over which that author has authority,
-/// including the routes that protect a path.
+/// The further names of a host, each with its author. They get the routes of all Ingresses over which that author has
+/// authority, including the routes that protect a path.
 fn aliases<'a>(host: &IngressHost<'a>) -> Vec<(&'a StoredResource, String)> {
     let Some(author) = host.first_with("server-alias") else { return Vec::new() };
     let names = author.annotations.list("server-alias", "").into_iter();

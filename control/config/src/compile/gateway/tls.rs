@@ -1,7 +1,7 @@
 //! TLS at a gateway: the SNI selects the certificate and the routes.
 //!
-//! - Servers of a port with the same settings share a filter chain and a route table. So a browser may coalesce connections
-//!   for all hosts of a certificate.
+//! - Servers of a port with the same settings share a filter chain and a route table. So a browser may coalesce
+//!   connections for all hosts of a certificate.
 //! - A server whose certificate is missing in the proxy's namespace is omitted. The others of the port serve.
 //! - A host whose server requires client certificates cannot be reached over a connection to another server.
 

@@ -2,7 +2,8 @@
 //!
 //! - They are the routes of the Service's cluster IP. kube-proxy would deliver plaintext, which a STRICT pod refuses.
 //! - The calls of a Service whose pods have no sidecar pass through to kube-proxy, as do those to all other ports.
-//! - `internalTrafficPolicy: Local` should not apply to these addresses. So such a Service's calls pass through too, unless it is STRICT.
+//! - `internalTrafficPolicy: Local` should not apply to these addresses. So such a Service's calls pass through too,
+//!   unless it is STRICT.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
 //! Assembles a sidecar's route table from the encoded virtual hosts of each host.
 //!
-//! - The tables of two namespaces differ, if only in short names. But most of their virtual hosts are equal, and are shared.
+//! - The tables of two namespaces differ, if only in short names. But most of their virtual hosts are equal, and are
+//!   shared.
 //! - A domain belongs to the first virtual host that claims it.
 
 use std::{

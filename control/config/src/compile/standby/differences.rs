@@ -1,7 +1,7 @@
 //! Finds the names whose entries may differ between a group of sidecars and a narrower group within it.
 //!
-//! A host differs if the two groups find other resources for it, or if one of its resources has a condition on the caller. An
-//! entry differs if it was compiled from such a host.
+//! A host differs if the two groups find other resources for it, or if one of its resources has a condition on the
+//! caller. An entry differs if it was compiled from such a host.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -30,8 +30,8 @@ pub(super) struct Differences {
 }
 
 impl Differences {
-    /// The names that the narrower group has to compile for itself, and whether it inherits the entries of all other names.
-    /// `shared` knows what the entries of the first layer were compiled from.
+    /// The names that the narrower group has to compile for itself, and whether it inherits the entries of all other
+    /// names. `shared` knows what the entries of the first layer were compiled from.
     pub(super) fn update(
         &mut self,
         compiled: &CompiledMesh,

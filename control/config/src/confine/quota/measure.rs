@@ -1,4 +1,5 @@
-//! Measures the model of a resource's routes. The front end stops at the quota, and so does the compilation of regular expressions.
+//! Measures the model of a resource's routes. The front end stops at the quota, and so does the compilation of regular
+//! expressions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -32,7 +33,8 @@ const CLOSED_ROUTE_BYTES: usize = 256;
 
 /// Measures the routes of a resource. `regexes` has the sizes that are known, and gets the new ones.
 ///
-/// The routes of a delegate count for its root if a tenant has written that root. Otherwise they count for the delegate.
+/// The routes of a delegate count for its root if a tenant has written that root. Otherwise they count for the
+/// delegate.
 pub(super) fn measure(
     translator: &Translator<'_>,
     id: &Id,
@@ -122,7 +124,8 @@ impl Meter<'_> {
             if self.built_bytes > QUOTA.bytes {
                 return None;
             }
-            // In the Gateway API, a backend gets its own copy of the route once its Service is deleted. That must close no other route.
+            // In the Gateway API, a backend gets its own copy of the route once its Service is deleted. That must close
+            // no other route.
             let shares = if Route::of(stored).is_some() { route.backends().len().max(1) } else { 1 };
             self.add_route(&route, shares, copies);
         }
@@ -242,7 +245,8 @@ fn copies<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Copies
     Copies { total: total.max(1), of_host: of_host.max(1) }
 }
 
-/// The ports of all hosts that a pattern covers. It is at least 1, because a sidecar also routes a host that the registry lacks.
+/// The ports of all hosts that a pattern covers. It is at least 1, because a sidecar also routes a host that the
+/// registry lacks.
 fn ports(mesh: &Mesh, pattern: &str, namespace: &str) -> usize {
     let ports = if pattern.starts_with('*') {
         mesh.registry

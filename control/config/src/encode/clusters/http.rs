@@ -44,7 +44,8 @@ use crate::{
 };
 
 const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
-/// Envoy keeps the pool of a disconnected client until its connections time out, by default for an hour (envoyproxy/envoy#37617).
+/// Envoy keeps the pool of a disconnected client until its connections time out, by default for an hour
+/// (envoyproxy/envoy#37617).
 const ISOLATED_IDLE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The upstream HTTP version.
@@ -115,8 +116,8 @@ pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any>
     [(HTTP_OPTIONS.to_owned(), any(&options))].into()
 }
 
-/// Gives each client of an Envoy its own connection pool. On a shared HTTP/2 connection, one client's unread uploads would stall the others, and
-/// its cancellations would reset their streams. Our proxy separates them by itself.
+/// Gives each client of an Envoy its own connection pool. On a shared HTTP/2 connection, one client's unread uploads
+/// would stall the others, and its cancellations would reset their streams. Our proxy separates them by itself.
 pub(crate) fn isolate_clients(cluster: &mut Cluster) {
     cluster.connection_pool_per_downstream_connection = true;
     for options in cluster.typed_extension_protocol_options.values_mut() {

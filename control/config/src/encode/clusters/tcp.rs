@@ -1,7 +1,7 @@
 //! The TCP proxy settings of a destination rule.
 //!
-//! Envoy has these settings in the TCP proxy of a listener. Our proxy also forwards connections that have no such listener:
-//! those of CONNECT and of captured applications. It reads the same message from the metadata of the cluster.
+//! Envoy has these settings in the TCP proxy of a listener. Our proxy also forwards connections that have no such
+//! listener: those of CONNECT and of captured applications. It reads the same message from the metadata of the cluster.
 
 use std::collections::HashMap;
 

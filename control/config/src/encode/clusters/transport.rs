@@ -117,7 +117,8 @@ fn istio_mutual(destination: &ClusterTarget<'_>, settings: &ClientTlsSettings, p
         if SpiffeId::parse(&name).is_ok() { resolve_alias(name, trust_domain) } else { NO_IDENTITY.to_owned() }
     };
     let identities: Vec<_> = identities.into_iter().map(identity).collect();
-    // Without endpoints, their service accounts are not known yet. Accept any service account of the service's namespace.
+    // Without endpoints, their service accounts are not known yet. Accept any service account of the service's
+    // namespace.
     let accept = if identities.is_empty() {
         SanPolicy::Prefixes(with_aliases(
             vec![format!("spiffe://{trust_domain}/ns/{}/sa/", host.namespace())],
@@ -130,7 +131,8 @@ fn istio_mutual(destination: &ClusterTarget<'_>, settings: &ClientTlsSettings, p
     tls::upstream(&accept, sni, protocol)
 }
 
-/// Adds the same paths in those aliases of our trust domain that an external CA issues for. Source: Istio's `ExpandWithTrustDomains`.
+/// Adds the same paths in those aliases of our trust domain that an external CA issues for. Source: Istio's
+/// `ExpandWithTrustDomains`.
 fn with_aliases(uris: Vec<String>, destination: &ClusterTarget<'_>) -> Vec<String> {
     let ClusterTarget { snapshot, trust_domain, .. } = destination;
     let mut aliases = snapshot.mesh_config.external_trust_domains(trust_domain);

@@ -3,9 +3,10 @@
 //! - The endpoint of an instance has the address of a gateway, and an SNI of its own. Envoy keeps one endpoint for each
 //!   address, so its endpoints are the gateways themselves.
 //! - They follow all local endpoints in priority: first the reachable ones, and among those the nearest.
-//! - Only this cluster's own `ServiceExport` merges a Service's own host with the services of peers. A peer cannot cause that.
-//! - The caller's TLS terminates at the peer's workload, which must present an identity of that peer and of the service's
-//!   namespace.
+//! - Only this cluster's own `ServiceExport` merges a Service's own host with the services of peers. A peer cannot
+//!   cause that.
+//! - The caller's TLS terminates at the peer's workload, which must present an identity of that peer and of the
+//!   service's namespace.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -84,10 +85,12 @@ pub(crate) fn imports<'a>(snapshot: &'a Snapshot, host: &'a Host) -> Vec<(Peer, 
     imports.into_iter().filter_map(|(peer, import)| Some((Peer::named(snapshot, peer)?, import))).collect()
 }
 
-/// The health check that makes calls fail fast, if their only endpoints are behind gateways that the control plane cannot reach.
+/// The health check that makes calls fail fast, if their only endpoints are behind gateways that the control plane
+/// cannot reach.
 ///
-/// Without it, each call over a link that drops packets would wait for a timeout. The endpoints are not simply removed, because
-/// the proxy may have a route that the control plane lacks, and the link may return while the control plane is down.
+/// Without it, each call over a link that drops packets would wait for a timeout. The endpoints are not simply removed,
+/// because the proxy may have a route that the control plane lacks, and the link may return while the control plane is
+/// down.
 pub(crate) fn partition_check(destination: &ClusterTarget<'_>) -> Option<HealthCheck> {
     let mut serving = serving(destination);
     serving.retain(|remote| !remote.endpoints(destination).is_empty());
@@ -137,7 +140,8 @@ pub(crate) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
         return;
     }
     let setting = destination.policy.locality(&destination.snapshot.mesh_config);
-    // Envoy identifies an endpoint by its address. A peer must not displace a local workload by advertising its address.
+    // Envoy identifies an endpoint by its address. A peer must not displace a local workload by advertising its
+    // address.
     let workloads = destination.host.endpoints().into_iter().map(|(_, workload)| workload);
     let mut taken: BTreeSet<_> = workloads
         .filter_map(|one| Some((SocketAddr::new(one.address.parse().ok()?, destination.port.at(one)?), None)))
@@ -174,7 +178,8 @@ pub(crate) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
             }
             if let Some(hostname) = hostname {
                 endpoints::set_hostname(&mut compiled, hostname, remote.peer.name());
-                // The application chooses among the instances that DNS returns, so priorities do not keep it from this one.
+                // The application chooses among the instances that DNS returns, so priorities do not keep it from this
+                // one.
                 if gateway.unreachable && has_alternative {
                     compiled.set_health_status(HealthStatus::Unhealthy);
                 }
@@ -219,8 +224,8 @@ fn share(weight: u32, among: usize) -> u32 {
 
 /// Assigns each instance to the nearest reachable gateway.
 ///
-/// An instance is one endpoint, or retries, outlier detection and hash rings would take it for several. By rendezvous hashing it keeps
-/// its gateway, and with that its state, when other instances are added or removed.
+/// An instance is one endpoint, or retries, outlier detection and hash rings would take it for several. By rendezvous
+/// hashing it keeps its gateway, and with that its state, when other instances are added or removed.
 fn through_gateways<'a>(
     instances: impl Iterator<Item = &'a ImportedInstance>,
     gateways: &'a [PeerGateway],
@@ -241,8 +246,8 @@ fn through_gateways<'a>(
     };
     let mut endpoints: Vec<_> =
         instances.filter_map(|instance| Some(through(instance, *ranked(instance).first()?, 1))).collect();
-    // A retry must be able to avoid a failed gateway, even at the price of one instance's traffic crossing zones. So if all use
-    // the same, that with the lowest ID moves. A sole instance uses two.
+    // A retry must be able to avoid a failed gateway, even at the price of one instance's traffic crossing zones. So if
+    // all use the same, that with the lowest ID moves. A sole instance uses two.
     let has_one_gateway = endpoints.windows(2).all(|pair| pair[0].gateway.address == pair[1].gateway.address);
     let lowest = endpoints.iter().enumerate().filter_map(|(at, one)| Some((at, one.instance?)));
     if let Some((at, instance)) = lowest.min_by_key(|(_, instance)| &instance.id).filter(|_| has_one_gateway)
@@ -298,7 +303,8 @@ pub(crate) fn instance_id(workload: &WorkloadEntry) -> String {
     format!("i{:016x}", fields.fold(0, |hash, field| xds::xxhash(hash, field.as_bytes())))
 }
 
-/// The first label of a workload's DNS name. As in Kubernetes, it is generated if the workload's own name is no DNS label.
+/// The first label of a workload's DNS name. As in Kubernetes, it is generated if the workload's own name is no DNS
+/// label.
 pub(crate) fn hostname(id: Option<&Id>, workload: &WorkloadEntry) -> String {
     let own = id.map(|id| registered_name(id, workload)).filter(|name| is_dns_label(name));
     own.map_or_else(|| instance_id(workload), str::to_owned)

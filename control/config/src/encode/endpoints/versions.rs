@@ -1,8 +1,8 @@
 //! The clusters of the two versions of a `Rollout`.
 //!
 //! - Each version has a cluster, in every phase. So a step changes only weights, and both clusters are warm before it.
-//! - A cluster is named after its version, not its role. Otherwise the next rollout would replace the endpoints of the canary
-//!   before the routes, and briefly send it all traffic.
+//! - A cluster is named after its version, not its role. Otherwise the next rollout would replace the endpoints of the
+//!   canary before the routes, and briefly send it all traffic.
 
 use resources::kinds::{rollout::RolloutState, workload_entry::WorkloadEntry};
 use types::names::VERSION_SUBSET_PREFIX;

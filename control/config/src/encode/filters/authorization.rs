@@ -47,7 +47,8 @@ pub(crate) const HTTP: &str = "envoy.filters.http.rbac";
 pub(crate) const NETWORK: &str = "envoy.filters.network.rbac";
 /// As in Istio, so that its dashboards find the results of dry runs.
 const DRY_RUN_PREFIX: &str = "istio_dry_run_";
-/// The rule that denies TCP on an undeclared port to which a `RequestAuthentication` applies. `mesh tap` shows its name.
+/// The rule that denies TCP on an undeclared port to which a `RequestAuthentication` applies. `mesh tap` shows its
+/// name.
 const UNDECLARED_WITH_JWT: &str = "request-authentication-needs-http-or-a-port-declared-as-tcp";
 
 /// The policies that apply to a proxy.

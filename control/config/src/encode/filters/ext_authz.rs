@@ -1,4 +1,5 @@
-//! Encodes external authorization as `ext_authz` filters, and limits those to the requests of policies with the action `CUSTOM`.
+//! Encodes external authorization as `ext_authz` filters, and limits those to the requests of policies with the action
+//! `CUSTOM`.
 //!
 //! - As in Istio, RBAC shadow rules set dynamic metadata for what they match, and that enables the `ext_authz` filter.
 //! - If the provider is unavailable, or policies name several, everything that their rules match is denied.

@@ -37,9 +37,9 @@ use crate::{
 pub(crate) const JWT_AUTHN: &str = types::names::JWT_METADATA[0];
 /// The dynamic metadata key of the JWT payload.
 const CLAIMS: &str = types::names::JWT_METADATA[1];
-/// The placeholder for an issuer whose JWKS is not fetched yet: it verifies no JWT. Envoy would reject a listener with an empty JWKS, and
-/// keep the old listener without the policy. No private key is known for this point: its `x` is the first one on the curve from
-/// the SHA-256 of "meshstore: no JWKS".
+/// The placeholder for an issuer whose JWKS is not fetched yet: it verifies no JWT. Envoy would reject a listener with
+/// an empty JWKS, and keep the old listener without the policy. No private key is known for this point: its `x` is the
+/// first one on the curve from the SHA-256 of "meshstore: no JWKS".
 const PLACEHOLDER_JWKS: &str = r#"{"keys":[{"kty":"EC","alg":"ES256","crv":"P-256","x":"YA5Gi-yuHHwduqZfzc5s_aQO0lf-a2ifokT7uWxPSDM",
 "y":"fiyh6WfzWMZkrmFwncnfV9ueaRnAt2rsHuNMestul5g"}]}"#;
 /// The claims that are always split at spaces. Source: Istio.

@@ -4,8 +4,8 @@
 //!   forwards only to proxies that terminate mutual TLS, and never to another cluster.
 //! - A gateway in a pod also forwards the SNI `servers.peer` to the control plane port.
 //! - `INSTANCE.only.` or `INSTANCE.any.` in place of the subset names one workload: see [`Fallback`].
-//! - An exported port has filter chains for each peer. They use that peer's trust bundle, and accept only its trust domain. All other
-//!   chains trust our own roots alone.
+//! - An exported port has filter chains for each peer. They use that peer's trust bundle, and accept only its trust
+//!   domain. All other chains trust our own roots alone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,8 +53,8 @@ use crate::{
 
 /// Short, because the callers of a gateway retry when it closes their connection to an unresponsive workload.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
-/// A cluster that does not exist. It is also the server name of a gateway without exports: Envoy rejects a listener without filter
-/// chains.
+/// A cluster that does not exist. It is also the server name of a gateway without exports: Envoy rejects a listener
+/// without filter chains.
 const PLACEHOLDER_NAME: &str = "nothing.invalid";
 /// The encoded instances of one service. A peer's limit for the whole service leaves space for them as JSON.
 const INSTANCES_BYTES_MAX: usize = 48 << 10;
@@ -139,7 +139,8 @@ fn targets<'a>(context: &MeshContext, host: &'a Host, port: &'a Port) -> Vec<Tar
     once(Target { host, port, subset: String::new(), workloads: with_mtls.clone() }).chain(subsets).collect()
 }
 
-/// The instances of a host. If there are too many, a sample that has every set of labels, so that no subset becomes empty.
+/// The instances of a host. If there are too many, a sample that has every set of labels, so that no subset becomes
+/// empty.
 fn instances(context: &MeshContext, host: &Host) -> Vec<ExportedInstance> {
     let mut instances = BTreeMap::new();
     for port in &host.ports {

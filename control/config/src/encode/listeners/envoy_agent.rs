@@ -33,7 +33,8 @@ use crate::{
 /// A connection whose check takes longer is closed.
 const CHECK_TIMEOUT: Duration = Duration { seconds: 10, nanos: 0 };
 
-/// Adds a check by `cluster` to the filter chains with the mesh's mTLS, and to a sidecar's outbound listeners on loopback.
+/// Adds a check by `cluster` to the filter chains with the mesh's mTLS, and to a sidecar's outbound listeners on
+/// loopback.
 pub fn with_network_ext_authz(cluster: &str, node_type: NodeType, resource: &EncodedResource) -> EncodedResource {
     let mut body = resource.body.clone();
     edit(&mut body, |listener: &mut Listener| {

@@ -1,10 +1,14 @@
 //! Configures an Envoy to reject what our proxy rejects without any configuration.
 //!
 //! - The certificates of hosts and administrators, on mesh mTLS ports.
-//! - Resumed TLS sessions, where clients have certificates. Envoy does not verify the certificate again, so an expired one would work.
-//! - A peer's certificate with an identity of another trust domain, also inside its own. Envoy copies all into `x-forwarded-client-cert`.
-//! - A certificate of a gateway's client CA with an identity of the mesh, where policies apply. Envoy would match it as a principal.
-//! - Methods in lower case, where policies apply. Policies compare them exactly, but many applications ignore their case.
+//! - Resumed TLS sessions, where clients have certificates. Envoy does not verify the certificate again, so an expired
+//!   one would work.
+//! - A peer's certificate with an identity of another trust domain, also inside its own. Envoy copies all into
+//!   `x-forwarded-client-cert`.
+//! - A certificate of a gateway's client CA with an identity of the mesh, where policies apply. Envoy would match it as
+//!   a principal.
+//! - Methods in lower case, where policies apply. Policies compare them exactly, but many applications ignore their
+//!   case.
 //!
 //! Envoy's SAN matchers cannot be negated, and RE2 has no lookahead. So the regexes enumerate everything else.
 

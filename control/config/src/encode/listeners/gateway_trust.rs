@@ -1,10 +1,11 @@
 //! The request headers that a sidecar trusts only from the mesh's gateways.
 //!
-//! - The client's address is the last address in a gateway's `x-forwarded-for`. For other callers it is the peer's address, unless
-//!   the workload's `ProxySettings` trusts proxies. The header itself passes unchanged.
+//! - The client's address is the last address in a gateway's `x-forwarded-for`. For other callers it is the peer's
+//!   address, unless the workload's `ProxySettings` trusts proxies. The header itself passes unchanged.
 //! - The headers of API products are removed from the requests of other callers, while the mesh has a product.
-//! - Our proxy reads this from its listener's metadata. An Envoy gets header mutations with CEL expressions. Those for the client's address
-//!   are in its listener, which drains when the gateways change. So it gets them only where something depends on them.
+//! - Our proxy reads this from its listener's metadata. An Envoy gets header mutations with CEL expressions. Those for
+//!   the client's address are in its listener, which drains when the gateways change. So it gets them only where
+//!   something depends on them.
 
 use model::Feature;
 use proto::envoy::{
@@ -140,8 +141,8 @@ fn add(name: &str, value: String) -> Action {
     Action::Append(HeaderValueOption { header, ..HeaderValueOption::default() })
 }
 
-/// The CEL expression `value` if a gateway has sent the header `name`. Envoy's header mutations have no conditions, but they add no header
-/// whose value is empty.
+/// The CEL expression `value` if a gateway has sent the header `name`. Envoy's header mutations have no conditions, but
+/// they add no header whose value is empty.
 fn of_gateway(name: &str, value: &str) -> String {
     format!("%CEL('{IS_GATEWAY}' in request.headers && '{name}' in request.headers ? {value} : '')%")
 }

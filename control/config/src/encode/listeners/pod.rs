@@ -1,9 +1,11 @@
-//! What differs for the sidecar of a Kubernetes pod: its inbound listener, and its routes to the addresses of other pods.
+//! What differs for the sidecar of a Kubernetes pod: its inbound listener, and its routes to the addresses of other
+//! pods.
 //!
-//! - All inbound ports share one listener, as in Istio's `virtualInbound`. A port has filter chains of its own if a Service targets it,
-//!   if a script names it, or if its mTLS mode differs. The chains for all other ports detect the protocol, and
-//!   their policies test the port of each connection.
-//! - The route to a pod's address always comes by on-demand xDS. It accepts only that pod's identity, and no route of a Service applies.
+//! - All inbound ports share one listener, as in Istio's `virtualInbound`. A port has filter chains of its own if a
+//!   Service targets it, if a script names it, or if its mTLS mode differs. The chains for all other ports detect the
+//!   protocol, and their policies test the port of each connection.
+//! - The route to a pod's address always comes by on-demand xDS. It accepts only that pod's identity, and no route of a
+//!   Service applies.
 
 use std::net::Ipv4Addr;
 
@@ -110,7 +112,8 @@ pub(crate) struct DestinationPod<'a> {
 }
 
 impl<'a> DestinationPod<'a> {
-    /// The pod at `address`, if `proxy` may call it by mutual TLS. `REGISTRY_ONLY` allows the pods of the services that it imports.
+    /// The pod at `address`, if `proxy` may call it by mutual TLS. `REGISTRY_ONLY` allows the pods of the services that
+    /// it imports.
     pub(crate) fn find(context: &'a MeshContext, proxy: &Proxy, address: &str) -> Option<Self> {
         let snapshot = &context.snapshot;
         proxy.sidecar_pod().filter(|_| snapshot.mesh_config.enable_auto_mtls != Some(false))?;

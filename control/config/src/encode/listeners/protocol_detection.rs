@@ -1,7 +1,8 @@
 //! Protocol detection: inbound listeners choose a filter chain by a client's first bytes.
 //!
 //! - Within mutual TLS, the caller's proxy signals HTTP by ALPN. In plaintext, the request line shows it.
-//! - A port that accepts plaintext passes the application's own TLS through. As in Istio, a port that is declared as HTTP does not.
+//! - A port that accepts plaintext passes the application's own TLS through. As in Istio, a port that is declared as
+//!   HTTP does not.
 
 use std::{net::IpAddr, time::Duration};
 

@@ -1,7 +1,8 @@
 //! The settings of a connection manager for the headers that proxies add by themselves.
 //!
-//! - By default, a sidecar appends to the `x-forwarded-client-cert` of the mesh's gateways, and replaces that of any other caller.
-//!   Istio's appends to every caller's, so any workload can forge earlier elements. Envoy cannot distinguish callers, and replaces all.
+//! - By default, a sidecar appends to the `x-forwarded-client-cert` of the mesh's gateways, and replaces that of any
+//!   other caller. Istio's appends to every caller's, so any workload can forge earlier elements. Envoy cannot
+//!   distinguish callers, and replaces all.
 //! - If a mesh configures the header at its gateways, all sidecars append, as Istio's do.
 
 use proto::envoy::extensions::filters::network::http_connection_manager::v3::{

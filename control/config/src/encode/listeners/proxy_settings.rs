@@ -177,7 +177,8 @@ fn operations(all: &[&HeaderOperations], operator: &str) -> Vec<Operation> {
         }
         actions.extend(header_operations.remove.iter().map(|name| remove(name, "", &written)));
         for (name, value) in &header_operations.set {
-            // An empty value is not set, so the header would keep what the client has sent. So would its other spellings.
+            // An empty value is not set, so the header would keep what the client has sent. So would its other
+            // spellings.
             let has_spellings = operator == REQUEST_OPERATOR && name.contains(is_separator);
             let is_read = headers_read(value, operator).any(|read| read.eq_ignore_ascii_case(name));
             if (value.is_empty() || value.contains('%') || has_spellings) && !is_read {

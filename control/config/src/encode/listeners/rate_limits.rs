@@ -1,9 +1,13 @@
-//! Adds rate limits and API products to the listeners of a gateway, and rate limits to the inbound listeners of a sidecar.
+//! Adds rate limits and API products to the listeners of a gateway, and rate limits to the inbound listeners of a
+//! sidecar.
 //!
-//! - They come after authorization, so that a denied request uses no tokens; and after CORS, so that a preflight request needs no API key.
+//! - They come after authorization, so that a denied request uses no tokens; and after CORS, so that a preflight
+//!   request needs no API key.
 //! - The order is: limits by client address, the API key check, all other limits, the product's own limit and quota.
-//! - Our proxy enforces them itself. An Envoy calls the control plane's rate limit and `ext_authz` services: see [`envoy`].
-//! - An Envoy drains its connections when a listener changes. So its listeners have two fixed filters, whose content comes by ECDS.
+//! - Our proxy enforces them itself. An Envoy calls the control plane's rate limit and `ext_authz` services: see
+//!   [`envoy`].
+//! - An Envoy drains its connections when a listener changes. So its listeners have two fixed filters, whose content
+//!   comes by ECDS.
 
 mod envoy;
 
@@ -77,7 +81,8 @@ fn is_for(snapshot: &Snapshot, stored: &StoredResource, spec: &RateLimit, proxy:
     applies_to(spec.targets(), stored, snapshot, &proxy.namespace, &proxy.labels)
 }
 
-/// The name of an Envoy's filter, and of its ECDS resource, with the products and limits of a listener that has these [`ports`].
+/// The name of an Envoy's filter, and of its ECDS resource, with the products and limits of a listener that has these
+/// [`ports`].
 pub(crate) fn discovered_name(ports: &[u16]) -> String {
     ports.iter().fold(RATE_LIMITS.to_owned(), |name, port| format!("{name}.{port}"))
 }
@@ -136,7 +141,8 @@ pub(crate) fn add(
     (secrets, discovered.into_iter().map(|(name, filters)| envoy::filter_chain(name, filters)).collect())
 }
 
-/// `first` precedes all HTTP filters, and `last` follows those that can deny a request. `network` precedes the terminal filter.
+/// `first` precedes all HTTP filters, and `last` follows those that can deny a request. `network` precedes the terminal
+/// filter.
 fn insert(listener: &mut Listener, first: &[HttpFilter], last: &[HttpFilter], network: &[Filter]) {
     for chain in listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain) {
         let Some(mut terminal) = chain.filters.pop() else { continue };

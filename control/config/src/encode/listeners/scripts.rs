@@ -35,7 +35,8 @@ use crate::{
     proxy::{NodeType, Proxy},
 };
 
-/// Maximum size of the scripts of tenants over all filter chains of a proxy. A tenant also chooses the number of chains.
+/// Maximum size of the scripts of tenants over all filter chains of a proxy. A tenant also chooses the number of
+/// chains.
 const COPIED_BYTES_MAX: usize = 4 << 20;
 /// The rule that denies TCP on an undeclared port with a script that guards access. `mesh tap` shows its name.
 const UNDECLARED_WITH_SCRIPT: &str = "traffic-extension-needs-http-or-a-port-declared-as-tcp";

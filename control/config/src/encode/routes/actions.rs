@@ -154,7 +154,8 @@ pub(super) fn respond(status: u32, body: Option<&[u8]>) -> Action {
     Action::DirectResponse(DirectResponseAction { status, body, ..DirectResponseAction::default() })
 }
 
-/// The action for CONNECT: the proxy opens a connection to one of the clusters, and tunnels the client's bytes through it.
+/// The action for CONNECT: the proxy opens a connection to one of the clusters, and tunnels the client's bytes through
+/// it.
 pub(super) fn tunnel(clusters: WeightedClusters) -> Action {
     let connect_config = Some(ConnectConfig::default());
     let upgrade = UpgradeConfig { upgrade_type: "CONNECT".to_owned(), connect_config, ..UpgradeConfig::default() };
@@ -177,7 +178,8 @@ pub(super) fn cluster_specifier(clusters: WeightedClusters) -> ClusterSpecifier 
     }
 }
 
-/// The clusters of the backends of connections. A closed backend gets a cluster that does not exist, whose name has its revoked host.
+/// The clusters of the backends of connections. A closed backend gets a cluster that does not exist, whose name has its
+/// revoked host.
 pub(super) fn tcp_clusters(backends: &[Backend]) -> WeightedClusters {
     let cluster = |backend: &Backend| {
         let revoked = || Some(format!("{REVOKED_BACKEND_PREFIX}{}", backend.closed()?.revoked_hosts.first()?));

@@ -1,4 +1,5 @@
-//! Sorts the policies of a route into the places that xDS has for them. Each kind of policy has one arm in [`EncodedPolicies::add`].
+//! Sorts the policies of a route into the places that xDS has for them. Each kind of policy has one arm in
+//! [`EncodedPolicies::add`].
 
 use std::{collections::HashMap, time::Duration};
 
@@ -64,7 +65,8 @@ pub(super) fn outlasts_closing(policy: &Policy) -> bool {
 }
 
 impl<'a> EncodedPolicies<'a> {
-    /// `route` is the route's resource. A proxy knows it from the route's metadata, so only the other sources of policies are encoded.
+    /// `route` is the route's resource. A proxy knows it from the route's metadata, so only the other sources of
+    /// policies are encoded.
     pub(super) fn new(policies: impl Iterator<Item = &'a Policy>, route: Option<&ResourceName>) -> Self {
         let (mut encoded, mut own) = (Self::default(), RouteFilters::default());
         let mut sources = FilterSources::default();
@@ -138,7 +140,8 @@ impl<'a> EncodedPolicies<'a> {
     }
 }
 
-/// The field for the source of a policy. `None` unless the policy becomes a filter of the route that can deny a request.
+/// The field for the source of a policy. `None` unless the policy becomes a filter of the route that can deny a
+/// request.
 fn source_field<'a>(policy: &PolicyKind, sources: &'a mut FilterSources) -> Option<&'a mut String> {
     let appended = |list: &'a mut Vec<String>| {
         list.push(String::new());

@@ -1,7 +1,7 @@
 //! Sorts the map entries of encoded messages, so that equal messages have equal bytes.
 //!
-//! Protobuf does not define the order of map entries. `prost` writes them in the order of a `HashMap`, which differs from
-//! run to run. The version of a resource is a hash of its bytes, so their order must not matter.
+//! Protobuf does not define the order of map entries. `prost` writes them in the order of a `HashMap`, which differs
+//! from run to run. The version of a resource is a hash of its bytes, so their order must not matter.
 //!
 //! - Only the order of map entries changes. The decoded message is the same.
 //! - Bytes that are not a valid message are returned unchanged.

@@ -48,8 +48,8 @@ impl<'a> MergedRules<'a> {
         self.0.iter().filter_map(|stored| stored.spec::<DestinationRule>())
     }
 
-    /// The properties of a client that `host` and these rules depend on. For most hosts there are none, so all proxies share their
-    /// clusters.
+    /// The properties of a client that `host` and these rules depend on. For most hosts there are none, so all proxies
+    /// share their clusters.
     pub(crate) fn relevant(self, host: &Host, caller: &Caller, mesh: &MeshConfig) -> Caller {
         let of_mesh = mesh.locality_lb_setting.iter();
         let has_policy = self

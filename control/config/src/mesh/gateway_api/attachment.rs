@@ -29,8 +29,8 @@ impl<'a> Resolver<'a> {
             && self.allows(owner, listener, route)
     }
 
-    /// The routes for callers in the namespace `caller` to a port, the oldest first: the consumer routes of their own namespace, else
-    /// the producer routes of the Service's.
+    /// The routes for callers in the namespace `caller` to a port, the oldest first: the consumer routes of their own
+    /// namespace, else the producer routes of the Service's.
     pub(crate) fn routes_of_port(
         self,
         host: &Host,

@@ -27,7 +27,8 @@ pub struct DeployedGateway {
 
 /// The synced, accepted Gateways of this mesh's classes, and its synced classes of Ingresses.
 ///
-/// A listener keeps its port while a certificate is missing. Otherwise the Gateway could lose its load balancer's address.
+/// A listener keeps its port while a certificate is missing. Otherwise the Gateway could lose its load balancer's
+/// address.
 pub fn deployed_gateways(mesh: &Mesh) -> Vec<DeployedGateway> {
     let resolver = Resolver::of(mesh);
     let synced = mesh.snapshot.all::<KubernetesGateway>().filter(|(stored, _)| stored.resource.is_from_kubernetes());

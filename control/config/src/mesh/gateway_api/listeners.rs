@@ -67,7 +67,8 @@ impl<'a> Resolver<'a> {
         Ok(Parent { id, listeners: &gateway.listeners, gateway_id: id, gateway })
     }
 
-    /// The `ConfigMap` of a Gateway's `infrastructure.parametersRef`. Only its deployment needs it, so running proxies serve without it.
+    /// The `ConfigMap` of a Gateway's `infrastructure.parametersRef`. Only its deployment needs it, so running proxies
+    /// serve without it.
     pub(crate) fn parameters(
         self,
         id: &Id,

@@ -1,7 +1,8 @@
 //! Resolves the backends of Ingresses, and applies the annotations that configure the connections to a backend.
 //!
-//! As in ingress-nginx, those settings belong to a port of a Service, and the oldest Ingress that has one decides. They change the
-//! port's ordinary cluster, but only in the gateways of the class. So rollouts and failover work as for any route.
+//! As in ingress-nginx, those settings belong to a port of a Service, and the oldest Ingress that has one decides. They
+//! change the port's ordinary cluster, but only in the gateways of the class. So rollouts and failover work as for any
+//! route.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -47,7 +48,8 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// Fills in what the annotations of the caller's class say about a port. A `DestinationRule` or `BackendTLSPolicy` takes precedence.
+/// Fills in what the annotations of the caller's class say about a port. A `DestinationRule` or `BackendTLSPolicy`
+/// takes precedence.
 pub(crate) fn apply_backend_settings(
     snapshot: &Snapshot,
     caller: &Caller,

@@ -36,7 +36,8 @@ pub(crate) struct BackendUse<'a> {
 }
 
 impl<'a> IngressCache<'a> {
-    /// The hosts of an Ingress. A version that the snapshot does not have, such as an earlier one, is alone on its hosts.
+    /// The hosts of an Ingress. A version that the snapshot does not have, such as an earlier one, is alone on its
+    /// hosts.
     pub(crate) fn hosts_of(&self, class: Class<'a>, ingress: ServedIngress<'a>) -> Vec<Arc<MergedHost<'a>>> {
         let stored = class.snapshot.get(ingress.stored.id());
         let is_stored = stored.is_some_and(|stored| ptr::eq(Arc::as_ptr(stored), ingress.stored));
@@ -100,7 +101,8 @@ impl<'a> MergedHost<'a> {
         self.used.get(ingress).into_iter().flatten().map(|index| &self.locations[*index])
     }
 
-    /// The locations of an Ingress that have no effect. Each comes with the location that has its path, if there is one.
+    /// The locations of an Ingress that have no effect. Each comes with the location that has its path, if there is
+    /// one.
     pub(crate) fn unused_of(&self, ingress: &Id) -> impl Iterator<Item = (&Location<'a>, Option<&Location<'a>>)> {
         self.unused.get(ingress).into_iter().flatten().map(|unused| {
             let same = self.locations.binary_search_by_key(&unused.rank(), Location::rank);

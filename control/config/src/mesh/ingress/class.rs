@@ -18,7 +18,8 @@ use crate::mesh::{Snapshot, namespace_trust::has_untrusted_gateways};
 
 const CONTROLLER: &str = "meshstore.io/ingress-controller";
 pub(crate) const NGINX_CONTROLLER: &str = "meshstore.io/ingress-nginx";
-/// Overrides the controller of a class, which Kubernetes does not allow to change. The other controller serves the class, too.
+/// Overrides the controller of a class, which Kubernetes does not allow to change. The other controller serves the
+/// class, too.
 pub(crate) const CONTROLLER_ANNOTATION: &str = "meshstore.io/controller";
 /// With the value `true`, this mesh writes the addresses of the Ingresses in another controller's class.
 const STATUS_ANNOTATION: &str = "meshstore.io/publish-status";
@@ -107,7 +108,8 @@ impl<'a> Class<'a> {
         Self::named(snapshot, class_name(snapshot, stored)).filter(|class| class.serve(stored).is_some())
     }
 
-    /// The class that an Ingress would have after a move from ingress-nginx. `None` if it belongs to a third controller.
+    /// The class that an Ingress would have after a move from ingress-nginx. `None` if it belongs to a third
+    /// controller.
     pub(crate) fn after_move(snapshot: &'a Snapshot, stored: &'a StoredResource) -> Option<Self> {
         let name = class_name(snapshot, stored);
         let class = snapshot.get(&Id::new(Kind::IngressClass, "", name));

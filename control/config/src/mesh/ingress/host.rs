@@ -1,7 +1,7 @@
 //! Merges the Ingresses of one host into its locations, in the order in which they are matched.
 //!
-//! In ingress-nginx a host is one `server` block. So some annotations of one Ingress apply to all Ingresses of its host. The
-//! annotations of a tenant apply only to the Ingresses of its own namespace.
+//! In ingress-nginx a host is one `server` block. So some annotations of one Ingress apply to all Ingresses of its
+//! host. The annotations of a tenant apply only to the Ingresses of its own namespace.
 
 use std::{
     cmp::Reverse,
@@ -39,8 +39,8 @@ pub(crate) struct IngressHost<'a> {
     shared: OnceLock<BTreeMap<String, SharedSettings>>,
 }
 
-/// What applies to all locations that one namespace has on a host. It comes from the Ingresses of that namespace, and from all
-/// Ingresses that no tenant has written.
+/// What applies to all locations that one namespace has on a host. It comes from the Ingresses of that namespace, and
+/// from all Ingresses that no tenant has written.
 pub(crate) struct SharedSettings {
     /// The most aliases under which the locations may be served.
     pub(crate) aliases: usize,
@@ -93,7 +93,8 @@ pub(crate) struct Location<'a> {
     pub(crate) canary: Option<Box<Self>>,
 }
 
-/// The hosts for which an Ingress has routes. In ingress-nginx, the default backend of an Ingress with rules serves only its hosts.
+/// The hosts for which an Ingress has routes. In ingress-nginx, the default backend of an Ingress with rules serves
+/// only its hosts.
 pub(super) fn names(ingress: &Ingress, dialect: Dialect) -> impl Iterator<Item = &str> {
     let serves_all = ingress.default_backend.is_some() && (dialect != Dialect::Nginx || ingress.rules.is_empty());
     ingress.rules.iter().map(resources::kinds::ingress::IngressRule::domain).chain(serves_all.then_some("*"))
@@ -191,7 +192,8 @@ impl<'a> IngressHost<'a> {
         authors.find(|author| author.stored.id() == ingress.stored.id())?.annotations.snippet("server-snippet")
     }
 
-    /// The Ingresses that decide what a host has only once, such as its TLS handshake and its aliases. The oldest comes first.
+    /// The Ingresses that decide what a host has only once, such as its TLS handshake and its aliases. The oldest comes
+    /// first.
     pub(crate) fn deciding(&self) -> impl Iterator<Item = ServedIngress<'a>> {
         self.ingresses.iter().copied().filter(|one| !is_confined_in(self.class.snapshot, one.stored, self.decider))
     }
@@ -201,7 +203,8 @@ impl<'a> IngressHost<'a> {
         self.deciding().find(|ingress| ingress.annotations.text(annotation).is_some())
     }
 
-    /// The Secret with the host's certificate. ingress-nginx also tries a certificate whose entry does not list the host.
+    /// The Secret with the host's certificate. ingress-nginx also tries a certificate whose entry does not list the
+    /// host.
     pub(crate) fn certificate(&self) -> Option<Id> {
         let entries = self.deciding().flat_map(|ingress| {
             ingress.certificates().map(move |(index, secret)| (&ingress.spec.tls[index].hosts, secret))
@@ -223,8 +226,8 @@ impl<'a> IngressHost<'a> {
         shortest.filter(|_| !self.name.starts_with('*'))
     }
 
-    /// The locations in the order of their precedence, and those without effect: a duplicate of an older Ingress's location, or a
-    /// canary without a location to belong to.
+    /// The locations in the order of their precedence, and those without effect: a duplicate of an older Ingress's
+    /// location, or a canary without a location to belong to.
     pub(crate) fn locations(&self) -> (Vec<Location<'a>>, Vec<Location<'a>>) {
         let is_regex = |ingress: ServedIngress<'_>| self.shared(ingress.namespace()).is_regex;
         let mut locations = BTreeMap::<_, Location<'a>>::new();
@@ -252,7 +255,8 @@ impl<'a> IngressHost<'a> {
         (locations.into_values().collect(), unused)
     }
 
-    /// An annotation counts even if it is not honoured, because a closed route has to match all that its author has meant.
+    /// An annotation counts even if it is not honoured, because a closed route has to match all that its author has
+    /// meant.
     fn has_regex_paths(&self, ServedIngress { spec, annotations, .. }: ServedIngress<'_>) -> bool {
         let rewrites = |target| spec.paths().any(|(_, host, path)| host == self.name && path.text() != target);
         annotations.as_written("use-regex").is_some_and(|flag| flag.starts_with(['t', 'T', '1']))

@@ -5,8 +5,9 @@ use resources::{Id, Kind, StoredResource, covers, more_specific};
 use super::{Class, Finding};
 use crate::mesh::{namespace_trust::is_by_tenant, ownership::oldest_claim};
 
-/// On an `IngressClass`: entries `NAMESPACE/HOST` with commas, as in the `hosts` of Istio's Gateway. Only the entries with the most
-/// specific host apply. The first of them names the owner, and the others share the host. The namespace `*` stands for all.
+/// On an `IngressClass`: entries `NAMESPACE/HOST` with commas, as in the `hosts` of Istio's Gateway. Only the entries
+/// with the most specific host apply. The first of them names the owner, and the others share the host. The namespace
+/// `*` stands for all.
 const HOSTS_ANNOTATION: &str = "meshstore.io/hosts";
 /// On the Ingress that owns a host: the namespaces that may add paths to it, with commas, or `*`.
 const SHARED_ANNOTATION: &str = "meshstore.io/shared-with";
@@ -55,7 +56,8 @@ impl<'a> HostOwner<'a> {
             || !is_by_tenant(self.class.snapshot, ingress)
     }
 
-    /// What would let `namespace` use the host. It names no resource, because the reader may be a tenant of another namespace.
+    /// What would let `namespace` use the host. It names no resource, because the reader may be a tenant of another
+    /// namespace.
     pub(crate) fn how_to_share(&self, namespace: &str) -> String {
         let of_class = format!("list both namespaces in the annotation {HOSTS_ANNOTATION} of the IngressClass");
         match self.ingress {

@@ -16,8 +16,8 @@ pub(crate) struct BoundVirtualService<'a> {
     pub(crate) hosts: Vec<String>,
 }
 
-/// The virtual services that are bound to `gateway` (`NAMESPACE/NAME` or `mesh`) and visible in the namespace `client_namespace`.
-/// The oldest first.
+/// The virtual services that are bound to `gateway` (`NAMESPACE/NAME` or `mesh`) and visible in the namespace
+/// `client_namespace`. The oldest first.
 pub(crate) fn bound_to<'a>(
     snapshot: &'a Snapshot,
     gateway: &str,

@@ -101,8 +101,8 @@ impl Translation<'_> {
 }
 
 impl Filters {
-    /// Takes the earlier changes of this `kind`, and returns them followed by `modifier`. A proxy does all removals first, so a
-    /// separate policy could not remove what an earlier policy has set.
+    /// Takes the earlier changes of this `kind`, and returns them followed by `modifier`. A proxy does all removals
+    /// first, so a separate policy could not remove what an earlier policy has set.
     fn merge_headers(&mut self, kind: fn(HeaderChanges) -> PolicyKind, modifier: &HeaderModifier) -> PolicyKind {
         let wanted = discriminant(&kind(HeaderChanges::default()));
         let earlier = self.policies.extract_if(.., |policy| discriminant(&*policy.kind) == wanted).next();
@@ -175,7 +175,8 @@ pub(crate) fn external_auth(
     Ok(ExternalAuth { sent_headers, body, ..ExternalAuth::new(service, protocol) })
 }
 
-/// The policy for the field `sessionPersistence` below `owner`. The default name of its cookie is a hash of `resource` and `route`.
+/// The policy for the field `sessionPersistence` below `owner`. The default name of its cookie is a hash of `resource`
+/// and `route`.
 pub(crate) fn session_persistence(
     spec: &api::SessionPersistence,
     owner: &Source,

@@ -1,4 +1,5 @@
-//! Which clients the routes of an Ingress let in, by ingress-nginx's annotations, and the reasons for which a route is closed.
+//! Which clients the routes of an Ingress let in, by ingress-nginx's annotations, and the reasons for which a route is
+//! closed.
 
 use model::{
     AuthProtocol, BodyLimit, ClientCertificate, ClientLimits, Destination, Endpoints, ExternalAuth, ForwardedHeaders,
@@ -103,7 +104,8 @@ impl<'a> Translation<'a> {
         Ok(policies)
     }
 
-    /// The policies that decide whether a request of a location reaches the backend, or why the location's routes are closed.
+    /// The policies that decide whether a request of a location reaches the backend, or why the location's routes are
+    /// closed.
     pub(super) fn access_policies(self, location: &Location<'_>) -> Result<Vec<Policy>, Reason> {
         let ingress @ ServedIngress { stored, annotations, .. } = location.ingress;
         let reason = |Finding { field, message, suggestion, .. }| Reason {
@@ -219,8 +221,8 @@ impl<'a> Translation<'a> {
         Some(Policy::new(source, PolicyKind::ExternalAuth(auth.into())))
     }
 
-    /// The `auth-url` of an Ingress, and its server. If a plain HTTP URL names a Service, the check has mutual TLS with that
-    /// service's sidecar.
+    /// The `auth-url` of an Ingress, and its server. If a plain HTTP URL names a Service, the check has mutual TLS with
+    /// that service's sidecar.
     pub(crate) fn auth_service(self, ingress: ServedIngress<'_>) -> Option<(AuthUrl, Destination)> {
         let text = ingress.annotations.text("auth-url")?;
         let url = AuthUrl::parse(text, self.host.name)?;

@@ -44,7 +44,8 @@ impl Translation<'_> {
         routes.extend(of_snippets.http);
         // Usually all Ingresses of a host agree, and one route redirects for them.
         let agree = self.host.ingresses.iter().all(|one| {
-            // An alias or a fallback may have the routes of one namespace alone, which then need a redirect of their own.
+            // An alias or a fallback may have the routes of one namespace alone, which then need a redirect of their
+            // own.
             let have_tenant = || [one, &oldest].iter().any(|one| is_by_tenant(self.resolver.snapshot, one.stored));
             self.https_redirect(*one) == self.https_redirect(oldest)
                 && (one.namespace() == oldest.namespace() || !have_tenant())
@@ -117,7 +118,8 @@ impl Translation<'_> {
         (redirects && !self.has_tls).then(|| annotations.flag("preserve-trailing-slash", false))
     }
 
-    /// Redirects the requests of `route`, except for ACME challenges and for those whose TLS a trusted proxy has terminated.
+    /// Redirects the requests of `route`, except for ACME challenges and for those whose TLS a trusted proxy has
+    /// terminated.
     pub(super) fn redirect_to_https(self, ingress: ServedIngress<'_>, route: HttpRoute) -> Option<HttpRoute> {
         let keeps_slash = self.https_redirect(ingress)?;
         let mut exempt = ingress.annotations.list("no-tls-redirect-locations", "");

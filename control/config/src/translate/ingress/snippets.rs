@@ -24,7 +24,8 @@ use crate::mesh::ingress::{
 const CONTENT_TYPES: [(&str, &str); 3] = [(".txt", "text/plain"), (".json", "application/json"), (".xml", "text/xml")];
 
 impl Translation<'_> {
-    /// The routes of the class's snippets and of its lists of blocked clients. They precede all other routes of the host.
+    /// The routes of the class's snippets and of its lists of blocked clients. They precede all other routes of the
+    /// host.
     pub(super) fn class_snippet_routes(self, locations: &[Location<'_>]) -> Vec<HttpRoute> {
         let names = ["block-user-agents", "block-referers", "server-snippet"];
         let snippet = Snippet::joined(names.into_iter().filter_map(|name| self.host.class.settings().snippet(name)));

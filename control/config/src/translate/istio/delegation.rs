@@ -16,10 +16,11 @@ use super::{Entry, Translation, matches, or_any};
 use crate::mesh::virtual_services::gateway_name;
 
 impl Translation<'_> {
-    /// Adds the routes of the virtual service `id`, to which `root` delegates. As in Istio, a route that cannot be merged is skipped.
+    /// Adds the routes of the virtual service `id`, to which `root` delegates. As in Istio, a route that cannot be
+    /// merged is skipped.
     ///
-    /// The requests of a skipped route must not fall through to a later route that lacks their protection. So if the delegation has one,
-    /// a closed route takes the remaining requests of `root`.
+    /// The requests of a skipped route must not fall through to a later route that lacks their protection. So if the
+    /// delegation has one, a closed route takes the remaining requests of `root`.
     pub(super) fn add_delegated(&self, root: &Entry<'_>, id: &Id, routes: &mut Routes) {
         let known = routes.unresolved.len();
         self.merge_delegate(root, id, routes);
@@ -31,8 +32,8 @@ impl Translation<'_> {
         }
     }
 
-    /// Whether a protecting `RouteSettings` targets the virtual service `id` as a whole, or its rule with this name. An empty name
-    /// stands for any rule.
+    /// Whether a protecting `RouteSettings` targets the virtual service `id` as a whole, or its rule with this name. An
+    /// empty name stands for any rule.
     fn is_protected(&self, id: &Id, rule: &str) -> bool {
         let settings =
             self.resolver.snapshot.attached(id).into_iter().filter_map(StoredResource::spec::<RouteSettings>);

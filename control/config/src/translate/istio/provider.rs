@@ -11,7 +11,8 @@ use crate::{
     translate::source_of,
 };
 
-/// The extension provider with this name. `None` if it is no authorization service, or if the mesh lacks its host or port.
+/// The extension provider with this name. `None` if it is no authorization service, or if the mesh lacks its host or
+/// port.
 pub(crate) fn authorizer(mesh: &Mesh, name: &str) -> Option<ExternalAuth> {
     let mut providers = mesh.snapshot.mesh_config.extension_providers.iter().enumerate();
     let (index, provider) = providers.find(|(_, provider)| provider.name == name)?;

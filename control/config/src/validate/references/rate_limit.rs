@@ -63,7 +63,8 @@ fn check_routes(limit: &RateLimit, id: &Id, translator: &Translator<'_>, referen
     let mut unknown: Vec<_> = limit.routes.iter().map(qualified).enumerate().collect();
     let mut known = Vec::new();
     for stored in gateway_resources(&translator.mesh.snapshot) {
-        // Except in a virtual service, a route's name begins with the name of its resource. So most resources need no translation.
+        // Except in a virtual service, a route's name begins with the name of its resource. So most resources need no
+        // translation.
         let own = format!("{}.{}", stored.id().namespace, stored.id().name);
         let is_visible = super::may_suggest(id, &stored.id().namespace);
         let mut names = unknown.iter().flat_map(|(_, names)| names);

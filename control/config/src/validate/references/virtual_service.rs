@@ -40,7 +40,8 @@ impl Checker<'_> {
         let mut seen = HashSet::new();
         for route in &routes.http {
             let ports: Vec<_> = route.matches.iter().map(|matched| matched.scope.port).collect();
-            // A delegate's destinations are checked with the delegate. Each of its routes may inherit the root's mirror.
+            // A delegate's destinations are checked with the delegate. Each of its routes may inherit the root's
+            // mirror.
             route
                 .destinations()
                 .filter(|to| is_from(&to.source, id) && seen.insert(&to.source))

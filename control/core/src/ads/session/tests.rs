@@ -72,8 +72,8 @@ impl Fixture {
         self.session.request(response.resource_type, request);
     }
 
-    /// ACKs each response until the session has nothing left to send. Returns the responses, without the cluster that every
-    /// sidecar has.
+    /// ACKs each response until the session has nothing left to send. Returns the responses, without the cluster that
+    /// every sidecar has.
     fn ack_all(&mut self) -> Vec<(ResourceType, Vec<String>, Vec<String>)> {
         let mut sent = Vec::new();
         while let Some(response) = self.session.next() {

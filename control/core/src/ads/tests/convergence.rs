@@ -1,5 +1,5 @@
-//! Property test: after any sequence of changes, bursts, stalls and reconnects, each kind of client has exactly what a new one
-//! gets from a new server. The streams are real, but in process and on a paused clock.
+//! Property test: after any sequence of changes, bursts, stalls and reconnects, each kind of client has exactly what a
+//! new one gets from a new server. The streams are real, but in process and on a paused clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 

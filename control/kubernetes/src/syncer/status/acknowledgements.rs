@@ -1,8 +1,8 @@
 //! Decides whether the proxies have a change, for the condition `Programmed`. It does no I/O.
 //!
 //! - Only the proxies that the change reaches count.
-//! - After [`DEADLINE`], a proxy that is stuck no longer keeps the change pending. Otherwise one tenant's proxy would stall the
-//!   deployments of all others in tools such as Argo CD. The condition then names the proxy.
+//! - After [`DEADLINE`], a proxy that is stuck no longer keeps the change pending. Otherwise one tenant's proxy would
+//!   stall the deployments of all others in tools such as Argo CD. The condition then names the proxy.
 
 use std::time::Duration;
 
@@ -50,8 +50,9 @@ impl Acknowledgements {
         }
     }
 
-    /// The progress of the changes at `revisions`. The last is that of the object itself, and the others are those of its parents.
-    /// `is_of_gateways`: a gateway's NACK of the object's own revision means that the object has no effect.
+    /// The progress of the changes at `revisions`. The last is that of the object itself, and the others are those of
+    /// its parents. `is_of_gateways`: a gateway's NACK of the object's own revision means that the object has no
+    /// effect.
     pub(super) fn progress(&self, revisions: &[i64], is_overdue: bool, is_of_gateways: bool) -> Progress {
         let lacking = self.proxies.iter().filter(|state| revisions.iter().any(|revision| state.lacks(*revision)));
         let lacking: Vec<_> = lacking.collect();

@@ -124,7 +124,8 @@ impl Planner<'_> {
         Plan { write: self.update(name, entry, custom, ours), ..plan }
     }
 
-    /// An Event for each Secret that the servers may not read. The configuration knows only that such a Secret is missing.
+    /// An Event for each Secret that the servers may not read. The configuration knows only that such a Secret is
+    /// missing.
     fn unreadable_secrets(&self, name: &ObjectKey, resource: &CustomResource<'_>) -> Vec<Event> {
         if self.view.scope.is_cluster_wide() {
             return Vec::new();
@@ -137,7 +138,8 @@ impl Planner<'_> {
         events.take(EVENTS_MAX).collect()
     }
 
-    /// An Ingress and its class have no conditions, so Events report their problems. The Ingress gets its gateway's addresses.
+    /// An Ingress and its class have no conditions, so Events report their problems. The Ingress gets its gateway's
+    /// addresses.
     fn plan_ingress(&self, name: &ObjectKey, resource: &CustomResource<'_>) -> Plan {
         let CustomResource { id, entry, custom, .. } = resource;
         let mut plan = Plan::default();
@@ -206,7 +208,8 @@ struct CustomResource<'a> {
 }
 
 impl CustomResource<'_> {
-    /// Whether it is meant for this mesh, and not only for other controllers of the Gateway API or the Multi-Cluster Services API.
+    /// Whether it is meant for this mesh, and not only for other controllers of the Gateway API or the Multi-Cluster
+    /// Services API.
     fn is_ours(&self) -> bool {
         let spec = &self.custom.spec;
         match self.id.kind {
@@ -231,7 +234,8 @@ impl CustomResource<'_> {
         Some(Id::new(kind, parent["namespace"].as_str().unwrap_or(&self.id.namespace), text(&parent["name"])))
     }
 
-    /// The revisions at which the configuration got this generation of the object, and its parents. `None` if it has another.
+    /// The revisions at which the configuration got this generation of the object, and its parents. `None` if it has
+    /// another.
     fn compiled_revisions(&self) -> Option<Vec<i64>> {
         let stored = self.compiled.snapshot.get(&self.id)?;
         let annotations = &stored.resource.annotations;

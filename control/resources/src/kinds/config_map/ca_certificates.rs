@@ -1,4 +1,5 @@
-//! `caCertificates` of the `MeshConfig`: CAs outside the mesh, such as that of an Istio mesh, whose workloads are trusted.
+//! `caCertificates` of the `MeshConfig`: CAs outside the mesh, such as that of an Istio mesh, whose workloads are
+//! trusted.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +18,11 @@ const ENTRIES_MAX: usize = 16;
 message! {
     /// A CA outside the mesh.
     CertificateData {
-        /// The certificate of the CA that signs the workloads' certificates, in PEM: Istio's `ca-cert.pem`. Unlike in Istio,
-        /// other CAs that it has signed are not trusted.
+        /// The certificate of the CA that signs the workloads' certificates, in PEM: Istio's `ca-cert.pem`. Unlike in
+        /// Istio, other CAs that it has signed are not trusted.
         pem: String,
-        /// The trust domains of its workloads. `cluster.local` becomes an alias of the mesh's own. Default: the mesh's trust domain
-        /// and its aliases.
+        /// The trust domains of its workloads. `cluster.local` becomes an alias of the mesh's own. Default: the mesh's
+        /// trust domain and its aliases.
         trust_domains: Vec<String>,
     }
 }

@@ -59,8 +59,8 @@ message! {
         trust_domain: String,
         /// Aliases of the trust domain, which authorization policies may use in `principals` and `trustDomains`.
         trust_domain_aliases: Vec<String>,
-        /// CAs outside the mesh whose workloads can call those of the mesh and be called by them, with mTLS. Only the built-in proxy
-        /// trusts them, and the control plane never does.
+        /// CAs outside the mesh whose workloads can call those of the mesh and be called by them, with mTLS. Only the
+        /// built-in proxy trusts them, and the control plane never does.
         ca_certificates: Vec<CertificateData>,
         /// The DNS suffix of Services; Istio's Helm value `global.proxy.clusterDomain`. Start proxies with the same
         /// `--cluster-domain`. Default: `cluster.local`.
@@ -117,8 +117,8 @@ message! {
 }
 
 enumeration! {
-    /// The levels of path normalization. Each includes the one before. None of them changes `/admin;x`. Except with `NONE`,
-    /// the built-in proxy still applies a `DENY` rule on `/admin` to it, which Envoy does not.
+    /// The levels of path normalization. Each includes the one before. None of them changes `/admin;x`. Except with
+    /// `NONE`, the built-in proxy still applies a `DENY` rule on `/admin` to it, which Envoy does not.
     Normalization {
         /// As `BASE` for routes and policies. A built-in sidecar forwards the original path if none of them
         /// matches by path.
@@ -232,7 +232,8 @@ impl MeshConfig {
     pub fn trust_domains(&self, own: &TrustDomain) -> Vec<String> {
         let mut all: Vec<_> =
             std::iter::once(own.to_string()).chain(self.trust_domain_aliases.iter().cloned()).collect();
-        // In a policy, this name means the mesh's own trust domain. A `DENY` has to match the workloads that really have it, too.
+        // In a policy, this name means the mesh's own trust domain. A `DENY` has to match the workloads that really
+        // have it, too.
         let default = DEFAULT_TRUST_DOMAIN.to_owned();
         if !all.contains(&default) && self.ca_certificates.iter().any(|ca| ca.trust_domains.contains(&default)) {
             all.push(default);

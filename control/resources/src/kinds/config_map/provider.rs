@@ -66,7 +66,8 @@ message! {
         include_headers_in_check: Vec<String>,
         /// Request headers to copy into the check request, which always has the original method, path and host.
         include_request_headers_in_check: Vec<String>,
-        /// Headers to add to every check request. A value may have command operators, such as `%REQ(:PATH)%`. Write `%%` for a percent sign.
+        /// Headers to add to every check request. A value may have command operators, such as `%REQ(:PATH)%`. Write
+        /// `%%` for a percent sign.
         include_additional_headers_in_check: BTreeMap<String, String>,
         /// Buffers the request body and sends it with the check request. Default: no body.
         include_request_body_in_check: Option<RequestBody>,
@@ -76,8 +77,8 @@ message! {
         headers_to_downstream_on_deny: Vec<String>,
         /// Headers of the check response to add to the application's response.
         headers_to_downstream_on_allow: Vec<String>,
-        /// Caches the service's responses to checks of HTTP requests. An addition to Istio's API, which only the built-in
-        /// proxy applies. Default: no cache.
+        /// Caches the service's responses to checks of HTTP requests. An addition to Istio's API, which only the
+        /// built-in proxy applies. Default: no cache.
         cache: Option<ExtAuthzCache>,
     }
 }
@@ -99,8 +100,8 @@ message! {
         status_on_error: String,
         /// Buffers the request body and sends it with the check request. Default: no body.
         include_request_body_in_check: Option<RequestBody>,
-        /// Caches the service's responses to checks of HTTP requests. An addition to Istio's API, which only the built-in
-        /// proxy applies. Default: no cache.
+        /// Caches the service's responses to checks of HTTP requests. An addition to Istio's API, which only the
+        /// built-in proxy applies. Default: no cache.
         cache: Option<ExtAuthzCache>,
     }
 }
@@ -115,8 +116,8 @@ message! {
         /// How long after its TTL a response is still used if the service fails, even beyond `maxUses`; up to `24h`.
         /// Default: not at all.
         stale_if_error: Option<GoDuration>,
-        /// Leaves the path and the query out of the cache key, so that an allow for one path allows all. Only for a service
-        /// that decides by neither.
+        /// Leaves the path and the query out of the cache key, so that an allow for one path allows all. Only for a
+        /// service that decides by neither.
         ignore_path: bool,
     }
 }

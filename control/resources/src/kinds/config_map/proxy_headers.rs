@@ -10,7 +10,8 @@ message! {
     /// The headers that proxies add to requests and responses.
     ProxyHeaders {
         /// What sidecars do with `x-forwarded-client-cert` (XFCC) on inbound requests. Default: `APPEND_FORWARD` for a
-        /// gateway's requests, and `SANITIZE_SET` for others unless `gatewayTopology.forwardClientCertDetails` is set to anything but `SANITIZE`.
+        /// gateway's requests, and `SANITIZE_SET` for others unless `gatewayTopology.forwardClientCertDetails` is set
+        /// to anything but `SANITIZE`.
         forwarded_client_cert: ForwardClientCert,
         /// The parts of the client certificate that a proxy writes into XFCC.
         set_current_client_cert_details: Option<ClientCertDetails>,

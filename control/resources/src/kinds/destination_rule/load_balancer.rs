@@ -164,7 +164,8 @@ impl ConsistentHash {
         self.ring_hash.as_ref().map_or(self.minimum_ring_size, |ring| ring.minimum_ring_size)
     }
 
-    /// Maximum number of entries of its ring or table. Without a maximum, very unequal weights would make a ring grow to millions of entries.
+    /// Maximum number of entries of its ring or table. Without a maximum, very unequal weights would make a ring grow
+    /// to millions of entries.
     pub fn entries_max(&self) -> u32 {
         /// Source: Envoy's default.
         const MAGLEV_SIZE: u32 = 65_537;

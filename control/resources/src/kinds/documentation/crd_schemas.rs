@@ -1,6 +1,7 @@
 //! Generates the OpenAPI schemas that the Helm chart gives to the CRDs of `meshstore.io`.
 //!
-//! - The API server prunes nothing that the decoder would reject. A pruned `selectr` would make a policy apply to every workload.
+//! - The API server prunes nothing that the decoder would reject. A pruned `selectr` would make a policy apply to every
+//!   workload.
 //! - A schema has no defaults and no required fields. The decoder and the validation own those rules.
 
 use std::{fs, path::Path};

@@ -1,8 +1,10 @@
 //! What an editor may write, so that it cannot hijack traffic, Secrets, identities or telemetry of another namespace.
 //!
 //! - A resource is *namespace-local* if it is exported only to the editor's namespaces. It may then name any host.
-//! - Any other resource may claim only the editor's hosts. The compiler confines the destinations of routes, as for any tenant.
-//! - A workload may register any routable address. Only TLS keeps the proxies of other namespaces from sending requests to whatever is there.
+//! - Any other resource may claim only the editor's hosts. The compiler confines the destinations of routes, as for any
+//!   tenant.
+//! - A workload may register any routable address. Only TLS keeps the proxies of other namespaces from sending requests
+//!   to whatever is there.
 //! - A new kind does not compile until [`administrators_only`] classifies it.
 
 use std::collections::BTreeSet;
@@ -186,7 +188,8 @@ impl EditorScope {
         }
     }
 
-    /// No CA can validate the name of a Service, and failed orders count against the ACME account that all namespaces share.
+    /// No CA can validate the name of a Service, and failed orders count against the ACME account that all namespaces
+    /// share.
     fn acme(&self, gateway: &Resource, check: &mut ResourceCheck) {
         for wanted in acme_hosts(gateway) {
             if !self.hostnames.iter().any(|own| covers(own, wanted.host)) {
@@ -293,7 +296,8 @@ fn fully_qualified(host: &str) -> String {
     if host.contains('.') { host.to_owned() } else { format!("{host}.") }
 }
 
-/// Whether the rule names a key, certificate or CRL by its path. A proxy may be able to read the keys of its host and of an administrator.
+/// Whether the rule names a key, certificate or CRL by its path. A proxy may be able to read the keys of its host and
+/// of an administrator.
 fn names_file(rule: &DestinationRule) -> bool {
     rule.policies().any(|policy| {
         let mut settings = policy.port_level_settings.iter().map(|port| &port.tls).chain([&policy.tls]).flatten();
@@ -304,7 +308,8 @@ fn names_file(rule: &DestinationRule) -> bool {
     })
 }
 
-/// Envoy replaces all matches without a limit: each search may read the rest of the path, and each reference copy all of it.
+/// Envoy replaces all matches without a limit: each search may read the rest of the path, and each reference copy all
+/// of it.
 fn regex_rewrites(service: &VirtualService, check: &mut ResourceCheck) {
     for (index, route) in service.http.iter().enumerate() {
         let Some(regex) = route.rewrite.as_ref().and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()) else {

@@ -68,7 +68,8 @@ fn convert_patch(patch: &Node, index: i64, scope: &TrafficExtension) -> Option<T
     let (phase, priority) = match (&*text("patch.operation"), &*neighbour) {
         ("INSERT_BEFORE", "envoy.filters.http.router" | "envoy.router") => (ExecutionPhase::Unspecified, -index),
         ("INSERT_BEFORE", JWT_AUTHN) => (ExecutionPhase::Authn, -index),
-        // Without a neighbour, Istio inserts at the front. So these scripts precede those that are next to the JWT filter.
+        // Without a neighbour, Istio inserts at the front. So these scripts precede those that are next to the JWT
+        // filter.
         ("INSERT_FIRST" | "INSERT_BEFORE", "") => (ExecutionPhase::Authn, index + 1),
         ("INSERT_AFTER", JWT_AUTHN) => (ExecutionPhase::Authz, index),
         _ => return None,

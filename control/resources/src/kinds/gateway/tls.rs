@@ -50,8 +50,8 @@ message! {
         min_protocol_version: TlsProtocol,
         /// The highest TLS version. Default: TLS 1.3.
         max_protocol_version: TlsProtocol,
-        /// Cipher suites for TLS 1.2, by their OpenSSL or IANA names. Default: those of `tlsDefaults`, else the ECDHE suites
-        /// with AES-GCM or ChaCha20-Poly1305.
+        /// Cipher suites for TLS 1.2, by their OpenSSL or IANA names. Default: those of `tlsDefaults`, else the ECDHE
+        /// suites with AES-GCM or ChaCha20-Poly1305.
         cipher_suites: Vec<String>,
     }
 }

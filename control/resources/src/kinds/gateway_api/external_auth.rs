@@ -7,8 +7,8 @@ use crate::{
 };
 
 message! {
-    /// Asks a service whether to allow each request. The client gets the service's denial, which may redirect to a login. If the
-    /// service fails, the client gets status 403.
+    /// Asks a service whether to allow each request. The client gets the service's denial, which may redirect to a
+    /// login. If the service fails, the client gets status 403.
     ExternalAuth {
         /// The protocol of the service.
         protocol: AuthProtocol,
@@ -56,7 +56,8 @@ message! {
         path: String,
         /// The request headers that the service gets, besides `Host` and `Authorization`.
         allowed_headers: Vec<String>,
-        /// The headers of the service's response that an allowed request gets. A client cannot send a listed one. Default: all.
+        /// The headers of the service's response that an allowed request gets. A client cannot send a listed one.
+        /// Default: all.
         allowed_response_headers: Vec<String>,
     }
 }

@@ -32,13 +32,15 @@ message! {
         response_header_modifier: Option<HeaderModifier>,
         /// Responds with a redirect. The rule must have no `backendRefs`. Only in an `HTTPRoute`.
         request_redirect: Option<Redirect>,
-        /// Rewrites the host or path before forwarding. Mutually exclusive with `requestRedirect`. Only in an `HTTPRoute`.
+        /// Rewrites the host or path before forwarding. Mutually exclusive with `requestRedirect`. Only in an
+        /// `HTTPRoute`.
         url_rewrite: Option<Rewrite>,
         /// Mirrors requests to another backend, and discards its responses.
         request_mirror: Option<Mirror>,
         /// Handles cross-origin resource sharing (CORS). Only in an `HTTPRoute`.
         cors: Option<Cors>,
-        /// Asks an authorization service, before all other filters but CORS. Only at a Gateway, with the built-in proxy.
+        /// Asks an authorization service, before all other filters but CORS. Only at a Gateway, with the built-in
+        /// proxy.
         external_auth: Option<ExternalAuth>,
         /// No extension filters exist. As the specification requires, requests that would pass one fail.
         extension_ref: Option<ObjectRef>,

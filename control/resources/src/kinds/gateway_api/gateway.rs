@@ -126,7 +126,8 @@ message! {
         labels: BTreeMap<String, String>,
         /// Annotations for generated resources.
         annotations: BTreeMap<String, String>,
-        /// A `ConfigMap` in the Gateway's namespace. With another kind, or while it is missing, the Gateway is not accepted.
+        /// A `ConfigMap` in the Gateway's namespace. With another kind, or while it is missing, the Gateway is not
+        /// accepted.
         parameters_ref: Option<ObjectRef>,
     }
 }
@@ -256,7 +257,8 @@ impl ListenerSpec {
         let terminates = self.tls.as_ref().is_some_and(|tls| tls.mode == ListenerTlsMode::Terminate);
         let possible: &[Kind] = match self.protocol() {
             Some(ListenerProtocol::Http | ListenerProtocol::Https) => &[Kind::HttpRoute, Kind::GrpcRoute],
-            // Before version 1.5 of the specification, only a `TCPRoute` could attach to a listener that terminates TLS.
+            // Before version 1.5 of the specification, only a `TCPRoute` could attach to a listener that terminates
+            // TLS.
             Some(ListenerProtocol::Tls) if terminates => &[Kind::TlsRoute, Kind::TcpRoute],
             Some(ListenerProtocol::Tls) => &[Kind::TlsRoute],
             Some(ListenerProtocol::Tcp) => &[Kind::TcpRoute],

@@ -6,8 +6,8 @@ use crate::{
     kinds::{ConfigKind, Kind, KindNames, check::ResourceCheck, resource::Id},
 };
 
-/// Declares a reference with more fields. `$default` is the kind that it means if it names none; `$group` and `$kind` name
-/// that kind in the documentation.
+/// Declares a reference with more fields. `$default` is the kind that it means if it names none; `$group` and `$kind`
+/// name that kind in the documentation.
 macro_rules! reference {
     ($(#[doc = $doc:expr])* $name:ident to $default:ident, $group:literal, $kind:literal { $($fields:tt)* }) => {
         $crate::document::field::message! {

@@ -9,8 +9,8 @@ use crate::{
 };
 
 message! {
-    /// Sends all requests of a client to the endpoint that got its first one, while that endpoint is healthy. It takes precedence
-    /// over the weights of backends. Only the built-in proxy does this.
+    /// Sends all requests of a client to the endpoint that got its first one, while that endpoint is healthy. It takes
+    /// precedence over the weights of backends. Only the built-in proxy does this.
     SessionPersistence {
         /// The name of the cookie or the header. Default: a name that differs for each rule.
         session_name: String,

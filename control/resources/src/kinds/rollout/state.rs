@@ -88,7 +88,8 @@ pub struct WrongPhase {
 }
 
 impl RolloutState {
-    /// The state of a rollout that the revision `created` has created: the stored one if it belongs to it, else the initial one.
+    /// The state of a rollout that the revision `created` has created: the stored one if it belongs to it, else the
+    /// initial one.
     pub fn of(rollout: &Rollout, created: Revision, stored: Option<&Self>) -> Self {
         let Rollout { stable, canary, .. } = rollout;
         let is_own = |state: &&Self| {
@@ -127,7 +128,8 @@ impl RolloutState {
         self.with(Phase::RolledBack, 0, reason, now)
     }
 
-    /// The state after a user's action. It is the same state if the action has nothing to do, so a call may be repeated.
+    /// The state after a user's action. It is the same state if the action has nothing to do, so a call may be
+    /// repeated.
     ///
     /// # Errors
     /// The action does not apply in this phase.

@@ -6,8 +6,8 @@
 //! | `spiffe://TRUST_DOMAIN/PATH` | its certificate for this identity |
 //! | `ROOTCA`, `ALL`, `spiffe://TRUST_DOMAIN` | the trust bundle |
 //!
-//! - The trust bundle comes with Envoy's SPIFFE validator, which rejects certificates that are not SVIDs. Its default one
-//!   accepts some of them.
+//! - The trust bundle comes with Envoy's SPIFFE validator, which rejects certificates that are not SVIDs. Its default
+//!   one accepts some of them.
 
 use prost::{Message, Name};
 use proto::{

@@ -1,7 +1,9 @@
 //! The mesh's DNS names, as a captured application resolves them.
 //!
-//! - A host has one virtual IP. A headless Service has the addresses of its instances: see [`real_addresses`](crate::capture::real_addresses).
-//! - `INSTANCE.SERVICE` is one instance of a Service, also a stopped one that has an `InstanceName`. The application's own name has its real address, on which it can listen.
+//! - A host has one virtual IP. A headless Service has the addresses of its instances: see
+//!   [`real_addresses`](crate::capture::real_addresses).
+//! - `INSTANCE.SERVICE` is one instance of a Service, also a stopped one that has an `InstanceName`. The application's
+//!   own name has its real address, on which it can listen.
 //! - `SERVICE.NAMESPACE` exists only if the routes have it: the control plane withholds it where it is ambiguous.
 //! - A name that matches a wildcard has a virtual IP only if the mesh has endpoints for it.
 
@@ -136,10 +138,12 @@ impl MeshNames {
         self.addresses.of(&name.key())
     }
 
-    /// The name with this virtual IP. The application may have it from a proxy before this one, or from another application.
+    /// The name with this virtual IP. The application may have it from a proxy before this one, or from another
+    /// application.
     pub(in crate::capture) fn at(&self, snapshot: &Snapshot, address: Ipv4Addr) -> Option<MeshName> {
         let services = snapshot.services();
-        // Any namespace can create a name with the same hash, and by on-demand xDS this proxy may have that host without the real one.
+        // Any namespace can create a name with the same hash, and by on-demand xDS this proxy may have that host
+        // without the real one.
         let is_trusted = |host: &str| {
             let address = address.to_string();
             snapshot.is_loaded(host)
@@ -166,7 +170,8 @@ impl MeshNames {
         self.is_own_namespace(namespace) || self.addresses.any(|key| self.domain.namespace_of(key) == Some(namespace))
     }
 
-    /// Whether the address of an endpoint counts as its own. A workload may register any, which must not divert the connections of other namespaces.
+    /// Whether the address of an endpoint counts as its own. A workload may register any, which must not divert the
+    /// connections of other namespaces.
     pub(in crate::capture) fn trusts_address(&self, endpoint: &EndpointConfig) -> bool {
         let namespace = &endpoint.workload.namespace;
         if endpoint.is_address_unverified { self.is_own_namespace(namespace) } else { self.knows_namespace(namespace) }

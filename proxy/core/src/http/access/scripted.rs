@@ -64,7 +64,8 @@ impl AuthorizedRequest {
         self.scripted.as_ref().is_some_and(|scripted| scripted.last_move.is_some())
     }
 
-    /// Passes the final target of a moved request to the filters before its script, or to all if that script was removed.
+    /// Passes the final target of a moved request to the filters before its script, or to all if that script was
+    /// removed.
     ///
     /// `filtered` is the head after all filters. It gets the expiry of a credential that only the final target needs.
     pub(in crate::http) async fn authorize_move(
@@ -99,7 +100,8 @@ impl AuthorizedRequest {
 }
 
 impl Recheck<'_> {
-    /// Repeats what the script of this name has done to the request. A script that the request has not passed does nothing.
+    /// Repeats what the script of this name has done to the request. A script that the request has not passed does
+    /// nothing.
     pub(super) fn replay(&mut self, name: &str) -> Result<(), Failure> {
         let Some(scripted) = &self.authorized.scripted else { return Ok(()) };
         let Some((_, edits)) = scripted.edits.iter().find(|(script, _)| script.name() == name) else { return Ok(()) };

@@ -1,7 +1,8 @@
 //! Applies the body limit, the body timeout and request buffering to a request.
 //!
 //! - A header alone exempts no request, because any client can send it. The configuration has to declare gRPC, too.
-//! - The body of a request for an upgrade is an ordinary body. Only the tunnel after the endpoint's status 101 is exempt.
+//! - The body of a request for an upgrade is an ordinary body. Only the tunnel after the endpoint's status 101 is
+//!   exempt.
 
 use std::pin::pin;
 
@@ -38,7 +39,8 @@ pub(in crate::http) fn apply_policies(exchange: &mut Exchange) -> Flow<'_> {
         upload.buffering = Buffering::Due;
         bytes_max = Some(bytes_max.unwrap_or(u64::MAX).min(shared.disk_budget.body_bytes_max()));
     }
-    // A port without a declared protocol may serve real gRPC streams. They may stay idle, unless a policy bounds their bodies.
+    // A port without a declared protocol may serve real gRPC streams. They may stay idle, unless a policy bounds their
+    // bodies.
     if bytes_max.is_some() || cluster.config.http.protocol == Protocol::Http1 {
         upload.limit_idle_time(shared.limits.body_timeout);
     }
@@ -52,7 +54,8 @@ pub(in crate::http) fn apply_policies(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-/// Reads the whole body, and then mirrors the request. This follows all steps, because access may be revoked during a long upload.
+/// Reads the whole body, and then mirrors the request. This follows all steps, because access may be revoked during a
+/// long upload.
 pub(in crate::http) async fn buffer(exchange: &mut Exchange, access: &mut RequestAuthorization) -> Result<(), Failure> {
     access.guard(pin!(read_whole(exchange))).await??;
     mirror::send(exchange);

@@ -1,4 +1,5 @@
-//! Runs the HTTP filters of a request, and performs their effects. `xds` has the filters and their runner, and says how to add one.
+//! Runs the HTTP filters of a request, and performs their effects. `xds` has the filters and their runner, and says how
+//! to add one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,7 +40,8 @@ pub(in crate::http) fn take_credentials(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-/// Passes the request to each filter, until one of them sends a local reply. Filters may change the request and its route.
+/// Passes the request to each filter, until one of them sends a local reply. Filters may change the request and its
+/// route.
 pub(in crate::http) fn run(exchange: &mut Exchange) -> Flow<'_> {
     match FilterRun::begin(exchange) {
         None => conclude(exchange, Ok(())).into(),

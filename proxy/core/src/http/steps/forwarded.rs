@@ -1,4 +1,5 @@
-//! Finds out who the client is, and tells the next hop by the `x-forwarded-…` headers, the request ID and the hop count.
+//! Finds out who the client is, and tells the next hop by the `x-forwarded-…` headers, the request ID and the hop
+//! count.
 
 use std::net::IpAddr;
 
@@ -17,7 +18,8 @@ use crate::{
     },
 };
 
-/// The most gateways that a request may pass. Without a limit, a route back to its gateway would exhaust that gateway's connections.
+/// The most gateways that a request may pass. Without a limit, a route back to its gateway would exhaust that gateway's
+/// connections.
 pub(super) const HOPS_MAX: u8 = 5;
 /// The most hops with which a script may make a call. It covers the sidecar behind the last gateway, so that the script
 /// can also call for a mirrored request, and for a request whose client has sent a count to the gateway.
@@ -35,10 +37,11 @@ pub(in crate::http) fn count_hops(exchange: &mut Exchange) -> Flow<'_> {
     if hops > HOPS_MAX { Failure::Loop.into() } else { remove_hops(exchange) }
 }
 
-/// Counts a listener with scripts as a hop, because a script that calls its own service makes a loop without any gateway.
+/// Counts a listener with scripts as a hop, because a script that calls its own service makes a loop without any
+/// gateway.
 ///
-/// The listener rejects no request. At the limit, the script's own call fails instead. Otherwise a client could forge the
-/// count, and silently suppress a call that reports its request.
+/// The listener rejects no request. At the limit, the script's own call fails instead. Otherwise a client could forge
+/// the count, and silently suppress a call that reports its request.
 pub(in crate::http) fn count_hops_of_scripts(exchange: &mut Exchange) -> Flow<'_> {
     if exchange.connection.config.filters.has_scripts {
         exchange.hops = Some(exchange.head.headers.get_number::<u8>(HOPS).unwrap_or_default().saturating_add(1));
@@ -58,8 +61,8 @@ pub(in crate::http) fn set_hops(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-/// Believes the `x-forwarded-…` headers only as far as trusted proxies have written them, and appends the peer's address.
-/// This is the only step that derives the URL which the client has used.
+/// Believes the `x-forwarded-…` headers only as far as trusted proxies have written them, and appends the peer's
+/// address. This is the only step that derives the URL which the client has used.
 pub(in crate::http) fn distrust_client(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, record, .. } = exchange;
     let config = &connection.config;
@@ -128,18 +131,19 @@ pub(in crate::http) fn add_missing(exchange: &mut Exchange) -> Flow<'_> {
 }
 
 /// The scheme that the client itself has used. A client's sidecar may have forwarded plaintext as TCP, and so without
-/// `x-forwarded-proto`. The mutual TLS of that sidecar does not count. A gateway may have terminated the client's own TLS.
+/// `x-forwarded-proto`. The mutual TLS of that sidecar does not count. A gateway may have terminated the client's own
+/// TLS.
 fn client_scheme(Downstream { info, is_gateway, .. }: &Downstream) -> &'static str {
     let has_mesh_sni = info.server_name.as_deref().is_some_and(|name| name.starts_with(MESH_SNI_PREFIX));
     if info.tls && (*is_gateway || !has_mesh_sni) { "https" } else { "http" }
 }
 
-/// The client's address, as the first of `trusted` hops saw it: the entry of `x-forwarded-for` at that position from the end. `None`
-/// without such a hop or entry, so that the peer is the client.
+/// The client's address, as the first of `trusted` hops saw it: the entry of `x-forwarded-for` at that position from
+/// the end. `None` without such a hop or entry, so that the peer is the client.
 ///
-/// The header is split as bytes, because a trusted proxy may have appended its entry to a value in which the client has put any
-/// byte. An entry that is no address gives `0.0.0.0`. The peer's address would be wrong here, because policies often trust the load
-/// balancer's network.
+/// The header is split as bytes, because a trusted proxy may have appended its entry to a value in which the client has
+/// put any byte. An entry that is no address gives `0.0.0.0`. The peer's address would be wrong here, because policies
+/// often trust the load balancer's network.
 fn trusted_client(headers: &Headers, trusted: u32) -> Option<IpAddr> {
     let index = usize::try_from(trusted).ok()?.checked_sub(1)?;
     let lines = headers.get_all(X_FORWARDED_FOR).filter(|line| !line.is_empty());

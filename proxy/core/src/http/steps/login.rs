@@ -60,7 +60,8 @@ pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
     }
     let Some(routed) = routed.as_ref().filter(|routed| routed.route.host_has_login) else { return Flow::Continue };
     match routed.route.filters.login() {
-        // A preflight request has no cookies. A CORS policy may respond to it, and otherwise the route's filter denies it.
+        // A preflight request has no cookies. A CORS policy may respond to it, and otherwise the route's filter denies
+        // it.
         Some(login) if !is_preflight(head) => Flow::Wait(Box::pin(find_user(connection, head, login.clone()))),
         _ => {
             remove_own_cookies(&mut head.headers);
@@ -69,8 +70,8 @@ pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
     }
 }
 
-/// Denies a request that a filter has moved from a route with a login to a route without one. The owner of the first route
-/// chooses its provider and knows its cookie secret, so those claims prove nothing to another route.
+/// Denies a request that a filter has moved from a route with a login to a route without one. The owner of the first
+/// route chooses its provider and knows its cookie secret, so those claims prove nothing to another route.
 pub(super) fn check_new_route(Exchange { head, routed, .. }: &Exchange) -> Result<(), Failure> {
     let has_login = routed.as_ref().is_none_or(|routed| routed.route.filters.login().is_some());
     match head.extensions.get::<LoggedIn>() {

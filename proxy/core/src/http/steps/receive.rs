@@ -15,7 +15,8 @@ use crate::http::{
     reply::Failure,
 };
 
-/// Notes what later steps may change: the target and the host for access logs, and the content coding that the client accepts.
+/// Notes what later steps may change: the target and the host for access logs, and the content coding that the client
+/// accepts.
 pub(in crate::http) fn record_arrival(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, record, .. } = exchange;
     record.arrived(head);
@@ -30,8 +31,9 @@ pub(in crate::http) fn normalize(exchange: &mut Exchange) -> Flow<'_> {
     normalize_head(exchange).map_err(Failure::Malformed).into()
 }
 
-/// As [`normalize`], but a captured request needs no valid host. HTTP/1.0 needs no `Host`, and old Docker clients send a path in
-/// it. The address that the application has connected to names the service, so policies and the server get that as the host.
+/// As [`normalize`], but a captured request needs no valid host. HTTP/1.0 needs no `Host`, and old Docker clients send
+/// a path in it. The address that the application has connected to names the service, so policies and the server get
+/// that as the host.
 pub(in crate::http) fn normalize_captured(exchange: &mut Exchange) -> Flow<'_> {
     let result = normalize_head(exchange);
     let Exchange { connection, head, .. } = exchange;
@@ -82,8 +84,8 @@ pub(in crate::http) fn sanitize(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-/// Concatenates the fields into which HTTP/2 may split the `cookie` header (RFC 9113, section 8.2.3). Returns these fields, if there
-/// were several.
+/// Concatenates the fields into which HTTP/2 may split the `cookie` header (RFC 9113, section 8.2.3). Returns these
+/// fields, if there were several.
 fn concatenate_cookies(headers: &mut Headers) -> Option<Vec<Vec<u8>>> {
     headers.get_all(COOKIE).nth(1)?;
     let parts: Vec<_> = headers.get_all(COOKIE).map(<[u8]>::to_vec).collect();
@@ -105,7 +107,8 @@ pub(in crate::http) fn begin_trace(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-/// Refuses a request that the budget has not admitted. The request is recorded by now, and no filter has worked for it yet.
+/// Refuses a request that the budget has not admitted. The request is recorded by now, and no filter has worked for it
+/// yet.
 pub(in crate::http) fn reject_overload(exchange: &mut Exchange) -> Flow<'_> {
     if exchange.record.reserved.is_admitted { Flow::Continue } else { Failure::Overloaded.into() }
 }

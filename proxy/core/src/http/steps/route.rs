@@ -36,8 +36,8 @@ pub(in crate::http) fn load_host(exchange: &mut Exchange) -> Flow<'_> {
     }))
 }
 
-/// Matches the route and chooses its cluster. As in Envoy, that comes before the filters, so that a request with a filter's local
-/// reply counts for its service. A request without a route passes the filters, too.
+/// Matches the route and chooses its cluster. As in Envoy, that comes before the filters, so that a request with a
+/// filter's local reply counts for its service. A request without a route passes the filters, too.
 pub(in crate::http) fn find(exchange: &mut Exchange) -> Flow<'_> {
     let route = matching_route(exchange);
     exchange.routed = route.map(|route| choose_cluster(exchange, route));
@@ -53,7 +53,8 @@ pub(super) fn find_again(exchange: &mut Exchange) {
     }
 }
 
-/// The backends of a rule may have a route each. A request then stays with the route that it already has, or that its session has.
+/// The backends of a rule may have a route each. A request then stays with the route that it already has, or that its
+/// session has.
 fn matching_route(Exchange { connection, head, snapshot, routed, .. }: &Exchange) -> Option<Arc<Route>> {
     let request = RequestView::new(head, &connection.downstream.info);
     let authority = connection.called_authority(request.authority);
@@ -113,7 +114,8 @@ fn choose_cluster(Exchange { connection, head, snapshot, record, .. }: &mut Exch
     Routed { route, cluster_index, cluster, new_session: hash.zip(cookie.flatten()).map(Box::new), session }
 }
 
-/// A request for a missing subset counts for its service, and one for a missing host for the called service. `mesh top` names that.
+/// A request for a missing subset counts for its service, and one for a missing host for the called service. `mesh top`
+/// names that.
 fn service_of_missing(snapshot: &Snapshot, cluster: &str, called: Option<&Destination>) -> PeerLabelsId {
     let find = |host, port| snapshot.clusters.get(&*ClusterName::Outbound { port, subset: "", host }.to_string());
     let routed = match ClusterName::parse(cluster) {

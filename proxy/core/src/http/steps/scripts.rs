@@ -1,4 +1,5 @@
-//! Runs the scripts of `TrafficExtension`s, and applies what they have changed. The crate `lua` has the sandbox and the API.
+//! Runs the scripts of `TrafficExtension`s, and applies what they have changed. The crate `lua` has the sandbox and the
+//! API.
 //!
 //! - A script that fails gives status 500. The message that it has worked on is never forwarded.
 //! - A body is read only if a script asks for it. The proxy alone decides how a message is framed.
@@ -37,7 +38,8 @@ use crate::{
 /// What scripts keep from a request to its response.
 #[derive(Default)]
 pub(in crate::http) struct ScriptState {
-    /// The authority that the client has called. Its port selects the scripts, even after a script or a route has changed the host.
+    /// The authority that the client has called. Its port selects the scripts, even after a script or a route has
+    /// changed the host.
     called: String,
     metadata: Metadata,
     reserved: ScriptReservation,
@@ -46,8 +48,8 @@ pub(in crate::http) struct ScriptState {
 }
 
 impl ScriptState {
-    /// Keeps a namespace's script from moving a request past a mesh-wide script. Unlike a policy, the mesh-wide script cannot
-    /// check the new target, because a second run would repeat its side effects.
+    /// Keeps a namespace's script from moving a request past a mesh-wide script. Unlike a policy, the mesh-wide script
+    /// cannot check the new target, because a second run would repeat its side effects.
     fn check_move(&mut self, script: &Arc<Script>, outcome: &Outcome) -> Result<(), Stop> {
         let keeps_target = matches!(outcome.edits, Edits { method: None, path: None, authority: None, .. });
         if script.namespace() == ROOT_NAMESPACE {
@@ -177,7 +179,8 @@ fn local_reply(exchange: &Exchange, script: &Script, Reply { mut head, mut body 
     Stop::Other(Failure::Filter(Box::new(reply)))
 }
 
-/// Makes `data` look like the client's own body, so that limits, retries, mirrors and later filters need no special case.
+/// Makes `data` look like the client's own body, so that limits, retries, mirrors and later filters need no special
+/// case.
 fn replace_request_body(exchange: &mut Exchange, data: Bytes) -> Result<(), Stop> {
     let Exchange { connection, head, body, record, upgrade, grant, .. } = exchange;
     head.headers.remove(EXPECT);
@@ -202,7 +205,8 @@ fn replace_request_body(exchange: &mut Exchange, data: Bytes) -> Result<(), Stop
     Ok(())
 }
 
-/// Changes the request's head, and routes the request again. With its old route, it would evade the filters of its new path.
+/// Changes the request's head, and routes the request again. With its old route, it would evade the filters of its new
+/// path.
 async fn edit_request(exchange: &mut Exchange, script: &Arc<Script>, edits: Edits) -> Result<(), Failure> {
     let Exchange { connection, head, record, .. } = exchange;
     let has_other_path = edits.path.as_ref().is_some_and(|target| target.path() != head.uri.path());
@@ -256,7 +260,8 @@ pub(in crate::http) fn respond<'a>(exchange: &'a mut Exchange, response: &'a mut
     if !config.filters.has_scripts || !exchange.record.reserved.is_admitted {
         return Flow::Continue;
     }
-    // A script's call could continue a loop. That includes a malformed request, which is rejected before its hops are counted.
+    // A script's call could continue a loop. That includes a malformed request, which is rejected before its hops are
+    // counted.
     if config.is_inbound_or_gateway() && exchange.hops.is_none_or(|hops| config.is_edge_proxy && hops > HOPS_MAX) {
         return Flow::Continue;
     }

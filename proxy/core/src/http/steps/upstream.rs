@@ -19,8 +19,8 @@ use crate::{
     websocket::mark_upgrade,
 };
 
-/// Replaces the cluster of the dynamic forward proxy by a cluster for the request's host. A captured request goes to its original
-/// destination.
+/// Replaces the cluster of the dynamic forward proxy by a cluster for the request's host. A captured request goes to
+/// its original destination.
 pub(in crate::http) fn resolve_host(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, routed: Some(Routed { cluster: Ok(cluster), .. }), .. } = exchange else {
         return Flow::Continue;
@@ -49,7 +49,7 @@ pub(in crate::http) fn choose_workload_port(exchange: &mut Exchange) -> Flow<'_>
     Flow::Continue
 }
 
-/// Passes an upgrade to any protocol on, if the listener allows WebSockets. That setting stands for all protocols,
+/// Passes an upgrade to any protocol on, if the listener allows a WebSocket. That setting stands for all protocols,
 /// because Envoy's configuration cannot name them all.
 pub(in crate::http) fn accept_upgrade(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, record, routed, upgrade, .. } = exchange;
@@ -57,7 +57,8 @@ pub(in crate::http) fn accept_upgrade(exchange: &mut Exchange) -> Flow<'_> {
     let cluster = routed.as_ref().and_then(|routed| routed.cluster.as_ref().ok());
     let is_http2 = cluster.is_some_and(|to| matches!(to.config.http.protocol, Protocol::Http2 | Protocol::Negotiated));
     if is_http2 && (head.method != Method::GET || record.body_stats.is_some()) {
-        // HTTP/2 has an upgrade only for GET without a body. Other requests continue as ordinary ones, as a server may treat them.
+        // HTTP/2 has an upgrade only for GET without a body. Other requests continue as ordinary ones, as a server may
+        // treat them.
         *upgrade = None;
     } else if connection.config.upgrades.websocket {
         mark_upgrade(&mut head.headers, protocol);
@@ -81,8 +82,9 @@ pub(in crate::http) fn isolate_http2_client(exchange: &mut Exchange) -> Flow<'_>
     Flow::Continue
 }
 
-/// Leaves the translation from HTTP/2 to HTTP/1.1 to the server's sidecar. Otherwise each of the client's streams would need a mutual
-/// TLS connection of its own. A cluster with connection limits is exempt, because those limit its concurrent HTTP/1.1 requests.
+/// Leaves the translation from HTTP/2 to HTTP/1.1 to the server's sidecar. Otherwise each of the client's streams would
+/// need a mutual TLS connection of its own. A cluster with connection limits is exempt, because those limit its
+/// concurrent HTTP/1.1 requests.
 pub(in crate::http) fn keep_multiplexing(exchange: &mut Exchange) -> Flow<'_> {
     if let Exchange { head, routed: Some(Routed { cluster: Ok(cluster), .. }), upgrade: None, .. } = exchange {
         let ClusterConfig { http, thresholds, .. } = &*cluster.config;
@@ -94,7 +96,8 @@ pub(in crate::http) fn keep_multiplexing(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-/// Completes what [`keep_multiplexing`] has begun in the caller's sidecar, even if the workload's port takes any version of HTTP.
+/// Completes what [`keep_multiplexing`] has begun in the caller's sidecar, even if the workload's port takes any
+/// version of HTTP.
 pub(in crate::http) fn end_multiplexing(exchange: &mut Exchange) -> Flow<'_> {
     if exchange.connection.downstream.multiplexes_http1 {
         exchange.multiplexing = Multiplexing::Ends;
@@ -142,8 +145,8 @@ pub(in crate::http) async fn forward(exchange: &mut Exchange) -> Outcome {
         UpstreamRequest::new(cluster, connection.worker, request, &options, &mut record.attempts).send().await;
     record.attempted();
     if matches!(outcome, Err(Failure::NoInstance)) {
-        // All further requests of this connection would fail too. A gRPC client of a headless Service, such as etcd's, resolves
-        // its target again only when a connection closes.
+        // All further requests of this connection would fail too. A gRPC client of a headless Service, such as etcd's,
+        // resolves its target again only when a connection closes.
         connection.drain.cancel();
     }
     let client_error = body_stats.as_ref().and_then(|stats| stats.client_error());

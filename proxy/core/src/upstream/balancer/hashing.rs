@@ -61,7 +61,8 @@ struct Permutation {
     slot: usize,
     skip: usize,
     normalized_weight: f64,
-    /// It claims a slot when `round * normalized_weight` reaches this, which then grows by the largest normalized weight.
+    /// It claims a slot when `round * normalized_weight` reaches this, which then grows by the largest normalized
+    /// weight.
     target_weight: f64,
 }
 

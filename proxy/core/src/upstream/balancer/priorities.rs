@@ -1,9 +1,13 @@
-//! How requests are distributed among priorities. Source: Envoy's documentation, "Priority levels" and "Panic threshold".
+//! How requests are distributed among priorities. Source: Envoy's documentation, "Priority levels" and "Panic
+//! threshold".
 //!
-//! - A priority takes all remaining load while 72 % of its endpoints are healthy. With fewer, load spills over to the next one.
-//! - Below 100 % total availability, a priority with too few healthy endpoints enters panic mode: it uses its unhealthy ones, too.
+//! - A priority takes all remaining load while 72 % of its endpoints are healthy. With fewer, load spills over to the
+//!   next one.
+//! - Below 100 % total availability, a priority with too few healthy endpoints enters panic mode: it uses its unhealthy
+//!   ones, too.
 
-/// Envoy's default overprovisioning factor: healthy endpoints are assumed to handle this percentage of their usual load.
+/// Envoy's default overprovisioning factor: healthy endpoints are assumed to handle this percentage of their usual
+/// load.
 const OVERPROVISIONING: usize = 140;
 
 /// The endpoints of a priority or locality. There is at least one.

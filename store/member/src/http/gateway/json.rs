@@ -1,7 +1,7 @@
 //! Converts protobuf messages to JSON and back.
 //!
-//! - Input: field names in `snake_case` or lowerCamelCase, 64-bit integers as numbers or strings, bytes in both base64 alphabets.
-//!   Unknown fields are ignored.
+//! - Input: field names in `snake_case` or lowerCamelCase, 64-bit integers as numbers or strings, bytes in both base64
+//!   alphabets. Unknown fields are ignored.
 //! - Output: field names as in the `.proto` files, 64-bit integers as strings, no fields with default values.
 //!
 //! Source: the proto3 JSON mapping, with the options of etcd's gateway.

@@ -2,7 +2,8 @@
 //!
 //! - These calls are unary. Skipping tonic's streaming codec saves allocations.
 //! - [`KvService`] handles them as it does all others.
-//! - The length of a request is checked while it arrives. The number of a transaction's fields is checked before it is decoded.
+//! - The length of a request is checked while it arrives. The number of a transaction's fields is checked before it is
+//!   decoded.
 //!
 //! Source of the format: gRPC over HTTP/2, `PROTOCOL-HTTP2.md`.
 

@@ -9,7 +9,8 @@ use tonic::Status;
 
 use crate::core::Core;
 
-/// Runs the sending of pages. An application gets a time limit, because no history is deleted while a read pins its revision.
+/// Runs the sending of pages. An application gets a time limit, because no history is deleted while a read pins its
+/// revision.
 pub(crate) async fn within_time_limit(
     core: &Core,
     principal: &Principal,

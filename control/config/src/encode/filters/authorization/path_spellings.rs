@@ -1,5 +1,5 @@
-//! Extends the paths of a rate limit to the spellings that many applications treat alike: any case, and with or without a
-//! trailing slash. Source: parse-community/parse-server#10501.
+//! Extends the paths of a rate limit to the spellings that many applications treat alike: any case, and with or without
+//! a trailing slash. Source: parse-community/parse-server#10501.
 
 use proto::envoy::r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern};
 

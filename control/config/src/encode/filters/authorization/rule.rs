@@ -217,7 +217,8 @@ impl RuleContext<'_> {
         }
     }
 
-    /// `*` may appear at one end. Unlike in Istio, `cluster.local` is an alias here too, or a `DENY` for it would match nothing.
+    /// `*` may appear at one end. Unlike in Istio, `cluster.local` is an alias here too, or a `DENY` for it would match
+    /// nothing.
     fn trust_domain(self, name: &str) -> Condition<PrincipalMatcher> {
         let own = self.port.trust_domains;
         let is_alias = name == DEFAULT_TRUST_DOMAIN && !self.port.federated.iter().any(|peer| peer == name);

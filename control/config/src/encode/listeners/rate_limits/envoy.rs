@@ -1,4 +1,5 @@
-//! Rate limits and API products for an Envoy, which calls the control plane's rate limit or `ext_authz` service for each matching request or connection.
+//! Rate limits and API products for an Envoy, which calls the control plane's rate limit or `ext_authz` service for
+//! each matching request or connection.
 //!
 //! Shadow rules of an RBAC filter decide what matches, as Istio does it for `CUSTOM` policies.
 
@@ -169,8 +170,8 @@ fn is_anonymous(AnonymousRequests { methods, path }: AnonymousRequests) -> Permi
     all_of(method.into_iter().chain([permission(Rule::UrlPath(path))]).collect())
 }
 
-/// Marks the requests that need an `ext_authz` check, and their failure mode. Only the control plane can verify a key, so a
-/// request fails closed unless it is certainly anonymous, or all products of its host are in a dry run.
+/// Marks the requests that need an `ext_authz` check, and their failure mode. Only the control plane can verify a key,
+/// so a request fails closed unless it is certainly anonymous, or all products of its host are in a dry run.
 pub(super) fn select_api_requests(products: &ApiProductsFilter) -> HttpFilter {
     let mut by_host = BTreeMap::<_, Vec<usize>>::new();
     for (index, product) in products.products.iter().enumerate().filter(|(_, product)| !product.dry_run) {
@@ -178,7 +179,8 @@ pub(super) fn select_api_requests(products: &ApiProductsFilter) -> HttpFilter {
             by_host.entry((&product.namespace, host.as_str())).or_default().push(index);
         }
     }
-    // Hosts with the same products share their regexes. If each group finds a request anonymous, then so do all products together.
+    // Hosts with the same products share their regexes. If each group finds a request anonymous, then so do all
+    // products together.
     let mut groups = BTreeMap::<_, Vec<&str>>::new();
     for ((_, host), indexes) in by_host {
         groups.entry(indexes).or_default().push(host);
@@ -198,7 +200,8 @@ pub(super) fn select_api_requests(products: &ApiProductsFilter) -> HttpFilter {
     shadow(API_PREFIX.to_owned(), Rbac { policies: policies.into(), ..Rbac::default() })
 }
 
-/// One step of the check of the requests that [`select_api_requests`] has marked. At most one of the filters makes a call.
+/// One step of the check of the requests that [`select_api_requests`] has marked. At most one of the filters makes a
+/// call.
 fn check(step: &str) -> [HttpFilter; 2] {
     [FAIL_CLOSED, FAIL_OPEN].map(|rule| {
         let initial_metadata =
@@ -232,8 +235,8 @@ pub(super) fn mutate_headers(request_mutations: Vec<HeaderMutation>) -> Vec<Http
     vec![filter(API_CREDENTIALS, any(&HeaderMutationFilter { mutations, ..HeaderMutationFilter::default() }))]
 }
 
-/// The first filters of a gateway. They remove the headers that only the gateway may set, and the API key if an external
-/// authorization provider would get it. `selector`: see [`select_api_requests`]; `None` without products.
+/// The first filters of a gateway. They remove the headers that only the gateway may set, and the API key if an
+/// external authorization provider would get it. `selector`: see [`select_api_requests`]; `None` without products.
 pub(super) fn take_credentials(selector: Option<&HttpFilter>, has_provider: bool) -> Vec<HttpFilter> {
     let Some(selector) = selector else { return Vec::new() };
     let remove = |name: &str| HeaderMutation { action: Some(remove_all_spellings(name)) };
@@ -271,13 +274,14 @@ pub(super) fn http_filters(
     filters
 }
 
-/// Whether an Envoy denies requests while it cannot reach the rate limit service. It cannot enforce a local share, so only `failClosed`
-/// makes its traffic depend on that service.
+/// Whether an Envoy denies requests while it cannot reach the rate limit service. It cannot enforce a local share, so
+/// only `failClosed` makes its traffic depend on that service.
 fn fails_closed(limit: &PortLimit<'_>) -> bool {
     limit.spec.enforcement().is_global && limit.spec.fail_closed && !limit.spec.dry_run
 }
 
-/// One filter for the limits that fail open, and then one for the others. So a `Local` limit that denies costs those no token.
+/// One filter for the limits that fail open, and then one for the others. So a `Local` limit that denies costs those no
+/// token.
 fn requests(limits: &[&PortLimit<'_>]) -> Vec<HttpFilter> {
     let rate_limit = |failure_mode_deny: bool| {
         let rate_limits: Vec<_> =
@@ -351,8 +355,8 @@ fn attribute(name: &str) -> Option<ActionSpecifier> {
     Some(expression(name, text, true))
 }
 
-/// For an attribute that is a header: drops the descriptor if the value is not UTF-8. The rate limit service could not decode the call, and
-/// all limits of the filter would fail open.
+/// For an attribute that is a header: drops the descriptor if the value is not UTF-8. The rate limit service could not
+/// decode the call, and all limits of the filter would fail open.
 fn require_utf8(attribute: &str) -> Option<ActionSpecifier> {
     const UTF8: &str = r"^[\x{0}-\x{D7FF}\x{E000}-\x{10FFFF}]*$";
     let LimitAttribute::Header(name) = LimitAttribute::parse(attribute)? else { return None };
@@ -361,7 +365,8 @@ fn require_utf8(attribute: &str) -> Option<ActionSpecifier> {
     Some(expression("encoding", format!("{{true: 'utf-8'}}[{is_valid}]"), false))
 }
 
-/// An entry from a CEL expression. After an error, Envoy leaves out the entry with `skip_if_error`, and else the descriptor.
+/// An entry from a CEL expression. After an error, Envoy leaves out the entry with `skip_if_error`, and else the
+/// descriptor.
 fn expression(key: &str, text: String, skip_if_error: bool) -> ActionSpecifier {
     let config =
         Expression { descriptor_key: key.to_owned(), skip_if_error, expr_specifier: Some(ExprSpecifier::Text(text)) };

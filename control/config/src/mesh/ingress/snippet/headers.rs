@@ -208,7 +208,8 @@ pub(crate) fn set_header(headers: &mut HeaderChanges, name: &str, value: &str) -
     let name = name.to_ascii_lowercase();
     let format = format_of(value);
     headers.set.remove(&name);
-    // An operator without a value sets nothing, so the client's header would stay. But operators see the headers after the removals.
+    // An operator without a value sets nothing, so the client's header would stay. But operators see the headers after
+    // the removals.
     let reads_itself = |format: &String| {
         format.contains(&format!("({name})")) || name == "x-forwarded-proto" && format.contains("(:scheme)")
     };

@@ -1,5 +1,5 @@
-//! Which policies are rejected, and how the others name their rules. `tests/end_to_end/envoy/authorization.rs` tests the
-//! decisions.
+//! Which policies are rejected, and how the others name their rules. `tests/end_to_end/envoy/authorization.rs` tests
+//! the decisions.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! Sends the `httpCall` of a script.
 //!
 //! - A call goes only to an outbound cluster with endpoints of its own. It is sent once, and passes no filter.
-//! - At a sidecar, a script reaches only what its workload reaches directly. So the egress policy holds for scripts, too.
+//! - At a sidecar, a script reaches only what its workload reaches directly. So the egress policy holds for scripts,
+//!   too.
 //! - As in Envoy, a failure of the network is a response with an error status.
 
 use std::sync::Arc;
@@ -55,7 +56,8 @@ pub(super) async fn send(connection: &HttpConnection, hops: u8, mut call: HttpCa
     let cluster =
         cluster.filter(|to| to.config.dynamic_forward_proxy_family().is_none() && !to.config.is_for_any_port());
     let cluster = cluster.ok_or_else(|| format!("httpCall cannot use the cluster {}", call.cluster))?;
-    // The call may pass one more gateway. Otherwise the calls of a script that reaches itself would multiply at each hop.
+    // The call may pass one more gateway. Otherwise the calls of a script that reaches itself would multiply at each
+    // hop.
     call.head.headers.insert_number(HOPS, hops.max(HOPS_MAX - 1));
     let reserved = overload::reserve_copy(&connection.account, overload::head_bytes(&call.head) + call.body.len());
     if call.is_asynchronous {
@@ -81,7 +83,8 @@ fn destination(cluster: &str) -> Option<(&str, u16)> {
     (host.len() <= HOST_BYTES_MAX).then_some((host, port))
 }
 
-/// Whether the workload's own request to `authority` could go to that host and port, and not to an egress gateway, for example.
+/// Whether the workload's own request to `authority` could go to that host and port, and not to an egress gateway, for
+/// example.
 fn is_routed_directly(connection: &HttpConnection, snapshot: &Snapshot, authority: &str, call: &HttpCall) -> bool {
     let routes = Routes::Rds(HTTP_PROXY_ROUTES.into());
     let Some(table) = snapshot.route_table(&routes, authority) else { return false };

@@ -72,7 +72,8 @@ pub(super) enum MessageBody<'a> {
 impl Host for ScriptHost<'_> {
     type Error = Stop;
 
-    // Few scripts read a body or make a call. Those futures are boxed, so that the future of every run does not grow by them.
+    // Few scripts read a body or make a call. Those futures are boxed, so that the future of every run does not grow by
+    // them.
     async fn read_body(&mut self) -> Result<Option<Bytes>, Stop> {
         match &mut self.body {
             Some(MessageBody::Request(upload, interim)) => {
@@ -114,7 +115,8 @@ async fn read_request(
     if is_whole { Ok(bytes) } else { Err(Stop::BodyTooLarge) }
 }
 
-/// The timeout covers the whole body, because the proxy does not notice a client that disconnects during the response steps.
+/// The timeout covers the whole body, because the proxy does not notice a client that disconnects during the response
+/// steps.
 async fn read_response(connection: &HttpConnection, body: &mut ResponseBody) -> Result<Option<Bytes>, Stop> {
     if body.is_end_stream() {
         return Ok(None);

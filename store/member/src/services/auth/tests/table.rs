@@ -249,7 +249,8 @@ async fn identities_of_the_mesh_have_the_same_access_with_and_without_authentica
             };
             if *rule == StoreRule::Root {
                 assert_eq!(denial_of(APP, Bytes::new()).await, Some(DENIED.1), "{path}");
-                // The first two would change the setting under test. An empty user name causes the same error as a missing login.
+                // The first two would change the setting under test. An empty user name causes the same error as a
+                // missing login.
                 if !["/AuthEnable", "/AuthDisable", "/UserAdd"].iter().any(|method| path.ends_with(method)) {
                     assert_eq!(denial_of(ADMIN, Bytes::new()).await, None, "{path}");
                 }
