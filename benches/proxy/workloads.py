@@ -223,7 +223,9 @@ def instructions_per_request(flags: tuple[str, ...], deployment: Deployment) -> 
 
 def worker_instructions(sandbox: Sandbox, pid: int) -> int:
     """Reads the count of the worker thread from the first dump, whose files have Valgrind's own thread numbers."""
-    threads = re.findall(r"Thread (\d+): .*lwpid (\d+)", sandbox.run("vgdb", f"--pid={pid}", "v.info", "scheduler"))
+    scheduler = sandbox.run("vgdb", f"--pid={pid}", "v.info", "scheduler")
+    # A thread that has exited has the lwpid 0.
+    threads = re.findall(r"Thread (\d+): .*lwpid ([1-9]\d*)", scheduler)
     for number, task in threads:
         if len(threads) == 1 or Path(f"/proc/{pid}/task/{task}/comm").read_text() == "proxy-0\n":
             dump = sandbox.directory / f"callgrind.out.{pid}.1-{int(number):02}"
