@@ -39,6 +39,7 @@ const LIFETIME: Duration = Duration::from_secs(8);
 async fn call(config: &Arc<ClientConfig>, port: u16, metadata: &[u8]) -> (HandshakeKind, bool) {
     let tcp = TcpStream::connect(local(port)).await.unwrap();
     let mut stream = TlsConnector::from(config.clone()).connect("server".try_into().unwrap(), tcp).await.unwrap();
+    assert_eq!(stream.get_ref().1.alpn_protocol(), config.alpn_protocols.last().map(Vec::as_slice));
     let response: io::Result<u8> = async {
         stream.write_all(&[metadata, b"GET / HTTP/1.1\r\nhost: a\r\n\r\n"].concat()).await?;
         stream.read_u8().await
@@ -68,6 +69,9 @@ async fn a_client_resumes_only_until_its_certificate_expires() {
         assert_eq!(call(&tcp, port, &[0, 0]).await, (expected, true));
         assert_eq!(call(&http, port, &[]).await, (Full, true), "other clients get no ticket");
     }
+    let offered = [&b"http/1.1"[..], b"meshstore-peer-metadata/1+http/1.1"];
+    let after_metadata = tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, &offered);
+    assert_eq!(call(&after_metadata, port, &[0, 0]).await, (Full, true), "HTTP after peer metadata is not resumed");
     net::expiry(credentials.not_after()).await;
     assert_eq!(call(&tcp, port, &[0, 0]).await, (Resumed, false));
 }
