@@ -91,6 +91,18 @@ fn the_overviews_stay_short() {
     }
 }
 
+/// rustfmt does not wrap comments. Tables, aligned columns and generated code are exempt.
+#[test]
+fn comments_are_wrapped_at_the_width_of_the_formatter() {
+    let output = Command::new("grep")
+        .args(["-rnP", "--include=*.rs", "--exclude-dir=target", "--exclude-dir=gen", "--exclude-dir=.git"])
+        .args([r"^(?=.{121}) *//[/!]? +[^ |](?!.*   ).* ", ROOT])
+        .env("LC_ALL", "C.UTF-8")
+        .output()
+        .expect("grep runs");
+    assert_eq!(output.status.code(), Some(1), "{}", String::from_utf8_lossy(&output.stdout));
+}
+
 /// `ARCHITECTURE.md`, and each `README.md` that it links.
 fn architecture() -> Vec<(PathBuf, String)> {
     let (_, map) = document("ARCHITECTURE.md");
