@@ -2,6 +2,8 @@
 //! after every DATA frame of more than a few hundred bytes.
 //!
 //! - No frame waits for a later one: the buffer is flushed before the connection's task yields.
+//! - During a batch, a flush succeeds before its bytes are written. So the owner must keep polling the connection until
+//!   it has shut down, as `h2` does. Outside a batch, a flush waits for the stream.
 //! - The buffer is bounded, and exists only while it holds data.
 //! - Backpressure does not keep `h2` from reading. See [`UNWRITTEN_BYTES_MAX`].
 //! - One batch reads about [`BULK_BYTES`]. Then the readers of its streams and the worker's other tasks run.
@@ -31,6 +33,8 @@ pub struct Cork<S>(Arc<Mutex<CorkState<S>>>);
 struct CorkState<S> {
     io: S,
     unwritten: BytesMut,
+    /// How far `unwritten` may grow for a write that keeps `h2` from reading.
+    unwritten_bytes_max: usize,
     is_corked: bool,
     /// Whether `h2` waits for input in this batch. It then writes DATA, which can wait.
     is_read_pending: bool,
@@ -49,9 +53,15 @@ impl<S> Clone for Cork<S> {
 impl<S: AsyncWrite + Unpin> Cork<S> {
     /// Wraps a stream before the HTTP/2 handshake.
     pub fn new(io: S) -> Self {
+        Self::with_limit(io, UNWRITTEN_BYTES_MAX)
+    }
+
+    /// Wraps a stream whose buffer never grows beyond `unwritten_bytes_max`, which is at least [`BULK_BYTES`].
+    pub(crate) fn with_limit(io: S, unwritten_bytes_max: usize) -> Self {
         let state = CorkState {
             io,
             unwritten: BytesMut::new(),
+            unwritten_bytes_max,
             is_corked: false,
             is_read_pending: false,
             read_bytes: 0,
@@ -137,7 +147,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Cork<S> {
     ) -> Poll<io::Result<usize>> {
         let mut state = self.0.lock();
         let is_blocked = state.unwritten.len() >= BULK_BYTES && state.poll_flush(cx)?.is_pending();
-        let limit = if is_blocked && !state.is_read_pending { UNWRITTEN_BYTES_MAX } else { BULK_BYTES };
+        let limit = if is_blocked && !state.is_read_pending { state.unwritten_bytes_max } else { BULK_BYTES };
         let before = state.unwritten.len();
         if before >= limit {
             return Poll::Pending;

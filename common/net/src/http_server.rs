@@ -14,7 +14,10 @@ mod http2_frames;
 mod preface_timeout;
 mod request_body;
 
-use std::{convert::Infallible, future::poll_fn, io, net::TcpListener, pin::Pin, sync::Arc, thread, time::Duration};
+use std::{
+    convert::Infallible, future::poll_fn, io, net::TcpListener, pin::Pin, sync::Arc, task::Context, thread,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -43,6 +46,7 @@ use crate::{
     incoming::{Incoming, Limits, PortConnections, Security},
     revocable::expiry,
     stream::Connection,
+    write::BULK_BYTES,
 };
 
 /// HTTP/2 flow control window of a connection.
@@ -299,7 +303,8 @@ async fn serve_connection<R: Router>(
         Some(frames_max) => Either::Left(FloodProtection::new(connection, frames_max)),
         None => Either::Right(connection),
     };
-    let cork = Cork::new(PrefaceTimeout::new(io, HEADER_TIMEOUT));
+    // No budget counts this buffer, so a client that does not read must not make it grow.
+    let cork = Cork::with_limit(PrefaceTimeout::new(io, HEADER_TIMEOUT), BULK_BYTES);
     let served = protocols.serve_connection_with_upgrades(TokioIo::new(cork.clone()), service);
     pin!(served);
     let ended = select! {
@@ -321,7 +326,13 @@ async fn serve_connection<R: Router>(
     }
 }
 
-/// Runs a connection, and writes the frames of each of its polls together.
-async fn corked<F: Future>(cork: &Cork<impl AsyncWrite + Unpin>, mut connection: Pin<&mut F>) -> F::Output {
-    poll_fn(|cx| cork.batch(cx, |cx| connection.as_mut().poll(cx))).await
+/// Runs a connection. With HTTP/2, the frames of each poll are written together.
+///
+/// HTTP/1.1 needs real flushes, because hyper starts its idle timeout or an upgrade once a response is flushed.
+async fn corked<F: Future>(
+    cork: &Cork<PrefaceTimeout<impl AsyncWrite + Unpin>>,
+    mut connection: Pin<&mut F>,
+) -> F::Output {
+    let mut poll = |cx: &mut Context<'_>| connection.as_mut().poll(cx);
+    poll_fn(|cx| if cork.with_stream(|stream| stream.is_http2()) { cork.batch(cx, &mut poll) } else { poll(cx) }).await
 }

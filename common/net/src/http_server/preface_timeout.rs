@@ -16,8 +16,9 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-/// The length of the HTTP/2 preface. This many bytes identify the protocol.
-const PREFACE_BYTES: usize = 24;
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// This many bytes identify the protocol.
+const PREFACE_BYTES: usize = HTTP2_PREFACE.len();
 
 /// A connection with a timeout for its first bytes.
 #[derive(Debug)]
@@ -25,6 +26,8 @@ pub(super) struct PrefaceTimeout<T> {
     connection: T,
     /// `None` once the preface has arrived.
     preface: Option<Preface>,
+    /// Whether the bytes so far are those of the HTTP/2 preface.
+    matches_http2: bool,
 }
 
 #[derive(Debug)]
@@ -36,20 +39,28 @@ struct Preface {
 impl<T> PrefaceTimeout<T> {
     pub(super) fn new(connection: T, timeout: Duration) -> Self {
         let preface = Preface { deadline: Box::pin(sleep(timeout)), missing_bytes: PREFACE_BYTES };
-        Self { connection, preface: Some(preface) }
+        Self { connection, preface: Some(preface), matches_http2: true }
+    }
+
+    /// Whether the whole preface of HTTP/2 has arrived.
+    pub(super) fn is_http2(&self) -> bool {
+        self.matches_http2 && self.preface.is_none()
     }
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for PrefaceTimeout<T> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { connection, preface, .. } = &mut *self;
+        let Self { connection, preface, matches_http2 } = &mut *self;
         let Some(missing) = preface else { return Pin::new(connection).poll_read(cx, buffer) };
         if missing.deadline.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         let before = buffer.filled().len();
         ready!(Pin::new(connection).poll_read(cx, buffer))?;
-        missing.missing_bytes = missing.missing_bytes.saturating_sub(buffer.filled().len() - before);
+        let read = &buffer.filled()[before..];
+        let of_preface = &read[..read.len().min(missing.missing_bytes)];
+        *matches_http2 &= HTTP2_PREFACE[PREFACE_BYTES - missing.missing_bytes..].starts_with(of_preface);
+        missing.missing_bytes -= of_preface.len();
         if missing.missing_bytes == 0 {
             *preface = None;
         }
@@ -92,6 +103,15 @@ mod tests {
             let error = server.read_to_end(&mut Vec::new()).await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::TimedOut, "{sent}");
             assert!(begun.elapsed() >= TIMEOUT, "{sent}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_whole_preface_of_http2_counts_as_http2() {
+        for (rest, is_http2) in [(&HTTP2_PREFACE[3..], true), (&HTTP2_PREFACE[3..9], false), (&[b'N'; 40], false)] {
+            let mut server = PrefaceTimeout::new(HTTP2_PREFACE[..3].chain(rest), TIMEOUT);
+            server.read_to_end(&mut Vec::new()).await.unwrap();
+            assert_eq!(server.is_http2(), is_http2, "{rest:?}");
         }
     }
 
