@@ -65,7 +65,7 @@ dist-macos: setup-build $(dashboard) ## On a Mac: builds the tarball of the CLI 
 	cargo build --release --locked
 	scripts/release.sh macos $(BINARY) target/dist
 
-# Zig compiles the C code of the dependencies. Nothing is linked, so RocksDB's archive for Linux saves its build.
+# Zig compiles the C code of the dependencies. Nothing is linked, so RocksDB's archive for Linux can stand in.
 check-macos: setup-dist $(dashboard) ## On Linux: type-checks the CLI for macOS
 	rustup target add aarch64-apple-darwin
 	PATH=$(HOME)/.cache/meshstore/venv/zig/bin:$$PATH cargo-zigbuild check --locked --target aarch64-apple-darwin

@@ -106,6 +106,7 @@ def h2load(deployment: Deployment, *flags: str, timeout: int = 120) -> int:
     output = deployment.sandbox.run("h2load", *flags, url, timeout=timeout)
     requests = int(extract(r"([1-9]\d*) done,", output))
     # h2load counts a response without a reason phrase as failed. HAProxy 2.6 sends none after a hop over HTTP/2.
+    # The total size of the bodies then shows that all requests have succeeded.
     has_succeeded = " 0 failed," in output or f"({requests * len(BODY)}) data" in output
     if not has_succeeded or " 0 errored, 0 timeout" not in output or " 0 3xx, 0 4xx, 0 5xx" not in output:
         raise BenchmarkError(f"requests failed:\n{output}")

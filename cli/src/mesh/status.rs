@@ -77,10 +77,10 @@ pub(super) fn member_problem(member: &ObservedMember) -> String {
     types::printable(&format!("Member {} {}", member.name, member.problem)).into_owned()
 }
 
-/// Names each member whose part of a response is missing, so that the output is not mistaken for the whole mesh.
+/// Names each member that has a problem, so that the output is not mistaken for the whole mesh.
 pub(super) fn print_missing_members(members: &[ObservedMember], out: &mut dyn Write) -> io::Result<()> {
     for member in members.iter().filter(|member| !member.problem.is_empty()) {
-        writeln!(out, "{}, so its proxies are missing", member_problem(member))?;
+        writeln!(out, "{}. This output may be incomplete.", member_problem(member))?;
     }
     Ok(())
 }

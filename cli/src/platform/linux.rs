@@ -77,7 +77,7 @@ pub(crate) fn runtime(command: Option<&Command>) -> Builder {
             runtime.worker_threads(PROXY_CONTROL_THREADS);
         }
         Some(Command::Server(_)) => {}
-        // The other commands may start the user's programs, which must not inherit our setting.
+        // The other commands may start the user's programs, which would inherit the disabled huge pages.
         _ => huge_pages::restore(),
     }
     runtime
