@@ -78,7 +78,7 @@ export type Problem = {
 /**
  * Its kind, which is the label `alertname` of its alert.
  */
-name: string, severity: "info" | "warning" | "critical",
+name: string, severity: Severity,
 /**
  * The labels that say what has the problem, such as `namespace` and `service`.
  */
@@ -90,11 +90,7 @@ summary: string,
 /**
  * Details; may be empty.
  */
-description: string, nextStep: string, since: number,
-/**
- * "none": this kind of problem has no alert. "pending": it has not lasted long enough yet.
- */
-alert: "none" | "pending" | "firing" | "silenced",
+description: string, nextStep: string, since: number, alert: AlertState,
 /**
  * The ID of the node that is its cause.
  */
@@ -135,8 +131,8 @@ incidents: Array<Incident>, proxies: number,
 problems: Array<Problem>, };
 
 /**
- * A service or host that is unhealthy by itself, and the services that it affects. Like all health, it is of the last minute if the
- * time range ends now, and of the whole range otherwise.
+ * A service or host that is unhealthy by itself, and the services that it affects. Like all health, it is of the last
+ * minute if the time range ends now, and of the whole range otherwise.
  */
 export type Incident = {
 /**
@@ -179,9 +175,14 @@ export type StatusCount = {
 status: string, requests: number, };
 
 /**
- * `GET /v1/mesh/traces/TRACE_ID`: a list in which each span follows its parent. It is empty if the trace was not sampled, or is too old.
+ * `GET /v1/mesh/traces/TRACE_ID`: a list in which each span follows its parent. It is empty if the trace was not
+ * sampled, or is too old.
  */
-export type TraceSpan = { service: string, name: string,
+export type TraceSpan = { spanId: string, parentSpanId: string,
+/**
+ * Its start, in microseconds of Unix time.
+ */
+time: number, service: string, name: string,
 /**
  * The number of its ancestors.
  */
@@ -192,8 +193,9 @@ depth: number,
 startMs: number, durationMs: number, failed: boolean, message: string, };
 
 /**
- * "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host outside the
- * mesh. "client": a caller without a proxy. "host": a machine, which is only ever the cause of an incident.
+ * "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host
+ * outside the mesh. "client": a caller without a proxy. "host": a machine, which is only ever the cause of an
+ * incident.
  */
 export type NodeKind = "client" | "gateway" | "service" | "version" | "namespace" | "external" | "host";
 
@@ -207,7 +209,8 @@ id: string, kind: NodeKind,
  */
 name: string, namespace: string,
 /**
- * The name of a peer, or the trust domain of another mesh; empty for this one. Services of other clusters have no page here.
+ * The name of a peer, or the trust domain of another mesh; empty for this one. Services of other clusters have no
+ * page here.
  */
 cluster: string,
 /**
@@ -251,8 +254,8 @@ export type ServiceSummary = { namespace: string, name: string, health: Health, 
 /**
  * `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900&instance=NAME`
  *
- * Also the page of a gateway, with the requests that it forwards. `instance`: only the requests to that one, in `stats`, `series`,
- * `callers` and `statuses`. Without `seconds`, `series` covers 15 minutes and the rest one.
+ * Also the page of a gateway, with the requests that it forwards. `instance`: only the requests to that one, in
+ * `stats`, `series`, `callers` and `statuses`. Without `seconds`, `series` covers 15 minutes and the rest one.
  */
 export type Service = { host: string, ports: Array<Port>, series: Series, callers: Array<Neighbour>, callees: Array<Neighbour>, isGateway: boolean,
 /**
@@ -345,6 +348,9 @@ reason?: string, stats: TrafficStats, };
 
 export type InstanceState = "serving" | "unhealthy" | "disconnected";
 
+/**
+ * An SLO, and what is left of its error budget.
+ */
 export type Objective = { namespace: string, name: string,
 /**
  * Its host name.
@@ -357,7 +363,11 @@ description: string, targetPercent: number, observedPercent: number | null,
 /**
  * Percent of the error budget; below 0 when it is exceeded.
  */
-budgetRemainingPercent: number, burnRates: Array<BurnRate>, state: "ok" | "slow burn" | "fast burn" | "no traffic", };
+budgetRemainingPercent: number,
+/**
+ * The requests in the SLO's window.
+ */
+requests: number, burnRates: Array<BurnRate>, state: SloState, };
 
 export type BurnRate = { windowSeconds: number, rate: number, };
 
@@ -366,21 +376,13 @@ export type BurnRate = { windowSeconds: number, rate: number, };
  */
 export type MeshStatus = { revision: number, trustDomain: string, members: Array<Member>, peers: Array<Peer>, proxies: Array<ProxyStatus>, backends: Array<Backend>, objectives: Array<Objective>, };
 
-export type Member = { name: string, address: string,
-/**
- * "leader", "follower" or "learner"; empty if it does not respond.
- */
-role: string,
+export type Member = { name: string, address: string, role: MemberRole,
 /**
  * Entries of the Raft log by which it is behind the most up-to-date member.
  */
 lag: number | null, databaseBytes: number | null, problem: string, };
 
-export type ProxyStatus = { namespace: string, name: string, kind: string, spiffeId: string, member: string,
-/**
- * "synced", "updating", "rejected", "stopping" or "disconnected".
- */
-state: string, problems: Array<string>,
+export type ProxyStatus = { namespace: string, name: string, kind: string, spiffeId: string, member: string, state: ProxyConfigState, problems: Array<string>,
 /**
  * The revision of its configuration.
  */
@@ -393,7 +395,7 @@ certificateNotAfter: number | null, };
 /**
  * A telemetry backend, at one member.
  */
-export type Backend = { name: string, member: string, state: "working" | "failing" | "paused", error?: string,
+export type Backend = { name: string, member: string, state: DeliveryState, error?: string,
 /**
  * Queued bytes.
  */
@@ -419,8 +421,9 @@ export type SearchResultKind = "service" | "workload" | "resource";
 /**
  * `GET /v1/mesh/tap?service=NAMESPACE/NAME&failed=true`: the data of each server-sent event.
  *
- * `GET /v1/mesh/requests?service=NAMESPACE/NAME&workload=NAME&failed=true&slowest=true&id=REQUEST_OR_TRACE_ID&until=UNIX&seconds=900`: a
- * list of those that the flight recorder has kept. All parameters are optional, but an editor must name a service.
+ * `GET
+ * /v1/mesh/requests?service=NAMESPACE/NAME&workload=NAME&failed=true&slowest=true&id=REQUEST_OR_TRACE_ID&until=UNIX&seconds=900`:
+ * a list of those that the flight recorder has kept. All parameters are optional, but an editor must name a service.
  */
 export type TappedRequest = { time: number, source: string, destination: string, mutualTls: boolean, method: string, authority: string, path: string,
 /**
@@ -433,7 +436,8 @@ responseCode: number, grpcStatus?: number, responseFlags: string,
 details?: string, durationMs: number, route: string, upstream?: string, requestId: string, traceId?: string, };
 
 /**
- * `GET /v1/mesh/api-usage?from=2030-01-01&to=2030-01-31&by=day,client,product,operation,status`; with `&csv=true` as CSV.
+ * `GET /v1/mesh/api-usage?from=2030-01-01&to=2030-01-31&by=day,client,product,operation,status`; with `&csv=true` as
+ * CSV.
  */
 export type ApiUsage = { usage: Array<ApiUsageRow>, };
 
@@ -443,8 +447,8 @@ export type ApiUsage = { usage: Array<ApiUsageRow>, };
 export type ApiUsageRow = { day: string, namespace: string, client: string, product: string, operation: string, status: number, requests: number, };
 
 /**
- * `GET /v1/session`, or 401. `DELETE` signs out. `POST` with `{ "token": string }` signs in and sets the cookie. The token is
- * in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
+ * `GET /v1/session`, or 401. `DELETE` signs out. `POST` with `{ "token": string }` signs in and sets the cookie. The
+ * token is in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
  */
 export type Session = { member: string, release: string,
 /**
@@ -456,7 +460,8 @@ user: string | null,
  */
 namespaces: Array<string> | null,
 /**
- * Whether the request may roll back: its user is at least an editor, and it has the header `x-csrf-token` of the response to `POST`.
+ * Whether the request may roll back: its user is at least an editor, and it has the header `x-csrf-token` of the
+ * response to `POST`.
  */
 mayWrite: boolean, };
 
@@ -470,7 +475,8 @@ export type ConfigChanges = { changes: Array<ConfigChange>,
 more: boolean, };
 
 /**
- * One revision of the configuration. `GET /v1/mesh/changes/REVISION` returns a `ResourceDiff` for each of its resources.
+ * One revision of the configuration. `GET /v1/mesh/changes/REVISION` returns a `ResourceDiff` for each of its
+ * resources.
  */
 export type ConfigChange = { revision: number, time: number, author: string,
 /**
@@ -509,7 +515,8 @@ change: string, fields: Array<FieldChange>, };
 export type FieldChange = { field: string, before: string, after: string, };
 
 /**
- * `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
+ * `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number,
+ * "message"?: string }`.
  */
 export type RollbackResult = {
 /**
@@ -544,16 +551,24 @@ weight: number,
 /**
  * The weights of all steps.
  */
-steps: Array<number>, message: string, stable: RolloutVersion, canary: RolloutVersion, };
+steps: Array<number>,
+/**
+ * When its present state began.
+ */
+since: number, message: string, stable: RolloutVersion, canary: RolloutVersion, };
 
 /**
  * A version of a rollout, with its requests in the current step.
  */
-export type RolloutVersion = { version: string, readyEndpoints: number, requests: number,
+export type RolloutVersion = { version: string,
+/**
+ * Its percentage of the traffic.
+ */
+weight: number, readyEndpoints: number, requests: number,
 /**
  * Null without requests.
  */
-errorPercent: number | null, meanMs: number | null, };
+errorPercent: number | null, meanMs: number | null, p95Ms: number | null, };
 
 /**
  * A peer, as the command line and the dashboard show it.
@@ -568,9 +583,9 @@ name: string,
  */
 trustDomain: string,
 /**
- * `connected`, `unreachable`, or `connecting` if it has never responded.
+ * Whether it responds.
  */
-state: "connected" | "connecting" | "unreachable",
+state: PeeringState,
 /**
  * `Connected`, or the first step of the peering that fails, such as `Refused`.
  */
@@ -603,3 +618,38 @@ caLogSize: number,
  * Its problems, as messages.
  */
 problems: Array<string>, };
+
+/**
+ * How urgent a problem is.
+ */
+export type Severity = "info" | "warning" | "critical";
+
+/**
+ * "none": this kind of problem has no alert. "pending": the problem has not lasted long enough yet.
+ */
+export type AlertState = "none" | "pending" | "firing" | "silenced";
+
+/**
+ * How fast an SLO spends its error budget.
+ */
+export type SloState = "ok" | "slow burn" | "fast burn" | "no traffic";
+
+/**
+ * Whether the deliveries to a telemetry backend succeed.
+ */
+export type DeliveryState = "working" | "failing" | "paused";
+
+/**
+ * A member's role in the Raft group; empty if the member does not respond.
+ */
+export type MemberRole = "leader" | "follower" | "learner" | "";
+
+/**
+ * The state of the connection to a peer cluster.
+ */
+export type PeeringState = "connected" | "connecting" | "unreachable";
+
+/**
+ * Whether a proxy runs the newest configuration.
+ */
+export type ProxyConfigState = "synced" | "updating" | "rejected" | "stopping" | "disconnected";
