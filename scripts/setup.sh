@@ -77,6 +77,10 @@ missing_packages() {
   has make || echo make
   has node || echo nodejs
   has npm || echo npm
+  # `meshstore run` and the image need nft. The examples of the README also need curl and Python.
+  has nft || [ ! -d /proc/self ] || echo nftables
+  has curl || echo curl
+  has python3 || echo python3
   [ "$level" = build ] && return
   if [ "$level" = fuzz ]; then
     has_venv || echo python3-venv
@@ -88,11 +92,9 @@ missing_packages() {
     has ip || echo iproute2
     has pgrep || echo procps
     has ssh-keygen || echo openssh-client
-    has python3 || echo python3
     return
   fi
   if [ "$level" = dist ]; then
-    has nft || echo nftables
     has_venv || echo python3-venv
     return
   fi
@@ -104,13 +106,11 @@ missing_packages() {
     has_venv || echo python3-venv
     return
   fi
-  has curl || echo curl
   has pgrep || echo procps
   [ -e /etc/protocols ] || echo netbase
   has etcdctl || echo etcd-client
   has openssl || echo openssl
   has pebble || echo pebble
-  has nft || [ ! -d /proc/self ] || echo nftables
   { has ip && has tc; } || [ ! -d /proc/self ] || echo iproute2
   { has losetup && has mount; } || [ ! -d /proc/self ] || echo mount
   has_venv || echo python3-venv
