@@ -23,4 +23,6 @@ elif GIT_TERMINAL_PROMPT=0 timeout 20 git ls-remote "$url" HEAD >/dev/null 2>&1;
   "$cargo_deny" --workspace check advisories
 else
   echo "Skipped the check of advisories: $url cannot be reached. Set ADVISORY_DB to a copy of it." >&2
+  # The workflows allow no skip.
+  [ "${MESHSTORE_MAY_SKIP:-}" != none ]
 fi
