@@ -82,7 +82,7 @@ pub(crate) struct RemoveArgs {
 #[serde(rename_all = "camelCase")]
 struct HostDocument<'a> {
     name: &'a str,
-    state: &'static str,
+    state: HostState,
     service_accounts: &'a [String],
     workloads: &'a [String],
     expires: Option<String>,
@@ -104,7 +104,7 @@ impl ListArgs {
         let row = |host: &JoinedHost| {
             vec![
                 host.name.clone(),
-                state(host).to_owned(),
+                state(host).to_string(),
                 host.workloads.len().to_string(),
                 host.service_accounts.join(","),
                 if host.expires_at > 0 { expiry::display(host.expires_at) } else { "-".to_owned() },
@@ -128,12 +128,26 @@ impl ListArgs {
     }
 }
 
-fn state(host: &JoinedHost) -> &'static str {
+#[derive(Serialize, derive_more::Display)]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+enum HostState {
+    Joined,
+    Drained,
+    #[serde(rename = "not joined")]
+    #[display("not joined")]
+    NotJoined,
+    #[serde(rename = "locked out")]
+    #[display("locked out")]
+    LockedOut,
+}
+
+fn state(host: &JoinedHost) -> HostState {
     match (host.drained, host.expires_at) {
-        _ if host.locked_out => "locked out",
-        (true, _) => "drained",
-        (false, 0) => "not joined",
-        (false, _) => "joined",
+        _ if host.locked_out => HostState::LockedOut,
+        (true, _) => HostState::Drained,
+        (false, 0) => HostState::NotJoined,
+        (false, _) => HostState::Joined,
     }
 }
 
