@@ -87,7 +87,7 @@ impl Failure {
 
     /// A failure with a hint if its text has a known cause.
     pub(crate) fn from_text(text: String) -> Self {
-        let is_locked = text.contains("in use by another process");
+        let is_locked = text.contains("directory ") && text.contains("in use by another process");
         let hint =
             is_locked.then(|| "stop the server that uses this directory first, or give another --data-dir".to_owned());
         Self { exit: Exit::Error, text, hint }
@@ -189,8 +189,10 @@ mod tests {
 
     #[test]
     fn a_locked_data_directory_has_a_hint() {
-        let failure = Failure::from(anyhow::anyhow!("data is in use by another process").context("cannot open data"));
-        assert_eq!(failure.text, "cannot open data: data is in use by another process");
+        let failure =
+            Failure::from(anyhow::anyhow!("directory data is in use by another process").context("cannot open data"));
+        assert_eq!(failure.text, "cannot open data: directory data is in use by another process");
+        assert_eq!(Failure::from_text("127.0.0.1:2379 is in use by another process".to_owned()).hint, None);
         assert!(failure.hint.is_some_and(|hint| hint.starts_with("stop the server")));
         assert_eq!(Failure::from(anyhow::anyhow!("disk full")).hint, None);
     }
