@@ -17,7 +17,7 @@ mod render;
 use client::{Client, MemberInfo};
 use proto::upgrade::ProbeResponse;
 
-use super::{connection::ConnectionFlags, etcd::Context, failure::Failure, token};
+use super::{connection::ConnectionFlags, document::Output, etcd::Context, failure::Failure, output::Format, token};
 use std::{
     io::{self, Write},
     time::Instant,
@@ -92,6 +92,24 @@ async fn promote(context: &Context, name: &str) -> Result<(), Failure> {
     print_result(&member, "is a voting member now")
 }
 
+/// The output format of a command that has etcdctl's flags.
+fn output(context: &Context) -> Output {
+    match context.format() {
+        Format::Json => Output::Json,
+        Format::Yaml => Output::Yaml,
+        Format::Wide => Output::Wide,
+        Format::Table | Format::Simple => Output::Table,
+    }
+}
+
+#[derive(serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ProbeResult<'a> {
+    index: u64,
+    latency_ms: f64,
+    cluster_version: &'a str,
+}
+
 async fn probe(context: &Context) -> Result<(), Failure> {
     let client = context.client()?;
     // Connects first, so that only the commit latency is measured.
@@ -99,7 +117,10 @@ async fn probe(context: &Context) -> Result<(), Failure> {
     let started = Instant::now();
     let ProbeResponse { index, cluster_version } = client.probe().await?;
     let latency = started.elapsed().as_secs_f64() * 1000.0;
-    Ok(writeln!(io::stdout(), "committed entry {index} in {latency:.1} ms (cluster version {cluster_version})")?)
+    let result = ProbeResult { index, latency_ms: latency, cluster_version: &cluster_version };
+    output(context).print(&result, &mut io::stdout(), |out| {
+        writeln!(out, "committed entry {index} in {latency:.1} ms (cluster version {cluster_version})")
+    })
 }
 
 async fn remove(context: &Context, name: &str) -> Result<(), Failure> {

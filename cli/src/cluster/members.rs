@@ -12,13 +12,11 @@ use client::{Client, ClientError, MemberInfo, StatusResponse, Versions};
 use futures_util::future::join_all;
 use tokio::{net::TcpStream, time::timeout};
 
-use super::{display_name, render};
+use super::{display_name, output, render};
 use crate::{
     addresses::{Host, is_loopback},
-    document::Output,
     etcd::Context,
     failure::Failure,
-    output::Format,
 };
 
 /// Timeout for a linearizable member list. It is long enough for several elections.
@@ -146,13 +144,7 @@ impl MemberReport {
 /// Prints the members. Fails if the cluster has no quorum.
 pub(super) async fn run(context: &Context) -> Result<(), Failure> {
     let cluster = query(context).await?;
-    let output = match context.format() {
-        Format::Json => Output::Json,
-        Format::Yaml => Output::Yaml,
-        Format::Wide => Output::Wide,
-        Format::Table | Format::Simple => Output::Table,
-    };
-    render::print(&cluster, output, &mut io::stdout().lock())?;
+    render::print(&cluster, output(context), &mut io::stdout().lock())?;
     if cluster.has_quorum() {
         return Ok(());
     }
