@@ -5,7 +5,10 @@
 //!   `cluster bootstrap`. Commands also own their files: credentials, join tokens and CA log proofs.
 //! - Results go to standard output. Errors go to standard error, with a hint where one helps. Exit codes are etcdctl's.
 
-#![cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "some helpers serve only the commands for Linux"))]
+#![cfg_attr(
+    not(target_os = "linux"),
+    expect(dead_code, unused_imports, reason = "some helpers serve only the commands for Linux")
+)]
 
 mod addresses;
 mod api;
