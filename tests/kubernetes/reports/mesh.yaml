@@ -1,5 +1,5 @@
 apiVersion: gateway.networking.k8s.io/v1
-date: "2026-12-27T14:20:42Z"
+date: "2027-01-03T05:24:42Z"
 gatewayAPIChannel: experimental
 gatewayAPIVersion: v1.6.3
 implementation:
@@ -8,7 +8,7 @@ implementation:
   organization: meshstore
   project: meshstore
   url: none
-  version: 0.2.0
+  version: 0.4.0
 kind: ConformanceReport
 mode: default
 profiles:
