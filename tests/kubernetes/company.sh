@@ -5,7 +5,7 @@ MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-company WORK
 . "$HERE/lib.sh"
 mkdir -p "$WORK/storage/backups"
 export XDG_STATE_HOME=$WORK/state
-trap '(($? == 0)) || diagnose >&2; kill $(jobs -p)' EXIT
+trap '(($? == 0)) || diagnose >&2; kill $(jobs -pr)' EXIT
 
 roots() { system get configmap meshstore-trust-bundle -o jsonpath='{.data.ca\.crt}'; }
 dana() { KUBECONFIG=$WORK/dana.yaml "$@"; }
