@@ -139,7 +139,9 @@ FUZZ_TARGETS ?= $(patsubst tests/fuzz/fuzz_targets/%.rs,%,$(wildcard tests/fuzz/
 
 fuzz: setup-fuzz ## Runs each of FUZZ_TARGETS, all of them, for FUZZ_SECONDS, a minute (see tests/fuzz/README.md)
 	@for target in $(FUZZ_TARGETS); do \
-	  echo "== $$target"; tests/fuzz/run $$target -max_total_time=$(FUZZ_SECONDS) -verbosity=0 -print_final_stats=1 || exit; done
+	  echo "== $$target"; \
+	  tests/fuzz/run $$target -max_total_time=$(FUZZ_SECONDS) -verbosity=0 -print_funcs=0 -print_final_stats=1 || exit; done
+	@echo "Result: no failure in $(words $(FUZZ_TARGETS)) fuzz targets, $(FUZZ_SECONDS) seconds each"
 
 fmt: ## Formats all code
 	cargo fmt --all
