@@ -83,6 +83,7 @@ fn pin_ports(stream: &TcpStream) -> io::Result<()> {
 mod tests {
     use std::time::Duration;
 
+    use harness::{Requirement, skip};
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
         net::TcpListener,
@@ -114,7 +115,13 @@ mod tests {
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = server.local_addr().unwrap();
         let mut stream = bound_socket(address).unwrap().connect(address).await.unwrap();
-        pin_ports(&stream).unwrap();
+        match pin_ports(&stream) {
+            // Linux 7.3 requires this capability for a filter on a TCP socket. The agent always has the capability.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                return skip(Requirement::NET_ADMIN, &format!("a socket filter cannot be attached: {error}"));
+            }
+            pinned => pinned.unwrap(),
+        }
         let (mut accepted, _) = server.accept().await.unwrap();
         accepted.write_u8(7).await.unwrap();
         assert_eq!(stream.read_u8().await.unwrap(), 7);

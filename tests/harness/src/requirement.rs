@@ -15,6 +15,8 @@ impl Requirement {
     pub const LOOP: Self = Self("loop");
     /// Network namespaces, by ip and tc.
     pub const NAMESPACES: Self = Self("namespaces");
+    /// The capability `CAP_NET_ADMIN`, which root has.
+    pub const NET_ADMIN: Self = Self("net-admin");
     /// A Redis server and its client.
     pub const REDIS: Self = Self("redis");
     /// `MinIO`, an object storage server.
