@@ -212,6 +212,7 @@ def main():
             if host.nspawn.poll() is None:
                 print(f"\n== The journal of {host.name}\n" + host.run("journalctl --lines 30 --unit 'meshstore*' || true"))
         raise
+    print("\n== passed")
 
 
 if __name__ == "__main__":
