@@ -22,7 +22,7 @@ if [ -n "${ADVISORY_DB:-}" ]; then
 elif GIT_TERMINAL_PROMPT=0 timeout 20 git ls-remote "$url" HEAD >/dev/null 2>&1; then
   "$cargo_deny" --workspace check advisories
 else
-  echo "Skipped the check of advisories: $url cannot be reached. Set ADVISORY_DB to a copy of it." >&2
+  echo "The advisories were not checked: $url cannot be reached. Set ADVISORY_DB to a copy of it." >&2
   # The workflows allow no skip.
   [ "${MESHSTORE_MAY_SKIP:-}" != none ]
 fi
