@@ -116,7 +116,7 @@ mod tests {
         let address = server.local_addr().unwrap();
         let mut stream = bound_socket(address).unwrap().connect(address).await.unwrap();
         match pin_ports(&stream) {
-            // Linux 7.3 requires this capability for a filter on a TCP socket. The agent always has the capability.
+            // Linux 7.3 requires `CAP_NET_ADMIN` for a filter on a TCP socket. The agent always has that capability.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 return skip(Requirement::NET_ADMIN, &format!("a socket filter cannot be attached: {error}"));
             }
