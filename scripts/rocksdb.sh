@@ -43,7 +43,7 @@ source_of() {
 
 build() {
   [ -e "$dir/librocksdb.a" ] && return
-  echo "Building RocksDB $version, once: about four minutes on two cores ..." >&2
+  echo "Building RocksDB $version, once: up to ten minutes on two cores ..." >&2
   mkdir -p "$dir"
   work=$(mktemp -d "$dir/build.XXXXXX")
   trap 'rm -rf "$work"' EXIT
