@@ -9,7 +9,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use harness::{Server, eventually};
+use harness::{Server, etcdctl_command, eventually};
 
 /// The output of a command.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,8 +29,8 @@ impl Etcdctl {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new("etcdctl");
-        command.env("ETCDCTL_API", "3").args(["--endpoints", &self.endpoint]).args(arguments);
+        let mut command = etcdctl_command(&self.endpoint);
+        command.args(arguments);
         command
     }
 

@@ -1,15 +1,13 @@
 //! Clusters that grow with member tokens, lose members and replace them.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, path::Path};
 
 use client::{Get, Put};
-use harness::{Cluster, eventually};
+use harness::{Cluster, etcdctl_command, eventually};
 
 /// etcd's own client, with all members' addresses.
 fn etcdctl(endpoints: &str, args: &[&str]) -> String {
-    let mut command = Command::new("etcdctl");
-    command.env("ETCDCTL_API", "3").args(["--endpoints", endpoints]).args(args);
-    let output = command.output().expect("etcdctl is installed: scripts/setup.sh test");
+    let output = etcdctl_command(endpoints).args(args).output().expect("etcdctl is installed: scripts/setup.sh test");
     assert!(output.status.success(), "etcdctl {args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }

@@ -1,9 +1,9 @@
 //! HTTP over TLS, with certificates that are rotated while the server runs.
 
-use std::{fs, net::SocketAddr, path::Path, process::Command, time::Duration};
+use std::{fs, net::SocketAddr, path::Path, time::Duration};
 
 use bytes::Bytes;
-use harness::{Server, eventually, free_port};
+use harness::{Server, etcdctl_command, eventually, free_port};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -92,9 +92,7 @@ async fn auto_tls_creates_a_certificate() {
     for trust in
         [&["--cacert", generated.to_str().unwrap()][..], &["--insecure-transport=false", "--insecure-skip-tls-verify"]]
     {
-        let mut etcdctl = Command::new("etcdctl");
-        etcdctl.env("ETCDCTL_API", "3").args(["--endpoints", &url, "put", "k", "v"]).args(trust);
-        let output = etcdctl.output().unwrap();
+        let output = etcdctl_command(&url).args(["put", "k", "v"]).args(trust).output().unwrap();
         assert_eq!(String::from_utf8_lossy(&output.stdout), "OK\n", "{trust:?}: {output:?}");
     }
     server.crash_and_restart().await;

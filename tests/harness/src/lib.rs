@@ -115,3 +115,15 @@ pub async fn listening(address: SocketAddr) {
     let connected = || async { tokio::net::TcpStream::connect(address).await.ok() };
     eventually(&format!("{address} accepts connections"), connected).await;
 }
+
+/// An `etcdctl` command for these endpoints, which waits for a response as long as [`eventually`] does.
+///
+/// A member accepts connections before it has a leader. On a busy machine, the first response can therefore take longer
+/// than the two seconds that `etcdctl` allows for a login by default.
+pub fn etcdctl_command(endpoints: &str) -> std::process::Command {
+    let timeout = format!("{}s", WAIT_TIMEOUT.as_secs());
+    let mut command = std::process::Command::new("etcdctl");
+    command.env("ETCDCTL_API", "3");
+    command.args(["--endpoints", endpoints, "--dial-timeout", &timeout, "--command-timeout", &timeout]);
+    command
+}
