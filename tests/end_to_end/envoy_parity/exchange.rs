@@ -1,4 +1,7 @@
 //! Sends a request as a client, on a new connection.
+//!
+//! Each request is queued before the task of its connection starts. A proxy may close the connection at once. If that
+//! task exited on another thread while hyper was queuing the request, the request would wait forever.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, time::Duration};
 
@@ -64,9 +67,10 @@ async fn send(case: &Case, to: &SocketAddr, id: &str) -> Result<ObservedResponse
 
 async fn tunnel(stream: TcpStream, authority: &str) -> hyper::Result<hyper::upgrade::Upgraded> {
     let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection.with_upgrades());
     let request = Request::connect(authority).header("host", authority).body(String::new()).unwrap();
-    hyper::upgrade::on(client.send_request(request).await?).await
+    let response = client.send_request(request);
+    tokio::spawn(connection.with_upgrades());
+    hyper::upgrade::on(response.await?).await
 }
 
 async fn send_request(
@@ -79,12 +83,14 @@ async fn send_request(
     let body = Full::new(Bytes::from(case.body()));
     if case.is_http2() {
         let (mut client, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
         let url = format!("{}://{}{}", if case.is_https { "https" } else { "http" }, case.host, case.path);
-        client.send_request(request.uri(url).body(body).unwrap()).await
+        let response = client.send_request(request.uri(url).body(body).unwrap());
+        tokio::spawn(connection);
+        response.await
     } else {
         let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        let response = client.send_request(request.uri(&case.path).header("host", &case.host).body(body).unwrap());
         tokio::spawn(connection);
-        client.send_request(request.uri(&case.path).header("host", &case.host).body(body).unwrap()).await
+        response.await
     }
 }
