@@ -28,7 +28,14 @@ spec:
   containers:
   - name: app
     image: $TOOLS_IMAGE
-    command: [sh, -c, "redis-server --protected-mode no --save '' & exec /usr/local/bin/echo"]
+    # Redis starts last, so that the startup probe delays the other probes until their ports are open.
+    command:
+    - sh
+    - -c
+    - |
+      until curl -fs http://127.0.0.1:8080/ready && curl -s --http2-prior-knowledge http://127.0.0.1:7070/; do sleep 0.1; done >/dev/null &&
+        redis-server --protected-mode no --save '' &
+      exec /usr/local/bin/echo
     securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
     startupProbe: {tcpSocket: {port: 6379}, periodSeconds: 1, failureThreshold: 60}
     readinessProbe: {httpGet: {port: 8080, path: /ready}, periodSeconds: 2, timeoutSeconds: 5}
