@@ -8,7 +8,7 @@ source "$HERE/lib.sh"
 WORK=$(mktemp -d)
 trap '(($? == 0)) || diagnose >&2; rm -rf "$WORK"' EXIT
 
-request() { call client --insecure --connect-to "::$GATEWAY:" "$@"; } # CURL-ARGUMENT...
+request() { call_verbose client --insecure --connect-to "::$GATEWAY:" "$@"; } # CURL-ARGUMENT...
 address() { field "$1" ".status.loadBalancer.ingress[*]['ip','hostname']"; } # OBJECT
 await_address() { k wait --timeout "${TIMEOUT}s" --for 'jsonpath={.status.loadBalancer.ingress[0]}' "$@"; } # OBJECT...
 upsert() { k create "$@" --dry-run=client -o yaml | k apply -f -; } # KUBECTL-CREATE-ARGUMENT...
@@ -56,7 +56,7 @@ check "$GATEWAY" kubectl get services -A -l tier=edge
 step "paths, hosts and certificates"
 # kube-proxy may lag behind the status.
 eventually request http://exact.test/
-while read -r url text; do check "$text" request --verbose "$url"; done <<TABLE
+while read -r url text; do check "$text" request "$url"; done <<TABLE
 http://exact.test/foo           Hostname=red
 http://exact.test/foo/          status=404
 http://exact.test/FOO           status=404
@@ -90,7 +90,7 @@ step "the default backend gets all other requests, on all its pods"
 k create ingress default --class public --default-backend blue:80
 await_address ingress/default
 for method in GET POST PUT PATCH DELETE; do check "Method=$method" request -X $method http://other.test/path; done
-for header in content-length content-type date server; do check "< $header: " request --verbose https://other.test/; done
+for header in content-length content-type date server; do check "< $header: " request https://other.test/; done
 for pod in blue-{1,2,3}; do check "Hostname=$pod" request 'http://other.test/[1-50]'; done
 check Hostname=red request http://exact.test/foo
 k delete ingress default
@@ -151,7 +151,7 @@ spec:
 YAML
 expect Hostname=green request "http://acme.test$CHALLENGE"
 create_certificate issued acme.test
-expect "subject: CN=issued" request --verbose https://acme.test/
+expect "subject: CN=issued" request https://acme.test/
 check status=308 request http://acme.test/
 # A renewal needs the solver although the host now redirects.
 check Hostname=green request "http://acme.test$CHALLENGE"
@@ -174,7 +174,7 @@ step "the headers of a class follow their ConfigMap"
 k create configmap headers --from-literal X-Cluster=west
 k create configmap nginx --from-literal "add-headers=$NAMESPACE/headers"
 kubectl patch ingressclass nginx --type merge --patch "spec: {parameters: {kind: ConfigMap, scope: Namespace, namespace: $NAMESPACE, name: nginx}}"
-expect "x-cluster: west" request --verbose http://shop.test/
+expect "x-cluster: west" request http://shop.test/
 
 step "the CA of another namespace needs the ReferenceGrant that analyze prints"
 kubectl -n default create secret generic clients --from-file "ca.crt=$WORK/crt"

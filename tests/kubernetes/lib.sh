@@ -9,6 +9,8 @@ fail() { echo "FAILED: $*" >&2; exit 1; }
 skip_step() { [ -z "${CI:-}" ] || fail "CI skips no step: $*"; echo "skipped: $*"; } # REASON
 get() { k exec "$1" -c app -- timeout 5 wget -qO- "$2"; } # POD URL
 call() { k exec "$1" -c app -- curl -sS -m 5 -w '\nstatus=%{http_code}\n' "${@:2}"; } # POD CURL-ARGUMENT...; status=000 without a response
+# `kubectl exec` interleaves stdout and stderr at any byte, which can split a line. So curl writes its verbose log to stdout.
+call_verbose() { call "$1" --verbose --stderr - "${@:2}"; } # POD CURL-ARGUMENT...
 field() { k get "$1" -o jsonpath="{$2}"; } # OBJECT PATH
 wait_for() { k wait --timeout "${TIMEOUT}s" --for "condition=$1" "${@:2}"; } # CONDITION OBJECT...
 system() { kubectl -n "$SERVERS_NAMESPACE" "$@"; }

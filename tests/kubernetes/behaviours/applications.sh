@@ -7,9 +7,9 @@ application_tls() {
   apply < <(manifest https)
   wait_for Ready pod/https
   address=$(field pod/https .status.podIP)
-  expect CN=own.example call plain -kv https://https/
-  check CN=own.example call plain -kv "https://$address:8444/"
-  expect CN=own.example call client -kv https://https/
+  expect CN=own.example call_verbose plain --insecure https://https/
+  check CN=own.example call_verbose plain --insecure "https://$address:8444/"
+  expect CN=own.example call_verbose client --insecure https://https/
   # A sidecar's mTLS is still recognized on a port without a declared protocol.
   expect /sa/client call client "http://$address:8080/"
   k delete peerauthentication/https

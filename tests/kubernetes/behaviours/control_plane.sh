@@ -233,11 +233,11 @@ gateway_lifecycle() {
   wait_for Programmed gtw/secure
   url=https://$(gateway_address secure)/
   expect Hostname=web call plain --insecure "$url"
-  check CN=first call plain --insecure --verbose "$url"
+  check CN=first call_verbose plain --insecure "$url"
 
   pods=$(gateway_pods)
   apply_certificate secure renewed
-  expect CN=renewed call plain --insecure --verbose "$url"
+  expect CN=renewed call_verbose plain --insecure "$url"
   [ "$(gateway_pods)" = "$pods" ] || fail "the gateway has restarted"
 
   uid=$(field $deployment .metadata.uid)
