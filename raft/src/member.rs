@@ -575,7 +575,7 @@ mod tests {
 
     /// On one thread, so that only this test's logs are captured.
     #[tokio::test]
-    async fn a_first_boot_and_a_restart_log_no_warnings() {
+    async fn a_first_boot_and_a_restart_log_no_unexpected_warnings() {
         let logged = Logged::default();
         let writer = logged.clone();
         let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN);
@@ -586,6 +586,10 @@ mod tests {
             raft.propose(command(number)).await.unwrap();
             raft.shutdown().await.unwrap();
         }
-        assert_eq!(String::from_utf8_lossy(&logged.0.lock()), "");
+        // openraft's `initialize` appends the first entry in term 0, and starts an election at once. If the member wins
+        // before it learns that the entry is flushed, openraft ignores that notification and warns of it.
+        let is_late_flush = |line: &str| line.contains("sent by vote: <T0-") && line.contains("LocalIO Notification");
+        let text = String::from_utf8_lossy(&logged.0.lock()).into_owned();
+        assert_eq!(text.lines().find(|line| !is_late_flush(line)), None);
     }
 }
