@@ -5,30 +5,55 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
-    sync::Arc,
+    sync::{Arc, LazyLock},
 };
 
 use proto::envoy::service::discovery::v3::Resource;
 use resources::{SourceText, StoredResource, parse};
+use serde_json::json;
 use types::{Revision, TrustDomain};
 
 use crate::{
     compile::{CompiledMesh, ResourceType},
     mesh::Snapshot,
     proxy::{Inbound, NodeType, Proxy, TcpOutbound},
-    validate::validate,
+    validate::{Conditions, validate},
 };
 
-/// Parses `text` as a file of resources, round-trips their JSON, and validates them as a whole configuration. If it
-/// is valid, compiles it for a sidecar and a gateway.
+/// The Services, gateways and Secrets that the cases of the snapshot tests refer to. Those cases use every field of a
+/// route, so they are the seeds for [`documents`].
+static BASE_MESH: LazyLock<Snapshot> = LazyLock::new(|| {
+    let certified = rcgen::generate_simple_self_signed(["shop.test".to_owned()]).expect("a valid DNS name");
+    let text = include_str!("../tests/snapshots/shared.yaml")
+        .replace("$CERTIFICATE", &json!(certified.cert.pem()).to_string())
+        .replace("$PRIVATE_KEY", &json!(certified.signing_key.serialize_pem()).to_string());
+    mesh(&text, 0)
+});
+
+/// The proxies of [`BASE_MESH`]: a sidecar, the proxy of both Gateways, and the proxy of the IngressClass.
+fn base_proxies() -> [Proxy; 3] {
+    let labelled = |node_type, labels: &[(&str, &str)]| Proxy {
+        labels: labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        ..proxy(node_type)
+    };
+    [
+        labelled(NodeType::Sidecar, &[("app", "web"), ("version", "v1")]),
+        labelled(NodeType::Gateway, &[("istio", "edge"), ("gateway.networking.k8s.io/gateway-name", "edge")]),
+        labelled(NodeType::Gateway, &[("meshstore.io/ingress-class", "public")]),
+    ]
+}
+
+/// Parses `text` as a file of resources, round-trips their JSON, and validates them as a change to a small mesh. A
+/// valid change is compiled for a sidecar and two gateways, each as a built-in proxy and as an Envoy.
+///
+/// Returns the xDS resources of the built-in proxies, or no resources if the change is rejected.
 ///
 /// # Panics
 /// If a resource does not round-trip.
-pub fn documents(text: &str) {
+pub fn documents(text: &str) -> Vec<Resource> {
     let source = SourceText { name: "fuzz.yaml".to_owned(), text: text.to_owned() };
     let (parsed, errors) = parse(&[source], "default");
-    let before = Snapshot::empty(Revision::FIRST);
-    let mut after = before.clone();
+    let mut after = BASE_MESH.clone();
     for one in &parsed {
         let json = one.resource.to_json();
         let resource = resources::Resource::from_json(&one.resource.id, json.as_bytes()).expect("stored JSON parses");
@@ -36,20 +61,25 @@ pub fn documents(text: &str) {
         after.revision = after.revision.next();
         after.put(Arc::new(StoredResource::new(resource, after.revision, after.revision)));
     }
-    let result = validate(&parsed, &before, &after, &trust_domain());
-    if errors.is_empty() && result.errors.is_empty() {
-        let compiled = CompiledMesh::new(after, &trust_domain(), None);
-        for node_type in [NodeType::Sidecar, NodeType::Gateway] {
-            let _configuration = compiled.for_proxy(&proxy(node_type), None);
-        }
+    if !errors.is_empty() || !validate(&parsed, &BASE_MESH, &after, &trust_domain()).errors.is_empty() {
+        return Vec::new();
     }
+    let compiled = CompiledMesh::new(after, &trust_domain(), None);
+    let _conditions = Conditions::new(&compiled);
+    let envoys = base_proxies().map(|proxy| Proxy { client: model::Client::Envoy, has_filter_chain: true, ..proxy });
+    let _for_envoys = resources_for(&compiled, &envoys);
+    resources_for(&compiled, &base_proxies())
 }
 
 /// The xDS resources of a sidecar and a gateway for the configuration `text`.
 pub fn resources(text: &str) -> Vec<Resource> {
     let compiled = CompiledMesh::new(mesh(text, 0), &trust_domain(), None);
+    resources_for(&compiled, &[NodeType::Sidecar, NodeType::Gateway].map(proxy))
+}
+
+fn resources_for(compiled: &CompiledMesh, proxies: &[Proxy]) -> Vec<Resource> {
     let mut resources = Vec::new();
-    for config in [NodeType::Sidecar, NodeType::Gateway].map(|node_type| compiled.for_proxy(&proxy(node_type), None)) {
+    for config in proxies.iter().map(|proxy| compiled.for_proxy(proxy, None)) {
         for one in ResourceType::all().flat_map(|kind| config.resources(kind).iter()) {
             let name = one.name.to_string();
             let resource = Some(one.body.clone());
@@ -137,6 +167,18 @@ mod tests {
         documents(BOOKINFO);
         let kinds = resources(BOOKINFO).into_iter().filter_map(|one| one.resource).map(|any| any.type_url);
         assert_eq!(kinds.collect::<BTreeSet<_>>().len(), 4);
+    }
+
+    #[test]
+    fn the_seeds_of_each_api_reach_a_proxy() {
+        let unchanged = documents("");
+        for seed in [
+            include_str!("../tests/snapshots/cases/ingress/wildcard_host.yaml"),
+            include_str!("../tests/snapshots/cases/grpc_route/external_auth.yaml"),
+            include_str!("../tests/snapshots/cases/virtual_service/match_jwt_claims.yaml"),
+        ] {
+            assert!(documents(seed).iter().any(|resource| !unchanged.contains(resource)), "{seed}");
+        }
     }
 
     proptest! {

@@ -91,6 +91,23 @@ pub fn configuration(resources: &[Resource], mutations: &[u8]) {
     builder.build(start + Duration::from_mins(2));
 }
 
+/// Gives `resources` to a proxy, as the control plane has compiled them.
+///
+/// # Panics
+/// If the proxy rejects a resource. That is a bug: validation should have rejected the configuration.
+pub fn assert_accepted(resources: &[Resource]) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let _entered = runtime.enter();
+    let mut builder = builder();
+    for Resource { name, resource, .. } in resources {
+        let any = resource.as_ref().expect("a compiled resource has a body");
+        let resource_type = ResourceType::find(&any.type_url).expect("the proxy knows each compiled type");
+        if let Err(rejection) = builder.accept(resource_type, name, any, Instant::now()) {
+            panic!("the proxy rejects {name}: {rejection}");
+        }
+    }
+}
+
 /// Builds clusters outside a running proxy.
 pub(crate) fn cluster_builder() -> ClusterBuilder {
     ClusterBuilder::new(

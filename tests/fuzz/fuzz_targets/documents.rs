@@ -1,8 +1,8 @@
-//! Mesh resources in YAML: parsed, validated, stored, compiled.
+//! Mesh resources in YAML: parsed, validated, stored, compiled, and accepted by the proxy.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     if let Ok(text) = std::str::from_utf8(bytes) {
-        config::fuzzing::documents(text);
+        proxy::fuzzing::assert_accepted(&config::fuzzing::documents(text));
     }
 });

@@ -50,14 +50,7 @@ fn samples() -> Vec<Resource> {
 
 #[test]
 fn the_samples_are_accepted() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let _entered = runtime.enter();
-    let mut builder = builder();
-    for resource in samples() {
-        let any = resource.resource.expect("content");
-        let resource_type = ResourceType::find(&any.type_url).expect("a supported type");
-        assert_eq!(builder.accept(resource_type, &resource.name, &any, Instant::now()), Ok(()), "{}", resource.name);
-    }
+    assert_accepted(&samples());
     configuration(&samples(), &[]);
 }
 
