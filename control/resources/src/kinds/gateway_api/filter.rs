@@ -440,5 +440,8 @@ fn is_origin(text: &str) -> bool {
     let Some(("http" | "https", authority)) = text.split_once("://") else { return false };
     let (host, port) = authority.split_once(':').unwrap_or((authority, "80"));
     let name = host.strip_prefix("*.").unwrap_or(host).to_ascii_lowercase();
-    port.parse::<u16>().is_ok() && (host == "*" || is_dns_name(&name))
+    // Rust's parser also accepts `+80` and any number of leading zeros. No browser sends such a port. An origin with a
+    // wildcard becomes a regular expression, in which `+` is an operator, and whose length is limited.
+    let is_port = port.parse::<u16>().is_ok_and(|number| number.to_string() == port);
+    is_port && (host == "*" || is_dns_name(&name))
 }

@@ -13,7 +13,7 @@ spec:
   - backendRefs: [{name: web}]
   - timeouts: {request: 1s, backendRequest: 2s}
   - filters: [{type: CORS}]
-  - filters: [{type: CORS, cors: {allowOrigins: [a.test]}}]
+  - filters: [{type: CORS, cors: {allowOrigins: [a.test, 'http://*.a.test:000080', 'http://*.a.test:+80']}}]
   - filters: [{type: RequestMirror, requestMirror: {backendRef: {name: web, port: 80}, fraction: {denominator: 0}}}]
   - filters: [{type: URLRewrite, urlRewrite: {}}, {type: URLRewrite, urlRewrite: {}}]
   - filters: [{type: URLRewrite, urlRewrite: {}}, {type: RequestRedirect, requestRedirect: {}}]
