@@ -30,7 +30,7 @@ static BASE_MESH: LazyLock<Snapshot> = LazyLock::new(|| {
     mesh(&text, 0)
 });
 
-/// The proxies of [`BASE_MESH`]: a sidecar, the proxy of both Gateways, and the proxy of the IngressClass.
+/// The proxies of [`BASE_MESH`]: a sidecar, the proxy of both Gateways, and the proxy of the `IngressClass`.
 fn base_proxies() -> [Proxy; 3] {
     let labelled = |node_type, labels: &[(&str, &str)]| Proxy {
         labels: labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
