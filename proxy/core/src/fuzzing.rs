@@ -102,9 +102,7 @@ pub fn assert_accepted(resources: &[Resource]) {
     for Resource { name, resource, .. } in resources {
         let any = resource.as_ref().expect("a compiled resource has a body");
         let resource_type = ResourceType::find(&any.type_url).expect("the proxy knows each compiled type");
-        if let Err(rejection) = builder.accept(resource_type, name, any, Instant::now()) {
-            panic!("the proxy rejects {name}: {rejection}");
-        }
+        assert_eq!(builder.accept(resource_type, name, any, Instant::now()), Ok(()), "the proxy rejects {name}");
     }
 }
 
