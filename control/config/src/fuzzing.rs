@@ -30,8 +30,9 @@ static BASE_MESH: LazyLock<Snapshot> = LazyLock::new(|| {
     mesh(&text, 0)
 });
 
-/// The proxies of [`BASE_MESH`]: a sidecar, the proxy of both Gateways, and the proxy of the `IngressClass`.
-fn base_proxies() -> [Proxy; 3] {
+/// The proxies of [`BASE_MESH`]: a sidecar, the proxy of both Gateways, and the proxy of the `IngressClass`. The
+/// fourth proxy is Istio's default ingress gateway, which the seeds from `examples/` select.
+fn base_proxies() -> [Proxy; 4] {
     let labelled = |node_type, labels: &[(&str, &str)]| Proxy {
         labels: labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
         ..proxy(node_type)
@@ -40,11 +41,12 @@ fn base_proxies() -> [Proxy; 3] {
         labelled(NodeType::Sidecar, &[("app", "web"), ("version", "v1")]),
         labelled(NodeType::Gateway, &[("istio", "edge"), ("gateway.networking.k8s.io/gateway-name", "edge")]),
         labelled(NodeType::Gateway, &[("meshstore.io/ingress-class", "public")]),
+        proxy(NodeType::Gateway),
     ]
 }
 
 /// Parses `text` as a file of resources, round-trips their JSON, and validates them as a change to a small mesh. A
-/// valid change is compiled for a sidecar and two gateways, each as a built-in proxy and as an Envoy.
+/// valid change is compiled for a sidecar and three gateways, each as a built-in proxy and as an Envoy.
 ///
 /// Returns the xDS resources of the built-in proxies, or no resources if the change is rejected.
 ///
@@ -164,7 +166,9 @@ mod tests {
 
     #[test]
     fn a_whole_mesh_is_compiled() {
-        documents(BOOKINFO);
+        let tables = documents(BOOKINFO).into_iter().filter(|one| one.name.starts_with("http."));
+        let mut gateway_routes = tables.filter_map(|one| one.resource);
+        assert!(gateway_routes.any(|any| String::from_utf8_lossy(&any.value).contains("/productpage")));
         let kinds = resources(BOOKINFO).into_iter().filter_map(|one| one.resource).map(|any| any.type_url);
         assert_eq!(kinds.collect::<BTreeSet<_>>().len(), 4);
     }
