@@ -640,8 +640,8 @@ impl DeleteArgs {
 /// `delete -f policy.yaml -n staging` could delete the policy of the whole mesh.
 fn default_namespace(flag: Option<String>, sources: &[Source]) -> Result<String, Failure> {
     let Some(namespace) = flag else { return Ok("default".to_owned()) };
-    let declared = config::declared_resources(sources.to_vec(), &namespace);
-    let other = declared.iter().find(|resource| config::is_namespaced(resource) && resource.namespace != namespace);
+    let declared = compiler::declared_resources(sources.to_vec(), &namespace);
+    let other = declared.iter().find(|resource| compiler::is_namespaced(resource) && resource.namespace != namespace);
     let Some(Resource { kind, namespace: declared_namespace, name, .. }) = other else { return Ok(namespace) };
     let text = format!(
         "-n {namespace}: the files put {kind} {name} into the namespace {declared_namespace}; nothing was changed"
@@ -683,7 +683,7 @@ impl GetArgs {
         let scope = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
         let mut response = self.admin.reader().await?.mesh_get(request).await.map_err(failed)?;
         print_warnings(&response.unreadable)?;
-        response.resources.retain(|resource| config::has_labels(resource, &self.selector));
+        response.resources.retain(|resource| compiler::has_labels(resource, &self.selector));
         if response.resources.is_empty() {
             if one {
                 let failure = Failure::error(format!("{name} not found{scope}"));

@@ -15,7 +15,7 @@ use super::{
     token::label,
 };
 use crate::host_address;
-use config::{GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT};
+use compiler::{GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, GATEWAY_SERVICE_ACCOUNT};
 use futures_util::future::OptionFuture;
 use net::ServerAddress;
 use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, PodProbe, Role, TcpOutbound};

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ca::{IssueError, Issuer, Rejection, RevocationTarget};
-use config::Snapshot;
+use compiler::Snapshot;
 use control::{ConfigStore, Control, LoginSource, MeshApi};
 use kubernetes::ApiClient;
 use resources::Kind;

@@ -1,7 +1,7 @@
 //! Ingresses with the annotations of ingress-nginx, and the same features for other routes, by request and response.
 //!
 //! `envoy_parity/case.rs` describes the notation of requests. Plain Ingresses are in `envoy_parity/cases/ingress.yaml`.
-//! These tests cover what the proxy enforces. `control/config/tests/snapshots/` has the xDS of each annotation.
+//! These tests cover what the proxy enforces. `control/compiler/tests/snapshots/` has the xDS of each annotation.
 
 mod access;
 mod route_settings;

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::{ROOT, sources::Sources};
 
 /// Crates that are functions of their input, and what they must not depend on.
-const PURE: [&str; 8] = ["config", "explain", "lua", "model", "proxyless", "resources", "tls", "xds"];
+const PURE: [&str; 8] = ["compiler", "explain", "lua", "model", "proxyless", "resources", "tls", "xds"];
 const IMPURE: [&str; 3] = ["tokio", "tonic", "client"];
 
 #[test]
@@ -74,7 +74,7 @@ fn top_level_modules_form_no_cycle() {
 
 #[test]
 fn the_stages_of_the_compiler_have_one_direction() {
-    let sources = Sources::read(&Path::new(ROOT).join("control/config/src/lib.rs"));
+    let sources = Sources::read(&Path::new(ROOT).join("control/compiler/src/lib.rs"));
     let orders: [(&[&str], &[&str]); 5] = [
         // The back end comes both before and after the front ends, so neither may use the other.
         (&[], &["mesh", "translate", "attach", "confine", "encode", "compile", "validate"]),

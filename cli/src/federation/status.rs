@@ -14,7 +14,7 @@ use crate::{
 };
 
 pub(super) fn no_gateway() -> String {
-    format!("no peer reaches this cluster's services yet: {}", config::east_west_gateway::NO_GATEWAY_HINT)
+    format!("no peer reaches this cluster's services yet: {}", compiler::east_west_gateway::NO_GATEWAY_HINT)
 }
 
 /// Shows each peering: its state, its lag, the peer's gateways, and the shared services

@@ -6,7 +6,7 @@ use std::{
 };
 
 use client::mesh::GetRequest;
-use config::{Level, LiveMesh, Message};
+use compiler::{Level, LiveMesh, Message};
 use serde::Serialize;
 
 use super::{AdminFlags, failed, files, render};
@@ -63,10 +63,10 @@ impl AnalyzeArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let sources = files::collect(&self.filenames, self.recursive)?;
         let live = if self.live || self.filenames.is_empty() { Some(live_mesh(&self.admin).await?) } else { None };
-        let mut messages = config::analyze(sources, &self.namespace, live.as_ref());
+        let mut messages = compiler::analyze(sources, &self.namespace, live.as_ref());
         messages.retain(|message| !self.suppress.iter().any(|rule| suppresses(rule, message)));
         if !self.verbose && matches!(self.output, Output::Table) {
-            messages = config::summarize(messages);
+            messages = compiler::summarize(messages);
         }
         print(&messages, self.output, &mut io::stdout().lock())?;
         let threshold = self.failure_threshold;

@@ -79,7 +79,7 @@ fn to_event(change: Change, selector: &[Label], shown: &mut HashSet<[String; 4]>
     let exists = change.action() != Action::Deleted;
     let resource = change.resource?;
     let id = [&resource.group, &resource.kind, &resource.namespace, &resource.name].map(String::clone);
-    if exists && config::has_labels(&resource, selector) {
+    if exists && compiler::has_labels(&resource, selector) {
         Some((if shown.insert(id) { "ADDED" } else { "MODIFIED" }, resource))
     } else {
         shown.remove(&id).then_some(("DELETED", resource))

@@ -6,7 +6,7 @@ use client::{
     Client,
     mesh::{GetRequest, Source},
 };
-use config::Pruner;
+use compiler::Pruner;
 use resources::ROOT_NAMESPACE;
 
 use super::{

@@ -108,7 +108,7 @@ impl TryScriptArgs {
             let name = self.filename.file_name().unwrap_or_default().to_string_lossy();
             return Ok(sources.iter().map(|source| filter(&self.namespace, &name, &source.text, false)).collect());
         }
-        let Documents { parsed, mut errors, .. } = Documents::parse(&config::sources(sources), &self.namespace);
+        let Documents { parsed, mut errors, .. } = Documents::parse(&compiler::sources(sources), &self.namespace);
         let mut extensions = Vec::new();
         for document in &parsed {
             if let Some(extension) = TrafficExtension::of(&document.resource.spec) {
@@ -118,7 +118,7 @@ impl TryScriptArgs {
             }
         }
         if let Some(error) = errors.into_iter().next() {
-            return Err(Failure::new(Exit::InvalidInput, render::diagnostic(&config::diagnostic(error))));
+            return Err(Failure::new(Exit::InvalidInput, render::diagnostic(&compiler::diagnostic(error))));
         }
         if extensions.is_empty() {
             return Err(Failure::new(

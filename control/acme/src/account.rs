@@ -2,7 +2,7 @@
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use client::{ClientError, Get, Op};
-use config::AcmeRequest;
+use compiler::AcmeRequest;
 use instant_acme::{Account, AccountCredentials, ExternalAccountKey, NewAccount};
 use resources::{
     Id, Kind, Record,

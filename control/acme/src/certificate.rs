@@ -6,7 +6,7 @@ use std::{
 };
 
 use client::ClientError;
-use config::AcmeRequest;
+use compiler::AcmeRequest;
 use control::Change;
 use resources::{
     Record, Resource, Spec, StoredResource,

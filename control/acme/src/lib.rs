@@ -26,7 +26,7 @@ use std::{
 };
 
 use client::{Client, ClientError, Code, Comparison, Txn};
-use config::{AcmeRequest, Snapshot, acme_requests};
+use compiler::{AcmeRequest, Snapshot, acme_requests};
 use control::{Change, Cipher, ConfigStore, Mode};
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use proto::mesh::ProxiesResponse;

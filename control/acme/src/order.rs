@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use config::AcmeRequest;
+use compiler::AcmeRequest;
 use instant_acme::{
     AuthorizationStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus, Problem, RetryPolicy,
 };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use chrono::{DateTime, SecondsFormat, Utc};
-use config::AcmeRequest;
+use compiler::AcmeRequest;
 use resources::kinds::acme_certificate::AcmeCertificate;
 use types::Revision;
 use x509_parser::pem::parse_x509_pem;

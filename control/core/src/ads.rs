@@ -19,7 +19,7 @@ mod wire;
 
 use std::{pin::Pin, sync::Arc};
 
-use config::CompiledMesh;
+use compiler::CompiledMesh;
 use futures_util::Stream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -141,7 +141,7 @@ impl MeshApi {
             revision: outcome.revision.map_or(0, Revision::get),
             changes: outcome.changes,
             errors: wire::diagnostics(outcome.errors),
-            warnings: config::warnings([outcome.warnings, documents.skipped].concat()),
+            warnings: compiler::warnings([outcome.warnings, documents.skipped].concat()),
         })
     }
 
@@ -266,7 +266,7 @@ impl MeshApi {
         }
         let bytes_max = if author.is_administrator() { usize::MAX } else { self.decoded_bytes_max };
         let parse =
-            move || Documents::parse_within(&config::sources(sources), namespace(&default_namespace), bytes_max);
+            move || Documents::parse_within(&compiler::sources(sources), namespace(&default_namespace), bytes_max);
         blocking(parse).await.map_err(|error| status(&error))
     }
 }

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use config::{GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT, Pod, Snapshot, TLS_MODE_LABEL, grant_of};
+use compiler::{GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT, Pod, Snapshot, TLS_MODE_LABEL, grant_of};
 use resources::{
     Id, Kind,
     kinds::{

@@ -22,7 +22,7 @@ mod transactions;
 use std::{sync::Arc, time::Duration};
 
 use client::{AlarmKind, Client, ClientError, Code, Comparison, Get, KeyValue, Txn};
-use config::{CompiledMesh, Snapshot};
+use compiler::{CompiledMesh, Snapshot};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use resources::{Diagnostic, Id, KEY_PREFIX, Key, Owner, Record};
 use tokio::{sync::watch, time::timeout};

@@ -12,7 +12,7 @@ pub(crate) mod imports;
 use std::sync::Arc;
 
 use client::{Compare, Comparison};
-use config::{CompiledMesh, Peer, east_west_gateway};
+use compiler::{CompiledMesh, Peer, east_west_gateway};
 use proto::federation::{ExportedService, Gateway};
 use resources::{
     Id, Kind,
@@ -108,7 +108,7 @@ impl FederationView {
 
     /// The services that `peer` may call, without their digests. Takes time in proportion to their workloads.
     pub fn exports(&self, peer: &Peer) -> Vec<ExportedService> {
-        config::exports(&self.0, peer)
+        compiler::exports(&self.0, peer)
     }
 
     /// `NAMESPACE/NAME` of the exports for `peer`.

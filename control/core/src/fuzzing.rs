@@ -1,6 +1,6 @@
 //! The entry points of fuzz targets in `tests/fuzz/`, for untrusted input from workloads and peers.
 
-use config::{
+use compiler::{
     CompiledMesh, NodeType, Proxy,
     fuzzing::{mesh, proxy, store, trust_domain},
 };

@@ -8,7 +8,7 @@ mod eviction;
 use std::collections::BTreeMap;
 
 use client::{Client, Get};
-use config::Snapshot;
+use compiler::Snapshot;
 use proto::mesh::{
     DrainHostRequest, DrainHostResponse, JoinedHost, ListHostsRequest, ListHostsResponse, RemoveHostRequest,
     RemoveHostResponse, hosts_server,

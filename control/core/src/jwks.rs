@@ -19,7 +19,7 @@ use std::{
 };
 
 use client::{Client, ClientError, Comparison, Op};
-use config::{CompiledMesh, Snapshot, jwks_urls};
+use compiler::{CompiledMesh, Snapshot, jwks_urls};
 use futures_util::{StreamExt, stream};
 use resources::kinds::{jwks_name, request_authentication::JwksError};
 use tasks::Backoff;

@@ -7,7 +7,7 @@
 //! In:   an etcd v3 client for the store, in this process or over the network.
 //! Out:  [`Control`], whose services a server offers on its control plane port.
 //!
-//! - The configuration of a proxy is a function of a store revision and the proxy's properties: see the crate `config`.
+//! - The configuration of a proxy is a function of a store revision and the proxy's properties: see the crate `compiler`.
 //!   Only for a second after a change of mutual TLS does it also depend on the revision before.
 //! - Each service requires a client certificate of the mesh. The listener in front of it need not.
 
@@ -51,7 +51,7 @@ mod workloads;
 use std::{sync::Arc, time::Duration};
 
 use client::Client;
-use config::{MeshDescription, TelemetrySettings};
+use compiler::{MeshDescription, TelemetrySettings};
 use proto::mesh::{hosts_server::HostsServer, mesh_server::MeshServer};
 use tasks::{Supervisor, TaskGroup};
 use tokio::sync::watch;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use config::Snapshot;
+use compiler::Snapshot;
 use resources::kinds::{editor_grant::EditorGrant, single_sign_on::SingleSignOn};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -145,7 +145,7 @@ mod tests {
 {apiVersion: meshstore.io/v1, kind: EditorGrant, metadata: {name: team, namespace: cart}, spec: {groups: [developers]}}";
 
     fn login(groups: &str) -> Option<Login> {
-        let snapshot = config::testing::mesh(CONFIGURATION);
+        let snapshot = compiler::testing::mesh(CONFIGURATION);
         Login::of_groups(&snapshot, "ann".to_owned(), &groups.split(' ').map(str::to_owned).collect())
     }
 
@@ -178,7 +178,7 @@ mod tests {
             ("audit developers", "[developers]", "[others]", false),
             ("audit platform", "[platform]", "[others]", false),
         ] {
-            let changed = config::testing::mesh(&CONFIGURATION.replace(from, to));
+            let changed = compiler::testing::mesh(&CONFIGURATION.replace(from, to));
             assert_eq!(login(groups).unwrap().is_granted_by(&changed), is_kept, "{groups}: {to}");
         }
     }

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use config::ResourceType;
+use compiler::ResourceType;
 use parking_lot::Mutex;
 use resources::Id;
 use types::{DurationHistogram, prometheus::Exposition};

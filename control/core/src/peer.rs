@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use config::Snapshot;
+use compiler::Snapshot;
 use resources::{Id, Kind};
 use tls::PeerInfo;
 use tonic::{Request, Status};

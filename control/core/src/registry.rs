@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use config::{AffectedProxies, CompiledMesh, Proxy, ProxyConfig, ReadSet, ResourceType};
+use compiler::{AffectedProxies, CompiledMesh, Proxy, ProxyConfig, ReadSet, ResourceType};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use types::{Revision, SpiffeId};

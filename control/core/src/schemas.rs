@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use client::{Client, ClientError, Get, Op};
-use config::CompiledMesh;
+use compiler::CompiledMesh;
 use resources::{Diagnostic, ParsedResource, SCHEMA, SchemaSkew};
 
 /// It shares a prefix with the configuration's, so one watch covers both. The ID of the member follows.

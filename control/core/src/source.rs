@@ -13,7 +13,7 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Event, Get, KeyValue, Watch, WatchBatch, WatchOptions};
-use config::{CompiledMesh, Snapshot};
+use compiler::{CompiledMesh, Snapshot};
 use futures_util::{FutureExt, StreamExt, future::OptionFuture};
 use resources::{Key, SchemaSkew};
 use tasks::Backoff;

@@ -9,7 +9,7 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Code};
-use config::{CompiledMesh, store_service};
+use compiler::{CompiledMesh, store_service};
 use resources::{Author, Resource};
 use tasks::TaskGroup;
 use tokio::{

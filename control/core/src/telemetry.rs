@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use config::{CompiledMesh, TelemetrySettings};
+use compiler::{CompiledMesh, TelemetrySettings};
 use tokio::sync::watch;
 
 /// Publishes the settings whenever they change.

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 use crate::{Cipher, CipherError, Metrics, source::ConfigWatcher, tenant_quota::TenantQuota};
 use bytes::Bytes;
 use client::Client;
-use config::testing::trust_domain;
+use compiler::testing::trust_domain;
 use futures_util::{Stream, StreamExt};
 use parking_lot::Mutex;
 use proto::{

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use config::{EncodedResource, ResourceMap, named, roots_secret};
+use compiler::{EncodedResource, ResourceMap, named, roots_secret};
 use types::Revision;
 
 /// The mesh's trust bundle and CRLs, ready to be sent. Clones share them.

@@ -31,7 +31,7 @@ mod watch_stream;
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
 use client::{Client, Code};
-use config::{CompiledMesh, TLS_MODE_LABEL};
+use compiler::{CompiledMesh, TLS_MODE_LABEL};
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use proto::mesh::{
@@ -273,7 +273,7 @@ impl workloads_server::Workloads for Workloads {
                     .map_err(|status| Status::failed_precondition(status.message()))?;
             }
             let probe = proxy.service_account().and_then(|(namespace, service_account)| {
-                config::probe_of(compiled, namespace.as_str(), service_account.as_str(), &labels)
+                compiler::probe_of(compiled, namespace.as_str(), service_account.as_str(), &labels)
             });
             Ok(ProbesResponse { probe })
         })))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use config::{CalledInstance, CompiledMesh, NodeType, Proxy, ServiceHost, TLS_MODE_LABEL};
+use compiler::{CalledInstance, CompiledMesh, NodeType, Proxy, ServiceHost, TLS_MODE_LABEL};
 use http::{HeaderName, HeaderValue, header::HOST};
 use message::RequestHead;
 use proto::mesh::{

@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
 };
 
-use config::{NodeType, Proxy, ServiceHost};
+use compiler::{NodeType, Proxy, ServiceHost};
 use message::RequestHead;
 use proto::mesh::{
     ProxyProperties,

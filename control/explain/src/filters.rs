@@ -1,6 +1,6 @@
 //! The steps for what a proxy's filters decide: authentication, authorization and rate limits.
 
-use config::NodeType;
+use compiler::NodeType;
 use proto::mesh::explain_step::{Outcome, Stage};
 use resources::{
     Id, Kind, ROOT_NAMESPACE,

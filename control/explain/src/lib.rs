@@ -1,7 +1,7 @@
 //! What the mesh does with a call, without sending it: `meshstore mesh explain`, `mesh plan` and `mesh policy suggest`.
 //!
 //! Owns: the walk of a call through the proxies on its path, and what is derived from it.
-//! In:   a [`config::CompiledMesh`]; a call that a user describes, or the calls that proxies have reported.
+//! In:   a [`compiler::CompiledMesh`]; a call that a user describes, or the calls that proxies have reported.
 //! Out:  the steps of a call; the calls that a change affects; policies that allow the observed calls.
 //!
 //! - No routing and no policy is implemented here. The compiler makes the xDS of each proxy, and `xds`, the proxy's own

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use config::Peer;
+use compiler::Peer;
 use proto::mesh::explain_step::{Outcome, Stage};
 use types::names::PEER_KEY;
 use xds::EndpointConfig;

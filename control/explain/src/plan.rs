@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use config::{CompiledMesh, NodeType, Proxy, ProxyConfig, ResourceType};
+use compiler::{CompiledMesh, NodeType, Proxy, ProxyConfig, ResourceType};
 use proto::mesh::{AffectedCall, ProxyCalls, ReportedCall, affected_call::Effect, explain_step::Stage};
 use types::{SpiffeId, names::ClusterName};
 use xds::{ApiProducts, Direction, RecordedAttributes};

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use config::{CompiledMesh, EncodedResource, NodeType, Proxy, ProxyConfig, ResourceType};
+use compiler::{CompiledMesh, EncodedResource, NodeType, Proxy, ProxyConfig, ResourceType};
 use proto::{
     envoy::config::route::v3::{RouteConfiguration, VirtualHost},
     mesh::{ObservedProxy, ProxyCalls, ProxyProperties},

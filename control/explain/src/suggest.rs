@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::{CompiledMesh, NodeType, Proxy};
+use compiler::{CompiledMesh, NodeType, Proxy};
 use proto::mesh::{ProxyCalls, ReportedCall, SuggestRequest};
 use resources::{
     Kind, ROOT_NAMESPACE,

@@ -1,6 +1,6 @@
 //! A gateway and a shop call `orders`, which has an HTTP port, a TCP port and an undeclared one.
 
-use config::{
+use compiler::{
     CompiledMesh, Snapshot,
     testing::{istio, mesh, trust_domain, with},
 };
@@ -319,7 +319,7 @@ fn a_call_without_details_is_evaluated_only_where_they_do_not_matter() {
 fn suggested_policies_allow_the_observed_calls_and_no_others() {
     for paths in [false, true] {
         let yaml = suggest(&compile(""), &SuggestRequest { paths, ..Default::default() }, &reported(), &[]);
-        assert_eq!(config::testing::errors(&base(), &yaml), [], "{yaml}");
+        assert_eq!(compiler::testing::errors(&base(), &yaml), [], "{yaml}");
         assert!(!yaml.contains("attacker"), "{yaml}");
         assert_eq!(effects(&yaml, &reported()), [], "{yaml}");
         let calls = ["shop orders GET /orders/8", "shop orders POST /orders/8", "ingress orders:5432", "api orders:80"];
@@ -464,7 +464,7 @@ fn a_change_that_a_replay_does_not_show_is_not_evaluated() {
 
 #[test]
 fn a_script_is_named_and_not_run() {
-    let script = config::testing::script("a", "match: [{mode: SERVER}],", "error()");
+    let script = compiler::testing::script("a", "match: [{mode: SERVER}],", "error()");
     let steps = steps(&script, "shop orders:80 GET /").unwrap();
     let named = steps.iter().filter(|step| step.resource == "TrafficExtension default/a");
     assert_eq!(named.map(ExplainStep::outcome).collect::<Vec<_>>(), [Outcome::Indeterminate]);

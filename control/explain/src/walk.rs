@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use config::{EncodedResource, NodeType};
+use compiler::{EncodedResource, NodeType};
 use http::{Method, Request, header::HOST};
 use message::RequestHead;
 use proto::{

@@ -2,7 +2,7 @@
 //!
 //! - The peers are queried each time. So no acknowledgement is stored that a restored backup could invalidate.
 
-use config::Peer;
+use compiler::Peer;
 use futures_util::future::join_all;
 use proto::{
     federation::{ConfirmTrustBundleRequest, LaggingPeer, ListLaggingResponse, peering_client::PeeringClient},

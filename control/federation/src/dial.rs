@@ -2,7 +2,7 @@
 
 use std::{error::Error, iter::successors, time::Duration};
 
-use config::Peer;
+use compiler::Peer;
 use net::{Connector, ConnectorError};
 use rand::seq::SliceRandom;
 use tls::{CaCertHash, ExpectedPeer};

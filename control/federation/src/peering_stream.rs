@@ -14,7 +14,7 @@ use std::{
 };
 
 use client::{ClientError, Compare, Comparison, Op, Txn};
-use config::{Peer, PeerSyncState};
+use compiler::{Peer, PeerSyncState};
 use control::{Change, Mode};
 use parking_lot::Mutex;
 use proto::federation::Gateway;

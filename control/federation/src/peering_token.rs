@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use client::{Delete, Get, Put};
-use config::east_west_gateway::NO_GATEWAY_HINT;
+use compiler::east_west_gateway::NO_GATEWAY_HINT;
 use control::{Change, Mode};
 use prost::Message;
 use proto::federation::{

@@ -6,7 +6,7 @@
 use std::time::SystemTime;
 
 use client::{Client, ClientError, Get};
-use config::Peer;
+use compiler::Peer;
 use control::federation::FederationWatch;
 use proto::federation::{ListPeersResponse, PeerStatus};
 use serde::{Deserialize, Serialize};

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{ClientError, Comparison, Op, Txn};
-use config::Peer;
+use compiler::Peer;
 use control::{
     Mode,
     federation::{FederationView, OrphanedPeer},

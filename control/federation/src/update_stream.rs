@@ -8,7 +8,7 @@
 
 use std::{collections::HashMap, mem, sync::Arc, time::Duration};
 
-use config::Peer;
+use compiler::Peer;
 use control::federation::{FederationView, FederationWatch};
 use prost::Message;
 use proto::federation::{ExportedService, Topology, Update, WatchUpdatesRequest};

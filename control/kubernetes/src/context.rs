@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use client::Client;
-use config::CompiledMesh;
+use compiler::CompiledMesh;
 use control::ConfigStore;
 use futures_util::future::BoxFuture;
 use proto::mesh::ProxiesResponse;

@@ -12,7 +12,7 @@ mod manifests;
 
 use std::{collections::HashMap, convert::Infallible, fmt::Debug, sync::Arc, time::Duration};
 
-use config::{deployed_gateways, namespace_trust::TRUSTED_LABEL};
+use compiler::{deployed_gateways, namespace_trust::TRUSTED_LABEL};
 use k8s_openapi::{
     NamespaceResourceScope,
     api::{

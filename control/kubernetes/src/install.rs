@@ -17,7 +17,7 @@ mod values;
 
 use std::time::Duration;
 
-use config::east_west_gateway;
+use compiler::east_west_gateway;
 use k8s_openapi::api::{
     core::v1::{Namespace, Pod, Secret},
     rbac::v1::RoleBinding,

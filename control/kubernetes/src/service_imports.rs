@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use config::{ClustersetService, CompiledMesh, east_west_gateway};
+use compiler::{ClustersetService, CompiledMesh, east_west_gateway};
 use k8s_openapi::{NamespaceResourceScope, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::{
     Api, ResourceExt,

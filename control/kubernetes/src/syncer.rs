@@ -21,7 +21,7 @@ mod watch;
 use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
 use client::{ClientError, Comparison};
-use config::namespace_trust::TRUSTED_LABEL;
+use compiler::namespace_trust::TRUSTED_LABEL;
 use control::Mode;
 use futures_util::future::join_all;
 use parking_lot::Mutex;

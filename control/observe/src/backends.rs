@@ -32,7 +32,7 @@ use std::{
     time::Duration,
 };
 
-use config::TelemetrySettings;
+use compiler::TelemetrySettings;
 use parking_lot::RwLock;
 use proto::{
     mesh::{AccessLogEntry, BackendState},

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use config::Proxy;
+use compiler::Proxy;
 use proto::mesh::{CallsResponse, ProxyCalls, ReportedCall};
 use resources::kinds::workload_entry::is_internal_label;
 use types::{SpiffeId, names::ClusterName};

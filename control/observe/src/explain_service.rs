@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use config::{CompiledMesh, Proxy};
+use compiler::{CompiledMesh, Proxy};
 use control::{Caller, MeshApi, Preview};
 use proto::mesh::{
     ApplyResponse, CallsResponse, Edge, ExplainRequest, ExplainResponse, ObserveRequest, PlanRequest, PlanResponse,

@@ -46,7 +46,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use config::{MeshDescription, TelemetrySettings};
+use compiler::{MeshDescription, TelemetrySettings};
 use control::{Cipher, ConnectedProxies, Directory, LocalServer, SharedCertificateLog, StreamLimiter};
 use parking_lot::Mutex;
 use tasks::Supervisor;

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, fs, sync::Arc, time::Duration};
 
-use config::{EndpointDescription, ServiceDescription};
+use compiler::{EndpointDescription, ServiceDescription};
 use prost::Message;
 use proto::mesh::{ObserveRequest, ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer};
 

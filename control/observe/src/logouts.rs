@@ -14,7 +14,7 @@ use std::{
 };
 
 use client::{Client, ClientError, Get, Op};
-use config::Snapshot;
+use compiler::Snapshot;
 use control::store_status;
 use oidc::{SignOutList, SignOuts, logout_token, now};
 use parking_lot::Mutex;

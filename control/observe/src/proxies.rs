@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use config::Snapshot;
+use compiler::Snapshot;
 use proto::mesh::{Handshakes, ObservedProxy, ProxyReport, ProxyState, UnhealthyEndpoint};
 use resources::{Id, Kind, kinds::workload_entry::WorkloadEntry};
 use types::SpiffeId;

@@ -40,7 +40,7 @@ pub(crate) struct ReportingProxy {
     stream: u64,
     key: Option<ProxyKey>,
     /// Its properties, as its xDS stream has verified them.
-    proxy: Option<Arc<config::Proxy>>,
+    proxy: Option<Arc<compiler::Proxy>>,
     /// The address from which the proxy connects.
     address: Option<IpAddr>,
     /// The last time bucket that has its gauges, and whether the current report is the one that they are from.
@@ -101,7 +101,7 @@ impl ReportingProxy {
 
 /// Where a proxy runs: its joined host or its Kubernetes node, which its certificate proves, or else the address that
 /// it claims.
-fn host_of<'a>(key: &'a ProxyKey, verified: Option<&'a config::Proxy>) -> &'a str {
+fn host_of<'a>(key: &'a ProxyKey, verified: Option<&'a compiler::Proxy>) -> &'a str {
     let node = || Some(verified.filter(|proxy| proxy.pod.is_some())?.labels.get(NODE_LABEL)?.as_str());
     let address = ProxyNode::parse(&key.node).address;
     let is_routable = address.parse().is_ok_and(|ip: IpAddr| !ip.is_loopback());

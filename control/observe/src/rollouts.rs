@@ -14,7 +14,7 @@ mod reporters;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use config::RolloutDescription;
+use compiler::RolloutDescription;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proto::mesh::{
     ObserveRequest, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse, Traffic, TrafficResponse,

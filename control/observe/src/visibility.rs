@@ -3,7 +3,7 @@
 //!
 //! It sees the calls from and to its namespaces, and so the names and the health of the direct callers and callees.
 
-use config::Snapshot;
+use compiler::Snapshot;
 use control::Namespaces;
 use proto::mesh::{Edge, ExplainRequest, ProxiesResponse, ProxyCalls, ReportedCall, TrafficPeer, TrafficResponse};
 use resources::{Id, Kind};
@@ -88,7 +88,7 @@ mod tests {
                 "{{apiVersion: v1, kind: Service, metadata: {{name: api, namespace: {namespace}}}, spec: {{ports: [{{port: 80}}]}}}}"
             )
         };
-        let snapshot = config::testing::mesh(&["shop", "bank"].map(service).join("\n---\n"));
+        let snapshot = compiler::testing::mesh(&["shop", "bank"].map(service).join("\n---\n"));
         for (from, to, expected) in [
             ("shop/web", "api:80", true),
             ("shop/web", "api.shop.svc.cluster.local", true),

@@ -3,7 +3,7 @@
 //! - A route whose action gRPC lacks keeps its match, and fails its calls. They do not fall through to a later route.
 //! - All calls fail while a Lua script applies to them, because gRPC cannot run it.
 
-use config::messages::{any, from_ads, http_filter};
+use compiler::messages::{any, from_ads, http_filter};
 use proto::{
     envoy::{
         config::{

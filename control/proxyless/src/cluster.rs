@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use config::messages::{from_ads, number};
+use compiler::messages::{from_ads, number};
 use proto::envoy::config::{
     cluster::v3::{
         Cluster, OutlierDetection,

@@ -24,7 +24,7 @@ use std::{
     sync::Arc,
 };
 
-use config::{Proxy, ProxyConfig, ResourceMap, ResourceType, named};
+use compiler::{Proxy, ProxyConfig, ResourceMap, ResourceType, named};
 use xds::proxyless::server_address;
 
 use translation::{Translation, TranslationBuilder};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use config::messages::safe_regex_matcher;
+use compiler::messages::safe_regex_matcher;
 use proto::envoy::{
     config::{
         rbac::v3::{

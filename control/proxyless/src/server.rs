@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr};
 
-use config::messages::{any, from_ads, http_filter, ip_socket, metadata, string_value};
+use compiler::messages::{any, from_ads, http_filter, ip_socket, metadata, string_value};
 use proto::{
     envoy::{
         config::{

@@ -1,4 +1,4 @@
-use config::{
+use compiler::{
     CompiledMesh,
     testing::{istio, mesh, script, sidecar, trust_domain, warnings},
 };
@@ -50,7 +50,7 @@ fn subscribed(listener: &str) -> Translator {
 
 fn compile(translator: &Translator, resources: &str) -> ProxyConfig {
     let mut proxy = sidecar("echo");
-    proxy.client = config::Client::Grpc;
+    proxy.client = compiler::Client::Grpc;
     translator.configure(&mut proxy);
     CompiledMesh::new(mesh(&format!("{MESH}{resources}")), &trust_domain(), None).for_proxy(&proxy, None)
 }

@@ -1,7 +1,7 @@
 //! The mesh's mutual TLS for gRPC, which takes its certificates from a provider in its bootstrap file. Source: gRFC
 //! A29.
 
-use config::messages::transport_socket;
+use compiler::messages::transport_socket;
 use proto::{
     envoy::{
         config::core::v3::{TransportSocket, transport_socket::ConfigType},

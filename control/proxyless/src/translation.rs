@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use config::{EncodedResource, ProxyConfig, ResourceType};
+use compiler::{EncodedResource, ProxyConfig, ResourceType};
 use prost::Name;
 
 /// The estimated memory of a translation, besides its encoded resources.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use client::{Client, ClientError, Comparison, Get, Op};
-use config::{CompiledMesh, Snapshot};
+use compiler::{CompiledMesh, Snapshot};
 use net::Connector;
 use parking_lot::Mutex;
 use proto::ratelimit::{

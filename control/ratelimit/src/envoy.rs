@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use config::{ApiConfig, CompiledMesh};
+use compiler::{ApiConfig, CompiledMesh};
 use control::caller;
 use http::HeaderName;
 use limiter::{Denial, RateLimitDecision};

@@ -23,7 +23,7 @@ use std::{
 };
 
 use client::Client;
-use config::{CompiledMesh, NodeType, namespace_trust::has_untrusted_gateways};
+use compiler::{CompiledMesh, NodeType, namespace_trust::has_untrusted_gateways};
 use control::{ConnectedProxies, caller};
 use limiter::{LEASES_PER_CALL_MAX, Limiter, UsageCounters};
 use parking_lot::Mutex;

@@ -1,6 +1,6 @@
 //! Finds a limit in the configuration by the ID that proxies send.
 
-use config::Snapshot;
+use compiler::Snapshot;
 use proto::ratelimit::TokenRequest;
 use resources::{
     Id, Kind, StoredResource,

@@ -16,7 +16,7 @@
 //!    `docs/reference/kinds/` from the doc comments, and adds its fields to `schema.txt`. List the page in
 //!    `docs/SUMMARY.md`. If dropping an unreadable resource of the kind would fail open, give it a substitute in
 //!    `record/fail_closed.rs`.
-//! 5. In the crate `config`: check what it refers to in `validate/references.rs`, and encode it in `encode/`.
+//! 5. In the crate `compiler`: check what it refers to in `validate/references.rs`, and encode it in `encode/`.
 
 pub mod acme_certificate;
 pub mod acme_issuer;

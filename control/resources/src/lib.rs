@@ -5,7 +5,7 @@
 //! In:   YAML or JSON from users; values of the store.
 //! Out:  typed [`Resource`]s, and [`Diagnostic`]s with file, line and field.
 //!
-//! - Nothing here knows of more than one resource. References between resources are the subject of the crate `config`.
+//! - Nothing here knows of more than one resource. References between resources are the subject of the crate `compiler`.
 //! - Canonical JSON of equal resources is equal, byte for byte.
 //! - Nothing here does IO, and untrusted input never causes a panic.
 

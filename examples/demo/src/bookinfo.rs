@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use config::{GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT};
+use compiler::{GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT};
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};

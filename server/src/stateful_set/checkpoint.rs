@@ -16,7 +16,7 @@ use std::{
 use anyhow::{Context, ensure};
 use ca::{CaKeys, CaLogCheckpoint, CaLogView};
 use client::{Client, Get};
-use config::CompiledMesh;
+use compiler::CompiledMesh;
 use flate2::{
     Compression,
     read::{GzDecoder, GzEncoder},

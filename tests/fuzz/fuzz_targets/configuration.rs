@@ -7,6 +7,6 @@ use std::sync::LazyLock;
 use proto::envoy::service::discovery::v3::Resource;
 
 static RESOURCES: LazyLock<Vec<Resource>> =
-    LazyLock::new(|| config::fuzzing::resources(include_str!("../../../control/config/testdata/bookinfo.yaml")));
+    LazyLock::new(|| compiler::fuzzing::resources(include_str!("../../../control/compiler/testdata/bookinfo.yaml")));
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| proxy::fuzzing::configuration(&RESOURCES, bytes));

@@ -3,6 +3,6 @@
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     if let Ok(text) = std::str::from_utf8(bytes) {
-        proxy::fuzzing::assert_accepted(&config::fuzzing::documents(text));
+        proxy::fuzzing::assert_accepted(&compiler::fuzzing::documents(text));
     }
 });

@@ -3,7 +3,7 @@
 //! The stream compiles the configuration of an on-demand sidecar, whose hosts and ports are the listeners that gRPC
 //! subscribes to. The session gets its translation.
 
-use config::{CompiledMesh, Proxy, ProxyConfig, ResourceType};
+use compiler::{CompiledMesh, Proxy, ProxyConfig, ResourceType};
 use proxyless::Translator;
 use tonic::Status;
 

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use config::{Mesh, ProxyConfig, ResourceType};
+use compiler::{Mesh, ProxyConfig, ResourceType};
 use tokio::time::Instant;
 
 use super::session::{Session, host_of};

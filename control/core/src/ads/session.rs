@@ -29,7 +29,7 @@ use std::{
 };
 
 use crate::registry::{AckState, Protocol};
-use config::{Client, EncodedResource, Feature, ProxyConfig, ResourceType, Resources, Stage};
+use compiler::{Client, EncodedResource, Feature, ProxyConfig, ResourceType, Resources, Stage};
 use types::{
     Revision,
     names::{ClusterName, ROOTS_SECRET, table_of_virtual_host},

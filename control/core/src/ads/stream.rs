@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
-use config::{
+use compiler::{
     Client, CompiledMesh, NodeType, Proxy, ResourceType, hardened_for_envoy, recording, with_network_ext_authz,
     with_secrets_from,
 };

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use config::{
+use compiler::{
     ResourceType, Snapshot,
     testing::{BOOKINFO, mesh, trust_domain, with},
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use config::{CompiledMesh, Proxy};
+use compiler::{CompiledMesh, Proxy};
 use proto::mesh::ProxyState;
 use tokio::sync::watch;
 use types::{Revision, SpiffeId};

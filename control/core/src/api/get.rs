@@ -3,7 +3,7 @@
 //! - Only the keys that the request names are read, so the cost does not depend on the size of the mesh.
 
 use client::{ClientError, Get, KeyValue};
-use config::{CompiledMesh, Conditions, resource_name};
+use compiler::{CompiledMesh, Conditions, resource_name};
 use proto::mesh::{self, GetRequest, GetResponse};
 use resources::{Id, KEY_PREFIX, Key, Kind, KindFilter, Record};
 use serde_json::json;

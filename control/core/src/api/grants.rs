@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::Get;
-use config::Snapshot;
+use compiler::Snapshot;
 use resources::{
     Author, Id, Kind, Typed,
     kinds::editor_grant::{EditorGrant, EditorScope},

@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use config::{CompiledMesh, Snapshot, resource_diff};
+use compiler::{CompiledMesh, Snapshot, resource_diff};
 use proto::mesh::{
     ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, PlanRequest, ResourceDiff, change::Action,
 };

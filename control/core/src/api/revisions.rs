@@ -311,7 +311,7 @@ fn diff(key: &Key, before: Option<&Record>, after: Option<&Record>) -> Option<Re
         before.owner() == Owner::User && before.version.created != after.version.created
     });
     let [before, after] = documents.each_ref().map(Option::as_ref);
-    (old != new || before != after || is_recreated).then(|| config::resource_diff(key, before, after))
+    (old != new || before != after || is_recreated).then(|| compiler::resource_diff(key, before, after))
 }
 
 fn revision(number: i64) -> Result<Revision, Status> {

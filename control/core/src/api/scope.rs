@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use config::{
+use compiler::{
     Mesh,
     quota::{self, jwks_urls},
 };

@@ -5,7 +5,7 @@ mod watches;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::testing::cipher;
-use config::testing::{BOOKINFO, secret, trust_domain};
+use compiler::testing::{BOOKINFO, secret, trust_domain};
 use proto::mesh::{ResourceName, Source, change::Action};
 use tls::PeerInfo;
 use types::SpiffeId;
@@ -263,7 +263,7 @@ async fn a_deletion_warns_of_the_references_that_it_breaks() {
 
 #[tokio::test]
 async fn resources_apply_and_delete_one_at_a_time_in_any_order() {
-    let mut resources: Vec<_> = config::testing::read(BOOKINFO).into_iter().map(|parsed| parsed.resource).collect();
+    let mut resources: Vec<_> = compiler::testing::read(BOOKINFO).into_iter().map(|parsed| parsed.resource).collect();
     for round in 0..2 * resources.len() {
         // Each resource comes first once, forwards and backwards.
         if round == resources.len() {

@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{ClientError, Event, Watch, WatchOptions};
-use config::resource_name;
+use compiler::resource_name;
 use futures_util::{
     StreamExt,
     future::BoxFuture,

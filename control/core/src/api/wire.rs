@@ -1,6 +1,6 @@
 //! Converts messages of the mesh API.
 
-use config::{ResourceType, diagnostic};
+use compiler::{ResourceType, diagnostic};
 use proto::mesh::{self, ProxyState, RevisionRange, TypeStatus};
 use resources::Diagnostic;
 use tonic::Status;

@@ -18,7 +18,7 @@ use std::{
 };
 
 use client::{ClientError, Get, KeyValue, Session};
-use config::{Dependents, Mesh};
+use compiler::{Dependents, Mesh};
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use tokio::{

@@ -6,7 +6,7 @@ use std::{
 };
 
 use client::KeyValue;
-use config::{Dependents, Mesh, Snapshot, ValidationResult, resource_name, validate_affected};
+use compiler::{Dependents, Mesh, Snapshot, ValidationResult, resource_name, validate_affected};
 use proto::mesh::change::Action;
 use resources::{
     Author, CipherError, Diagnostic, Key, Kind, ParsedResource, Record, Resource, Status, StoredResource, Version,

@@ -2,7 +2,7 @@
 //! all-or-nothing commits.
 
 use client::{Compare, Put};
-use config::testing::{istio, read};
+use compiler::testing::{istio, read};
 use futures_util::{future::join_all, poll};
 use resources::Resource;
 

@@ -1,7 +1,7 @@
 //! The services of a peer in the store.
 
 use client::{ClientError, Get};
-use config::{Peer, Snapshot};
+use compiler::{Peer, Snapshot};
 use proto::federation::{ExportedInstance, ExportedPort, ExportedService, ExportedSubset};
 use resources::{
     Id, KEY_PREFIX, Kind, Resource, Spec, Typed,

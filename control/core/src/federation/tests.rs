@@ -1,6 +1,6 @@
 //! What a peer may send, and which of its callers policies match. `tests/end_to_end/federation/` has the traffic.
 
-use config::testing::{errors, mesh, trust_domain};
+use compiler::testing::{errors, mesh, trust_domain};
 use proto::federation::{ExportedPort, ExportedSubset};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, SanType};
 use resources::kinds::cluster_peer::PEERS_NAMESPACE;

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use client::{KeyValue, Op};
-use config::resource_name;
+use compiler::resource_name;
 use prost::Message;
 use proto::mesh::{self, HistoryEntry, ReplacedVersion, ReplacedVersions, change::Action};
 use resources::{Author, Key, Kind};

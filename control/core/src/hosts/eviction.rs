@@ -8,7 +8,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use client::{ClientError, Code};
-use config::{CompiledMesh, Snapshot};
+use compiler::{CompiledMesh, Snapshot};
 use resources::{
     Id, Kind, Record, Resource, Typed,
     kinds::{host_grant::HostGrant, workload_entry::WorkloadEntry},

@@ -1,7 +1,7 @@
 //! Watches an in-memory store.
 
 use client::{Op, Put, Txn};
-use config::testing::{BOOKINFO, read};
+use compiler::testing::{BOOKINFO, read};
 use tokio::time::timeout;
 
 use super::*;

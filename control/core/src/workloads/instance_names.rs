@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use config::{CompiledMesh, InstanceNameChanges, Snapshot};
+use compiler::{CompiledMesh, InstanceNameChanges, Snapshot};
 use resources::{Author, Resource, StoredResource};
 use tokio::{sync::watch, time::sleep};
 use tonic::Status;

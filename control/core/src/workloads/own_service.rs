@@ -5,7 +5,7 @@
 //! - An existing Service is never changed.
 //! - It outlives its workloads, and a host may create any service account. So the ports of a namespace are bounded.
 
-use config::Snapshot;
+use compiler::Snapshot;
 use resources::{
     Id, Kind, Resource, Spec,
     kinds::{
@@ -67,7 +67,7 @@ mod tests {
                 "---\n{{apiVersion: v1, kind: Service, metadata: {{name: s{number}}}, spec: {{ports: [{ports}]}}}}\n"
             )
         };
-        let full = config::testing::mesh(&(0..4).map(service).collect::<String>());
+        let full = compiler::testing::mesh(&(0..4).map(service).collect::<String>());
         for (namespace, name, fits) in [("default", "new", false), ("other", "new", true)] {
             let spec = Service { ports: vec![ServicePort::default()], ..Service::default() };
             let wanted = Resource::new(Id::new(Kind::Service, namespace, name), Spec::Service(spec));

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Code, Get};
-use config::{CompiledMesh, complete_entry, grant_of};
+use compiler::{CompiledMesh, complete_entry, grant_of};
 use proto::mesh::{RegisterRequest, RegisterResponse, Workload, register_request};
 use resources::{Author, Record, Resource, kinds::workload_entry::WorkloadEntry};
 use tls::PeerInfo;

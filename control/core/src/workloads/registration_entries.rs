@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use config::{CompiledMesh, ResolvedEntry, host_grant_name, registration_entries_for};
+use compiler::{CompiledMesh, ResolvedEntry, host_grant_name, registration_entries_for};
 use proto::mesh::{RegistrationEntriesResponse, RegistrationEntry};
 use tokio::sync::watch;
 use types::SpiffeId;

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use config::{CompiledMesh, NodeType, Proxy, StandbyConfig};
+use compiler::{CompiledMesh, NodeType, Proxy, StandbyConfig};
 use futures_util::stream;
 use parking_lot::Mutex;
 use prost::Message;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use config::{CompiledMesh, Snapshot};
+use compiler::{CompiledMesh, Snapshot};
 use resources::{Id, Kind, kinds::workload_entry::WorkloadEntry};
 use tokio::sync::watch;
 use tonic::Status;
@@ -38,7 +38,7 @@ fn is_serving(snapshot: &Snapshot, id: &Id, uid: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use config::testing::{istio, mesh};
+    use compiler::testing::{istio, mesh};
 
     use super::*;
 

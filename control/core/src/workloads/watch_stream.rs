@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use config::{CompiledMesh, affected_agents};
+use compiler::{CompiledMesh, affected_agents};
 use futures_util::stream;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -30,7 +30,7 @@ impl Watchers {
         while compiled.changed().await.is_ok() {
             let Some(current) = compiled.borrow_and_update().clone() else { continue };
             let affected = known.as_ref().and_then(|known| affected_agents(known, &current));
-            known = Some(config::Mesh::clone(&current));
+            known = Some(compiler::Mesh::clone(&current));
             let namespaces = self.0.lock();
             let notify = |streams: &watch::Sender<()>| streams.send_replace(());
             match affected {

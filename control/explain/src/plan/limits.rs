@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use config::Proxy;
+use compiler::Proxy;
 use proto::mesh::{ReportedCall, affected_call::Effect};
 use types::{
     rate::{BucketKey, Charge},

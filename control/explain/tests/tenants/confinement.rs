@@ -3,7 +3,7 @@
 
 use std::{collections::HashMap, net::IpAddr};
 
-use config::ResourceType;
+use compiler::ResourceType;
 use proptest::{prop_assert, test_runner::TestCaseResult};
 use prost::Message;
 use proto::route::RouteFilters;

@@ -15,7 +15,7 @@ fn all_that_a_tenant_may_write_is_generated_or_has_a_reason() {
     let generated = generated();
     // The lines with `=` are the values of enums.
     let fields = resources::SCHEMA.lines().filter(|line| !line.contains('=')).map(str::to_owned);
-    let annotations = config::testing::ingress_annotations().map(|name| format!("annotation {name}"));
+    let annotations = compiler::testing::ingress_annotations().map(|name| format!("annotation {name}"));
     let mut missing: Vec<_> = fields.chain(annotations).filter(|name| !generated.contains(name)).collect();
     for exempt in exemptions() {
         let is_covered =

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use config::Snapshot;
+use compiler::Snapshot;
 use proptest::{
     arbitrary::any,
     prop_assert,

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use config::Snapshot;
+use compiler::Snapshot;
 use proptest::{prop_assert, prop_assert_eq};
 
 use crate::{

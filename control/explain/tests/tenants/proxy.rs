@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, net::Ipv4Addr, rc::Rc, sync::Arc};
 
-use config::{CompiledMesh, ProxyConfig, ResourceType, Snapshot, testing::trust_domain};
+use compiler::{CompiledMesh, ProxyConfig, ResourceType, Snapshot, testing::trust_domain};
 use http::{HeaderName, Request, StatusCode, header::HOST};
 use message::RequestHead;
 use proto::{

@@ -3,7 +3,7 @@
 
 use std::{cell::RefCell, collections::HashMap, fmt, sync::LazyLock};
 
-use config::{Proxy, Snapshot, testing};
+use compiler::{Proxy, Snapshot, testing};
 use proptest::{collection::vec, sample::select, strategy::Strategy};
 use resources::{
     Resource, SourceText, StoredResource, UID_ANNOTATION,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use config::DeployedGateway;
+use compiler::DeployedGateway;
 use k8s_openapi::{
     DeepMerge,
     api::{

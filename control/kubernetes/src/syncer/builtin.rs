@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use config::east_west_gateway::{self, ADDRESSES_ANNOTATION, CLUSTER_NAME_ANNOTATION, SERVERS_ANNOTATION};
+use compiler::east_west_gateway::{self, ADDRESSES_ANNOTATION, CLUSTER_NAME_ANNOTATION, SERVERS_ANNOTATION};
 use resources::{
     Id, Kind, Resource, Spec,
     kinds::{

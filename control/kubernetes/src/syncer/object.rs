@@ -1,6 +1,6 @@
 //! An object of the API server, reduced to what the syncer needs. The rest is never kept.
 
-use config::ingress;
+use compiler::ingress;
 use resources::{
     CREATED_ANNOTATION, Diagnostic, Documents, Id, Kind, ROOT_NAMESPACE, Resource, SourceText, Spec, UID_ANNOTATION,
     kinds::{

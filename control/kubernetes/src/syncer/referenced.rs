@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use config::{Mesh, referenced_objects};
+use compiler::{Mesh, referenced_objects};
 use futures_util::future::{OptionFuture, join, join_all, select_all};
 use kube::{Api, api::DynamicObject};
 use resources::{Id, Kind};

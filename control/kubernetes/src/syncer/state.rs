@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use config::namespace_trust::{TRUSTED_LABEL, is_trusted};
+use compiler::namespace_trust::{TRUSTED_LABEL, is_trusted};
 use control::{Change, Outcome};
 use resources::{CREATED_ANNOTATION, Id, Key, Kind, Record, Resource, Spec, kinds::workload_entry::pod_label};
 use serde_json::Value;

@@ -17,7 +17,7 @@ use std::{
 };
 
 use chrono::{SecondsFormat, Utc};
-use config::{CompiledMesh, StaleResults};
+use compiler::{CompiledMesh, StaleResults};
 use futures_util::{StreamExt, future::OptionFuture, stream};
 use kube::{
     Api, Client,

@@ -125,7 +125,7 @@ async fn custom(
 async fn create_class(context: &Context, version: &str) {
     let resource = Source::Kind(Kind::GatewayClass).api_resource(version);
     let class =
-        DynamicObject::new(SERVER, &resource).data(json!({"spec": {"controllerName": config::GATEWAY_CONTROLLER}}));
+        DynamicObject::new(SERVER, &resource).data(json!({"spec": {"controllerName": compiler::GATEWAY_CONTROLLER}}));
     let mut backoff = RETRY;
     while let Err(error) = apply(&Api::all_with(context.api.clone(), &resource), &class).await {
         warn!(%error, "cannot create the GatewayClass, will try again");

@@ -8,7 +8,7 @@ use std::{
 };
 
 use client::{ClientError, Comparison, Get, Op};
-use config::TelemetrySettings;
+use compiler::TelemetrySettings;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use resources::kinds::telemetry_backend::{AlertProtocol, BackendTarget};
 use tokio::time::sleep;

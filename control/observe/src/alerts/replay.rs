@@ -4,7 +4,7 @@
 
 use std::{fs, ops::Range, sync::Arc, time::Duration};
 
-use config::{EndpointDescription, ServiceDescription};
+use compiler::{EndpointDescription, ServiceDescription};
 use parking_lot::Mutex;
 use proto::mesh::{ObserveRequest, ObservedProxy, ProxiesResponse, ProxyState, Traffic, TrafficPeer, TrafficResponse};
 use tonic::Status;

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use config::ServiceDescription;
+use compiler::ServiceDescription;
 use proto::mesh::{Edge, ObservedProxy, Traffic, TrafficPeer};
 use types::names::workload_name;
 
@@ -211,7 +211,7 @@ impl Catalog {
     }
 
     /// Names the nodes of other clusters after these peers.
-    pub(crate) fn with_peers(self, peers: &[config::Peer]) -> Self {
+    pub(crate) fn with_peers(self, peers: &[compiler::Peer]) -> Self {
         let peers = peers.iter().map(|peer| (peer.trust_domain().to_string(), peer.name().to_owned()));
         Self { peers: peers.collect(), ..self }
     }

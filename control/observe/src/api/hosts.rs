@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use config::Snapshot;
+use compiler::Snapshot;
 use proto::mesh::{ObservedProxy, Traffic};
 use resources::kinds::host_grant::HostGrant;
 

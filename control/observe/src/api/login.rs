@@ -24,7 +24,7 @@ use axum::{
     response::{Html, IntoResponse, Redirect, Response},
 };
 use client::{Get, Op, Put};
-use config::Snapshot;
+use compiler::Snapshot;
 use control::{Login, store_status};
 use http::{HeaderMap, StatusCode, Uri, header};
 use oidc::{Claims, Cookies, LoginError, Origin, Seal, Tokens};

@@ -1,6 +1,6 @@
 //! Finds services, workloads, SPIFFE IDs and resources by a part of their names.
 
-use config::FoundResource;
+use compiler::FoundResource;
 
 use super::{
     catalog::{NamespacedName, NodeKey},

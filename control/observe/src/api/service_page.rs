@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use config::ServiceDescription;
+use compiler::ServiceDescription;
 use control::Namespaces;
 use proto::mesh::{Edge, ObserveRequest, ProxiesResponse, ServiceState, Traffic};
 use tonic::Status;
@@ -172,7 +172,7 @@ impl ObserveState {
 
     fn resources(&self, host: &str) -> Vec<AppliedResource> {
         let resources = self.description.resources(host).into_iter();
-        let resource = |one: config::ResourceDescription| AppliedResource {
+        let resource = |one: compiler::ResourceDescription| AppliedResource {
             kind: one.kind,
             namespace: one.namespace,
             name: one.name,
@@ -208,7 +208,7 @@ fn statuses(traffic: &Traffic) -> Vec<StatusCount> {
 }
 
 fn ports(service: &ServiceDescription) -> Vec<Port> {
-    let port = |port: &config::PortDescription| Port {
+    let port = |port: &compiler::PortDescription| Port {
         name: port.name.clone(),
         number: port.number,
         protocol: port.protocol.clone(),
@@ -297,7 +297,7 @@ fn endpoint_state(
     proxies: &ProxiesResponse,
     service: &NamespacedName,
     host: &str,
-    endpoint: &config::EndpointDescription,
+    endpoint: &compiler::EndpointDescription,
 ) -> (InstanceState, Option<String>) {
     let disconnected = catalog.workloads(service).find(|(name, _)| **name == endpoint.workload);
     if let Some(seconds) = disconnected.and_then(|(_, workload)| workload.disconnected) {

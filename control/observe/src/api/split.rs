@@ -1,6 +1,6 @@
 //! Traffic splits: the configured weights of each route, and the observed shares.
 
-use config::{DestinationDescription, SplitDescription};
+use compiler::{DestinationDescription, SplitDescription};
 use proto::mesh::{Edge, TrafficResponse};
 
 use super::types::{Split, SplitDestination};

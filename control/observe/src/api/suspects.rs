@@ -7,7 +7,7 @@
 
 use std::{fmt, ops::Range};
 
-use config::ResourceDescription;
+use compiler::ResourceDescription;
 use proto::mesh::{
     AccessLogEntry, Change, GetRequest, HistoryEntry, HistoryRequest, RecordedRequestsRequest, TapFilter,
     change::Action,

@@ -7,7 +7,7 @@
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Comparison, Get, Op, Txn};
-use config::TelemetrySettings;
+use compiler::TelemetrySettings;
 use control::History;
 use futures_util::future::try_join_all;
 use proto::mesh::HistoryEntry;

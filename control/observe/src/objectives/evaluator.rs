@@ -8,7 +8,7 @@ use std::{
 };
 
 use client::{ClientError, Comparison};
-use config::TelemetrySettings;
+use compiler::TelemetrySettings;
 use proto::mesh::ObjectiveState;
 use resources::kinds::objective::SloSettings;
 use tokio::time::timeout;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use config::ResourceFault;
+use compiler::ResourceFault;
 use proto::mesh::{BackendState, ObservedMember};
 use resources::kinds::rollout::Phase;
 

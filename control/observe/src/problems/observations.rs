@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use config::{ResourceFault, RolloutDescription, Snapshot};
+use compiler::{ResourceFault, RolloutDescription, Snapshot};
 use proto::mesh::{HistoryEntry, HistoryRequest, ObjectiveState, ObservedMember};
 use resources::Id;
 use tonic::Status;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::{Snapshot, TLS_MODE_LABEL};
+use compiler::{Snapshot, TLS_MODE_LABEL};
 use proto::mesh::{Handshakes, ObservedProxy, ProxiesResponse, UnhealthyEndpoint};
 use resources::{Id, Kind, kinds::workload_entry::WorkloadEntry};
 use types::pod::{ISTIO_MODE_LABEL, MODE_LABEL};

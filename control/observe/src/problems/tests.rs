@@ -126,7 +126,7 @@ fn an_expired_certificate_replaces_its_warning_and_explains_failed_handshakes() 
     let at = |now, failed| {
         let handshakes = Some(Handshakes { succeeded: 0, failed, error: "CertificateExpired".into() });
         let observed = observe(now, with_proxies(&[ObservedProxy { handshakes, ..proxy("router", "edge", 0) }]), &[]);
-        let configuration = Some(config::testing::mesh(&secret));
+        let configuration = Some(compiler::testing::mesh(&secret));
         evaluate(&Observations { configuration, ..observed }, &Problems::default())
     };
     assert_eq!(summaries(&at(START_OF_2030, 0)), ["The certificate in the Secret default/shop is expiring."]);
@@ -200,7 +200,7 @@ fn only_a_cause_is_a_problem_and_an_invented_service_has_no_alert() {
 
 #[test]
 fn a_pod_in_node_mode_needs_a_proxy_whatever_its_condition_says() {
-    let configuration = config::testing::mesh(
+    let configuration = compiler::testing::mesh(
         "{apiVersion: v1, kind: Namespace, metadata: {name: default, labels: {meshstore.io/dataplane-mode: node}}}
 ---
 {apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {name: web-1.web},

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use config::RolloutDescription;
+use compiler::RolloutDescription;
 use proto::mesh::{Traffic, TrafficResponse};
 use resources::kinds::rollout::Thresholds;
 

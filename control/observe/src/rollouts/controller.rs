@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
 
 use client::{ClientError, Comparison};
-use config::RolloutDescription;
+use compiler::RolloutDescription;
 use control::{Attribution, Change, Mode};
 use futures_util::{StreamExt, stream};
 use resources::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use config::RolloutDescription;
+use compiler::RolloutDescription;
 use proto::mesh::{Edge, TrafficPeer, TrafficResponse};
 use types::SpiffeId;
 

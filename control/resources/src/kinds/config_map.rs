@@ -1,7 +1,7 @@
 //! Kubernetes' `ConfigMap`. The key `mesh` of the one named `istio` in the root namespace has the mesh-wide settings,
 //! as in Istio.
 //!
-//! - Values are stored as they were written, with comments. The `config` crate's snapshot has the settings.
+//! - Values are stored as they were written, with comments. The `compiler` crate's snapshot has the settings.
 //! - One with the key `ca.crt` holds CA certificates, which resources of the Gateway API refer to.
 //! - All others are accepted with a warning, since they are often in one file with an application's Service.
 

@@ -1,6 +1,6 @@
 //! The kinds of Kubernetes' Gateway API, standard channel, version 1.6.
 //!
-//! Owns: their fields and their validation. The `config` crate attaches routes to listeners and Services.
+//! Owns: their fields and their validation. The `compiler` crate attaches routes to listeners and Services.
 //!
 //! - A resource is rejected for what Kubernetes rejects: errors that show without looking at other resources.
 //! - An unresolved reference is a [`ConditionError`]. The resource is stored, and its status and a warning report the

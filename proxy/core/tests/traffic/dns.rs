@@ -376,7 +376,7 @@ async fn clusters_as_the_control_plane_compiles_them_are_accepted() {
     for (name, count) in [("named", 2), ("a", 1), ("b", 1), ("c", 2)] {
         fixture.name_server.set_addresses(&format!("{name}.example.com"), &[ONE, TWO][..count]);
     }
-    let compiled = concat!(env!("CARGO_MANIFEST_DIR"), "/../../control/config/testdata/dns-clusters.binpb");
+    let compiled = concat!(env!("CARGO_MANIFEST_DIR"), "/../../control/compiler/testdata/dns-clusters.binpb");
     let compiled = std::fs::read(compiled).unwrap();
     let mut compiled = &compiled[..];
     while !compiled.is_empty() {

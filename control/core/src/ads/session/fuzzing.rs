@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use config::{
+use compiler::{
     CompiledMesh, EncodedResource, NodeType, ProxyConfig, ResourceType,
     fuzzing::{mesh, proxy, trust_domain},
 };

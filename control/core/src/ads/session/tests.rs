@@ -1,6 +1,6 @@
 //! Tests of each rule of xDS, without a socket.
 
-use config::{
+use compiler::{
     CompiledMesh, Snapshot,
     testing::{gateway, istio, mesh, sidecar, trust_domain, with},
 };
@@ -17,7 +17,7 @@ const LISTENER: &str = "127.0.0.1_15001";
 struct Fixture {
     snapshot: Snapshot,
     compiled: CompiledMesh,
-    proxy: config::Proxy,
+    proxy: compiler::Proxy,
     session: Session,
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use config::{
+use compiler::{
     Stage,
     testing::{
         istio,

@@ -1,6 +1,6 @@
 //! `Mesh.Watch`.
 
-use config::testing::{secret, trust_domain};
+use compiler::testing::{secret, trust_domain};
 use futures_util::StreamExt;
 use proto::mesh::{GetRequest, WatchRequest, WatchResponse, mesh_server::Mesh};
 use tonic::Code;

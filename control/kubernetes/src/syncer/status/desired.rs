@@ -1,6 +1,6 @@
 //! Computes our entries in the status of each custom resource. It does no I/O.
 
-use config::{CompiledMesh, Conditions, GATEWAY_CONTROLLER, ReadSet, is_served, missing_secrets, recording};
+use compiler::{CompiledMesh, Conditions, GATEWAY_CONTROLLER, ReadSet, is_served, missing_secrets, recording};
 use resources::{
     Id, Kind, UID_ANNOTATION,
     kinds::gateway_api::{GROUP, GatewayAddress, gateway_label},
@@ -171,7 +171,7 @@ impl Planner<'_> {
 
     /// `None` while the gateway has no address or no ready pod, and if another controller writes the status.
     fn ingress_addresses(&self, id: &Id) -> Option<&[Value]> {
-        let class = config::ingress::Class::of_ingress(&self.compiled.snapshot, self.compiled.snapshot.get(id)?)?;
+        let class = compiler::ingress::Class::of_ingress(&self.compiled.snapshot, self.compiled.snapshot.get(id)?)?;
         let namespace = class.namespace()?.to_owned();
         let class = class.publisher()?;
         let is_ready = self.view.ready_gateways.contains(&(namespace.clone(), class.id().name.clone()));
@@ -217,7 +217,7 @@ impl CustomResource<'_> {
             Kind::KubernetesGateway => {
                 is_served(self.compiled, &Id::new(Kind::GatewayClass, "", text(&spec["gatewayClassName"])))
             }
-            Kind::ServiceExport => config::east_west_gateway::service(&self.compiled.snapshot).is_some(),
+            Kind::ServiceExport => compiler::east_west_gateway::service(&self.compiled.snapshot).is_some(),
             Kind::ListenerSet => self.is_our_parent(&spec["parentRef"]),
             kind if is_route(kind) => items(&spec["parentRefs"]).iter().any(|parent| self.is_our_parent(parent)),
             _ => true,

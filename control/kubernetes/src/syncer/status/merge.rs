@@ -1,6 +1,6 @@
 //! Merges our entries into a status that other controllers write, too.
 
-use config::GATEWAY_CONTROLLER;
+use compiler::GATEWAY_CONTROLLER;
 use serde_json::{Value, json};
 
 use crate::json::{items, text};

@@ -1,6 +1,6 @@
 //! The status that a reconciliation writes.
 
-use config::{GATEWAY_CONTROLLER, Snapshot};
+use compiler::{GATEWAY_CONTROLLER, Snapshot};
 use resources::{Kind, StoredResource, kinds::gateway_api::GATEWAY_LABEL};
 use types::{Revision, TrustDomain};
 

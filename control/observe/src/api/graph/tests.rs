@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use config::{EndpointDescription, ServiceDescription};
+use compiler::{EndpointDescription, ServiceDescription};
 use proto::mesh::{ObservedProxy, ProxyState};
 
 use super::*;
