@@ -48,7 +48,7 @@ impl Args {
             node,
             settings: kubernetes::Settings { image, server, namespace, domain: domain.unwrap_or_default(), proxies },
         };
-        let agent = node::Agent::install(api, node::Settings { identity_dir, plaintext_timeout })?;
+        let agent = node_agent::Agent::install(api, node_agent::Settings { identity_dir, plaintext_timeout })?;
         signals::until_stopped(|stop| async { Ok(Box::pin(agent.run(stop)).await?) }).await
     }
 }
