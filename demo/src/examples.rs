@@ -19,7 +19,7 @@ pub(crate) struct Example {
 
 macro_rules! example {
     ($name:literal) => {
-        Example { name: $name, text: include_str!(concat!("../../bookinfo/", $name)) }
+        Example { name: $name, text: include_str!(concat!("../../examples/bookinfo/", $name)) }
     };
 }
 
