@@ -3,8 +3,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# Until 0.4.0 is released, this is a commit since which no format or protocol has changed incompatibly.
-readonly commit=968640d132dd78acd21f269fb7697b3ee401db38
+# Release 0.4.0.
+readonly commit=26b0186368553de516c95054557f012979074835
 readonly directory=${MESHSTORE_CACHE:-$HOME/.cache/meshstore}/releases/$commit
 
 if [ ! -x "$directory/meshstore" ]; then

@@ -21,7 +21,7 @@ notes() { # TAG
   for field in version appVersion; do
     grep -qFx "$field: \"$version\"" $chart || die "the $field in $chart is not $version"
   done
-  grep -q "^## $version - " CHANGELOG.md || die "CHANGELOG.md has no section '## $version - DATE'"
+  grep -q "^## $version - [0-9]" CHANGELOG.md || die "CHANGELOG.md has no section '## $version - DATE'"
   awk -v version="$version" '/^## / { current = ($2 == version); next } current' CHANGELOG.md
 }
 

@@ -16,7 +16,7 @@ impl Release {
     pub const FIRST: Self = Self::new(0, 4);
     /// This binary's release. Formats that the previous release cannot read are used once the cluster version is this
     /// one.
-    pub const CURRENT: Self = Self::FIRST;
+    pub const CURRENT: Self = Self::new(0, 5);
 
     /// The release `major.minor`.
     pub const fn new(major: u16, minor: u16) -> Self {
@@ -55,7 +55,7 @@ mod tests {
         assert_eq!(Release::new(0, 5).previous(), Release::new(0, 4));
         assert_eq!(Release::FIRST.previous(), Release::FIRST);
         assert!(
-            Release::CURRENT == Release::FIRST || Release::CURRENT.previous() < Release::CURRENT,
+            Release::CURRENT.previous() < Release::CURRENT,
             "`previous` must name the release before a new major release"
         );
     }
