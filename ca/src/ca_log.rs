@@ -18,6 +18,7 @@ mod command;
 mod hashes;
 mod issuance;
 mod labels;
+mod leaf_index;
 mod lineage;
 mod listing;
 mod member_token;
@@ -30,6 +31,8 @@ mod rejection;
 mod restored;
 mod revocation;
 mod rows;
+mod serial_numbers;
+mod token_id;
 mod tokens;
 mod trusted_cas;
 mod unused_tokens;
@@ -45,24 +48,25 @@ pub use self::{
     checkpoint::CaLogCheckpoint,
     command::{
         AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaLogCommand, Caller, CreateMemberToken, CreateToken,
-        DeleteToken, Issue, Labels, PrepareCa, RotationStep, UseMemberToken,
+        DeleteToken, Issue, PendingCsr, PluggedInCa, PrepareCa, RevocationTarget, Revoke, RotationStep, UseMemberToken,
     },
-    lineage::{Delegator, Lineage},
+    labels::Labels,
+    leaf_index::LeafIndex,
     listing::{IssuedPage, IssuedQuery, ListedCertificate},
     member_token::MemberToken,
     merkle::TreeHead,
-    plugged_in::{PendingCsr, PluggedInCa},
-    record::{IssuedRecord, LeafIndex},
+    record::{Delegator, IssuedRecord, Lineage},
     rejection::Rejection,
-    revocation::{Revocation, RevocationTarget, Revoke},
-    tokens::{TokenId, UnusedToken},
+    revocation::Revocation,
+    token_id::TokenId,
+    tokens::UnusedToken,
     trusted_cas::{CaPhase, TrustedCa},
     unused_tokens::UnusedTokens,
     view::CaLogView,
 };
 pub(crate) use self::{
-    lineage::in_lineage_of, member_token::NO_MEMBER, plugged_in::PARENTS_MAX, prune::RECORD_GRACE,
-    revocation::RevokedCertificate,
+    command::PARENTS_MAX, member_token::NO_MEMBER, prune::RECORD_GRACE, revocation::RevokedCertificate,
+    serial_numbers::in_lineage_of,
 };
 use self::{
     record::{Head, Token, key},
@@ -79,6 +83,9 @@ const KEYSPACE: Keyspace = Keyspace::new("ledger");
 pub(crate) const CLOCK_STEP_MAX: Duration = Duration::from_hours(1);
 /// Longest certificate of a CA, bytes of DER.
 pub(crate) const CA_BYTES_MAX: usize = 4096;
+
+/// Longest encrypted key, bytes: RSA with 8192 bits takes 4.7 KiB.
+pub(super) const SEALED_BYTES_MAX: usize = 8192;
 
 /// The result of a command.
 pub type Outcome = Result<CaLogResponse, Rejection>;

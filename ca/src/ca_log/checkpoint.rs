@@ -15,8 +15,8 @@ use engine::{Batch, Durability, Engine};
 
 use super::{
     CaLog, CaLogError, CaLogView, IssuedRecord, KEYSPACE, LeafIndex, is_server,
-    lineage::lineage_id,
     record::{Head, key},
+    serial_numbers::lineage_id,
     view,
 };
 use crate::{

@@ -3,22 +3,20 @@
 //! - The encoding is canonical: `decode(encode(x)) == x`, and `encode(decode(b)) == b`.
 //! - Decoding never panics. An unknown version or kind is an error.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::net::IpAddr;
 
 use bytes::Bytes;
 use types::{Release, SpiffeId, TrustDomain, pod};
 
-use super::{PendingCsr, PluggedInCa, Revoke};
+use super::{CA_BYTES_MAX, TokenId, labels::Labels, leaf_index::LeafIndex};
 use crate::{
+    algorithm::Algorithm,
     codec::{DecodeError, Reader, Writer},
-    profile::{KeyId, Serial},
+    profile::{IssuerFields, KeyId, Serial},
     time::Time,
 };
 
 const VERSION: u8 = 1;
-
-/// Labels of a workload.
-pub type Labels = BTreeMap<String, String>;
 
 /// A command of the CA log, for the replicated log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -490,5 +488,137 @@ impl Caller {
             8 => Ok(Self::Login(input.text()?)),
             _ => Err(input.error()),
         }
+    }
+}
+
+/// Maximum number of certificates above a plugged-in CA.
+pub(crate) const PARENTS_MAX: usize = 5;
+
+/// What a plugged-in CA has beyond a self-signed one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PluggedInCa {
+    /// They are recorded, so that the bytes of a certificate do not depend on a member's X.509 parser.
+    pub(crate) fields: IssuerFields,
+    /// The certificates from its issuer up to the external root, DER. Empty if it is that root.
+    pub(crate) parents: Vec<Bytes>,
+}
+
+/// The key of a CA that is yet to be plugged in, and its CSR. There is at most one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingCsr {
+    /// The proposer's clock.
+    pub(crate) time: Time,
+    pub(crate) key_id: KeyId,
+    /// Encrypted with the members' shared secret.
+    pub(crate) sealed_key: Bytes,
+    /// PKCS#10, DER.
+    pub(crate) csr: Bytes,
+}
+
+impl PluggedInCa {
+    pub(super) fn is_well_formed(&self) -> bool {
+        let mut parts = self.parents.iter().chain([&self.fields.name, &self.fields.key_identifier]);
+        self.parents.len() <= PARENTS_MAX && parts.all(|part| part.len() <= CA_BYTES_MAX)
+    }
+
+    pub(super) fn write(&self, out: &mut Writer) {
+        let IssuerFields { name, key_identifier, algorithm } = &self.fields;
+        out.bytes(name).bytes(key_identifier).array(&algorithm.tls_code());
+        out.list(&self.parents, |out, parent| out.bytes(parent));
+    }
+
+    pub(super) fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let name = input.bytes()?;
+        let key_identifier = input.bytes()?;
+        let code: [u8; 2] = input.array()?;
+        let algorithm = Algorithm::ALL.into_iter().find(|known| known.tls_code() == code).ok_or(input.error())?;
+        Ok(Self { fields: IssuerFields { name, key_identifier, algorithm }, parents: input.list(Reader::bytes)? })
+    }
+}
+
+impl PendingCsr {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = Writer::default();
+        out.time(self.time).array(&self.key_id).bytes(&self.sealed_key).bytes(&self.csr);
+        out.finish()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut input = Reader::new(bytes, "pending CSR");
+        let pending =
+            Self { time: input.time()?, key_id: input.array()?, sealed_key: input.bytes()?, csr: input.bytes()? };
+        input.finish().map(|()| pending)
+    }
+}
+
+/// Revokes certificates.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Revoke {
+    /// The proposer's clock.
+    pub time: Time,
+    /// What is revoked.
+    pub target: RevocationTarget,
+    /// The reason that the administrator gave.
+    pub reason: String,
+    /// The SPIFFE ID of the administrator who requested it.
+    pub administrator: String,
+    /// The entries of the certificates that the proposer has found.
+    pub found: Vec<LeafIndex>,
+    /// The proposer has searched all entries before this one.
+    pub searched: LeafIndex,
+}
+
+/// Which certificates are revoked, each with its descendants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RevocationTarget {
+    /// The certificates of an identity.
+    Identity(SpiffeId),
+    /// The certificate with this serial number.
+    Serial([u8; 16]),
+    /// The certificates of a public key, by the SHA-256 hash of its `SubjectPublicKeyInfo`.
+    Key([u8; 32]),
+    /// The certificate that was issued for the join token with this ID, and those that have renewed it.
+    Token(TokenId),
+}
+
+impl RevocationTarget {
+    fn write(&self, out: &mut Writer) {
+        match self {
+            Self::Identity(id) => out.byte(0).text(id),
+            Self::Serial(serial) => out.byte(1).array(serial),
+            Self::Key(hash) => out.byte(2).array(hash),
+            Self::Token(id) => out.byte(3).array(id.bytes()),
+        };
+    }
+
+    fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(match input.byte()? {
+            0 => Self::Identity(input.spiffe_id()?),
+            1 => Self::Serial(input.array()?),
+            2 => Self::Key(input.array()?),
+            3 => Self::Token(TokenId::from_bytes(input.array()?)),
+            _ => return Err(input.error()),
+        })
+    }
+}
+
+impl Revoke {
+    pub(super) fn write(&self, out: &mut Writer) {
+        let Self { time, target, reason, administrator, found, searched } = self;
+        target.write(out.time(*time));
+        out.text(reason).text(administrator).u64(searched.get());
+        let found: Vec<u8> = found.iter().flat_map(|entry| entry.get().to_be_bytes()).collect();
+        out.bytes(&found);
+    }
+
+    pub(super) fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let time = input.time()?;
+        let target = RevocationTarget::read(input)?;
+        let reason = input.text()?;
+        let administrator = input.text()?;
+        let searched = LeafIndex::new(input.u64()?);
+        let found = input.bytes()?;
+        let found = found.chunks(size_of::<u64>()).map(LeafIndex::decode).collect::<Result<_, _>>()?;
+        Ok(Self { time, target, reason, administrator, found, searched })
     }
 }

@@ -11,11 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::Batch;
 
-use super::{
-    CaLog, CaLogError,
-    merkle::Subtree,
-    record::{LeafIndex, key},
-};
+use super::{CaLog, CaLogError, leaf_index::LeafIndex, merkle::Subtree, record::key};
 
 /// Entries whose hashes are deleted together.
 const GROUP: u64 = 1 << GROUP_LEVEL;

@@ -13,16 +13,10 @@ use super::{
     LeafIndex, Lineage, Rejection, TokenId, is_system,
     record::{RequestId, Token, key},
     require_valid,
-    trusted_cas::Signer,
+    trusted_cas::{Signer, TTL_MIN},
 };
-use crate::{
-    codec::Writer,
-    profile::{self, Leaf},
-    time::Time,
-};
+use crate::{codec::Writer, profile, profile::Leaf, time::Time};
 
-/// The shortest and the longest lifetime of a workload's certificate.
-pub(super) const TTL_MIN: Duration = Duration::from_mins(1);
 const TTL_MAX: Duration = Duration::from_hours(366 * 24);
 /// Maximum number of DNS and IP SANs in one certificate.
 const SANS_MAX: usize = 64;

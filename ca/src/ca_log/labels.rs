@@ -1,7 +1,10 @@
 //! The labels that join tokens bind. The record of a certificate has those of its token, and the control plane checks a
 //! workload's labels against them.
 
-use super::Labels;
+use std::collections::BTreeMap;
+
+/// Labels of a workload.
+pub type Labels = BTreeMap<String, String>;
 
 /// Maximum number of labels that a token binds.
 const LABELS_MAX: usize = 32;

@@ -13,68 +13,22 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use engine::Batch;
-use tls::LINEAGE_ID_BYTES;
 use types::SpiffeId;
 
 use super::{
-    CaLog, CaLogError, CaLogView, Caller, CheckError, Issue, IssuedRecord, LeafIndex, RECORD_GRACE, Rejection,
-    RevocationTarget, is_system, record::key, restored, rows::Rows,
+    CaLog, CaLogError, CaLogView, Caller, CheckError, Issue, IssuedRecord, RECORD_GRACE, Rejection, RevocationTarget,
+    is_system,
+    record::{Delegator, Lineage, key},
+    restored,
+    rows::Rows,
+    serial_numbers::{LineageId, lineage_id, same_lineage},
 };
-use crate::{
-    codec::{DecodeError, Reader, Writer},
-    profile::Serial,
-};
+use crate::{codec::DecodeError, profile::Serial};
 
 /// Maximum number of delegators of a certificate. A host, a proxy on it and that proxy's workload need two.
 const DELEGATORS_MAX: usize = 4;
 /// See the module.
 const KEY_LIFETIMES: u32 = 30;
-
-/// What the serial numbers of a lineage have in common.
-pub(super) type LineageId = [u8; LINEAGE_ID_BYTES];
-
-/// The ancestry of a certificate.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lineage {
-    /// The certificate that authenticated the request.
-    pub parent: Option<[u8; 16]>,
-    /// The host or proxy that obtained the lineage's first certificate, after its own delegators.
-    pub delegators: Vec<Delegator>,
-    /// Whether the certificate can renew itself.
-    pub is_renewable: bool,
-}
-
-/// The certificate of a host or proxy that has obtained another one for a workload.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Delegator {
-    /// Its identity.
-    pub spiffe_id: SpiffeId,
-    serial: Serial,
-    leaf_index: LeafIndex,
-}
-
-impl Lineage {
-    pub(super) fn write(&self, out: &mut Writer) {
-        // No serial number is zero.
-        out.array(&self.parent.unwrap_or_default()).byte(self.is_renewable.into());
-        out.list(&self.delegators, |out, delegator| {
-            out.text(&delegator.spiffe_id).array(&delegator.serial).u64(delegator.leaf_index.get())
-        });
-    }
-
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let parent = Some(input.array()?).filter(|parent| *parent != Serial::default());
-        let is_renewable = input.flag()?;
-        let delegators = input.list(|input| {
-            Ok(Delegator {
-                spiffe_id: input.spiffe_id()?,
-                serial: input.array()?,
-                leaf_index: LeafIndex::new(input.u64()?),
-            })
-        })?;
-        Ok(Self { parent, delegators, is_renewable })
-    }
-}
 
 impl IssuedRecord {
     /// See [`Lineage::delegators`].
@@ -117,20 +71,6 @@ pub(super) fn named_by(rows: &Rows, target: &RevocationTarget) -> Result<BTreeSe
         }
         RevocationTarget::Identity(_) | RevocationTarget::Token(_) => Ok(BTreeSet::new()),
     }
-}
-
-/// The serial number for a renewal of `parent`, from a random one.
-pub(crate) fn in_lineage_of(parent: &Serial, mut random: Serial) -> Serial {
-    random[..LINEAGE_ID_BYTES].copy_from_slice(&parent[..LINEAGE_ID_BYTES]);
-    random
-}
-
-pub(super) fn lineage_id(serial: &Serial) -> LineageId {
-    std::array::from_fn(|index| serial[index])
-}
-
-fn same_lineage(one: &Serial, other: &Serial) -> bool {
-    lineage_id(one) == lineage_id(other)
 }
 
 impl Caller {
@@ -240,12 +180,6 @@ impl CaLogView {
         })?;
         Ok(found)
     }
-}
-
-pub(super) fn record_of(rows: &Rows, serial: &Serial) -> Result<Option<IssuedRecord>, CaLogError> {
-    let Some(leaf_index) = rows.get(&key::serial(serial))? else { return Ok(None) };
-    let row = rows.get(&key::issued(LeafIndex::decode(&leaf_index)?))?;
-    Ok(row.as_deref().map(IssuedRecord::decode).transpose()?)
 }
 
 #[cfg(test)]

@@ -6,9 +6,10 @@ use engine::Engine;
 
 use super::{
     CaLogCommand, CaLogError, CaLogView, Caller, KEYSPACE, Revocation,
-    lineage::record_of,
-    record::{IssuedRecord, LeafIndex, key},
+    leaf_index::LeafIndex,
+    record::{IssuedRecord, key},
     rows::Rows,
+    serial_numbers::record_of,
     view::head,
 };
 use crate::codec::{DecodeError, Reader};

@@ -8,8 +8,9 @@ use bytes::Bytes;
 
 use super::{
     CaLogError, CaLogView, KEYSPACE,
+    leaf_index::LeafIndex,
     merkle::{Hash, Subtree, node},
-    record::{LeafIndex, key},
+    record::key,
 };
 
 impl CaLogView {

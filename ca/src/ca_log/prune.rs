@@ -7,7 +7,8 @@ use engine::Batch;
 
 use super::{
     CaLog, CaLogError,
-    record::{IssuedRecord, LeafIndex, key},
+    leaf_index::LeafIndex,
+    record::{IssuedRecord, key},
 };
 use crate::time::Time;
 

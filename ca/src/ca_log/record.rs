@@ -5,7 +5,8 @@ use sha2::{Digest, Sha256};
 use types::SpiffeId;
 
 use super::{
-    Labels, Lineage, TokenId,
+    Labels, TokenId,
+    leaf_index::LeafIndex,
     merkle::{Subtree, Tree},
 };
 use crate::{
@@ -18,29 +19,6 @@ pub(super) type RequestId = [u8; 32];
 
 /// The placeholder for a missing token in a row that has further fields.
 const NO_TOKEN: [u8; 16] = [0; 16];
-
-/// The index of a CA log entry's leaf in the Merkle tree, from 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
-pub struct LeafIndex(u64);
-
-impl LeafIndex {
-    pub(crate) fn new(number: u64) -> Self {
-        Self(number)
-    }
-
-    /// The number.
-    pub fn get(self) -> u64 {
-        self.0
-    }
-
-    pub(super) fn encode(self) -> Vec<u8> {
-        self.0.to_be_bytes().to_vec()
-    }
-
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        bytes.try_into().map(|bytes| Self(u64::from_be_bytes(bytes))).map_err(|_| DecodeError("leaf index"))
-    }
-}
 
 /// The CA log's record of an issued certificate. It is deleted an hour after the certificate expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,7 +66,7 @@ impl IssuedRecord {
     pub(super) fn encode(&self) -> Bytes {
         let (serial, issuer_key_id): (&Serial, &KeyId) = (&self.serial, &self.issuer_key_id);
         let mut out = Writer::default();
-        out.u64(self.leaf_index.0).u64(self.log_index).array(serial).text(&self.spiffe_id);
+        out.u64(self.leaf_index.get()).u64(self.log_index).array(serial).text(&self.spiffe_id);
         out.array(&self.spki_hash).array(&self.request).array(issuer_key_id);
         out.time(self.not_before).time(self.not_after).bytes(&self.tbs).array(&self.tbs_hash());
         out.labels(&self.labels).array(&self.token.map_or(NO_TOKEN, |token| *token.bytes()));
@@ -100,7 +78,7 @@ impl IssuedRecord {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes, "issued row");
         let record = Self {
-            leaf_index: LeafIndex(input.u64()?),
+            leaf_index: LeafIndex::new(input.u64()?),
             log_index: input.u64()?,
             serial: input.array()?,
             spiffe_id: input.spiffe_id()?,
@@ -123,6 +101,49 @@ fn read_tbs(input: &mut Reader<'_>) -> Result<Bytes, DecodeError> {
     let tbs = input.bytes()?;
     let hash: [u8; 32] = input.array()?;
     if Sha256::digest(&tbs)[..] == hash { Ok(tbs) } else { Err(input.error()) }
+}
+
+/// The ancestry of a certificate.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lineage {
+    /// The certificate that authenticated the request.
+    pub parent: Option<[u8; 16]>,
+    /// The host or proxy that obtained the lineage's first certificate, after its own delegators.
+    pub delegators: Vec<Delegator>,
+    /// Whether the certificate can renew itself.
+    pub is_renewable: bool,
+}
+
+/// The certificate of a host or proxy that has obtained another one for a workload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delegator {
+    /// Its identity.
+    pub spiffe_id: SpiffeId,
+    pub(super) serial: Serial,
+    pub(super) leaf_index: LeafIndex,
+}
+
+impl Lineage {
+    pub(super) fn write(&self, out: &mut Writer) {
+        // No serial number is zero.
+        out.array(&self.parent.unwrap_or_default()).byte(self.is_renewable.into());
+        out.list(&self.delegators, |out, delegator| {
+            out.text(&delegator.spiffe_id).array(&delegator.serial).u64(delegator.leaf_index.get())
+        });
+    }
+
+    pub(super) fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let parent = Some(input.array()?).filter(|parent| *parent != Serial::default());
+        let is_renewable = input.flag()?;
+        let delegators = input.list(|input| {
+            Ok(Delegator {
+                spiffe_id: input.spiffe_id()?,
+                serial: input.array()?,
+                leaf_index: LeafIndex::new(input.u64()?),
+            })
+        })?;
+        Ok(Self { parent, delegators, is_renewable })
+    }
 }
 
 /// A join token.

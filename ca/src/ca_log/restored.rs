@@ -12,9 +12,9 @@ use engine::{Batch, Durability, Engine};
 
 use super::{
     CaLog, CaLogError, CaLogView, IssuedRecord, KEYSPACE, LeafIndex,
-    lineage::{in_lineage_of, record_of},
     record::key,
     rows::Rows,
+    serial_numbers::{in_lineage_of, record_of},
 };
 use crate::{
     codec::DecodeError,

@@ -15,14 +15,17 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use engine::{Batch, Engine};
-use types::SpiffeId;
 
 use super::{
-    CaLog, CaLogError, CaLogResponse, CaLogView, CheckError, KEYSPACE, Rejection, TokenId, is_server,
-    lineage::{self, LineageId},
-    record::{IssuedRecord, LeafIndex, Token, key},
+    CaLog, CaLogError, CaLogResponse, CaLogView, CheckError, KEYSPACE, Rejection, TokenId,
+    command::{RevocationTarget, Revoke},
+    is_server,
+    leaf_index::LeafIndex,
+    lineage,
+    record::{IssuedRecord, Token, key},
     require_valid,
     rows::Rows,
+    serial_numbers::LineageId,
 };
 use crate::{
     codec::{DecodeError, Reader, Writer},
@@ -37,36 +40,6 @@ const FOUND_MAX: usize = 50_000;
 /// Rows that are read at once.
 const PAGE: usize = 1000;
 
-/// Revokes certificates.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Revoke {
-    /// The proposer's clock.
-    pub time: Time,
-    /// What is revoked.
-    pub target: RevocationTarget,
-    /// The reason that the administrator gave.
-    pub reason: String,
-    /// The SPIFFE ID of the administrator who requested it.
-    pub administrator: String,
-    /// The entries of the certificates that the proposer has found.
-    pub found: Vec<LeafIndex>,
-    /// The proposer has searched all entries before this one.
-    pub searched: LeafIndex,
-}
-
-/// Which certificates are revoked, each with its descendants.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RevocationTarget {
-    /// The certificates of an identity.
-    Identity(SpiffeId),
-    /// The certificate with this serial number.
-    Serial([u8; 16]),
-    /// The certificates of a public key, by the SHA-256 hash of its `SubjectPublicKeyInfo`.
-    Key([u8; 32]),
-    /// The certificate that was issued for the join token with this ID, and those that have renewed it.
-    Token(TokenId),
-}
-
 impl RevocationTarget {
     /// `lineages`: see [`lineage::named_by`].
     fn matches(&self, record: &IssuedRecord, lineages: &BTreeSet<LineageId>) -> bool {
@@ -79,46 +52,6 @@ impl RevocationTarget {
             Self::Key(hash) => record.spki_hash == *hash,
             Self::Token(id) => record.token == Some(*id),
         }
-    }
-
-    fn write(&self, out: &mut Writer) {
-        match self {
-            Self::Identity(id) => out.byte(0).text(id),
-            Self::Serial(serial) => out.byte(1).array(serial),
-            Self::Key(hash) => out.byte(2).array(hash),
-            Self::Token(id) => out.byte(3).array(id.bytes()),
-        };
-    }
-
-    fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match input.byte()? {
-            0 => Self::Identity(input.spiffe_id()?),
-            1 => Self::Serial(input.array()?),
-            2 => Self::Key(input.array()?),
-            3 => Self::Token(TokenId::from_bytes(input.array()?)),
-            _ => return Err(input.error()),
-        })
-    }
-}
-
-impl Revoke {
-    pub(super) fn write(&self, out: &mut Writer) {
-        let Self { time, target, reason, administrator, found, searched } = self;
-        target.write(out.time(*time));
-        out.text(reason).text(administrator).u64(searched.get());
-        let found: Vec<u8> = found.iter().flat_map(|entry| entry.get().to_be_bytes()).collect();
-        out.bytes(&found);
-    }
-
-    pub(super) fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let time = input.time()?;
-        let target = RevocationTarget::read(input)?;
-        let reason = input.text()?;
-        let administrator = input.text()?;
-        let searched = LeafIndex::new(input.u64()?);
-        let found = input.bytes()?;
-        let found = found.chunks(size_of::<u64>()).map(LeafIndex::decode).collect::<Result<_, _>>()?;
-        Ok(Self { time, target, reason, administrator, found, searched })
     }
 }
 

@@ -9,38 +9,13 @@ use super::{
     CaLog, CaLogError, CaLogView, CheckError, KEYSPACE, Labels, Rejection,
     command::DeleteToken,
     record::{Token, key},
+    token_id::TokenId,
 };
 use crate::{codec::DecodeError, time::Time};
 
 /// Maximum number of tokens in one page, and of rows that it reads.
 const PAGE: usize = 1000;
 const ROWS_MAX: usize = 10_000;
-
-/// The ID of a join token: the first half of the hash of its secret. It is not secret.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
-#[display("{}", const_hex::encode(_0))]
-pub struct TokenId([u8; 16]);
-
-impl TokenId {
-    /// The ID of the token with this hash.
-    pub fn of(token_hash: &[u8; 32]) -> Self {
-        let [first, _] = token_hash.as_chunks().0 else { unreachable!("32 bytes are two halves") };
-        Self(*first)
-    }
-
-    pub(super) fn bytes(&self) -> &[u8; 16] {
-        &self.0
-    }
-
-    pub(super) fn from_bytes(bytes: [u8; 16]) -> Self {
-        Self(bytes)
-    }
-
-    /// Parses what `Display` writes.
-    pub fn parse(text: &str) -> Option<Self> {
-        crate::profile::decode_hex(text).map(Self)
-    }
-}
 
 /// A join token that can be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +45,7 @@ impl CaLogView {
         let mut found = Vec::new();
         let mut rows = 0;
         let mut cursor = engine.cursor(KEYSPACE)?;
-        cursor.seek(&after.map_or_else(|| vec![key::TOKEN], |after| key::after_token(&after.0)));
+        cursor.seek(&after.map_or_else(|| vec![key::TOKEN], |after| key::after_token(after.bytes())));
         while let Some((row_key, row)) = cursor.entry().filter(|(row_key, _)| row_key[0] == key::TOKEN) {
             let hash = row_key[1..].try_into().map_err(|_| DecodeError("token key"))?;
             let id = TokenId::of(&hash);
@@ -92,7 +67,7 @@ impl CaLogView {
     pub(crate) fn token_by_id(&self, id: TokenId) -> Result<Option<([u8; 32], SpiffeId)>, CaLogError> {
         let engine = self.engine();
         let mut cursor = engine.cursor(KEYSPACE)?;
-        let prefix = [&[key::TOKEN], &id.0[..]].concat();
+        let prefix = [&[key::TOKEN], &id.bytes()[..]].concat();
         cursor.seek(&prefix);
         let found = cursor.entry().filter(|(found, _)| found.starts_with(&prefix));
         let found = found.map(|(found, row)| {

@@ -14,12 +14,12 @@ use bytes::Bytes;
 use engine::Batch;
 
 use super::{
-    CaLog, CaLogError, CaLogView, CheckError, EntryPosition, KEYSPACE, PluggedInCa, Rejection,
+    CaLog, CaLogError, CaLogView, CheckError, EntryPosition, KEYSPACE, PluggedInCa, Rejection, SEALED_BYTES_MAX,
     command::{AdvanceRotation, CaInit, PrepareCa, RotationStep},
     is_server, is_system,
-    issuance::TTL_MIN,
+    leaf_index::LeafIndex,
     listing::{IssuedQuery, ListedCertificate},
-    record::{IssuedRecord, LeafIndex, key},
+    record::{IssuedRecord, key},
     require_valid,
 };
 use crate::{
@@ -31,12 +31,13 @@ use crate::{
 
 /// Maximum number of CAs at once: the active one, the next one, and earlier ones whose certificates are in use.
 const CAS_MAX: usize = 8;
-/// Longest encrypted key, bytes: RSA with 8192 bits takes 4.7 KiB.
-pub(super) const SEALED_BYTES_MAX: usize = 8192;
 /// Longest reason, bytes.
 const REASON_BYTES_MAX: usize = 1024;
 /// Lifetime of the certificates that an expired plugged-in CA issues to servers and users.
 const RECOVERY_TTL: Duration = Duration::from_hours(1);
+
+/// The shortest and the longest lifetime of a workload's certificate.
+pub(super) const TTL_MIN: Duration = Duration::from_mins(1);
 
 /// The phase of a CA in a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,8 +11,9 @@ use tokio::sync::watch;
 use super::{
     CaLogError, KEYSPACE, MemberToken,
     command::CaInit,
+    leaf_index::LeafIndex,
     merkle::TreeHead,
-    record::{Head, IssuedRecord, LeafIndex, Token, key},
+    record::{Head, IssuedRecord, Token, key},
 };
 use crate::{codec::DecodeError, time::Time};
 

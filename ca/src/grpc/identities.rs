@@ -10,9 +10,9 @@ use proto::ca::{
 use tonic::Status;
 use types::{Namespace, ServiceAccount, SpiffeId};
 
-use super::{invalid, requested_ttl, revocation, status};
+use super::{invalid, requested_ttl, status};
 use crate::{
-    ca_log::{Caller, IssuedQuery, LeafIndex, ListedCertificate, TokenId, UnusedToken, is_server},
+    ca_log::{Caller, IssuedQuery, LeafIndex, ListedCertificate, Revocation, TokenId, UnusedToken, is_server},
     issuer::{IssueError, Issuer, Proof},
     profile::decode_hex,
     time::Time,
@@ -65,7 +65,7 @@ fn listed(issued: &ListedCertificate) -> IssuedCertificate {
         key_hash: const_hex::encode(record.spki_hash),
         authority_key_id: const_hex::encode(record.issuer_key_id),
         host: record.host().and_then(SpiffeId::host).unwrap_or_default().to_owned(),
-        revoked: issued.revocation.as_ref().map(revocation::note).unwrap_or_default(),
+        revoked: issued.revocation.as_ref().map(revocation_note).unwrap_or_default(),
     }
 }
 
@@ -157,4 +157,13 @@ pub(super) fn parse_token(text: &str) -> Result<TokenId, Status> {
     let invalid =
         || IssueError::Invalid(format!("{text:?} is not a join token ID: 'meshstore cluster token list' lists them"));
     TokenId::parse(text).ok_or_else(|| status(invalid()))
+}
+
+/// The administrator who revoked a certificate, and the reason.
+fn revocation_note(revocation: &Revocation) -> String {
+    let Revocation { administrator, reason, .. } = revocation;
+    let id = SpiffeId::parse(administrator).ok();
+    let service_account =
+        id.as_ref().and_then(SpiffeId::service_account).map(|(_, service_account)| service_account.to_string());
+    format!("by {}: {reason}", service_account.as_ref().unwrap_or(administrator))
 }

@@ -6,7 +6,7 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 
 use super::{invalid, status};
 use crate::{
-    ca_log::{Revocation, RevocationTarget},
+    ca_log::RevocationTarget,
     issuer::{Issuer, RevocationCounts},
 };
 
@@ -67,13 +67,4 @@ fn identity(issuer: &Issuer, text: &str) -> Result<SpiffeId, Status> {
     let namespace = Namespace::parse(namespace);
     let service_account = ServiceAccount::parse(service_account);
     Ok(SpiffeId::new(trust_domain, namespace.map_err(invalid)?, service_account.map_err(invalid)?))
-}
-
-/// The administrator who revoked a certificate, and the reason.
-pub(super) fn note(revocation: &Revocation) -> String {
-    let Revocation { administrator, reason, .. } = revocation;
-    let id = SpiffeId::parse(administrator).ok();
-    let service_account =
-        id.as_ref().and_then(SpiffeId::service_account).map(|(_, service_account)| service_account.to_string());
-    format!("by {}: {reason}", service_account.as_ref().unwrap_or(administrator))
 }

@@ -257,7 +257,7 @@ impl KeyStore {
             root,
             issuing,
             issuer_key_id: issuer.key,
-            issuer_not_after: super::plugged_in::chain_not_after(issuer.not_after, &self.parents()?),
+            issuer_not_after: chain_not_after(issuer.not_after, &self.parents()?),
         })
     }
 
@@ -294,6 +294,15 @@ impl KeyStore {
             Err(_) => Err(CaError::Content { path: self.kek.clone(), expected: "a key of 32 bytes" }),
         }
     }
+}
+
+/// When the first certificate of a chain expires. `issuing`: the expiry of the one below `parents`.
+pub(super) fn chain_not_after(issuing: Time, parents: &[Bytes]) -> Time {
+    let not_after = |der: &Bytes| {
+        let ([], certificate) = X509Certificate::from_der(der).ok()? else { return None };
+        Time::new(certificate.validity.not_after.timestamp().try_into().ok()?)
+    };
+    parents.iter().filter_map(not_after).fold(issuing, Time::min)
 }
 
 /// The fields of the issuing certificate that the CA log needs.

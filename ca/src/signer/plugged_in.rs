@@ -13,15 +13,15 @@ use bytes::Bytes;
 use tls::{CredentialsError, TrustBundle, rustls::pki_types::CertificateDer};
 use types::{SpiffeId, TrustDomain};
 
-pub(super) use self::chain::chain_not_after;
 use super::{
     CaError, CaSigner, SigningKey,
-    key_store::{BACKDATE, IssuerInfo, LIFETIME},
+    key_store::{BACKDATE, IssuerInfo, LIFETIME, chain_not_after},
     random_serial,
 };
 use crate::{
     ca_log::{CaInit, CaLogError, PendingCsr, PluggedInCa, PrepareCa},
-    profile::{self, IssuerFields, Leaf},
+    profile,
+    profile::{IssuerFields, Leaf},
     time::Time,
 };
 

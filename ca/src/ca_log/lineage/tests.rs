@@ -4,6 +4,8 @@ use super::*;
 use crate::{
     ca_log::{
         AttestedWorkload, CaLogCommand, CaLogResponse, Outcome, Revoke,
+        leaf_index::LeafIndex,
+        serial_numbers::in_lineage_of,
         tests::{ca_log_with_ca, issue_request, wait_until},
     },
     testing::{START, TestLog, id, spki},

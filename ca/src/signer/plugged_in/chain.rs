@@ -101,12 +101,6 @@ impl Chain {
     }
 }
 
-/// When the first certificate of a chain expires. `issuing`: the expiry of the one below `parents`.
-pub(in crate::signer) fn chain_not_after(issuing: Time, parents: &[Bytes]) -> Time {
-    let not_after = |der: &Bytes| Time::new(parse(der).ok()?.validity.not_after.timestamp().try_into().ok()?);
-    parents.iter().filter_map(not_after).fold(issuing, Time::min)
-}
-
 /// `below`: the number of CAs between this one and the leaves.
 fn check_ca(ca: &X509Certificate<'_>, below: usize, now: Time) -> Result<(), PlugInError> {
     require(ca, ca.is_ca(), "is not a CA: it needs basicConstraints=CA:true")?;
