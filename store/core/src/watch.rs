@@ -17,6 +17,7 @@ mod event;
 mod history;
 mod hub;
 mod interval_tree;
+mod pending;
 mod stream;
 mod watcher_index;
 

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use types::Revision;
 
-use super::{WatchHub, WatchUpdate};
+use super::{WatchHub, WatchUpdate, pending::PendingUpdates};
 use crate::{QueueLimits, StoreError};
 
 /// The writer's end of the queue. Dropping it stops the thread and closes all streams.
@@ -38,19 +38,6 @@ struct Dispatcher {
     updates: Arc<Mutex<PendingUpdates>>,
     wake_up: mpsc::Receiver<()>,
     hub: WatchHub,
-}
-
-/// The queue: everything published since the dispatcher last drained it.
-#[derive(Debug, Default)]
-pub(super) struct PendingUpdates {
-    pub(super) revisions: Vec<WatchUpdate>,
-    /// The first revision that did not fit. `revisions` has only earlier ones.
-    pub(super) missed: Option<Revision>,
-    /// The published revision; `None` if nothing was published.
-    pub(super) through: Option<Revision>,
-    bytes: usize,
-    /// The dispatcher is still processing earlier revisions.
-    is_behind: bool,
 }
 
 impl DispatchQueue {
@@ -105,19 +92,6 @@ impl DispatchQueue {
         assert!(!self.dispatcher.as_ref().is_some_and(JoinHandle::is_finished), "the watch dispatcher has panicked");
         if let Some(wake_up) = &self.wake_up {
             wake_up.try_send(()).ok();
-        }
-    }
-}
-
-impl PendingUpdates {
-    fn add(&mut self, update: WatchUpdate, limits: QueueLimits) {
-        let full = self.revisions.len() >= limits.revisions || (self.bytes >= limits.bytes && self.bytes > 0);
-        if self.missed.is_none() && full {
-            self.missed = Some(update.revision());
-        }
-        if self.missed.is_none() {
-            self.bytes += update.bytes();
-            self.revisions.push(update);
         }
     }
 }

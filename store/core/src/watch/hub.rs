@@ -18,9 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use types::{Bug, KeyRange, Revision};
 
-use super::{
-    RevisionEvents, WatchStream, WatchUpdate, dispatcher::PendingUpdates, history, watcher_index::WatcherIndex,
-};
+use super::{RevisionEvents, WatchUpdate, history, pending::PendingUpdates, watcher_index::WatcherIndex};
 use crate::{
     Limits, QueueLimits,
     state::{CurrentState, StoreState},
@@ -132,8 +130,8 @@ impl WatchHub {
         }
     }
 
-    /// Starts a stream without watchers.
-    pub fn stream(&self) -> WatchStream {
+    /// Registers the queue of a new stream.
+    pub(super) fn add_queue(&self) -> Arc<StreamQueue> {
         let id = self.core.streams_started.fetch_add(1, Ordering::Relaxed);
         let queue = Arc::new(StreamQueue {
             id,
@@ -144,8 +142,7 @@ impl WatchHub {
         let mut registry = self.core.registry.lock();
         queue.state.lock().closed = registry.closed;
         registry.queues.insert(id, Arc::clone(&queue));
-        drop(registry);
-        WatchStream::new(self.clone(), queue)
+        queue
     }
 
     /// Current statistics.

@@ -99,8 +99,15 @@ pub enum WatchResponse {
 #[error("watch id {} is in use on this stream", .0.0)]
 pub struct DuplicateWatch(pub WatchId);
 
+impl WatchHub {
+    /// Starts a stream without watchers.
+    pub fn stream(&self) -> WatchStream {
+        WatchStream::new(self.clone(), self.add_queue())
+    }
+}
+
 impl WatchStream {
-    pub(super) fn new(hub: WatchHub, queue: Arc<StreamQueue>) -> Self {
+    fn new(hub: WatchHub, queue: Arc<StreamQueue>) -> Self {
         Self {
             hub,
             queue,

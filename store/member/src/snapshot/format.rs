@@ -2,8 +2,9 @@
 //!
 //! Source: etcd `server/storage/schema`, `server/storage/mvcc/revision.go`, `server/lease/leasepb`.
 
-use std::time::Duration;
+use std::{fs::File, time::Duration};
 
+use bbolt::Writer;
 use bytes::Bytes;
 use engine::Keyspace;
 use prost::Message;
@@ -11,7 +12,7 @@ use proto::{etcdserverpb::AlarmMember, mvccpb};
 use store::{Alarm, Change, KeyValue, KeyWrite, Lease};
 use types::{LeaseId, Release, Revision};
 
-use crate::wire::convert;
+use crate::{snapshot::SnapshotError, wire::convert};
 
 /// Keys with their history, by revision.
 pub(crate) const KEY: &str = "key";
@@ -231,4 +232,17 @@ impl Meta {
 /// Copies bytes from a file.
 pub(crate) fn owned(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
+}
+
+/// Writes one bucket. `entries` are in the order of their keys.
+pub(super) fn write_bucket(
+    writer: &mut Writer<File>,
+    name: &str,
+    entries: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+) -> Result<(), SnapshotError> {
+    let mut bucket = writer.bucket(name.as_bytes())?;
+    for (key, value) in entries {
+        bucket.put(key.as_ref(), value.as_ref())?;
+    }
+    Ok(bucket.finish()?)
 }

@@ -12,8 +12,8 @@ use store::{Auth, PasswordHash, Role, User};
 use crate::{
     snapshot::{
         SnapshotError,
+        format::write_bucket,
         read::{SnapshotFile, invalid_entry},
-        write::write_bucket,
     },
     wire::convert,
 };

@@ -1,8 +1,10 @@
 //! Writes a member's state to a snapshot.
 
 use std::{
-    fs::{self, File},
-    io::{self, Seek, SeekFrom, Write},
+    fs,
+    fs::File,
+    io,
+    io::{Seek, SeekFrom, Write},
     path::Path,
     thread::sleep,
     time::{Duration, Instant},
@@ -17,13 +19,15 @@ use store::{Export, StoreError};
 use tokio_util::sync::CancellationToken;
 use types::Release;
 
+use super::format::write_bucket;
 use crate::{
     ETCD_API_VERSION,
     core::Core,
     snapshot::{
         SnapshotError,
         checksum::{DIGEST_BYTES, digest},
-        format::{self, meta},
+        format,
+        format::meta,
         io_error, users,
     },
     state_machine::version_of,
@@ -160,19 +164,6 @@ fn write_members(info: &SnapshotInfo, writer: &mut Writer<File>) -> Result<(), S
     let mut members: Vec<_> = info.members.iter().map(entry).collect();
     members.sort_unstable();
     write_bucket(writer, format::MEMBERS, members)
-}
-
-/// Writes one bucket. `entries` are in the order of their keys.
-pub(super) fn write_bucket(
-    writer: &mut Writer<File>,
-    name: &str,
-    entries: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
-) -> Result<(), SnapshotError> {
-    let mut bucket = writer.bucket(name.as_bytes())?;
-    for (key, value) in entries {
-        bucket.put(key.as_ref(), value.as_ref())?;
-    }
-    Ok(bucket.finish()?)
 }
 
 /// Copies the keyspaces that etcd does not have.
