@@ -15,9 +15,9 @@ pub(crate) mod reflection;
 mod unsupported;
 
 pub use code::Code;
-pub(crate) use decode::{DocumentIssue, Ignored, Schema, camel_case, decode};
+pub(crate) use decode::{Ignored, Schema, decode};
 pub use diagnostic::{Diagnostic, closest, did_you_mean};
 pub(crate) use embedded::{decode_text, line_of};
 pub(crate) use field::{GoDuration, Percent, StringMatch};
-pub(crate) use node::{Entry, NAME_BYTES_MAX, Node, SyntaxError, Value};
+pub(crate) use node::{DocumentIssue, Entry, NAME_BYTES_MAX, Node, SyntaxError, Value, camel_case};
 pub(crate) use unsupported::Unsupported;

@@ -20,6 +20,7 @@
 
 pub mod acme_certificate;
 pub mod acme_issuer;
+mod admission;
 pub mod api;
 pub mod authorization_policy;
 mod check;
@@ -34,13 +35,16 @@ pub mod endpoints;
 mod envoy_filter;
 pub mod gateway;
 pub mod gateway_api;
+mod gateway_labels;
 pub mod health_check;
 pub mod host_grant;
+mod id;
 pub mod ingress;
 pub mod instance_name;
 #[cfg(test)]
 mod istio_tests;
 mod label_selector;
+pub mod locality;
 mod names;
 pub mod namespace;
 pub mod node_addresses;
@@ -80,18 +84,19 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::document::{Ignored, Unsupported};
 
-pub use check::ADDED_BYTES_MAX;
-pub use check::{FieldError, ResourceCheck, is_dns_label};
+pub use check::{ADDED_BYTES_MAX, FieldError, ResourceCheck, is_dns_label};
 pub(crate) use envoy_filter::replacements;
-pub use names::KindFilter;
+pub use gateway_labels::GATEWAY_LABELS;
+pub use id::{Id, KEY_PREFIX};
+pub use names::{KindFilter, MCS_GROUP, MCS_VERSIONS};
 pub(crate) use names::{KindNames, OWN_GROUP, SECURITY};
 pub(crate) use other_kinds::other_kind;
 pub use other_kinds::{NO_WEBASSEMBLY, UnsupportedKind};
 pub(crate) use redaction::redact_document;
 pub use redaction::{jwks_name, redacted_url};
 pub use resource::{
-    CREATED_ANNOTATION, CREATED_BY, CipherError, Claim, Claims, Creation, Id, KEY_PREFIX, KUBERNETES_CONTROLLER,
-    Metadata, Resource, StoredResource, UID_ANNOTATION, UnreadableResource,
+    CREATED_ANNOTATION, CREATED_BY, CipherError, Claim, Claims, Creation, KUBERNETES_CONTROLLER, Metadata, Resource,
+    StoredResource, UID_ANNOTATION, UnreadableResource,
 };
 
 /// Everything that the rest of the crate has to know about a kind. The struct of the kind's `spec` implements it.

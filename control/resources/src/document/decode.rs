@@ -7,28 +7,16 @@
 use std::{borrow::Cow, cell::RefCell, fmt};
 
 use serde::{
-    de::{
-        self, DeserializeOwned, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor, value::StrDeserializer,
-    },
+    de,
+    de::{DeserializeOwned, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor, value::StrDeserializer},
     forward_to_deserialize_any,
 };
 
 use super::{
     Node, closest, did_you_mean,
-    node::{Entry, NAME_BYTES_MAX, Value},
+    node::{DocumentIssue, Entry, NAME_BYTES_MAX, Value, camel_case},
     unsupported::Unsupported,
 };
-
-/// An error in a document.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct DocumentIssue {
-    pub(crate) line: u32,
-    pub(crate) field: String,
-    pub(crate) message: String,
-    pub(crate) suggestion: String,
-    /// The field is valid, but has no effect here.
-    pub(crate) is_warning: bool,
-}
 
 /// The rules for the field names and values of a document.
 #[derive(Clone, Copy, Debug)]
@@ -86,21 +74,6 @@ pub(crate) fn decode<T: DeserializeOwned>(node: &Node, schema: Schema, issues: &
             return value;
         }
     }
-}
-
-/// A field's JSON name from its protobuf name: `host_redirect` is `hostRedirect`.
-pub(crate) fn camel_case(name: &str) -> Cow<'_, str> {
-    if !name.contains('_') {
-        return Cow::Borrowed(name);
-    }
-    let mut words = name.split('_');
-    let mut camel = words.next().unwrap_or_default().to_owned();
-    for word in words {
-        let mut letters = word.chars();
-        camel.extend(letters.next().map(|first| first.to_ascii_uppercase()));
-        camel.push_str(letters.as_str());
-    }
-    Cow::Owned(camel)
 }
 
 struct DecoderState<'a> {

@@ -3,12 +3,13 @@
 //! - Size, depth, anchors and aliases of a source are limited.
 //! - A map may have a key twice, until [`Node::remove_duplicate_keys`].
 
-use std::{collections::HashMap, fmt};
+use std::{borrow::Cow, collections::HashMap, fmt};
 
-use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::{
+    de,
+    de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor},
+};
 use serde_saphyr::{DuplicateKeyPolicy, Error, Spanned, budget::BudgetBreach};
-
-use super::decode::{DocumentIssue, camel_case};
 
 /// The largest source, in bytes.
 const SOURCE_BYTES_MAX: usize = 32 << 20;
@@ -57,6 +58,32 @@ pub(crate) struct Entry {
     pub(crate) line: u32,
     pub(crate) key: String,
     pub(crate) node: Node,
+}
+
+/// An error in a document.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct DocumentIssue {
+    pub(crate) line: u32,
+    pub(crate) field: String,
+    pub(crate) message: String,
+    pub(crate) suggestion: String,
+    /// The field is valid, but has no effect here.
+    pub(crate) is_warning: bool,
+}
+
+/// A field's JSON name from its protobuf name: `host_redirect` is `hostRedirect`.
+pub(crate) fn camel_case(name: &str) -> Cow<'_, str> {
+    if !name.contains('_') {
+        return Cow::Borrowed(name);
+    }
+    let mut words = name.split('_');
+    let mut camel = words.next().unwrap_or_default().to_owned();
+    for word in words {
+        let mut letters = word.chars();
+        camel.extend(letters.next().map(|first| first.to_ascii_uppercase()));
+        camel.push_str(letters.as_str());
+    }
+    Cow::Owned(camel)
 }
 
 /// Why a source cannot be parsed.

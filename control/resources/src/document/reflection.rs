@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{GoDuration, decode::camel_case};
+use super::{GoDuration, node::camel_case};
 
 /// A type that can appear in a resource.
 pub(crate) trait Reflect {

@@ -11,10 +11,7 @@ use types::{
     names::{API_HEADERS, fold_header_name},
 };
 
-use super::{
-    Kind, authorization_policy,
-    resource::{Id, Resource},
-};
+use super::id::Id;
 use crate::{
     document::{Code, GoDuration, StringMatch, did_you_mean},
     host::{Protocol, Subnet},
@@ -78,23 +75,20 @@ impl ResourceCheck {
         self.warnings.push(FieldError { code: Some(Code::NoEffect), ..warning });
     }
 
-    pub(super) fn metadata(&mut self, resource: &Resource) {
-        let Id { namespace, name, .. } = &resource.id;
+    pub(super) fn metadata(&mut self, labels: &BTreeMap<String, String>) {
+        let Id { kind, namespace, name } = &self.id.clone();
         if name.is_empty() {
             self.error("metadata.name", "a resource needs a name", "");
         } else if !is_dns_subdomain(name) {
             let message = format!("{name:?} is not a valid name: use a-z, 0-9, '-' and '.', at most {NAME_BYTES_MAX}");
             self.error("metadata.name", message, valid_name(&name.replace('_', "-")));
         }
-        if resource.id.kind.is_namespaced()
+        if kind.is_namespaced()
             && let Err(error) = Namespace::parse(namespace)
         {
             self.error("metadata.namespace", error.to_string(), "");
         }
-        self.labels("metadata.labels", &resource.labels);
-        if resource.id.kind == Kind::AuthorizationPolicy {
-            authorization_policy::validate_dry_run(resource, self);
-        }
+        self.labels("metadata.labels", labels);
     }
 
     /// Labels consist of ASCII letters, digits and some punctuation, so that metrics can have them, too. They are as

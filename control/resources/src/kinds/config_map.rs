@@ -5,32 +5,21 @@
 //! - One with the key `ca.crt` holds CA certificates, which resources of the Gateway API refer to.
 //! - All others are accepted with a warning, since they are often in one file with an application's Service.
 
-mod ca_certificates;
-mod defaults;
 mod mesh_config;
-mod provider;
-mod proxy_headers;
-mod telemetry;
-mod tls_algorithms;
-mod unsupported;
 
 use std::collections::BTreeMap;
 
-use super::{ConfigKind, Kind, KindNames, Resource, Typed, UnreadableResource, check::ResourceCheck, resource::Id};
+use super::{ConfigKind, Kind, KindNames, Resource, Typed, UnreadableResource, check::ResourceCheck, id::Id};
 use crate::{
     document::{DocumentIssue, Unsupported, decode_text, field::message},
     host::ROOT_NAMESPACE,
 };
 
-pub use defaults::{H2UpgradePolicy, TlsConfig, TlsVersion};
-pub use mesh_config::{MeshConfig, Normalization};
-pub use provider::{
-    ExtAuthzCache, ExtAuthzGrpcProvider, ExtAuthzHttpProvider, ExtAuthzProvider, ExtAuthzService, RequestBody, kind,
-    namespace_and_host,
+pub use mesh_config::{
+    CIPHER_SUITES, CURVES, Collector, ExtAuthzCache, ExtAuthzGrpcProvider, ExtAuthzHttpProvider, ExtAuthzProvider,
+    ExtAuthzService, FileLog, ForwardClientCert, H2UpgradePolicy, LogEncoding, MeshConfig, Normalization, RequestBody,
+    TlsConfig, TlsVersion, json_format, kind, namespace_and_host,
 };
-pub use proxy_headers::ForwardClientCert;
-pub use telemetry::{Collector, FileLog, LogEncoding, json_format};
-pub use tls_algorithms::{CIPHER_SUITES, CURVES};
 
 message! {
     /// Holds the mesh-wide settings, or CA certificates for the Gateway API.

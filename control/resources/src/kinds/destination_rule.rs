@@ -15,8 +15,7 @@ use crate::document::{
 };
 
 pub use load_balancer::{ConsistentHash, HashCookie, LoadBalancerSettings, SimpleLb, Warmup};
-pub(super) use locality::ISTIO_LOCALITY_LABEL;
-pub use locality::{Distance, LOCALITY_LABELS, Locality, LocalityLbSetting};
+pub use locality::{Distance, LocalityLbSetting};
 pub(crate) use validate::check_pool;
 
 message! {

@@ -4,7 +4,7 @@ mod tls;
 
 use std::collections::BTreeMap;
 
-use super::{ConfigKind, Kind, KindNames, check::ResourceCheck, resource::Id};
+use super::{ConfigKind, Kind, KindNames, check::ResourceCheck, id::Id};
 use crate::{
     document::field::{enumeration, message},
     host::selects,

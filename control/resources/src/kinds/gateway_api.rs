@@ -8,12 +8,14 @@
 //! - Statuses are not stored. They come from the same functions as the proxies' configuration, so the two cannot
 //!   differ.
 
+mod backend;
 mod backend_tls;
 mod class;
 mod external_auth;
 mod filter;
 mod gateway;
 mod matches;
+mod protocol;
 mod reference;
 mod route;
 mod route_kinds;
@@ -27,16 +29,16 @@ use types::is_dns_name;
 
 use super::{KindNames, check::ResourceCheck};
 
+pub use backend::Backend;
 pub use backend_tls::{BackendTlsPolicy, BackendValidation, PolicyTarget};
 pub use class::GatewayClass;
 pub use external_auth::{AuthProtocol, ExternalAuth};
 pub use filter::{Cors, Filter, Header, HeaderModifier, Mirror, PathModifier, Redirect, Rewrite, Scheme};
-pub use gateway::{
-    GATEWAY_LABEL, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSet, ListenerSpec, gateway_label,
-};
+pub use gateway::{GATEWAY_LABEL, GatewayAddress, KubernetesGateway, ListenerSet, ListenerSpec, gateway_label};
 pub use matches::{Match, MatchType, Path, ValueMatch};
+pub use protocol::ListenerProtocol;
 pub use reference::{ObjectRef, ReferenceGrant};
-pub use route::{AttachmentPoint, Backend, Route, Rule, SERVICES};
+pub use route::{AttachmentPoint, Route, Rule, SERVICES};
 pub use route_kinds::{GrpcRoute, HttpRoute, ParentRef};
 pub(crate) use route_kinds::{TcpRoute, TlsRoute, UdpRoute};
 pub use selector::{FromNamespaces, Namespaces};
@@ -44,10 +46,7 @@ pub use session::{CookieLifetime, SessionPersistence, SessionType};
 pub use termination::{FrontendMode, ListenerTlsMode, MODE_OPTION};
 
 /// The API group of these kinds.
-pub const GROUP: &str = "gateway.networking.k8s.io";
-
-/// A gateway proxy has one of these labels: the label of Istio's Helm chart, of a Gateway, or of an `IngressClass`.
-pub const GATEWAY_LABELS: [&str; 3] = ["istio", GATEWAY_LABEL, super::ingress::CLASS_LABEL];
+pub const GROUP: &str = super::names::GATEWAY_API_GROUP;
 
 /// Why default Gateways are rejected.
 const NO_DEFAULT_GATEWAYS: &str = "it is experimental: name the Gateway in the route's parentRefs";

@@ -1,7 +1,6 @@
 //! The names of kinds: in documents, in keys of the store, and on the command line.
 
-use super::service_export::{MCS_GROUP, MCS_VERSIONS};
-use super::{Kind, gateway_api::GROUP};
+use super::Kind;
 use crate::document::closest;
 
 /// The group of the kinds that are policies, also of those that a later release adds.
@@ -9,6 +8,15 @@ pub(crate) const SECURITY: &str = "security.istio.io";
 
 /// The group of the kinds that Istio and Kubernetes do not have.
 pub(crate) const OWN_GROUP: &str = "meshstore.io";
+
+/// The API group of the Gateway API.
+pub(super) const GATEWAY_API_GROUP: &str = "gateway.networking.k8s.io";
+
+/// The API group of Kubernetes' Multi-Cluster Services (MCS) API.
+pub const MCS_GROUP: &str = "multicluster.x-k8s.io";
+
+/// The versions of that API. Their schemas are the same.
+pub const MCS_VERSIONS: &[&str] = &["v1beta1", "v1alpha1"];
 
 /// How a kind is named.
 #[derive(Debug)]
@@ -91,7 +99,7 @@ impl Kind {
     /// Whether field names may also be written in `snake_case`, as protobuf's JSON mapping allows. The kinds of
     /// Kubernetes allow `camelCase` only.
     pub(crate) fn allows_snake_case(self) -> bool {
-        !matches!(self.group(), "" | GROUP)
+        !matches!(self.group(), "" | GATEWAY_API_GROUP)
     }
 
     /// The kind with exactly this API group and name. The core group is empty or `core`. The kinds of the Multi-Cluster

@@ -3,7 +3,7 @@
 //! - A Gateway selects its proxies, a `GatewayClass` the proxies of all its Gateways.
 //! - A Service selects its workloads. Istio enforces such a policy at a waypoint, and here their sidecars do.
 
-use super::{Kind, check::ResourceCheck, peer_authentication::MatchLabels, resource::Id};
+use super::{Kind, check::ResourceCheck, id::Id, peer_authentication::MatchLabels};
 use crate::{document::field::message, host::ROOT_NAMESPACE};
 
 /// Istio's limit.

@@ -24,6 +24,15 @@ const HEADERS: [&str; 6] =
 type Visitor<'a> = dyn FnMut(&str, &mut String, String) + 'a;
 
 impl Resource {
+    /// Its JSON with confidential values redacted, for the mesh API.
+    pub fn redacted_document(&self) -> Value {
+        let mut shown = self.clone();
+        shown.spec.redact_secrets();
+        let mut document: Value = serde_json::from_str(&shown.to_json()).unwrap_or_default();
+        redact_document(&mut document);
+        document
+    }
+
     /// The values of all fields that [`Self::redacted_document`] hides, wholly or in part.
     pub fn secrets(&self) -> Vec<String> {
         let mut found = Vec::new();

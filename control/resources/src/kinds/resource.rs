@@ -1,16 +1,13 @@
 //! A resource of any kind, its name, and the JSON under which the store keeps it.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Map, Value as Json};
 use types::{ClusterDomain, Revision};
 
-use super::{ConfigKind, Kind, Spec, Typed};
+use super::{ConfigKind, Spec, Typed, id::Id};
 use crate::document::{DocumentIssue, Entry, Ignored, Node, Schema, Unsupported, Value, decode, field::message};
-
-/// The prefix of all configuration in the store. Keys are `/mesh/config/GROUP/KIND/NAMESPACE/NAME`.
-pub const KEY_PREFIX: &str = "/mesh/config/";
 
 /// The controller that owns the resources which are synced from Kubernetes.
 pub const KUBERNETES_CONTROLLER: &str = "kubernetes";
@@ -21,37 +18,6 @@ pub const UID_ANNOTATION: &str = "meshstore.io/uid";
 pub const CREATED_BY: &str = "meshstore.io/created-by";
 /// The annotation of a synced resource that has its `metadata.creationTimestamp`: RFC 3339, in UTC and whole seconds.
 pub const CREATED_ANNOTATION: &str = "meshstore.io/creation-timestamp";
-
-/// The name of a resource. Its order is the order of lists.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Id {
-    /// Its kind.
-    pub kind: Kind,
-    /// Empty for a cluster-scoped kind.
-    pub namespace: String,
-    /// `metadata.name`.
-    pub name: String,
-}
-
-impl Id {
-    /// The name of a resource. `namespace` is dropped for a cluster-scoped kind.
-    pub fn new(kind: Kind, namespace: &str, name: &str) -> Self {
-        let namespace = if kind.is_namespaced() { namespace } else { "" };
-        Self { kind, namespace: namespace.to_owned(), name: name.to_owned() }
-    }
-
-    /// The resource's key in the store.
-    pub fn key(&self) -> String {
-        format!("{KEY_PREFIX}{}/{}/{}/{}", self.kind.key_group(), self.kind.name(), self.namespace, self.name)
-    }
-}
-
-impl fmt::Display for Id {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let separator = if self.kind.is_namespaced() { "/" } else { "" };
-        write!(f, "{} {}{separator}{}", self.kind.name(), self.namespace, self.name)
-    }
-}
 
 /// One resource of the configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -244,20 +210,6 @@ impl Resource {
         self.annotations.contains_key(UID_ANNOTATION)
     }
 
-    /// Decodes a document of `kind`. Errors are added to `issues`.
-    pub(crate) fn decode(
-        kind: Kind,
-        node: &Node,
-        default_namespace: &str,
-        issues: &mut Vec<DocumentIssue>,
-    ) -> Option<Self> {
-        let (metadata, mut spec) = kind.decode(node, issues)?;
-        super::normalize::normalize(&mut spec, &metadata.annotations);
-        let namespace = if metadata.namespace.is_empty() { default_namespace.to_owned() } else { metadata.namespace };
-        let id = Id::new(kind, &namespace, &metadata.name);
-        Some(Self { id, labels: metadata.labels, annotations: metadata.annotations, spec })
-    }
-
     /// Decodes the value that the store holds for `id`.
     pub fn from_json(id: &Id, json: &[u8]) -> Result<Self, UnreadableResource> {
         let (metadata, spec) = id.kind.read(json)?;
@@ -282,46 +234,6 @@ impl Resource {
             secret.assume_redacted_values_are_pem();
         }
         Ok((resource, json.contains(types::secrets::REDACTED)))
-    }
-
-    /// Validates it by itself. Returns the errors, and the warnings.
-    pub fn validate(&self) -> [Vec<super::FieldError>; 2] {
-        let mut check = super::ResourceCheck::new(&self.id);
-        check.metadata(self);
-        self.spec.validate(&mut check);
-        check.into_errors_and_warnings()
-    }
-
-    /// Like [`Self::validate`], with the rules that apply only to a write. A stored resource that breaks them stays in
-    /// effect.
-    pub(crate) fn validate_write(&self, document: Option<&Node>) -> [Vec<super::FieldError>; 2] {
-        let [errors, warnings] = self.validate();
-        let mut check = super::ResourceCheck::new(&self.id);
-        super::redaction::validate(self, &mut check);
-        let [placeholders, _] = check.into_errors_and_warnings();
-        if !placeholders.is_empty() {
-            return [placeholders, warnings];
-        }
-        // A kind's own error for a field is the more helpful one.
-        if !errors.is_empty() {
-            return [errors, warnings];
-        }
-        let mut check = super::ResourceCheck::new(&self.id);
-        super::strings::validate(self, &mut check);
-        if let Some(document) = document {
-            super::empty_fields::validate(self, document, &mut check);
-        }
-        let [errors, _] = check.into_errors_and_warnings();
-        [errors, warnings]
-    }
-
-    /// Its JSON with confidential values redacted, for the mesh API.
-    pub fn redacted_document(&self) -> Json {
-        let mut shown = self.clone();
-        shown.spec.redact_secrets();
-        let mut document: Json = serde_json::from_str(&shown.to_json()).unwrap_or_default();
-        super::redact_document(&mut document);
-        document
     }
 
     /// The canonical JSON that the store keeps.

@@ -11,7 +11,7 @@ use types::{is_dns_name, is_dns_subdomain, pod::NODE_LABEL};
 use super::{
     ConfigKind, KindNames,
     check::{ResourceCheck, is_dns_label},
-    destination_rule::LOCALITY_LABELS,
+    locality::LOCALITY_LABELS,
     store_grant::is_store_service,
 };
 use crate::{

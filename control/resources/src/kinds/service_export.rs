@@ -5,15 +5,10 @@ use std::collections::BTreeMap;
 use super::{
     ConfigKind, Kind, KindNames,
     check::{ResourceCheck, is_dns_label},
-    resource::Id,
+    id::Id,
     service_import::ServiceImport,
 };
 use crate::document::{Unsupported, field::message};
-
-/// The API group of Kubernetes' Multi-Cluster Services (MCS) API.
-pub const MCS_GROUP: &str = "multicluster.x-k8s.io";
-/// The versions of that API. Their schemas are the same.
-pub const MCS_VERSIONS: &[&str] = &["v1beta1", "v1alpha1"];
 
 /// The MCS API has no fields for `to` and `merge`, so these annotations set them.
 const TO_ANNOTATION: &str = "meshstore.io/export-to-peers";

@@ -11,7 +11,7 @@ use types::{ServiceAccount, is_dns_name};
 use super::{
     ConfigKind, Kind, KindNames,
     check::{ResourceCheck, is_dns_label},
-    resource::Id,
+    id::Id,
 };
 use crate::document::field::message;
 

@@ -480,3 +480,19 @@ impl VirtualService {
         tls.chain(tcp).filter_map(|port| u16::try_from(port).ok()).filter(|port| *port != 0)
     }
 }
+
+fn check_destination(check: &mut ResourceCheck, field: &str, destination: Option<&Destination>) {
+    let Some(destination) = destination else { return check.error(field, "the route needs a destination", "") };
+    if destination.host == "*" {
+        check.error(
+            format_args!("{field}.host"),
+            "a destination cannot be all hosts",
+            "name the host of a Service or ServiceEntry",
+        );
+    } else {
+        check.host(format_args!("{field}.host"), &destination.host);
+    }
+    if let Some(port) = &destination.port {
+        check.port(format_args!("{field}.port.number"), port.number);
+    }
+}

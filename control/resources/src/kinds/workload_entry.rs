@@ -11,7 +11,7 @@ use types::{
 use super::{
     ConfigKind, KindNames, Resource, Typed,
     check::ResourceCheck,
-    destination_rule::{ISTIO_LOCALITY_LABEL, LOCALITY_LABELS, Locality},
+    locality::{ISTIO_LOCALITY_LABEL, LOCALITY_LABELS, Locality},
 };
 use crate::document::field::message;
 

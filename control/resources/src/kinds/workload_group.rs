@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use super::{
     ConfigKind, KindNames,
     check::ResourceCheck,
-    destination_rule::Locality,
+    locality::Locality,
     workload_entry::{NETWORK_LABEL, WorkloadEntry, check_template},
 };
 use crate::document::{Unsupported, field::message};

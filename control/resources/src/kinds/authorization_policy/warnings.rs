@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 use types::{Namespace, names::is_api_header};
 
 use super::{Action, AuthorizationPolicy, Operation};
-use crate::kinds::{check::ResourceCheck, gateway_api::GATEWAY_LABELS};
+use crate::kinds::{GATEWAY_LABELS, check::ResourceCheck};
 
 /// The key of a condition that means the same as `hosts`.
 const AUTHORITY: &str = "request.headers[:authority]";

@@ -1,17 +1,24 @@
 //! Istio's `MeshConfig`. Source: `mesh/v1alpha1/config.proto` and `proxy.proto` in istio/api.
 
+mod ca_certificates;
+mod defaults;
+mod provider;
+mod proxy_headers;
+mod telemetry;
+mod tls_algorithms;
+mod unsupported;
+
 use types::{ClusterDomain, TrustDomain};
 
-use super::{
-    DEFAULT_TRUST_DOMAIN, ForwardClientCert, H2UpgradePolicy, LogEncoding, MESH, TlsConfig,
-    ca_certificates::{self, CertificateData},
-    defaults::{self, InboundTrafficPolicy},
-    provider::{self, ExtensionProvider},
+use self::{
+    ca_certificates::CertificateData,
+    defaults::InboundTrafficPolicy,
+    provider::ExtensionProvider,
     proxy_headers::ProxyHeaders,
-    telemetry::{self, DefaultProviders, ProxyTracing},
-    tls_algorithms,
+    telemetry::{DefaultProviders, ProxyTracing},
     unsupported::SETTINGS,
 };
+use super::{DEFAULT_TRUST_DOMAIN, MESH};
 use crate::{
     document::{
         GoDuration, Unsupported,
@@ -26,6 +33,15 @@ use crate::{
         virtual_service::{HttpRetry, retries as validate_retries},
     },
 };
+
+pub use defaults::{H2UpgradePolicy, TlsConfig, TlsVersion};
+pub use provider::{
+    ExtAuthzCache, ExtAuthzGrpcProvider, ExtAuthzHttpProvider, ExtAuthzProvider, ExtAuthzService, RequestBody, kind,
+    namespace_and_host,
+};
+pub use proxy_headers::ForwardClientCert;
+pub use telemetry::{Collector, FileLog, LogEncoding, json_format};
+pub use tls_algorithms::{CIPHER_SUITES, CURVES};
 
 message! {
     /// Mesh-wide settings.

@@ -5,16 +5,11 @@ use std::collections::BTreeMap;
 
 use crate::{
     document::field::message,
-    kinds::{check::ResourceCheck, workload_entry::WorkloadEntry},
+    kinds::{check::ResourceCheck, locality::Locality, workload_entry::WorkloadEntry},
 };
 
 type Labels = BTreeMap<String, String>;
 
-/// The labels with a workload's region, zone and subzone.
-pub const LOCALITY_LABELS: [&str; 3] =
-    ["topology.kubernetes.io/region", "topology.kubernetes.io/zone", "topology.istio.io/subzone"];
-/// The label with `REGION.ZONE.SUBZONE`. It has precedence over the three others.
-pub(crate) const ISTIO_LOCALITY_LABEL: &str = "istio-locality";
 /// Envoy accepts 128 priorities, and each label makes up to five.
 const PRIORITY_LABELS_MAX: usize = 20;
 
@@ -54,10 +49,6 @@ message! {
     }
 }
 
-/// Region, zone and subzone. Unknown parts are empty.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Locality<'a>(pub [&'a str; 3]);
-
 /// How far an endpoint is from its caller. Each distance that occurs becomes a priority, the smallest first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Distance {
@@ -67,37 +58,6 @@ pub struct Distance {
     parts: usize,
     /// The endpoint is in another region, and `failover` prefers a third one.
     is_outside_failover_region: bool,
-}
-
-impl<'a> Locality<'a> {
-    /// Parses `REGION/ZONE/SUBZONE`.
-    pub fn parse(text: &'a str) -> Self {
-        Self::split(text, '/')
-    }
-
-    fn split(text: &'a str, separator: char) -> Self {
-        let mut parts = text.split(separator);
-        Self([(); 3].map(|()| parts.next().unwrap_or_default()))
-    }
-
-    /// The locality in the labels of a workload or proxy.
-    pub fn of_labels(labels: &'a Labels) -> Self {
-        match labels.get(ISTIO_LOCALITY_LABEL) {
-            Some(whole) => Self::split(whole, '.'),
-            None => Self(LOCALITY_LABELS.map(|name| labels.get(name).map_or("", String::as_str))),
-        }
-    }
-
-    /// Its known parts, as labels.
-    pub fn labels(self) -> impl Iterator<Item = (String, String)> {
-        let known = LOCALITY_LABELS.into_iter().zip(self.0).filter(|(_, part)| !part.is_empty());
-        known.map(|(name, part)| (name.to_owned(), part.to_owned()))
-    }
-
-    /// Whether it lies in `pattern`, where `*` or a missing part means all.
-    pub fn is_in(self, pattern: &str) -> bool {
-        pattern.split('/').zip(self.0).all(|(wanted, part)| wanted == "*" || wanted == part)
-    }
 }
 
 impl LocalityLbSetting {

@@ -1,6 +1,9 @@
 //! The `ExternalAuth` filter. Source: GEP-1494, in the experimental channel.
 
-use super::{Backend, items, reference::reference};
+use super::{
+    items,
+    reference::{check_backend_ref, reference},
+};
 use crate::{
     document::field::{enumeration, message},
     kinds::check::ResourceCheck,
@@ -71,13 +74,8 @@ message! {
 }
 
 impl ExternalAuth {
-    /// The service, as a resource of `namespace` means it.
-    pub fn backend<'a>(&'a self, namespace: &'a str) -> Backend<'a> {
-        Backend::new(self.backend_ref.target(namespace), self.backend_ref.port, None)
-    }
-
     pub(crate) fn validate(&self, check: &mut ResourceCheck, field: &str) {
-        self.backend("").validate(check, &format!("{field}.backendRef"));
+        check_backend_ref(check, &format!("{field}.backendRef"), self.backend_ref.target(""), self.backend_ref.port);
         let HttpAuth { path, allowed_headers, allowed_response_headers } = &self.http;
         for (name, list) in [
             ("grpc.allowedHeaders", &self.grpc.allowed_headers),

@@ -7,8 +7,7 @@ use types::is_dns_name;
 use super::{
     ExternalAuth, ObjectRef, check_precise_hostname, check_required, items,
     matches::{Match, Path, check_method, check_path},
-    reference::reference,
-    route::Backend,
+    reference::{check_backend_ref, reference},
 };
 use crate::{
     document::field::{enumeration, message},
@@ -391,11 +390,6 @@ fn check_url(
 }
 
 impl Mirror {
-    /// The backend of the mirrored requests, for a route in `namespace`.
-    pub fn backend<'a>(&'a self, namespace: &'a str) -> Backend<'a> {
-        Backend::new(self.backend_ref.target(namespace), self.backend_ref.port, None)
-    }
-
     /// The percentage of requests that is mirrored.
     pub fn percentage(&self) -> f64 {
         match &self.fraction {
@@ -407,7 +401,7 @@ impl Mirror {
     }
 
     fn validate(&self, check: &mut ResourceCheck, field: &str) {
-        self.backend("").validate(check, &format!("{field}.backendRef"));
+        check_backend_ref(check, &format!("{field}.backendRef"), self.backend_ref.target(""), self.backend_ref.port);
         if self.percent.is_some() && self.fraction.is_some() {
             check.error(field, "percent and fraction are mutually exclusive", "keep one");
         } else if !(0.0..=100.0).contains(&self.percentage()) {

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     GROUP, NO_DEFAULT_GATEWAYS, ObjectRef, check_hostname, check_required, items, names,
+    protocol::ListenerProtocol,
     reference::reference,
     selector::Namespaces,
-    termination::{GatewayTls, ListenerTls, ListenerTlsMode},
+    termination::{FrontendValidation, GatewayTls, ListenerTls, ListenerTlsMode},
 };
 use crate::{
     document::{Unsupported, field::message},
@@ -129,28 +130,6 @@ message! {
         /// A `ConfigMap` in the Gateway's namespace. With another kind, or while it is missing, the Gateway is not
         /// accepted.
         parameters_ref: Option<ObjectRef>,
-    }
-}
-
-/// The protocols that listeners can serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ListenerProtocol {
-    /// `HTTP`.
-    Http,
-    /// `HTTPS`.
-    Https,
-    /// `TLS`.
-    Tls,
-    /// `TCP`.
-    Tcp,
-    /// `UDP`.
-    Udp,
-}
-
-impl ListenerProtocol {
-    /// Whether clients begin with a TLS handshake.
-    pub fn has_tls(self) -> bool {
-        matches!(self, Self::Https | Self::Tls)
     }
 }
 
@@ -299,5 +278,13 @@ impl ListenerSpec {
 impl RouteKind {
     pub fn kind(&self) -> Option<Kind> {
         Kind::of_name(self.group.as_deref().unwrap_or(GROUP), &self.kind)
+    }
+}
+
+impl GatewayTls {
+    pub fn validation(&self, listener: &ListenerSpec) -> Option<&FrontendValidation> {
+        let own = self.frontend.per_port.iter().find(|own| own.port == listener.port);
+        let validation = own.map_or(&self.frontend.default, |own| &own.tls).validation.as_ref();
+        validation.filter(|_| listener.protocol() == Some(ListenerProtocol::Https))
     }
 }

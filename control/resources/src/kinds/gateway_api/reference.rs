@@ -3,7 +3,7 @@
 use super::{ConditionError, check_required, items, names};
 use crate::{
     document::field::message,
-    kinds::{ConfigKind, Kind, KindNames, check::ResourceCheck, resource::Id},
+    kinds::{ConfigKind, Kind, KindNames, check::ResourceCheck, id::Id},
 };
 
 /// Declares a reference with more fields. `$default` is the kind that it means if it names none; `$group` and `$kind`
@@ -142,5 +142,15 @@ impl ReferenceGrant {
                 && to.name.as_ref().is_none_or(|name| *name == target.name)
         };
         self.from.iter().any(is_referrer) && self.to.iter().any(is_target)
+    }
+}
+
+/// Checks the name and the port by which a rule or a filter refers to a backend.
+pub(super) fn check_backend_ref(check: &mut ResourceCheck, field: &str, target: Target<'_>, port: Option<u32>) {
+    check_required(check, format_args!("{field}.name"), target.name);
+    match port {
+        Some(port) => check.port(format_args!("{field}.port"), port),
+        None if target.kind == "Service" => check.error(field, "a Service needs a port here", "add port"),
+        None => {}
     }
 }

@@ -1,12 +1,12 @@
 //! Normalizes and validates all kinds of routes alike.
 
 use super::{
-    GrpcRoute, HttpRoute, ListenerSpec, SessionPersistence, TcpRoute, TlsRoute, UdpRoute, check_hostname,
-    check_required,
-    filter::{self, Filter},
+    GrpcRoute, HttpRoute, ListenerSpec, SessionPersistence, TcpRoute, TlsRoute, UdpRoute,
+    backend::Backend,
+    check_hostname, check_required, filter,
+    filter::Filter,
     items,
     matches::Match,
-    reference::Target,
     route_kinds::{GrpcRule, HttpBackendRef, HttpRule, L4Rule, ParentRef, Retry, Timeouts},
 };
 use crate::{
@@ -14,12 +14,10 @@ use crate::{
     kinds::{
         Kind, Spec,
         check::{ADDED_BYTES_MAX, AddedBytes, ResourceCheck},
-        resource::{Id, StoredResource},
+        id::Id,
+        resource::StoredResource,
     },
 };
-
-/// The specification's limit.
-const WEIGHT_MAX: u32 = 1_000_000;
 
 /// A route of any kind.
 #[derive(Clone, Copy)]
@@ -57,19 +55,6 @@ pub struct Rule<'a> {
     pub retry: Option<&'a Retry>,
     /// Unset for TCP and TLS routes.
     pub session_persistence: Option<&'a SessionPersistence>,
-}
-
-/// A backend of any kind of rule, or of a mirror.
-#[derive(Clone, Copy)]
-pub struct Backend<'a> {
-    /// Usually a Service.
-    pub target: Target<'a>,
-    /// The port of the Service.
-    pub port: Option<u32>,
-    /// Its share, relative to the other backends of the rule.
-    pub weight: u32,
-    /// They apply to this backend only.
-    pub filters: &'a [Filter],
 }
 
 impl<'a> Route<'a> {
@@ -203,29 +188,6 @@ impl Timeouts {
         if self.request.is_some_and(|request| !request.0.is_zero()) && self.backend_request > self.request {
             let message = "the timeout backendRequest cannot be longer than request, which includes it";
             check.error(format_args!("{field}.backendRequest"), message, "");
-        }
-    }
-}
-
-impl<'a> Backend<'a> {
-    /// A port of a Service.
-    pub fn of_service(namespace: &'a str, name: &'a str, port: Option<u32>) -> Self {
-        Self::new(Target { group: "", kind: Kind::Service.name(), namespace, name }, port, None)
-    }
-
-    pub(super) fn new(target: Target<'a>, port: Option<u32>, weight: Option<u32>) -> Self {
-        Self { target, port, weight: weight.unwrap_or(1), filters: &[] }
-    }
-
-    pub(super) fn validate(&self, check: &mut ResourceCheck, field: &str) {
-        check_required(check, format_args!("{field}.name"), self.target.name);
-        match self.port {
-            Some(port) => check.port(format_args!("{field}.port"), port),
-            None if self.target.kind == "Service" => check.error(field, "a Service needs a port here", "add port"),
-            None => {}
-        }
-        if self.weight > WEIGHT_MAX {
-            check.error(format_args!("{field}.weight"), format!("a weight must be at most {WEIGHT_MAX}"), "");
         }
     }
 }

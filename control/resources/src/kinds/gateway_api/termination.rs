@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ListenerProtocol, ListenerSpec, ObjectRef, check_required, items};
+use super::{ListenerProtocol, ObjectRef, check_required, items};
 use crate::{
     document::field::{enumeration, message},
     kinds::{check::ResourceCheck, gateway::TlsMode},
@@ -157,12 +157,6 @@ impl GatewayTls {
     pub fn has_insecure_fallback(&self) -> bool {
         let all = self.frontend.per_port.iter().map(|port| &port.tls).chain([&self.frontend.default]);
         all.flat_map(|tls| &tls.validation).any(|validation| validation.mode == FrontendMode::AllowInsecureFallback)
-    }
-
-    pub fn validation(&self, listener: &ListenerSpec) -> Option<&FrontendValidation> {
-        let own = self.frontend.per_port.iter().find(|own| own.port == listener.port);
-        let validation = own.map_or(&self.frontend.default, |own| &own.tls).validation.as_ref();
-        validation.filter(|_| listener.protocol() == Some(ListenerProtocol::Https))
     }
 }
 

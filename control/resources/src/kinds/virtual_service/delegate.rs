@@ -8,7 +8,7 @@
 use super::VirtualService;
 use crate::{
     document::field::message,
-    kinds::{Kind, check::ResourceCheck, resource::Id},
+    kinds::{Kind, check::ResourceCheck, id::Id},
 };
 
 message! {

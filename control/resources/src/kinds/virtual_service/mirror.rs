@@ -1,6 +1,6 @@
 //! Traffic mirroring: the fields of `mirrors`, and the validation of all mirror settings.
 
-use super::{Destination, HttpRoute, validate::destination};
+use super::{Destination, HttpRoute, check_destination};
 use crate::{
     document::{Percent, field::message},
     kinds::check::ResourceCheck,
@@ -23,7 +23,7 @@ pub(super) fn validate(check: &mut ResourceCheck, field: &str, entry: &HttpRoute
     check.percentage(format_args!("{field}.mirrorPercent"), entry.mirror_percent);
     check.percentage(format_args!("{field}.mirrorPercentage.value"), entry.mirror_percentage.as_ref());
     if entry.mirror.is_some() {
-        destination(check, &format!("{field}.mirror"), entry.mirror.as_ref());
+        check_destination(check, &format!("{field}.mirror"), entry.mirror.as_ref());
     }
     if !entry.mirrors.is_empty() && entry.mirror.is_some() {
         check.error(field, "mirror and mirrors are mutually exclusive", "move mirror into mirrors");
@@ -35,7 +35,7 @@ pub(super) fn validate(check: &mut ResourceCheck, field: &str, entry: &HttpRoute
     }
     for (index, mirror) in entry.mirrors.iter().enumerate() {
         let field = format!("{field}.mirrors[{index}]");
-        destination(check, &format!("{field}.destination"), mirror.destination.as_ref());
+        check_destination(check, &format!("{field}.destination"), mirror.destination.as_ref());
         check.percentage(format_args!("{field}.percentage.value"), mirror.percentage.as_ref());
     }
 }

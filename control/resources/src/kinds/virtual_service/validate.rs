@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Destination, HeaderOperations, Headers, HttpDirectResponse, HttpFault, HttpMatchRequest, HttpRedirect, HttpRetry,
-    HttpRoute, TcpDestination, TcpRoute, TlsRoute, VirtualService, claims, delegate, grpc_status, is_authority, mirror,
+    HeaderOperations, Headers, HttpDirectResponse, HttpFault, HttpMatchRequest, HttpRedirect, HttpRetry, HttpRoute,
+    TcpDestination, TcpRoute, TlsRoute, VirtualService, check_destination, claims, delegate, grpc_status, is_authority,
+    mirror,
 };
 use crate::{
     document::{StringMatch, did_you_mean},
@@ -117,7 +118,7 @@ fn http_route(check: &mut ResourceCheck, field: &str, route: &HttpRoute) {
     action(check, field, route);
     weights(check, field, &route.route.iter().map(|to| to.weight).collect::<Vec<_>>());
     for (index, to) in route.route.iter().enumerate() {
-        destination(check, &format!("{field}.route[{index}].destination"), to.destination.as_ref());
+        check_destination(check, &format!("{field}.route[{index}].destination"), to.destination.as_ref());
         headers(check, &format!("{field}.route[{index}].headers"), to.headers.as_ref());
     }
     headers(check, &format!("{field}.headers"), route.headers.as_ref());
@@ -317,22 +318,6 @@ fn weights(check: &mut ResourceCheck, field: &str, weights: &[u32]) {
     }
 }
 
-pub(super) fn destination(check: &mut ResourceCheck, field: &str, destination: Option<&Destination>) {
-    let Some(destination) = destination else { return check.error(field, "the route needs a destination", "") };
-    if destination.host == "*" {
-        check.error(
-            format_args!("{field}.host"),
-            "a destination cannot be all hosts",
-            "name the host of a Service or ServiceEntry",
-        );
-    } else {
-        check.host(format_args!("{field}.host"), &destination.host);
-    }
-    if let Some(port) = &destination.port {
-        check.port(format_args!("{field}.port.number"), port.number);
-    }
-}
-
 fn headers(check: &mut ResourceCheck, field: &str, headers: Option<&Headers>) {
     let Some(Headers { request, response }) = headers else { return };
     operations(check, &format!("{field}.request"), request.as_ref(), true);
@@ -482,7 +467,7 @@ fn tcp_destinations(check: &mut ResourceCheck, field: &str, route: &[TcpDestinat
     }
     weights(check, field, &route.iter().map(|to| to.weight).collect::<Vec<_>>());
     for (index, to) in route.iter().enumerate() {
-        destination(check, &format!("{field}.route[{index}].destination"), to.destination.as_ref());
+        check_destination(check, &format!("{field}.route[{index}].destination"), to.destination.as_ref());
     }
 }
 

@@ -8,11 +8,14 @@ use types::is_dns_name;
 
 use super::{
     FileLog, MESH,
-    telemetry::{self, Collector, Prometheus},
+    telemetry::{Collector, LogFormat, Prometheus, log_file},
 };
 use crate::{
     document::{GoDuration, field::message},
-    kinds::check::ResourceCheck,
+    kinds::{
+        check::ResourceCheck,
+        telemetry_backend::{DASHBOARD, Signal},
+    },
 };
 
 /// The default timeout of a check request. Source: Istio.
@@ -270,7 +273,7 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
             let message = "a provider uses either HTTP or gRPC";
             check.error(format_args!("{field}.envoyExtAuthzGrpc"), message, "write two providers");
         }
-        telemetry::validate(provider, &field, check);
+        validate_telemetry(provider, &field, check);
         let Some(authorizer) = provider.authorizer() else {
             let other = format!("extensionProviders[{index}].");
             if !provider.is_for_telemetry() && !unused.iter().any(|field| field.starts_with(&other)) {
@@ -285,6 +288,45 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
         }
         if let ExtAuthzProvider::Http(http) = authorizer {
             validate_http(http, &field, check);
+        }
+    }
+}
+
+impl ExtensionProvider {
+    /// The collector that the control plane exports to, and the signal that it accepts.
+    pub fn collector(&self) -> Option<(&Collector, Signal)> {
+        let traces = self.opentelemetry.as_ref().map(|collector| (collector, Signal::Traces));
+        traces.or_else(|| self.envoy_otel_als.as_ref().map(|collector| (collector, Signal::Logs)))
+    }
+
+    fn is_for_telemetry(&self) -> bool {
+        self.collector().is_some() || self.envoy_file_access_log.is_some() || self.prometheus.is_some()
+    }
+}
+
+fn validate_telemetry(provider: &ExtensionProvider, field: &str, check: &mut ResourceCheck) {
+    for (name, collector) in [("opentelemetry", &provider.opentelemetry), ("envoyOtelAls", &provider.envoy_otel_als)] {
+        if let Some(Collector { service, port }) = collector {
+            validate_address(service, *port, &format!("{field}.{name}"), check);
+        }
+    }
+    if provider.is_for_telemetry() && provider.name == DASHBOARD {
+        check.error(
+            format_args!("{field}.name"),
+            format!("{DASHBOARD} is reserved for the dashboard's access log"),
+            "",
+        );
+    }
+    if let Some(file) = &provider.envoy_file_access_log {
+        let field = format!("{field}.envoyFileAccessLog");
+        log_file(format_args!("{field}.path"), &file.path, check);
+        let Some(LogFormat { text, labels }) = &file.log_format else { return };
+        if !text.is_empty() && !labels.is_empty() {
+            check.error(format_args!("{field}.logFormat"), "a format has either text or labels", "keep one of them");
+        }
+        check.log_format(format_args!("{field}.logFormat.text"), text);
+        for (name, value) in labels {
+            check.log_format(format_args!("{field}.logFormat.labels.{name}"), value);
         }
     }
 }

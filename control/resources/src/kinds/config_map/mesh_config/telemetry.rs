@@ -6,16 +6,10 @@ use std::{
     path::{Component, Path},
 };
 
-use super::{
-    MESH, MeshConfig,
-    provider::{ExtensionProvider, validate_address},
-};
+use super::{MESH, MeshConfig};
 use crate::{
     document::field::{enumeration, message},
-    kinds::{
-        check::ResourceCheck,
-        telemetry_backend::{DASHBOARD, Signal},
-    },
+    kinds::check::ResourceCheck,
 };
 
 message! {
@@ -93,45 +87,6 @@ enumeration! {
 const LOG_DIRECTORY: &str = "/var/log";
 const STREAMS: [&str; 2] = ["/dev/stdout", "/dev/stderr"];
 
-impl ExtensionProvider {
-    /// The collector that the control plane exports to, and the signal that it accepts.
-    pub fn collector(&self) -> Option<(&Collector, Signal)> {
-        let traces = self.opentelemetry.as_ref().map(|collector| (collector, Signal::Traces));
-        traces.or_else(|| self.envoy_otel_als.as_ref().map(|collector| (collector, Signal::Logs)))
-    }
-
-    pub(super) fn is_for_telemetry(&self) -> bool {
-        self.collector().is_some() || self.envoy_file_access_log.is_some() || self.prometheus.is_some()
-    }
-}
-
-pub(super) fn validate(provider: &ExtensionProvider, field: &str, check: &mut ResourceCheck) {
-    for (name, collector) in [("opentelemetry", &provider.opentelemetry), ("envoyOtelAls", &provider.envoy_otel_als)] {
-        if let Some(Collector { service, port }) = collector {
-            validate_address(service, *port, &format!("{field}.{name}"), check);
-        }
-    }
-    if provider.is_for_telemetry() && provider.name == DASHBOARD {
-        check.error(
-            format_args!("{field}.name"),
-            format!("{DASHBOARD} is reserved for the dashboard's access log"),
-            "",
-        );
-    }
-    if let Some(file) = &provider.envoy_file_access_log {
-        let field = format!("{field}.envoyFileAccessLog");
-        log_file(format_args!("{field}.path"), &file.path, check);
-        let Some(LogFormat { text, labels }) = &file.log_format else { return };
-        if !text.is_empty() && !labels.is_empty() {
-            check.error(format_args!("{field}.logFormat"), "a format has either text or labels", "keep one of them");
-        }
-        check.log_format(format_args!("{field}.logFormat.text"), text);
-        for (name, value) in labels {
-            check.log_format(format_args!("{field}.logFormat.labels.{name}"), value);
-        }
-    }
-}
-
 pub(super) fn validate_settings(settings: &MeshConfig, check: &mut ResourceCheck) {
     log_file(format_args!("data.{MESH}.accessLogFile"), &settings.access_log_file, check);
     let format = &settings.access_log_format;
@@ -153,7 +108,7 @@ pub fn json_format(text: &str) -> Option<BTreeMap<String, String>> {
     serde_json::from_str(text).ok()
 }
 
-fn log_file(field: impl Display, path: &str, check: &mut ResourceCheck) {
+pub(super) fn log_file(field: impl Display, path: &str, check: &mut ResourceCheck) {
     let is_plain = Path::new(path).components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
     let is_log = path.strip_prefix(LOG_DIRECTORY).is_some_and(|rest| rest.starts_with('/') && !rest.ends_with('/'));
     let is_allowed = path.is_empty() || STREAMS.contains(&path) || (is_log && is_plain);
