@@ -14,7 +14,7 @@ use compiler::{GATEWAY_NAMESPACE, GATEWAY_SERVICE_ACCOUNT, Pod, Snapshot, TLS_MO
 use resources::{
     Id, Kind,
     kinds::{
-        gateway_api::GATEWAY_LABELS,
+        GATEWAY_LABELS,
         host_grant::HostGrant,
         workload_entry::{GATEWAY_TLS_MODE, WorkloadEntry, is_internal_label, is_self_assignable_label},
     },

@@ -23,7 +23,7 @@ use kube::{
 };
 use resources::{
     Id, Kind, UID_ANNOTATION,
-    kinds::{service::ServicePort, service_export::MCS_GROUP},
+    kinds::{MCS_GROUP, service::ServicePort},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -10,6 +10,7 @@
 //! - No commit waits for a write to the API server.
 
 mod builtin;
+mod details;
 mod events;
 mod kinds;
 mod object;
@@ -71,7 +72,7 @@ pub(crate) fn review(object: &Value, domain: &ClusterDomain) -> ValidationResult
     let api_version = object["apiVersion"].as_str().unwrap_or_default();
     let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
     let kind = Kind::of_name(group, object["kind"].as_str().unwrap_or_default());
-    let kind = kind.filter(|kind| kinds::is_custom(*kind) || is_mesh_config(&object::id(*kind, object)));
+    let kind = kind.filter(|kind| kinds::is_custom(*kind) || is_mesh_config(&details::id(*kind, object)));
     let Some(kind) = kind else { return ValidationResult::default() };
     let ParsedObject { resource, errors, warnings } = object::parse(kind, object);
     // In Kubernetes a Gateway's infrastructure has an effect.

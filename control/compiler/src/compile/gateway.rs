@@ -10,6 +10,7 @@
 mod acme;
 mod auto_passthrough;
 mod encoder;
+mod filter_chains;
 mod gateway_api;
 mod ingress;
 mod load_balancer;

@@ -24,7 +24,7 @@ use std::{
 
 use parking_lot::Mutex;
 use proto::mesh::StandbyResponse;
-use resources::kinds::{destination_rule::Locality, workload_entry::WorkloadEntry};
+use resources::kinds::{locality::Locality, workload_entry::WorkloadEntry};
 use xds::StandbyCompressor;
 
 use super::{CompiledMesh, on_demand::loads_addresses};

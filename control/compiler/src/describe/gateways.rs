@@ -11,9 +11,12 @@ use resources::{
 use super::MeshDescription;
 use crate::{
     NodeType, Proxy, Snapshot,
-    mesh::gateway_api::{gateway_of, is_served, listener_error},
-    mesh::ingress::{Class, has_certificate},
-    mesh::istio_gateways::serves,
+    mesh::{
+        gateway_api::gateway_of,
+        gateway_deployments::{is_served, listener_error},
+        ingress::{Class, has_certificate},
+        istio_gateways::serves,
+    },
 };
 
 impl MeshDescription {

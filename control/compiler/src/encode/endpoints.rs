@@ -18,7 +18,8 @@ use proto::{
 use resources::{
     Id, Resolution,
     kinds::{
-        destination_rule::{Distance, Locality, Subset},
+        destination_rule::{Distance, Subset},
+        locality::Locality,
         peer_authentication::MutualTlsMode,
         service::Topology,
         workload_entry::{PROXYLESS_LABEL, WorkloadEntry},

@@ -22,7 +22,7 @@ use proto::envoy::{
         udp::udp_proxy::v3::{UdpProxyConfig, udp_proxy_config::RouteSpecifier},
     },
 };
-use resources::kinds::{destination_rule::Locality, service::UDP_PORT_PREFIX, workload_entry::WorkloadEntry};
+use resources::kinds::{locality::Locality, service::UDP_PORT_PREFIX, workload_entry::WorkloadEntry};
 use types::names::UDP_LISTENER_SUFFIX;
 
 use super::{

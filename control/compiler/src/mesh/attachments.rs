@@ -2,15 +2,9 @@
 
 use std::{cmp::Ordering, sync::Arc};
 
-use resources::{
-    Id, Kind, MESH, StoredResource,
-    kinds::{gateway::gateway_id, route_settings::RouteSettings, virtual_service::VirtualService},
-};
+use resources::{Id, Kind, StoredResource};
 
-use super::{
-    ChangedResource, Changes, OrderedMap, Read, Snapshot, gateway_api, hosts::declared_hosts, instance_names,
-    ownership::host_key, rollouts,
-};
+use super::{OrderedMap, parents::parents};
 
 /// Resources by their parent. The parent need not exist.
 #[derive(Clone, Debug, Default)]
@@ -98,41 +92,4 @@ fn update(index: &mut Arc<ByParent>, parent: Id, stored: &Arc<StoredResource>, i
 
 fn list<'a>(index: &'a ByParent, parent: &Id) -> Vec<&'a StoredResource> {
     index.get(parent).into_iter().flat_map(OrderedMap::values).map(Arc::as_ref).collect()
-}
-
-fn parents(stored: &StoredResource) -> Vec<Id> {
-    if let Some(parent) = rollouts::parent(stored.id()).or_else(|| instance_names::parent(stored.id())) {
-        return vec![parent];
-    }
-    if let Some(settings) = stored.spec::<RouteSettings>() {
-        return settings.target_refs.iter().map(|target| target.id(&stored.id().namespace)).collect();
-    }
-    let claims = || stored.resource.claimed_hosts().into_iter().map(|host| host_key(stored.id().kind, &host));
-    if let Some(spec) = stored.spec() {
-        return claims().chain(super::ingress::parents(stored.id(), spec)).collect();
-    }
-    if matches!(stored.id().kind, Kind::Gateway | Kind::ServiceEntry) {
-        return claims().collect();
-    }
-    let Some(service) = stored.spec::<VirtualService>() else { return gateway_api::parents(stored) };
-    let gateways =
-        service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace));
-    // A root attaches to its delegates, so that a delegate finds its roots.
-    let delegates = service.http.iter().filter_map(|entry| Some(entry.delegate.as_ref()?.id(stored.id())));
-    gateways.chain(delegates).collect()
-}
-
-/// Records which parents, and which of their hosts, have other attachments now.
-pub(super) fn record_changes(snapshot: &Snapshot, changed: &[ChangedResource], history: &mut Changes) {
-    let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
-    for (kind, parent) in states.flat_map(|stored| parents(stored).into_iter().map(|parent| (stored.id().kind, parent)))
-    {
-        if kind == Kind::ListenerSet {
-            history.change(Read::ListenerSets(parent.clone()));
-        }
-        for host in snapshot.get(&parent).into_iter().flat_map(declared_hosts) {
-            history.change_hosts(&host.name);
-        }
-        history.change(Read::Attached(parent));
-    }
 }

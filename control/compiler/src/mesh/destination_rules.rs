@@ -17,10 +17,11 @@ use resources::{
     Id, ROOT_NAMESPACE, StoredResource, covers,
     kinds::{
         config_map::MeshConfig,
-        destination_rule::{DestinationRule, Locality, LocalityLbSetting},
+        destination_rule::{DestinationRule, LocalityLbSetting},
         gateway_api::GATEWAY_LABEL,
         health_check::HealthCheck,
         ingress::CLASS_LABEL,
+        locality::Locality,
         service::Service,
         store_grant::STORE_SERVICE,
     },

@@ -3,8 +3,8 @@
 mod attachment;
 mod backend_tls;
 mod ca_certificates;
-mod deployment;
 mod listeners;
+mod parent;
 mod termination;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -12,8 +12,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use resources::{
     Id, Kind, StoredResource,
     kinds::gateway_api::{
-        BackendTlsPolicy, ConditionError, FromNamespaces, GATEWAY_LABEL, KubernetesGateway, ListenerSet, Namespaces,
-        ReferenceGrant, Route, gateway_label,
+        ConditionError, FromNamespaces, GATEWAY_LABEL, KubernetesGateway, Namespaces, ReferenceGrant, gateway_label,
     },
 };
 
@@ -23,8 +22,6 @@ pub(crate) use attachment::NO_BACKEND;
 pub(crate) use backend_tls::{
     BackendTls, backend_tls, client_certificate, gateway_certificate, policy_ca_certificates,
 };
-pub(crate) use deployment::listener_error;
-pub use deployment::{DeployedGateway, deployed_gateways, is_served};
 pub use listeners::CONTROLLER;
 pub(crate) use listeners::{BUILT_IN as BUILT_IN_CLASSES, DeclaredListener, INVALID_PARAMETERS, Listener, PENDING};
 
@@ -49,20 +46,6 @@ impl<'a> Resolver<'a> {
         let domain = &self.snapshot.domain;
         let names = [host.to_owned(), format!("{host}.{domain}"), format!("{host}.svc.{domain}")];
         names.iter().find_map(|name| self.registry.find(name, domain.namespace_of(name)?)).map(|host| &**host)
-    }
-}
-
-/// The resources that `stored` attaches to.
-pub(super) fn parents(stored: &StoredResource) -> Vec<Id> {
-    let namespace = &stored.id().namespace;
-    if let Some(route) = Route::of(stored) {
-        route.parent_refs.iter().filter_map(|parent| parent.target(namespace).id()).collect()
-    } else if let Some(set) = stored.spec::<ListenerSet>() {
-        set.parent_ref.target(namespace).id().into_iter().collect()
-    } else if let Some(policy) = stored.spec::<BackendTlsPolicy>() {
-        policy.target_refs.iter().filter_map(|target| target.target(namespace).id()).collect()
-    } else {
-        Vec::new()
     }
 }
 

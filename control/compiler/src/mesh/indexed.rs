@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
-use resources::kinds::service_export::shared_service;
+use resources::{Kind, kinds::service_export::shared_service};
 use types::names::clusterset_host;
 
 use super::{
-    Changes, Read, ServiceRegistry, Snapshot, attachments,
+    ChangedResource, Changes, Read, ServiceRegistry, Snapshot,
     cluster_addresses::ClusterAddresses,
     clusterset,
     destination_rules::{Caller, DestinationRules},
     gateway_service_accounts::GatewayServiceAccounts,
     host_names::HostNames,
+    hosts::declared_hosts,
     instance_names,
+    parents::parents,
     route_quota::RouteQuota,
     store_service,
     virtual_services::VirtualServices,
@@ -84,7 +86,7 @@ impl Mesh {
             }
             instance_names::record_change(&mesh.snapshot, &change.key, history);
         }
-        attachments::record_changes(&mesh.snapshot, &changed, history);
+        record_attachment_changes(&mesh.snapshot, &changed, history);
         Arc::make_mut(&mut mesh.cluster_addresses).update(&changed, history);
         Arc::make_mut(&mut mesh.registry).update(&mesh.snapshot, &changed, &mesh.cluster_addresses);
         mesh.registry.record_changes(&before.registry, history);
@@ -108,5 +110,20 @@ impl Mesh {
         *changes = changes.next();
         reads.for_each(|read| changes.change(read));
         mesh
+    }
+}
+
+/// Records which parents, and which of their hosts, have other attachments now.
+fn record_attachment_changes(snapshot: &Snapshot, changed: &[ChangedResource], history: &mut Changes) {
+    let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
+    for (kind, parent) in states.flat_map(|stored| parents(stored).into_iter().map(|parent| (stored.id().kind, parent)))
+    {
+        if kind == Kind::ListenerSet {
+            history.change(Read::ListenerSets(parent.clone()));
+        }
+        for host in snapshot.get(&parent).into_iter().flat_map(declared_hosts) {
+            history.change_hosts(&host.name);
+        }
+        history.change(Read::Attached(parent));
     }
 }

@@ -25,7 +25,7 @@ use resources::{
     },
 };
 
-use super::{Snapshot, gateway_api::permit, ownership::host_key};
+use super::{Snapshot, gateway_api::permit};
 use snippet::Snippet;
 
 #[cfg(any(test, feature = "testing"))]
@@ -141,14 +141,6 @@ fn parse_reference(kind: Kind, reference: &str, default_namespace: &str) -> Id {
 /// Whether a Secret exists and has a certificate with its key.
 pub(crate) fn has_certificate(snapshot: &Snapshot, secret: &Id) -> bool {
     snapshot.secret(&secret.namespace, &secret.name).is_some_and(|secret| secret.certificate().is_some())
-}
-
-/// What an Ingress attaches to besides the hosts that it claims: the Services of its backends, and `*` for a default
-/// backend.
-pub(super) fn parents(id: &Id, ingress: &Ingress) -> Vec<Id> {
-    let services = ingress.backends().filter_map(|(_, backend)| backend.service.as_ref());
-    let services = services.map(|service| Id::new(Kind::Service, &id.namespace, &service.name));
-    services.chain(ingress.default_backend.is_some().then(|| host_key(Kind::Ingress, "*"))).collect()
 }
 
 /// The Secrets and the `ConfigMap` resources that an Ingress or a class of this mesh names.

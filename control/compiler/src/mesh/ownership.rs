@@ -13,18 +13,12 @@ use resources::{
     kinds::gateway::{Gateway, allowed_host},
 };
 
-use super::Snapshot;
+use super::{Snapshot, parents::host_key};
 
 /// The names that claim a host: the host itself, and each wildcard above it.
 pub(crate) fn claiming_names(host: &str) -> impl Iterator<Item = String> {
     let wildcards = host.match_indices('.').map(|(dot, _)| format!("*{}", &host[dot..]));
     (!host.starts_with('*')).then(|| host.to_owned()).into_iter().chain(wildcards)
-}
-
-/// The key under which the snapshot indexes the resources of one kind that name a host. It lacks a namespace, so no
-/// resource has it.
-pub(super) fn host_key(kind: Kind, host: &str) -> Id {
-    Id { kind, namespace: String::new(), name: host.to_owned() }
 }
 
 /// The resource with the oldest claim to a host, among the Ingresses or Gateways that `competes` accepts.

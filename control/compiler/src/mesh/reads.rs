@@ -19,7 +19,7 @@ use std::{
 
 use resources::{Id, Kind, covers};
 
-use super::{Mesh, OrderedMap};
+use super::OrderedMap;
 
 /// How many changed names are tracked. Beyond that, everything is recomputed.
 const NAMES_MAX: usize = 200_000;
@@ -263,7 +263,7 @@ pub(crate) struct ChangeSet {
 /// The reverse index of read sets: finds the computations that a change affects, without visiting the others.
 #[derive(Debug)]
 pub(crate) struct ReadSetIndex<K> {
-    reads: HashMap<K, ReadSet>,
+    pub(super) reads: HashMap<K, ReadSet>,
     /// The hash of each read, with its reader. Most reads have one reader, so a set for each would be mostly empty.
     /// A collision only repeats a computation. No entry has `None`, which is the lower bound of a lookup.
     readers: BTreeSet<(u64, Option<K>)>,
@@ -302,44 +302,6 @@ impl<K: Clone + Ord + Hash> ReadSetIndex<K> {
             self.reads.iter().filter(move |(_, reads)| reads.iter().any(is_covered)).map(|(key, _)| key)
         });
         named.chain(covered).cloned().collect()
-    }
-}
-
-/// Finds the results that a later configuration may change, such as statuses. The caller names each by a key.
-#[derive(Debug)]
-pub struct StaleResults<K> {
-    /// Those of the configuration that the results were computed from.
-    changes: Option<Arc<Changes>>,
-    index: ReadSetIndex<K>,
-}
-
-impl<K> Default for StaleResults<K> {
-    fn default() -> Self {
-        Self { changes: None, index: ReadSetIndex::default() }
-    }
-}
-
-impl<K: Clone + Ord + Hash> StaleResults<K> {
-    /// Advances to `later`, which descends from the last configuration. Returns the results to compute again.
-    pub fn advance_to(&mut self, later: &Mesh) -> BTreeSet<K> {
-        let earlier = self.changes.replace(later.changes.clone());
-        match earlier.and_then(|earlier| later.changes.since(&earlier)) {
-            Some(changed) => self.index.of(&changed),
-            None => self.index.reads.keys().cloned().collect(),
-        }
-    }
-
-    /// The results that have read any of these parts.
-    pub(crate) fn readers_of(&self, parts: &ChangeSet) -> BTreeSet<K> {
-        self.index.of(parts)
-    }
-
-    /// Records what a result has read of the current configuration. `None` if the result no longer exists.
-    pub fn set(&mut self, key: K, reads: Option<ReadSet>) {
-        self.index.remove(&key);
-        if let Some(reads) = reads {
-            self.index.insert(key, reads);
-        }
     }
 }
 

@@ -13,11 +13,7 @@ use resources::{
     },
 };
 
-use super::{
-    Mesh,
-    gateway_api::{is_served, permit},
-    istio_gateways::serving_namespaces,
-};
+use super::{Mesh, gateway_api::permit, gateway_deployments::is_served, istio_gateways::serving_namespaces};
 
 /// The kinds that the result depends on.
 const KINDS: [Kind; 14] = [

@@ -1,7 +1,7 @@
 //! The rollout of a Service, and the workloads of its versions.
 
 use resources::{
-    Id, Kind, Resolution, StoredResource,
+    Resolution, StoredResource,
     kinds::{
         rollout::{Rollout, RolloutState},
         workload_entry::WorkloadEntry,
@@ -20,11 +20,6 @@ pub(crate) fn state_of_host(snapshot: &Snapshot, host: &Host) -> Option<RolloutS
 /// Whether a host is a Service whose endpoints the proxies load balance across.
 pub(crate) fn has_versions(host: &Host) -> bool {
     host.is_service() && host.resolution == Resolution::Static
-}
-
-/// The Service that a `Rollout` or `RolloutState` attaches to.
-pub(super) fn parent(id: &Id) -> Option<Id> {
-    matches!(id.kind, Kind::Rollout | Kind::RolloutState).then(|| Id { kind: Kind::Service, ..id.clone() })
 }
 
 /// The version of a workload, as Istio's telemetry has it. Empty without one.

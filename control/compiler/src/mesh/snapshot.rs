@@ -8,7 +8,8 @@ use std::{
 use resources::{
     Diagnostic, Id, Key, Kind, ROOT_NAMESPACE, Record, SchemaSkew, StoredResource, Typed,
     kinds::{
-        config_map::{self, MeshConfig},
+        config_map,
+        config_map::MeshConfig,
         namespace::{CLUSTER_DOMAIN_ANNOTATION, KUBE_SYSTEM},
         secret::Secret,
         service_export::ServiceExport,
@@ -19,7 +20,7 @@ use resources::{
 use types::{ClusterDomain, Revision};
 
 use super::{
-    Host, OrderedMap, Read,
+    OrderedMap, Read,
     attachments::{Attached, Attachments},
     ordered_map::Difference,
     record_read,
@@ -44,7 +45,7 @@ pub struct Snapshot {
     /// The revision of the store.
     pub revision: Revision,
     kinds: BTreeMap<Kind, Arc<ResourcesOfKind>>,
-    attachments: Attachments,
+    pub(super) attachments: Attachments,
     /// The fetched JWKS of each issuer, by the URL that policies name.
     pub jwks: Arc<BTreeMap<String, String>>,
     /// The cluster domain, from the `MeshConfig`.
@@ -257,18 +258,6 @@ impl Snapshot {
     pub(crate) fn listener_sets(&self, gateway: &Id) -> Vec<&StoredResource> {
         record_read(|| Read::ListenerSets(gateway.clone()));
         self.attachments.listener_sets(gateway)
-    }
-
-    /// The attachments of the resource that declares a host. They count as a part of the host.
-    pub(crate) fn attached_to_host(&self, host: &Host) -> Vec<&StoredResource> {
-        record_read(|| Read::Host(host.name.clone()));
-        self.attachments.of(host.stored.id())
-    }
-
-    /// The attachments of `parent`, which count as a part of a host's workloads.
-    pub(super) fn attached_to_workloads(&self, host: &Host, parent: &Id) -> Vec<&StoredResource> {
-        record_read(|| Read::Workloads(host.name.clone()));
-        self.attachments.of(parent)
     }
 
     /// All resources, ordered by kind, namespace and name.

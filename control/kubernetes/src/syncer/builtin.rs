@@ -23,7 +23,7 @@ use types::pod::{
     UID_LABEL, UNREADY, entry_name,
 };
 
-use super::object::{ObjectDetails, id};
+use super::details::{ObjectDetails, id};
 use crate::{
     json::{items, pick, text},
     names::PROXYLESS_FLAG,

@@ -3,11 +3,7 @@
 use kube::api::ApiResource;
 use resources::{
     Id, Kind,
-    kinds::{
-        UnsupportedKind,
-        cluster_peer::PEERS_NAMESPACE,
-        service_export::{MCS_GROUP, MCS_VERSIONS},
-    },
+    kinds::{MCS_GROUP, MCS_VERSIONS, UnsupportedKind, cluster_peer::PEERS_NAMESPACE},
 };
 
 /// A resource of the API server that the syncer watches.

@@ -2,7 +2,7 @@
 
 use compiler::ingress;
 use resources::{
-    CREATED_ANNOTATION, Diagnostic, Documents, Id, Kind, ROOT_NAMESPACE, Resource, SourceText, Spec, UID_ANNOTATION,
+    CREATED_ANNOTATION, Diagnostic, Documents, Kind, ROOT_NAMESPACE, Resource, SourceText, Spec, UID_ANNOTATION,
     kinds::{
         endpoints::SERVICE_LABEL,
         namespace::{CLUSTER_DOMAIN_ANNOTATION, KUBE_SYSTEM},
@@ -14,7 +14,8 @@ use types::TrustDomain;
 
 use super::{
     builtin,
-    kinds::{Access, Source, access, is_custom, stored_id},
+    details::{CustomResourceDetails, ObjectDetails, id},
+    kinds::{Access, Source, access, is_custom},
 };
 use crate::{
     ignored::is_wasm_extension,
@@ -27,9 +28,6 @@ pub(super) const GENERATION_ANNOTATION: &str = "meshstore.io/generation";
 /// The memory of one decoded object, about. That is enough for several thousand routes.
 const DECODED_BYTES_MAX: usize = 32 << 20;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// The fields of `spec` that say whose status an object has, also if it is invalid.
-const STATUS_FIELDS: [&str; 6] =
-    ["addresses", "controllerName", "gatewayClassName", "parentRef", "parentRefs", "targetRefs"];
 
 /// The name of an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,40 +57,6 @@ pub(super) struct Object {
     /// The settings of Istio in it that the mesh ignores, in one line. Empty if there are none.
     pub(super) ignored: String,
     pub(super) details: ObjectDetails,
-}
-
-/// What is needed of an object besides its resource.
-#[derive(Debug, PartialEq)]
-pub(super) enum ObjectDetails {
-    None,
-    Custom(Box<CustomResourceDetails>),
-    Pod {
-        node: String,
-        has_ready_proxy: bool,
-        /// The gateway label of a gateway's pod, while it is ready.
-        ready_gateway: Option<String>,
-    },
-    Node {
-        locality: String,
-    },
-    /// A Namespace that is being deleted.
-    Terminating,
-    /// The Service of a Gateway or of an `IngressClass`.
-    LoadBalancer {
-        gateway_uid: String,
-        /// As the status of a Gateway lists them.
-        addresses: Vec<Value>,
-    },
-}
-
-/// What the status of a custom resource depends on.
-#[derive(Debug, PartialEq)]
-pub(super) struct CustomResourceDetails {
-    pub(super) generation: i64,
-    pub(super) resource_version: String,
-    /// Only the [`STATUS_FIELDS`].
-    pub(super) spec: Value,
-    pub(super) status: Value,
 }
 
 impl Object {
@@ -190,18 +154,6 @@ fn retain_read_metadata(resource: &mut Resource) {
     }
 }
 
-impl CustomResourceDetails {
-    fn of(object: &Value) -> Self {
-        let metadata = &object["metadata"];
-        Self {
-            generation: metadata["generation"].as_i64().unwrap_or_default(),
-            resource_version: text(&metadata["resourceVersion"]).to_owned(),
-            spec: pick(&object["spec"], &STATUS_FIELDS),
-            status: object["status"].clone(),
-        }
-    }
-}
-
 /// The result of parsing and validating an object that a user has written.
 #[derive(Debug, Default)]
 pub(super) struct ParsedObject {
@@ -274,11 +226,6 @@ fn document(kind: Kind, object: &Value) -> Value {
     document["kind"] = kind.name().into();
     document["metadata"] = metadata;
     document
-}
-
-/// The name of an object as a resource of `kind`.
-pub(super) fn id(kind: Kind, object: &Value) -> Id {
-    stored_id(kind, text(&object["metadata"]["namespace"]), text(&object["metadata"]["name"]))
 }
 
 /// A diagnostic in one line.

@@ -17,8 +17,9 @@ use resources::{CREATED_ANNOTATION, Id, Key, Kind, Record, Resource, Spec, kinds
 use serde_json::Value;
 
 use super::{
+    details::ObjectDetails,
     kinds::{LISTED_FIRST, Source, stage},
-    object::{Object, ObjectDetails, ObjectKey, describe},
+    object::{Object, ObjectKey, describe},
 };
 use crate::{context::DeployFailures, namespace_scope::NamespaceScope};
 

@@ -31,7 +31,7 @@ use types::names::BLACK_HOLE_CLUSTER;
 use super::{
     GatewayPort, Gateways, Hosts, PortServers,
     encoder::{Encoder, Rank, Section, merged_hosts},
-    tls::{FilterChains, misdirected},
+    filter_chains::{FilterChains, misdirected},
 };
 use crate::{
     encode::{filters::authorization::Authorization, names, resource::EncodedResource, routes::WeightedClusters, tls},

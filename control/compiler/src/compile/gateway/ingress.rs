@@ -34,7 +34,7 @@ use xds::SecretSource;
 use super::{
     GatewayPort, Gateways, Hosts,
     encoder::{EncodedRoutes, Encoder, IngressRoutes},
-    tls::{FilterChains, misdirected},
+    filter_chains::{FilterChains, misdirected},
 };
 use crate::{
     confine::{Confined, Confinement, quota::may_fall_back},

@@ -7,12 +7,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use model::{Action, HttpRoute, TcpRoute};
+use model::TcpRoute;
 use proto::envoy::{
-    config::{
-        core::v3::TransportSocket,
-        listener::v3::{Filter, FilterChain},
-    },
+    config::{core::v3::TransportSocket, listener::v3::FilterChain},
     extensions::transport_sockets::tls::v3::Secret as WireSecret,
 };
 use resources::{
@@ -22,15 +19,12 @@ use resources::{
 
 use super::{
     GatewayPort, Gateways, Hosts, PortListeners, PortServers, allowed_host, auto_passthrough,
-    encoder::{EncodedRoutes, Encoder},
+    encoder::Encoder,
+    filter_chains::{FilterChains, misdirected},
     gateway_api, server_of,
 };
-use crate::encode::{
-    filters::authorization::Authorization, listeners, resource::EncodedResource, routes::WeightedClusters, tls,
-};
+use crate::encode::{filters::authorization::Authorization, resource::EncodedResource, routes::WeightedClusters, tls};
 
-/// 421 Misdirected Request: the connection's SNI selected another server.
-const MISDIRECTED_REQUEST: u32 = 421;
 /// A secret with this suffix may hold the CA certificates that verify clients.
 const CA_SUFFIX: &str = "-cacert";
 
@@ -109,26 +103,6 @@ pub(super) fn chains(
     chains.all
 }
 
-/// Filter chains with different server names, since Envoy rejects two chains for the same.
-#[derive(Default)]
-pub(super) struct FilterChains {
-    all: Vec<FilterChain>,
-    names: BTreeSet<String>,
-}
-
-impl FilterChains {
-    pub(super) fn add(&mut self, names: &[&str], socket: Option<TransportSocket>, filters: &[Filter]) {
-        let free = names.iter().filter(|name| self.names.insert((**name).to_owned()));
-        let (any, specific): (Vec<String>, Vec<_>) = free.map(|name| (*name).to_owned()).partition(|name| name == "*");
-        if !any.is_empty() {
-            self.all.push(listeners::chain(Vec::new(), socket.clone(), filters.to_vec()));
-        }
-        if !specific.is_empty() {
-            self.all.push(listeners::chain(specific, socket, filters.to_vec()));
-        }
-    }
-}
-
 /// How the servers terminate TLS. `None` if their certificate is missing.
 fn transport_socket(gateways: Gateways<'_>, group: &ServerGroup<'_>) -> Option<TransportSocket> {
     let protocol = if group.protocol == GatewayProtocol::Https { Protocol::Http } else { Protocol::Tcp };
@@ -198,10 +172,6 @@ fn reject_hosts_with_client_auth(
             *routes = vec![misdirected(encoder)];
         }
     }
-}
-
-pub(super) fn misdirected(encoder: &Encoder<'_>) -> EncodedRoutes {
-    encoder.encode([HttpRoute::new("", Action::status(MISDIRECTED_REQUEST))])
 }
 
 /// The secrets that a server names. `None` if one of them is missing in the proxy's namespace.

@@ -23,8 +23,8 @@ use proto::envoy::config::{
 use resources::{
     Id, Protocol, Resolution, is_dns_label,
     kinds::{
-        destination_rule::Locality,
         health_check::HealthCheck,
+        locality::Locality,
         peer_state::PeerGateway,
         service_import::{ImportedInstance, ImportedSubset, ServiceImport},
         workload_entry::WorkloadEntry,

@@ -11,11 +11,12 @@ use resources::{
     kinds::{
         config_map::MeshConfig,
         destination_rule::{
-            ClientTlsSettings, ConnectionPoolSettings, ConsistentHash, DestinationRule, LOCALITY_LABELS,
-            LoadBalancerSettings, LocalityLbSetting, OutlierDetection, PortTrafficPolicy, ProxyProtocol, RetryBudget,
-            SimpleLb, Subset, TrafficPolicy, Tunnel,
+            ClientTlsSettings, ConnectionPoolSettings, ConsistentHash, DestinationRule, LoadBalancerSettings,
+            LocalityLbSetting, OutlierDetection, PortTrafficPolicy, ProxyProtocol, RetryBudget, SimpleLb, Subset,
+            TrafficPolicy, Tunnel,
         },
         health_check::HealthCheck,
+        locality::LOCALITY_LABELS,
     },
 };
 

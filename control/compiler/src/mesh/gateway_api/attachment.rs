@@ -3,8 +3,8 @@
 use resources::{
     Id, Kind,
     kinds::{
+        MCS_GROUP,
         gateway_api::{AttachmentPoint, Backend, ConditionError, FromNamespaces, ListenerSpec, ParentRef, Route},
-        service_export::MCS_GROUP,
     },
 };
 

@@ -13,16 +13,7 @@ use resources::{
     },
 };
 
-use super::{Resolver, allows_namespace, existing, termination::Termination};
-
-/// A Gateway of this mesh, or a `ListenerSet` that such a Gateway allows.
-#[derive(Clone, Copy)]
-pub(crate) struct Parent<'a> {
-    pub(crate) id: &'a Id,
-    pub(crate) listeners: &'a [ListenerSpec],
-    pub(crate) gateway_id: &'a Id,
-    pub(crate) gateway: &'a KubernetesGateway,
-}
+use super::{Resolver, allows_namespace, existing, parent::Parent, termination::Termination};
 
 /// A listener as a resource declares it.
 pub(crate) struct DeclaredListener<'a> {

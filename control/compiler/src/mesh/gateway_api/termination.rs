@@ -10,7 +10,7 @@ use resources::{
     },
 };
 
-use super::{Resolver, ca_certificates::CaCertificates, existing, listeners::Parent, permit};
+use super::{Resolver, ca_certificates::CaCertificates, existing, parent::Parent, permit};
 use crate::mesh::Snapshot;
 
 const INVALID_CERTIFICATE: &str = "InvalidCertificateRef";

@@ -6,9 +6,9 @@ use resources::{
 };
 use serde_json::{Value, json};
 
-use super::{Resolver, backend_tls::backend_tls, deployed_gateways, gateway_of, listeners::CONTROLLER};
+use super::{Resolver, backend_tls::backend_tls, gateway_of, listeners::CONTROLLER};
 use crate::{
-    mesh::{Mesh, ServiceRegistry, Snapshot, referenced_objects},
+    mesh::{Mesh, ServiceRegistry, Snapshot, gateway_deployments::deployed_gateways, referenced_objects},
     testing::{certificate, errors, mesh, read, secret, warnings, with},
 };
 

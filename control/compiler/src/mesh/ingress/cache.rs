@@ -115,7 +115,7 @@ impl<'a> MergedHost<'a> {
 mod tests {
     use super::*;
     use crate::{
-        mesh::{Read, ownership::host_key},
+        mesh::{Read, parents::host_key},
         testing::mesh,
     };
 

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::mesh::{
     namespace_trust::{is_by_tenant, is_confined_in},
-    ownership::host_key,
+    parents::host_key,
 };
 
 /// All Ingresses of one class that may use one host.

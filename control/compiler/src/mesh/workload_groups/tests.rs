@@ -1,6 +1,6 @@
 //! Group membership, and what a group's workloads inherit.
 
-use resources::{Spec, kinds::destination_rule::Locality};
+use resources::{Spec, kinds::locality::Locality};
 
 use super::{GROUP_LABEL, complete_entry, complete_proxy, group_of, probe_of};
 use crate::{

@@ -6,8 +6,9 @@ use model::RouteSelector;
 use resources::{
     Id, Kind, StoredResource, did_you_mean,
     kinds::{
+        GATEWAY_LABELS,
         gateway::Gateway,
-        gateway_api::{GATEWAY_LABELS, GrpcRoute, HttpRoute},
+        gateway_api::{GrpcRoute, HttpRoute},
         ingress::Ingress,
         rate_limit::RateLimit,
         virtual_service::VirtualService,

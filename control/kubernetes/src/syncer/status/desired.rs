@@ -15,9 +15,10 @@ use super::{
 use crate::{
     json::{items, text},
     syncer::{
+        details::{CustomResourceDetails, ObjectDetails},
         events::Event,
         kinds::Source,
-        object::{CustomResourceDetails, GENERATION_ANNOTATION, ObjectDetails, ObjectKey},
+        object::{GENERATION_ANNOTATION, ObjectKey},
         state::{Entry, StatusView},
     },
     watched::truncated,

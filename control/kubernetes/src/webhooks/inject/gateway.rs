@@ -4,7 +4,7 @@
 //! - The placeholder's resources, mounts, ports and user stay. Its settings for Envoy are dropped with a warning.
 //! - A pod that istiod has injected stays as it is.
 
-use resources::kinds::gateway_api::GATEWAY_LABELS;
+use resources::kinds::GATEWAY_LABELS;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use types::pod::{CONTAINER, PROXY_UID, STATUS_PORT};

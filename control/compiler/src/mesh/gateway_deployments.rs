@@ -7,8 +7,7 @@ use resources::{
     kinds::gateway_api::{KubernetesGateway, ListenerSet},
 };
 
-use super::Resolver;
-use crate::mesh::{Mesh, ingress::Class};
+use super::{Mesh, gateway_api::Resolver, ingress::Class};
 
 /// A Gateway or an `IngressClass` in Kubernetes that needs proxies.
 #[derive(Clone, Debug)]
