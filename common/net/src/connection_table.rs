@@ -9,6 +9,7 @@
 
 mod budget;
 mod shedding;
+mod usage;
 
 use std::{
     cmp::Reverse,
@@ -25,7 +26,10 @@ use tracing::warn;
 use types::host_prefix;
 
 use self::budget::Totals;
-pub use self::budget::{Account, Awaits, Load, Reservation, Resource, Transfer, Usage};
+pub use self::{
+    budget::{Account, Awaits, Load, Reservation, Transfer},
+    usage::{Resource, Usage},
+};
 use crate::activity::Activity;
 
 /// Connections that are compared for an eviction.

@@ -13,6 +13,7 @@ mod frame_meter;
 mod incoming;
 mod outgoing;
 mod ping;
+mod receive_buffer;
 mod tunnel;
 mod window;
 

@@ -9,7 +9,7 @@
 //! - The listener of an application that `meshstore run` starts stays open until the application has exited.
 //! - Its inbound listeners open when it listens itself. While it is terminating, they stay open until it has closed its
 //!   ports.
-//! - New configuration also applies to open connections, immediately: see [`serve`]. So do the new routes of an
+//! - New configuration also applies to open connections, immediately: see `accept::serve`. So do the new routes of an
 //!   outbound listener.
 //! - No policy reaches the connections of a removed listener, so they are closed within a second.
 
@@ -22,7 +22,6 @@ mod current_secret;
 mod detect;
 mod proxy_protocol;
 mod rejections;
-mod serve;
 mod tls_acceptor;
 mod udp;
 

@@ -9,15 +9,20 @@
 //! - A guard holds each unit that a circuit breaker counts. Dropping the guard releases the unit.
 
 mod balancer;
+mod body;
 mod breaker;
 mod build;
+mod checkout;
 mod connect;
+mod connector;
 mod downstream_context;
 mod dynamic_forward_proxy;
 mod endpoint;
+mod failure;
 mod health_check;
 mod http1_client;
 mod http2_client;
+mod interim;
 mod outlier;
 mod pinned;
 mod pool;
@@ -27,15 +32,18 @@ mod tls_origination;
 mod tunnel;
 
 pub(crate) use balancer::{LoadBalancer, LoadBalancerContext};
+pub(crate) use body::{H2Upload, UpstreamBody};
 pub(crate) use breaker::{BreakerResource, CircuitBreakers, Permit};
 pub(crate) use build::{Cluster, ClusterBuilder};
-pub(crate) use connect::{ConnectFailure, SLOW_KEEPALIVE, keep_alive};
-pub(crate) use downstream_context::{DownstreamContext, InterimResponses, Multiplexing};
+pub(crate) use checkout::PooledConnection;
+pub(crate) use connect::{SLOW_KEEPALIVE, keep_alive};
+pub(crate) use downstream_context::{DownstreamContext, Multiplexing};
 pub(crate) use dynamic_forward_proxy::{DynamicForwardProxy, HostFailure, reaches_own_listener};
 pub(crate) use endpoint::{Endpoint, InFlightGuard};
-pub(crate) use http2_client::H2Upload;
+pub(crate) use failure::{ConnectFailure, SendFailure};
+pub(crate) use interim::InterimResponses;
 pub(crate) use outlier::REFUSED_BACKOFF;
 pub(crate) use pinned::PinnedConnections;
-pub(crate) use pool::{DownstreamId, PooledConnection};
+pub(crate) use pool::DownstreamId;
 pub(crate) use proxy_protocol::ClientAddresses;
-pub(crate) use send::{SendFailure, UpstreamBody, UpstreamResponse, send};
+pub(crate) use send::{UpstreamResponse, send};

@@ -30,6 +30,7 @@ mod notifications;
 mod orphans;
 mod packets;
 mod processes;
+mod procfs;
 mod proxy_variables;
 mod published;
 mod rules;

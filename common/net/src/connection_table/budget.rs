@@ -20,8 +20,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
-    ClientKey, ConnectionTable, Table,
-    shedding::{self, Candidate, Level},
+    ClientKey, ConnectionTable, Table, shedding,
+    shedding::{Candidate, Level},
+    usage::{Resource, Usage},
 };
 
 /// A transfer has made progress when it has moved this many bytes. A trickle must not keep a connection safe.
@@ -32,51 +33,6 @@ const READER_TICKS_MAX: usize = 30;
 const HEAVY_DIVISOR: usize = 64;
 /// The resources that a [`Usage`] has.
 const RESERVED: [Resource; 2] = [Resource::Memory, Resource::Requests];
-
-/// What the connections of a table compete for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resource {
-    /// Bytes of memory.
-    Memory,
-    /// Requests in flight. Each may need an upstream connection.
-    Requests,
-    /// Client connections.
-    Connections,
-}
-
-impl Resource {
-    /// In the order of their discriminants.
-    pub const ALL: [Self; 3] = [Self::Memory, Self::Requests, Self::Connections];
-
-    /// Its label in metrics and messages.
-    pub fn name(self) -> &'static str {
-        ["memory", "requests", "connections"][self as usize]
-    }
-}
-
-/// An amount of the resources that a connection reserves, or the budget for them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
-    /// See [`Resource::Memory`].
-    pub bytes: usize,
-    /// See [`Resource::Requests`].
-    pub requests: usize,
-}
-
-impl Usage {
-    /// Memory alone.
-    pub const fn bytes(bytes: usize) -> Self {
-        Self { bytes, requests: 0 }
-    }
-
-    pub(super) fn of(self, resource: Resource) -> usize {
-        match resource {
-            Resource::Memory => self.bytes,
-            Resource::Requests => self.requests,
-            Resource::Connections => 1,
-        }
-    }
-}
 
 /// The state of one resource of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::{
     Pinger,
-    incoming::ReceiveBuffer,
+    receive_buffer::ReceiveBuffer,
     window::{WindowBudget, WindowSizer, Windows},
 };
 

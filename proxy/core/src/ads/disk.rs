@@ -5,7 +5,7 @@
 //!   That file stays open, so deleting it loses nothing. If another program overwrites it in place, later saves are
 //!   invalid, and the next start needs the control plane.
 
-use std::{fs::File, io, os::unix::fs::FileExt, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use agent::StateDir;
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use prost::Message;
 use proto::envoy::service::discovery::v3::{DeltaDiscoveryResponse, Resource as WireResource};
 use tokio_util::sync::CancellationToken;
 
-use super::{NamedResource, Resources};
+use super::{NamedResource, Resources, resources::Record};
 use crate::snapshot::ResourceType;
 
 const FILE: &str = "configuration.pb";
@@ -34,31 +34,6 @@ pub(crate) fn load(dir: &StateDir) -> io::Result<Vec<NamedResource>> {
         Some(NamedResource { resource_type, name: wire.name, version: wire.version, any })
     };
     Ok(saved.resources.into_iter().filter_map(resource).collect())
-}
-
-/// One resource as a part of the file. It is a whole response, because concatenating encoded messages merges them.
-pub(super) enum Record {
-    Unsaved(Box<[u8]>),
-    Saved { file: Arc<File>, offset: u64, length: usize },
-}
-
-impl Record {
-    pub(super) fn new(NamedResource { name, version, any, .. }: NamedResource) -> Self {
-        let wire = WireResource { name, version, resource: Some(any), ..WireResource::default() };
-        let response = DeltaDiscoveryResponse { resources: vec![wire], ..DeltaDiscoveryResponse::default() };
-        Self::Unsaved(response.encode_to_vec().into())
-    }
-
-    fn read(&self) -> io::Result<Vec<u8>> {
-        match self {
-            Self::Unsaved(bytes) => Ok(bytes.to_vec()),
-            Self::Saved { file, offset, length } => {
-                let mut bytes = vec![0; *length];
-                file.read_exact_at(&mut bytes, *offset)?;
-                Ok(bytes)
-            }
-        }
-    }
 }
 
 /// Replaces the file, and points the records to the new one. After an error they are unchanged.

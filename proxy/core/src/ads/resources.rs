@@ -2,18 +2,26 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    fs::File,
     hash::{BuildHasher, RandomState},
+    io,
+    os::unix::fs::FileExt,
     sync::Arc,
 };
 
 use parking_lot::Mutex;
-use prost::Name;
-use proto::{envoy::extensions::transport_sockets::tls::v3::Secret, google::protobuf::Any};
+use prost::{Message, Name};
+use proto::{
+    envoy::{
+        extensions::transport_sockets::tls::v3::Secret,
+        service::discovery::v3::{DeltaDiscoveryResponse, Resource as WireResource},
+    },
+    google::protobuf::Any,
+};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use types::names::ROOTS_SECRET;
 
-use super::disk::Record;
 use crate::snapshot::{RESOURCE_TYPES, ResourceType};
 
 /// Accepted resources by type URL and name. Clones share them. Requests never take the lock.
@@ -110,5 +118,30 @@ impl Resources {
 
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
+    }
+}
+
+/// One resource as a part of the file. It is a whole response, because concatenating encoded messages merges them.
+pub(super) enum Record {
+    Unsaved(Box<[u8]>),
+    Saved { file: Arc<File>, offset: u64, length: usize },
+}
+
+impl Record {
+    pub(super) fn new(NamedResource { name, version, any, .. }: NamedResource) -> Self {
+        let wire = WireResource { name, version, resource: Some(any), ..WireResource::default() };
+        let response = DeltaDiscoveryResponse { resources: vec![wire], ..DeltaDiscoveryResponse::default() };
+        Self::Unsaved(response.encode_to_vec().into())
+    }
+
+    pub(super) fn read(&self) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Unsaved(bytes) => Ok(bytes.to_vec()),
+            Self::Saved { file, offset, length } => {
+                let mut bytes = vec![0; *length];
+                file.read_exact_at(&mut bytes, *offset)?;
+                Ok(bytes)
+            }
+        }
     }
 }

@@ -55,6 +55,13 @@ const SLOW_LOAD: Duration = Duration::from_millis(500);
 /// A connection without a query is closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
+impl Egress {
+    /// The response to a DNS query that the application has sent to `server` by UDP. `None` if there is none in time.
+    pub async fn resolve(&self, query: &[u8], server: SocketAddr) -> Option<Vec<u8>> {
+        respond(self, query, Some(server), DnsTransport::Udp).await
+    }
+}
+
 /// Serves the queries that arrive at the sockets for DNS.
 ///
 /// # Errors

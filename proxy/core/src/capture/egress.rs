@@ -3,13 +3,13 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
-use dns::DnsTransport;
 use xds::{ConnectionInfo, PeerLabels, TcpConfig, Transport};
 
-use super::{ApplicationState, CapturedRoutes, destination::endpoints_for, dns_proxy};
+use super::{ApplicationState, CapturedRoutes, destination::endpoints_for};
 use crate::{
     downstream::{Destination, Downstream},
-    tcp::{self, ConnectAttempt, Failure},
+    tcp,
+    tcp::{ConnectAttempt, Failure},
     upstream::ConnectFailure,
     worker::ProxyShared,
 };
@@ -176,11 +176,6 @@ impl Egress {
         };
         let is_plain = endpoint.connector.settings.transport == Transport::Plain && cluster.config.tcp.tunnel.is_none();
         (is_plain && endpoint.connector.settings.address_filter.allows(endpoint.address)).then_some(endpoint.address)
-    }
-
-    /// The response to a DNS query that the application has sent to `server` by UDP. `None` if there is none in time.
-    pub async fn resolve(&self, query: &[u8], server: SocketAddr) -> Option<Vec<u8>> {
-        dns_proxy::respond(self, query, Some(server), DnsTransport::Udp).await
     }
 }
 

@@ -100,7 +100,7 @@ impl TestListener {
             shared: Arc::new(shared),
             worker: 0,
             account: net::Account::default(),
-            role: Role::of(&config),
+            client_address: Role::of(&config).client_address,
             config,
             policy_version: 0,
             peer_ip: info.peer_address.ip().to_string(),

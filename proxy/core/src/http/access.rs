@@ -34,7 +34,7 @@ use self::scripted::ScriptedRequest;
 use super::{
     connection::{ConnectionVersions, HttpConnection},
     ext_authz::{body_for, check_request},
-    reply::Failure,
+    failure::Failure,
 };
 use crate::{body::RequestBody, login::STREAM_CHECK_INTERVAL, upstream::InterimResponses};
 
@@ -312,7 +312,7 @@ impl<'a> Recheck<'a> {
         // The new filters may reserve other headers.
         connection.config.sanitizer.sanitize(head, connection.downstream.is_gateway);
         head.extensions.insert(RequestAge(authorized.started.elapsed()));
-        let client = (connection.role.client_address)(connection, &head.headers);
+        let client = (connection.client_address)(connection, &head.headers);
         let request = FilterRequest { head, connection: &connection.downstream.info, client };
         Self { connection, authorized, request, earlier, checks: Vec::new(), upload: None, scope: Scope::All }
     }

@@ -4,44 +4,18 @@
 //! - Each frame is flushed, so compression never delays what the endpoint has sent.
 //! - An encoder's window is fixed, and the number of encoders is limited. Beyond it, responses are sent uncompressed.
 
-use std::{
-    io::{self, Write},
-    mem,
-};
+use std::{io, io::Write, mem};
 
 use brotli::CompressorWriter;
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
-use http::StatusCode;
-use http_body::Body;
 use tokio::sync::OwnedSemaphorePermit;
 use xds::ContentCoding;
-
-use super::{connection::HttpConnection, reply::Response};
 
 /// The defaults of Envoy's Brotli compressor.
 const BROTLI_CHUNK_BYTES: usize = 4096;
 const BROTLI_QUALITY: u32 = 3;
 const BROTLI_WINDOW_BITS: u32 = 18;
-
-/// Compresses a response, if the listener's filters say so. `accepted`: the coding that the client has chosen.
-pub(super) fn compress(connection: &HttpConnection, accepted: Option<ContentCoding>, response: &mut Response) {
-    let status = response.head.status;
-    // A 304 has no body, and must still have the `Vary` of the response that it validates.
-    let body_bytes = response.body.size_hint().exact().filter(|bytes| *bytes > 0);
-    let coding = connection.config.filters.negotiate_coding(accepted, status, &mut response.head.headers, body_bytes);
-    if let Some(coding) = coding.filter(|_| has_body(status, response.body.size_hint().exact()))
-        && let Ok(permit) = connection.shared.compressions.clone().try_acquire_owned()
-    {
-        coding.declare(&mut response.head.headers);
-        response.body.compress(BodyCompressor::new(coding, permit));
-    }
-}
-
-/// Over HTTP/2, the size of a 204 or a 304 is unknown until its stream ends.
-fn has_body(status: StatusCode, bytes: Option<u64>) -> bool {
-    bytes != Some(0) && !matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
-}
 
 /// Compresses one body.
 pub(super) struct BodyCompressor {
@@ -55,7 +29,7 @@ enum Encoder {
 }
 
 impl BodyCompressor {
-    fn new(coding: ContentCoding, permit: OwnedSemaphorePermit) -> Self {
+    pub(super) fn new(coding: ContentCoding, permit: OwnedSemaphorePermit) -> Self {
         let encoder = match coding {
             ContentCoding::Gzip => Encoder::Gzip(Box::new(GzEncoder::new(Vec::new(), Compression::default()))),
             ContentCoding::Brotli => {
@@ -105,6 +79,7 @@ impl BodyCompressor {
 mod tests {
     use std::{io::Read, sync::Arc};
 
+    use http_body::Body;
     use http_body_util::BodyExt;
     use tokio::sync::Semaphore;
 
@@ -142,11 +117,5 @@ mod tests {
         assert_eq!(io::read_to_string(decoder(ContentCoding::Gzip, &data)).unwrap(), "text");
         assert!(body.is_end_stream());
         assert_eq!(permits.available_permits(), 1);
-    }
-
-    #[test]
-    fn a_status_without_a_body_is_never_compressed() {
-        let statuses = [StatusCode::OK, StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED];
-        assert_eq!(statuses.map(|status| has_body(status, None)), [true, false, false]);
     }
 }

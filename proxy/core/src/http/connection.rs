@@ -1,7 +1,7 @@
 //! One HTTP connection of a client.
 
 use std::{
-    io,
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{
@@ -12,19 +12,15 @@ use std::{
     time::Duration,
 };
 
-use codecs::BufferedSocket;
-use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use http::HeaderValue;
 use lua::Edits;
-use message::RequestHead;
+use message::{Headers, RequestHead};
 use net::Activity;
 use parking_lot::Mutex;
 use telemetry::TagsId;
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use xds::{Codec, HttpConfig, Malformed};
+use xds::{HttpConfig, Malformed};
 
-use super::{Role, http1_server, http2_server};
 use crate::{downstream::Downstream, upstream::PinnedConnections, worker::ProxyShared};
 
 /// A connection with the latest configuration of its listener. Clones share it.
@@ -68,7 +64,8 @@ pub(crate) struct HttpConnection {
     pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
     pub(crate) config: Arc<HttpConfig>,
-    pub(crate) role: &'static Role,
+    /// Finds the address of the original client, as the listener's role does it.
+    pub(crate) client_address: fn(&Self, &Headers) -> Option<IpAddr>,
     /// The version of the listener's policies. The version stays the same if only the routes change.
     pub(crate) policy_version: u64,
     pub(crate) downstream: Arc<Downstream>,
@@ -101,22 +98,4 @@ impl HttpConnection {
     pub(crate) fn idle_timeout(&self) -> Duration {
         self.config.idle_timeout.unwrap_or(self.shared.limits.downstream_idle_timeout)
     }
-}
-
-/// Finds out which version of HTTP the client speaks. The returned future serves the connection until it closes.
-pub(crate) async fn handshake(
-    mut versions: ConnectionVersions,
-    mut socket: BufferedSocket,
-) -> io::Result<BoxFuture<'static, io::Result<()>>> {
-    let connection = versions.latest();
-    let is_http2 = match connection.config.codec {
-        Codec::Http1 => false,
-        Codec::Http2 => true,
-        Codec::Auto => socket.negotiated_h2() || timeout(connection.idle_timeout(), socket.starts_http2()).await??,
-    };
-    Ok(if is_http2 {
-        http2_server::serve(versions, socket).map_err(io::Error::other).boxed()
-    } else {
-        http1_server::serve(versions, socket).boxed()
-    })
 }

@@ -1,29 +1,25 @@
 //! One request and its response, on their way through the steps of a role.
 
-use std::{
-    pin::{Pin, pin},
-    sync::Arc,
-};
+use std::{pin::Pin, sync::Arc};
 
 use codecs::http1;
-use http::{StatusCode, Version};
+use http::StatusCode;
 use http_body::Body;
+use lua::{Metadata, Script};
 use message::RequestHead;
-use xds::{Action, ClusterEntry, ContentCoding, FilterRequest, Forward, ResponseFlags, Route};
+use xds::{Action, ClusterEntry, ContentCoding, FilterRequest, Forward, Route};
 
 use super::{
-    access::{Grant, RequestAuthorization},
+    access::Grant,
     connection::HttpConnection,
-    forward::within,
-    http2_server::discard_short_body,
+    failure::Failure,
     record::RequestRecord,
-    reply::{Failure, Outcome, Response, plain},
-    role::RESPONSE_STEPS,
-    steps::{body, scripts::ScriptState, upstream},
+    reply::{Outcome, Response},
 };
 use crate::{
     body::{BodyStats, ClientBody, RequestBody, StreamingBody},
     in_box::in_box,
+    overload::ScriptReservation,
     snapshot::Snapshot,
     upstream::{Cluster, InterimResponses, Multiplexing},
 };
@@ -85,6 +81,18 @@ pub(super) struct Exchange {
     pub(super) multiplexing: Multiplexing,
     /// What scripts keep from the request to its response. `None` until a script has run.
     pub(super) scripts: Option<Box<ScriptState>>,
+}
+
+/// What scripts keep from a request to its response.
+#[derive(Default)]
+pub(super) struct ScriptState {
+    /// The authority that the client has called. Its port selects the scripts, even after a script or a route has
+    /// changed the host.
+    pub(super) called: String,
+    pub(super) metadata: Metadata,
+    pub(super) reserved: ScriptReservation,
+    /// A mesh-wide script that has let the request pass after reading its target.
+    pub(super) guard: Option<Arc<Script>>,
 }
 
 /// The route of a request, and the cluster that was chosen among those of the route.
@@ -150,27 +158,6 @@ impl Exchange {
         })
     }
 
-    /// Serves the request until its response begins. Dropping the future cancels the request.
-    pub(super) async fn run(&mut self, access: &mut RequestAuthorization) -> Outcome {
-        // The deadline is the client's choice, so it does not count for outlier detection.
-        let timeout = self.record.grpc.then(|| xds::grpc::timeout::parse(&self.head.headers)).flatten();
-        within(timeout, pin!(self.respond(access))).await.unwrap_or(Err(Failure::DeadlineExceeded))
-    }
-
-    async fn respond(&mut self, access: &mut RequestAuthorization) -> Outcome {
-        if let Some(local_reply) = self.pass_steps(self.connection.role.steps).await {
-            if self.head.version == Version::HTTP_2 && !self.interim.awaits_continue() {
-                Box::pin(discard_short_body(&mut self.body)).await;
-            }
-            return local_reply;
-        }
-        access.watch(std::mem::take(&mut self.grant));
-        if self.body.awaits_buffering() {
-            Box::pin(body::buffer(self, access)).await?;
-        }
-        access.guard(pin!(upstream::forward(self))).await.flatten()
-    }
-
     /// Returns the local reply, if one of the steps has responded.
     pub(super) async fn pass_steps(&mut self, steps: &[Step]) -> Option<Outcome> {
         for step in steps {
@@ -185,17 +172,6 @@ impl Exchange {
             }
         }
         None
-    }
-
-    /// Turns the outcome of [`Self::run`] into the response for the client. The request is recorded when that response
-    /// is dropped.
-    pub(super) async fn finish(mut self: Box<Self>, outcome: Outcome) -> Box<Response> {
-        self.record.count_api_call(&outcome);
-        let mut response = outcome.unwrap_or_else(|failure| self.local_reply(&failure));
-        self.pass_response_steps(RESPONSE_STEPS, &mut response).await;
-        self.record.responded(response.head.status, &response.head.headers);
-        response.body.set_record(self.record);
-        response
     }
 
     /// Lets each step change or replace the response.
@@ -218,24 +194,6 @@ impl Exchange {
         tracing::debug!(?failure, "request not forwarded");
         self.record.failed(failure);
         failure.reply(self.record.grpc)
-    }
-
-    /// The local reply to a request whose head could not be parsed. `line` is what was parsed of its method and target.
-    pub(super) async fn reject_malformed(
-        connection: Arc<HttpConnection>,
-        (method, mut target): (String, String),
-        status: StatusCode,
-        why: &str,
-    ) -> Box<Response> {
-        if connection.config.filters.of_route(None).any(|filter| !filter.secret_names().is_empty()) {
-            // The query may have an API key.
-            target.truncate(target.find('?').unwrap_or(target.len()));
-        }
-        let mut exchange = Self::new(connection, RequestHead::default(), ClientBody::Empty, Arc::default());
-        exchange.record.arrived(&exchange.head);
-        exchange.record.malformed(method, target);
-        exchange.record.flag(ResponseFlags::DOWNSTREAM_PROTOCOL_ERROR);
-        exchange.finish(Ok(plain(status, format!("bad request: {why}").into()))).await
     }
 
     /// The request as filters see it.

@@ -10,11 +10,7 @@ use xds::{
     LocalReply,
 };
 
-use super::{
-    connection::HttpConnection,
-    forward::send_once,
-    reply::{Failure, Response},
-};
+use super::{connection::HttpConnection, failure::Failure, forward::send_once, reply::Response};
 use crate::{body::RequestBody, overload, upstream::InterimResponses, worker::ProxyShared};
 
 /// Reads the beginning of a request's body, if the service wants that.

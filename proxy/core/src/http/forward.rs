@@ -9,7 +9,6 @@
 
 use std::{
     future::poll_fn,
-    net::SocketAddr,
     pin::{Pin, pin},
     sync::Arc,
     task::Poll,
@@ -21,14 +20,16 @@ use message::{
     RequestHead,
     known::{UPGRADE, WORKLOAD_CLOSED, X_ENVOY_ATTEMPT_COUNT},
 };
-use telemetry::{ClientSpans, InFlightId, PeerLabelsId, UploadProgress};
+use telemetry::UploadProgress;
 use tokio::task::unconstrained;
 use types::sidecar_protocol::WORKLOAD_CLOSED_VALUE;
 use xds::{EndpointId, Protocol, ResponseFlags, RetryPolicy};
 
 use super::{
+    failure::Failure,
     hop_by_hop::strip_hop_by_hop,
-    reply::{Failure, Outcome, Response},
+    record::Attempts,
+    reply::{Outcome, Response},
     response_body::ResponseBody,
 };
 use crate::{
@@ -62,26 +63,6 @@ pub(super) struct ForwardOptions<'a> {
     pub(super) counts_attempts: bool,
     /// Whether the client wants to switch protocols.
     pub(super) is_upgrade: bool,
-}
-
-/// What telemetry reports about the attempts of a request.
-#[derive(Debug, Default)]
-pub(super) struct Attempts {
-    pub(super) flags: ResponseFlags,
-    pub(super) count: u32,
-    /// The address and the labels of the last attempt's endpoint.
-    pub(super) upstream: Option<SocketAddr>,
-    pub(super) labels: Option<PeerLabelsId>,
-    pub(super) session_key: u64,
-    /// The request's entry among the requests in flight. By this entry, a hung or abandoned request counts for its
-    /// endpoint.
-    pub(super) in_flight: Option<InFlightId>,
-    /// The endpoints of the attempts before the last.
-    pub(super) retried: Vec<PeerLabelsId>,
-    /// The time from the start of the last attempt to its response's head.
-    pub(super) upstream_time: Option<Duration>,
-    /// The client spans, if the request's trace is sampled.
-    pub(super) spans: Option<ClientSpans>,
 }
 
 /// A request on its way to the endpoints of a cluster.

@@ -1,50 +1,18 @@
-//! Translates between gRPC-Web and gRPC while the bodies stream. Source: gRPC's `doc/PROTOCOL-WEB.md`.
+//! Translates the body of a gRPC response to gRPC-Web while it streams. Source: gRPC's `doc/PROTOCOL-WEB.md`.
 //!
 //! - Browsers cannot read trailers. They get them as the last message of the body.
 //! - No message is buffered. At most three bytes wait for the rest of their group of Base64.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode};
+use http::HeaderMap;
 use http_body::Frame;
-use message::known::{CONTENT_LENGTH, CONTENT_TYPE, GRPC_STATUS};
-use xds::{WebEncoding, is_grpc};
+use xds::WebEncoding;
 
-use super::{
-    reply::{Response, grpc_status},
-    response_body::ResponseBody,
-};
-use crate::body::{GrpcMessages, RequestBody};
+use crate::body::GrpcMessages;
 
 /// The first byte of the message that holds the trailers.
 const TRAILERS_FLAG: u8 = 0x80;
-
-/// Translates the body of a request to gRPC.
-pub(super) fn translate_request(body: &mut RequestBody, encoding: WebEncoding) {
-    if let (RequestBody::Streaming(upload), WebEncoding::Base64) = (body, encoding) {
-        upload.decode_base64();
-    }
-}
-
-/// Translates a response to gRPC-Web.
-pub(super) fn translate_response(response: &mut Response, encoding: WebEncoding) {
-    let status = response.head.status;
-    let headers = &mut response.head.headers;
-    // Some endpoints speak gRPC-Web themselves. Its binary form has the same messages.
-    let is_web = headers.get(CONTENT_TYPE).and_then(WebEncoding::of) == Some(WebEncoding::Binary);
-    let has_messages = status == StatusCode::OK && (is_web || is_grpc(headers));
-    headers.insert(CONTENT_TYPE, encoding.media_type());
-    headers.remove(CONTENT_LENGTH);
-    if has_messages {
-        response.body.encode(ResponseEncoder::new(encoding));
-    } else {
-        // The client would read an error page as messages.
-        if !headers.contains(GRPC_STATUS) {
-            headers.insert_number(GRPC_STATUS, grpc_status(status));
-        }
-        response.body = ResponseBody::full(Bytes::new());
-    }
-}
 
 /// Writes the frames of a gRPC response as the body of a gRPC-Web response.
 #[derive(Debug)]
@@ -56,7 +24,7 @@ pub(super) struct ResponseEncoder {
 }
 
 impl ResponseEncoder {
-    fn new(encoding: WebEncoding) -> Self {
+    pub(super) fn new(encoding: WebEncoding) -> Self {
         Self { encoding, messages: GrpcMessages::default(), rest: Vec::new() }
     }
 

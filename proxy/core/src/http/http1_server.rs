@@ -38,8 +38,8 @@ use super::{
     exchange::Exchange,
     hop_by_hop::strip_hop_by_hop,
     reply::Response,
-    response_body::ResponseBody,
-    tunnel::Tunnel,
+    response_body::{ResponseBody, Tunnel},
+    role::Role,
 };
 use crate::{body::SharedSocket, in_box::in_box, poll_on_wake::PollOnWake, upstream::InterimResponses};
 
@@ -58,7 +58,7 @@ pub(super) fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> imp
             bytes: limits.h1_header_bytes_max,
             headers: limits.headers_max,
             target_bytes: limits.uri_bytes_max,
-            requires_crlf: connection.role.requires_crlf,
+            requires_crlf: Role::of(&connection.config).requires_crlf,
         },
         searched: 0,
         outgoing: OutgoingMessage::default(),
@@ -220,7 +220,7 @@ impl Server {
         access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
         let to = ResponseContext { method: exchange.head.method.clone(), version: exchange.head.version };
-        self.may_half_close = !keep_alive && self.connection.role.allows_half_close;
+        self.may_half_close = !keep_alive && Role::of(&self.connection.config).allows_half_close;
         self.timer.set(self.connection.idle_timeout());
         let outcome = {
             let mut running = pin!(exchange.run(access));

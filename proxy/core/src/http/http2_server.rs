@@ -30,7 +30,6 @@ use h2::{
 };
 use http::Method;
 use http_body::Body;
-use http_body_util::BodyExt;
 use message::{
     RequestHead, ResponseHead,
     known::{CONTENT_LENGTH, DATE, KnownHeaders},
@@ -46,18 +45,15 @@ use super::{
     access::RequestAuthorization,
     connection::{ConnectionVersions, HttpConnection},
     exchange::Exchange,
+    failure::Failure,
     hop_by_hop::strip_hop_by_hop,
-    reply::{Failure, Response},
+    reply::Response,
     response_body::ResponseBody,
+    role::Role,
     stream_tasks::StreamTasks,
     tunnel::{from_connect, to_connect_response},
 };
-use crate::{
-    body::{ClientBody, RequestBody},
-    in_box::in_box,
-    overload,
-    poll_on_wake::PollOnWake,
-};
+use crate::{body::ClientBody, in_box::in_box, overload, poll_on_wake::PollOnWake};
 
 /// How often a mesh client is pinged, and how long it has to respond. TCP keepalive detects other dead clients.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_mins(1), Duration::from_secs(30));
@@ -71,16 +67,13 @@ const STREAM_ERRORS_MAX: usize = 10_000;
 const INTERIM_MAX: u32 = 32;
 /// How long a client may send after the last frame of the connection.
 const LINGER: Duration = Duration::from_secs(1);
-/// A body of at most one frame follows its head immediately.
-const SHORT_BODY_BYTES_MAX: u64 = 16_384;
-const SHORT_BODY_WAIT: Duration = Duration::from_millis(250);
 
 /// Serves requests until the connection closes.
 pub(super) async fn serve(mut versions: ConnectionVersions, socket: BufferedSocket) -> Result<(), h2::Error> {
     let client = versions.latest();
     let limits = &client.shared.limits;
     let idle = client.idle_timeout();
-    let streams_max = (client.role.h2_streams_max)(limits);
+    let streams_max = (Role::of(&client.config).h2_streams_max)(limits);
     // A connection may carry the requests of many clients, which must not wait for each other's uploads.
     let windows = Windows::initial(limits.h2_window_bytes, streams_max);
     let pinger = Pinger::default();
@@ -317,16 +310,6 @@ async fn send_body(
                 outgoing.stream.send_reset(Reason::CANCEL);
             }
         }
-    }
-}
-
-/// Reads the body of a request that gets a local reply, if the client has declared a short one.
-///
-/// A response before the request's end resets the stream. RFC 9113 allows that, but curl 7 then drops the response.
-pub(super) async fn discard_short_body(body: &mut RequestBody) {
-    if body.size_hint().exact().is_some_and(|bytes| (1..=SHORT_BODY_BYTES_MAX).contains(&bytes)) {
-        // The response is the same if the body is late or broken.
-        let _ = timeout(SHORT_BODY_WAIT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
     }
 }
 

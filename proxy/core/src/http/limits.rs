@@ -6,7 +6,7 @@ use message::{Headers, RequestHead};
 use types::rate::Charge;
 use xds::{DenialReason, DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc, source_of_limit};
 
-use super::reply::Failure;
+use super::failure::Failure;
 use crate::worker::ProxyShared;
 
 /// The status of a request whose client has not waited for the response. Source: nginx.

@@ -2,7 +2,7 @@
 
 use std::{
     mem,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -14,17 +14,16 @@ use message::{
     known::{CONTENT_LENGTH, CONTENT_TYPE, GRPC_STATUS, GRPC_TIMEOUT, HOST, USER_AGENT, X_REQUEST_ID},
 };
 use telemetry::{
-    ActiveRequest, Call, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, StreamKey, TagsId,
-    Telemetry, Trace, UploadProgress, trace_of,
+    ActiveRequest, Call, ClientSpans, InFlightId, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats,
+    StreamKey, TagsId, Telemetry, Trace, UploadProgress, trace_of,
 };
 use types::rate::ApiCall;
 use xds::{AuditedRules, Denial, DryRun, HttpInfo, ResponseFlags, Route, StreamInfo, is_grpc};
 
 use super::{
     connection::HttpConnection,
-    forward::Attempts,
+    failure::Failure,
     limits::{CLIENT_CLOSED, usage_status},
-    reply::{Failure, Outcome},
 };
 use crate::{
     body::{BodyStats, GrpcMessages},
@@ -80,6 +79,26 @@ pub(super) struct RequestRecord {
     api_call: Option<Box<ApiCall>>,
     call: Option<OpenCall>,
     summary: RequestSummary,
+}
+
+/// What telemetry reports about the attempts of a request.
+#[derive(Debug, Default)]
+pub(super) struct Attempts {
+    pub(super) flags: ResponseFlags,
+    pub(super) count: u32,
+    /// The address and the labels of the last attempt's endpoint.
+    pub(super) upstream: Option<SocketAddr>,
+    pub(super) labels: Option<PeerLabelsId>,
+    pub(super) session_key: u64,
+    /// The request's entry among the requests in flight. By this entry, a hung or abandoned request counts for its
+    /// endpoint.
+    pub(super) in_flight: Option<InFlightId>,
+    /// The endpoints of the attempts before the last.
+    pub(super) retried: Vec<PeerLabelsId>,
+    /// The time from the start of the last attempt to its response's head.
+    pub(super) upstream_time: Option<Duration>,
+    /// The client spans, if the request's trace is sampled.
+    pub(super) spans: Option<ClientSpans>,
 }
 
 /// What the flight recorder needs of a request. It costs much less than a [`StreamInfo`].
@@ -304,11 +323,11 @@ impl RequestRecord {
 
     /// Counts the call of an API client by its status. A gRPC call that an endpoint serves has its status at the end of
     /// the response, so it is counted then.
-    pub(super) fn count_api_call(&mut self, outcome: &Outcome) {
+    pub(super) fn count_api_call(&mut self, outcome: Result<StatusCode, &Failure>) {
         let Some(call) = self.api_call.take() else { return };
         let status = match outcome {
-            Ok(response) if self.grpc && response.head.status == StatusCode::OK => return self.api_call = Some(call),
-            Ok(response) => response.head.status.as_u16(),
+            Ok(StatusCode::OK) if self.grpc => return self.api_call = Some(call),
+            Ok(status) => status.as_u16(),
             Err(Failure::DeadlineExceeded) => CLIENT_CLOSED,
             Err(failure) => failure.status_and_text().0.as_u16(),
         };

@@ -13,9 +13,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::{
-    compression::BodyCompressor, grpc_web::ResponseEncoder, record::RequestRecord, reply::Failure, tunnel::Tunnel,
-};
+use super::{compression::BodyCompressor, failure::Failure, grpc_web::ResponseEncoder, record::RequestRecord};
 use crate::{
     body::{BodyError, IdleTimer},
     overload,
@@ -42,6 +40,15 @@ pub(crate) struct ResponseBody {
     trailers: Option<Box<HeaderMap>>,
     /// See [`Self::count_backlog`].
     backlog: Option<net::Reservation>,
+}
+
+/// A tunnel to an endpoint that carries another protocol than HTTP from now on.
+pub(crate) struct Tunnel {
+    pub(super) endpoint: Box<dyn ByteStream>,
+    /// The idle timeout of its route.
+    pub(super) idle_timeout: Option<Duration>,
+    pub(super) pooled: Option<PooledConnection>,
+    pub(super) record: Option<Box<RequestRecord>>,
 }
 
 enum Inner {

@@ -34,7 +34,7 @@ pub(crate) struct Role {
     /// request is forwarded.
     pub(super) steps: &'static [Step],
     /// The address of the original client, if a proxy that this role trusts has named it in these headers.
-    pub(super) client_address: fn(&HttpConnection, &Headers) -> Option<IpAddr>,
+    pub(crate) client_address: fn(&HttpConnection, &Headers) -> Option<IpAddr>,
     /// Whether each line of an HTTP/1.1 head must end with CR LF.
     pub(super) requires_crlf: bool,
     /// Whether an HTTP/1.1 client still gets the response to its last request after it has sent a FIN.

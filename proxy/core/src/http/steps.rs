@@ -1,6 +1,7 @@
 //! The steps that `role` lists. Each is a function that reads and changes an `Exchange`.
 
 pub(super) mod body;
+mod encodings;
 pub(super) mod error_page;
 pub(super) mod filters;
 pub(super) mod forwarded;

@@ -10,22 +10,13 @@ use h2::ext::Protocol;
 use http::{Method, StatusCode, header::SEC_WEBSOCKET_KEY};
 use message::{RequestHead, ResponseHead, known::CONTENT_LENGTH};
 
-use super::{access::RequestAuthorization, record::RequestRecord};
+use super::{access::RequestAuthorization, response_body::Tunnel};
 use crate::{
     tcp,
     upstream::PooledConnection,
     websocket::{mark_upgrade, new_key},
     worker::ProxyShared,
 };
-
-/// A tunnel to an endpoint that carries another protocol than HTTP from now on.
-pub(crate) struct Tunnel {
-    pub(super) endpoint: Box<dyn ByteStream>,
-    /// The idle timeout of its route.
-    pub(super) idle_timeout: Option<std::time::Duration>,
-    pub(super) pooled: Option<PooledConnection>,
-    pub(super) record: Option<Box<RequestRecord>>,
-}
 
 impl Tunnel {
     /// Copies bytes between the client and the endpoint, until both have closed or a new policy denies the request.

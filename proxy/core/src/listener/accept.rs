@@ -1,5 +1,7 @@
 //! One worker's connections of one listener.
 
+mod serve;
+
 use std::{
     convert::Infallible,
     io,
@@ -22,7 +24,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
 };
-use tokio_rustls::rustls::{self, pki_types::UnixTime};
+use tokio_rustls::{rustls, rustls::pki_types::UnixTime};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::{SpiffeId, sidecar_protocol::MULTIPLEXED_HTTP1_ALPN};
 use xds::{
@@ -30,20 +32,21 @@ use xds::{
     TransportProtocol,
 };
 
+use self::serve::ActiveConnection;
 use super::{
     ListenerGeneration, RejectionReporter,
     admission::Admission,
     bypass::Bypass,
     detect::{detect, transport_protocol},
     proxy_protocol,
-    serve::ActiveConnection,
 };
 use crate::{
     capture::{ApplicationState, redirected_from},
     downstream::Downstream,
     overload,
     poll_on_wake::unless,
-    reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
+    reauthentication,
+    reauthentication::{BindingGuard, ChannelBinding, PeerCertificate},
     worker::ProxyShared,
 };
 
@@ -195,7 +198,7 @@ impl AcceptLoop {
         {
             let _active = slot.activity().begin();
             let _relay = overload::reserve_relay(slot.account());
-            Box::pin(bypass.serve(self, slot.account(), reason, stream, local)).await?;
+            Box::pin(bypass.serve(&self.shared, &self.current, slot.account(), reason, stream, local)).await?;
             return Ok(None);
         }
         let config = generation.config.for_port(local.port());

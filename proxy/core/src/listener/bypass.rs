@@ -33,11 +33,9 @@ use xds::{InspectedConnection, TcpTimeouts, TransportProtocol};
 
 use super::{
     ListenerGeneration,
-    accept::AcceptLoop,
-    detect::{inspect_as, is_from_proxy, peek_until, transport_protocol},
-    serve::as_http,
+    detect::{as_http, inspect_as, is_from_proxy, peek_until, transport_protocol},
 };
-use crate::tcp;
+use crate::{tcp, worker::ProxyShared};
 
 /// A client that is silent for this long waits for its server, so it is neither a proxy nor the kubelet.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -106,7 +104,8 @@ impl Bypass {
 
     pub(super) async fn serve(
         &self,
-        listener: &AcceptLoop,
+        shared: &ProxyShared,
+        listener: &ArcSwap<ListenerGeneration>,
         account: &net::Account,
         reason: Reason<'_>,
         mut client: TcpStream,
@@ -124,14 +123,14 @@ impl Bypass {
         upstream.set_nodelay(true)?;
         let transitional = matches!(reason, Reason::Transition).then(|| self.transitional.token());
         let expired = async {
-            while !self.is_expired(&listener.current, server.port()) {
+            while !self.is_expired(listener, server.port()) {
                 tasks::next_tick(CHECK_INTERVAL).await;
             }
         };
         let [client, upstream] = [client, upstream].map(|stream| BufferedSocket::new(Io::Plain(stream)));
         let counters = ByteCounters::default();
         tokio::select! {
-            _ = tcp::relay(&listener.shared, account, client, upstream, TcpTimeouts::default(), &counters) => {}
+            _ = tcp::relay(shared, account, client, upstream, TcpTimeouts::default(), &counters) => {}
             () = expired, if transitional.is_some() => {}
         }
         Ok(())

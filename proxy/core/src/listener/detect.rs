@@ -149,6 +149,11 @@ fn http_version(start: &[u8]) -> Poll<Option<&'static str>> {
     })
 }
 
+/// The same connection, if it had been detected as HTTP.
+pub(super) fn as_http(inspected: &InspectedConnection) -> InspectedConnection {
+    InspectedConnection { application_protocols: vec!["http/1.1".to_owned()], ..inspected.clone() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

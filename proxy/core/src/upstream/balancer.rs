@@ -10,22 +10,15 @@ mod picker;
 mod priorities;
 mod schedule;
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Instant,
-};
+use std::{sync::Arc, time::Instant};
 
 use arc_swap::ArcSwapOption;
-use tokio::sync::Notify;
 use xds::{EndpointId, LoadBalancerConfig, Locality};
 
 use self::picker::Picker;
 use super::{
     Endpoint,
-    health_check::{EndpointHealthChecker, HealthStatus},
+    health_check::{EndpointHealthChecker, HealthChanges, HealthStatus},
 };
 
 /// The endpoints of one cluster, and how one is chosen.
@@ -51,13 +44,6 @@ pub(super) struct LbEndpoint {
     pub(super) checker: Option<Arc<EndpointHealthChecker>>,
 }
 
-/// Signals that the health of an endpoint has changed. All versions of a cluster share it, as they share endpoints.
-#[derive(Debug, Default)]
-pub(super) struct HealthChanges {
-    count: AtomicU64,
-    changed: Notify,
-}
-
 /// What a request or connection prefers in its endpoint.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LoadBalancerContext<'a> {
@@ -67,13 +53,6 @@ pub(crate) struct LoadBalancerContext<'a> {
     pub(crate) tried: &'a [EndpointId],
     /// The number of priorities that earlier attempts have exhausted. It wraps around after the last one.
     pub(crate) priorities_tried: usize,
-}
-
-impl HealthChanges {
-    pub(super) fn notify(&self) {
-        self.count.fetch_add(1, Ordering::Release);
-        self.changed.notify_waiters();
-    }
 }
 
 impl LbEndpoint {
@@ -123,7 +102,7 @@ impl LoadBalancer {
             return Some(endpoint);
         }
         loop {
-            let changed = self.changes.changed.notified();
+            let changed = self.changes.next();
             let is_pending = self.has_pending();
             match self.pick(Instant::now(), context) {
                 None if is_pending => changed.await,
@@ -142,7 +121,7 @@ impl LoadBalancer {
     /// Chooses an endpoint. `None` if none is healthy.
     pub(crate) fn pick(&self, now: Instant, context: LoadBalancerContext<'_>) -> Option<&Arc<Endpoint>> {
         let picker = self.picker.load();
-        let changes = self.changes.count.load(Ordering::Acquire);
+        let changes = self.changes.count();
         if let Some(picker) = picker.as_ref().filter(|picker| picker.is_current(changes, now)) {
             return picker.pick(&self.lb_endpoints, now, context);
         }

@@ -21,12 +21,13 @@ use xds::{ClusterConfig, Discovery, DnsType, EndpointConfig, EndpointId, PeerLab
 
 use super::{
     CircuitBreakers, ClientAddresses, ConnectFailure, Endpoint, LoadBalancer,
-    balancer::{HealthChanges, LbEndpoint, LoadBalancerContext},
+    balancer::{LbEndpoint, LoadBalancerContext},
     connect::Connected,
-    endpoint::{ConnectionSettings, Connector},
-    health_check::EndpointHealthChecker,
+    connector::{ConnectionSettings, Connector},
+    health_check::{EndpointHealthChecker, HealthChanges},
     outlier::{RequestResult, may_eject},
-    tls_origination::{self, ClientCertificates},
+    tls_origination,
+    tls_origination::ClientCertificates,
     tunnel,
 };
 use crate::{downstream::Instance, overload::UpstreamBudget};

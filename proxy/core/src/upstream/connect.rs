@@ -1,12 +1,6 @@
 //! Opens connections to endpoints, in plaintext or with mutual TLS.
 
-use std::{
-    io::{self, Write},
-    net::SocketAddr,
-    pin::pin,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{io, io::Write, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use codecs::{Io, ReadAhead, TlsSocket};
 use futures_util::FutureExt;
@@ -17,20 +11,22 @@ use telemetry::peer_metadata;
 use tokio::{io::AsyncWriteExt, net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::task::AbortOnDropHandle;
-use types::SpiffeId;
-use types::sidecar_protocol::{MESH_SNI_PREFIX, MULTIPLEXED_HTTP1_ALPN};
+use types::{
+    SpiffeId,
+    sidecar_protocol::{MESH_SNI_PREFIX, MULTIPLEXED_HTTP1_ALPN},
+};
 use xds::{Keepalive, Protocol, Transport};
 
 use super::{
     ClientAddresses, Endpoint,
-    endpoint::Connector,
+    connector::{CertificateExpiry, Connector, HttpVersion},
+    failure::ConnectFailure,
     outlier::{REFUSED_BACKOFF, TIMEOUT_BACKOFF},
-    pool::HttpVersion,
     proxy_protocol,
 };
 use crate::{
-    instance_check, overload,
-    reauthentication::{self, ChannelBinding, OutboundBinding, PeerCertificate, ROTATION_INTERVAL},
+    instance_check, overload, reauthentication,
+    reauthentication::{ChannelBinding, OutboundBinding, PeerCertificate},
 };
 
 /// If connecting takes longer than this, other requests prefer other endpoints.
@@ -48,60 +44,12 @@ const SERVER_KEEPALIVE: Keepalive =
 pub(crate) const SLOW_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(9), idle: Some(Duration::from_mins(3)), interval: Some(Duration::from_mins(3)) };
 
-/// Why a connection could not be opened. Nothing was sent.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ConnectFailure {
-    #[error("connection timeout")]
-    Timeout,
-    #[error("{0}")]
-    Io(#[from] io::Error),
-    /// A port of this host is closed: the workload is down.
-    #[error("{0}")]
-    WorkloadClosed(io::Error),
-    #[error("TLS handshake: {0}")]
-    Tls(io::Error),
-    #[error("the endpoint's identity is not accepted: {0}")]
-    Peer(#[from] tls::PeerError),
-    #[error("HTTP handshake: {0}")]
-    Http(h2::Error),
-    #[error("the HTTP proxy opened no tunnel: {0}")]
-    Tunnel(String),
-}
-
 /// A new connection, and the endpoint's verified identity.
 pub(crate) struct Connected {
     pub(crate) io: Io,
     pub(crate) peer: Option<SpiffeId>,
     /// Only with mutual TLS.
     pub(super) certificates: Option<CertificateExpiry>,
-}
-
-/// How long the certificates of a mutual TLS connection allow new requests.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct CertificateExpiry {
-    /// When the certificate that the proxy has presented expires.
-    own_not_after: SystemTime,
-    /// Half of the time that was left at the handshake has passed then. The last request has the other half.
-    drain_at: SystemTime,
-    peer_root: tls::RootId,
-    handshake: SystemTime,
-}
-
-impl CertificateExpiry {
-    fn new(own_not_after: SystemTime, peer_not_after: SystemTime, peer_root: tls::RootId) -> Self {
-        let now = SystemTime::now();
-        let left = own_not_after.min(peer_not_after).duration_since(now).unwrap_or_default();
-        Self { own_not_after, drain_at: now + left / 2, peer_root, handshake: now }
-    }
-
-    /// Whether the connection should be replaced. That is also so after a renewal, since the new one would last longer,
-    /// and while the peer's CA is superseded, since its removal closes the connection.
-    pub(super) fn should_drain(&self, credentials: &tls::Credentials) -> bool {
-        let now = SystemTime::now();
-        now >= self.drain_at
-            || credentials.not_after() != Some(self.own_not_after)
-            || (now >= self.handshake + ROTATION_INTERVAL && credentials.is_superseded(self.peer_root))
-    }
 }
 
 impl Endpoint {

@@ -2,115 +2,20 @@
 
 use std::{
     fmt,
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     sync::{
-        Arc, LazyLock,
+        Arc,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Instant,
 };
 
-use agent::{OriginalAddresses, WorkloadNetwork};
-use codecs::http2::{WindowBudget, Windows};
-use net::AddressFilter;
 use telemetry::{PeerLabelsId, Telemetry};
-use tls::{Credentials, SessionCache};
-use tokio_rustls::{
-    TlsConnector,
-    rustls::{ClientConfig, pki_types::ServerName},
-};
-use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
+use tls::SessionCache;
+use tokio_rustls::rustls::ClientConfig;
+use xds::{EndpointId, PeerLabels, Service, Transport, Workload};
 
-use super::{
-    ClientAddresses, connect::CertificateExpiry, outlier::OutlierState, pool::Pool,
-    tls_origination::TlsOriginationError,
-};
-use crate::overload::UpstreamBudget;
-
-/// Opens connections to an endpoint. Endpoints of a cluster share it.
-#[derive(Clone)]
-pub(crate) struct Connector {
-    pub(crate) settings: ConnectionSettings,
-    /// `Err`: why no connection can be made, such as a missing file.
-    pub(crate) tls: Result<Option<(TlsConnector, ServerName<'static>)>, Arc<TlsOriginationError>>,
-    /// Closes connections to endpoints whose certificates are revoked.
-    pub(crate) credentials: Credentials,
-    /// The network namespace of the endpoints. Only the workload's own ports may be in another one.
-    pub(crate) network: WorkloadNetwork,
-    pub(crate) window_budget: WindowBudget,
-    pub(crate) upstream_budget: Arc<UpstreamBudget>,
-}
-
-/// The settings that a [`Connector`] is built from.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct ConnectionSettings {
-    pub(crate) transport: Transport,
-    pub(crate) address_filter: AddressFilter,
-    /// The endpoint's address of the other family, which is tried second. An application without a proxy may listen on
-    /// only one.
-    pub(crate) fallback_ip: Option<IpAddr>,
-    /// Whether the endpoint is a sidecar of the mesh, and not an application with mutual TLS of its own.
-    pub(crate) is_proxy: bool,
-    pub(crate) protocol: Protocol,
-    pub(crate) connect_timeout: Duration,
-    pub(crate) keepalive: Option<Keepalive>,
-    pub(crate) idle_timeout: Duration,
-    pub(crate) idle_max: usize,
-    pub(crate) proxy_protocol: Option<ProxyProtocol>,
-    pub(crate) requests_per_connection: Option<u32>,
-    /// An older connection gets no more requests.
-    pub(crate) max_connection_duration: Option<Duration>,
-    /// The interval between pings, and their timeout.
-    pub(crate) h2_keepalive: Option<(Duration, Duration)>,
-    pub(crate) h2_streams_max: u32,
-    pub(crate) h2_windows: Windows,
-    pub(crate) head_bytes_max: usize,
-}
-
-/// What depends on the client that a connection was opened for. Only clients with an equal key share it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PoolKey {
-    original: Option<OriginalAddresses>,
-    pub(super) names_instance: bool,
-}
-
-impl Connector {
-    /// The addresses of a connection for this client, if they depend on the client.
-    pub(super) fn original_addresses(&self, client: Option<ClientAddresses>) -> Option<OriginalAddresses> {
-        let ClientAddresses { source, destination, is_in_mesh, .. } = client?;
-        self.network.original_addresses(source.ip(), destination.ip(), is_in_mesh)
-    }
-
-    /// Which connections a client may share.
-    pub(super) fn pool_key(&self, client: Option<ClientAddresses>) -> PoolKey {
-        PoolKey {
-            original: self.original_addresses(client),
-            names_instance: client.is_some_and(|one| one.names_instance),
-        }
-    }
-
-    /// Whether the cluster's settings drain connections, which can be as often as clients send requests.
-    pub(super) fn limits_reuse(&self) -> bool {
-        let settings = &self.settings;
-        settings.proxy_protocol.is_some()
-            || settings.requests_per_connection.is_some()
-            || settings.max_connection_duration.is_some()
-    }
-
-    /// Whether a connection has reached its maximum number of requests or its max connection duration, or has expiring
-    /// or rotated certificates.
-    pub(super) fn should_drain(&self, served: u32, opened: Instant, certificates: Option<&CertificateExpiry>) -> bool {
-        let settings = &self.settings;
-        // With the PROXY protocol, a connection belongs to the client of its first request.
-        settings.proxy_protocol.is_some()
-            || settings.requests_per_connection.is_some_and(|max| served >= max)
-            || settings.max_connection_duration.is_some_and(|max| opened.elapsed() >= max)
-            || certificates.is_some_and(|expiry| expiry.should_drain(&self.credentials))
-    }
-}
-
-/// A pool is allocated on its first use, because a large gateway has many endpoints that a worker never calls.
-pub(crate) type LazyPool = LazyLock<Box<Pool>>;
+use super::{connector::Connector, outlier::OutlierState, pool::LazyPool};
 
 /// One endpoint of a cluster.
 pub(crate) struct Endpoint {

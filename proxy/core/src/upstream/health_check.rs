@@ -4,16 +4,29 @@
 //!   results.
 //! - A check opens its own connection, with the TLS that requests use. Circuit breakers and metrics do not count it.
 
-use std::{io, sync::Arc, time::Instant};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Instant,
+};
 
-use agent::{probe, probe::ProbeFailure, probe::ResultStreak};
+use agent::{
+    probe,
+    probe::{ProbeFailure, ResultStreak},
+};
 use http::uri::Scheme;
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::{Notify, futures::Notified},
+    time::{sleep, timeout},
+};
 use tokio_util::sync::DropGuard;
 use xds::{CheckMethod, HealthCheckConfig, Transport};
 
-use super::{Endpoint, balancer::HealthChanges, pool::HttpVersion};
+use super::{Endpoint, connector::HttpVersion};
 
 /// Checks an endpoint until it is dropped.
 #[derive(Debug)]
@@ -21,6 +34,30 @@ pub(super) struct EndpointHealthChecker {
     pub(super) settings: Arc<HealthCheckConfig>,
     status: Arc<Mutex<HealthStatus>>,
     _task: DropGuard,
+}
+
+/// Signals that the health of an endpoint has changed. All versions of a cluster share it, as they share endpoints.
+#[derive(Debug, Default)]
+pub(super) struct HealthChanges {
+    count: AtomicU64,
+    changed: Notify,
+}
+
+impl HealthChanges {
+    pub(super) fn notify(&self) {
+        self.count.fetch_add(1, Ordering::Release);
+        self.changed.notify_waiters();
+    }
+
+    /// The number of changes so far.
+    pub(super) fn count(&self) -> u64 {
+        self.count.load(Ordering::Acquire)
+    }
+
+    /// Completes at the first change after this call.
+    pub(super) fn next(&self) -> Notified<'_> {
+        self.changed.notified()
+    }
 }
 
 /// The health status from the checks so far.

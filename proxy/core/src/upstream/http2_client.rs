@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use codecs::{
     Io,
-    http2::{CONNECTION_HEADERS, FlowControl, Incoming, Outgoing, Pinger, SendBodyError, TunnelStream},
+    http2::{CONNECTION_HEADERS, FlowControl, Incoming, Outgoing, Pinger, TunnelStream},
 };
 use h2::client::{Builder, SendRequest};
 use http::{Method, Request, StatusCode, Uri, Version, header, uri::Scheme};
@@ -30,12 +30,10 @@ use net::Cork;
 
 use super::{
     InterimResponses, SendFailure, UpstreamBody,
-    endpoint::{ConnectionSettings, Connector},
+    body::H2Upload,
+    connector::{ConnectionSettings, Connector},
 };
-use crate::{
-    body::{BodyError, RequestBody},
-    websocket::ExtendedConnect,
-};
+use crate::{body::RequestBody, websocket::ExtendedConnect};
 
 /// A mesh proxy with open streams is pinged at this interval. If it takes as long to respond, it gets no new requests.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -54,12 +52,6 @@ pub(super) struct Client {
     pub(super) streams: Arc<AtomicU32>,
     /// Requests that are in flight, or whose response was not read completely.
     unfinished: AtomicU32,
-}
-
-/// The part of a request's body that was not sent before the response began.
-pub(crate) struct H2Upload {
-    outgoing: Outgoing,
-    body: RequestBody,
 }
 
 impl Client {
@@ -178,24 +170,6 @@ impl Client {
         };
         upgrade.accepted(&mut head);
         Ok((head, UpstreamBody::Tunnel(Box::new(TunnelStream::new(incoming, stream)))))
-    }
-}
-
-impl H2Upload {
-    /// Sends what it can, and removes an upload that has completed. An endpoint that stops reading is not an error,
-    /// because it may still respond.
-    pub(crate) fn progress(upload: &mut Option<Box<Self>>, cx: &mut Context<'_>) -> Result<(), BodyError> {
-        let Some(Self { outgoing, body }) = upload.as_deref_mut() else { return Ok(()) };
-        let Poll::Ready(sent) = outgoing.poll_send(cx, body) else { return Ok(()) };
-        let result = match sent {
-            Ok(()) | Err(SendBodyError::Stream) => Ok(()),
-            Err(SendBodyError::Body(error)) => {
-                outgoing.stream.send_reset(h2::Reason::CANCEL);
-                Err(error)
-            }
-        };
-        *upload = None;
-        result
     }
 }
 

@@ -10,33 +10,28 @@
 
 use std::{
     collections::HashMap,
-    io,
     net::SocketAddr,
     sync::{
-        Arc, Weak,
+        Arc, LazyLock, Weak,
         atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
-use codecs::BufferedSocket;
 use parking_lot::Mutex;
-use telemetry::{PeerLabelsId, peer_metadata};
-use tokio::{
-    sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard},
-    time::timeout,
-};
-use xds::TcpTimeouts;
+use telemetry::PeerLabelsId;
+use tokio::sync::{Mutex as AsyncMutex, Notify};
 
 use super::{
-    BreakerResource, ClientAddresses, Cluster, ConnectFailure, DownstreamContext, Endpoint, Permit, PinnedConnections,
-    SendFailure,
-    connect::CertificateExpiry,
-    endpoint::{Connector, InFlightGuard, LazyPool, PoolKey},
+    ConnectFailure, Permit,
+    connector::{CertificateExpiry, Connector, HttpVersion, PoolKey},
     http1_client::Client,
     http2_client,
 };
 use crate::overload::UpstreamPermit;
+
+/// A pool is allocated on its first use, because a large gateway has many endpoints that a worker never calls.
+pub(crate) type LazyPool = LazyLock<Box<Pool>>;
 
 /// Idle and shared connections.
 #[derive(Default)]
@@ -44,7 +39,7 @@ pub(crate) struct Pool {
     state: Mutex<PoolState>,
     open: AtomicU32,
     /// Notified when a connection returns or closes, or a stream closes.
-    freed: Arc<Notify>,
+    pub(super) freed: Arc<Notify>,
 }
 
 /// Identifies the downstream connection of an exclusive stream: any stream of a sidecar's HTTP/2 client, and an upload
@@ -53,20 +48,20 @@ pub(crate) struct Pool {
 pub(crate) struct DownstreamId(usize);
 
 impl DownstreamId {
-    /// Each downstream connection has its own `PinnedConnections`, which its requests keep alive.
-    pub(crate) fn of(connection: &Arc<PinnedConnections>) -> Self {
-        Self(Arc::as_ptr(connection).addr())
+    /// `state` belongs to one downstream connection, and the requests of that connection keep it alive.
+    pub(crate) fn of<T>(state: &Arc<T>) -> Self {
+        Self(Arc::as_ptr(state).addr())
     }
 }
 
 /// Held by the one attempt to open an HTTP/2 connection, with the last failure. Requests that wait for it share its
 /// result.
-type ConnectLock = AsyncMutex<Option<FailedAttempt>>;
+pub(super) type ConnectLock = AsyncMutex<Option<FailedAttempt>>;
 
 /// An attempt to connect that has failed.
-struct FailedAttempt {
-    ended: Instant,
-    failure: Arc<ConnectFailure>,
+pub(super) struct FailedAttempt {
+    pub(super) ended: Instant,
+    pub(super) failure: Arc<ConnectFailure>,
 }
 
 #[derive(Default)]
@@ -79,6 +74,16 @@ struct PoolState {
     connect_locks: HashMap<(Option<DownstreamId>, bool), Weak<ConnectLock>>,
 }
 
+/// What the handshake of a new connection has established, for either version of HTTP.
+#[derive(Clone, Copy)]
+pub(super) struct ConnectionFacts {
+    pub(super) labels: PeerLabelsId,
+    pub(super) address: SocketAddr,
+    pub(super) has_metadata: bool,
+    pub(super) key: PoolKey,
+    pub(super) certificates: Option<CertificateExpiry>,
+}
+
 /// An HTTP/1.1 connection.
 pub(crate) struct Http1Connection {
     pub(crate) client: Client,
@@ -87,14 +92,12 @@ pub(crate) struct Http1Connection {
     pub(crate) address: SocketAddr,
     /// Whether the connection has begun with the peer metadata, so that its requests need none.
     pub(super) has_metadata: bool,
-    /// The client that has authenticated on it. It never returns to the pool.
-    pub(super) owner: Option<Weak<PinnedConnections>>,
     key: PoolKey,
     certificates: Option<CertificateExpiry>,
     served: u32,
     opened: Instant,
     since: Instant,
-    open: OpenConnectionGuard,
+    pub(super) open: OpenConnectionGuard,
 }
 
 /// An HTTP/2 connection, shared by its streams.
@@ -118,6 +121,22 @@ pub(crate) struct Http2Connection {
 }
 
 impl Http1Connection {
+    pub(super) fn new(client: Client, facts: ConnectionFacts, open: OpenConnectionGuard) -> Box<Self> {
+        let ConnectionFacts { labels, address, has_metadata, key, certificates } = facts;
+        let (opened, since) = (Instant::now(), Instant::now());
+        Box::new(Self { client, labels, address, has_metadata, key, certificates, served: 0, opened, since, open })
+    }
+
+    /// Counts a finished request, and returns whether the connection can take another one.
+    pub(super) fn finish_request(&mut self, connector: &Connector, is_pinned: bool) -> bool {
+        self.served += 1;
+        self.since = Instant::now();
+        // The pool checks the certificates in its sweep and before each reuse. Nothing sweeps a pinned connection.
+        let certificates = self.certificates.as_ref().filter(|_| is_pinned);
+        // Bytes left over from an incomplete exchange would be read as the response to the next request.
+        !connector.should_drain(self.served, self.opened, certificates) && self.client.is_complete()
+    }
+
     pub(super) fn is_usable(&self, connector: &Connector) -> bool {
         !connector.should_drain(self.served, self.opened, self.certificates.as_ref()) && self.client.is_reusable()
     }
@@ -172,14 +191,6 @@ impl Drop for Stream {
     }
 }
 
-/// The HTTP version that a request needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HttpVersion {
-    H1,
-    H2,
-    Negotiated,
-}
-
 impl Pool {
     /// Closes connections that have been idle for too long, and those that the endpoint has closed.
     pub(crate) fn sweep(&self, now: Instant, connector: &Connector) {
@@ -202,7 +213,7 @@ impl Pool {
     }
 
     /// An open connection that can take another request.
-    fn reuse(
+    pub(super) fn reuse(
         &self,
         version: HttpVersion,
         key: PoolKey,
@@ -248,9 +259,56 @@ impl Pool {
         }
     }
 
+    /// Whether the pool has no open connection, not even one in use.
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.load(Relaxed) == 0
+    }
+
+    /// Whether an HTTP/2 connection for this key has room for the data of more streams. One that a certificate or a
+    /// GOAWAY has draining does not count, because its streams may last for hours.
+    pub(super) fn has_h2(&self, key: PoolKey, connector: &Connector) -> bool {
+        self.state.lock().h2.iter().any(|one| one.key == key && one.is_usable(connector) && one.client.has_window())
+    }
+
+    /// Adds a new HTTP/2 connection, and returns its first stream.
+    pub(super) fn add_h2(
+        &self,
+        client: http2_client::Client,
+        facts: ConnectionFacts,
+        downstream_id: Option<DownstreamId>,
+    ) -> Stream {
+        let ConnectionFacts { labels, address, has_metadata, key, certificates } = facts;
+        let connection = Arc::new(Http2Connection {
+            client,
+            labels,
+            address,
+            has_metadata,
+            key,
+            certificates,
+            served: AtomicU32::new(0),
+            exclusive_streams: AtomicU32::new(0),
+            downstream_id: AtomicUsize::new(0),
+            opened: Instant::now(),
+            last_end: AtomicU64::new(0),
+            freed: self.freed.clone(),
+        });
+        let stream = connection.begin(downstream_id);
+        self.state.lock().h2.push(connection);
+        self.freed.notify_one();
+        stream
+    }
+
+    /// Keeps an HTTP/1.1 connection for the next request, if the pool has room.
+    pub(super) fn put_idle(&self, connection: Box<Http1Connection>, connector: &Connector) {
+        let mut state = self.state.lock();
+        if state.idle.len() < connector.settings.idle_max && connection.client.is_shareable() {
+            state.idle.push(connection);
+        }
+    }
+
     /// Closes a connection without requests. Returns whether its permit is free immediately. That of HTTP/2 is when its
     /// task has exited.
-    fn evict_idle(&self) -> bool {
+    pub(super) fn evict_idle(&self) -> bool {
         let mut state = self.state.lock();
         if state.idle.pop().is_some() {
             return true;
@@ -261,7 +319,7 @@ impl Pool {
         false
     }
 
-    fn connect_lock(&self, downstream_id: Option<DownstreamId>, key: PoolKey) -> Arc<ConnectLock> {
+    pub(super) fn connect_lock(&self, downstream_id: Option<DownstreamId>, key: PoolKey) -> Arc<ConnectLock> {
         let key = (downstream_id, key.names_instance);
         let locks = &mut self.state.lock().connect_locks;
         locks.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -272,229 +330,20 @@ impl Pool {
     }
 }
 
-impl Endpoint {
-    /// Takes an idle connection, or shares one.
-    pub(super) fn reuse(
-        &self,
-        worker: usize,
-        version: HttpVersion,
-        downstream: &DownstreamContext<'_>,
-    ) -> Option<Checkout> {
-        let key = self.connector.pool_key(downstream.addresses);
-        self.pools[worker].reuse(version, key, downstream.downstream_id, &self.connector)
-    }
-
-    /// Opens a connection for a request that could not [`reuse`](Self::reuse) one, or waits until one is free.
-    pub(crate) async fn checkout(
-        self: &Arc<Self>,
-        worker: usize,
-        version: HttpVersion,
-        cluster: &Cluster,
-        downstream: &DownstreamContext<'_>,
-    ) -> Result<Checkout, SendFailure> {
-        let (breakers, thresholds) = (&cluster.breakers, &cluster.config.thresholds);
-        let DownstreamContext { addresses: client, mut downstream_id, .. } = *downstream;
-        let pool = &self.pools[worker];
-        let connector = &*self.connector;
-        let key = connector.pool_key(client);
-        // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
-        let Some(_pending) = breakers.acquire(BreakerResource::Pending, thresholds.pending) else {
-            // Sharing another client's connection is better than failing.
-            return pool.reuse(version, key, None, connector).ok_or(SendFailure::Overflow);
-        };
-        let arrived = Instant::now();
-        // One HTTP/2 connection serves many requests, so a burst must not open one each: they queue behind one attempt.
-        // HTTP/1.1 requests need a connection each, and connect in parallel.
-        let mut connect_lock = match version {
-            HttpVersion::H1 => None,
-            HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.connect_lock(downstream_id, key).lock_owned().await),
-        };
-        loop {
-            if version == HttpVersion::Negotiated && self.declines_http2.load(Relaxed) {
-                connect_lock = None;
-            }
-            // A connection may have been opened or returned while this request waited.
-            if let Some(open) = pool.reuse(version, key, downstream_id, connector) {
-                return Ok(open);
-            }
-            // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
-            // would fail only after N connect timeouts. An older failure says nothing about the endpoint now.
-            if let Some(Some(failed)) = connect_lock.as_deref()
-                && failed.ended > arrived
-            {
-                return Err(SendFailure::Connect(failed.failure.clone()));
-            }
-            // As in Envoy, each worker may always open one connection, even beyond the circuit breaker's limit.
-            // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
-            // An HTTP/2 connection that a certificate or a GOAWAY has draining does not count: its streams may last for
-            // hours. Nor does one whose grown windows allow only a few streams.
-            let counts =
-                |one: &Arc<Http2Connection>| one.key == key && one.is_usable(connector) && one.client.has_window();
-            let has_h2 = || pool.state.lock().h2.iter().any(counts);
-            let first =
-                pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !connector.limits_reuse() && !has_h2());
-            // Exclusive connections leave half of the limit to requests that cannot share one.
-            let may_share = downstream_id.is_some() && connect_lock.is_some();
-            let limit = if may_share { thresholds.connections / 2 } else { thresholds.connections };
-            let permit = match breakers.acquire(BreakerResource::Connections, limit) {
-                Some(permit) => Some(permit),
-                // Beyond that, clients share connections after all, and one attempt to open them.
-                None if may_share => {
-                    downstream_id = None;
-                    connect_lock = Some(pool.connect_lock(None, key).lock_owned().await);
-                    continue;
-                }
-                None if first => Some(breakers.acquire_unchecked(BreakerResource::Connections)),
-                None => None,
-            };
-            if let Some(permit) = permit {
-                let open = OpenConnectionGuard::new(self, worker, permit);
-                let opening = Box::pin(self.clone().open(version, open, client, downstream_id));
-                let opened = match connect_lock {
-                    None => opening.await.map_err(Arc::new),
-                    Some(connect_lock) => open_shared(opening, connect_lock).await,
-                };
-                return opened.map_err(SendFailure::Connect);
-            }
-            // The circuit breaker allows no further connection. An idle one that this request cannot use is evicted for
-            // it, or else one will be returned or closed.
-            if !pool.evict_idle() {
-                pool.freed.notified().await;
-            }
-        }
-    }
-
-    /// Opens a connection that is never reused.
-    pub(crate) async fn tunnel(
-        self: &Arc<Self>,
-        worker: usize,
-        cluster: &Cluster,
-        request: Permit,
-        client: Option<ClientAddresses>,
-    ) -> Result<(BufferedSocket, PooledConnection, PeerLabelsId), SendFailure> {
-        let permit = cluster.breakers.acquire(BreakerResource::Connections, cluster.config.thresholds.connections);
-        let open = OpenConnectionGuard::new(self, worker, permit.ok_or(SendFailure::Overflow)?);
-        let in_flight = self.track_in_flight();
-        let connected =
-            cluster.open_stream(self, client).await.map_err(|failure| SendFailure::Connect(failure.into()))?;
-        let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
-        let pooled = PooledConnection {
-            held: None,
-            worker,
-            in_flight,
-            _request: request,
-            tunnel: Some(Box::new((open, cluster.config.tcp.timeouts))),
-        };
-        Ok((BufferedSocket::new(connected.io), pooled, labels))
-    }
-
-    async fn open(
-        self: Arc<Self>,
-        version: HttpVersion,
-        open: OpenConnectionGuard,
-        client: Option<ClientAddresses>,
-        downstream_id: Option<DownstreamId>,
-    ) -> Result<Checkout, ConnectFailure> {
-        let worker = open.worker;
-        let settings = &self.connector.settings;
-        let connected = self.connect(Some(version), client).await?;
-        let address = self.address;
-        let key = self.connector.pool_key(client);
-        let labels = self.labels(connected.peer.map(|peer| peer.to_string()));
-        let has_metadata = peer_metadata::is_negotiated(connected.io.alpn_protocol());
-        let h2 = version == HttpVersion::H2 || (version == HttpVersion::Negotiated && connected.io.negotiated_h2());
-        if version == HttpVersion::Negotiated {
-            self.declines_http2.store(!h2, Relaxed);
-        }
-        let resets_on_close = self.connector.upstream_budget.is_gateway;
-        if h2 {
-            if resets_on_close {
-                connected.io.socket().set_linger(None)?;
-            }
-            let handshake = http2_client::Client::handshake(connected.io, &self.connector);
-            let handshake = timeout(settings.connect_timeout, handshake).await.map_err(|_| ConnectFailure::Timeout)?;
-            let (client, connection) = handshake.map_err(ConnectFailure::Http)?;
-            drive(open, address, connection);
-            let connection = Arc::new(Http2Connection {
-                client,
-                labels,
-                address,
-                has_metadata,
-                key,
-                certificates: connected.certificates,
-                served: AtomicU32::new(0),
-                exclusive_streams: AtomicU32::new(0),
-                downstream_id: AtomicUsize::new(0),
-                opened: Instant::now(),
-                last_end: AtomicU64::new(0),
-                freed: self.pools[worker].freed.clone(),
-            });
-            let stream = connection.begin(downstream_id);
-            self.pools[worker].state.lock().h2.push(connection);
-            self.pools[worker].freed.notify_one();
-            return Ok(Checkout::H2(stream));
-        }
-        let client = Client::new(connected.io, settings.head_bytes_max, resets_on_close);
-        Ok(Checkout::H1(Box::new(Http1Connection {
-            client,
-            labels,
-            address,
-            has_metadata,
-            owner: None,
-            key,
-            certificates: connected.certificates,
-            served: 0,
-            opened: Instant::now(),
-            since: Instant::now(),
-            open,
-        })))
-    }
-}
-
-/// Runs an attempt that other requests wait for. It is a task of the worker, so that it continues if its own request is
-/// cancelled: otherwise each waiter would start over with a whole connect timeout. Envoy's pools do the same.
-async fn open_shared(
-    opening: impl Future<Output = Result<Checkout, ConnectFailure>> + Send + 'static,
-    mut connect_lock: OwnedMutexGuard<Option<FailedAttempt>>,
-) -> Result<Checkout, Arc<ConnectFailure>> {
-    let attempt = tokio::spawn(async move {
-        let opened = opening.await.map_err(Arc::new);
-        if let Err(failure) = &opened {
-            *connect_lock = Some(FailedAttempt { ended: Instant::now(), failure: failure.clone() });
-        }
-        opened
-    });
-    attempt.await.unwrap_or_else(|panic| Err(Arc::new(io::Error::other(panic).into())))
-}
-
-/// Runs a connection on the worker's runtime until it closes.
-fn drive(
-    open: OpenConnectionGuard,
-    endpoint: SocketAddr,
-    connection: impl Future<Output = Result<(), h2::Error>> + Send + 'static,
-) {
-    tokio::spawn(async move {
-        if let Err(error) = connection.await {
-            tracing::debug!(%endpoint, %error, "upstream connection closed");
-        }
-        drop(open);
-    });
-}
-
 /// Guard of an open connection, which the pool and the circuit breaker count.
-struct OpenConnectionGuard {
+pub(super) struct OpenConnectionGuard {
     /// Weak, because idle connections are stored in these pools: a strong reference would be a cycle.
     pools: Weak<[LazyPool]>,
-    worker: usize,
+    pub(super) worker: usize,
     _permit: Permit,
     _budget: UpstreamPermit,
 }
 
 impl OpenConnectionGuard {
-    fn new(endpoint: &Endpoint, worker: usize, permit: Permit) -> Self {
-        endpoint.pools[worker].open.fetch_add(1, Relaxed);
-        let budget = endpoint.connector.upstream_budget.acquire();
-        Self { pools: Arc::downgrade(&endpoint.pools), worker, _permit: permit, _budget: budget }
+    pub(super) fn new(pools: &Arc<[LazyPool]>, connector: &Connector, worker: usize, permit: Permit) -> Self {
+        pools[worker].open.fetch_add(1, Relaxed);
+        let budget = connector.upstream_budget.acquire();
+        Self { pools: Arc::downgrade(pools), worker, _permit: permit, _budget: budget }
     }
 }
 
@@ -505,86 +354,5 @@ impl Drop for OpenConnectionGuard {
             pool.open.fetch_sub(1, Relaxed);
             pool.freed.notify_one();
         }
-    }
-}
-
-/// A connection in use by one request, until its response has been read.
-pub(crate) struct PooledConnection {
-    held: Option<Checkout>,
-    worker: usize,
-    in_flight: InFlightGuard,
-    _request: Permit,
-    /// Counts a connection that has become a tunnel.
-    tunnel: Option<Box<(OpenConnectionGuard, TcpTimeouts)>>,
-}
-
-impl PooledConnection {
-    pub(crate) fn new(held: Checkout, worker: usize, in_flight: InFlightGuard, request: Permit) -> Self {
-        Self { held: Some(held), worker, in_flight, _request: request, tunnel: None }
-    }
-
-    /// The timeouts of a tunnel. The cluster's TCP settings apply to CONNECT, not to an upgraded request.
-    pub(crate) fn timeouts(&self) -> TcpTimeouts {
-        self.tunnel.as_deref().map(|(_, timeouts)| *timeouts).unwrap_or_default()
-    }
-
-    /// The connection, if it is HTTP/1.1.
-    pub(crate) fn h1(&mut self) -> Option<&mut Client> {
-        match &mut self.held {
-            Some(Checkout::H1(connection)) => Some(&mut connection.client),
-            _ => None,
-        }
-    }
-
-    /// The bytes that are left of a response over HTTP/1.1, if that is known.
-    pub(crate) fn bytes_left(&self) -> Option<u64> {
-        match &self.held {
-            Some(Checkout::H1(connection)) => connection.client.left(),
-            _ => None,
-        }
-    }
-
-    /// Takes the byte stream out of a connection that has switched to another protocol.
-    pub(crate) fn take_socket(&mut self) -> Option<BufferedSocket> {
-        let Some(Checkout::H1(connection)) = self.held.take_if(|held| matches!(held, Checkout::H1(_))) else {
-            return None;
-        };
-        let Http1Connection { client, open, .. } = *connection;
-        self.tunnel = Some(Box::new((open, TcpTimeouts::default())));
-        Some(client.into_socket())
-    }
-
-    /// Returns the connection to the pool, after the response was read completely.
-    pub(crate) fn finish(&mut self) {
-        if let Some(Checkout::H2(stream)) = &self.held {
-            return stream.connection.client.finish();
-        }
-        let Some(Checkout::H1(mut connection)) = self.held.take_if(|held| matches!(held, Checkout::H1(_))) else {
-            return;
-        };
-        let endpoint = &self.in_flight.0;
-        let connector = &endpoint.connector;
-        connection.served += 1;
-        connection.since = Instant::now();
-        // The pool checks the certificates in its sweep and before each reuse. Nothing sweeps a pinned connection.
-        let certificates = connection.certificates.as_ref().filter(|_| connection.owner.is_some());
-        let draining = connector.should_drain(connection.served, connection.opened, certificates);
-        let pool = &endpoint.pools[self.worker];
-        // Bytes left over from an incomplete exchange would be read as the response to the next request.
-        if !draining && connection.client.is_complete() {
-            connection.client.release_buffers();
-            match connection.owner.as_ref().map(Weak::upgrade) {
-                Some(Some(owner)) => owner.put(endpoint.clone(), connection),
-                Some(None) => {}
-                None => {
-                    let mut state = pool.state.lock();
-                    if state.idle.len() < connector.settings.idle_max && connection.client.is_shareable() {
-                        state.idle.push(connection);
-                    }
-                }
-            }
-        }
-        // Also if the connection was not kept: a waiting request can then open a new one.
-        pool.freed.notify_one();
     }
 }

@@ -2,19 +2,16 @@
 
 use std::{io, net::SocketAddr, sync::Arc};
 
-use codecs::{ByteStream, http1::Malformed, http2::Incoming};
 use http::{Method, StatusCode, Version};
 use message::{RequestHead, ResponseHead, known::X_ENVOY_PEER_METADATA};
 use telemetry::{PeerLabelsId, peer_metadata};
 use xds::Protocol;
 
 use super::{
-    Cluster, ConnectFailure, DownstreamContext, Endpoint, H2Upload, Multiplexing, Permit, PooledConnection,
-    outlier::RequestResult,
-    pinned::has_connection_auth,
-    pool::{Checkout, HttpVersion},
+    Cluster, ConnectFailure, DownstreamContext, Endpoint, Multiplexing, Permit, PooledConnection, body::UpstreamBody,
+    connector::HttpVersion, failure::SendFailure, outlier::RequestResult, pinned::has_connection_auth, pool::Checkout,
 };
-use crate::body::{BodyError, RequestBody};
+use crate::body::RequestBody;
 
 /// A response, and the endpoint that sends it.
 pub(crate) struct UpstreamResponse {
@@ -24,21 +21,6 @@ pub(crate) struct UpstreamResponse {
     pub(crate) pooled: PooledConnection,
     pub(crate) labels: PeerLabelsId,
     pub(crate) address: SocketAddr,
-}
-
-/// Why there is no response.
-pub(crate) enum SendFailure {
-    /// A circuit breaker is open.
-    Overflow,
-    Connect(Arc<ConnectFailure>),
-    /// The connection closed before the request was written, or an idle one closed during an idempotent request.
-    Unsent,
-    /// The endpoint refused the stream, which means that it did not process the request.
-    Refused,
-    /// The response cannot be parsed.
-    Malformed(Malformed),
-    /// The connection or stream was closed. The endpoint may have processed the request.
-    Reset(BodyError),
 }
 
 /// Sends a request and waits for the response's head.
@@ -73,6 +55,7 @@ pub(crate) async fn send(
     let mut was_written = false;
     loop {
         let pinned = downstream.pinned.and_then(|pinned| pinned.take(endpoint)).map(Checkout::H1);
+        let mut is_pinned = pinned.is_some();
         let mut checkout = match pinned.or_else(|| endpoint.reuse(worker, version, downstream)) {
             Some(checkout) => checkout,
             None => match Box::pin(endpoint.checkout(worker, version, cluster, downstream)).await {
@@ -100,9 +83,7 @@ pub(crate) async fn send(
             // worker.
             Checkout::H1(_) if was_written && is_reused => continue,
             Checkout::H1(connection) => {
-                if has_connection_auth(&head.headers) {
-                    connection.owner = Some(downstream.pinned.map(Arc::downgrade).unwrap_or_default());
-                }
+                is_pinned |= has_connection_auth(&head.headers);
                 let exchanged = connection.client.exchange(head, body, downstream.interim).await;
                 was_written |= connection.client.has_written();
                 exchanged.map(|head| (head, UpstreamBody::H1))
@@ -113,7 +94,8 @@ pub(crate) async fn send(
             Ok((head, body)) => {
                 cluster.record_response(endpoint, &head);
                 let (labels, address) = checkout.peer();
-                let mut pooled = PooledConnection::new(checkout, worker, in_flight, permit);
+                let owner = is_pinned.then(|| downstream.pinned.map(Arc::downgrade).unwrap_or_default());
+                let mut pooled = PooledConnection::new(checkout, worker, in_flight, permit, owner);
                 let switched = (head.status == StatusCode::SWITCHING_PROTOCOLS).then(|| pooled.take_socket()).flatten();
                 let body = switched.map_or(body, |socket| UpstreamBody::Tunnel(Box::new(socket)));
                 return Ok(UpstreamResponse { head, body, pooled, labels, address });
@@ -122,15 +104,6 @@ pub(crate) async fn send(
             Err(failure) => return Err(failure),
         }
     }
-}
-
-/// What follows the head of a response.
-pub(crate) enum UpstreamBody {
-    /// The connection itself delivers it.
-    H1,
-    H2(Incoming, Option<Box<H2Upload>>),
-    /// The connection or stream has switched to another protocol.
-    Tunnel(Box<dyn ByteStream>),
 }
 
 impl Checkout {

@@ -34,7 +34,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{packets::PacketWriter, published::PublishedPort, rules::PROXY_PORT};
+use super::{
+    packets::{DATAGRAM_BYTES_MAX, PacketWriter},
+    published::{IDLE_TIMEOUT, PublishedPort},
+    rules::PROXY_PORT,
+};
 
 /// Beyond this, a new flow evicts the least recently used one. A scan-resistant cache would instead evict new flows,
 /// which still wait for their response, and keep those of closed sockets.
@@ -49,10 +53,7 @@ const TOTAL_BYTES_MAX: usize = 16 << 20;
 const OVERHEAD_BYTES: usize = 128;
 /// Maximum number of server ports that one flow tracks.
 const PORTS_MAX: usize = 64;
-/// Source: RFC 4787, section 4.3.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
 const POLICY_INTERVAL: Duration = Duration::from_millis(500);
-pub(super) const DATAGRAM_BYTES_MAX: usize = 65_535;
 const DNS_PORT: u16 = 53;
 
 /// Opens the socket that gets the datagrams of one address family, in the current network namespace.

@@ -15,10 +15,7 @@ use proxy::Egress;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{net::UdpSocket, time::timeout};
 
-use super::{
-    datagrams::DATAGRAM_BYTES_MAX,
-    packets::{PacketWriter, addresses},
-};
+use super::packets::{DATAGRAM_BYTES_MAX, PacketWriter, addresses};
 
 /// Source: RFC 862.
 const ECHO_PORT: u16 = 7;

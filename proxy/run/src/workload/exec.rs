@@ -19,7 +19,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{ApplicationUser, application::ApplicationContext, namespace_sockets::spawn, processes::netns_of};
+use super::{ApplicationUser, application::ApplicationContext, namespace_sockets::spawn, procfs::netns_of};
 use crate::abstract_socket;
 
 const NAME_PREFIX: &str = "meshstore-exec-";

@@ -34,8 +34,10 @@ use super::{
     datagrams, handshakes, interfaces,
     mounts::FileMounts,
     namespaces,
-    processes::{netns_of, terminate_all},
-    rules::{self, DNS_LISTENER_PORT, INJECTED_MARK, PROXY_PORT},
+    processes::terminate_all,
+    procfs::netns_of,
+    rules,
+    rules::{DNS_LISTENER_PORT, INJECTED_MARK, PROXY_PORT},
     signals::HolderSignals,
 };
 use crate::{nftables, open_files};

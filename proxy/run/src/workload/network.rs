@@ -25,6 +25,7 @@ use super::{
     namespace_sockets::{API_SOCKET, HOLDER_SOCKET, LAYOUT, NamespaceLayout, spawn},
     orphans::Orphans,
     processes,
+    procfs::netns_of,
 };
 use crate::subprocess;
 
@@ -145,7 +146,7 @@ impl NetworkNamespace {
         let mut files = receive_named(&socket).await.context("cannot take the sockets of the namespace holder")?;
         files.insert(HOLDER_SOCKET.to_owned(), vec![socket.as_fd().try_clone_to_owned()?]);
         let holder_pid = holder.id().context("the namespace holder has exited")?;
-        let netns_id = processes::netns_of(&holder_pid.to_string())?;
+        let netns_id = netns_of(&holder_pid.to_string())?;
         let host_loopback_ports = host_loopback_ports.to_vec();
         let layout =
             NamespaceLayout { holder_pid, addresses: addresses.ipv4_addresses(), has_ipv6, host_loopback_ports };

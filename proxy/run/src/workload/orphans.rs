@@ -13,7 +13,7 @@ use std::{
 use rustix::process::{Pid, WaitOptions, getpid, set_child_subreaper, waitpid};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::processes::netns_of;
+use super::procfs::netns_of;
 
 /// The orphans among the descendants of this process.
 pub(super) struct Orphans {

@@ -11,6 +11,9 @@ use socket2::Socket;
 
 const HOP_LIMIT: u8 = 64;
 
+/// No IP packet has a longer payload.
+pub(super) const DATAGRAM_BYTES_MAX: usize = 65_535;
+
 /// The raw sockets of a namespace.
 #[derive(Debug)]
 pub(super) struct PacketWriter {

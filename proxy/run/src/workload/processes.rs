@@ -10,18 +10,19 @@ use std::{
     fs,
     future::pending,
     io,
-    path::{Path, PathBuf},
+    path::Path,
     process::ExitStatus,
     thread,
     time::{Duration, Instant},
 };
 
-use nix::unistd::{self, getsid};
+use nix::{unistd, unistd::getsid};
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::{process::Child, time::sleep_until};
 
 use super::{
     orphans::Orphans,
+    procfs::{has_signal, netns_of},
     signals::{StopSignal, is_from_terminal},
 };
 
@@ -33,11 +34,6 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// The orphans are checked once more this long after an exit. No event reports that one has left the session, or has
 /// opened a port.
 const SETTLE_DELAY: Duration = Duration::from_secs(3);
-
-/// The ID of a process's network namespace (`net:[INODE]`). `process`: its PID, or `self`.
-pub(super) fn netns_of(process: &str) -> io::Result<PathBuf> {
-    fs::read_link(format!("/proc/{process}/ns/net"))
-}
 
 /// Terminates all processes in a network namespace except this one: by SIGTERM, then by SIGKILL.
 pub(super) fn terminate_all(netns: &Path) {
@@ -228,11 +224,4 @@ async fn reached(deadline: Option<Instant>) {
 /// Whether a process has left the session of this process.
 fn is_daemon(process: Pid) -> bool {
     getsid(Some(unistd::Pid::from_raw(process.as_raw_pid()))) != getsid(None)
-}
-
-/// Whether a signal is in one of the masks of `/proc/PID/status`.
-pub(super) fn has_signal(process: Pid, mask: &str, signal: Signal) -> bool {
-    let status = fs::read_to_string(format!("/proc/{}/status", process.as_raw_nonzero())).unwrap_or_default();
-    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix(mask)?.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
 }

@@ -8,11 +8,12 @@
 //!   says.
 
 use std::{
-    io::{self, IoSlice, IoSliceMut},
+    io,
+    io::{IoSlice, IoSliceMut},
     net::{Ipv4Addr, SocketAddr},
     os::fd::AsRawFd,
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use nix::{
@@ -27,13 +28,13 @@ use quick_cache::sync::Cache;
 use tokio::{io::Interest, net::UdpSocket};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    datagrams::{DATAGRAM_BYTES_MAX, IDLE_TIMEOUT},
-    packets::PacketWriter,
-};
+use super::packets::{DATAGRAM_BYTES_MAX, PacketWriter};
 
 /// Beyond this, a new client evicts a rarely seen one. Responses to that are then ordinary outbound datagrams.
 const CLIENTS_MAX: usize = 16 << 10;
+
+/// How long the mapping of a UDP flow lasts without a datagram. Source: RFC 4787, section 4.3.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// One port.
 #[derive(Debug)]

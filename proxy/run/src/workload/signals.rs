@@ -14,7 +14,7 @@ use rustix::{
 use rustix_libc_wrappers::process::SignalExt;
 use tokio::signal::unix::{Signal as Source, SignalKind, signal};
 
-use super::processes::has_signal;
+use super::procfs::has_signal;
 
 /// The signals that a supervisor or an operator sends. SIGSEGV, SIGBUS, SIGILL, SIGFPE, SIGCHLD, SIGPIPE and job
 /// control concern only this process.

@@ -15,8 +15,9 @@ use xds::{CredentialExpiry, Malformed};
 use super::{AuthorizedRequest, ExtAuthzResult, Recheck, Scope};
 use crate::{
     body::RequestBody,
-    http::{connection::HttpConnection, reply::Failure},
-    overload::{self, ScriptReservation},
+    http::{connection::HttpConnection, failure::Failure},
+    overload,
+    overload::ScriptReservation,
     upstream::InterimResponses,
 };
 

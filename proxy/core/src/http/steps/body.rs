@@ -17,7 +17,7 @@ use crate::{
     http::{
         access::RequestAuthorization,
         exchange::{Exchange, Flow, Routed},
-        reply::Failure,
+        failure::Failure,
     },
 };
 

@@ -12,17 +12,17 @@ use xds::{
     apply_response_mutations,
 };
 
-use super::{login, route, scripts};
+use super::{encodings, login, route, scripts};
 use crate::{
     body::RequestBody,
     http::{
         access::ExtAuthzResult,
-        compression,
         exchange::{Exchange, Flow, Routed},
         ext_authz::{body_for, check_request},
-        grpc_web, limits,
+        failure::Failure,
+        limits,
         record::RequestRecord,
-        reply::{Failure, Response},
+        reply::Response,
     },
 };
 
@@ -172,7 +172,7 @@ fn conclude(exchange: &mut Exchange, result: Result<(), Failure>) -> Result<(), 
         upload.sanitizer = own.sanitizer.clone();
     }
     if let Some(call) = head.extensions.get::<GrpcWebCall>() {
-        grpc_web::translate_request(body, call.request);
+        encodings::from_grpc_web(body, call.request);
         record.translated_to_grpc();
     }
     let cluster = routed.as_ref().and_then(Routed::forward).map_or("", |(_, entry)| &entry.cluster);
@@ -200,7 +200,7 @@ pub(in crate::http) fn respond<'a>(
         filter.response(filter_state, headers);
     }
     if let Some(call) = filter_state.get::<GrpcWebCall>() {
-        grpc_web::translate_response(response, call.response);
+        encodings::to_grpc_web(response, call.response);
     }
     Flow::Continue
 }
@@ -227,7 +227,7 @@ pub(in crate::http) fn mutate_response<'a>(
 /// Compresses the body, if the listener's filters say so. This is the last change to a response.
 pub(in crate::http) fn compress<'a>(exchange: &'a mut Exchange, response: &'a mut Response) -> Flow<'a> {
     if exchange.connection.config.filters.has_compressors {
-        compression::compress(&exchange.connection, exchange.coding, response);
+        encodings::compress(&exchange.connection, exchange.coding, response);
     }
     Flow::Continue
 }

@@ -14,7 +14,7 @@ use crate::{
     http::{
         connection::HttpConnection,
         exchange::{Exchange, Flow},
-        reply::Failure,
+        failure::Failure,
     },
 };
 
@@ -87,7 +87,7 @@ pub(in crate::http) fn distrust_client(exchange: &mut Exchange) -> Flow<'_> {
 
 /// Notes the client's address for policies and logs.
 pub(in crate::http) fn find_client(exchange: &mut Exchange) -> Flow<'_> {
-    exchange.record.client = (exchange.connection.role.client_address)(&exchange.connection, &exchange.head.headers);
+    exchange.record.client = (exchange.connection.client_address)(&exchange.connection, &exchange.head.headers);
     Flow::Continue
 }
 

@@ -18,7 +18,7 @@ use crate::{
     http::{
         connection::HttpConnection,
         exchange::{Exchange, Flow},
-        reply::Failure,
+        failure::Failure,
     },
     login::{Browser, CALLBACK_PATH, LOGOUT_PATH},
 };

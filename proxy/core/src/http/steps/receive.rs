@@ -11,8 +11,8 @@ use xds::Malformed;
 use crate::http::{
     connection::HttpConnection,
     exchange::{Exchange, Flow},
+    failure::Failure,
     hop_by_hop::{requested_upgrade, strip_hop_by_hop},
-    reply::Failure,
 };
 
 /// Notes what later steps may change: the target and the host for access logs, and the content coding that the client

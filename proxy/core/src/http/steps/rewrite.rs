@@ -8,7 +8,8 @@ use xds::{ClusterEntry, Forward, Malformed, OriginalPath, Route};
 
 use crate::http::{
     exchange::{Exchange, Flow},
-    reply::{DEFAULT_CONTENT_TYPE, Failure, Response},
+    failure::{DEFAULT_CONTENT_TYPE, Failure},
+    reply::Response,
 };
 
 /// Applies the route's header mutations and rewrites to the request. Header mutations come before the rewrites, so that

@@ -16,7 +16,8 @@ use crate::{
     downstream::Destination,
     http::{
         exchange::{Exchange, Flow, Routed},
-        reply::{Failure, Outcome, direct_reply, plain},
+        failure::Failure,
+        reply::{Outcome, direct_reply, plain},
     },
     snapshot::Snapshot,
 };

@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Instant};
 use bytes::Bytes;
 use codecs::http1::ResponseContext;
 use http::{Method, StatusCode};
-use lua::{Edits, Head, Metadata, Outcome, Reply, Script, ScriptError};
+use lua::{Edits, Head, Outcome, Reply, Script, ScriptError};
 use message::known::{CONTENT_LENGTH, EXPECT, KnownHeaders};
 use types::names::ROOT_NAMESPACE;
 use xds::{DenialReason, Effects, FilterRequest, HttpFilter, LocalReply, RequestView};
@@ -26,26 +26,16 @@ use crate::{
     body::{ClientBody, RequestBody, StreamingBody},
     http::{
         access::AuthorizedRequest,
-        exchange::{Exchange, Flow},
+        exchange::{Exchange, Flow, ScriptState},
         ext_authz::body_too_large,
-        reply::{Failure, Response},
+        failure::Failure,
+        reply::Response,
         response_body::ResponseBody,
     },
-    overload::{self, ScriptReservation},
+    overload,
+    overload::ScriptReservation,
     worker::ProxyShared,
 };
-
-/// What scripts keep from a request to its response.
-#[derive(Default)]
-pub(in crate::http) struct ScriptState {
-    /// The authority that the client has called. Its port selects the scripts, even after a script or a route has
-    /// changed the host.
-    called: String,
-    metadata: Metadata,
-    reserved: ScriptReservation,
-    /// A mesh-wide script that has let the request pass after reading its target.
-    guard: Option<Arc<Script>>,
-}
 
 impl ScriptState {
     /// Keeps a namespace's script from moving a request past a mesh-wide script. Unlike a policy, the mesh-wide script

@@ -12,8 +12,9 @@ use crate::{
     capture,
     http::{
         exchange::{Exchange, Flow, Routed},
+        failure::Failure,
         forward::{ForwardOptions, UpstreamRequest},
-        reply::{Failure, Outcome},
+        reply::Outcome,
     },
     upstream::{DownstreamContext, DownstreamId, Multiplexing},
     websocket::mark_upgrade,

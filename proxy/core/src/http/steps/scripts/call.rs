@@ -17,8 +17,8 @@ use crate::{
     body::{BodyError, RequestBody},
     http::{
         connection::HttpConnection,
+        failure::Failure,
         forward::send_once,
-        reply::Failure,
         steps::{
             forwarded::{CALLING_HOPS_MAX, HOPS_MAX},
             mirror::send_and_discard,

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::{Stop, call};
 use crate::{
     body::{BodyError, StreamingBody},
-    http::{connection::HttpConnection, reply::Failure, response_body::ResponseBody},
+    http::{connection::HttpConnection, failure::Failure, response_body::ResponseBody},
     overload::ScriptReservation,
     upstream::InterimResponses,
 };

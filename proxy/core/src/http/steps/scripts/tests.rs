@@ -21,7 +21,7 @@ use types::names::CALLED_PORTS_KEY;
 use super::{super::testing::*, *};
 use crate::{
     body::tests::upload,
-    http::{HttpConnection, access::RequestAuthorization, reply::direct_reply},
+    http::{HttpConnection, Role, access::RequestAuthorization, reply::direct_reply},
 };
 
 const GET: &str = "GET /public HTTP/1.1\nhost: a";
@@ -52,7 +52,7 @@ fn inbound(filters: Vec<Any>) -> HttpConnection {
 }
 
 async fn pass_all(request: &mut Exchange) -> Option<u16> {
-    let steps = request.connection.role.steps;
+    let steps = Role::of(&request.connection.config).steps;
     pass(request, steps).await
 }
 
@@ -135,7 +135,7 @@ async fn no_script_runs_in_a_loop_or_beyond_the_budget() {
             &format!("{GET}\nx-meshstore-hops: {hops}"),
         );
         request.record.reserved.is_admitted = is_admitted;
-        let steps = request.connection.role.steps;
+        let steps = Role::of(&request.connection.config).steps;
         let outcome = request.pass_steps(steps).await.unwrap();
         assert_eq!(request.finish(outcome).await.head.status.as_u16(), status);
     }
@@ -146,7 +146,7 @@ async fn an_error_status_is_a_denial_by_the_resource() {
     for (status, expected) in [(302, None), (401, Some("TrafficExtension shop/a"))] {
         let code = format!("h:respond({{[':status'] = '{status}'}}, 'no')");
         let mut request = exchange(inbound(vec![script("a", "request", &code)]), GET);
-        let steps = request.connection.role.steps;
+        let steps = Role::of(&request.connection.config).steps;
         let failure = request.pass_steps(steps).await.and_then(Result::err).unwrap();
         assert_eq!(failure.denial().and_then(|denial| denial.source).as_deref(), expected);
     }

@@ -18,21 +18,20 @@ use xds::{
     Direction, DownstreamTls, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, TcpConfig, TerminalFilter,
 };
 
-use super::{
-    ListenerGeneration,
-    accept::{AcceptLoop, CloseReason},
-    admission::Admission,
-    captured::{self, DetectedProtocol},
-    connect,
-};
+use super::{AcceptLoop, CloseReason};
 use crate::{
     capture::{CapturedRoutes, RequestedName},
     downstream::Downstream,
-    http::{self, ConnectionVersions, HttpConnection},
+    http,
+    http::{ConnectionVersions, HttpConnection},
+    listener::{
+        ListenerGeneration, admission::Admission, captured, captured::DetectedProtocol, connect, detect::as_http,
+    },
     overload,
     poll_on_wake::unless,
+    tcp,
     tcp::{
-        self, ConnectAttempt,
+        ConnectAttempt,
         request_line::{TcpClient, client_starts_http},
     },
 };
@@ -171,7 +170,7 @@ impl ActiveConnection<'_> {
             shared,
             worker: self.listener.worker,
             config: config.clone(),
-            role: http::Role::of(config),
+            client_address: http::Role::of(config).client_address,
             policy_version: self.generation.policy_version,
             downstream: self.downstream.clone(),
             client_cert,
@@ -310,9 +309,4 @@ impl ActiveConnection<'_> {
             CloseReason::Denied
         })
     }
-}
-
-/// The same connection, if it had been detected as HTTP.
-pub(super) fn as_http(inspected: &InspectedConnection) -> InspectedConnection {
-    InspectedConnection { application_protocols: vec!["http/1.1".to_owned()], ..inspected.clone() }
 }
