@@ -12,7 +12,6 @@ pub(crate) mod credential;
 #[cfg(target_os = "linux")]
 mod join;
 mod members;
-mod render;
 
 use client::{Client, MemberInfo};
 use proto::upgrade::ProbeResponse;

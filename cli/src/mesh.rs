@@ -12,6 +12,7 @@ mod history;
 mod kubeconfig;
 mod labels;
 mod outcome;
+mod peer_names;
 mod plaintext;
 mod plan;
 mod policy;

@@ -3,6 +3,8 @@
 //! - All members are queried at the same time, so that an unreachable one delays no other.
 //! - The member list is a linearizable read. Without a quorum, it is a serializable read from any member.
 
+mod render;
+
 use std::{
     io,
     time::{Duration, Instant},
@@ -12,7 +14,7 @@ use client::{Client, ClientError, MemberInfo, StatusResponse, Versions};
 use futures_util::future::join_all;
 use tokio::{net::TcpStream, time::timeout};
 
-use super::{display_name, output, render};
+use super::{display_name, output};
 use crate::{
     addresses::{Host, is_loopback},
     etcd::Context,
@@ -27,15 +29,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member and its status.
 #[derive(Debug)]
-pub(super) struct MemberReport {
-    pub(super) member: MemberInfo,
+struct MemberReport {
+    member: MemberInfo,
     /// Its response, or why there is none.
-    pub(super) response: Result<MemberStatus, Unreachable>,
+    response: Result<MemberStatus, Unreachable>,
 }
 
 /// Why a member has no status.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unreachable {
+enum Unreachable {
     /// It has not published its client URLs.
     #[error("has not started yet")]
     NotStarted,
@@ -47,18 +49,18 @@ pub(super) enum Unreachable {
 
 /// A member's own status.
 #[derive(Debug)]
-pub(super) struct MemberStatus {
-    pub(super) status: StatusResponse,
+struct MemberStatus {
+    status: StatusResponse,
     /// The round trip time.
-    pub(super) latency: Duration,
+    latency: Duration,
     /// `None`: it is an etcd.
-    pub(super) versions: Option<Versions>,
-    pub(super) control_plane_port: Result<(), ControlPlanePortError>,
+    versions: Option<Versions>,
+    control_plane_port: Result<(), ControlPlanePortError>,
 }
 
 /// Why proxies cannot fail over to a member, and how to fix it.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ControlPlanePortError {
+enum ControlPlanePortError {
     #[error("its control plane port {0} is on loopback. Restart it with --listen-mesh-addr 0.0.0.0:15012")]
     Loopback(String),
     #[error(
@@ -69,35 +71,35 @@ pub(super) enum ControlPlanePortError {
 
 /// All members and their status.
 #[derive(Debug)]
-pub(super) struct ClusterStatus {
-    pub(super) id: u64,
+struct ClusterStatus {
+    id: u64,
     /// The member list is a serializable read, because there is no quorum.
-    pub(super) unconfirmed: bool,
-    pub(super) members: Vec<MemberReport>,
+    unconfirmed: bool,
+    members: Vec<MemberReport>,
 }
 
 impl ClusterStatus {
     /// The leader, by the members with the latest term. One of them may have lost contact with it, and report none.
-    pub(super) fn leader(&self) -> Option<u64> {
+    fn leader(&self) -> Option<u64> {
         let statuses = self.members.iter().filter_map(MemberReport::status);
         let latest = statuses.max_by_key(|status| (status.raft_term, status.leader))?;
         Some(latest.leader).filter(|leader| *leader != 0)
     }
 
     /// The last log entry that any member knows.
-    pub(super) fn last_index(&self) -> u64 {
+    fn last_index(&self) -> u64 {
         self.members.iter().filter_map(MemberReport::status).map(|status| status.raft_index).max().unwrap_or(0)
     }
 
     /// The highest cluster version that a member reports.
-    pub(super) fn version(&self) -> Option<&str> {
+    fn version(&self) -> Option<&str> {
         let at =
             self.members.iter().filter_map(MemberReport::versions).map(|versions| versions.cluster_version.as_str());
         at.max_by_key(|version| version.split('.').map(|number| number.parse::<u64>().ok()).collect::<Vec<_>>())
     }
 
     /// The release of a member, as other members know it.
-    pub(super) fn release_of(&self, member: u64) -> Option<&str> {
+    fn release_of(&self, member: u64) -> Option<&str> {
         self.members
             .iter()
             .filter_map(MemberReport::versions)
@@ -106,7 +108,7 @@ impl ClusterStatus {
     }
 
     /// The number of voters, and how many of them respond and follow the leader.
-    pub(super) fn voters(&self) -> (usize, usize) {
+    fn voters(&self) -> (usize, usize) {
         let voters = || self.members.iter().filter(|report| !report.member.is_learner);
         (
             voters().count(),
@@ -115,28 +117,28 @@ impl ClusterStatus {
     }
 
     /// Whether a member disagrees with the others about the leader.
-    pub(super) fn disagrees_on_leader(&self, report: &MemberReport) -> bool {
+    fn disagrees_on_leader(&self, report: &MemberReport) -> bool {
         let followed = report.status().map(|status| status.leader);
         self.leader().is_some_and(|leader| followed.is_some_and(|followed| followed != leader))
     }
 
     /// A linearizable read proves a quorum, even if this host cannot reach the other members.
-    pub(super) fn has_quorum(&self) -> bool {
+    fn has_quorum(&self) -> bool {
         let (voters, healthy) = self.voters();
         !self.unconfirmed || (healthy > voters / 2 && self.leader().is_some())
     }
 }
 
 impl MemberReport {
-    pub(super) fn control_plane_port_error(&self) -> Option<&ControlPlanePortError> {
+    fn control_plane_port_error(&self) -> Option<&ControlPlanePortError> {
         self.response.as_ref().ok()?.control_plane_port.as_ref().err()
     }
 
-    pub(super) fn status(&self) -> Option<&StatusResponse> {
+    fn status(&self) -> Option<&StatusResponse> {
         self.response.as_ref().ok().map(|response| &response.status)
     }
 
-    pub(super) fn versions(&self) -> Option<&Versions> {
+    fn versions(&self) -> Option<&Versions> {
         self.response.as_ref().ok()?.versions.as_ref()
     }
 }

@@ -1,29 +1,18 @@
 //! `mesh graph`: the service graph.
 
-use std::{
-    collections::BTreeMap,
-    io::{self, Write},
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, io::Write, time::Duration};
 
 use client::mesh::{Traffic, TrafficPeer, TrafficResponse};
 use serde::Serialize;
-use types::{
-    names::{PASSTHROUGH_CLUSTER, service_of_host},
-    rounded_duration,
-};
+use types::rounded_duration;
 
 use super::{
     AdminFlags, failed,
+    peer_names::{callee, caller},
     status::{MemberDocument, member_documents, print_missing_members},
     watch::WatchFlags,
 };
 use crate::{document::Output, failure::Failure, output::table};
-
-/// The name of a caller without an identity.
-pub(super) const NO_PROXY: &str = "(no proxy)";
-/// The name of the destination of a call that matched no service.
-pub(super) const NO_SERVICE: &str = "(no service)";
 
 const FORMATS: [(&str, Output); 5] = [
     ("table", Output::Table),
@@ -137,35 +126,6 @@ fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
         }
     }
     rows
-}
-
-/// The app, or the service account of a caller that reports no telemetry.
-fn caller(peer: &TrafficPeer) -> String {
-    match [&peer.app, &peer.service_account].into_iter().find(|name| !name.is_empty()) {
-        Some(name) => in_cluster(in_namespace(name, &peer.namespace), peer),
-        None => NO_PROXY.to_owned(),
-    }
-}
-
-/// The service, and the version of the workload.
-pub(super) fn callee(peer: &TrafficPeer) -> String {
-    let name = match service_of_host(&peer.service) {
-        Some((name, namespace)) => in_namespace(name, namespace),
-        None if peer.service == PASSTHROUGH_CLUSTER => "(outside the mesh)".to_owned(),
-        None if !peer.service.is_empty() => peer.service.clone(),
-        None if !peer.app.is_empty() => in_namespace(&peer.app, &peer.namespace),
-        None => NO_SERVICE.to_owned(),
-    };
-    in_cluster(if peer.version.is_empty() { name } else { format!("{name} {}", peer.version) }, peer)
-}
-
-fn in_cluster(name: String, peer: &TrafficPeer) -> String {
-    if peer.cluster.is_empty() { name } else { format!("{name} in {}", peer.cluster) }
-}
-
-/// The namespace `default` is omitted.
-fn in_namespace(name: &str, namespace: &str) -> String {
-    if matches!(namespace, "" | "default") { name.to_owned() } else { format!("{name}.{namespace}") }
 }
 
 fn print(response: &TrafficResponse, output: Output, out: &mut dyn Write) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use std::{
 use client::mesh::{Edge, ObserveRequest, Traffic};
 use serde::Serialize;
 
-use super::graph::callee;
+use super::peer_names::callee;
 use crate::output::table;
 
 /// The time window. It is short, so that a caller that has got its sidecar soon leaves the list.

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{
     AdminFlags, failed,
-    graph::{NO_PROXY, NO_SERVICE},
+    peer_names::{NO_PROXY, NO_SERVICE},
 };
 use crate::{
     document::{Output, json_line, yaml},

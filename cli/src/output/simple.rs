@@ -2,10 +2,13 @@
 
 use super::{EndpointHealth, EndpointStatus, GetOutput, Response, alarm, size, text};
 use client::{
-    DeleteResponse, Event, GetResponse, KeyValue, OpResponse, Permission, PermissionKind, PutResponse, RoleGetResponse,
-    TimeToLiveResponse, TxnResponse,
+    DeleteResponse, Event, GetResponse, KeyValue, MemberInfo, OpResponse, Permission, PermissionKind, PutResponse,
+    RoleGetResponse, TimeToLiveResponse, TxnResponse,
 };
-use std::io::{self, Result, Write};
+use std::{
+    io,
+    io::{Result, Write},
+};
 use types::KeyRange;
 
 pub(crate) fn print(response: &Response<'_>, hex: bool, out: &mut dyn Write) -> Result<()> {
@@ -28,7 +31,7 @@ pub(crate) fn print(response: &Response<'_>, hex: bool, out: &mut dyn Write) -> 
             response.leases.iter().try_for_each(|id| writeln!(out, "{id}"))
         }
         Response::Members(response) => {
-            response.members.iter().try_for_each(|member| writeln!(out, "{}", row(&super::table::member(member))))
+            response.members.iter().try_for_each(|member| writeln!(out, "{}", row(&member_columns(member))))
         }
         Response::Status(all) => all.iter().try_for_each(|status| writeln!(out, "{}", row(&endpoint_status(status)))),
         Response::Health(all) => all.iter().try_for_each(|health| endpoint_health(health, out)),
@@ -185,4 +188,16 @@ fn endpoint_health(health: &EndpointHealth, out: &mut dyn Write) -> Result<()> {
         // etcdctl prints unhealthy endpoints to standard error.
         Some(error) => writeln!(io::stderr(), "{endpoint} is unhealthy: failed to commit proposal: {error}"),
     }
+}
+
+/// The columns of a member.
+pub(super) fn member_columns(member: &MemberInfo) -> [String; 6] {
+    [
+        format!("{:x}", member.id),
+        if member.name.is_empty() { "unstarted" } else { "started" }.to_owned(),
+        member.name.clone(),
+        member.peer_urls.join(","),
+        member.client_urls.join(","),
+        member.is_learner.to_string(),
+    ]
 }

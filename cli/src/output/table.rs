@@ -3,7 +3,7 @@
 //! - Cells may have untrusted text. It is escaped, so that it cannot forge a row or control a terminal.
 
 use super::{EndpointHealth, GetOutput, Response, quote, simple};
-use client::{KeyValue, MemberInfo};
+use client::KeyValue;
 use std::io::{Result, Write};
 
 pub(crate) fn print(response: &Response<'_>, hex: bool, out: &mut dyn Write) -> Result<()> {
@@ -15,7 +15,11 @@ pub(crate) fn print(response: &Response<'_>, hex: bool, out: &mut dyn Write) -> 
         }
         Response::Members(response) => {
             let header = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
-            bordered(&header, &response.members.iter().map(|one| member(one).to_vec()).collect::<Vec<_>>(), out)
+            bordered(
+                &header,
+                &response.members.iter().map(|one| simple::member_columns(one).to_vec()).collect::<Vec<_>>(),
+                out,
+            )
         }
         Response::Status(all) => {
             let header = [
@@ -42,18 +46,6 @@ pub(crate) fn print(response: &Response<'_>, hex: bool, out: &mut dyn Write) -> 
         }
         other => simple::print(other, hex, out),
     }
-}
-
-/// The columns of a member.
-pub(crate) fn member(member: &MemberInfo) -> [String; 6] {
-    [
-        format!("{:x}", member.id),
-        if member.name.is_empty() { "unstarted" } else { "started" }.to_owned(),
-        member.name.clone(),
-        member.peer_urls.join(","),
-        member.client_urls.join(","),
-        member.is_learner.to_string(),
-    ]
 }
 
 fn health(health: &EndpointHealth) -> Vec<String> {

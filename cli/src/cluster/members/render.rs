@@ -6,12 +6,10 @@ use client::StatusResponse;
 use observe::MemberRole;
 use serde::Serialize;
 
-use super::{
-    display_name,
-    members::{ClusterStatus, MemberReport, MemberStatus, Unreachable},
-};
+use super::{ClusterStatus, MemberReport, MemberStatus, Unreachable};
 use crate::{
     addresses::is_loopback,
+    cluster::display_name,
     document::Output,
     failure::Failure,
     output::{size, table},
