@@ -64,7 +64,7 @@ fn no_folder_is_both_a_crate_and_a_group() {
 }
 
 #[test]
-fn top_level_modules_form_no_cycle() {
+fn sibling_modules_form_no_cycle() {
     let mut found = Vec::new();
     for Crate { name, root, .. } in product_crates() {
         found.extend(Sources::read(&root).imports_in_cycles().iter().map(|import| format!("{name}: {import}")));
@@ -116,15 +116,34 @@ fn an_injected_cycle_is_found() {
         ("c.rs", "mod inline { fn g(_: crate::Renamed) {} }"),
         ("d.rs", "// crate::a\nconst S: &str = \"crate::a\";\n#[cfg(test)]\nmod tests {\n    use crate::a;\n}\n"),
     ];
-    let dir = tempfile::tempdir().unwrap();
-    fs::create_dir(dir.path().join("b")).unwrap();
-    for (name, text) in files {
-        fs::write(dir.path().join(name), text).unwrap();
-    }
-    let sources = Sources::read(&dir.path().join("lib.rs"));
+    let sources = sources_of(&files);
     let expected = ["a -> b (a uses b::self)", "b -> c (b::deep uses c::g)", "c -> a (c::inline uses Renamed)"];
     assert_eq!(sources.imports_in_cycles(), expected);
     assert_eq!(sources.imports_against(&[], &["c", "b", "a"]), ["c::inline uses Renamed"]);
+}
+
+#[test]
+fn a_cycle_is_found_at_any_depth_but_not_between_a_module_and_its_children() {
+    let files = [
+        ("lib.rs", "mod a;"),
+        ("a.rs", "mod x; mod y; mod z; use {anyhow::anyhow, x::X, z::Z}; struct A(X, Z);"),
+        ("a/x.rs", "use super::{A, anyhow, y::Y};"),
+        ("a/y.rs", "mod inner { use crate::a::X; }"),
+        ("a/z.rs", "use super::{A, X};"),
+    ];
+    let expected = ["a::x -> a::y (a::x uses a::y::Y)", "a::y -> a::x (a::y::inner uses a::X)"];
+    assert_eq!(sources_of(&files).imports_in_cycles(), expected);
+}
+
+/// Reads a crate that has these files, of which one is `lib.rs`.
+fn sources_of(files: &[(&str, &str)]) -> Sources {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, text) in files {
+        let path = dir.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+    Sources::read(&dir.path().join("lib.rs"))
 }
 
 /// The directory of each row, with the names in its last cell. The rows of the binary and its command line are skipped.

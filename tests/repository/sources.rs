@@ -1,8 +1,9 @@
-//! Reads the product code of a crate: which top-level module imports which.
+//! Reads the product code of a crate: which module imports which.
 //!
 //! - It follows `mod` declarations from the root, and skips items that only tests or fuzzing compile.
-//! - An import is any path that starts with `crate` or `super`, also in the arguments of a macro. A name that the root
-//!   imports counts for the module that it comes from.
+//! - An import is any path that starts with `crate` or `super`, also in the arguments of a macro. A name that a module
+//!   only passes on by `use` counts for the module that defines it.
+//! - An import counts for all modules around its two ends. So two siblings import each other if their children do.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,13 +16,22 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 /// The segments of a path.
 type Segments = Vec<String>;
 
-/// What was found in one crate.
+/// What was found in one crate. All paths start at its root.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
-    /// The top-level module of each name in the root.
-    origins: BTreeMap<String, String>,
-    /// Each module with a path that it uses, both from the root.
+    modules: BTreeSet<Segments>,
+    /// The path of each name that a `use` declares, and the path that the name stands for.
+    aliases: BTreeMap<Segments, Segments>,
+    /// Each module with a path that it uses.
     uses: Vec<(Segments, Segments)>,
+}
+
+/// An import between two modules with the same parent.
+struct SiblingImport<'a> {
+    from: &'a [String],
+    to: &'a [String],
+    /// Which module uses which path.
+    example: String,
 }
 
 impl Sources {
@@ -32,37 +42,56 @@ impl Sources {
         sources
     }
 
-    /// One line for each pair of top-level modules whose import is part of a cycle, with an example.
+    /// One line for each pair of sibling modules whose import is part of a cycle, with an example.
     pub(crate) fn imports_in_cycles(&self) -> Vec<String> {
         let mut edges = BTreeMap::new();
-        for (module, path) in &self.uses {
-            if let (Some(from), Some(to)) = (module.first(), path.first().and_then(|name| self.origins.get(name))) {
-                edges.entry((from, to)).or_insert_with(|| format!("{} uses {}", module.join("::"), path.join("::")));
-            }
+        for SiblingImport { from, to, example } in self.sibling_imports() {
+            edges.entry((from.join("::"), to.join("::"))).or_insert(example);
         }
         let reaches = |start: &String, target: &String| {
             let mut seen = BTreeSet::new();
             let mut open = vec![start];
             while let Some(module) = open.pop() {
-                open.extend(edges.keys().filter(|(from, to)| *from == module && seen.insert(*to)).map(|(_, to)| *to));
+                open.extend(edges.keys().filter(|(from, to)| from == module && seen.insert(to)).map(|(_, to)| to));
             }
             seen.contains(target)
         };
-        let cyclic = edges.iter().filter(|((from, to), _)| from != to && reaches(to, from));
+        let cyclic = edges.iter().filter(|((from, to), _)| reaches(to, from));
         cyclic.map(|((from, to), example)| format!("{from} -> {to} ({example})")).collect()
     }
 
     /// The imports among the submodules of `parent` that go against `order`, in which each may use only those before
     /// it.
     pub(crate) fn imports_against(&self, parent: &[&str], order: &[&str]) -> Vec<String> {
-        let position = |path: &[String]| {
-            let name = path.get(parent.len()).filter(|_| path[..parent.len()] == *parent)?;
-            let name = self.origins.get(name).filter(|_| parent.is_empty()).unwrap_or(name);
+        let position = |module: &[String]| {
+            let (name, _) = module.split_last().filter(|(_, own_parent)| *own_parent == parent)?;
             order.iter().position(|known| known == name)
         };
-        let wrong =
-            self.uses.iter().filter(|(from, to)| position(from).zip(position(to)).is_some_and(|(from, to)| from < to));
-        wrong.map(|(module, path)| format!("{} uses {}", module.join("::"), path.join("::"))).collect()
+        let is_wrong =
+            |import: &SiblingImport| position(import.from).zip(position(import.to)).is_some_and(|(from, to)| from < to);
+        self.sibling_imports().filter(is_wrong).map(|import| import.example).collect()
+    }
+
+    /// The imports between a module and its ancestors or descendants are left out.
+    fn sibling_imports(&self) -> impl Iterator<Item = SiblingImport<'_>> {
+        self.uses.iter().filter_map(|(module, path)| {
+            let target = self.defining_module(path);
+            let depth = module.iter().zip(target).position(|(ours, theirs)| ours != theirs)?;
+            let example = format!("{} uses {}", module.join("::"), path.join("::"));
+            Some(SiblingImport { from: &module[..=depth], to: &target[..=depth], example })
+        })
+    }
+
+    /// The module that defines the item at `path`. For an item of a library, it is the module that imports the item.
+    fn defining_module(&self, path: &[String]) -> &[String] {
+        let prefixes = (1..=path.len()).map_while(|length| self.modules.get(&path[..length]));
+        let module = prefixes.last().map_or(&[][..], Vec::as_slice);
+        let Some((name, rest)) = path.split_at_checked(module.len() + 1) else { return module };
+        match self.aliases.get(name) {
+            // A name such as that of `use anyhow::anyhow` seems to stand for itself.
+            Some(original) if !original.starts_with(name) => self.defining_module(&[original, rest].concat()),
+            _ => module,
+        }
     }
 
     /// `dir`: where the files of its submodules are.
@@ -88,10 +117,9 @@ impl Sources {
                     self.read_module(&name.to_string(), body, dir, module);
                     after
                 }
-                (TokenTree::Ident(keyword), _) if keyword == "use" && module.is_empty() => {
-                    let (paths, after) = paths(after);
-                    for (path, name) in paths {
-                        self.origins.entry(name).or_insert_with(|| from_root(module, &path).swap_remove(0));
+                (TokenTree::Ident(keyword), _) if keyword == "use" => {
+                    for (path, name) in paths(after).0 {
+                        self.aliases.insert([module, &[name]].concat(), from_root(module, &path));
                     }
                     after
                 }
@@ -111,10 +139,8 @@ impl Sources {
 
     /// `body`: the braces of an inline module, or a semicolon.
     fn read_module(&mut self, name: &str, body: &TokenTree, dir: &Path, parent: &[String]) {
-        if parent.is_empty() {
-            self.origins.insert(name.to_owned(), name.to_owned());
-        }
         let module = [parent, &[name.to_owned()]].concat();
+        self.modules.insert(module.clone());
         let dir = dir.join(name.trim_start_matches("r#"));
         match body {
             TokenTree::Group(inline) => self.scan(inline.stream(), &dir, &module),
