@@ -1,4 +1,7 @@
 //! Detects when a long-running task panics or returns early.
+//!
+//! Each way to spawn a task first boxes the future. Otherwise each type of future would get its own copy of tokio's code
+//! for tasks, which is slow to compile.
 
 use std::{
     any::Any,
@@ -10,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::{sync::SetOnce, task::JoinHandle, time::Instant};
 use tokio_util::{
@@ -128,7 +131,11 @@ impl TaskGroup {
     /// Runs a task without which the process must not continue: its failure is [fatal](Supervisor::fatal). It is
     /// dropped when the group stops.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_graceful(name, self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
+        self.spawn_boxed(name, Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        self.spawn_graceful(name, self.stop.clone().run_until_cancelled_owned(task));
     }
 
     /// Runs such a task that has work to finish: it watches the [stop token](Self::stop_token) itself, and is never
@@ -140,7 +147,14 @@ impl TaskGroup {
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<Option<T>> {
         // Each async function that wraps a future reserves room for further copies of it, on the heap and on the stack.
-        let task = Box::pin(task);
+        self.spawn_graceful_boxed(name, Box::pin(task))
+    }
+
+    fn spawn_graceful_boxed<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        task: BoxFuture<'static, T>,
+    ) -> JoinHandle<Option<T>> {
         let group = self.clone();
         self.supervisor.update(name, |_| ());
         self.tracker.spawn(async move {
@@ -173,13 +187,17 @@ impl TaskGroup {
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        self.spawn_restarting_boxed(name, Box::new(move || Box::pin(start())));
+    }
+
+    fn spawn_restarting_boxed(&self, name: &'static str, mut start: Box<dyn FnMut() -> BoxFuture<'static, ()> + Send>) {
         let group = self.clone();
         self.supervisor.update(name, |_| ());
         self.tracker.spawn(async move {
             let mut backoff = RESTART;
             while !group.stop.is_cancelled() {
                 let started = Instant::now();
-                let run = group.run(name, async { Box::pin(start()).await });
+                let run = group.run(name, async { start().await });
                 let Some((_, Some(failure))) = group.stop.run_until_cancelled(run).await else { return };
                 backoff.reset_if_stable(started.elapsed());
                 let delay = backoff.next_delay();
