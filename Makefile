@@ -3,10 +3,11 @@
 # One target directory outside the checkout: a fresh clone reuses what was built before.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/meshstore/target
 
-# RocksDB's archive, which scripts/setup.sh builds once. Empty where cargo must compile RocksDB itself.
-rocksdb := $(shell scripts/rocksdb.sh dir)
-ifneq ($(rocksdb),)
-export ROCKSDB_LIB_DIR := $(rocksdb)
+# RocksDB's archives, which scripts/setup.sh builds once. Empty where cargo must compile RocksDB itself.
+rocksdb_debug := $(shell scripts/rocksdb.sh dir debug)
+rocksdb_optimized := $(shell scripts/rocksdb.sh dir release)
+ifneq ($(rocksdb_debug),)
+export ROCKSDB_LIB_DIR = $(if $(filter debug,$(PROFILE)),$(rocksdb_debug),$(rocksdb_optimized))
 export ROCKSDB_STATIC := 1
 endif
 
@@ -30,7 +31,7 @@ help: ## Shows this list
 
 # Installs what is missing. scripts/setup.sh describes the levels.
 setup-%:
-	@scripts/setup.sh $*
+	@scripts/progress.sh scripts/setup.sh $* $(PROFILE)
 
 # The bundle of the dashboard, which control/dashboard/build.rs embeds in the binary.
 dashboard := control/dashboard/dist/index.html
@@ -41,7 +42,7 @@ demo: build ## Installs what is missing, builds, runs Bookinfo at http://127.0.0
 	@$(BINARY) demo $(DEMO_ARGS)
 
 build: setup-build $(dashboard) ## Installs what is missing and builds the binary
-	cargo build $(CARGO_FLAGS) --bin meshstore
+	scripts/progress.sh cargo build $(CARGO_FLAGS) --bin meshstore
 
 install: PROFILE := release
 install: setup-build $(dashboard) ## Builds the optimized binary and puts it into PREFIX/bin, by default /usr/local/bin
@@ -137,6 +138,7 @@ endif
 FUZZ_SECONDS ?= 60
 FUZZ_TARGETS ?= $(patsubst tests/fuzz/fuzz_targets/%.rs,%,$(wildcard tests/fuzz/fuzz_targets/*.rs))
 
+fuzz: PROFILE := release
 fuzz: setup-fuzz ## Runs each of FUZZ_TARGETS, all of them, for FUZZ_SECONDS, a minute (see tests/fuzz/README.md)
 	@for target in $(FUZZ_TARGETS); do \
 	  echo "== $$target"; \

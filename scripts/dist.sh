@@ -23,8 +23,8 @@ trap 'rm -rf "$work"' EXIT
 binary() {
   cd "$repository"
   export ROCKSDB_CXX="python3 -m ziglang c++ -g0 -target $machine-linux-gnu.$glibc"
-  scripts/rocksdb.sh build
-  ROCKSDB_LIB_DIR=$(scripts/rocksdb.sh dir) ROCKSDB_STATIC=1 \
+  scripts/rocksdb.sh build dist
+  ROCKSDB_LIB_DIR=$(scripts/rocksdb.sh dir dist) ROCKSDB_STATIC=1 \
     cargo zigbuild --locked --profile dist --bin meshstore --target "$machine-unknown-linux-gnu.$glibc"
   realpath "${CARGO_TARGET_DIR:-target}/$machine-unknown-linux-gnu/dist/meshstore"
 }

@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
 # Builds RocksDB once, from the sources that cargo has fetched, and keeps the archive in ~/.cache/meshstore/rocksdb.
 #
-#   scripts/rocksdb.sh dir      prints the directory of the archive; nothing on a system where cargo must build RocksDB itself
-#   scripts/rocksdb.sh build    builds the archive, unless it is there
+#   scripts/rocksdb.sh dir PROFILE      prints the directory of the archive; nothing on a system where cargo must build RocksDB itself
+#   scripts/rocksdb.sh build PROFILE    builds the archive, unless it is there
+#
+# The archive for the profile `debug` is not optimized. All other profiles share one that is.
 #
 # `make` passes that directory to the build script of librocksdb-sys in ROCKSDB_LIB_DIR. Without it cargo compiles RocksDB file by
 # file, which takes six times as long: each of its 342 files parses the same headers. This is a unity build: a few translation units include them all.
@@ -12,12 +14,16 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-readonly units=8
-readonly flags=(-O2 -fPIC -std=c++20 -w -include cstdint -DNDEBUG -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX
+[[ ${1:-} =~ ^(dir|build)$ && -n ${2:-} ]] || {
+  echo "usage: scripts/rocksdb.sh dir|build debug|release|dist" >&2
+  exit 2
+}
+readonly command=$1 profile=$2 units=8
+optimization=-O2
+[ "$profile" != debug ] || optimization=-O0
+readonly flags=("$optimization" -fPIC -std=c++20 -w -include cstdint -DNDEBUG -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX
   -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT
   -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT -DLZ4=1 -DZSTD=1)
-# scripts/dist.sh names a compiler with another C++ runtime, whose archive gets its own directory.
-read -ra compiler <<<"${ROCKSDB_CXX:-${CXX:-c++}}"
 machine=$(uname -sm)
 case $machine in
 "Linux x86_64") machine_flags=(-msse4.2 -mpclmul) ;;
@@ -41,9 +47,22 @@ source_of() {
   dirname "$manifest"
 }
 
+# Without optimization, clang needs half the time of GCC. But clang may lack the headers of the C++ library, as on
+# Ubuntu 22.04 with a newer gcc than g++.
+default_compiler() {
+  if [ "$profile" = debug ] && clang++ -std=c++20 -fsyntax-only -x c++ - <<<'#include <chrono>' 2>/dev/null; then
+    echo clang++
+  else
+    echo c++
+  fi
+}
+
 build() {
   [ -e "$dir/librocksdb.a" ] && return
-  echo "Building RocksDB $version, once: up to ten minutes on two cores ..." >&2
+  echo "Building RocksDB $version for the profile $profile, once ..." >&2
+  # scripts/dist.sh names a compiler with another C++ runtime, whose archive gets its own directory.
+  local compiler
+  read -ra compiler <<<"${ROCKSDB_CXX:-${CXX:-$(default_compiler)}}"
   mkdir -p "$dir"
   work=$(mktemp -d "$dir/build.XXXXXX")
   trap 'rm -rf "$work"' EXIT
@@ -66,11 +85,4 @@ build() {
   mv "$work/librocksdb.a" "$dir/"
 }
 
-case ${1:-} in
-dir) echo "$dir" ;;
-build) build ;;
-*)
-  echo "usage: scripts/rocksdb.sh dir|build" >&2
-  exit 2
-  ;;
-esac
+if [ "$command" = dir ]; then echo "$dir"; else build; fi
