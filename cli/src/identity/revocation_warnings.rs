@@ -61,9 +61,8 @@ fn warnings(response: &ProxiesResponse) -> Vec<String> {
     let envoys = states.filter(|state| state.client_version.starts_with("envoy/")).map(|state| proxy_name(&state.id));
     let unhealthy =
         response.members.iter().filter(|member| !member.problem.is_empty()).map(|member| member.name.clone());
-    let envoys = listed(envoys).map(|names| {
-        format!("these Envoys may keep open outbound streams and TCP connections until they restart: {names}")
-    });
+    let envoys =
+        listed(envoys).map(|names| format!("these Envoys keep their open connections, so restart them: {names}"));
     let unhealthy = listed(unhealthy)
         .map(|names| format!("these members are unhealthy, and may not have the revocation yet: {names}"));
     envoys.into_iter().chain(proxyless).chain(unhealthy).collect()
@@ -94,9 +93,6 @@ mod tests {
             ObservedProxy { state: Some(state), ..ObservedProxy::default() }
         };
         let response = ProxiesResponse { proxies: ["meshstore", "envoy"].map(proxy).into(), ..Default::default() };
-        assert_eq!(
-            warnings(&response),
-            ["these Envoys may keep open outbound streams and TCP connections until they restart: shop/envoy"]
-        );
+        assert_eq!(warnings(&response), ["these Envoys keep their open connections, so restart them: shop/envoy"]);
     }
 }

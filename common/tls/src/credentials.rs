@@ -10,7 +10,7 @@ use rustls::pki_types::CertificateDer;
 use types::{SpiffeId, TrustDomain};
 
 use crate::{
-    CredentialsError, PeerSvid, RevocationWatch, Revocations, RootId, Svid, TrustBundle, TrustBundles, peer,
+    CredentialsError, PeerSvid, RevocationWatch, Revocations, RootId, Svid, TrustBundle, TrustBundles,
     revocation_watch::{CertificateStatus, RevocationWatches, WatchedCertificate},
 };
 
@@ -65,15 +65,15 @@ impl State {
 
     /// A certificate also counts as revoked if its root or its trust domain is not trusted any more.
     fn status(&self, certificate: &WatchedCertificate) -> CertificateStatus {
-        let WatchedCertificate { federated, serial, roots } = certificate;
+        let WatchedCertificate { federated, serial, root } = certificate;
         let trust_domain = federated.as_ref().unwrap_or_else(|| self.bundles.own().trust_domain());
-        let external = roots.first().and_then(|root| self.bundles.external_with(trust_domain, *root));
+        let external = root.and_then(|root| self.bundles.external_with(trust_domain, root));
         let Some(bundle) = external.or_else(|| self.bundles.get(trust_domain)) else {
             return CertificateStatus::Revoked;
         };
-        if self.revoked_by(bundle).contains(serial) || roots.iter().any(|root| !bundle.root_ids.contains(root)) {
+        if self.revoked_by(bundle).contains(serial) || root.is_some_and(|root| !bundle.root_ids.contains(&root)) {
             CertificateStatus::Revoked
-        } else if external.is_none() && roots.iter().any(|root| bundle.root_ids.first() != Some(root)) {
+        } else if external.is_none() && root.is_some_and(|root| bundle.root_ids.first() != Some(&root)) {
             CertificateStatus::Superseded
         } else {
             CertificateStatus::Current
@@ -195,7 +195,8 @@ impl Credentials {
     /// Signals when a peer's certificate is revoked, or its root is removed. `chain`: what the peer has presented.
     /// `None` if it presents no certificate of the mesh.
     pub fn watch_revocation(&self, chain: &[CertificateDer<'_>]) -> Option<RevocationWatch> {
-        self.watch_chain(chain, vec![RootId::of_chain(chain)])
+        let peer = PeerSvid::parse(chain).ok()?;
+        Some(self.watch(peer.id.trust_domain(), peer.serial, Some(RootId::of_chain(chain))))
     }
 
     /// Signals a revocation, but not the removal of the root: for a connection that can get a certificate of another
@@ -204,32 +205,13 @@ impl Credentials {
         let root = peer.root;
         // Only its CA shows that the trust domain of an external peer is trusted.
         let is_external = self.0.state.load().bundles.external.iter().any(|bundle| bundle.root_ids.contains(&root));
-        self.watch(peer.id.trust_domain(), peer.serial, Vec::from_iter(is_external.then_some(root)))
-    }
-
-    /// As [`Self::watch_revocation`], for a leaf of our own trust domain without its intermediate, as Envoy reports it.
-    /// Unless it has the issuer of our own certificate, its root is one of the others, and the removal of any of them
-    /// counts.
-    pub fn watch_revocation_of_leaf(&self, leaf: &CertificateDer<'_>) -> Option<RevocationWatch> {
-        let chain = std::slice::from_ref(leaf);
-        if let Some(root) = RootId::of_directly_issued(&peer::parse(leaf).ok()?) {
-            return self.watch_chain(chain, vec![root]);
-        }
-        let state = self.state();
-        let own = state.svid.as_ref();
-        let mut roots = state.bundles.own().root_ids.clone();
-        let has_our_issuer = own.is_some_and(|own| peer::issuer(own.chain()) == peer::issuer(chain));
-        roots.retain(|root| (Some(*root) == own.map(Svid::root)) == has_our_issuer);
-        if roots.is_empty() {
-            roots.push(RootId::default());
-        }
-        self.watch_chain(chain, roots)
+        self.watch(peer.id.trust_domain(), peer.serial, is_external.then_some(root))
     }
 
     /// Signals the revocation of the certificate of this trust domain with this serial number, or the removal of its
     /// root.
     pub fn watch_revocation_of(&self, trust_domain: &TrustDomain, serial: [u8; 16], root: RootId) -> RevocationWatch {
-        self.watch(trust_domain, serial, vec![root])
+        self.watch(trust_domain, serial, Some(root))
     }
 
     /// Signals when the CA of our certificate `own` is superseded.
@@ -237,14 +219,9 @@ impl Credentials {
         self.watch_revocation_of(own.id().trust_domain(), [0; 16], own.root())
     }
 
-    fn watch_chain(&self, chain: &[CertificateDer<'_>], roots: Vec<RootId>) -> Option<RevocationWatch> {
-        let peer = PeerSvid::parse(chain).ok()?;
-        Some(self.watch(peer.id.trust_domain(), peer.serial, roots))
-    }
-
-    fn watch(&self, trust_domain: &TrustDomain, serial: [u8; 16], roots: Vec<RootId>) -> RevocationWatch {
+    fn watch(&self, trust_domain: &TrustDomain, serial: [u8; 16], root: Option<RootId>) -> RevocationWatch {
         let federated = Some(trust_domain).filter(|other| *other != self.0.state.load().bundles.own().trust_domain());
-        let certificate = WatchedCertificate { federated: federated.cloned(), serial, roots };
+        let certificate = WatchedCertificate { federated: federated.cloned(), serial, root };
         // It may have been revoked since the handshake.
         self.0.watches.add(certificate, |certificate| self.0.state.load().status(certificate))
     }

@@ -220,11 +220,6 @@ fn leaf_not_after(leaf: &X509Certificate<'_>) -> Option<SystemTime> {
     SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))
 }
 
-/// The name of the leaf's issuer, DER.
-pub(crate) fn issuer(chain: &[CertificateDer<'_>]) -> Option<Vec<u8>> {
-    Some(parse(chain.first()?).ok()?.issuer().as_raw().to_vec())
-}
-
 /// The subject key identifier of a certificate.
 pub fn subject_key_identifier<'a>(certificate: &X509Certificate<'a>) -> Option<&'a [u8]> {
     certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {

@@ -34,8 +34,8 @@ pub(crate) struct WatchedCertificate {
     /// Its trust domain, unless that is our own.
     pub(crate) federated: Option<TrustDomain>,
     pub(crate) serial: [u8; 16],
-    /// It is valid while all of these are trusted.
-    pub(crate) roots: Vec<RootId>,
+    /// The root whose removal revokes it, too. `None` if only a CRL counts.
+    pub(crate) root: Option<RootId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -190,20 +190,6 @@ mod tests {
                 !renewed.is_revoked()
                     && !server.watch_crl(&crate::PeerSvid::parse(stolen.chain()).unwrap()).is_revoked()
             );
-        }
-    }
-
-    #[test]
-    fn a_leaf_without_its_chain_is_revoked_with_its_ca() {
-        let [old, new] = ["old", "new"].map(|name| TestCa::named("east", name));
-        for own in [&old, &new] {
-            let agent = Credentials::new(bundle_of(&[&new, &old]), Some(own.svid("envoy"))).unwrap();
-            let watch = |test_ca: &TestCa| agent.watch_revocation_of_leaf(&test_ca.svid("client").chain()[0]).unwrap();
-            let stolen = watch(&old);
-            let renewed = watch(&new);
-            assert!(!stolen.is_revoked());
-            agent.replace_bundle(&new.bundle()).unwrap();
-            assert!(stolen.is_revoked() && !renewed.is_revoked());
         }
     }
 

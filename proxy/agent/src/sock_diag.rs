@@ -54,8 +54,6 @@ const LOOPBACK_INTERFACE: u32 = 1;
 pub struct LocalSocket {
     /// Its owner.
     pub uid: u32,
-    /// As `/proc/PID/fd` shows it. 0 once its process has closed it.
-    pub inode: u32,
 }
 
 /// One TCP socket. An IPv4-mapped address is given as IPv4.
@@ -100,7 +98,7 @@ pub fn find_in(kernel: &OwnedFd, local: SocketAddr, peer: SocketAddr) -> io::Res
     // A closed socket has no inode, and the kernel may report UID 0 for it. Without the socket, it finds a listener on
     // its port.
     let is_known = response[STATE_OFFSET] != TCP_LISTEN && (inode != 0 || uid != 0);
-    Ok(is_known.then_some(LocalSocket { uid, inode }))
+    Ok(is_known.then_some(LocalSocket { uid }))
 }
 
 /// The open connections in the network namespace in which [`open`] has made `kernel`.

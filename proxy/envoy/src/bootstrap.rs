@@ -10,7 +10,7 @@ use proto::envoy::config::core::v3::Node;
 use serde_json::{Value, json};
 use types::{SpiffeId, names::ROOTS_SECRET};
 
-use super::connections::SOCKET_FILE;
+use super::local_clients::SOCKET_FILE;
 
 /// The endpoints of the cluster `mesh`.
 pub(super) const EDS_FILE: &str = "mesh.json";

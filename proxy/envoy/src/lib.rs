@@ -5,13 +5,12 @@
 //! Out:  the workload's registration, as with our own data plane.
 //!
 //! - Envoy gets its configuration from the control plane by itself. Certificate and roots are files, which it watches.
-//! - Envoy lets this process check each new connection, and this process resets those whose certificate is no longer
-//!   valid.
+//! - Envoy verifies a certificate only in the handshake. A revocation or an expiry closes none of its connections.
+//! - Envoy lets this process check the user of each local client.
 //! - If Envoy exits, so does the proxy. A service manager starts both again.
 
 mod bootstrap;
-mod connections;
-mod sockets;
+mod local_clients;
 
 use std::{collections::BTreeSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -58,7 +57,7 @@ pub async fn run(config: Config, binary: &Path, stop: CancellationToken) -> Resu
     let node = node(&config, address);
     let path = dir.path().canonicalize().map_err(cannot("open the state directory"))?;
     let server_id = SpiffeId::server(credentials.trust_domain());
-    connections::start(&config, &path, credentials, &tasks).map_err(cannot("open a socket for Envoy"))?;
+    local_clients::start(&config, &path, &tasks).map_err(cannot("open a socket for Envoy"))?;
     let bootstrap = Bootstrap {
         node: &node,
         metadata: metadata(&config, address),

@@ -1,7 +1,6 @@
 //! A workload reaches neither the keys nor the loopback of its host, and other users do not get its identity.
 
 use harness::eventually;
-use rustix::process::Signal;
 
 use super::{AS_SERVICE, PEER, get, host_and_external_client, start_sidecar};
 use crate::run::host::{Host, USERS, User};
@@ -102,46 +101,30 @@ async fn another_user_cannot_use_the_identity_of_an_outbound_port() {
     assert_eq!(host.run(&as_the_proxy).await.unwrap(), "closed\n", "an --outbound-user could impersonate root");
 }
 
-/// Holds a TCP connection to `db`, through the outbound port of its first argument, and prints how it is closed.
-const HOLD: &str = "import socket, sys
+/// Connects to `db` through the outbound port of its first argument, and prints `open` if `db` responds.
+const CONNECT: &str = "import socket, sys
 connection = socket.create_connection(('127.0.0.1', int(sys.argv[1])))
 connection.sendall(b'listen\\n')
 assert connection.recv(1) == b'!'
 print('open', flush=True)
-try:
-    connection.recv(1)
-finally:
-    print('disconnected', flush=True)
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_envoy_serves_no_other_user_and_no_revoked_certificate() {
+async fn an_envoy_serves_no_other_user() {
     let Some([mut host, _outside]) = host_and_external_client().await else { return };
     let envoy = format!("--envoy {}", harness::tools().join("envoy").display());
-    host.write("hold.py", HOLD);
+    host.write("connect.py", CONNECT);
     host.start("app", "python3 transparency.py serve");
     host.apply(
         "{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, ports: [{name: tcp, port: 7001}]}}",
     )
     .await;
     start_sidecar(&mut host, "db", &format!("--inbound tcp=10.0.0.1:9001:7001:tcp {envoy}")).await;
-    for (name, port) in [("shop", 9002), ("bank", 9003)] {
-        start_sidecar(&mut host, name, &format!("--tcp-outbound 127.0.0.1:{port}=db:7001 {envoy}")).await;
-        let call = format!("timeout 2 python3 hold.py {port} 2>/dev/null | grep open || echo closed");
-        host.expect(&call, "open").await;
-        assert_eq!(host.run(&format!("{AS_SERVICE} {call}")).await.unwrap(), "closed\n");
-        assert!(host.log(name).contains("--outbound-user"), "{}", host.log(name));
-        let holder = format!("{name}-app");
-        host.start(&holder, &format!("python3 hold.py {port}"));
-        eventually("a connection", || async { host.log(&holder).contains("open").then_some(()) }).await;
-    }
-    assert!(!host.log("shop-app").contains("disconnected"));
-    // An attacker's proxy would not exit by itself.
-    host.process("shop").signal(Signal::STOP);
-    host.run("meshstore identity revoke default/shop --reason stolen").await.unwrap();
-    eventually("a disconnect", || async { host.log("shop-app").contains("disconnected").then_some(()) }).await;
-    host.process("shop").signal(Signal::CONT);
-    assert!(!host.log("bank-app").contains("disconnected"));
+    start_sidecar(&mut host, "shop", &format!("--tcp-outbound 127.0.0.1:9002=db:7001 {envoy}")).await;
+    let call = "timeout 2 python3 connect.py 9002 2>/dev/null | grep open || echo closed";
+    host.expect(call, "open").await;
+    assert_eq!(host.run(&format!("{AS_SERVICE} {call}")).await.unwrap(), "closed\n");
+    assert!(host.log("shop").contains("--outbound-user"), "{}", host.log("shop"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,4 @@
-//! Lets an Envoy's agent check its connections, by an `ext_authz` filter.
-//!
-//! Envoy verifies a certificate only in the handshake, and does not know the user of a local client.
+//! Lets an Envoy's agent check the user of a local client, which Envoy does not know, by an `ext_authz` filter.
 
 use std::net::IpAddr;
 
@@ -11,11 +9,10 @@ use proto::{
                 ApiVersion, GrpcService, TrafficDirection,
                 address::Address,
                 grpc_service::{EnvoyGrpc, TargetSpecifier},
-                transport_socket::ConfigType,
             },
-            listener::v3::{Filter, FilterChain, Listener},
+            listener::v3::{Filter, Listener},
         },
-        extensions::{filters::network::ext_authz::v3::ExtAuthz, transport_sockets::tls::v3::DownstreamTlsContext},
+        extensions::filters::network::ext_authz::v3::ExtAuthz,
     },
     google::protobuf::Duration,
 };
@@ -25,7 +22,6 @@ use crate::{
     encode::{
         filters::{ext_authz, network_filter},
         resource::EncodedResource,
-        tls::CERTIFICATE,
         wire::{any, edit},
     },
 };
@@ -33,14 +29,12 @@ use crate::{
 /// A connection whose check takes longer is closed.
 const CHECK_TIMEOUT: Duration = Duration { seconds: 10, nanos: 0 };
 
-/// Adds a check by `cluster` to the filter chains with the mesh's mTLS, and to a sidecar's outbound listeners on
-/// loopback.
+/// Adds a check by `cluster` to a sidecar's outbound listeners on loopback.
 pub fn with_network_ext_authz(cluster: &str, node_type: NodeType, resource: &EncodedResource) -> EncodedResource {
     let mut body = resource.body.clone();
     edit(&mut body, |listener: &mut Listener| {
-        let is_local = node_type == NodeType::Sidecar && is_local_outbound(listener);
-        for chain in listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain) {
-            if is_local || requires_mesh_certificate(chain) {
+        if node_type == NodeType::Sidecar && is_local_outbound(listener) {
+            for chain in listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain) {
                 chain.filters.insert(0, check(cluster));
             }
         }
@@ -56,21 +50,6 @@ fn is_local_outbound(listener: &Listener) -> bool {
         && socket.address.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
 }
 
-fn requires_mesh_certificate(chain: &mut FilterChain) -> bool {
-    let mut is_required = false;
-    if let Some(ConfigType::TypedConfig(context)) =
-        chain.transport_socket.as_mut().and_then(|one| one.config_type.as_mut())
-    {
-        edit(context, |tls: &mut DownstreamTlsContext| {
-            let mut secrets =
-                tls.common_tls_context.iter().flat_map(|common| &common.tls_certificate_sds_secret_configs);
-            is_required = tls.require_client_certificate.is_some_and(|required| required.value)
-                && secrets.any(|secret| secret.name == CERTIFICATE);
-        });
-    }
-    is_required
-}
-
 fn check(cluster: &str) -> Filter {
     let target = EnvoyGrpc { cluster_name: cluster.to_owned(), ..EnvoyGrpc::default() };
     let service = GrpcService {
@@ -82,7 +61,6 @@ fn check(cluster: &str) -> Filter {
         stat_prefix: "agent".to_owned(),
         transport_api_version: ApiVersion::V3.into(),
         grpc_service: Some(service),
-        include_peer_certificate: true,
         ..ExtAuthz::default()
     };
     network_filter(ext_authz::NETWORK, any(&config))
