@@ -282,8 +282,6 @@ impl ControlPlanePort {
             .add_service(federation.handshake())
             .add_service(federation.admin_service())
             .add_service(rate_limits.server())
-            .add_service(rate_limits.envoy_rate_limits())
-            .add_service(rate_limits.envoy_checks())
             .add_service(authz_cache.server())
             .add_service(observe.server())
             .add_service(observe.explain_server(control.mesh_api(), control.apply_bytes_max()))
@@ -335,11 +333,10 @@ impl ControlPlanePort {
         let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };
         listening.spawn_fallible("mesh-listener", server.serve(services, listener, stop.clone()));
         stop.cancelled().await;
-        rate_limits.return_leases().await;
         resign(&client).await;
         // This closes all xDS streams, so that the connections can drain.
         control.shutdown().await;
-        tokio::join!(observe.flush(FLUSH_TIMEOUT), rate_limits.flush(FLUSH_TIMEOUT));
+        observe.flush(FLUSH_TIMEOUT).await;
         tasks.shutdown().await;
         listening.shutdown().await;
         Ok(())

@@ -1,9 +1,10 @@
-//! Rate limits, quotas and API products, at our proxy and at Envoy.
+//! Rate limits, quotas and API products.
 
 mod api;
+mod envoy;
 mod failover;
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, path::Path};
 
 use bytes::Bytes;
 use harness::{Mesh, eventually, free_port};
@@ -22,8 +23,8 @@ use crate::envoy::{
 /// Two gateways in front of an application that responds with the headers of each request.
 struct Gateways {
     mesh: Mesh,
-    ours: SocketAddr,
-    envoy: SocketAddr,
+    first: SocketAddr,
+    second: SocketAddr,
     /// The number of calls of [`Self::apply`].
     changes: u32,
 }
@@ -90,35 +91,40 @@ fn bearer_of(claims: &serde_json::Value) -> String {
 
 impl Gateways {
     async fn start() -> Self {
+        Self::start_with(None).await
+    }
+
+    /// With an `envoy` binary, that is the second gateway.
+    async fn start_with(envoy: Option<&Path>) -> Self {
         let mut mesh = Mesh::start(&[]).await;
         let app = start_echo().await.port();
-        let [ours, envoy] = [free_port(), free_port()];
+        let [first, second] = [free_port(), free_port()];
         let mut configuration = vec![
             JWT.to_owned(),
             format!(
                 "{{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {{name: app}}, spec: {{hosts: [app.test],
                   resolution: STATIC, ports: [{{number: {app}, name: http}}], endpoints: [{{address: 127.0.0.1}}]}}}}"
             ),
-            "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: app}, spec: {hosts: ['*'], gateways: [ours, envoy],
+            "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: app}, spec: {hosts: ['*'], gateways: [first, second],
               http: [{name: search, match: [{uri: {prefix: /search}}], route: [{destination: {host: app.test}}]},
                      {name: rest, route: [{destination: {host: app.test}}], headers: {request: {set: {x-target: '%REQ(:path)%'}}}}]}}"
                 .to_owned(),
         ];
-        for (name, binary, address) in [("ours", None, ours), ("envoy", Some(envoy_binary()), envoy)] {
+        for (name, binary, address) in [("first", None, first), ("second", envoy, second)] {
             configuration.push(format!(
                 "{{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {{name: {name}}}, spec: {{selector: {{istio: {name}}},
                   servers: [{{port: {{number: {}, name: http, protocol: HTTP}}, bind: 127.0.0.1, hosts: ['*']}}]}}}}",
                 address.port()
             ));
-            start_proxy(&mut mesh, "gateway", name, binary.as_deref(), &[format!("--labels=istio={name}")]).await;
+            start_proxy(&mut mesh, "gateway", name, binary, &[format!("--labels=istio={name}")]).await;
         }
-        let mut gateways = Self { mesh, ours, envoy, changes: 0 };
+        let mut gateways = Self { mesh, first, second, changes: 0 };
         gateways.apply(&configuration.join("\n---\n")).await;
         gateways
     }
 
     fn both(&self) -> [SocketAddr; 2] {
-        [self.ours, self.envoy]
+        [self.first, self.second]
     }
 
     /// Waits until new connections to both gateways get this configuration. A marker policy applied with it shows that.
@@ -158,7 +164,7 @@ fn limit(name: &str, spec: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn our_proxy_and_envoy_enforce_the_same_local_limits() {
+async fn each_gateway_enforces_local_limits_by_itself() {
     let mut gateways = Gateways::start().await;
     let costs = "rules: [{to: [{operation: {hosts: [cost], paths: [/free]}}], cost: 0},
                          {to: [{operation: {hosts: [cost], methods: [POST]}}], cost: 3}, {to: [{operation: {hosts: [cost]}}]}]";
@@ -220,8 +226,8 @@ async fn both_gateways_share_a_global_limit() {
         }
     }
     gateways.apply(&limit("shared", "requests: 7, per: hour, scope: Global")).await;
-    assert_eq!(statuses(gateways.ours, "GET shared/", &[]).await, [200, 429]);
-    assert_eq!(statuses(gateways.envoy, "GET shared/", &[]).await, [429]);
+    assert_eq!(statuses(gateways.first, "GET shared/", &[]).await, [200, 429]);
+    assert_eq!(statuses(gateways.second, "GET shared/", &[]).await, [429]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -255,7 +261,7 @@ async fn only_a_proxy_that_enforces_a_limit_gets_its_tokens() {
 async fn a_sidecar_limits_new_connections() {
     let mut mesh = Mesh::start(&[]).await;
     let app = start_echo().await;
-    let [limited, open] = [[free_port(), free_port()], [free_port(), free_port()]];
+    let [limited, open] = [free_port(), free_port()];
     let other_app = start_echo().await;
     let spec = format!(
         "unit: Connections, requests: 2, per: hour, by: [remote.ip], rules: [{{to: [{{operation: {{ports: ['{}']}}}}]}}]",
@@ -263,19 +269,17 @@ async fn a_sidecar_limits_new_connections() {
     );
     let permissive = "{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: open}, spec: {mtls: {mode: PERMISSIVE}}}\n";
     mesh.apply_text("limit.yaml", &(permissive.to_owned() + &limit("connections", &spec))).await;
-    for (index, (name, binary)) in [("ours", None), ("envoy", Some(envoy_binary()))].into_iter().enumerate() {
-        let flags = [
-            format!("--inbound=http={}:{}", limited[index], app.port()),
-            format!("--inbound=http-open={}:{}", open[index], other_app.port()),
-            "--health=none".to_owned(),
-        ];
-        start_proxy(&mut mesh, "sidecar", name, binary.as_deref(), &flags).await;
-        eventually(&format!("{name} serves"), || try_send(open[index], "GET app/", &[])).await;
-        eventually(&format!("{name} allows a connection"), || try_send(limited[index], "GET app/", &[])).await;
-        assert!(try_send(limited[index], "GET app/", &[]).await.is_some(), "{name}");
-        assert!(try_send(limited[index], "GET app/", &[]).await.is_none(), "{name}");
-        assert_eq!(statuses(open[index], "GET app/", &[]).await, [200; 3]);
-    }
+    let flags = [
+        format!("--inbound=http={limited}:{}", app.port()),
+        format!("--inbound=http-open={open}:{}", other_app.port()),
+        "--health=none".to_owned(),
+    ];
+    start_proxy(&mut mesh, "sidecar", "app", None, &flags).await;
+    eventually("the sidecar serves", || try_send(open, "GET app/", &[])).await;
+    eventually("the sidecar allows a connection", || try_send(limited, "GET app/", &[])).await;
+    assert!(try_send(limited, "GET app/", &[]).await.is_some());
+    assert!(try_send(limited, "GET app/", &[]).await.is_none());
+    assert_eq!(statuses(open, "GET app/", &[]).await, [200; 3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -301,7 +305,7 @@ async fn a_sidecar_trusts_the_client_address_and_the_api_client_only_from_a_gate
     gateways.apply(&resources.concat()).await;
     let forged = [("x-forwarded-for", "203.0.113.7"), ("x-api-client", "forged"), ("x_api_product", "forged")];
     let mut sidecars = Vec::new();
-    for (name, binary) in [("web-ours", None), ("web-envoy", Some(envoy_binary()))] {
+    for (name, binary, statuses) in [("web-ours", None, [200, 429]), ("web-envoy", Some(envoy_binary()), [403, 403])] {
         let inbound = free_port();
         let flags = [
             format!("--inbound=http={inbound}:{app}"),
@@ -313,7 +317,7 @@ async fn a_sidecar_trusts_the_client_address_and_the_api_client_only_from_a_gate
             "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}},
               spec: {{selector: {{own: {name}}}, ports: [{{name: http, port: 80, targetPort: http}}]}}}}\n---\n\
              {{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {{name: {name}}}, spec: {{hosts: [{name}.web.test],
-              gateways: [ours, envoy], http: [{{route: [{{destination: {{host: {name}}}}}]}}]}}}}"
+              gateways: [first, second], http: [{{route: [{{destination: {{host: {name}}}}}]}}]}}}}"
         );
         gateways.apply(&routed).await;
         let line = format!("GET {name}.web.test/");
@@ -327,7 +331,7 @@ async fn a_sidecar_trusts_the_client_address_and_the_api_client_only_from_a_gate
         let seen = send(inbound, "GET app/", &forged).await.body;
         assert!(seen.contains("x-forwarded-for: 203.0.113.7\n"), "{name}: {seen}");
         assert!(!seen.contains("forged") && !seen.contains("x-meshstore"), "{name}: {seen}");
-        for (address, expected) in [("198.51.100.1", 200), ("198.51.100.2", 429)] {
+        for (address, expected) in ["198.51.100.1", "198.51.100.2"].into_iter().zip(statuses) {
             assert_eq!(send(inbound, "GET app/once", &[("x-forwarded-for", address)]).await.status, expected, "{name}");
         }
         sidecars.push(inbound);

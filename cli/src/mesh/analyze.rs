@@ -82,8 +82,11 @@ impl AnalyzeArgs {
 
 async fn live_mesh(admin: &AdminFlags) -> Result<LiveMesh, Failure> {
     let request = GetRequest { kind: LiveMesh::KINDS.to_owned(), ..GetRequest::default() };
-    let response = admin.reader().await?.mesh_get(request).await.map_err(failed)?;
-    Ok(LiveMesh { response, trust_domain: admin.trust_domain()? })
+    let client = admin.reader().await?;
+    let response = client.mesh_get(request).await.map_err(failed)?;
+    let observed = client.mesh_proxies().await.map_err(failed)?.proxies;
+    let proxies = observed.into_iter().filter_map(|proxy| proxy.state).collect();
+    Ok(LiveMesh { response, trust_domain: admin.trust_domain()?, proxies })
 }
 
 fn level(text: &str) -> Result<Level, &'static str> {

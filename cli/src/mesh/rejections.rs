@@ -56,9 +56,8 @@ async fn query_until_responded(client: &Client, revision: i64, proxies: &mut Vec
 
 fn warning(proxy: &ObservedProxy, revision: i64) -> Option<Diagnostic> {
     let state = proxy.state.as_ref()?;
-    // Policies are part of listeners. An Envoy gets API products and rate limits by ECDS.
-    let has_policies = |url: &str| url.ends_with(".Listener") || url.ends_with(".TypedExtensionConfig");
-    let rejected = state.types.iter().find(|one| has_policies(&one.type_url) && one.rejected >= revision)?;
+    // Policies are part of listeners.
+    let rejected = state.types.iter().find(|one| one.type_url.ends_with(".Listener") && one.rejected >= revision)?;
     let message = format!(
         "the proxy {} rejected this change, and still enforces its earlier policies: {}",
         proxy_name(&state.id),

@@ -1,4 +1,4 @@
-//! Enforces rate limits and quotas for one proxy, or for the rate limit service that Envoy calls.
+//! Enforces rate limits and quotas for one proxy.
 //!
 //! Owns: the local buckets, the tokens leased from global ones, and the counts of API requests that are not stored yet.
 //! In:   the [`Charge`]s of each request.

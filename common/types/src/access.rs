@@ -114,8 +114,6 @@ pub const METHODS: &[(&str, &[&str], Callers)] = &[
         &["Register", "RegistrationEntries", "Probes", "Standby", "AwaitProxies", "AwaitTermination"],
         Workloads,
     ),
-    ("envoy.service.auth.v3.Authorization", &["Check"], Workloads),
-    ("envoy.service.ratelimit.v3.RateLimitService", &["ShouldRateLimit"], Workloads),
     ("meshstore.authz.v1.AuthzCache", &["Lookup", "Update"], Workloads),
     ("meshstore.ratelimit.v1.RateLimits", &["ReportUsage"], Workloads),
     ("meshstore.ratelimit.v1.RateLimits", &["LeaseTokens"], WorkloadsAndMembers),

@@ -215,35 +215,6 @@ pub const API_SHARDS: u8 = 16;
 pub const API_HEADERS: [&str; 2] = ["x-api-client", "x-api-product"];
 /// The names of the secrets with clients begin with this.
 pub const API_SHARD_PREFIX: &str = "api-clients:";
-/// The gRPC metadata by which an Envoy names the `RateLimit` of a connection that it checks.
-pub const RATE_LIMIT_METADATA: &str = "x-meshstore-rate-limit";
-/// The keys of an Envoy's rate limit descriptor, besides the attributes of `by`: the ID of the limit, and the index of
-/// the rule that matched.
-pub const DESCRIPTOR_KEYS: [&str; 2] = ["limit", "rule"];
-/// The namespace of the dynamic metadata of Envoy's JWT filter, and the key of the claims in it.
-pub const JWT_METADATA: [&str; 2] = ["envoy.filters.http.jwt_authn", "payload"];
-/// The key of the dynamic metadata that has the `ApiClient` of an Envoy's request, as `NAMESPACE/NAME`.
-pub const API_CLIENT_METADATA: &str = "api_client";
-/// The key of the dynamic metadata that has the digests of the API keys which an earlier check has removed from an
-/// Envoy's request.
-pub const API_KEYS_METADATA: &str = "api_keys";
-/// The key of the dynamic metadata, and of the descriptor entry, which says that [`API_STEP_CHARGE`] charges the
-/// `RateLimit`s too.
-pub const DEFERRED_METADATA: &str = "deferred";
-/// The namespace of the dynamic metadata that Envoy's rate limit filter sets. It has the deferred descriptors, by the
-/// IDs of their limits.
-pub const DESCRIPTORS_METADATA: &str = "envoy.filters.http.ratelimit";
-/// The namespace of the dynamic metadata that Envoy's `ext_authz` filter sets.
-pub const EXT_AUTHZ_METADATA: &str = "envoy.filters.http.ext_authz";
-/// The gRPC metadata by which an Envoy names the step of an API request that it checks. Each step includes those before
-/// it.
-pub const API_STEP_METADATA: &str = "x-meshstore-api-step";
-/// The step that removes the API key.
-pub const API_STEP_TAKE_KEY: &str = "take-key";
-/// The step that finds the client and its product, or denies the request.
-pub const API_STEP_IDENTIFY: &str = "identify";
-/// The step that charges the product's limit and quota, and counts the request.
-pub const API_STEP_CHARGE: &str = "charge";
 
 /// A header name in lower case, with `-` for each character that is no letter or digit. Names with the same folded name
 /// are one header to many applications: CGI and WSGI read `x_user` as `x-user`, and PHP also reads `x.user` so.

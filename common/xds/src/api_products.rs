@@ -12,8 +12,6 @@
 //!   its gateway.
 //! - The API key is stripped from the request before anything is logged. Only its digest stays, in the extensions.
 //! - An unknown key costs one hash and some lookups, and no call to the control plane.
-//!
-//! The control plane runs the same code for an Envoy, in its `ext_authz` service.
 
 mod anonymous;
 mod path;
@@ -72,7 +70,7 @@ pub struct PresentedKeys(Vec<(KeyLocation, Credential)>);
 /// Stored in the extensions of an allowed request to a product's host: the headers that may have a credential. The
 /// response varies by them, also if this request has none. A key in the query is part of a cache's key anyway.
 #[derive(Clone, Debug)]
-pub struct CredentialHeaders(pub Vec<HeaderName>);
+pub(crate) struct CredentialHeaders(pub(crate) Vec<HeaderName>);
 
 impl CredentialHeaders {
     fn of(products: &[&Product]) -> Self {
@@ -306,18 +304,7 @@ impl ApiProducts {
         }
     }
 
-    /// Gives a request the claims that an Envoy has verified.
-    pub fn set_claims(head: &mut RequestHead, claims: Value) {
-        head.extensions.insert(Claims(Arc::new(claims)));
-    }
-
-    /// The locations and digests of the keys that [`Self::take_key`] has found, for a later check of an Envoy's
-    /// request.
-    pub fn export_keys(head: &RequestHead) -> Option<String> {
-        head.extensions.get::<PresentedKeys>()?.export()
-    }
-
-    /// Gives a request the keys of [`Self::export_keys`]. A malformed one is skipped.
+    /// Gives a replayed request the keys of [`PresentedKeys::export`]. A malformed one is skipped.
     pub fn import_keys(head: &mut RequestHead, exported: &str) {
         let import = |[kind, name, digest]: [String; 3]| {
             let location = match kind.as_str() {

@@ -69,8 +69,8 @@ pub use action::{Action, ClusterEntry, DirectResponse, Forward, Redirect};
 pub use ambiguous_path::AmbiguousPath;
 pub use api_clients::{ApiClientShard, Credential};
 pub use api_products::{
-    AnonymousRequests, ApiProducts, CredentialExpiry, CredentialHeaders, PathTemplate, PresentedKeys, Secrets,
-    TemplateError, anonymous_requests,
+    AnonymousRequests, ApiProducts, CredentialExpiry, PathTemplate, PresentedKeys, Secrets, TemplateError,
+    anonymous_requests,
 };
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use client_certificate::ClientCertificate;

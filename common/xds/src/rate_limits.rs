@@ -66,16 +66,6 @@ impl LimitAttribute {
         matches!(self, Self::Principal | Self::ClientAddress)
     }
 
-    /// The part of a value that counts. A client must not get another bucket by spelling it differently, or by another
-    /// address of its IPv6 network.
-    pub fn canonical<'a>(&self, value: &'a str) -> Cow<'a, [u8]> {
-        match (self, value.parse()) {
-            (Self::ClientAddress, Ok(address)) => network_of(address),
-            (Self::Host, _) => bare_host(value).to_ascii_lowercase().into_bytes().into(),
-            _ => value.as_bytes().into(),
-        }
-    }
-
     /// Empty if it is missing, so that all such requests share one bucket.
     fn value<'a>(&self, input: RbacInput<'a>, call: Option<&'a ApiCall>, route: &'a str) -> Cow<'a, [u8]> {
         let RbacInput { connection, request } = input;
@@ -251,12 +241,11 @@ mod tests {
 
     #[test]
     fn other_spellings_have_the_same_bucket() {
-        let key =
-            |attribute: &str, value| bucket_key([LimitAttribute::parse(attribute).expect("known").canonical(value)]);
-        assert_eq!(key("remote.ip", "2001:db8::1"), key("remote.ip", "2001:db8::ffff:2"));
-        assert_eq!(key("remote.ip", "::ffff:10.0.0.1"), key("remote.ip", "10.0.0.1"));
-        assert_ne!(key("remote.ip", "10.0.0.2"), key("remote.ip", "10.0.0.1"));
-        assert_eq!(key("request.host", "Shop.example.:x"), key("request.host", "shop.example"));
+        let network = |address: &str| network_of(address.parse().unwrap());
+        assert_eq!(network("2001:db8::1"), network("2001:db8::ffff:2"));
+        assert_eq!(network("::ffff:10.0.0.1"), network("10.0.0.1"));
+        assert_ne!(network("10.0.0.2"), network("10.0.0.1"));
+        assert_eq!(bare_host("shop.example.:x"), "shop.example");
         assert_ne!(bucket_key(["a", "bc"]), bucket_key(["ab", "c"]));
     }
 

@@ -503,7 +503,7 @@ impl Route {
     }
 
     /// The [`Self::namespace`] of the route with this metadata.
-    pub fn namespace_in(metadata: Option<&Metadata>) -> String {
+    fn namespace_in(metadata: Option<&Metadata>) -> String {
         namespace_of(source_resource(metadata).as_deref()).to_owned()
     }
 

@@ -7,6 +7,7 @@
 mod conflicts;
 mod ingress;
 mod lints;
+mod unenforced;
 
 use std::{collections::BTreeSet, fmt::Display, sync::Arc};
 
@@ -52,6 +53,8 @@ pub struct LiveMesh {
     pub response: mesh::GetResponse,
     /// The mesh's own trust domain.
     pub trust_domain: TrustDomain,
+    /// The connected proxies, which name the resources that they cannot enforce.
+    pub proxies: Vec<mesh::ProxyState>,
 }
 
 impl LiveMesh {
@@ -81,9 +84,11 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str, live: Option
         incomplete: unparsed.iter().map(|error| error.resource.clone()).collect(),
     };
     errors.extend(unparsed);
+    let mut of_proxies = Vec::new();
     if let Some(live) = live {
         let replaced = parsed.iter().chain(&deleted).map(|parsed| parsed.resource.id.to_string()).collect();
         errors.extend(input.add_live(&live.response, &replaced));
+        of_proxies = unenforced::check(&live.proxies, &replaced);
     }
     input.add_files(parsed, &deleted);
     let [invalid, warnings] = input.check(live.map(|live| live.trust_domain.clone()));
@@ -96,7 +101,7 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str, live: Option
         let level = if diagnostic.code.is_some() { Level::Info } else { Level::Warning };
         (diagnostic, level)
     });
-    let all: BTreeSet<_> = errors.chain(warnings.into_iter().map(leveled)).chain(skipped).collect();
+    let all: BTreeSet<_> = errors.chain(warnings.into_iter().chain(of_proxies).map(leveled)).chain(skipped).collect();
     all.into_iter().map(|(diagnostic, level)| message(level, diagnostic)).collect()
 }
 
@@ -214,6 +219,7 @@ fn level(code: Code) -> Level {
         Code::NoEffect
         | Code::IngressDiffers
         | Code::IngressUnserved
+        | Code::IgnoredByProxy
         | Code::Deprecated
         | Code::NoCaCertificates
         | Code::NoCaCertificatesForPort
@@ -227,6 +233,7 @@ fn level(code: Code) -> Level {
         Code::NotFound
         | Code::Invalid
         | Code::IngressClosed
+        | Code::ClosedByProxy
         | Code::MtlsConflict
         | Code::ConflictingHosts
         | Code::ConflictingSidecars

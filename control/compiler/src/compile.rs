@@ -72,6 +72,8 @@ pub use standby::StandbyConfig;
 
 /// The number of revisions that are retained. A proxy may be further behind.
 const RECENT_MAX: usize = 100;
+/// The unenforced resources, and the ignored ones, that the status of a proxy names.
+const REPORTED_MAX: usize = 10;
 
 /// The configuration of one proxy at a revision.
 #[derive(Clone, Debug)]
@@ -90,7 +92,7 @@ pub struct ProxyConfig {
     uses_vhds: bool,
 }
 
-/// The listeners of a workload's proxies, with the clusters, secrets and filters that only these need.
+/// The listeners of a workload's proxies, with the clusters and secrets that only these need.
 #[derive(Debug)]
 struct OwnResources {
     resources: BTreeMap<ResourceType, Arc<ResourceMap>>,
@@ -119,15 +121,21 @@ impl ProxyConfig {
         self.proxy_scope.tables.iter().filter(|tables| tables.content.is_unknown).count()
     }
 
-    /// The first three resources with a route or a script that is closed only because this client cannot enforce it.
+    /// The first resources whose traffic fails only because this client cannot enforce them.
     pub fn unenforced(&self) -> Vec<String> {
-        let all = self.reads().flat_map(|reads| {
-            reads
-                .iter()
-                .rev()
-                .map_while(|read| if let Read::Unenforced(resource) = read { Some(resource) } else { None })
-        });
-        all.collect::<BTreeSet<_>>().into_iter().take(3).cloned().collect()
+        self.reported(|read| if let Read::Unenforced(resource) = read { Some(resource) } else { None })
+    }
+
+    /// The first resources that this client cannot enforce, and whose traffic passes nevertheless.
+    pub fn ignored(&self) -> Vec<String> {
+        self.reported(|read| if let Read::Ignored(resource) = read { Some(resource) } else { None })
+    }
+
+    fn reported(&self, resource_of: impl Fn(&Read) -> Option<&String>) -> Vec<String> {
+        let is_report = |read: &&Read| matches!(read, Read::Unenforced(_) | Read::Ignored(_));
+        let reports = self.reads().flat_map(|reads| reads.iter().rev().take_while(is_report));
+        let sorted: BTreeSet<_> = reports.filter_map(resource_of).collect();
+        sorted.into_iter().take(REPORTED_MAX).cloned().collect()
     }
 
     /// Everything that it was compiled from.
@@ -368,7 +376,7 @@ impl CompiledMesh {
         clusters::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
         scripts::add(&mut listeners, &scripts, proxy);
         let api = (*node_type == NodeType::Gateway).then(|| self.api());
-        let (api_secrets, filters) = rate_limits::add(&mut listeners, proxy, self, &authorization, api.as_deref());
+        let api_secrets = rate_limits::add(&mut listeners, proxy, self, &authorization, api.as_deref());
         telemetry::add(&mut listeners, proxy, self);
         pod::merge_inbound(&mut listeners, proxy);
         udp::adapt_to_client(&mut listeners, proxy);
@@ -377,11 +385,9 @@ impl CompiledMesh {
         let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
         let secrets = secrets.iter().map(|secret| EncodedResource::new(&secret.name, secret, self.revision()));
         let secrets = named(secrets.chain(api_secrets), own(ResourceType::Secret));
-        let filters = self.encode(&filters, |filter| &filter.name, own(ResourceType::ExtensionConfig));
         BTreeMap::from([
             (ResourceType::Cluster, clusters),
             (ResourceType::Secret, secrets),
-            (ResourceType::ExtensionConfig, filters),
             (ResourceType::Listener, listeners),
         ])
     }

@@ -64,6 +64,8 @@ pub(crate) struct ProxyStatus {
     pub(crate) pending_until: Option<Revision>,
     /// See [`ProxyConfig::unenforced`].
     pub(crate) unenforced: Vec<String>,
+    /// See [`ProxyConfig::ignored`].
+    pub(crate) ignored: Vec<String>,
 }
 
 impl ProxyStatus {
@@ -183,6 +185,7 @@ impl Registry {
             pending: VecDeque::new(),
             pending_until: None,
             unenforced: Vec::new(),
+            ignored: Vec::new(),
         };
         let mut proxies = self.0.lock();
         proxies.last_key += 1;
@@ -293,6 +296,7 @@ impl ProxyHandle {
         }
         stream.status.types = types;
         stream.status.unenforced = config.unenforced();
+        stream.status.ignored = config.ignored();
         if stream.status.pending_until.replace(config.revision).is_none() {
             stream.status.add_pending(Revision::FIRST..=config.revision);
         }

@@ -1,16 +1,17 @@
 //! The steps for what a proxy's filters decide: authentication, authorization and rate limits.
 
-use compiler::NodeType;
+use compiler::{Feature, NodeType};
 use proto::mesh::explain_step::{Outcome, Stage};
 use resources::{
     Id, Kind, ROOT_NAMESPACE,
     kinds::{
+        api::ApiProduct,
         authorization_policy::{AuthorizationPolicy, Source},
         peer_authentication::PeerAuthentication,
     },
     selects,
 };
-use types::rate::ApiCall;
+use types::rate::{ApiCall, Charge, FailureMode};
 use xds::{
     ConnectionInfo, Denial, DenialReason, FilterChainResult, LocalReply, provider_of_rule, source_of_limit,
     source_of_rule,
@@ -25,8 +26,15 @@ impl Walk<'_> {
     /// False if a filter has stopped the call.
     pub(crate) fn filters(&mut self, xds: &ProxyXds, result: &FilterChainResult, connection: &ConnectionInfo) -> bool {
         let name = display_name(&xds.proxy);
+        let client = self.proxies.client(&xds.proxy);
+        let has_limits = client.has(Feature::LimitFilters);
+        if !has_limits && let Some(resource) = self.closing_resource(result) {
+            let text = format!("{name} denies it, because {client} cannot enforce rate limits and API products");
+            self.fail(Stage::Limits, &name, text, resource, "use the built-in proxy".to_owned());
+            return false;
+        }
         self.explanation.lacks_api_credential |= result.lacks_api_credential;
-        if !self.explanation.is_routed {
+        if has_limits && !self.explanation.is_routed {
             self.explanation.api_call.clone_from(&result.api_call);
             self.explanation.charges.extend(result.charges.iter().filter(|one| !one.enforcement.is_dry_run).cloned());
         }
@@ -70,6 +78,7 @@ impl Walk<'_> {
             self.step(Stage::Authorization, Outcome::Warning, text, policy(details));
         }
         if let Some(ApiCall { namespace, client, product, operation }) = &result.api_call
+            && has_limits
             && !product.is_empty()
         {
             let text = format!("{name} accepts the API client {client} for the operation {operation}");
@@ -78,14 +87,36 @@ impl Walk<'_> {
         for charge in &result.charges {
             let dry_run = if charge.enforcement.is_dry_run { " (dry run)" } else { "" };
             let resource = source_of_limit(&charge.limit).unwrap_or_default();
-            self.step(
-                Stage::Limits,
-                Outcome::Ok,
-                format!("{name} rate limits it to {}{dry_run}", charge.rate.text()),
-                resource,
-            );
+            let (outcome, text) = if has_limits {
+                (Outcome::Ok, format!("{name} rate limits it to {}{dry_run}", charge.rate.text()))
+            } else {
+                (Outcome::Warning, format!("{name} ignores a rate limit, because {client} cannot enforce it"))
+            };
+            self.step(Stage::Limits, outcome, text, resource);
         }
         true
+    }
+
+    /// The API product or the rate limit for which a client without [`Feature::LimitFilters`] denies the call.
+    fn closing_resource(&self, result: &FilterChainResult) -> Option<String> {
+        if let Some(reply) = &result.reply {
+            let is_of_product =
+                |denial: &&Denial| matches!(denial.reason, DenialReason::ApiCredential | DenialReason::ApiClient);
+            return reply.denial.as_deref().filter(is_of_product)?.source.clone();
+        }
+        let closes =
+            |charge: &&Charge| !charge.enforcement.is_dry_run && charge.enforcement.failure_mode != FailureMode::Open;
+        let product = result.api_call.as_ref().and_then(|call| self.protecting_product(call));
+        product.or_else(|| source_of_limit(&result.charges.iter().find(closes)?.limit))
+    }
+
+    /// The product of an allowed call, unless the call would also pass without its credential.
+    fn protecting_product(&self, call: &ApiCall) -> Option<String> {
+        let id = Id::new(Kind::ApiProduct, &call.namespace, &call.product);
+        let product = self.proxies.compiled.snapshot.get(&id)?.spec::<ApiProduct>()?;
+        let is_anonymous =
+            product.all_operations().iter().any(|one| one.anonymous && one.display_name() == *call.operation);
+        (!product.dry_run && !is_anonymous).then(|| id.to_string())
     }
 
     /// The step for a denial, with the advice for its reason.

@@ -110,8 +110,8 @@ fn before_and_after(sides: &[Proxies<'_>; 2], proxy: &Proxy) -> [ProxyConfig; 2]
 }
 
 fn differs(configs: &[ProxyConfig; 2]) -> bool {
-    use ResourceType::{Cluster, Endpoints, ExtensionConfig, Listener, Route, Secret};
-    [Listener, Route, Cluster, Endpoints, Secret, ExtensionConfig].into_iter().any(|one| differs_in(configs, one))
+    use ResourceType::{Cluster, Endpoints, Listener, Route, Secret};
+    [Listener, Route, Cluster, Endpoints, Secret].into_iter().any(|one| differs_in(configs, one))
 }
 
 fn differs_in([before, after]: &[ProxyConfig; 2], resource_type: ResourceType) -> bool {

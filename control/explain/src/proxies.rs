@@ -2,12 +2,12 @@
 
 use std::{
     cell::{OnceCell, RefCell},
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     rc::Rc,
     sync::Arc,
 };
 
-use compiler::{CompiledMesh, EncodedResource, NodeType, Proxy, ProxyConfig, ResourceType};
+use compiler::{Client, CompiledMesh, EncodedResource, NodeType, Proxy, ProxyConfig, ResourceType};
 use proto::{
     envoy::config::route::v3::{RouteConfiguration, VirtualHost},
     mesh::{ObservedProxy, ProxyCalls, ProxyProperties},
@@ -25,6 +25,8 @@ const CACHED_MAX: usize = 1000;
 pub(crate) struct Proxies<'a> {
     pub(crate) compiled: &'a CompiledMesh,
     pub(crate) connected: Vec<Proxy>,
+    /// The IDs of those that are Envoys.
+    envoys: HashSet<String>,
     /// Their problems, and the endpoints that they consider unhealthy.
     states: &'a [ObservedProxy],
     by_id: RefCell<HashMap<String, Vec<Rc<ProxyXds>>>>,
@@ -51,10 +53,12 @@ pub(crate) struct RdsTable {
 impl<'a> Proxies<'a> {
     pub(crate) fn new(compiled: &'a CompiledMesh, reported: &[ProxyCalls], states: &'a [ObservedProxy]) -> Self {
         let connected = reported.iter().filter(|one| one.connected).filter_map(|one| one.proxy.clone());
+        let envoys = connected.clone().filter(|proxy| proxy.envoy).map(|proxy| proxy.id).collect();
         let connected = connected.map(Proxy::from).collect();
         Self {
             compiled,
             connected,
+            envoys,
             states,
             by_id: RefCell::default(),
             tables: RefCell::default(),
@@ -133,6 +137,11 @@ impl<'a> Proxies<'a> {
             }
             Proxy::of_entry(name, namespace, &entry)
         })
+    }
+
+    /// The program of a proxy. [`Self::xds`] compiles for the built-in proxy in any case.
+    pub(crate) fn client(&self, proxy: &Proxy) -> Client {
+        if self.envoys.contains(&proxy.id) { Client::Envoy } else { Client::BuiltIn }
     }
 
     pub(crate) fn state(&self, proxy: &Proxy) -> Option<&'a ObservedProxy> {

@@ -439,6 +439,23 @@ fn a_change_of_api_clients_is_not_evaluated_for_a_call_without_a_recorded_key() 
 }
 
 #[test]
+fn an_envoy_denies_what_a_limit_or_a_product_protects() {
+    let mut reported = reported();
+    reported.iter_mut().flat_map(|one| &mut one.proxy).for_each(|proxy| proxy.envoy = true);
+    let limit = |more| own_kind("RateLimit", &format!("requests: 1, per: second, scope: Global, {more}"));
+    for (change, resource, expected) in [
+        (limit("failClosed: true"), "RateLimit default/a", Outcome::Failed),
+        (limit("failOpen: true"), "RateLimit default/a", Outcome::Warning),
+        (own_kind("ApiProduct", "hosts: [shop.example]"), "ApiProduct default/a", Outcome::Failed),
+    ] {
+        let request = ExplainRequest { to: "shop.example".to_owned(), ..Default::default() };
+        let steps = explain(&compile(&change), &request, &reported, &[]).unwrap();
+        let step = steps.iter().find(|step| step.resource == resource).unwrap();
+        assert!(step.outcome() == expected && step.text.contains("Envoy cannot enforce"), "{steps:#?}");
+    }
+}
+
+#[test]
 fn a_change_that_a_replay_does_not_show_is_not_evaluated() {
     let route = |more: &str| routes(&format!("{{{more}, route: [{{destination: {{host: orders}}}}]}}"));
     let settings =

@@ -27,7 +27,8 @@ pub enum Feature {
     AddressLimits,
     /// A cache for the responses of an authorization service. Otherwise each request is checked.
     AuthorizationCache,
-    /// Our own filters for rate limits and API products. Otherwise Envoy's filters call the control plane.
+    /// Our own filters for rate limits and API products. Otherwise the client denies what these protect, and ignores a
+    /// dry run and a rate limit that may fail open.
     LimitFilters,
     /// Rate limits that only report. Otherwise such a limit is left out.
     LimitDryRun,
@@ -83,12 +84,9 @@ impl Client {
             | Feature::UdpFilterChains
             | Feature::ScriptSandbox
             | Feature::ScriptPorts
-            | Feature::SelfSignedCertificate => &[BuiltIn],
-            Feature::PathRewrite
             | Feature::LimitDryRun
-            | Feature::TlsDetection
-            | Feature::Capture
-            | Feature::Scripts => &[BuiltIn, Envoy],
+            | Feature::SelfSignedCertificate => &[BuiltIn],
+            Feature::PathRewrite | Feature::TlsDetection | Feature::Capture | Feature::Scripts => &[BuiltIn, Envoy],
             Feature::AuthorizationCache
             | Feature::LimitFilters
             | Feature::StreamingBodyLimit

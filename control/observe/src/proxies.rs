@@ -206,11 +206,13 @@ impl ProxyReports {
         let closed = |resource: &String| {
             format!("requests that depend on {resource} fail, because only the built-in proxy enforces its settings")
         };
+        let ignored = |resource: &String| format!("{resource} is ignored, because only the built-in proxy enforces it");
         let observed = |state: ProxyState, reported: Option<&LastReport>| ObservedProxy {
             problems: reported
                 .iter()
                 .flat_map(|reported| reported.problems.clone())
                 .chain(state.unenforced.iter().map(closed))
+                .chain(state.ignored.iter().map(ignored))
                 .collect(),
             state: Some(state),
             member: member.to_owned(),

@@ -1,18 +1,16 @@
 //! Global rate limits, quotas and API products, in the control plane.
 //!
 //! Owns: the global buckets, on one member at a time; the keys below `/mesh/rate-limits` and `/mesh/api-usage/`.
-//! In:   the configuration; requests for tokens and reports of usage, from proxies; the checks of Envoys.
-//! Out:  four gRPC services of the control plane port.
+//! In:   the configuration; requests for tokens and reports of usage, from proxies.
+//! Out:  two gRPC services of the control plane port.
 //!
 //! - Every member serves its own proxies, and forwards their requests for tokens to the `coordinator`.
 //! - Only a proxy that enforces a limit gets its tokens. Its labels and role are those verified for its xDS stream.
-//! - For an Envoy, the member does what our proxy does by itself: see `envoy`.
 //! - Besides these, [`AuthzCacheService`] caches the responses of external authorization providers.
 
 mod authz_cache;
 mod buckets;
 mod coordinator;
-mod envoy;
 mod granted;
 mod limit;
 mod usage;
@@ -25,18 +23,12 @@ use std::{
 use client::Client;
 use compiler::{CompiledMesh, NodeType, namespace_trust::has_untrusted_gateways};
 use control::{ConnectedProxies, caller};
-use limiter::{LEASES_PER_CALL_MAX, Limiter, UsageCounters};
+use limiter::LEASES_PER_CALL_MAX;
 use parking_lot::Mutex;
-use proto::{
-    envoy::service::{
-        auth::v3::authorization_server::AuthorizationServer,
-        ratelimit::v3::rate_limit_service_server::RateLimitServiceServer,
-    },
-    ratelimit::{
-        GetUsageRequest, GetUsageResponse, LeaseTokensRequest, LeaseTokensResponse, ReportUsageRequest,
-        ReportUsageResponse, TokenLease,
-        rate_limits_server::{self, RateLimitsServer},
-    },
+use proto::ratelimit::{
+    GetUsageRequest, GetUsageResponse, LeaseTokensRequest, LeaseTokensResponse, ReportUsageRequest,
+    ReportUsageResponse, TokenLease,
+    rate_limits_server::{self, RateLimitsServer},
 };
 use resources::kinds::editor_grant::EditorGrant;
 use tasks::TaskGroup;
@@ -46,9 +38,9 @@ use tonic::{Request, Response, Status};
 use types::{RateLimiter, SYSTEM_NAMESPACE, SpiffeId};
 
 pub use self::{authz_cache::AuthzCacheService, usage::read_usage};
-use self::{coordinator::Coordinator, envoy::DecodedApi, granted::GrantedTokens, limit::LimitId};
+use self::{coordinator::Coordinator, granted::GrantedTokens, limit::LimitId};
 
-/// Maximum size of a request to any of the services. Envoy's checks have the headers of a request.
+/// Maximum size of a request to any of the services.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 /// The identities whose reports are counted against their limit.
 const REPORTERS_MAX: usize = 10_000;
@@ -87,7 +79,7 @@ pub struct Config {
     pub limits: Limits,
 }
 
-/// The services of one member. Clones share their state.
+/// The service of one member. Clones share their state.
 #[derive(Clone)]
 pub struct RateLimitService(Arc<MemberState>);
 
@@ -99,10 +91,6 @@ struct MemberState {
     coordinator: Coordinator,
     report_rate_limiter: Mutex<RateLimiter<SpiffeId>>,
     granted: GrantedTokens,
-    /// These three are for Envoys.
-    limiter: Limiter,
-    usage: UsageCounters,
-    api: Mutex<Option<Arc<DecodedApi>>>,
 }
 
 impl RateLimitService {
@@ -119,9 +107,6 @@ impl RateLimitService {
             limits,
             report_rate_limiter: Mutex::new(rate_limiter),
             granted: GrantedTokens::new(limits.buckets_max),
-            limiter: Limiter::new(limits.buckets_max),
-            usage: UsageCounters::default(),
-            api: Mutex::default(),
         });
         let for_tasks = state.clone();
         tasks.spawn_restarting("rate-limits", move || for_tasks.clone().run());
@@ -132,39 +117,11 @@ impl RateLimitService {
     pub fn server(&self) -> RateLimitsServer<Self> {
         RateLimitsServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
-
-    /// Envoy's rate limit service (RLS).
-    pub fn envoy_rate_limits(&self) -> RateLimitServiceServer<Self> {
-        RateLimitServiceServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    /// Envoy's external authorization, for API products and limits on connections.
-    pub fn envoy_checks(&self) -> AuthorizationServer<Self> {
-        AuthorizationServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    /// Returns the tokens that this member has leased for its Envoys, before it stops.
-    pub async fn return_leases(&self) {
-        self.0.limiter.return_leases(|request| self.0.coordinator.lease(request, true)).await;
-    }
-
-    /// Stores the usage of this member's Envoys, before it stops. It times out after `limit`.
-    pub async fn flush(&self, limit: Duration) {
-        let requests = self.0.usage.flush(|report| usage::write(&self.0.store, report), limit).await;
-        if requests > 0 {
-            tracing::error!(requests, "cannot store the usage of APIs: these requests are missing from the reports");
-        }
-    }
 }
 
 impl MemberState {
     async fn run(self: Arc<Self>) {
-        tokio::join!(
-            self.coordinator.run(),
-            self.limiter.run(|request| self.coordinator.lease(request, true)),
-            self.usage.run(|report| usage::write(&self.store, report)),
-            usage::expire(&self.store, self.limits.api_usage_retention),
-        );
+        tokio::join!(self.coordinator.run(), usage::expire(&self.store, self.limits.api_usage_retention),);
     }
 
     fn compiled(&self) -> Result<Arc<CompiledMesh>, Status> {

@@ -2676,9 +2676,12 @@ pub struct ProxyState {
     /// changes concern the proxy.
     #[prost(int64, tag = "8")]
     pub pending_until: i64,
-    /// The first few resources that have routes which are closed only because this proxy cannot enforce one of their policies.
+    /// The first few resources whose traffic fails only because this proxy cannot enforce them.
     #[prost(string, repeated, tag = "9")]
     pub unenforced: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The first few resources that this proxy cannot enforce, and whose traffic passes nevertheless.
+    #[prost(string, repeated, tag = "10")]
+    pub ignored: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevisionRange {

@@ -112,7 +112,7 @@ pub struct Usage {
     pub product: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub operation: ::prost::alloc::string::String,
-    /// The HTTP status. 499 if the client closed the request. 0 for a request that an Envoy has forwarded.
+    /// The HTTP status. 499 if the client closed the request. Release 0.4 has stored 0 for a request that an Envoy forwarded.
     #[prost(uint32, tag = "6")]
     pub status: u32,
     #[prost(uint64, tag = "7")]

@@ -201,7 +201,7 @@ async fn no_policy_or_limit_trusts_a_spoofed_client_header() {
     );
     let clients = client("ann", "products: [pro]") + &client("vip", "products: [pro]");
     let route = "---\n{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: vip}, spec: {hosts: [api.test],
-        gateways: [ours, envoy], http: [{match: [{headers: {x-api-client: {exact: vip}}}], directResponse: {status: 202}},
+        gateways: [first, second], http: [{match: [{headers: {x-api-client: {exact: vip}}}], directResponse: {status: 202}},
                                         {route: [{destination: {host: app.test}}]}]}}";
     gateways.apply(route).await;
     gateways.apply(&format!("{PRODUCTS}{clients}{policy}{limit}")).await;
@@ -221,7 +221,7 @@ async fn a_revoked_or_expired_key_loses_its_open_stream() {
         "---\n{{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {{name: silent}}, spec: {{hosts: [silent.test],
           resolution: STATIC, ports: [{{number: {}, name: http}}], endpoints: [{{address: 127.0.0.1}}]}}}}\n\
          ---\n{{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {{name: silent}}, spec: {{hosts: [api.test],
-          gateways: [ours], http: [{{route: [{{destination: {{host: silent.test}}}}]}}]}}}}\n",
+          gateways: [first], http: [{{route: [{{destination: {{host: silent.test}}}}]}}]}}}}\n",
         app.local_addr().unwrap().port()
     );
     let clients = client("ann", "products: [free]") + &client("bob", "products: [free]");
@@ -230,7 +230,7 @@ async fn a_revoked_or_expired_key_loses_its_open_stream() {
     gateways.apply(&format!("{PRODUCTS}{clients}")).await;
     await_coordinator(&gateways.mesh).await;
     let open = async |key: &'static str| {
-        let to = gateways.ours;
+        let to = gateways.first;
         let response = tokio::spawn(async move { send(to, ORDER, &[("x-api-key", key)]).await.status });
         let (mut upstream, _) = app.accept().await.unwrap();
         upstream.read_u8().await.unwrap();
@@ -247,7 +247,7 @@ async fn a_revoked_or_expired_key_loses_its_open_stream() {
     let expires = (chrono::Utc::now() + std::time::Duration::from_secs(3)).to_rfc3339();
     let expiring = format!("client: bob, expires: '{expires}',");
     gateways.mesh.apply_text("bob.yaml", &client("bob", "products: [free]").replace("client: bob,", &expiring)).await;
-    assert_eq!(send(gateways.ours, ORDER, &[("x-api-key", "bobbob")]).await.status, 401);
+    assert_eq!(send(gateways.first, ORDER, &[("x-api-key", "bobbob")]).await.status, 401);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -255,7 +255,7 @@ async fn a_quota_and_the_usage_are_exact_over_a_restart() {
     let mut gateways = Gateways::start().await;
     gateways.apply(&(PRODUCTS.to_owned() + &client("ann", "products: [free], quota: {requests: 5, per: month}"))).await;
     await_coordinator(&gateways.mesh).await;
-    let Gateways { mut mesh, ours, envoy, .. } = gateways;
+    let Gateways { mut mesh, first, second, .. } = gateways;
     let usage = async |mesh: &harness::Mesh, expected: &[(u32, u64)]| {
         let by = vec!["status".to_owned()];
         let all = GetUsageRequest { from: "2000-01-01".into(), to: "9999-01-01".into(), namespace: String::new(), by };
@@ -268,9 +268,9 @@ async fn a_quota_and_the_usage_are_exact_over_a_restart() {
         };
         eventually(&format!("the usage is {expected:?}"), is_stored).await;
     };
-    assert_eq!(statuses(ours, ORDER, &[ANN]).await, [200, 200]);
-    assert_eq!(statuses(envoy, ORDER, &[ANN]).await, [200]);
-    usage(&mesh, &[(0, 1), (200, 2)]).await;
+    assert_eq!(statuses(first, ORDER, &[ANN]).await, [200, 200]);
+    assert_eq!(statuses(second, ORDER, &[ANN]).await, [200]);
+    usage(&mesh, &[(200, 3)]).await;
 
     let revision = async |mesh: &harness::Mesh| {
         let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
@@ -278,19 +278,19 @@ async fn a_quota_and_the_usage_are_exact_over_a_restart() {
     };
     let before = revision(&mesh).await;
     for key in 0..100 {
-        assert_eq!(send(ours, ORDER, &[("x-api-key", &key.to_string())]).await.status, 401);
+        assert_eq!(send(first, ORDER, &[("x-api-key", &key.to_string())]).await.status, 401);
     }
-    usage(&mesh, &[(0, 1), (200, 2)]).await;
+    usage(&mesh, &[(200, 3)]).await;
     assert_eq!(revision(&mesh).await, before, "unknown keys cause no write");
 
     mesh.kill_server();
-    assert_eq!(send(ours, "GET api.test/v1/reports", &[ANN]).await.status, 403, "keys need no control plane");
-    assert_eq!(send(ours, ORDER, &[ANN]).await.status, 200, "nor does the gateway's share of a quota");
+    assert_eq!(send(first, "GET api.test/v1/reports", &[ANN]).await.status, 403, "keys need no control plane");
+    assert_eq!(send(first, ORDER, &[ANN]).await.status, 200, "nor does the gateway's share of a quota");
     mesh.restart_server().await;
     let is_settled = || async { (stored_quota(&mesh).await? == 4).then_some(()) };
     eventually("the coordinator has charged that request", is_settled).await;
-    assert_eq!(statuses(ours, ORDER, &[ANN]).await, [200, 429]);
-    usage(&mesh, &[(0, 1), (200, 4), (403, 1), (429, 1)]).await;
+    assert_eq!(statuses(first, ORDER, &[ANN]).await, [200, 429]);
+    usage(&mesh, &[(200, 5), (403, 1), (429, 1)]).await;
 }
 
 /// The used tokens of the only quota, as the coordinator has last stored them.
@@ -338,11 +338,11 @@ async fn a_product_accepts_only_its_own_credentials_and_a_claim_may_be_a_number(
 async fn a_failed_grpc_call_is_counted_by_its_grpc_status() {
     let mut gateways = Gateways::start().await;
     let route = "---\n{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: down}, spec: {hosts: [api.test],
-        gateways: [ours], http: [{directResponse: {status: 503}}]}}\n";
+        gateways: [first], http: [{directResponse: {status: 503}}]}}\n";
     // Applied separately, so that the route has propagated before the next change takes effect.
     gateways.apply(route).await;
     gateways.apply(&(product("all", "hosts: [api.test]") + &client("ann", "products: [all]"))).await;
-    let response = send(gateways.ours, "POST api.test/a.B/C", &[ANN, ("content-type", "application/grpc")]).await;
+    let response = send(gateways.first, "POST api.test/a.B/C", &[ANN, ("content-type", "application/grpc")]).await;
     assert_eq!((response.status, response.header("grpc-status")), (200, "14"));
     let by = vec!["status".to_owned()];
     let all = GetUsageRequest { from: "2000-01-01".into(), to: "9999-01-01".into(), namespace: String::new(), by };
@@ -427,9 +427,9 @@ async fn only_the_allowed_requests_of_a_concurrent_burst_consume_a_shared_limit(
         let responses = futures_util::future::join_all((0..30).map(|_| send(to, "GET shared.test/", &headers))).await;
         responses.iter().filter(|response| response.status == 200).count()
     };
-    assert_eq!(allowed(gateways.envoy, "annann").await, 2);
-    assert_eq!(allowed(gateways.ours, "eveeve").await, 2);
-    assert_eq!(allowed(gateways.envoy, "bobbob").await, 8);
+    assert_eq!(allowed(gateways.second, "annann").await, 2);
+    assert_eq!(allowed(gateways.first, "eveeve").await, 2);
+    assert_eq!(allowed(gateways.second, "bobbob").await, 8);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -445,8 +445,8 @@ async fn clients_of_the_same_name_in_two_namespaces_have_a_bucket_each() {
     gateways.apply(&[team("a", "ann"), team("b", "bob")].concat()).await;
     gateways.apply(&by_client).await;
     await_coordinator(&gateways.mesh).await;
-    assert_eq!(statuses(gateways.ours, "GET a.test/", &[ANN]).await, [200, 200, 200, 200, 429]);
-    assert_eq!(send(gateways.envoy, "GET a.test/", &[ANN]).await.status, 429);
+    assert_eq!(statuses(gateways.first, "GET a.test/", &[ANN]).await, [200, 200, 200, 200, 429]);
+    assert_eq!(send(gateways.second, "GET a.test/", &[ANN]).await.status, 429);
     for to in gateways.both() {
         assert_eq!(send(to, "GET b.test/", &[("x-api-key", "bobbob")]).await.status, 200, "{to}");
     }
@@ -463,7 +463,7 @@ async fn without_a_control_plane_only_authenticated_operations_fail_closed() {
             assert_eq!(send(to, line, &[]).await.status, 200, "{to} {line}");
         }
         for line in [ORDER, "GET api.test/docs/..%2fv1/orders/7"] {
-            assert!([401, 503].contains(&send(to, line, &[]).await.status), "{to} {line}");
+            assert_eq!(send(to, line, &[]).await.status, 401, "{to} {line}");
         }
     }
 }

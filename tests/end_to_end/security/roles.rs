@@ -22,8 +22,6 @@ use crate::envoy::obtain;
 const METHODS: &[(&str, &str, &str)] = &[
     ("istio.v1.auth.IstioCertificateService", "CreateCertificate", "nwhvea"),
     ("envoy.service.accesslog.v3.AccessLogService", "StreamAccessLogs", "wa"),
-    ("envoy.service.auth.v3.Authorization", "Check", "wa"),
-    ("envoy.service.ratelimit.v3.RateLimitService", "ShouldRateLimit", "wa"),
     (
         "envoy.service.discovery.v3.AggregatedDiscoveryService",
         "DeltaAggregatedResources StreamAggregatedResources",

@@ -1,5 +1,4 @@
-//! Finds requests that certainly need no credential, so that an Envoy can allow them while the control plane is
-//! unreachable.
+//! Finds requests that certainly need no credential, so that an Envoy can allow them although it cannot verify a key.
 
 use http::Method;
 use proto::ratelimit as wire;

@@ -9,7 +9,8 @@ use types::names::API_HEADERS;
 
 use super::{Decision, FilterRequest, FindNamespace, HttpFilter};
 use crate::{
-    ApiProducts, CredentialHeaders, RateLimits, RecordedAttributes, Sanitizer,
+    ApiProducts, RateLimits, RecordedAttributes, Sanitizer,
+    api_products::CredentialHeaders,
     api_products::authority,
     vary,
     wire::{XdsError, unpack},

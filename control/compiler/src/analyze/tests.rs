@@ -164,7 +164,7 @@ fn files_are_analyzed_on_top_of_the_live_mesh() {
     };
     let response =
         mesh::GetResponse { revision: 2, resources: stored.chain([secret]).map(shown).collect(), ..Default::default() };
-    let live = LiveMesh { response, trust_domain: crate::testing::trust_domain() };
+    let live = LiveMesh { response, trust_domain: crate::testing::trust_domain(), proxies: Vec::new() };
     let deletion = "{apiVersion: v1, kind: Service, metadata: {name: web}, $patch: delete}\n";
     for (text, expected) in
         [(String::new(), "Error IST0101"), (routes("web"), ""), (deletion.to_owned() + &routes("web"), "Error IST0101")]
@@ -203,4 +203,19 @@ fn the_suggested_grant_lets_an_ingress_use_the_ca_of_another_namespace() {
     let messages = analyze(file(&ingress), "default", None);
     let grant = messages[0].diagnostic.suggestion.strip_prefix("apply ").unwrap();
     assert_eq!(codes(&analyze(file(&format!("{ingress}---\n{grant}")), "default", None)), "Info IST9001");
+}
+
+#[test]
+fn a_live_mesh_reports_what_its_proxies_cannot_enforce() {
+    let envoy = mesh::ProxyState {
+        unenforced: vec!["RateLimit default/strict".to_owned()],
+        ignored: vec!["RateLimit default/lenient".to_owned()],
+        ..Default::default()
+    };
+    let trust_domain = crate::testing::trust_domain();
+    let live = LiveMesh { response: mesh::GetResponse::default(), trust_domain, proxies: vec![envoy.clone(), envoy] };
+    assert_eq!(codes(&analyze(Vec::new(), "default", Some(&live))), "Warning IST9006, Error IST9005");
+
+    let deletion = "{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {name: strict}, $patch: delete}";
+    assert_eq!(codes(&analyze(file(deletion), "default", Some(&live))), "Warning IST9006");
 }

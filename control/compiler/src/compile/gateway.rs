@@ -373,7 +373,7 @@ impl GatewayPort<'_> {
         let has_host = |host: &str| {
             server_of(servers, host).is_some() || declared.iter().any(|one| covers(one.spec.hostname(), host))
         };
-        let challenged = acme::challenged_hosts(self.gateways, self.port, &hosts, has_host, redirects);
+        let challenged = acme::challenged_hosts(self.gateways, &hosts, has_host, redirects);
         hosts.extend(challenged.clone());
         let requires_tls = |host: &str| redirects(host) && !challenged.contains_key(host);
         vec![self.table(names::gateway_routes(self.bind, self.port), hosts, requires_tls, encoder)]

@@ -207,3 +207,12 @@ pub(crate) fn stat_prefix(direction: &str, bind: IpAddr, port: u16, protocol: Pr
     let kind = if protocol.is_http() { "http" } else { "tcp" };
     format!("{direction}_{bind}_{port}_{kind}")
 }
+
+/// Whether a filter chain ends in an HTTP connection manager.
+fn is_http(chain: &FilterChain) -> bool {
+    chain.filters.last().is_some_and(|terminal| terminal.name == HTTP_CONNECTION_MANAGER)
+}
+
+fn has_http(listener: &Listener) -> bool {
+    listener.filter_chains.iter().chain(&listener.default_filter_chain).any(is_http)
+}

@@ -85,9 +85,11 @@ pub(crate) enum Read {
     VirtualIp(String),
     /// The services that select workloads of a namespace by a label.
     Selector { namespace: String, label: String, value: String },
-    /// A resource with a route or a script that is closed for the client. Like [`Self::Clusters`], it never changes. It
-    /// is recorded as a read so that it passes through all caches. It sorts last.
+    /// A resource whose traffic fails, because the client cannot enforce it. Like [`Self::Clusters`], it never changes.
+    /// It is recorded as a read so that it passes through all caches. Only [`Self::Ignored`] sorts after it.
     Unenforced(String),
+    /// As [`Self::Unenforced`], for a resource whose traffic passes.
+    Ignored(String),
 }
 
 /// The hash of reads is keyed, since proxies choose some of the names.

@@ -118,7 +118,7 @@ fn check_resource<'a>(stored: &'a Arc<StoredResource>, translator: &Translator<'
             policies::check_targets(limit.targets(), stored.id(), &mesh.snapshot, references);
             rate_limit::check(limit, stored.id(), translator, references);
         }
-        Spec::ApiProduct(product) => api::check_product(product, stored.id(), &mesh.snapshot, references),
+        Spec::ApiProduct(_) => api::check_product(stored.id(), &mesh.snapshot, references),
         Spec::ApiClient(client) => api::check_client(client, stored.id(), &mesh.snapshot, references),
         Spec::ApiKey(key) => api::check_key(key, stored.id(), &mesh.snapshot, references),
         Spec::ProxySettings(settings) => {

@@ -98,10 +98,6 @@ tls-inspector:
   typedConfig: {'@type': envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector}
 
 # Filters and access logs of Envoys.
-from-ecds:
-  configDiscovery:
-    configSource: {ads: {}, resourceApiVersion: V3}
-    typeUrls: [type.googleapis.com/envoy.extensions.filters.http.filter_chain.v3.FilterChainConfig]
 outbound-http-log:
   name: envoy.access_loggers.http_grpc
   typedConfig:
@@ -129,45 +125,12 @@ deny-lower-case-methods:
         method-in-lower-case:
           permissions: [{header: {name: ':method', stringMatch: {safeRegex: {googleRe2: *re2, regex: '.*[a-z].*'}}}}]
           principals: [{any: true}]
-rate-limit-service:
-  '@type': envoy.extensions.filters.http.ratelimit.v3.RateLimit
-  domain: meshstore
-  timeout: 1.500s
-  rateLimitedAsResourceExhausted: true
-  rateLimitService: {grpcService: {envoyGrpc: {clusterName: mesh}}, transportApiVersion: V3}
-  statusOnError: {code: ServiceUnavailable}
-deferred-descriptor:
-  metadata:
-    descriptorKey: deferred
-    metadataKey: {key: envoy.filters.http.ext_authz, path: [{key: deferred}]}
-    skipIfAbsent: true
-api-check:
-  '@type': envoy.extensions.filters.http.ext_authz.v3.ExtAuthz
-  statusOnError: {code: ServiceUnavailable}
-  metadataContextNamespaces: [envoy.filters.http.jwt_authn, envoy.filters.http.ext_authz, envoy.filters.http.ratelimit]
-  transportApiVersion: V3
-  encodeRawHeaders: true
-charge-step:
-  grpcService:
-    envoyGrpc: {clusterName: mesh}
-    timeout: 1.500s
-    initialMetadata: [{key: x-meshstore-api-step, value: charge}]
-if-fail-closed:
-  filterEnabledMetadata:
-    filter: envoy.filters.http.rbac
-    path: [{key: api_products_shadow_effective_policy_id}]
-    value: {stringMatch: {exact: fail-closed}}
-if-fail-open:
-  filterEnabledMetadata:
-    filter: envoy.filters.http.rbac
-    path: [{key: api_products_shadow_effective_policy_id}]
-    value: {stringMatch: {exact: fail-open}}
 remove-api-client: &remove-client
   removeOnMatch: {keyMatcher: {safeRegex: {googleRe2: *re2, regex: 'x[!-.^-`|~]api[!-.^-`|~]client'}}}
 remove-api-product: &remove-product
   removeOnMatch: {keyMatcher: {safeRegex: {googleRe2: *re2, regex: 'x[!-.^-`|~]api[!-.^-`|~]product'}}}
 api-headers-only-from-gateways:
-  name: meshstore.api_credentials
+  name: meshstore.api_headers
   typedConfig:
     '@type': envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
     mutations:

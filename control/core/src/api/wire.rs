@@ -22,6 +22,7 @@ pub(super) fn proxy(status: ProxyStatus) -> ProxyState {
     ProxyState {
         id: status.node,
         unenforced: status.unenforced,
+        ignored: status.ignored,
         spiffe_id: status.spiffe_id.to_string(),
         client_version: status.client_version,
         protocol: protocol.to_owned(),

@@ -41,7 +41,7 @@ pub(super) fn changes(before: &Snapshot, after: &Snapshot) -> Vec<UnevaluatedCha
 }
 
 fn change(id: &Id, sides: [&Snapshot; 2]) -> Option<UnevaluatedChange> {
-    use ResourceType::{Cluster, ExtensionConfig, Listener, Route, Secret};
+    use ResourceType::{Cluster, Listener, Route, Secret};
     let (evaluated, xds_types): (_, &[_]) = match id.kind {
         Kind::VirtualService | Kind::HttpRoute | Kind::GrpcRoute => (ROUTE_FIELDS, &[]),
         Kind::Ingress => ("ingressClassName rules defaultBackend", &[]),
@@ -50,7 +50,7 @@ fn change(id: &Id, sides: [&Snapshot; 2]) -> Option<UnevaluatedChange> {
         Kind::TrafficExtension => ("", &[Listener]),
         Kind::Secret => ("", &[Secret, Route]),
         Kind::RouteSettings | Kind::IngressClass | Kind::ProxySettings | Kind::ConfigMap | Kind::BackendTlsPolicy => {
-            ("", &[Listener, ExtensionConfig, Route, Cluster, Secret])
+            ("", &[Listener, Route, Cluster, Secret])
         }
         _ => return None,
     };

@@ -116,7 +116,6 @@ fn type_name(status: &TypeStatus) -> &str {
         "ClusterLoadAssignment" => "endpoints",
         "Listener" => "listeners",
         "RouteConfiguration" | "VirtualHost" => "routes",
-        "TypedExtensionConfig" => "HTTP filters",
         other => other,
     }
 }

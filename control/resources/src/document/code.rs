@@ -64,4 +64,8 @@ pub enum Code {
     IngressClosed = 9003,
     /// The class of an Ingress does not belong to this mesh.
     IngressUnserved = 9004,
+    /// A connected proxy cannot enforce a resource, and fails the requests that depend on it.
+    ClosedByProxy = 9005,
+    /// A connected proxy cannot enforce a resource, and ignores it.
+    IgnoredByProxy = 9006,
 }

@@ -18,8 +18,9 @@ use crate::{
     encode::{
         filters::{authorization, ext_authz, jwt::JWT_AUTHN},
         listeners::{
+            gateway_trust::API_HEADERS_FILTER,
             proxy_settings::BUFFER,
-            rate_limits::{API_CREDENTIALS, API_PRODUCTS, ENVOY_RATE_LIMIT, RATE_LIMITS, discovered_name},
+            rate_limits::{API_PRODUCTS, RATE_LIMITS},
             scripts::filter_name,
         },
         routes::{every_path, plain_route},
@@ -31,16 +32,8 @@ use crate::{
 /// The filters that a challenge skips. It must include every filter that clears the route cache, as JWT and `ext_authz`
 /// do: Envoy keeps the filters disabled when a request gets another route. The buffer is here so that an unauthorized
 /// client cannot fill it.
-const DISABLED_FILTERS: [&str; 8] = [
-    JWT_AUTHN,
-    ext_authz::HTTP,
-    authorization::HTTP,
-    API_CREDENTIALS,
-    API_PRODUCTS,
-    RATE_LIMITS,
-    ENVOY_RATE_LIMIT,
-    BUFFER,
-];
+const DISABLED_FILTERS: [&str; 7] =
+    [JWT_AUTHN, ext_authz::HTTP, authorization::HTTP, API_HEADERS_FILTER, API_PRODUCTS, RATE_LIMITS, BUFFER];
 
 /// The virtual hosts that have a pending challenge. Each gets the challenge's route, followed by its routes from
 /// `hosts`.
@@ -49,7 +42,6 @@ const DISABLED_FILTERS: [&str; 8] = [
 /// host gets a redirecting route, because Envoy would apply `require_tls` before the challenge's route.
 pub(super) fn challenged_hosts(
     gateways: Gateways<'_>,
-    port: u16,
     hosts: &Hosts,
     serves: impl Fn(&str) -> bool,
     redirects: impl Fn(&str) -> bool,
@@ -58,7 +50,7 @@ pub(super) fn challenged_hosts(
     let pending = certificates.filter_map(|stored| stored.spec::<AcmeCertificate>()).flat_map(|one| &one.challenges);
     let mut challenged = Hosts::new();
     for (host, key_authorization) in pending.filter(|(host, _)| serves(host)) {
-        challenged.entry(host.clone()).or_default().push(encoded(&challenge_route(gateways, key_authorization, port)));
+        challenged.entry(host.clone()).or_default().push(encoded(&challenge_route(gateways, key_authorization)));
     }
     for (host, routes) in &mut challenged {
         let covering = hosts.iter().filter(|(domain, _)| covers(domain, host));
@@ -71,13 +63,13 @@ pub(super) fn challenged_hosts(
 }
 
 /// A key authorization is `TOKEN.THUMBPRINT`.
-fn challenge_route(Gateways { compiled, proxy }: Gateways<'_>, key_authorization: &str, port: u16) -> Route {
+fn challenge_route(Gateways { compiled, proxy }: Gateways<'_>, key_authorization: &str) -> Route {
     let token = key_authorization.split('.').next().unwrap_or_default();
     let path = PathSpecifier::Path(format!("/.well-known/acme-challenge/{token}"));
     let matched = RouteMatch { path_specifier: Some(path), ..Default::default() };
     let response = DirectResponseAction { status: 200, body: inline(key_authorization.into()), ..Default::default() };
     let disabled = any(&FilterConfig { disabled: true, ..Default::default() });
-    let names = DISABLED_FILTERS.into_iter().map(str::to_owned).chain([discovered_name(&[port])]);
+    let names = DISABLED_FILTERS.into_iter().map(str::to_owned);
     // A script may deny the request, and may clear the route cache.
     let scripts = scripts_of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
     let names = names.chain(scripts.iter().map(|script| filter_name(script.id)));

@@ -25,7 +25,7 @@ use crate::{
     mesh::{Snapshot, namespace_trust::is_by_tenant},
 };
 
-/// What a gateway, or the control plane on behalf of an Envoy gateway, needs to authorize API requests.
+/// What a gateway needs to authorize API requests.
 #[derive(Debug)]
 pub struct ApiConfig {
     /// The products of all namespaces.

@@ -101,11 +101,6 @@ impl Authorization {
         enforced.map(AppliedPolicy::name).collect()
     }
 
-    /// Whether a policy sends requests to an external authorization provider.
-    pub(crate) fn has_provider(&self) -> bool {
-        self.policies.iter().any(|applied| applied.policy().provider.is_some())
-    }
-
     /// The filters for the requests of an HTTP port. `ports`: the numbers by which a policy may name it. As in Istio,
     /// providers decide first.
     pub(crate) fn http(&self, ports: &[u16]) -> Vec<HttpFilter> {

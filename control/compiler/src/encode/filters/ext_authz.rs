@@ -172,14 +172,19 @@ impl GatedProvider<'_> {
     }
 
     fn condition(&self, rbac_filter: &str) -> MetadataMatcher {
-        let key = Segment::Key(format!("{}shadow_effective_policy_id", self.shadow_prefix));
-        let rule = value_matcher::MatchPattern::StringMatch(prefix_matcher(&*self.rules));
-        MetadataMatcher {
-            filter: rbac_filter.to_owned(),
-            path: vec![PathSegment { segment: Some(key) }],
-            value: Some(ValueMatcher { match_pattern: Some(rule) }),
-            invert: false,
-        }
+        shadow_rule(rbac_filter, self.shadow_prefix, prefix_matcher(&*self.rules))
+    }
+}
+
+/// Matches the name of the shadow rule that an earlier RBAC filter has found. `stat_prefix` is that of its shadow
+/// rules.
+pub(crate) fn shadow_rule(rbac_filter: &str, stat_prefix: &str, name: StringMatcher) -> MetadataMatcher {
+    let key = Segment::Key(format!("{stat_prefix}shadow_effective_policy_id"));
+    MetadataMatcher {
+        filter: rbac_filter.to_owned(),
+        path: vec![PathSegment { segment: Some(key) }],
+        value: Some(ValueMatcher { match_pattern: Some(value_matcher::MatchPattern::StringMatch(name)) }),
+        invert: false,
     }
 }
 

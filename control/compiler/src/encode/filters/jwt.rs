@@ -34,9 +34,9 @@ use crate::{
 };
 
 /// The filter's name, by which policies refer to its dynamic metadata.
-pub(crate) const JWT_AUTHN: &str = types::names::JWT_METADATA[0];
+pub(crate) const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
 /// The dynamic metadata key of the JWT payload.
-const CLAIMS: &str = types::names::JWT_METADATA[1];
+const CLAIMS: &str = "payload";
 /// The placeholder for an issuer whose JWKS is not fetched yet: it verifies no JWT. Envoy would reject a listener with
 /// an empty JWKS, and keep the old listener without the policy. No private key is known for this point: its `x` is the
 /// first one on the curve from the SHA-256 of "meshstore: no JWKS".

@@ -3,9 +3,8 @@
 //! - The client's address is the last address in a gateway's `x-forwarded-for`. For other callers it is the peer's
 //!   address, unless the workload's `ProxySettings` trusts proxies. The header itself passes unchanged.
 //! - The headers of API products are removed from the requests of other callers, while the mesh has a product.
-//! - Our proxy reads this from its listener's metadata. An Envoy gets header mutations with CEL expressions. Those for
-//!   the client's address are in its listener, which drains when the gateways change. So it gets them only where
-//!   something depends on them.
+//! - Our proxy reads this from its listener's metadata. An Envoy gets header mutations with CEL expressions. They are
+//!   in its listener, which drains when the gateways change. So it gets them only where something depends on them.
 
 use model::Feature;
 use proto::envoy::{
@@ -15,8 +14,14 @@ use proto::envoy::{
         listener::v3::{Listener, filter::ConfigType},
     },
     extensions::{
-        filters::network::http_connection_manager::v3::{
-            HttpConnectionManager, http_connection_manager::RouteSpecifier,
+        filters::{
+            http::{
+                header_mutation::v3::{HeaderMutation as HeaderMutationFilter, Mutations},
+                set_filter_state::v3::Config as SetFilterState,
+            },
+            network::http_connection_manager::v3::{
+                HttpConnectionManager, HttpFilter, http_connection_manager::RouteSpecifier,
+            },
         },
         http::{
             early_header_mutation::header_mutation::v3::HeaderMutation as EarlyHeaderMutation,
@@ -31,6 +36,7 @@ use super::{proxy_headers::appends_for_gateways, proxy_settings::remove_all_spel
 use crate::{
     encode::{
         MeshContext,
+        filters::filter,
         wire::{any, edit, fields, string_value},
     },
     mesh::{
@@ -38,9 +44,11 @@ use crate::{
         policies::{applies_to, authorization_policies},
         proxy_settings::AppliedSettings,
     },
-    proxy::Proxy,
+    proxy::{NodeType, Proxy},
 };
 
+/// The name of the filters by which an Envoy removes the headers of API products.
+pub(crate) const API_HEADERS_FILTER: &str = "meshstore.api_headers";
 /// An Envoy keeps intermediate results in these headers. They come from no caller, and reach no application.
 const IS_GATEWAY: &str = "x-meshstore-is-gateway";
 const SAVED: &str = "x-meshstore-saved";
@@ -82,12 +90,27 @@ pub(crate) fn apply(listeners: &mut [Listener], context: &MeshContext, proxy: &P
     }
 }
 
-/// The header mutations by which an Envoy sidecar removes the headers of API products, unless the caller is a gateway.
-/// Empty while the mesh has no product.
-pub(crate) fn api_header_mutations(context: &MeshContext, proxy: &Proxy) -> Vec<HeaderMutation> {
+/// The filters by which an Envoy removes forged headers of API products. Empty while the mesh has no product.
+pub(super) fn api_header_filters(context: &MeshContext, proxy: &Proxy) -> Vec<HttpFilter> {
     if context.snapshot.all::<ApiProduct>().next().is_none() {
         return Vec::new();
     }
+    let mutate = |request_mutations| {
+        let mutations = Some(Mutations { request_mutations, ..Mutations::default() });
+        filter(API_HEADERS_FILTER, any(&HeaderMutationFilter { mutations, ..HeaderMutationFilter::default() }))
+    };
+    match proxy.node_type {
+        NodeType::Sidecar => vec![mutate(api_headers_only_from_gateways(context, proxy))],
+        NodeType::Gateway => {
+            let removals = API_HEADERS.map(|name| HeaderMutation { action: Some(remove_all_spellings(name)) });
+            // Envoy has already chosen a route, perhaps by one of these headers.
+            let route_again = SetFilterState { clear_route_cache: true, ..SetFilterState::default() };
+            vec![mutate(removals.into()), filter(API_HEADERS_FILTER, any(&route_again))]
+        }
+    }
+}
+
+fn api_headers_only_from_gateways(context: &MeshContext, proxy: &Proxy) -> Vec<HeaderMutation> {
     let keep_of_gateway = |name: &str| {
         [
             remove(SAVED),

@@ -4,23 +4,18 @@
 //! - They come after authorization, so that a denied request uses no tokens; and after CORS, so that a preflight
 //!   request needs no API key.
 //! - The order is: limits by client address, the API key check, all other limits, the product's own limit and quota.
-//! - Our proxy enforces them itself. An Envoy calls the control plane's rate limit and `ext_authz` services: see
-//!   [`envoy`].
-//! - An Envoy drains its connections when a listener changes. So its listeners have two fixed filters, whose content
-//!   comes by ECDS.
+//! - A client without our filters denies what they protect: see [`closed`].
 
-mod envoy;
+mod closed;
+mod route_conditions;
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use model::Feature;
 use proto::{
     envoy::{
         config::{
-            core::v3::{TrafficDirection, TypedExtensionConfig, address::Address, socket_address::PortSpecifier},
+            core::v3::{TrafficDirection, address::Address, socket_address::PortSpecifier},
             listener::v3::{Filter, Listener, filter::ConfigType},
             rbac::v3::Rbac,
         },
@@ -29,12 +24,12 @@ use proto::{
     ratelimit::{self as wire, ApiProductsFilter, RateLimitFilter},
 };
 use resources::{
-    StoredResource,
+    Id, StoredResource,
     kinds::rate_limit::{LimitRule, RateLimit, Unit},
 };
 
 use super::{
-    gateway_trust,
+    gateway_trust, has_http,
     proxy_settings::{BUFFER, REQUEST_HEADERS},
 };
 use crate::{
@@ -54,15 +49,12 @@ use crate::{
     proxy::{NodeType, Proxy},
 };
 
-/// The first filter of an Envoy, which removes what later filters must not see.
-pub(crate) const API_CREDENTIALS: &str = "meshstore.api_credentials";
 pub(crate) const API_PRODUCTS: &str = "meshstore.api_products";
 pub(crate) const RATE_LIMITS: &str = "meshstore.rate_limits";
-pub(crate) const ENVOY_RATE_LIMIT: &str = "envoy.filters.http.ratelimit";
 
 /// A `RateLimit` for one port.
 struct PortLimit<'a> {
-    id: String,
+    resource: &'a Id,
     spec: &'a RateLimit,
     routes: Vec<String>,
     /// Each policy is named by the index of its rule, so that the first one wins.
@@ -81,34 +73,27 @@ fn is_for(snapshot: &Snapshot, stored: &StoredResource, spec: &RateLimit, proxy:
     applies_to(spec.targets(), stored, snapshot, &proxy.namespace, &proxy.labels)
 }
 
-/// The name of an Envoy's filter, and of its ECDS resource, with the products and limits of a listener that has these
-/// [`ports`].
-pub(crate) fn discovered_name(ports: &[u16]) -> String {
-    ports.iter().fold(RATE_LIMITS.to_owned(), |name, port| format!("{name}.{port}"))
-}
-
-/// Adds the filters. Only a gateway has `api`. Returns the secrets and the ECDS resources that they need.
+/// Adds the filters. Only a gateway has `api`. Returns the secrets that they need.
 pub(crate) fn add(
     listeners: &mut [Listener],
     proxy: &Proxy,
     context: &MeshContext,
     authorization: &Authorization,
     api: Option<&ApiConfig>,
-) -> (Vec<Arc<EncodedResource>>, Vec<TypedExtensionConfig>) {
+) -> Vec<Arc<EncodedResource>> {
     let snapshot = &context.snapshot;
     let limits = snapshot.policies::<RateLimit>(&proxy.namespace);
+    let has_filters = proxy.client.has(Feature::LimitFilters);
     // A proxyless gRPC server would deny all calls because of the filter.
-    let limits = limits.filter(|(_, spec)| !spec.dry_run || proxy.client.has(Feature::LimitDryRun));
+    let omits_dry_runs = has_filters && !proxy.client.has(Feature::LimitDryRun);
+    let limits = limits.filter(|(_, spec)| !(spec.dry_run && omits_dry_runs));
     let limits: Vec<_> = limits.filter(|(stored, spec)| is_for(snapshot, stored, spec, proxy)).collect();
     let api = api.filter(|api| !api.filter.products.is_empty());
-    let needs_services = !proxy.client.has(Feature::LimitFilters);
-    if limits.is_empty() && api.is_none() && !needs_services {
-        return (Vec::new(), Vec::new());
+    let first = if has_filters { Vec::new() } else { gateway_trust::api_header_filters(context, proxy) };
+    if limits.is_empty() && api.is_none() && first.is_empty() {
+        return Vec::new();
     }
     let products = api.map(|api| api.filter_in(&proxy.namespace));
-    let products = products.as_ref();
-    let selector = products.filter(|_| needs_services).map(envoy::select_api_requests);
-    let mut discovered = BTreeMap::new();
     for listener in listeners {
         let Some(ports) = ports(listener, proxy) else { continue };
         let of_unit = |unit: Unit| -> Vec<_> {
@@ -116,29 +101,14 @@ pub(crate) fn add(
             let counting = limits.iter().filter(|(_, spec)| spec.unit == unit);
             counting.filter_map(|(stored, spec)| PortLimit::new(stored, spec, port)).collect()
         };
-        let of_requests = of_unit(Unit::Requests);
-        let (before, after): (Vec<_>, Vec<_>) =
-            of_requests.iter().partition(|limit| products.is_some() && limit.spec.precedes_key_check());
-        let (mut first, mut last) = if needs_services {
-            let first = match proxy.node_type {
-                NodeType::Sidecar => envoy::mutate_headers(gateway_trust::api_header_mutations(context, proxy)),
-                NodeType::Gateway => envoy::take_credentials(selector.as_ref(), authorization.has_provider()),
-            };
-            (first, envoy::http_filters(&before, selector.as_ref(), &after))
+        let last = if has_http(listener) {
+            http_filters(&of_unit(Unit::Requests), products.as_ref(), proxy)
         } else {
-            (Vec::new(), native_http_filters(&before, products, &after))
+            Vec::new()
         };
-        if proxy.has_filter_chain {
-            for (name, filters) in [(API_CREDENTIALS.to_owned(), &mut first), (discovered_name(&ports), &mut last)] {
-                let replaced = std::mem::replace(filters, vec![envoy::discovered_filter(&name)]);
-                discovered.insert(name, replaced);
-            }
-        }
-        let of_connections = of_unit(Unit::Connections);
-        insert(listener, &first, &last, &network_filters(&of_connections, proxy));
+        insert(listener, &first, &last, &network_filters(&of_unit(Unit::Connections), proxy));
     }
-    let secrets = api.filter(|_| !needs_services).map(|api| api.secrets.clone()).unwrap_or_default();
-    (secrets, discovered.into_iter().map(|(name, filters)| envoy::filter_chain(name, filters)).collect())
+    api.filter(|_| has_filters).map(|api| api.secrets.clone()).unwrap_or_default()
 }
 
 /// `first` precedes all HTTP filters, and `last` follows those that can deny a request. `network` precedes the terminal
@@ -170,12 +140,13 @@ pub(super) fn ports(listener: &Listener, proxy: &Proxy) -> Option<Vec<u16>> {
     Some(vec![u16::try_from(*port).ok()?])
 }
 
-fn native_http_filters(
-    before: &[&PortLimit<'_>],
-    products: Option<&ApiProductsFilter>,
-    after: &[&PortLimit<'_>],
-) -> Vec<HttpFilter> {
-    let [before, after] = [native_filter(before.iter().copied()), native_filter(after.iter().copied())]
+fn http_filters(limits: &[PortLimit<'_>], products: Option<&ApiProductsFilter>, proxy: &Proxy) -> Vec<HttpFilter> {
+    if !proxy.client.has(Feature::LimitFilters) {
+        return closed::http_filters(limits, products.map_or(&[], |filter| &filter.products));
+    }
+    let (before, after): (Vec<_>, Vec<_>) =
+        limits.iter().partition(|limit| products.is_some() && limit.spec.precedes_key_check());
+    let [before, after] = [native_filter(before.into_iter()), native_filter(after.into_iter())]
         .map(|config| config.map(|config| filters::filter(RATE_LIMITS, any(&config))));
     let products = products.map(|products| filters::filter(API_PRODUCTS, any(products)));
     [before, products, after].into_iter().flatten().collect()
@@ -183,14 +154,14 @@ fn native_http_filters(
 
 fn network_filters(limits: &[PortLimit<'_>], proxy: &Proxy) -> Vec<Filter> {
     if !proxy.client.has(Feature::LimitFilters) {
-        return limits.iter().flat_map(envoy::connections).collect();
+        return closed::network_filters(limits);
     }
     native_filter(limits.iter()).map(|config| network_filter(RATE_LIMITS, any(&config))).into_iter().collect()
 }
 
 fn native_filter<'a>(limits: impl Iterator<Item = &'a PortLimit<'a>>) -> Option<RateLimitFilter> {
-    let limit = |PortLimit { id, spec, routes, rules }: &PortLimit<'_>| wire::Limit {
-        id: id.clone(),
+    let limit = |limit @ PortLimit { spec, routes, rules, .. }: &PortLimit<'_>| wire::Limit {
+        id: limit.id(),
         rate: spec.rate().bucket().map(rate),
         global: spec.enforcement().is_global,
         dry_run: spec.dry_run,
@@ -206,7 +177,7 @@ fn native_filter<'a>(limits: impl Iterator<Item = &'a PortLimit<'a>>) -> Option<
 
 impl<'a> PortLimit<'a> {
     /// `None` if no rule can match on this port.
-    fn new(stored: &StoredResource, spec: &'a RateLimit, port: Port<'_>) -> Option<Self> {
+    fn new(stored: &'a StoredResource, spec: &'a RateLimit, port: Port<'_>) -> Option<Self> {
         let id = stored.id();
         let everything = [LimitRule::default()];
         let rules = if spec.rules.is_empty() { &everything[..] } else { &spec.rules };
@@ -215,11 +186,20 @@ impl<'a> PortLimit<'a> {
             let is_exemption = rule.cost == Some(0);
             let mut conditions = rule_conditions(&rule.rule(), &id.namespace, port, is_exemption)?;
             conditions.request = conditions.request.with_path_spellings(!is_exemption);
-            Some((format!("{index:03}"), policy(conditions)))
+            Some((rule_name(index), policy(conditions)))
         };
         let policies: HashMap<_, _> = rules.iter().enumerate().filter_map(compile).collect();
         let routes = spec.route_names(&id.namespace);
-        let id = format!("ratelimit/{}/{}", id.namespace, id.name);
-        (!policies.is_empty()).then(|| Self { id, spec, routes, rules: Rbac { policies, ..Rbac::default() } })
+        let rules = Rbac { policies, ..Rbac::default() };
+        (!rules.policies.is_empty()).then_some(Self { resource: id, spec, routes, rules })
     }
+
+    fn id(&self) -> String {
+        format!("ratelimit/{}/{}", self.resource.namespace, self.resource.name)
+    }
+}
+
+/// Names sort as their indexes do.
+fn rule_name(index: usize) -> String {
+    format!("{index:03}")
 }

@@ -22,7 +22,7 @@ use resources::{
 use types::names::{CALLED_PORTS_KEY, CLOSED_OUTBOUND_LISTENER};
 
 use super::{
-    HTTP_CONNECTION_MANAGER,
+    has_http, is_http,
     proxy_settings::{BUFFER, REQUEST_HEADERS},
     rate_limits::ports,
 };
@@ -56,7 +56,7 @@ pub(crate) fn add(listeners: &mut [Listener], scripts: &[AppliedScript<'_>], pro
     let bytes: usize = counted.map(|script| script.spec.code().len()).sum();
     let encoder = ScriptEncoder { proxy, has_too_many_copies: copies * bytes > COPIED_BYTES_MAX };
     for listener in listeners {
-        if chains(listener).any(|chain| is_http(chain)) {
+        if has_http(listener) {
             encoder.add_to(listener, scripts);
         }
     }
@@ -173,10 +173,6 @@ fn lua_filter(id: &Id, code: String, called_ports: &[u32]) -> HttpFilter {
 
 fn chains(listener: &mut Listener) -> impl Iterator<Item = &mut FilterChain> {
     listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain)
-}
-
-fn is_http(chain: &FilterChain) -> bool {
-    chain.filters.last().is_some_and(|terminal| terminal.name == HTTP_CONNECTION_MANAGER)
 }
 
 #[cfg(test)]

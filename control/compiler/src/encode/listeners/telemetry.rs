@@ -212,7 +212,7 @@ fn request_ids() -> RequestIdExtension {
     RequestIdExtension { typed_config: Some(any(&config)) }
 }
 
-pub(crate) fn control_plane_service() -> GrpcService {
+fn control_plane_service() -> GrpcService {
     let cluster = EnvoyGrpc { cluster_name: CONTROL_PLANE_CLUSTER.to_owned(), ..EnvoyGrpc::default() };
     GrpcService { target_specifier: Some(TargetSpecifier::EnvoyGrpc(cluster)), ..GrpcService::default() }
 }

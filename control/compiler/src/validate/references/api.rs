@@ -4,10 +4,7 @@ use std::collections::BTreeMap;
 
 use resources::{
     Id, Kind,
-    kinds::{
-        api::{ApiClient, ApiKey, ApiProduct},
-        request_authentication::RequestAuthentication,
-    },
+    kinds::api::{ApiClient, ApiKey},
 };
 
 use super::References;
@@ -53,36 +50,9 @@ pub(super) fn check_jwts(snapshot: &Snapshot, references: &mut References) {
     }
 }
 
-pub(super) fn check_product(product: &ApiProduct, id: &Id, snapshot: &Snapshot, references: &mut References) {
+pub(super) fn check_product(id: &Id, snapshot: &Snapshot, references: &mut References) {
     if snapshot.get(id).is_some_and(|stored| is_by_tenant(snapshot, stored)) {
         let message = "at a gateway of another namespace, this product protects only the routes of its own namespace";
         references.warn(id, "spec.hosts", message, "to protect other routes, ask an administrator");
-    }
-    // Our proxy removes an API key before it verifies JWTs. An Envoy verifies them first.
-    if !product.all_credentials().header.eq_ignore_ascii_case("authorization") {
-        return;
-    }
-    if snapshot.all::<RequestAuthentication>().next().is_some() {
-        let message = "an Envoy gateway with a RequestAuthentication denies a key after \"Bearer \" as an invalid JWT";
-        references.warn(id, "spec.credentials.header", message, "use x-api-key, or the built-in gateway");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::testing::{mesh, warnings};
-
-    fn resource(kind: &str, name: &str, spec: &str) -> String {
-        format!("---\n{{apiVersion: meshstore.io/v1, kind: {kind}, metadata: {{name: {name}}}, spec: {{{spec}}}}}\n")
-    }
-
-    #[test]
-    fn a_bearer_key_beside_jwts_has_a_warning() {
-        let jwts = "{apiVersion: security.istio.io/v1, kind: RequestAuthentication, metadata: {name: a}, \
-                    spec: {jwtRules: [{issuer: a, jwksUri: 'https://a.test'}]}}";
-        for (header, expected) in [("Authorization", 1), ("x-key", 0)] {
-            let product = resource("ApiProduct", "a", &format!("hosts: [a.test], credentials: {{header: {header}}}"));
-            assert_eq!(warnings(&mesh(jwts), &product).len(), expected, "{header}");
-        }
     }
 }

@@ -1,4 +1,4 @@
-# The selected sidecar enforces a limit on its inbound port. An Envoy gets it by ECDS, so its listener is unchanged.
+# The selected sidecar enforces a limit on its inbound port. An Envoy denies what the limit would count.
 apiVersion: meshstore.io/v1
 kind: RateLimit
 metadata: {name: web}
