@@ -13,6 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use filters::PathTemplate;
 use http::Uri;
 use resources::{
     Documents, Id, Kind, Resource, SourceText, Spec,
@@ -22,7 +23,6 @@ use resources::{
     },
 };
 use serde_json::{Map, Value, json};
-use xds::PathTemplate;
 
 use crate::{
     document,

@@ -125,7 +125,7 @@ impl CreateArgs {
 
 /// The `ApiKey` that has the hash of `key`.
 fn api_key(key: &str, namespace: &str, client: &str, expires: Option<&str>) -> Resource {
-    let digest = xds::Credential::of_key(key.as_bytes()).digest;
+    let digest = filters::Credential::of_key(key.as_bytes()).digest;
     let id = Id::new(Kind::ApiKey, namespace, &format!("{client}-{}", const_hex::encode(&digest[..4])));
     let expires = expires.unwrap_or_default().to_owned();
     let spec = Spec::ApiKey(ApiKey { client: client.to_owned(), sha256: const_hex::encode(digest), expires });

@@ -2,6 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use filters::{
+    Expression, HeaderMatch, LineFormat, RequestView, ResponseFlags, StreamInfo,
+    protobuf::{ErrorContext, XdsError, unpack},
+};
 use prost::Name;
 use proto::{
     envoy::{
@@ -18,14 +22,7 @@ use proto::{
     google::protobuf::Any,
 };
 
-use super::{
-    RequestView, StreamInfo,
-    expression::Expression,
-    format::LineFormat,
-    matcher::HeaderMatch,
-    tracing::control_plane_service,
-    wire::{ErrorContext, XdsError, unpack},
-};
+use super::tracing::control_plane_service;
 
 /// Envoy's default access log format.
 const DEFAULT_FORMAT: &str = "[%START_TIME%] \"%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %PROTOCOL%\" \
@@ -160,7 +157,7 @@ impl Filter {
         match self {
             Self::Status(comparison) => comparison.matches(http.map_or(0, |http| http.status.into())),
             Self::Duration(comparison) => comparison.matches(millis(record.duration)),
-            Self::ResponseFlags(wanted) if wanted.is_empty() => record.flags != super::ResponseFlags::default(),
+            Self::ResponseFlags(wanted) if wanted.is_empty() => record.flags != ResponseFlags::default(),
             Self::ResponseFlags(wanted) => record.flags.names().any(|name| wanted.iter().any(|wanted| wanted == name)),
             Self::GrpcStatus(codes, exclude) => {
                 http.and_then(|http| http.grpc_status).is_some_and(|code| codes.contains(&code)) != *exclude

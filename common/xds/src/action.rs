@@ -3,6 +3,11 @@
 use std::{borrow::Cow, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use filters::{
+    EXPANDED_BYTES_MAX, MATCH_STEPS_MAX, Malformed, Mutations, PathMatch,
+    protobuf::{XdsError, duration, enabled, inline, number, reject_unread_fields, status_code, take_all},
+    without_port,
+};
 use http::{HeaderValue, StatusCode};
 use proto::envoy::{
     config::route::v3::{
@@ -20,17 +25,25 @@ use types::{
     names::{ClusterName, VERSION_SUBSET_PREFIX},
 };
 
-use super::{
-    Malformed,
-    format::EXPANDED_BYTES_MAX,
-    hosts::without_port,
-    matcher::{MATCH_STEPS_MAX, PathMatch},
-    mirror::Mirror,
-    mutation::{Mutations, take_mutations},
-    retry::RetryPolicy,
-    wire::{XdsError, duration, enabled, inline, number, reject_unread_fields},
-};
-use crate::wire::{status_code, take_all};
+use super::{mirror::Mirror, retry::RetryPolicy};
+
+/// Takes the request and response mutations out of a route table, a virtual host, a route or a weighted cluster. Their
+/// messages have the same fields, but no common type.
+macro_rules! take_mutations {
+    ($wire:ident) => {
+        (
+            Mutations::compile(
+                mem::take(&mut $wire.request_headers_to_add),
+                mem::take(&mut $wire.request_headers_to_remove),
+            )?,
+            Mutations::compile(
+                mem::take(&mut $wire.response_headers_to_add),
+                mem::take(&mut $wire.response_headers_to_remove),
+            )?,
+        )
+    };
+}
+pub(crate) use take_mutations;
 
 /// The action of a route.
 #[derive(Debug)]
@@ -283,7 +296,7 @@ pub(crate) fn forward(
     let forward = Forward {
         clusters,
         timeout: route_timeout(wire.timeout.take())?,
-        idle_timeout: crate::wire::optional_duration("idle_timeout", wire.idle_timeout.take())?,
+        idle_timeout: filters::protobuf::optional_duration("idle_timeout", wire.idle_timeout.take())?,
         retry: retry.map(RetryPolicy::compile).transpose()?.filter(|policy| policy.retries > 0).map(Arc::new),
         path: path_rewrite(mem::take(&mut wire.prefix_rewrite), wire.regex_rewrite.take(), matched)?,
         host,

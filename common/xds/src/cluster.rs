@@ -16,6 +16,13 @@ use std::{
     time::Duration,
 };
 
+use filters::{
+    Service, Workload,
+    protobuf::{
+        ErrorContext, XdsError, metadata_strings, number, optional_duration, reject_unread_fields, socket_address,
+        struct_strings, unpack,
+    },
+};
 use prost::Name;
 use proto::{
     envoy::{
@@ -44,12 +51,7 @@ use self::{
 };
 use super::{
     ProxyProtocol,
-    peer::{Service, Workload},
     tls_context::{self, Transport},
-    wire::{
-        ErrorContext, XdsError, metadata_strings, number, optional_duration, reject_unread_fields, socket_address,
-        struct_strings, unpack,
-    },
 };
 
 pub use self::{
@@ -461,7 +463,7 @@ fn endpoint_config<A>(
         locality,
         healthy: matches!(health, HealthStatus::Unknown | HealthStatus::Healthy | HealthStatus::Degraded),
         transport_labels: metadata_strings(metadata, "envoy.transport_socket_match"),
-        workload: Workload::parse(metadata_strings(metadata, "istio").remove("workload").as_deref()).into(),
+        workload: parse_workload(metadata_strings(metadata, "istio").remove("workload").as_deref()).into(),
         app_port: discovery.get("app_port").and_then(|port| port.parse().ok()),
         is_address_unverified: discovery.contains_key(types::names::UNVERIFIED_ADDRESS_LABEL),
         is_terminating: health == HealthStatus::Draining,
@@ -530,11 +532,9 @@ impl<A> EndpointConfig<A> {
     }
 }
 
-impl Workload {
-    /// Parses Istio's `NAME;NAMESPACE;APP;VERSION;CLUSTER`.
-    fn parse(text: Option<&str>) -> Self {
-        let mut parts = text.unwrap_or_default().split(';').map(str::to_owned);
-        let mut next = || parts.next().unwrap_or_default();
-        Self { name: next(), namespace: next(), app: next(), version: next() }
-    }
+/// Parses Istio's `NAME;NAMESPACE;APP;VERSION;CLUSTER`.
+fn parse_workload(text: Option<&str>) -> Workload {
+    let mut parts = text.unwrap_or_default().split(';').map(str::to_owned);
+    let mut next = || parts.next().unwrap_or_default();
+    Workload { name: next(), namespace: next(), app: next(), version: next() }
 }

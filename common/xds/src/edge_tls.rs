@@ -2,6 +2,10 @@
 
 use std::{mem, path::PathBuf, sync::Arc};
 
+use filters::{
+    ClientCertificate,
+    protobuf::{XdsError, file, reject_unread_fields},
+};
 use proto::envoy::{
     config::core::v3::config_source::ConfigSourceSpecifier,
     extensions::transport_sockets::tls::v3::{
@@ -12,11 +16,7 @@ use proto::envoy::{
     r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern},
 };
 
-use super::{
-    ClientCertificate,
-    tls_parameters::TlsParameters,
-    wire::{XdsError, file, reject_unread_fields},
-};
+use super::tls_parameters::TlsParameters;
 
 /// A TLS context whose certificates carry no mesh identity.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -14,16 +14,16 @@ use std::{
     time::Duration,
 };
 
+use filters::{
+    ApiClients, ApiProducts, AuditedRules, ClientLimits, ConnectionDecision, ConnectionInfo, Decision, DryRun, Effects,
+    ExtAuthzCheck, FilterContext, FilterRequest, FilterState, HttpFilter, LocalReply, MatchedRules, PasswordCheck,
+    PresentedKeys, RateLimits, RbacDenial, RecordedAttributes, RequestView, WithheldHeaders, run_filters,
+};
 use lua::Script;
 use message::RequestHead;
 use types::rate::{ApiCall, Charge};
 
-use crate::{
-    ApiProducts, AuditedRules, ClientLimits, ConnectionDecision, ConnectionInfo, Decision, DryRun, Effects,
-    ExtAuthzCheck, FilterChain, FilterContext, FilterRequest, FilterState, HttpConfig, HttpFilter, LocalReply,
-    PasswordCheck, PresentedKeys, RateLimits, RecordedAttributes, RequestView, Route, RouteTable, Secrets,
-    http_filters::MatchedRules, rbac::RbacDenial, run_filters, sanitizer::WithheldHeaders,
-};
+use crate::{FilterChain, HttpConfig, Route, RouteTable};
 
 /// What a proxy decides about a request or a connection.
 #[derive(Debug, Default)]
@@ -53,9 +53,8 @@ pub struct FilterChainResult {
 }
 
 /// Finds the route of a normalized request, and runs the filters on it. `authority` chooses the virtual host.
-/// `secrets` has the clients of API products.
 pub fn evaluate_request(
-    (config, secrets): (&HttpConfig, &Secrets),
+    (config, api_clients): (&HttpConfig, &ApiClients),
     (table, authority): (&RouteTable, &str),
     head: &mut RequestHead,
     connection: &ConnectionInfo,
@@ -70,7 +69,7 @@ pub fn evaluate_request(
     let mut result = FilterChainResult { route: find(head), ..FilterChainResult::default() };
     head.extensions.insert(MatchedRules::default());
     let mut evaluation =
-        Evaluation { config, secrets, table, authority, head, connection, recorded, result: &mut result };
+        Evaluation { config, api_clients, table, authority, head, connection, recorded, result: &mut result };
     // No effect of an evaluation waits, so one poll runs all filters.
     let polled = pin!(run_filters(&mut evaluation)).poll(&mut Context::from_waker(Waker::noop()));
     match polled {
@@ -88,7 +87,7 @@ pub fn evaluate_request(
 /// A simulated request. Its effects are recorded in its result, and not performed.
 struct Evaluation<'a> {
     config: &'a HttpConfig,
-    secrets: &'a Secrets,
+    api_clients: &'a ApiClients,
     table: &'a RouteTable,
     authority: &'a str,
     head: &'a mut RequestHead,
@@ -110,9 +109,12 @@ impl Effects for Evaluation<'_> {
         let is_replayed = self.is_replayed();
         let recorded = self.recorded;
         let is_indeterminate = &mut self.result.is_indeterminate;
+        let route = self.result.route.as_deref();
         FilterContext {
-            config: self.config,
-            route: self.result.route.as_deref(),
+            listener: &self.config.filters,
+            route: route.map(|route| &route.filters),
+            route_source: route.and_then(|route| route.source.as_deref()),
+            sanitizer: &self.config.sanitizer,
             request: FilterRequest { head: self.head, connection: self.connection, client: None },
             prepare: move |filter: &dyn HttpFilter, request: &mut FilterRequest<'_>| {
                 for operation in filter.header_mutation().into_iter().flat_map(|mutation| &mutation.request) {
@@ -152,7 +154,7 @@ impl Effects for Evaluation<'_> {
 
     fn authorize_api_client(&mut self, products: &ApiProducts) -> Result<Vec<Charge>, Box<LocalReply>> {
         let namespace = self.result.route.as_deref().map(Route::namespace);
-        let authorized = products.authorize(self.head, self.secrets, namespace.as_slice());
+        let authorized = products.authorize(self.head, self.api_clients, namespace.as_slice());
         if authorized.is_err() && self.is_replayed() {
             // Even a request with a recorded key may have had a JWT besides that key.
             self.result.lacks_api_credential = true;

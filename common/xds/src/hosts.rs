@@ -1,8 +1,7 @@
 //! Finds the virtual host of an authority.
 
+use filters::{protobuf::XdsError, without_port};
 use foldhash::HashMap;
-
-use super::wire::XdsError;
 
 /// The domains of one route table. As in Envoy, an exact domain wins, then the longest `*suffix`, the longest
 /// `prefix*`, and `*`.
@@ -71,13 +70,6 @@ impl HostIndex {
             (None, None) => None,
         }
     }
-}
-
-/// The part of an authority before its port.
-pub fn without_port(authority: &str) -> &str {
-    let digits = authority.bytes().rev().take_while(u8::is_ascii_digit).count();
-    let host = authority[..authority.len() - digits].strip_suffix(':');
-    host.filter(|host| !host.ends_with(':')).unwrap_or(authority)
 }
 
 #[cfg(test)]

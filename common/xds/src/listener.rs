@@ -9,6 +9,15 @@ use std::{
     time::Duration,
 };
 
+use filters::{
+    AmbiguousPath, ConnectionInfo, Direction, EscapedSlashes, GatewayHeaders, HttpFilter, HttpFilters, Malformed,
+    NetworkFilter, OriginalPath, PathRules, PublicAuthority, PublicUrlRules, RequestRules, Sanitizer,
+    ValuesBeforeScripts, compile_network_filter, has_traversal,
+    protobuf::{
+        ErrorContext, XdsError, enabled, flag, metadata_strings, number, optional_duration, reject_unread_fields,
+        socket_address, take_all, unpack,
+    },
+};
 use lua::{Edits, Script};
 use message::RequestHead;
 use prost::Name;
@@ -39,21 +48,11 @@ use proto::{
 use types::names::{DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY};
 
 use super::{
-    Action, AmbiguousPath, ConnectionInfo, Direction, EscapedSlashes, LogConfig, Malformed, MetricOverrides,
-    OriginalPath, PathRules, PublicAuthority, PublicUrlRules, RequestRules, Tracing, access_log,
-    ambiguous_path::has_traversal,
-    http_filters::{HttpFilter, HttpFilters, ValuesBeforeScripts},
-    network_filters::{self, NetworkFilter},
-    proxy_headers::{GatewayHeaders, ProxyHeaders},
+    Action, LogConfig, MetricOverrides, Tracing, access_log,
+    proxy_headers::ProxyHeaders,
     route::{Route, RouteTable},
-    sanitizer::Sanitizer,
     tls_context::{self, DownstreamTls},
-    wire::{
-        ErrorContext, XdsError, enabled, flag, metadata_strings, number, optional_duration, reject_unread_fields,
-        socket_address, unpack,
-    },
 };
-use crate::wire::take_all;
 
 /// One listener.
 #[derive(Clone, Debug)]
@@ -408,7 +407,7 @@ impl FilterChain {
         let terminal = terminal_filter(last, direction, metrics.cloned(), gateway_headers, public_url)?;
         let filters = filters.into_iter().map(|filter| {
             let name = filter.name.clone();
-            network_filters::compile(&typed_config(filter)?).within(|| format!("network filter {name:?}"))
+            compile_network_filter(&typed_config(filter)?).within(|| format!("network filter {name:?}"))
         });
         let filters = filters.collect::<Result<_, _>>()?;
         wire.name.clear();
@@ -610,7 +609,7 @@ impl HttpConfig {
                 return Err(Malformed::AmbiguousSegments);
             }
         }
-        crate::normalize(head, self.request_rules(uri_bytes_max))
+        filters::normalize(head, self.request_rules(uri_bytes_max))
     }
 
     /// Whether a filter of this route decides by the path.

@@ -2,10 +2,9 @@
 
 use std::{collections::HashSet, net::Ipv4Addr};
 
+use filters::protobuf::XdsError;
 use proto::{envoy::config::core::v3::Metadata, google::protobuf::value::Kind};
 use types::{ip_of_host, on_demand_range};
-
-use super::wire::XdsError;
 
 /// The metadata of a route table that lacks the routes of the mesh's hosts.
 const METADATA: &str = "meshstore.on_demand";

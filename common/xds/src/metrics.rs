@@ -6,17 +6,15 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use filters::{
+    Expression, StreamInfo,
+    protobuf::{ErrorContext, XdsError},
+};
 use proto::{
     envoy::config::core::v3::Metadata,
     google::protobuf::{Struct, Value, value::Kind},
 };
 use types::istio_labels::UNKNOWN;
-
-use super::{
-    StreamInfo,
-    expression::Expression,
-    wire::{ErrorContext, XdsError},
-};
 
 /// Names and values.
 pub type Labels = Vec<(Cow<'static, str>, String)>;

@@ -2,12 +2,11 @@
 
 use std::{mem, sync::Arc};
 
-use proto::envoy::config::route::v3::route_action::RequestMirrorPolicy;
-
-use super::{
-    matcher::Fraction,
-    wire::{XdsError, reject_unread_fields},
+use filters::{
+    Fraction,
+    protobuf::{XdsError, reject_unread_fields},
 };
+use proto::envoy::config::route::v3::route_action::RequestMirrorPolicy;
 
 /// A cluster that receives a mirrored fraction of a route's requests.
 #[derive(Debug)]

@@ -2,17 +2,15 @@
 
 use std::mem;
 
+use filters::{
+    ClientCertificate, ConnectionInfo,
+    protobuf::{XdsError, enabled, flag, optional_header_value, reject_unread_fields},
+};
 use http::HeaderValue;
 use message::{Headers, known::X_FORWARDED_CLIENT_CERT};
 use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
     HttpConnectionManager,
     http_connection_manager::{ForwardClientCertDetails, ServerHeaderTransformation, SetCurrentClientCertDetails},
-};
-use types::names::API_HEADERS;
-
-use super::{
-    ClientCertificate, ConnectionInfo,
-    wire::{XdsError, enabled, flag, optional_header_value, reject_unread_fields},
 };
 
 /// The headers that the proxy adds.
@@ -34,23 +32,6 @@ pub struct ClientCertHeader {
     mode: ForwardClientCertDetails,
     /// The parts of a certificate that the header has in addition to its hash.
     details: SetCurrentClientCertDetails,
-}
-
-/// The request headers that pass an inbound listener only from the mesh's gateways.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct GatewayHeaders {
-    /// The earlier elements of `x-forwarded-client-cert`.
-    pub client_cert: bool,
-    /// The headers that name an API client and its product.
-    pub(crate) api: bool,
-}
-
-impl GatewayHeaders {
-    /// `names` are separated by commas.
-    pub(super) fn parse(names: &str) -> Self {
-        let has = |wanted: &str| names.split(',').any(|name| name == wanted);
-        Self { client_cert: has(X_FORWARDED_CLIENT_CERT.name()), api: API_HEADERS.into_iter().any(has) }
-    }
 }
 
 impl ProxyHeaders {

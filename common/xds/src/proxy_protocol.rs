@@ -2,13 +2,12 @@
 
 use std::mem;
 
+use filters::protobuf::{XdsError, reject_unread_fields, unpack};
 use prost::Name;
 use proto::envoy::{
     config::core::v3::{TransportSocket, proxy_protocol_config::Version, transport_socket::ConfigType},
     extensions::transport_sockets::proxy_protocol::v3::ProxyProtocolUpstreamTransport,
 };
-
-use super::wire::{XdsError, reject_unread_fields, unpack};
 
 /// The version: 1 is text, 2 is binary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -2,10 +2,9 @@
 
 use std::net::SocketAddr;
 
+use filters::StringMatcher;
 use proto::envoy::r#type::matcher::v3::StringMatcher as WireStringMatcher;
 use types::names::API_HEADERS;
-
-use crate::matcher::StringMatcher;
 
 /// The label of a proxyless workload, and the key in the metadata of its endpoints.
 pub const PROXYLESS_LABEL: &str = "meshstore.io/proxyless";

@@ -2,6 +2,10 @@
 
 use std::{mem, num::NonZeroU32, time::Duration};
 
+use filters::{
+    HeaderMatch,
+    protobuf::{XdsError, number, optional_duration, reject_unread_fields, status_code, take_all, unpack},
+};
 use http::{StatusCode, Version};
 use message::{Headers, known::GRPC_STATUS};
 use proto::envoy::{
@@ -12,12 +16,7 @@ use proto::envoy::{
     extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig,
 };
 
-use super::{
-    Protocol,
-    matcher::HeaderMatch,
-    wire::{XdsError, number, optional_duration, reject_unread_fields, unpack},
-};
-use crate::wire::{status_code, take_all};
+use super::Protocol;
 
 /// Envoy's defaults: retries, base interval, and the longest interval as a multiple of the base.
 const RETRIES: u32 = 1;

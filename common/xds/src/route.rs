@@ -15,6 +15,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use filters::{
+    AmbiguousPath, ClaimMatch, Fraction, HeaderMatch, MATCH_STEPS_MAX, Mutations, OwnFilters, PathMatch, QueryMatch,
+    RecordedAttributes, RequestView, RouteFilters, Sanitizer, StringMatcher, all_of,
+    protobuf::{
+        ErrorContext, XdsError, check_type, flag, metadata_strings, number, reject_unread_fields, take_all, undecodable,
+    },
+    without_port,
+};
 use http::StatusCode;
 use prost::{
     DecodeError, Message,
@@ -33,16 +41,11 @@ use types::names::{
 };
 
 use super::{
-    action::{self, Action, DirectResponse},
-    claims::ClaimMatch,
-    hosts::{HostIndex, without_port},
-    http_filters::{OwnFilters, RouteFilters},
-    matcher::{Fraction, HeaderMatch, MATCH_STEPS_MAX, PathMatch, QueryMatch, RequestView, StringMatcher},
+    action::{self, Action, DirectResponse, take_mutations},
+    hosts::HostIndex,
     mesh_domains::MeshDomains,
-    mutation::{Mutations, take_mutations},
-    wire::{ErrorContext, XdsError, check_type, flag, metadata_strings, number, reject_unread_fields, undecodable},
 };
-use crate::{AmbiguousPath, RecordedAttributes, Sanitizer, SessionPersistence, rbac::all_of, wire::take_all};
+use crate::SessionPersistence;
 
 /// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
 const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
@@ -321,12 +324,12 @@ impl RouteTable {
     }
 
     /// The login of each route that has one.
-    pub fn all_logins(&self) -> impl Iterator<Item = &Arc<crate::Login>> {
+    pub fn all_logins(&self) -> impl Iterator<Item = &Arc<filters::Login>> {
         self.virtual_hosts.iter().flat_map(|host| &host.routes).filter_map(|(_, route)| route.filters.login())
     }
 
     /// The distinct logins of the routes of a host.
-    pub fn logins(&self, authority: &str) -> Vec<Arc<crate::Login>> {
+    pub fn logins(&self, authority: &str) -> Vec<Arc<filters::Login>> {
         let routes = self.virtual_host(authority).into_iter().flat_map(|host| &host.routes);
         let mut logins: Vec<_> = routes.filter_map(|(_, route)| route.filters.login().cloned()).collect();
         // Routes that share a session may differ in its lifetime. The cookie has to last for the longest.
@@ -678,7 +681,7 @@ impl RouteMatch {
         };
         (request.method == http::Method::CONNECT) == matches!(self.path, PathMatch::Connect)
             && (matches_path(request.path) || ambiguous.is_some_and(|ambiguous| ambiguous.may_match(matches_path)))
-            && (!self.grpc_only || crate::is_grpc(request.headers))
+            && (!self.grpc_only || filters::is_grpc(request.headers))
             && self.headers.iter().all(|header| within_budget(header.steps(request)) && header.matches(request))
             && self
                 .query

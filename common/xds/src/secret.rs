@@ -2,6 +2,10 @@
 
 use std::{mem, sync::Arc};
 
+use filters::{
+    ApiClientShard,
+    protobuf::{XdsError, inline, reject_unread_fields, unpack},
+};
 use proto::envoy::extensions::transport_sockets::tls::v3::{
     CertificateValidationContext, Secret as WireSecret, SpiffeCertValidatorConfig, TlsCertificate, secret::Type,
 };
@@ -12,11 +16,6 @@ use rustls::{
 };
 use tls::TrustBundle;
 use types::{TrustDomain, names::API_SHARD_PREFIX};
-
-use super::{
-    ApiClientShard,
-    wire::{XdsError, inline, reject_unread_fields, unpack},
-};
 
 /// The secret with the `caCertificates` of the `MeshConfig`. It exists only if there are any.
 pub const EXTERNAL_CAS_SECRET: &str = "EXTERNAL_CAS";
@@ -108,6 +107,11 @@ impl SecretContent {
     /// The bundle, if it is that of another trust domain.
     pub fn federated(&self) -> Option<&TrustBundle> {
         if let Self::Federated(bundle) = self { Some(bundle) } else { None }
+    }
+
+    /// The shard, if it holds API clients.
+    pub fn api_clients(&self) -> Option<&Arc<ApiClientShard>> {
+        if let Self::ApiClients(shard) = self { Some(shard) } else { None }
     }
 
     /// The format is that of Envoy's SPIFFE certificate validator.

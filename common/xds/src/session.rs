@@ -6,14 +6,12 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use filters::protobuf::{XdsError, unpack};
 use http::{HeaderName, HeaderValue, header::SET_COOKIE};
 use message::{Headers, RequestHead};
 use proto::{google::protobuf::Any, route as wire};
 
-use crate::{
-    cluster::cookie,
-    wire::{XdsError, unpack},
-};
+use crate::cluster::cookie;
 
 /// The session persistence of one route.
 #[derive(Debug)]

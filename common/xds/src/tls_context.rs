@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
 };
 
+use filters::protobuf::{XdsError, file, flag, inline, reject_unread_fields, unpack};
 use prost::{Message, Name};
 use proto::envoy::{
     config::core::v3::{TransportSocket, config_source::ConfigSourceSpecifier, transport_socket::ConfigType},
@@ -27,11 +28,7 @@ use proto::envoy::{
 use tls::web::ServerVerification;
 use types::{SpiffeId, names::ROOTS_SECRET};
 
-use super::{
-    EdgeTls,
-    secret::federated_domain,
-    wire::{XdsError, file, flag, inline, reject_unread_fields, unpack},
-};
+use super::{EdgeTls, secret::federated_domain};
 
 const OWN_CERTIFICATE: &str = "default";
 /// The file in which Envoy finds the CA certificates that its host trusts.

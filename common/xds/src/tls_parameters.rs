@@ -2,6 +2,7 @@
 
 use std::{mem, sync::Arc};
 
+use filters::protobuf::{XdsError, reject_unread_fields};
 use proto::envoy::extensions::transport_sockets::tls::v3::{
     TlsParameters as WireParameters, tls_parameters::TlsProtocol,
 };
@@ -10,8 +11,6 @@ use rustls::{
     crypto::CryptoProvider,
     version::{TLS12, TLS13},
 };
-
-use super::wire::{XdsError, reject_unread_fields};
 
 /// The suites of TLS 1.2, by OpenSSL's names. As in Envoy, those of TLS 1.3 cannot be chosen.
 const SUITES: [(&str, CipherSuite); 6] = [

@@ -2,6 +2,10 @@
 
 use std::{mem, sync::Arc};
 
+use filters::{
+    Format, Fraction, StreamInfo,
+    protobuf::{ErrorContext, XdsError, flag, number, reject_unread_fields, take_all, unpack},
+};
 use http::{HeaderName, HeaderValue};
 use proto::envoy::{
     config::{
@@ -14,14 +18,6 @@ use proto::envoy::{
         v3::Percent,
     },
 };
-
-use super::{
-    StreamInfo,
-    format::Format,
-    matcher::Fraction,
-    wire::{ErrorContext, XdsError, flag, number, reject_unread_fields, unpack},
-};
-use crate::wire::take_all;
 
 /// The xDS cluster of the control plane.
 const CONTROL_PLANE_CLUSTER: &str = "mesh";

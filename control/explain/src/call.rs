@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use compiler::{CalledInstance, CompiledMesh, NodeType, Proxy, ServiceHost, TLS_MODE_LABEL};
+use filters::{Direction, RecordedAttributes, without_port};
 use http::{HeaderName, HeaderValue, header::HOST};
 use message::RequestHead;
 use proto::mesh::{
@@ -14,7 +15,7 @@ use resources::{
     kinds::{gateway_api::GATEWAY_LABEL, ingress::CLASS_LABEL, workload_entry::WorkloadEntry},
 };
 use types::names::ClusterName;
-use xds::{Direction, RecordedAttributes, Routes, without_port};
+use xds::Routes;
 
 use crate::{
     proxies::{Proxies, ProxyXds, display_name, identity, replica_key, workload_name},

@@ -6,6 +6,7 @@ use std::{
 };
 
 use compiler::{NodeType, Proxy, ServiceHost};
+use filters::Direction;
 use message::RequestHead;
 use proto::mesh::{
     ProxyProperties,
@@ -17,7 +18,7 @@ use resources::{
     selects,
 };
 use types::names::{ClusterName, PASSTHROUGH_CLUSTER, VERSION_SUBSET_PREFIX};
-use xds::{ClusterConfig, Direction, Discovery, EndpointConfig, Transport};
+use xds::{ClusterConfig, Discovery, EndpointConfig, Transport};
 
 use crate::{
     proxies::{ProxyXds, display_name, identity, replica_key, workload_name},

@@ -1,6 +1,7 @@
 //! The steps for what a proxy's filters decide: authentication, authorization and rate limits.
 
 use compiler::{Feature, NodeType};
+use filters::{ConnectionInfo, Denial, DenialReason, LocalReply, provider_of_rule, source_of_limit, source_of_rule};
 use proto::mesh::explain_step::{Outcome, Stage};
 use resources::{
     Id, Kind, ROOT_NAMESPACE,
@@ -12,10 +13,7 @@ use resources::{
     selects,
 };
 use types::rate::{ApiCall, Charge, FailureMode};
-use xds::{
-    ConnectionInfo, Denial, DenialReason, FilterChainResult, LocalReply, provider_of_rule, source_of_limit,
-    source_of_rule,
-};
+use xds::FilterChainResult;
 
 use crate::{
     proxies::{ProxyXds, display_name},

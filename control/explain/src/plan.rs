@@ -9,9 +9,9 @@ use std::{
 };
 
 use compiler::{CompiledMesh, NodeType, Proxy, ProxyConfig, ResourceType};
+use filters::{ApiProducts, Direction, RecordedAttributes};
 use proto::mesh::{AffectedCall, ProxyCalls, ReportedCall, affected_call::Effect, explain_step::Stage};
 use types::{SpiffeId, names::ClusterName};
-use xds::{ApiProducts, Direction, RecordedAttributes};
 
 use self::limits::{Demands, timeout_effect};
 use crate::{

@@ -8,15 +8,17 @@ use std::{
 };
 
 use compiler::{Client, CompiledMesh, EncodedResource, NodeType, Proxy, ProxyConfig, ResourceType};
+use filters::{
+    ApiClients, Direction,
+    protobuf::{XdsError, unpack},
+};
 use proto::{
     envoy::config::route::v3::{RouteConfiguration, VirtualHost},
     mesh::{ObservedProxy, ProxyCalls, ProxyProperties},
 };
 use resources::kinds::workload_entry::{TLS_MODE_LABEL, WorkloadEntry, is_internal_label};
 use types::{SpiffeId, TrustDomain};
-use xds::{
-    ClusterConfig, Direction, Discovery, EndpointConfig, ListenerConfig, RouteTable, Secret, Secrets, XdsError, unpack,
-};
+use xds::{ClusterConfig, Discovery, EndpointConfig, ListenerConfig, RouteTable, Secret};
 
 /// Compiled proxies that are kept. Beyond that, they are compiled again.
 const CACHED_MAX: usize = 1000;
@@ -32,7 +34,7 @@ pub(crate) struct Proxies<'a> {
     by_id: RefCell<HashMap<String, Vec<Rc<ProxyXds>>>>,
     /// Many proxies share a table. Each entry keeps its resource, whose address is the key.
     tables: RefCell<HashMap<*const EncodedResource, Rc<RdsTable>>>,
-    api_clients: OnceCell<Secrets>,
+    api_clients: OnceCell<ApiClients>,
 }
 
 /// A proxy and its xDS.
@@ -67,11 +69,11 @@ impl<'a> Proxies<'a> {
     }
 
     /// The clients of all API products, which all gateways share.
-    pub(crate) fn api_clients(&self) -> &Secrets {
+    pub(crate) fn api_clients(&self) -> &ApiClients {
         self.api_clients.get_or_init(|| {
             let api = self.compiled.api();
             let shards = api.secrets.iter().filter_map(|shard| Secret::compile(unpack(&shard.body).ok()?).ok());
-            shards.map(|Secret { name, content }| (name, content)).collect()
+            shards.filter_map(|Secret { name, content }| Some((name, content.api_clients()?.clone()))).collect()
         })
     }
 

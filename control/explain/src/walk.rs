@@ -8,6 +8,9 @@ use std::{
 };
 
 use compiler::{EncodedResource, NodeType};
+use filters::{
+    ConnectionInfo, Direction, RecordedAttributes, RequestView, URI_BYTES_MAX, protobuf::XdsError, without_port,
+};
 use http::{Method, Request, header::HOST};
 use message::RequestHead;
 use proto::{
@@ -25,9 +28,8 @@ use types::{
     rate::{ApiCall, Charge},
 };
 use xds::{
-    Action, ConnectionInfo, Direction, DownstreamTls, FilterChain, Forward, HttpConfig, InspectedConnection,
-    ListenerConfig, RecordedAttributes, RequestView, Route, Routes, TerminalFilter, TransportProtocol, URI_BYTES_MAX,
-    XdsError, without_port,
+    Action, DownstreamTls, FilterChain, Forward, HttpConfig, InspectedConnection, ListenerConfig, Route, Routes,
+    TerminalFilter, TransportProtocol,
 };
 
 use crate::proxies::{Proxies, ProxyXds, RdsTable, display_name};
@@ -418,7 +420,7 @@ impl<'a> Walk<'a> {
         connection: &ConnectionInfo,
         mut head: RequestHead,
     ) {
-        if let Err(error) = xds::normalize(&mut head, config.request_rules(URI_BYTES_MAX)) {
+        if let Err(error) = filters::normalize(&mut head, config.request_rules(URI_BYTES_MAX)) {
             return self.malformed(xds, error);
         }
         let rds;
@@ -458,7 +460,7 @@ impl<'a> Walk<'a> {
         self.route(xds, result.route.as_deref(), Some(head), None);
     }
 
-    fn malformed(&mut self, xds: &ProxyXds, error: xds::Malformed) {
+    fn malformed(&mut self, xds: &ProxyXds, error: filters::Malformed) {
         let name = display_name(&xds.proxy);
         self.fail(Stage::Route, &name, format!("{name} rejects the request: {error}"), String::new(), String::new());
     }

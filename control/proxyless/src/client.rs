@@ -181,7 +181,7 @@ fn action(sidecar: RouteAction, builder: &mut TranslationBuilder<'_>) -> RouteAc
 /// A sidecar has the hash policy in the cluster, and gRPC in the route. Source: gRFC A42.
 fn hash_policy_of(cluster: &Cluster) -> Option<HashPolicy> {
     let mut options = cluster.typed_extension_protocol_options.values();
-    let options: HttpProtocolOptions = options.find_map(|options| xds::unpack(options).ok())?;
+    let options: HttpProtocolOptions = options.find_map(|options| filters::protobuf::unpack(options).ok())?;
     let specifier = match options.hash_policy.into_iter().next()?.policy_specifier? {
         PolicySpecifier::Header(mut header) => {
             header.header_name.make_ascii_lowercase();

@@ -8,6 +8,7 @@
 use std::{collections::BTreeSet, net::SocketAddr};
 
 use compiler::messages::{any, from_ads, http_filter, ip_socket, metadata, string_value};
+use filters::protobuf::unpack;
 use proto::{
     envoy::{
         config::{
@@ -30,7 +31,7 @@ use proto::{
     google::protobuf::Struct,
 };
 use types::names::EXT_AUTHZ_PREFIX;
-use xds::{proxyless::UNSUPPORTED_METADATA, unpack};
+use xds::proxyless::UNSUPPORTED_METADATA;
 
 use crate::{
     rbac, route_match, tls,

@@ -2,6 +2,7 @@ use compiler::{
     CompiledMesh,
     testing::{istio, mesh, script, sidecar, trust_domain, warnings},
 };
+use filters::protobuf::unpack;
 use prost::Name;
 use proto::envoy::{
     config::{
@@ -18,10 +19,7 @@ use proto::envoy::{
     r#type::matcher::v3::path_matcher,
 };
 use types::names::BLACK_HOLE_CLUSTER;
-use xds::{
-    proxyless::{UNSUPPORTED_METADATA, matches},
-    unpack,
-};
+use xds::proxyless::{UNSUPPORTED_METADATA, matches};
 
 use super::*;
 

@@ -2,6 +2,7 @@
 //! A29.
 
 use compiler::messages::transport_socket;
+use filters::protobuf::unpack;
 use proto::{
     envoy::{
         config::core::v3::{TransportSocket, transport_socket::ConfigType},
@@ -14,7 +15,7 @@ use proto::{
     google::protobuf::BoolValue,
 };
 use types::names::{ROOTS_SECRET, STORE_SNI};
-use xds::{proxyless::CERTIFICATE_PROVIDER, unpack};
+use xds::proxyless::CERTIFICATE_PROVIDER;
 
 const SOCKET_NAME: &str = "envoy.transport_sockets.tls";
 

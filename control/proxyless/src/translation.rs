@@ -55,7 +55,7 @@ impl<'a> TranslationBuilder<'a> {
         let resource_type = ResourceType::of_url(&M::type_url())?;
         let found = self.sidecar.resources(resource_type).get(name);
         self.translation.inputs.insert((resource_type, name.to_owned()), found.cloned());
-        xds::unpack(&found?.body).ok()
+        filters::protobuf::unpack(&found?.body).ok()
     }
 
     /// Adds a resource for gRPC.

@@ -10,18 +10,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use filters::{ApiClientShard, ApiClients, ApiProducts, Credential};
 use http::Request;
 use limiter::{Limiter, UsageCounters};
 use prost::Message;
-use proto::{
-    envoy::{
-        config::core::v3::{DataSource, data_source::Specifier},
-        extensions::transport_sockets::tls::v3::{GenericSecret, Secret, secret::Type},
-    },
-    ratelimit::{self as wire, LeaseTokensRequest, LeaseTokensResponse, TokenLease},
-};
+use proto::ratelimit::{self as wire, LeaseTokensRequest, LeaseTokensResponse, TokenLease};
 use types::names::{API_SHARDS, api_shard};
-use xds::{ApiProducts, Credential, Secrets};
 
 /// As in the binary.
 #[global_allocator]
@@ -43,7 +37,7 @@ fn key(client: usize) -> String {
 }
 
 /// One key for each client.
-fn secrets() -> Result<Secrets> {
+fn api_clients() -> Result<ApiClients> {
     let mut shards = vec![wire::ApiClientShard::default(); API_SHARDS.into()];
     for index in 0..KEYS {
         let name = format!("client-{index}");
@@ -51,15 +45,11 @@ fn secrets() -> Result<Secrets> {
         let credential =
             wire::Credential { digest: digest.to_vec().into(), client: name.clone(), ..wire::Credential::default() };
         shards[usize::from(digest[0] % API_SHARDS)].credentials.push(credential);
-        let shard = &mut shards[usize::from(xds::bucket_key([&name])[0] % API_SHARDS)];
+        let shard = &mut shards[usize::from(filters::bucket_key([&name])[0] % API_SHARDS)];
         shard.clients.push(wire::Client { name, products: vec!["paid".to_owned()], ..wire::Client::default() });
     }
     let compile = |(index, shard): (u8, wire::ApiClientShard)| {
-        let specifier = Some(Specifier::InlineBytes(shard.encode_to_vec()));
-        let secret = Some(DataSource { specifier, ..DataSource::default() });
-        let r#type = Some(Type::GenericSecret(GenericSecret { secret, ..GenericSecret::default() }));
-        let secret = xds::Secret::compile(Secret { name: api_shard("default", index), r#type })?;
-        Ok((secret.name, secret.content))
+        Ok((api_shard("default", index).into(), ApiClientShard::decode(&shard.encode_to_vec())?.into()))
     };
     (0..).zip(shards).map(compile).collect()
 }
@@ -95,7 +85,12 @@ fn grant(request: &LeaseTokensRequest) -> LeaseTokensResponse {
 }
 
 /// The median time of a request, of all rounds. The first `active` clients send them.
-async fn measure(products: &ApiProducts, secrets: &Secrets, limiter: &Limiter, active: usize) -> Result<Duration> {
+async fn measure(
+    products: &ApiProducts,
+    api_clients: &ApiClients,
+    limiter: &Limiter,
+    active: usize,
+) -> Result<Duration> {
     let usage = UsageCounters::default();
     // A prime stride visits all clients, in an order that the CPU cannot prefetch.
     let mut clients = (0..).step_by(7_919).map(|step: usize| step % active);
@@ -111,7 +106,7 @@ async fn measure(products: &ApiProducts, secrets: &Secrets, limiter: &Limiter, a
             let began = Instant::now();
             for head in &mut heads {
                 products.take_key(head, &[]);
-                let charges = products.authorize(head, secrets, &[]).map_err(|_| "a valid key is denied")?;
+                let charges = products.authorize(head, api_clients, &[]).map_err(|_| "a valid key is denied")?;
                 if black_box(limiter.charge(&charges).await).denial.is_some() {
                     return Err("a request within its limit is denied".into());
                 }
@@ -128,14 +123,14 @@ async fn measure(products: &ApiProducts, secrets: &Secrets, limiter: &Limiter, a
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let secrets = secrets()?;
+    let api_clients = api_clients()?;
     let limit = wire::Rate { requests: 1_000_000_000, per: "minute".to_owned(), burst: 1_000_000_000 };
     for (name, limit) in [("key and usage", None), ("key, usage and global limit", Some(limit))] {
         let products = products(limit)?;
         for active in [100, 10_000, KEYS] {
             let limiter = Limiter::new(BUCKETS_MAX);
             tokio::select! {
-                time = measure(&products, &secrets, &limiter, active) => println!("{name}, {active} active clients: {:.2?}", time?),
+                time = measure(&products, &api_clients, &limiter, active) => println!("{name}, {active} active clients: {:.2?}", time?),
                 () = limiter.run(|request| std::future::ready(Ok(grant(&request)))) => {}
             }
         }

@@ -15,6 +15,7 @@ use std::{
 };
 
 use control::caller;
+use filters::{CacheEntries, CacheEntry, CacheKey};
 use parking_lot::Mutex;
 use proto::authz::{
     LookupRequest, LookupResponse, UpdateRequest, UpdateResponse,
@@ -23,7 +24,6 @@ use proto::authz::{
 use tasks::TaskGroup;
 use tonic::{Request, Response, Status};
 use types::{SpiffeId, prometheus::Exposition};
-use xds::{CacheEntries, CacheEntry, CacheKey};
 
 /// How often expired entries are removed.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);

@@ -25,7 +25,7 @@ impl GrantedTokens {
     pub(crate) fn cap_return(&self, caller: &SpiffeId, request: &mut TokenRequest) -> BucketKey {
         let caller = caller.to_string();
         let key =
-            xds::bucket_key([caller.as_bytes(), request.limit.as_bytes(), request.client.as_bytes(), &request.key]);
+            filters::bucket_key([caller.as_bytes(), request.limit.as_bytes(), request.client.as_bytes(), &request.key]);
         let mut granted = self.granted.lock();
         let known = granted.get(&key).filter(|known| known.refill_at == request.refill_at);
         request.returned = request.returned.min(known.map_or(0, |known| known.used));

@@ -62,7 +62,7 @@ impl<'a> LimitId<'a> {
             if self.kind == "quota" { [&client.quota, &product.quota] } else { [&client.limit, &product.limit] };
         let rate =
             rates.into_iter().flatten().next().filter(|_| client.products.iter().any(|name| name == self.name))?;
-        Some(GlobalBucket { key: xds::bucket_key([&request.client]), rate: rate.bucket()? })
+        Some(GlobalBucket { key: filters::bucket_key([&request.client]), rate: rate.bucket()? })
     }
 }
 

@@ -4,6 +4,7 @@
 use std::{io, pin::pin, time::Duration};
 
 use bytes::Bytes;
+use filters::grpc;
 use http::{
     HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header,
     uri::{Authority, PathAndQuery, Scheme},
@@ -21,7 +22,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
-use xds::{CheckMethod, HttpCheck, grpc};
+use xds::{CheckMethod, HttpCheck};
 
 const USER_AGENT: HeaderValue = HeaderValue::from_static("meshstore-health-check");
 /// The longest response that is read.

@@ -3,6 +3,7 @@
 //! - This needs a separate ADS stream. The control plane counts it as a part of that data plane: an ACK here confirms
 //!   that it has the roots.
 
+use filters::protobuf::{XdsError, unpack};
 use futures_util::stream;
 use prost::Name;
 use proto::{
@@ -19,7 +20,7 @@ use proto::{
 use tokio::sync::mpsc;
 use tonic::Status;
 use types::names::ROOTS_SECRET;
-use xds::{MeshRoots, XdsError, unpack};
+use xds::MeshRoots;
 
 use crate::{
     identity::TrustStore,

@@ -471,7 +471,7 @@ types::limits! {
         /// Maximum size of an HTTP/2 request's decoded headers.
         pub h2_header_bytes_max: u32 = 60 << 10,
         /// Maximum size of a request URI.
-        pub uri_bytes_max: usize = xds::URI_BYTES_MAX,
+        pub uri_bytes_max: usize = filters::URI_BYTES_MAX,
         /// Concurrent streams of a client's HTTP/2 connection to a gateway.
         pub gateway_h2_streams_max: u32 = 100,
         /// Concurrent streams of a client's HTTP/2 connection to an inbound port. Each may buffer a flow control

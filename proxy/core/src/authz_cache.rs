@@ -16,6 +16,7 @@ use std::{
 
 use agent::ServerConnections;
 use bytes::Bytes;
+use filters::{AuthzResponse, CacheEntry, CacheKey, ResponseCache};
 use parking_lot::Mutex;
 use proto::authz::{Change, LookupRequest, UpdateRequest, authz_cache_client::AuthzCacheClient};
 use tasks::TaskGroup;
@@ -24,7 +25,6 @@ use tokio::{
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
-use xds::{AuthzResponse, CacheEntry, CacheKey, ResponseCache};
 
 /// How long a request waits for the control plane before the proxy calls the authorization service.
 const LOOKUP_WAIT: Duration = Duration::from_millis(50);

@@ -30,6 +30,7 @@ use std::{
 
 use bytes::Bytes;
 use codecs::{http1::Malformed, http2::Incoming};
+use filters::Sanitizer;
 use futures_util::future::OptionFuture;
 use http::StatusCode;
 use http_body::{Body, Frame, SizeHint};
@@ -38,7 +39,6 @@ use tokio::{
     sync::broadcast,
     time::{Instant, Sleep, sleep_until},
 };
-use xds::Sanitizer;
 
 use self::{
     base64_decoder::Base64Decoder,

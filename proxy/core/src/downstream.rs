@@ -5,10 +5,10 @@ use std::{
     sync::Arc,
 };
 
+use filters::{ConnectionInfo, ProxiedConnection, without_port};
 use parking_lot::Mutex;
 use telemetry::{PeerLabelsId, Telemetry};
 use types::names::{ClusterName, service_of_host};
-use xds::{ConnectionInfo, ProxiedConnection, without_port};
 
 /// The client at the other end of a connection.
 #[derive(Clone, Debug)]

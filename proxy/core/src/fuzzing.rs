@@ -14,6 +14,7 @@ use std::{
 
 use agent::{Config, Limits};
 use dns::{DnsClusters, Resolver};
+use filters::RequestView;
 use http::Method;
 use message::Headers;
 use prost::{Message, Name};
@@ -21,7 +22,7 @@ use proto::envoy::{config::route::v3::RouteConfiguration, service::discovery::v3
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, SanType};
 use telemetry::{LocalWorkload, Telemetry};
 use tls::{Credentials, TrustBundle};
-use xds::{Action, RequestView, RouteTable};
+use xds::{Action, RouteTable};
 
 use crate::{
     snapshot::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
@@ -46,7 +47,7 @@ static CREDENTIALS: LazyLock<Credentials> = LazyLock::new(|| {
 });
 
 static TELEMETRY: LazyLock<Arc<Telemetry>> = LazyLock::new(|| {
-    let own = LocalWorkload { workload: xds::Workload::default(), principal: String::new() };
+    let own = LocalWorkload { workload: filters::Workload::default(), principal: String::new() };
     Arc::new(Telemetry::new(own, &Config::default()).expect("there is no log to open"))
 });
 

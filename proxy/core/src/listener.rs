@@ -35,11 +35,12 @@ use std::{
 
 use agent::{Config, HotRestart, LocalUsers, ProblemSource, Role};
 use arc_swap::ArcSwap;
+use filters::Direction;
 use futures_util::future::OptionFuture;
 use tasks::Backoff;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use xds::{Direction, DownstreamTls, ListenerConfig, SecretContent};
+use xds::{DownstreamTls, ListenerConfig, SecretContent};
 
 use self::{rejections::RejectionReporter, tls_acceptor::TlsServer};
 use crate::{

@@ -15,10 +15,10 @@ use std::{sync::Arc, time::Duration};
 
 use agent::ServerConnections;
 use bytes::Bytes;
+use filters::{LoggedIn, Login};
 use http::HeaderMap;
 use message::RequestHead;
 use oidc::{CookieKey, Cookies, LoginError, Origin, Providers, Redirect, Seal, now, now_nanos};
-use xds::{LoggedIn, Login};
 
 pub(crate) use self::session::Session;
 use self::{logouts::Logouts, refreshes::Refreshes, session::SessionId};

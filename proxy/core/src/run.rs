@@ -12,12 +12,12 @@ use agent::{
     parent_processes::serve_child_socket,
 };
 use dns::{DnsClusters, Resolver};
+use filters::Workload;
 use futures_util::{FutureExt, future::OptionFuture};
 use tasks::TaskGroup;
 use telemetry::{LocalWorkload, SharedFlag, Telemetry};
 use tokio::{sync::oneshot, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use xds::Workload;
 
 use crate::{
     admin::{AdminState, StatusPort, await_gateway_removal},

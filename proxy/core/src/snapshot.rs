@@ -25,13 +25,14 @@ use std::{
 };
 
 use dns::DnsClusters;
+use filters::{
+    ApiClients,
+    protobuf::{XdsError, unpack},
+};
 use proto::{envoy::config::endpoint::v3::ClusterLoadAssignment, google::protobuf::Any};
 use tokio::sync::Notify;
 use types::names::{ClusterName, ROOTS_SECRET};
-use xds::{
-    ClusterConfig, Discovery, EndpointConfig, ListenerConfig, RouteTable, Secret, SecretContent, XdsError, endpoints,
-    unpack,
-};
+use xds::{ClusterConfig, Discovery, EndpointConfig, ListenerConfig, RouteTable, Secret, SecretContent, endpoints};
 
 use self::{
     joint_update::RetiredTables,
@@ -56,6 +57,8 @@ pub(crate) struct Snapshot {
     pub(crate) clusters: foldhash::HashMap<Arc<str>, Arc<Cluster>>,
     pub(crate) routes: foldhash::HashMap<Arc<str>, Arc<RouteTable>>,
     pub(crate) secrets: HashMap<Arc<str>, SecretContent>,
+    /// Those of the secrets that hold API clients.
+    pub(crate) api_clients: ApiClients,
     /// Grows when a route table changes or a cluster is removed, but not for endpoints. Open connections are checked
     /// again then.
     pub(crate) routing_version: u64,
@@ -325,6 +328,8 @@ impl SnapshotBuilder {
         let loaded = self.hosts.loaded(&routes);
         let is_active = |name: &str| routes.get(name).is_some_and(|table| is_accepted(&self.routes, name, table));
         let warming_tables = self.routes.keys().filter(|name| !is_active(name)).cloned().collect();
+        let api_clients =
+            |(name, secret): (&Arc<str>, &SecretContent)| Some((name.clone(), secret.api_clients()?.clone()));
         self.current = Arc::new(Snapshot {
             routing_version: self.current.next_routing_version(&routes, &clusters),
             warming_tables,
@@ -333,6 +338,7 @@ impl SnapshotBuilder {
             routes,
             loaded,
             secrets: self.secrets.clone(),
+            api_clients: self.secrets.iter().filter_map(api_clients).collect(),
             services: OnceLock::new(),
         });
         let awaits_dns = (!resolving.is_empty() && !self.current.warming_tables.is_empty())

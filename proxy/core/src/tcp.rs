@@ -11,10 +11,11 @@ pub(crate) mod request_line;
 use std::{future::poll_fn, net::SocketAddr, sync::Arc};
 
 use codecs::{BufferedSocket, ByteStream, Io};
+use filters::{ConnectionInfo, ResponseFlags};
 use futures_util::{FutureExt, future::OptionFuture};
 use telemetry::{ByteCounters, PeerLabelsId};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
-use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
+use xds::{Discovery, EndpointConfig, EndpointId, TcpConfig, TcpTimeouts};
 
 use self::{relayed::RelayedStream, report::ConnectionReporter};
 use crate::{

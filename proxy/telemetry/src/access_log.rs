@@ -14,11 +14,11 @@ use std::{
 };
 
 use agent::{AccessLogTarget, Config};
+use filters::{HttpInfo, StreamInfo};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tasks::Supervisor;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use xds::{HttpInfo, StreamInfo};
 
 use super::Counter;
 

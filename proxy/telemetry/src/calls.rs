@@ -11,11 +11,11 @@ use std::{
     time::Duration,
 };
 
+use filters::{ConnectionInfo, Direction, PresentedKeys, RequestView};
 use foldhash::quality::RandomState;
 use message::{RequestHead, known::HOST};
 use parking_lot::Mutex;
 use proto::mesh::ReportedCall;
-use xds::{ConnectionInfo, Direction, PresentedKeys, RequestView};
 
 /// The slots of one worker, and how many of them a call may use.
 const SLOTS: usize = 2048;

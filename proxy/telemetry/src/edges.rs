@@ -4,8 +4,8 @@
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
+use filters::{Direction, PeerLabels};
 use proto::mesh::{ReportedEdge, Responses, Traffic, TrafficPeer};
-use xds::{Direction, PeerLabels};
 
 use super::{PeerLabelsId, Telemetry};
 
@@ -97,7 +97,7 @@ pub(crate) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
 mod tests {
     use std::time::Duration;
 
-    use xds::{ResponseFlags, Service, Workload};
+    use filters::{ResponseFlags, Service, Workload};
 
     use super::*;
     use crate::{LocalWorkload, RequestKey, RequestProtocol, RequestStats, TagsId, TcpKey};

@@ -36,6 +36,7 @@ use std::{
 };
 
 use agent::{Config, Problems};
+use filters::{PeerLabels, StreamInfo, Workload};
 use http::HeaderValue;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
@@ -45,7 +46,7 @@ use proto::{
 };
 use tasks::Supervisor;
 use tokio::sync::Notify;
-use xds::{LogConfig, LogSink, PeerLabels, SpanTarget, StreamInfo, Workload};
+use xds::{LogConfig, LogSink, SpanTarget};
 
 use self::{
     access_log::LogFiles, dns_failures::DnsFailures, export_queue::ExportQueue, handshakes::EdgeHandshakes,

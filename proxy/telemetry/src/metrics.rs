@@ -10,8 +10,8 @@ mod shard;
 
 use std::time::Duration;
 
+use filters::{Direction, ResponseFlags};
 use histogram::Histogram;
-use xds::{Direction, ResponseFlags};
 
 use super::{PeerLabelsId, TagsId};
 

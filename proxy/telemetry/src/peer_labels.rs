@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use xds::{Direction, PeerLabels, Workload};
+use filters::{Direction, PeerLabels, Workload};
 
 use super::Telemetry;
 

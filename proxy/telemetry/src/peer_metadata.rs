@@ -9,6 +9,7 @@
 use std::io;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use filters::Workload;
 use http::HeaderValue;
 use message::{
     Headers,
@@ -17,7 +18,6 @@ use message::{
 use prost::Message;
 use proto::google::protobuf::{Struct, Value, value::Kind};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use xds::Workload;
 
 /// Longest header that is parsed, bytes.
 const BYTES_MAX: usize = 8 << 10;

@@ -6,12 +6,12 @@ use std::{
 };
 
 use agent::{Config, ServerConnection, ServerConnections, node};
+use filters::{Direction, HttpInfo, PeerLabels, StreamInfo};
 use futures_util::{Stream, stream};
 use proto::mesh::{
     AccessLogEntries, AccessLogEntry, ReportedCall, TapConfig, TrafficPeer, observe_client::ObserveClient,
 };
 use tonic::{Request, Status, metadata::MetadataValue};
-use xds::{Direction, HttpInfo, PeerLabels, StreamInfo};
 
 use super::{Telemetry, edges::traffic_peer};
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use xds::{MetricOverrides, StreamInfo};
+use filters::StreamInfo;
+use xds::MetricOverrides;
 
 use super::Telemetry;
 

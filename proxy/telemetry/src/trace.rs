@@ -10,8 +10,9 @@ mod span;
 
 use std::{net::SocketAddr, time::SystemTime};
 
+use filters::{Direction, StreamInfo};
 use message::Headers;
-use xds::{Direction, HttpConfig, StreamInfo, Tracing};
+use xds::{HttpConfig, Tracing};
 
 use self::{
     context::{ExtractedContext, SpanContext},

@@ -3,6 +3,7 @@
 use std::{future::ready, mem, sync::Arc};
 
 use bytes::Bytes;
+use filters::Sanitizer;
 use http::{HeaderName, StatusCode, header};
 use lua::{
     Head, Host, HttpCall, Limits, LogLevel, Metadata, Outcome, Reply, Sandbox, Script, ScriptError, Stream, Target,
@@ -11,7 +12,6 @@ use lua::{
 use message::RequestHead;
 use parking_lot::Mutex;
 use serde_json::Value;
-use xds::Sanitizer;
 
 use super::report::{Action, Direction, Report, Run};
 

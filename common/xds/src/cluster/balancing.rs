@@ -2,6 +2,7 @@
 
 use std::{mem, time::Duration};
 
+use filters::protobuf::{XdsError, number, optional_duration, reject_unread_fields};
 use proto::envoy::config::cluster::v3::{
     Cluster,
     cluster::{
@@ -9,8 +10,6 @@ use proto::envoy::config::cluster::v3::{
         common_lb_config::LocalityConfigSpecifier,
     },
 };
-
-use crate::wire::{XdsError, number, optional_duration, reject_unread_fields};
 
 /// Envoy's default and largest sizes.
 const RING_SIZE: u64 = 1_024;

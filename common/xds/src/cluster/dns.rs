@@ -2,13 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use filters::protobuf::{XdsError, host_port, optional_duration, reject_unread_fields};
 use proto::envoy::config::cluster::v3::{
     Cluster,
     cluster::{DnsLookupFamily, RefreshRate},
 };
 
 use super::{EndpointConfig, endpoints_at};
-use crate::wire::{XdsError, host_port, optional_duration, reject_unread_fields};
 
 /// The default interval between lookups. Source: Envoy's `dns_refresh_rate`.
 const RATE: Duration = Duration::from_secs(5);

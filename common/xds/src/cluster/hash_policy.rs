@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use filters::protobuf::XdsError;
 use http::{HeaderName, HeaderValue, header::HOST};
 use message::{RequestHead, known::COOKIE};
 use proto::envoy::config::route::v3::route_action::{
@@ -11,8 +12,6 @@ use proto::envoy::config::route::v3::route_action::{
     hash_policy::{Cookie, PolicySpecifier},
 };
 use twox_hash::XxHash64;
-
-use crate::wire::XdsError;
 
 /// The part of a request that is hashed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +75,7 @@ impl HashPolicy {
             Self::Method => of_text(request.method.as_str()),
             Self::Path => of_text(request.uri.path_and_query()?.as_str()),
             Self::SourceIp => hash_of_ip(client()),
-            Self::QueryParameter(name) => of_text(crate::query::parameter(request.uri.query()?, name)?),
+            Self::QueryParameter(name) => of_text(filters::query::parameter(request.uri.query()?, name)?),
             Self::Cookie { name, attributes } => {
                 let Some(value) = cookie(request, name) else { return new_cookie(name, attributes.as_ref()?) };
                 xxhash(0, value)

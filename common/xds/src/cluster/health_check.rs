@@ -2,6 +2,7 @@
 
 use std::{mem, ops::Range, time::Duration};
 
+use filters::protobuf::{XdsError, header_option, number, optional_duration, reject_unread_fields};
 use http::{
     HeaderMap, HeaderName, StatusCode,
     uri::{Authority, PathAndQuery},
@@ -13,8 +14,6 @@ use proto::envoy::{
     },
     r#type::v3::{CodecClientType, Int64Range},
 };
-
-use crate::wire::{XdsError, header_option, number, optional_duration, reject_unread_fields};
 
 /// How, and how often, each endpoint is checked.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,12 +2,11 @@
 
 use std::{mem, time::Duration};
 
+use filters::protobuf::{XdsError, flag, number, optional_duration, reject_unread_fields};
 use proto::envoy::config::cluster::v3::{
     CircuitBreakers, OutlierDetection as WireOutlierDetection,
     circuit_breakers::{Thresholds as WireThresholds, thresholds::RetryBudget as WireBudget},
 };
-
-use crate::wire::{XdsError, flag, number, optional_duration, reject_unread_fields};
 
 /// Envoy's default limits of circuit breakers.
 const CONNECTIONS_MAX: u32 = 1_024;

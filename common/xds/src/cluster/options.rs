@@ -2,6 +2,10 @@
 
 use std::{mem, sync::Arc, time::Duration};
 
+use filters::{
+    StringMatcher,
+    protobuf::{XdsError, number, optional_duration, reject_unread_fields, unpack},
+};
 use http::{StatusCode, uri::Authority};
 use proto::{
     envoy::{
@@ -25,10 +29,6 @@ use proto::{
 use types::AddressLimits;
 
 use super::{ClusterConfig, Discovery, hash_policy::HashPolicy};
-use crate::{
-    matcher::StringMatcher,
-    wire::{XdsError, number, optional_duration, reject_unread_fields, unpack},
-};
 
 const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
 /// The metadata of a cluster with the settings that Envoy has in the TCP proxy of a listener.

@@ -252,8 +252,8 @@ metadata: {metadata}
 spec: {{targetRefs: [{{kind: HTTPRoute, name: a}}], oidc: {{issuer: 'https://a.test', clientId: a, secretName: a}}}}"));
             let config = CompiledMesh::new(snapshot, &trust_domain(), None).for_proxy(&gateway(), None);
             let table: RouteConfiguration =
-                xds::unpack(&config.resources(ResourceType::Route).get("http.80").unwrap().body).unwrap();
-            let filters = &table.virtual_hosts[0].routes[0].typed_per_filter_config[xds::OwnFilters::NAME];
+                filters::protobuf::unpack(&config.resources(ResourceType::Route).get("http.80").unwrap().body).unwrap();
+            let filters = &table.virtual_hosts[0].routes[0].typed_per_filter_config[filters::OwnFilters::NAME];
             assert_eq!(RouteFilters::decode(&*filters.value).unwrap().login.unwrap().is_untrusted, is_untrusted);
         }
     }

@@ -80,7 +80,7 @@ pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> 
     frontends.retain(|new| !table.virtual_hosts.iter().any(|known| known.domains.contains(&new.name)));
     table.virtual_hosts.append(&mut frontends);
     let mut domains = table.virtual_hosts.iter().flat_map(|host| &host.domains);
-    let is_claimed = domains.any(|domain| xds::without_port(domain.trim_end_matches(":*")) == name);
+    let is_claimed = domains.any(|domain| filters::without_port(domain.trim_end_matches(":*")) == name);
     match (!is_claimed).then(|| DestinationPod::find(compiled, proxy, name)).flatten() {
         Some(pod) => (pod.table(&default_retry(&snapshot.mesh_config)), Some(pod.cluster())),
         None => (table, None),

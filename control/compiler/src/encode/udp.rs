@@ -66,7 +66,7 @@ pub(crate) fn adapt_to_client(listeners: &mut Vec<Listener>, proxy: &Proxy) {
 )]
 fn udp_proxy(filters: &[Filter]) -> Option<UdpProxyConfig> {
     let [Filter { config_type: Some(ConfigType::TypedConfig(config)), .. }] = filters else { return None };
-    let tcp: TcpProxy = xds::unpack(config).ok()?;
+    let tcp: TcpProxy = filters::protobuf::unpack(config).ok()?;
     let ClusterSpecifier::Cluster(cluster) = tcp.cluster_specifier? else { return None };
     Some(UdpProxyConfig {
         stat_prefix: tcp.stat_prefix,

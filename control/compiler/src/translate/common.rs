@@ -1,8 +1,8 @@
 //! Values that several APIs write in the same way.
 
+use filters::Htpasswd;
 use model::{BasicAuth, Reason, Source, StringMatch};
 use resources::{Id, kinds::secret::Secret};
-use xds::Htpasswd;
 
 use crate::mesh::Snapshot;
 

@@ -110,7 +110,7 @@ impl Demand {
         } else {
             return None;
         };
-        Some((effect, reason, xds::source_of_limit(&charge.limit).unwrap_or_default()))
+        Some((effect, reason, filters::source_of_limit(&charge.limit).unwrap_or_default()))
     }
 }
 

@@ -4,11 +4,12 @@
 use std::{collections::HashMap, net::IpAddr};
 
 use compiler::ResourceType;
+use filters::{OwnFilters, protobuf::unpack};
 use proptest::{prop_assert, test_runner::TestCaseResult};
 use prost::Message;
 use proto::route::RouteFilters;
 use types::{AddressLimits, names::REVOKED_BACKEND_PREFIX};
-use xds::{ClusterConfig, Discovery, OwnFilters, unpack};
+use xds::{ClusterConfig, Discovery};
 
 use crate::{
     proxy::{Outcome, SharedProxy},

@@ -3,6 +3,7 @@
 use std::{collections::HashMap, net::Ipv4Addr, rc::Rc, sync::Arc};
 
 use compiler::{CompiledMesh, ProxyConfig, ResourceType, Snapshot, testing::trust_domain};
+use filters::{ApiClients, ConnectionInfo, RecordedAttributes, URI_BYTES_MAX, protobuf::unpack};
 use http::{HeaderName, Request, StatusCode, header::HOST};
 use message::RequestHead;
 use proto::{
@@ -10,8 +11,8 @@ use proto::{
     google::protobuf::Any,
 };
 use xds::{
-    Action, ConnectionInfo, DownstreamTls, HttpConfig, InspectedConnection, ListenerConfig, RecordedAttributes,
-    RouteTable, Routes, Secrets, TerminalFilter, TransportProtocol, URI_BYTES_MAX, unpack,
+    Action, DownstreamTls, HttpConfig, InspectedConnection, ListenerConfig, RouteTable, Routes, TerminalFilter,
+    TransportProtocol,
 };
 
 use crate::world::Entry;
@@ -111,15 +112,15 @@ impl SharedProxy {
         let table = self.tables.entry(name.clone()).or_insert_with(|| Table::new(&self.config, name));
         let request = Request::builder().uri(path).header(HOST, host).header("x-user", "ann").body(());
         let mut head: RequestHead = request.expect("a valid request").into_parts().0.into();
-        xds::normalize(&mut head, manager.request_rules(URI_BYTES_MAX)).expect("a well-formed request");
+        filters::normalize(&mut head, manager.request_rules(URI_BYTES_MAX)).expect("a well-formed request");
         let result = xds::evaluate_request(
-            (manager, &Secrets::new()),
+            (manager, &ApiClients::new()),
             (&table.routes, host),
             &mut head,
             connection,
             RecordedAttributes::All,
         );
-        let pages = head.extensions.get::<xds::ErrorPageRequest>();
+        let pages = head.extensions.get::<filters::ErrorPageRequest>();
         let page = pages.and_then(|pages| pages.for_response(StatusCode::NOT_FOUND, true));
         let mut outcome = Outcome {
             error_pages: page.map(|(cluster, _)| cluster.to_string()),

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, time::SystemTime};
 
-use xds::PathTemplate;
+use filters::PathTemplate;
 
 use super::{
     ConfigKind, KindNames,
@@ -288,7 +288,7 @@ impl ConfigKind for ApiKey {
         if self.digest().is_none() {
             check.error("spec.sha256", "64 hexadecimal digits are required", "'meshstore api key create' makes a key");
         }
-        if self.digest() == Some(xds::Credential::of_key(b"").digest) {
+        if self.digest() == Some(filters::Credential::of_key(b"").digest) {
             check.error("spec.sha256", "this is the hash of an empty key", "check the input of sha256sum");
         }
         if !self.expires.is_empty() && self.expiry().is_none() {

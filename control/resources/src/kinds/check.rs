@@ -275,15 +275,15 @@ impl ResourceCheck {
 
     /// An Envoy format string, such as `%RESPONSE_CODE%`. The proxy's own parser checks it.
     pub(crate) fn log_format(&mut self, field: impl Display, text: &str) {
-        self.accepted_by_proxy(field, xds::check_log_format(text));
+        self.accepted_by_proxy(field, filters::check_log_format(text));
     }
 
     /// An expression in CEL, such as `response.code >= 400`. The proxy's own parser checks it.
     pub(crate) fn expression(&mut self, field: impl Display, text: &str) {
-        self.accepted_by_proxy(field, xds::check_expression(text));
+        self.accepted_by_proxy(field, filters::check_expression(text));
     }
 
-    fn accepted_by_proxy(&mut self, field: impl Display, result: Result<(), xds::CheckError>) {
+    fn accepted_by_proxy(&mut self, field: impl Display, result: Result<(), filters::CheckError>) {
         let Err(error) = result else { return };
         let similar = error.unknown.map(|unknown| did_you_mean(&unknown.name, unknown.known));
         self.error(field, error.message, similar.filter(|similar| !similar.is_empty()).unwrap_or(error.suggestion));

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use filters::LimitAttribute;
 use types::{
     names::is_api_header,
     rate::{self, Enforcement},
 };
-use xds::LimitAttribute;
 
 use super::{
     ConfigKind, KindNames,

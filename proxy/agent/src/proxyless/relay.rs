@@ -60,7 +60,9 @@ impl Relay {
 
     /// Notes the listeners and routes of gRPC servers in a response.
     fn inspect(&self, response: &DiscoveryResponse) {
-        for listener in response.resources.iter().map_while(|resource| xds::unpack::<Listener>(resource).ok()) {
+        for listener in
+            response.resources.iter().map_while(|resource| filters::protobuf::unpack::<Listener>(resource).ok())
+        {
             let Some(bound) = server_address(&listener.name) else { continue };
             let unsupported = listener.metadata.iter().filter_map(|all| all.filter_metadata.get(UNSUPPORTED_METADATA));
             for policy in unsupported.flat_map(|names| names.fields.keys()) {
@@ -73,7 +75,11 @@ impl Relay {
             }
         }
         // A server needs its routes, too. Their name is that of its listener, with one more segment.
-        for routes in response.resources.iter().map_while(|resource| xds::unpack::<RouteConfiguration>(resource).ok()) {
+        for routes in response
+            .resources
+            .iter()
+            .map_while(|resource| filters::protobuf::unpack::<RouteConfiguration>(resource).ok())
+        {
             let Some(bound) = routes.name.rsplit_once('/').and_then(|(listener, _)| server_address(listener)) else {
                 continue;
             };

@@ -8,11 +8,11 @@
 
 use std::net::IpAddr;
 
+use filters::without_port;
 use http::{
     HeaderMap, HeaderValue,
     header::{ACCEPT_LANGUAGE, HOST, ORIGIN},
 };
-use xds::without_port;
 
 /// Whether a web page may have sent a request with these headers to the address `local`.
 pub(super) fn is_cross_origin(headers: &HeaderMap, local: IpAddr) -> bool {

@@ -6,13 +6,14 @@ use std::{
     time::Duration,
 };
 
+use filters::{ConnectionInfo, RequestView};
 use http::{Method, Request, header::HOST};
 use tokio::time::{sleep, timeout};
 use types::{
     names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, PASSTHROUGH_CLUSTER, TCP_ONLY_ROUTE},
     virtual_ip,
 };
-use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
+use xds::{Action, Route, Routes};
 
 use super::ApplicationState;
 use crate::{

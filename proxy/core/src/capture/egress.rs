@@ -3,7 +3,8 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Instant};
 
-use xds::{ConnectionInfo, PeerLabels, TcpConfig, Transport};
+use filters::{ConnectionInfo, PeerLabels};
+use xds::{TcpConfig, Transport};
 
 use super::{ApplicationState, CapturedRoutes, destination::endpoints_for};
 use crate::{

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Instant};
 
 use agent::Config;
+use filters::ConnectionInfo;
 use prost::{Message, Name};
 use proto::{
     envoy::{
@@ -29,7 +30,7 @@ use proto::{
 };
 use telemetry::{PeerLabelsId, TagsId};
 use tokio_util::sync::CancellationToken;
-use xds::{ConnectionInfo, ListenerConfig};
+use xds::ListenerConfig;
 
 use super::{CREDENTIALS, TELEMETRY, builder, cluster_builder, resolver};
 use crate::{

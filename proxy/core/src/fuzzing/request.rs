@@ -2,9 +2,9 @@
 
 use bytes::BytesMut;
 use codecs::http1::{BodyLength, Decoded, Decoder, HeadLimits, take_request, take_response};
+use filters::{EscapedSlashes, PathRules, RequestRules, normalize};
 use http::{Method, Request, Uri, Version, header::HOST};
 use message::RequestHead;
-use xds::{EscapedSlashes, PathRules, RequestRules, normalize};
 
 /// Normalizes a request, and checks that the result is unambiguous. The first of `bytes` chooses method, version and
 /// rules; then follows an HTTP/1.1 message, or the `host` header, a zero and the target.

@@ -20,15 +20,16 @@ use std::{
 };
 
 use bytes::Bytes;
+use filters::{
+    ApiProducts, AuthzError, AuthzResponse, BufferedBody, ClientLimits, CredentialExpiry, Decision, Effects,
+    ExtAuthzCheck, FilterContext, FilterRequest, HttpFilter, LocalReply, LoggedIn, PasswordCheck, RateLimits,
+    RequestAge, RequestView, ResponseFlags, run_filters,
+};
 use http::{Method, StatusCode};
 use lua::Script;
 use message::RequestHead;
 use types::{names::ClusterName, rate::Charge};
-use xds::{
-    ApiProducts, AuthzError, AuthzResponse, BufferedBody, ClientLimits, CredentialExpiry, Decision, Effects,
-    ExtAuthzCheck, FilterContext, FilterRequest, HttpFilter, LocalReply, LoggedIn, PasswordCheck, RateLimits,
-    RequestAge, RequestView, ResponseFlags, Route, run_filters,
-};
+use xds::Route;
 
 use self::scripted::ScriptedRequest;
 use super::{
@@ -330,9 +331,12 @@ impl Effects for Recheck<'_> {
     fn context(&mut self) -> FilterContext<'_, impl FnMut(&dyn HttpFilter, &mut FilterRequest<'_>) -> bool> {
         let is_finished = self.scope == Scope::Finished;
         let request = &mut self.request;
+        let route = self.authorized.route.as_deref();
         FilterContext {
-            config: &self.connection.config,
-            route: self.authorized.route.as_deref(),
+            listener: &self.connection.config.filters,
+            route: route.map(|route| &route.filters),
+            route_source: route.and_then(|route| route.source.as_deref()),
+            sanitizer: &self.connection.config.sanitizer,
             request: FilterRequest { head: request.head, connection: request.connection, client: request.client },
             prepare: move |filter: &dyn HttpFilter, _: &mut FilterRequest<'_>| {
                 !is_finished && (filter.controls_access() || filter.script().is_some())
@@ -373,7 +377,7 @@ impl Effects for Recheck<'_> {
 
     fn authorize_api_client(&mut self, products: &ApiProducts) -> Result<Vec<Charge>, Box<LocalReply>> {
         let namespace = self.authorized.route.as_deref().map(Route::namespace);
-        products.authorize(self.request.head, &self.connection.shared.snapshot.load().secrets, namespace.as_slice())
+        products.authorize(self.request.head, &self.connection.shared.snapshot.load().api_clients, namespace.as_slice())
     }
 
     fn charges(&mut self, _limits: &RateLimits) -> Vec<Charge> {

@@ -8,9 +8,9 @@ use std::{io, io::Write, mem};
 
 use brotli::CompressorWriter;
 use bytes::Bytes;
+use filters::ContentCoding;
 use flate2::{Compression, write::GzEncoder};
 use tokio::sync::OwnedSemaphorePermit;
-use xds::ContentCoding;
 
 /// The defaults of Envoy's Brotli compressor.
 const BROTLI_CHUNK_BYTES: usize = 4096;

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use filters::Malformed;
 use http::HeaderValue;
 use lua::Edits;
 use message::{Headers, RequestHead};
@@ -19,7 +20,7 @@ use net::Activity;
 use parking_lot::Mutex;
 use telemetry::TagsId;
 use tokio_util::sync::CancellationToken;
-use xds::{HttpConfig, Malformed};
+use xds::HttpConfig;
 
 use crate::{downstream::Downstream, upstream::PinnedConnections, worker::ProxyShared};
 

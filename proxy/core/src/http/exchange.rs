@@ -3,11 +3,12 @@
 use std::{pin::Pin, sync::Arc};
 
 use codecs::http1;
+use filters::{ContentCoding, FilterRequest};
 use http::StatusCode;
 use http_body::Body;
 use lua::{Metadata, Script};
 use message::RequestHead;
-use xds::{Action, ClusterEntry, ContentCoding, FilterRequest, Forward, Route};
+use xds::{Action, ClusterEntry, Forward, Route};
 
 use super::{
     access::Grant,

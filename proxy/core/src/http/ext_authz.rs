@@ -1,14 +1,14 @@
 //! Calls external authorization services (Envoy's `ext_authz`) through their clusters, unless a response is cached.
 
 use bytes::Bytes;
+use filters::{
+    Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheKey, DenialReason, FilterRequest,
+    LocalReply,
+};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use message::known::KnownHeaders;
 use tokio::time::Instant;
-use xds::{
-    Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheKey, DenialReason, FilterRequest,
-    LocalReply,
-};
 
 use super::{connection::HttpConnection, failure::Failure, forward::send_once, reply::Response};
 use crate::{body::RequestBody, overload, upstream::InterimResponses, worker::ProxyShared};

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use filters::{Denial, DenialReason, LocalReply, ResponseFlags};
 use http::{HeaderMap, StatusCode};
 use message::{
     Headers, ResponseHead,
     known::{CONTENT_TYPE, GRPC_STATUS, KnownHeaders, WORKLOAD_CLOSED},
 };
 use types::sidecar_protocol::WORKLOAD_CLOSED_VALUE;
-use xds::{Denial, DenialReason, LocalReply, ResponseFlags};
 
 use crate::{
     body::{BodyError, ClientBodyError},
@@ -26,7 +26,7 @@ pub(super) const DEFAULT_CONTENT_TYPE: &str = "text/plain";
 /// Why a request gets no response from an endpoint.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    Malformed(xds::Malformed),
+    Malformed(filters::Malformed),
     NoRoute,
     /// The request has passed too many gateways.
     Loop,

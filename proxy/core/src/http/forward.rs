@@ -15,6 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use filters::ResponseFlags;
 use http::StatusCode;
 use message::{
     RequestHead,
@@ -23,7 +24,7 @@ use message::{
 use telemetry::UploadProgress;
 use tokio::task::unconstrained;
 use types::sidecar_protocol::WORKLOAD_CLOSED_VALUE;
-use xds::{EndpointId, Protocol, ResponseFlags, RetryPolicy};
+use xds::{EndpointId, Protocol, RetryPolicy};
 
 use super::{
     failure::Failure,

@@ -5,9 +5,9 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use filters::WebEncoding;
 use http::HeaderMap;
 use http_body::Frame;
-use xds::WebEncoding;
 
 use crate::body::GrpcMessages;
 

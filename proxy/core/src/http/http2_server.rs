@@ -23,6 +23,7 @@ use codecs::{
         strip_connection_headers,
     },
 };
+use filters::is_grpc;
 use futures_util::FutureExt;
 use h2::{
     Reason,
@@ -39,7 +40,6 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Sleep, sleep, timeout},
 };
-use xds::is_grpc;
 
 use super::{
     access::RequestAuthorization,

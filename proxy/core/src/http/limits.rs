@@ -1,10 +1,10 @@
 //! Charges a request to its rate limits, and maps its result to a status for the usage of its API client.
 
+use filters::{DenialReason, DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc, source_of_limit};
 use http::StatusCode;
 use limiter::{Denial, RateLimitDecision};
 use message::{Headers, RequestHead};
 use types::rate::Charge;
-use xds::{DenialReason, DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc, source_of_limit};
 
 use super::failure::Failure;
 use crate::worker::ProxyShared;

@@ -2,12 +2,12 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use filters::ResponseFlags;
 use http::{StatusCode, Version};
 use http_body::Body;
 use http_body_util::BodyExt;
 use message::RequestHead;
 use tokio::time::timeout;
-use xds::ResponseFlags;
 
 use super::{
     access::RequestAuthorization,
@@ -30,7 +30,7 @@ impl Exchange {
     /// Serves the request until its response begins. Dropping the future cancels the request.
     pub(super) async fn run(&mut self, access: &mut RequestAuthorization) -> Outcome {
         // The deadline is the client's choice, so it does not count for outlier detection.
-        let timeout = self.record.grpc.then(|| xds::grpc::timeout::parse(&self.head.headers)).flatten();
+        let timeout = self.record.grpc.then(|| filters::grpc::timeout::parse(&self.head.headers)).flatten();
         within(timeout, pin!(self.respond(access))).await.unwrap_or(Err(Failure::DeadlineExceeded))
     }
 

@@ -8,6 +8,7 @@ use std::{
 };
 
 use codecs::http1::OpenRequest;
+use filters::{AuditedRules, Denial, DryRun, HttpInfo, ResponseFlags, StreamInfo, is_grpc};
 use http::{HeaderMap, Method, StatusCode, Uri, Version};
 use message::{
     Headers, RequestHead,
@@ -18,7 +19,7 @@ use telemetry::{
     StreamKey, TagsId, Telemetry, Trace, UploadProgress, trace_of,
 };
 use types::rate::ApiCall;
-use xds::{AuditedRules, Denial, DryRun, HttpInfo, ResponseFlags, Route, StreamInfo, is_grpc};
+use xds::Route;
 
 use super::{
     connection::HttpConnection,
@@ -170,7 +171,7 @@ impl RequestRecord {
         let text = |value: Option<&[u8]>| String::from_utf8_lossy(value.unwrap_or_default()).into_owned();
         let http = HttpInfo {
             method: method.to_string(),
-            path: xds::OriginalPath::target_of(head).path_and_query().map(ToString::to_string).unwrap_or_default(),
+            path: filters::OriginalPath::target_of(head).path_and_query().map(ToString::to_string).unwrap_or_default(),
             authority: uri.authority().map_or_else(|| text(headers.get(HOST)), ToString::to_string),
             version: *version,
             user_agent: text(headers.get(USER_AGENT)),

@@ -19,13 +19,16 @@
 use std::net::IpAddr;
 
 use agent::Limits;
+use filters::Direction;
 use message::Headers;
-use xds::{Direction, HttpConfig};
+use xds::HttpConfig;
 
 use super::{
     connection::HttpConnection,
     exchange::{ResponseStep, Step},
-    steps::{body, error_page, filters, forwarded, login, mirror, receive, rewrite, route, scripts, upstream, watch},
+    steps::{
+        body, error_page, forwarded, http_filters, login, mirror, receive, rewrite, route, scripts, upstream, watch,
+    },
 };
 
 /// How a listener treats its HTTP clients.
@@ -62,7 +65,7 @@ impl Role {
 static GATEWAY: Role = Role {
     steps: &[
         login::take_domain_cookies,
-        filters::take_credentials,
+        http_filters::take_credentials,
         receive::record_arrival,
         receive::normalize,
         receive::ignore_upgrade_of_http10,
@@ -76,7 +79,7 @@ static GATEWAY: Role = Role {
         route::find,
         login::authenticate,
         watch::keep_head,
-        filters::run,
+        http_filters::run,
         route::respond_locally,
         body::apply_policies,
         watch::policies,
@@ -112,7 +115,7 @@ static INBOUND: Role = Role {
         receive::reject_connect,
         route::find,
         watch::keep_head,
-        filters::run,
+        http_filters::run,
         route::respond_locally,
         body::apply_policies,
         watch::policies,
@@ -150,7 +153,7 @@ static OUTBOUND: Role = Role {
         receive::allow_connect_of_proxy_client,
         route::load_host,
         route::find,
-        filters::run,
+        http_filters::run,
         route::respond_locally,
         body::apply_policies,
         watch::egress,
@@ -178,7 +181,7 @@ pub(super) const RESPONSE_STEPS: &[ResponseStep] = &[
     error_page::replace,
     rewrite::response,
     scripts::respond,
-    filters::respond,
-    filters::mutate_response,
-    filters::compress,
+    http_filters::respond,
+    http_filters::mutate_response,
+    http_filters::compress,
 ];

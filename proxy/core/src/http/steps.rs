@@ -3,8 +3,8 @@
 pub(super) mod body;
 mod encodings;
 pub(super) mod error_page;
-pub(super) mod filters;
 pub(super) mod forwarded;
+pub(super) mod http_filters;
 pub(super) mod login;
 pub(super) mod mirror;
 pub(super) mod receive;

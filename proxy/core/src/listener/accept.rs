@@ -14,6 +14,7 @@ use std::{
 use agent::{LocalUsers, UserRejected, node_agent::NodeAgent};
 use arc_swap::ArcSwap;
 use codecs::{Io, TlsSocket};
+use filters::{ClientCertificate, ConnectionInfo, Direction, PeerLabels};
 use futures_util::{
     FutureExt,
     future::{BoxFuture, OptionFuture},
@@ -27,10 +28,7 @@ use tokio::{
 use tokio_rustls::{rustls, rustls::pki_types::UnixTime};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::{SpiffeId, sidecar_protocol::MULTIPLEXED_HTTP1_ALPN};
-use xds::{
-    ClientCertificate, ConnectionInfo, Direction, FilterChain, InspectedConnection, ListenerConfig, PeerLabels,
-    TransportProtocol,
-};
+use xds::{FilterChain, InspectedConnection, ListenerConfig, TransportProtocol};
 
 use self::serve::ActiveConnection;
 use super::{

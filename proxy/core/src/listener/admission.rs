@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use xds::{ConnectionAuthorizer, ConnectionDecision, ConnectionInfo, FilterChain, FilterState};
+use filters::{ConnectionAuthorizer, ConnectionDecision, ConnectionInfo, FilterState};
+use xds::FilterChain;
 
 use crate::{http, worker::ProxyShared};
 

@@ -7,11 +7,12 @@
 
 use std::{io, task::Poll};
 
+use filters::without_port;
 use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
 };
-use xds::{TransportProtocol, without_port};
+use xds::TransportProtocol;
 
 use super::detect::{inspect_as, peek_until, transport_protocol};
 use crate::{

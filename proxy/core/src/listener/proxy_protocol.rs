@@ -2,9 +2,9 @@
 
 use std::{io, net::SocketAddr, task::Poll};
 
+use filters::ProxiedConnection;
 use proxy_header::{Error, ParseConfig, ProxyHeader};
 use tokio::{io::AsyncReadExt, net::TcpStream};
-use xds::ProxiedConnection;
 
 use super::detect::peek_until;
 

@@ -5,10 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use filters::{ResponseFlags, StreamInfo};
 use parking_lot::Mutex;
 use telemetry::{TagsId, TcpKey};
 use types::RateLimiter;
-use xds::{ListenerConfig, ResponseFlags, StreamInfo};
+use xds::ListenerConfig;
 
 use crate::{downstream::Downstream, worker::ProxyShared};
 

@@ -3,6 +3,7 @@
 use std::{io, sync::Arc};
 
 use codecs::ReadAhead;
+use filters::ClientCertificate;
 use telemetry::peer_metadata;
 use tls::{ClientAuth, SessionCache};
 use tokio::net::TcpStream;
@@ -21,7 +22,7 @@ use tokio_rustls::{
     server::TlsStream,
 };
 use types::sidecar_protocol::MULTIPLEXED_HTTP1_ALPN;
-use xds::{ClientCertificate, ClientValidation, DownstreamTls, EdgeTls, SecretContent};
+use xds::{ClientValidation, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
 use crate::{instance_check, reauthentication, worker::ProxyShared};

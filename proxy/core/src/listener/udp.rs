@@ -22,6 +22,7 @@ use std::{
 
 use agent::{Limits, outbound_sockets, udp};
 use arc_swap::ArcSwap;
+use filters::{ConnectionInfo, PeerLabels};
 use telemetry::ByteCounters;
 use tokio::{
     io::Interest,
@@ -30,7 +31,7 @@ use tokio::{
     task::{AbortHandle, JoinSet, coop::consume_budget},
     time::sleep,
 };
-use xds::{ConnectionInfo, ListenerConfig, PeerLabels, TcpConfig, TerminalFilter};
+use xds::{ListenerConfig, TcpConfig, TerminalFilter};
 
 use super::{ListenerGeneration, admission::Admission, rejections::RejectionReporter};
 use crate::{

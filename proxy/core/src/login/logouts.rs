@@ -11,6 +11,7 @@ use std::{
 
 use agent::{ServerConnection, ServerConnections};
 use bytes::Bytes;
+use filters::Login;
 use futures_util::{StreamExt, stream};
 use oidc::{SignOutList, SignOuts, logout_token, now};
 use parking_lot::Mutex;
@@ -20,7 +21,6 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
-use xds::Login;
 
 use super::session::Session;
 

@@ -7,6 +7,7 @@
 
 use std::{collections::HashMap, mem, sync::Arc, time::Duration};
 
+use filters::Login;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use oidc::{LoginError, Providers, Tokens, now};
 use parking_lot::Mutex;
@@ -16,7 +17,6 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
-use xds::Login;
 
 use super::session::{Session, SessionId};
 

@@ -5,11 +5,11 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use filters::{LoggedIn, Login};
 use http::HeaderMap;
 use message::RequestHead;
 use oidc::{Tokens, now};
 use serde::{Deserialize, Serialize};
-use xds::{LoggedIn, Login};
 
 /// Identifies a session across its refreshes.
 #[derive(Clone, PartialEq, Eq, Hash, Deserialize, Serialize)]

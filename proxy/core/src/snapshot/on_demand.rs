@@ -20,11 +20,12 @@ use std::{
 };
 
 use agent::Limits;
+use filters::without_port;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::{sync::Notify, time::Instant};
 use types::names::{HTTP_PROXY_ROUTES, OTHER_PORTS_HOST};
-use xds::{RouteTable, Routes, StandbyEntries, without_port};
+use xds::{RouteTable, Routes, StandbyEntries};
 
 use super::Snapshot;
 

@@ -8,11 +8,12 @@
 
 use std::sync::Arc;
 
+use filters::RequestView;
 use foldhash::HashMap;
 use http::Method;
 use message::Headers;
 use types::names::{BLACK_HOLE_CLUSTER, BLOCK_ALL_ROUTE, ClusterName, REVOKED_BACKEND_PREFIX, service_of_host};
-use xds::{Action, RequestView, RouteTable, Routes, TcpConfig};
+use xds::{Action, RouteTable, Routes, TcpConfig};
 
 use super::{Snapshot, host_of_authority, host_of_table};
 use crate::upstream::Cluster;

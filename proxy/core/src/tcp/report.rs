@@ -6,10 +6,11 @@ use std::{
     time::{Instant, SystemTime},
 };
 
+use filters::{ResponseFlags, StreamInfo};
 use telemetry::{
     ByteCounters, Call, InFlightId, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId, TcpKey,
 };
-use xds::{ResponseFlags, StreamInfo, TcpConfig};
+use xds::TcpConfig;
 
 use super::{ConnectAttempt, Failure};
 use crate::{downstream::Downstream, upstream::Endpoint, worker::ProxyShared};

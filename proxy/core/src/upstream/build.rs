@@ -11,13 +11,14 @@ use std::{
 
 use agent::{Limits, WorkloadNetwork};
 use codecs::http2::{WindowBudget, Windows};
+use filters::{PeerLabels, Service};
 use net::AddressFilter;
 use quick_cache::sync::Cache;
 use telemetry::{PeerLabelsId, Telemetry};
 use tls::Credentials;
 use tokio::time::timeout;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
-use xds::{ClusterConfig, Discovery, DnsType, EndpointConfig, EndpointId, PeerLabels, Service, Transport, hash_of_ip};
+use xds::{ClusterConfig, Discovery, DnsType, EndpointConfig, EndpointId, Transport, hash_of_ip};
 
 use super::{
     CircuitBreakers, ClientAddresses, ConnectFailure, Endpoint, LoadBalancer,

@@ -17,10 +17,11 @@ use std::{
 
 use agent::Config;
 use dns::{DnsResponse, Resolver, is_on_loopback};
+use filters::{Service, Workload};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use types::names::TLS_MODE_KEY;
-use xds::{ClusterConfig, EndpointConfig, Locality, LookupFamily, Service, Transport, Workload};
+use xds::{ClusterConfig, EndpointConfig, Locality, LookupFamily, Transport};
 
 use super::{Cluster, ClusterBuilder};
 

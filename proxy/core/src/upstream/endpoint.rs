@@ -10,10 +10,11 @@ use std::{
     time::Instant,
 };
 
+use filters::{PeerLabels, Service, Workload};
 use telemetry::{PeerLabelsId, Telemetry};
 use tls::SessionCache;
 use tokio_rustls::rustls::ClientConfig;
-use xds::{EndpointId, PeerLabels, Service, Transport, Workload};
+use xds::{EndpointId, Transport};
 
 use super::{connector::Connector, outlier::OutlierState, pool::LazyPool};
 

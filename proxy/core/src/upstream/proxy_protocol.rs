@@ -5,9 +5,10 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use filters::ConnectionInfo;
 use proxy_header::{ProxiedAddress, ProxyHeader};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
-use xds::{ConnectionInfo, ProxyProtocol};
+use xds::ProxyProtocol;
 
 /// The source and destination address of a client's connection.
 #[derive(Clone, Copy, Debug)]

@@ -163,7 +163,7 @@ async fn an_open_stream_passes_only_the_filters_of_its_own_backend() {
     let denying = |cluster| {
         let source_ranges = vec![SourceRanges { ranges: vec!["0.0.0.0/0".to_owned()], denies: true }];
         let filters = any(&RouteFilters { source_ranges, ..RouteFilters::default() });
-        Route { typed_per_filter_config: [(xds::OwnFilters::NAME.to_owned(), filters)].into(), ..route_to(cluster) }
+        Route { typed_per_filter_config: [(filters::OwnFilters::NAME.to_owned(), filters)].into(), ..route_to(cluster) }
     };
     let mut streams = Streams::open(port).await;
     state.put("routes", &table("routes", shares(0, route_to(EXTERNAL), denying("b"))));

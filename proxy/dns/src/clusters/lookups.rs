@@ -182,7 +182,8 @@ fn usable(kind: DnsType, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
 mod tests {
     use std::{collections::BTreeMap as Map, time::Duration};
 
-    use xds::{DnsRefresh, HostPort, LookupFamily, Workload};
+    use filters::Workload;
+    use xds::{DnsRefresh, HostPort, LookupFamily};
 
     use super::*;
 

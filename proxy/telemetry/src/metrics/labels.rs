@@ -1,7 +1,8 @@
 //! The labels of Istio's metrics.
 
+use filters::{Direction, PeerLabels, Workload};
 use types::istio_labels::{self, UNKNOWN, or_unknown};
-use xds::{Direction, Labels, PeerLabels, Workload};
+use xds::Labels;
 
 use super::{RequestKey, RequestProtocol, StreamKey, TcpKey};
 use crate::{PeerLabelsId, Telemetry};

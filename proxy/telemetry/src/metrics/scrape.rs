@@ -162,7 +162,7 @@ fn family<C>(
 mod tests {
     use std::time::Duration;
 
-    use xds::{Direction, ResponseFlags};
+    use filters::{Direction, ResponseFlags};
 
     use super::*;
     use crate::{LocalWorkload, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId};

@@ -10,10 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use filters::{Direction, ResponseFlags};
 use foldhash::HashMap;
 use proto::mesh::{Responses, Traffic};
 use slab::Slab;
-use xds::{Direction, ResponseFlags};
 
 use super::{RequestCounts, RequestKey, RequestProtocol, RequestStats, StreamCounts, StreamKey, TcpCounts, TcpKey};
 use crate::{

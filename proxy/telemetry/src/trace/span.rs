@@ -2,11 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use filters::{Direction, HttpInfo, StreamInfo};
 use proto::opentelemetry::{
     common::v1::{AnyValue, KeyValue, any_value::Value},
     trace::v1::{Span, Status, span::SpanKind, status::StatusCode},
 };
-use xds::{Direction, HttpInfo, StreamInfo, Tracing};
+use xds::Tracing;
 
 use super::{ClientSpan, ClientSpans, Trace};
 
@@ -136,7 +137,7 @@ impl SpanBuilder<'_> {
         all.add("url.path", path.to_owned());
         all.add("url.query", query.to_owned());
         all.add("url.scheme", if stream_info.connection.tls { "https" } else { "http" }.to_owned());
-        all.add("server.address", xds::without_port(&http.authority).to_owned());
+        all.add("server.address", filters::without_port(&http.authority).to_owned());
         all.add("network.protocol.version", stream_info.protocol().unwrap_or_default().replace("HTTP/", ""));
         all.add("user_agent.original", http.user_agent.clone());
         all.add("http.request.body.size", i64::try_from(stream_info.bytes_received).unwrap_or(i64::MAX));

@@ -114,7 +114,8 @@ mod tests {
         ];
         let compiled = CompiledMesh::new(mesh(&text.concat()), &trust_domain(), None);
         let (tables, _) = Gateways { compiled: &compiled, proxy: &gateway() }.route_tables(None);
-        let table: proto::envoy::config::route::v3::RouteConfiguration = xds::unpack(&tables[0].body).unwrap();
+        let table: proto::envoy::config::route::v3::RouteConfiguration =
+            filters::protobuf::unpack(&tables[0].body).unwrap();
         let mut found = Vec::new();
         for host in &table.virtual_hosts {
             for route in &host.routes {

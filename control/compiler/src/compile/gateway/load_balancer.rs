@@ -1,7 +1,7 @@
 //! Configures a gateway's TCP listeners for the load balancer in front of them, and decides how far they trust it.
 
+use filters::PublicUrlRules;
 use proto::envoy::config::listener::v3::Listener;
-use xds::PublicUrlRules;
 
 use super::Gateways;
 use crate::{

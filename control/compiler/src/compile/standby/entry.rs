@@ -6,11 +6,12 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
+use filters::without_port;
 use prost::Message;
 use proto::mesh::{StandbyContent, StandbyEntry};
 use resources::{SourceText, StoredResource, parse};
 use types::{Revision, TrustDomain, virtual_ip};
-use xds::{StandbyCompressor, without_port};
+use xds::StandbyCompressor;
 
 use crate::{
     compile::{

@@ -1,6 +1,7 @@
 //! Checks that requests go where Istio sends them, and that a tenant of another namespace gains nothing by it.
 
-use xds::{ConnectionInfo, RequestView, RouteTable};
+use filters::{ConnectionInfo, RequestView};
+use xds::RouteTable;
 
 use super::*;
 use crate::testing::istio;

@@ -1,12 +1,12 @@
 //! What proxies get for the Service by which applications call the store.
 
+use filters::protobuf::unpack;
 use proto::envoy::{
     config::{cluster::v3::Cluster, core::v3::transport_socket::ConfigType, endpoint::v3::ClusterLoadAssignment},
     extensions::transport_sockets::tls::v3::UpstreamTlsContext,
 };
 use resources::StoredResource;
 use types::{Revision, names::STORE_SNI};
-use xds::unpack;
 
 use crate::{
     compile::{CompiledMesh, ResourceType},

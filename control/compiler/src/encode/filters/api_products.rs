@@ -110,10 +110,10 @@ fn shards<'a>(snapshot: &'a Snapshot, namespace: &str) -> impl Iterator<Item = (
         let Some(spec) = stored.spec::<ApiClient>() else { continue };
         let name = &stored.id().name;
         for jwt in &spec.jwt {
-            let digest = xds::Credential::of_jwt(&jwt.issuer, &jwt.value).digest.to_vec().into();
+            let digest = filters::Credential::of_jwt(&jwt.issuer, &jwt.value).digest.to_vec().into();
             claim(stored, Credential { digest, is_jwt: true, client: name.clone(), expires: 0 });
         }
-        shards[index(&xds::bucket_key([name]))].clients.push(Client {
+        shards[index(&filters::bucket_key([name]))].clients.push(Client {
             name: name.clone(),
             products: spec.products.clone(),
             suspended: spec.suspended,

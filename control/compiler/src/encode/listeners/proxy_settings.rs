@@ -329,12 +329,12 @@ mod tests {
         );
         let config = CompiledMesh::new(mesh(&text), &trust_domain(), None).for_proxy(&gateway(), None);
         let resource = config.resources(ResourceType::Listener).iter().next().unwrap();
-        let listener: Listener = xds::unpack(&resource.body).unwrap();
+        let listener: Listener = filters::protobuf::unpack(&resource.body).unwrap();
         xds::ListenerConfig::compile(listener.clone()).expect("our proxy accepts it");
         let Some(ConfigType::TypedConfig(packed)) = &listener.filter_chains[0].filters[0].config_type else {
             panic!("{listener:?}")
         };
-        let manager = xds::unpack(packed).unwrap();
+        let manager = filters::protobuf::unpack(packed).unwrap();
         (listener, manager)
     }
 
@@ -364,7 +364,7 @@ mod tests {
             let (_, manager) = compiled(&format!("headers: {{request: {{{operations}}}}}"));
             let filter = manager.http_filters.into_iter().find(|one| one.name == REQUEST_HEADERS).unwrap();
             let Some(http_filter::ConfigType::TypedConfig(packed)) = filter.config_type else { panic!("{operations}") };
-            let mutations = xds::unpack::<HeaderMutation>(&packed).unwrap().mutations.unwrap();
+            let mutations = filters::protobuf::unpack::<HeaderMutation>(&packed).unwrap().mutations.unwrap();
             let describe = |operation: Operation| match operation.action.unwrap() {
                 Action::Append(_) => "+".to_owned(),
                 Action::Remove(name) => name,
@@ -404,12 +404,12 @@ mod tests {
         let proxy = Proxy { inbound: vec![port], http_proxy_port: None, ..sidecar("web") };
         let config = CompiledMesh::new(mesh(text), &trust_domain(), None).for_proxy(&proxy, None);
         let resources = config.resources(ResourceType::Listener);
-        let listeners = resources.iter().map(|resource| xds::unpack::<Listener>(&resource.body).unwrap());
+        let listeners = resources.iter().map(|resource| filters::protobuf::unpack::<Listener>(&resource.body).unwrap());
         let inbound = listeners.filter(|listener| listener.name.contains("15006"));
         let mut filters = inbound.flat_map(|listener| listener.filter_chains).flat_map(|chain| chain.filters);
         let http = filters.find(|one| one.name.ends_with("http_connection_manager")).unwrap();
         let Some(ConfigType::TypedConfig(packed)) = &http.config_type else { panic!("{http:?}") };
-        let manager: HttpConnectionManager = xds::unpack(packed).unwrap();
+        let manager: HttpConnectionManager = filters::protobuf::unpack(packed).unwrap();
         let names: Vec<_> = manager.http_filters.iter().filter_map(|one| one.name.rsplit('.').next()).collect();
         assert!(names.ends_with(&["rate_limits", "buffer", "request_headers", "router"]), "{names:?}");
     }

@@ -3,6 +3,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
+use filters::OwnFilters;
 use model::{
     Abort, Cors, Destination, Fault, Fraction, HeaderChanges, PathRewrite, Policy, PolicyKind, ResourceName, Retry,
 };
@@ -23,7 +24,7 @@ use proto::{
     google::protobuf::Any,
     route::{self as wire, FilterSources, RouteFilters},
 };
-use xds::{OwnFilters, SessionPersistence};
+use xds::SessionPersistence;
 
 use super::{matches, own_filters};
 use crate::encode::{

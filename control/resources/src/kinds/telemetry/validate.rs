@@ -73,7 +73,7 @@ impl TagOverride {
         const ROOTS: [&str; 5] = ["downstream_peer", "filter_state", "metadata", "node", "upstream_peer"];
         // The compiler calls this, too, so most expressions are not parsed.
         ROOTS.iter().any(|root| self.value.contains(root))
-            && xds::check_expression(&self.value)
+            && filters::check_expression(&self.value)
                 .is_err_and(|error| error.unknown.is_some_and(|unknown| ROOTS.contains(&&*unknown.name)))
     }
 }

@@ -7,10 +7,10 @@
 
 use std::{mem, sync::Arc};
 
+use filters::{CredentialExpiry, Malformed};
 use http::uri::PathAndQuery;
 use lua::{Edits, Script};
 use message::{RequestHead, known::HOST};
-use xds::{CredentialExpiry, Malformed};
 
 use super::{AuthorizedRequest, ExtAuthzResult, Recheck, Scope};
 use crate::{

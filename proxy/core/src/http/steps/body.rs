@@ -6,10 +6,11 @@
 
 use std::pin::pin;
 
+use filters::{GrpcWebCall, RequestBodyLimit};
 use http::Version;
 use http_body::Body;
 use message::known::{CONTENT_LENGTH, EXPECT};
-use xds::{GrpcWebCall, Protocol, RequestBodyLimit};
+use xds::Protocol;
 
 use super::mirror;
 use crate::{
@@ -94,7 +95,7 @@ mod tests {
     use proto::route::RouteFilters;
 
     use super::{
-        super::{filters, receive, route, testing::*},
+        super::{http_filters, receive, route, testing::*},
         *,
     };
     use crate::body::tests::upload;
@@ -108,11 +109,11 @@ mod tests {
             for (data, expected) in [("1234", Ok(Some(4))), ("12345", Err(413))] {
                 let mut listener = TestListener::gateway();
                 let own = pack(&RouteFilters { body_bytes_max: 4, buffers_request: true, ..RouteFilters::default() });
-                listener.route.typed_per_filter_config.insert(xds::OwnFilters::NAME.to_owned(), own);
+                listener.route.typed_per_filter_config.insert(filters::OwnFilters::NAME.to_owned(), own);
                 let mut request = exchange(listener.connection(), &format!("POST / HTTP/1.1\nhost: a\n{claim}"));
                 request.head.version = version;
                 request.body = RequestBody::Streaming(upload(data.as_bytes(), 1).into());
-                let steps = [receive::sanitize, route::find, filters::run, apply_policies];
+                let steps = [receive::sanitize, route::find, http_filters::run, apply_policies];
                 assert_eq!(pass(&mut request, &steps).await, None);
                 assert!(request.body.awaits_buffering());
                 let outcome = read_whole(&mut request).await.map_err(|failure| failure.status_and_text().0.as_u16());

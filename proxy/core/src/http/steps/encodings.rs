@@ -1,10 +1,10 @@
 //! Changes how a body is encoded, where a filter has decided so: compression, and gRPC-Web.
 
 use bytes::Bytes;
+use filters::{ContentCoding, WebEncoding, is_grpc};
 use http::StatusCode;
 use http_body::Body;
 use message::known::{CONTENT_LENGTH, CONTENT_TYPE, GRPC_STATUS};
-use xds::{ContentCoding, WebEncoding, is_grpc};
 
 use crate::{
     body::RequestBody,

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
+use filters::ErrorPageRequest;
 use http::{
     Method, StatusCode,
     header::{ALLOW, RETRY_AFTER, SET_COOKIE, WWW_AUTHENTICATE},
 };
 use message::known::HOPS;
-use xds::ErrorPageRequest;
 
 use super::forwarded::HOPS_MAX;
 use crate::{

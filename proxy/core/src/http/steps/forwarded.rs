@@ -113,7 +113,7 @@ pub(in crate::http) fn add_missing(exchange: &mut Exchange) -> Flow<'_> {
     let config = &exchange.connection.config;
     let downstream = &exchange.connection.downstream;
     if config.headers.forwarded_port && !exchange.head.headers.contains(X_FORWARDED_PORT) {
-        let port = xds::PublicAuthority::port_of(&exchange.head).unwrap_or(downstream.info.local_address.port());
+        let port = filters::PublicAuthority::port_of(&exchange.head).unwrap_or(downstream.info.local_address.port());
         exchange.head.headers.insert_number(X_FORWARDED_PORT, port);
     }
     let headers = &mut exchange.head.headers;
@@ -148,7 +148,7 @@ fn trusted_client(headers: &Headers, trusted: u32) -> Option<IpAddr> {
     let index = usize::try_from(trusted).ok()?.checked_sub(1)?;
     let lines = headers.get_all(X_FORWARDED_FOR).filter(|line| !line.is_empty());
     let entry = lines.flat_map(|line| line.split(|byte| *byte == b',')).nth_back(index)?;
-    Some(xds::forwarded_address(entry))
+    Some(filters::forwarded_address(entry))
 }
 
 #[cfg(test)]

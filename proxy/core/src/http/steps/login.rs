@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use filters::{BearerLogin, DenialReason, LocalReply, LoggedIn, Login, RequestView, is_preflight};
 use http::{
     HeaderName, HeaderValue, Method, StatusCode,
     header::{CACHE_CONTROL, LOCATION},
@@ -12,7 +13,7 @@ use message::{
     known::{COOKIE, HOST},
 };
 use oidc::{Cookies, LoginError, Origin};
-use xds::{BearerLogin, DenialReason, LocalReply, LoggedIn, Login, RequestView, Route, is_preflight};
+use xds::Route;
 
 use crate::{
     http::{
@@ -125,7 +126,7 @@ async fn find_user(connection: &HttpConnection, head: &mut RequestHead, login: A
     let is_navigation = [Method::GET, Method::HEAD].contains(&head.method)
         && head.headers.get_str(SEC_FETCH_MODE).is_none_or(|mode| mode == "navigate");
     if is_navigation && session.as_ref().is_none_or(|session| session.prefers_new_login(&login)) {
-        let uri = xds::OriginalPath::target_of(head);
+        let uri = filters::OriginalPath::target_of(head);
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
         let started = Box::pin(browser.start(&login, target)).await;
         if started.is_ok() || session.is_none() {
@@ -148,7 +149,8 @@ fn browser<'a>(connection: &'a HttpConnection, head: &RequestHead) -> Browser<'a
     let RequestView { scheme, authority, .. } = RequestView::new(head, &connection.downstream.info);
     let origin = |authority: &str| Origin(format!("{scheme}://{}", authority.to_ascii_lowercase()));
     let of_domains = head.extensions.get::<DomainCookies>().map(|cookies| cookies.0.as_slice());
-    let cookies = Cookies::new(origin(xds::PublicAuthority::of(head)), head.headers.get_all(COOKIE).chain(of_domains));
+    let cookies =
+        Cookies::new(origin(filters::PublicAuthority::of(head)), head.headers.get_all(COOKIE).chain(of_domains));
     Browser { shared: &connection.shared.logins, cookies, routed_origin: origin(authority) }
 }
 

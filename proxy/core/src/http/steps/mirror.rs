@@ -8,6 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use filters::without_port;
 use http::Method;
 use http_body::Body;
 use http_body_util::BodyExt;
@@ -16,7 +17,6 @@ use message::{
     known::{HOPS, HOST},
 };
 use tokio::sync::OwnedSemaphorePermit;
-use xds::without_port;
 
 use super::forwarded::HOPS_MAX;
 use crate::{

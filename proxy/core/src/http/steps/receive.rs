@@ -1,12 +1,12 @@
 //! Brings a request into the one form that routes, policies and the endpoint all see.
 
+use filters::Malformed;
 use http::{Method, Version};
 use message::{
     Headers,
     known::{COOKIE, HOST, PROXY_AUTHORIZATION, UPGRADE, X_ENVOY_PEER_METADATA},
 };
 use telemetry::peer_metadata;
-use xds::Malformed;
 
 use crate::http::{
     connection::HttpConnection,
@@ -49,7 +49,7 @@ pub(in crate::http) fn normalize_captured(exchange: &mut Exchange) -> Flow<'_> {
 }
 
 fn normalize_head(Exchange { connection, head, .. }: &mut Exchange) -> Result<(), Malformed> {
-    xds::normalize(head, connection.config.request_rules(connection.shared.limits.uri_bytes_max))
+    filters::normalize(head, connection.config.request_rules(connection.shared.limits.uri_bytes_max))
 }
 
 /// Removes the `Upgrade` header of an HTTP/1.0 request, because HTTP/1.0 has no upgrades (RFC 9110, section 7.8).

@@ -1,10 +1,11 @@
 //! Applies a route's rewrites and header mutations to a request and to its response.
 
+use filters::{Malformed, OriginalPath};
 use message::{
     Headers, RequestHead,
     known::{CONTENT_TYPE, GRPC_TIMEOUT, HOST, X_ENVOY_EXPECTED_RQ_TIMEOUT_MS, X_FORWARDED_HOST},
 };
-use xds::{ClusterEntry, Forward, Malformed, OriginalPath, Route};
+use xds::{ClusterEntry, Forward, Route};
 
 use crate::http::{
     exchange::{Exchange, Flow},
@@ -35,7 +36,7 @@ pub(in crate::http) fn request(exchange: &mut Exchange) -> Flow<'_> {
         mutations.apply_with(&mut head.headers, |headers| record.with_request(headers));
     }
     if head.headers.contains(GRPC_TIMEOUT) {
-        xds::grpc::timeout::subtract(&mut head.headers, record.started.elapsed());
+        filters::grpc::timeout::subtract(&mut head.headers, record.started.elapsed());
     }
     rewrite_host(&mut head.headers, (route, forward, entry), envoy_headers);
     let rewritten = rewrite_path(head, forward, envoy_headers);

@@ -6,11 +6,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use filters::{Malformed, PublicAuthority, RequestView, is_grpc};
 use http::{StatusCode, header::LOCATION};
 use message::{RequestHead, known::HOST};
 use telemetry::PeerLabelsId;
 use types::names::{BLOCK_ALL_ROUTE, ClusterName};
-use xds::{Action, ClusterEntry, DirectResponse, Malformed, PublicAuthority, Redirect, RequestView, Route, is_grpc};
+use xds::{Action, ClusterEntry, DirectResponse, Redirect, Route};
 
 use crate::{
     downstream::Destination,
@@ -136,7 +137,7 @@ pub(in crate::http) fn respond_locally(exchange: &mut Exchange) -> Flow<'_> {
         Action::Forward(_) => return Flow::Continue,
         Action::Redirect(to) => {
             let mut request = RequestView::new(head, &connection.downstream.info);
-            let as_sent = xds::OriginalPath::target_of(head);
+            let as_sent = filters::OriginalPath::target_of(head);
             if route.filters.own.as_ref().is_some_and(|own| own.keeps_path_spelling) {
                 request.path = as_sent.path();
             }

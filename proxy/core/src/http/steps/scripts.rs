@@ -14,11 +14,11 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use codecs::http1::ResponseContext;
+use filters::{DenialReason, Effects, FilterRequest, HttpFilter, LocalReply, RequestView};
 use http::{Method, StatusCode};
 use lua::{Edits, Head, Outcome, Reply, Script, ScriptError};
 use message::known::{CONTENT_LENGTH, EXPECT, KnownHeaders};
 use types::names::ROOT_NAMESPACE;
-use xds::{DenialReason, Effects, FilterRequest, HttpFilter, LocalReply, RequestView};
 
 use self::host::{MessageBody, ScriptHost, ScriptStream};
 use super::{forwarded::HOPS_MAX, route};

@@ -1,8 +1,8 @@
 //! Fills the `Grant` of a request. With it, `access` checks the request again when policies or routes change.
 
+use filters::OriginalPath;
 use http::Method;
 use message::known::HOST;
-use xds::OriginalPath;
 
 use crate::http::{
     access::{AuthorizedRequest, ForwardedRequest, RoutedBy},

@@ -9,14 +9,13 @@
 use std::{io, pin::pin, sync::Arc};
 
 use codecs::{BufferedSocket, ByteStream, Io};
+use filters::Direction;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_util::sync::CancellationToken;
 use types::SpiffeId;
-use xds::{
-    Direction, DownstreamTls, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, TcpConfig, TerminalFilter,
-};
+use xds::{DownstreamTls, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, TcpConfig, TerminalFilter};
 
 use super::{AcceptLoop, CloseReason};
 use crate::{

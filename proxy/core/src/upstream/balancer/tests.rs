@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
+use filters::Workload;
 use proto::{
     envoy::config::cluster::v3::{
         Cluster as Wire, OutlierDetection,
@@ -9,7 +10,7 @@ use proto::{
     },
     google::protobuf::{Duration as WireDuration, UInt32Value},
 };
-use xds::{ClusterConfig, EndpointConfig, Workload};
+use xds::{ClusterConfig, EndpointConfig};
 
 use super::*;
 use crate::{fuzzing::cluster_builder, upstream::Cluster};

@@ -301,7 +301,7 @@ fn network<T>(block: &str, matcher: fn(CidrRange) -> T) -> Condition<T> {
 /// The path may be a template, in which `{*}` is one segment and `{**}` any text.
 fn path_matcher(path: &str) -> StringMatcher {
     // Istio compares `/café/*` as it is written, which no request matches.
-    let path = &*xds::escape_path(path);
+    let path = &*filters::escape_path(path);
     if !path.contains(['{', '}']) {
         return string_matcher(path);
     }
@@ -401,7 +401,7 @@ mod tests {
             let listeners: Vec<_> = compiled.filter(|any| any.type_url == ResourceType::Listener.type_url()).collect();
             assert!(listeners.iter().any(|any| String::from_utf8_lossy(&any.value).contains("policy[long]")), "{rule}");
             for listener in &listeners {
-                xds::ListenerConfig::compile(xds::unpack(listener).unwrap()).expect(rule);
+                xds::ListenerConfig::compile(filters::protobuf::unpack(listener).unwrap()).expect(rule);
             }
         }
     }

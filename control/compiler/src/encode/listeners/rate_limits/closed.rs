@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use filters::{AnonymousRequests, anonymous_requests};
 use proto::{
     envoy::{
         config::{
@@ -28,7 +29,6 @@ use proto::{
     },
     ratelimit::Product,
 };
-use xds::{AnonymousRequests, anonymous_requests};
 
 use super::{PortLimit, route_conditions, rule_name};
 use crate::{
@@ -39,7 +39,7 @@ use crate::{
     mesh::{Read, record_read},
 };
 
-/// An authority that [`xds::ApiProducts::authorize`] does not deny for its characters.
+/// An authority that [`filters::ApiProducts::authorize`] does not deny for its characters.
 const VALID_AUTHORITY: &str = r"[\w.:\[\]-]*";
 
 /// The filters that deny the requests of these limits and products.

@@ -35,7 +35,7 @@ fn compile(snapshot: Snapshot, proxy: &Proxy) -> ProxyConfig {
 
 fn all_chains(config: &ProxyConfig) -> Vec<FilterChain> {
     let listeners = config.resources(ResourceType::Listener).iter();
-    listeners.flat_map(|one| xds::unpack::<Listener>(&one.body).unwrap().filter_chains).collect()
+    listeners.flat_map(|one| filters::protobuf::unpack::<Listener>(&one.body).unwrap().filter_chains).collect()
 }
 
 /// The names of the filter chains that contain `text`. An outbound chain, or a gateway's, has no name.
@@ -50,7 +50,7 @@ fn chains_with(config: &ProxyConfig, text: &str) -> Vec<String> {
 fn filter_names(config: &ProxyConfig) -> String {
     let terminal = all_chains(config).remove(0).filters.pop().unwrap();
     let Some(ConfigType::TypedConfig(manager)) = terminal.config_type else { panic!() };
-    let filters = xds::unpack::<HttpConnectionManager>(&manager).unwrap().http_filters;
+    let filters = filters::protobuf::unpack::<HttpConnectionManager>(&manager).unwrap().http_filters;
     filters.iter().filter_map(|one| one.name.rsplit('.').next()).collect::<Vec<_>>().join(" ")
 }
 

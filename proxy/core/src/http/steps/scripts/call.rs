@@ -8,10 +8,11 @@
 use std::sync::Arc;
 
 use codecs::with_guard;
+use filters::RequestView;
 use lua::{HttpCall, Reply};
 use message::known::HOPS;
 use types::names::{ClusterName, HTTP_PROXY_ROUTES};
-use xds::{RequestView, Route, Routes};
+use xds::{Route, Routes};
 
 use crate::{
     body::{BodyError, RequestBody},

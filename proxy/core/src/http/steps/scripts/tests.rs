@@ -174,7 +174,8 @@ async fn a_call_needs_an_outbound_cluster_and_at_a_sidecar_a_route() {
 async fn an_outbound_script_gets_only_the_requests_to_its_ports() {
     let ports = Value { kind: Some(Kind::StringValue("80,8080".to_owned())) };
     let filter_context = Some(Struct { fields: [(CALLED_PORTS_KEY.to_owned(), ports)].into() });
-    let failing = pack(&Lua { filter_context, ..xds::unpack(&script("a", "request", "error()")).unwrap() });
+    let failing =
+        pack(&Lua { filter_context, ..filters::protobuf::unpack(&script("a", "request", "error()")).unwrap() });
     for (host, status) in [("a", Some(500)), ("a:8080", Some(500)), ("a:81", None)] {
         let connection = TestListener { filters: vec![failing.clone()], ..TestListener::outbound() }.connection();
         assert_eq!(
@@ -201,7 +202,8 @@ async fn a_script_moves_no_request_past_a_mesh_wide_script_that_has_read_its_tar
     for (namespace, header, status) in
         [(ROOT_NAMESPACE, ":path", Some(500)), (ROOT_NAMESPACE, "x-key", None), ("shop", ":path", None)]
     {
-        let reading = xds::unpack(&script("a", "request", &format!("h:headers():get('{header}')"))).unwrap();
+        let reading =
+            filters::protobuf::unpack(&script("a", "request", &format!("h:headers():get('{header}')"))).unwrap();
         let guard = pack(&Lua { stat_prefix: format!("{namespace}/guard"), ..reading });
         assert_eq!(
             pass_all(&mut exchange(inbound(vec![guard, move_to("/admin")]), GET)).await,
