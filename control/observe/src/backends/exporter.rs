@@ -1,12 +1,12 @@
 //! The interface that every kind of telemetry backend implements.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::opentelemetry::collector::{logs::v1::ExportLogsServiceRequest, trace::v1::ExportTraceServiceRequest};
 
-use super::metrics::Metrics;
+use crate::series::Series;
 
 pub(super) use resources::kinds::telemetry_backend::Signal;
 
@@ -39,6 +39,16 @@ impl TelemetryData<'_> {
         };
         count as u64
     }
+}
+
+/// The metrics of one member at one time.
+pub(super) struct Metrics {
+    /// Different members count different requests of the same workloads.
+    pub(super) member: String,
+    /// The start time of the cumulative metrics.
+    pub(super) start_time: SystemTime,
+    pub(super) time: SystemTime,
+    pub(super) series: Vec<Series>,
 }
 
 /// Why the settings of a backend are unusable. No variant holds the URL or the value of a header, which may be secrets.

@@ -16,7 +16,7 @@ use proto::{
     },
 };
 
-use super::metrics::Metrics;
+use super::exporter::Metrics;
 use crate::series::{Sample, Series};
 
 pub(crate) fn string_attribute(key: &str, value: &str) -> KeyValue {

@@ -7,7 +7,10 @@ use std::{
 
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{Backend, exporter::TelemetryData};
+use super::{
+    Backend,
+    exporter::{Metrics, TelemetryData},
+};
 use crate::{ObserveState, series::Series};
 
 /// Metrics in one message. A histogram has some twenty samples.
@@ -21,16 +24,6 @@ pub(crate) struct MetricsSource {
     /// The name of the member.
     pub(crate) member: String,
     pub(crate) read: Arc<dyn Fn() -> Vec<Series> + Send + Sync>,
-}
-
-/// The metrics of one member at one time.
-pub(super) struct Metrics {
-    /// Different members count different requests of the same workloads.
-    pub(super) member: String,
-    /// The start time of the cumulative metrics.
-    pub(super) start_time: SystemTime,
-    pub(super) time: SystemTime,
-    pub(super) series: Vec<Series>,
 }
 
 /// Puts the metrics into the queue of a backend, at its interval, until dropped.

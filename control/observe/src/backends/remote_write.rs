@@ -10,9 +10,8 @@ use prost::Message;
 use proto::prometheus::{Label, Sample, TimeSeries, WriteRequest};
 
 use super::{
-    exporter::{ExportAck, ExportError, Exporter, SettingsError, Signal, TelemetryData},
+    exporter::{ExportAck, ExportError, Exporter, Metrics, SettingsError, Signal, TelemetryData},
     http_endpoint::HttpEndpoint,
-    metrics::Metrics,
 };
 use crate::series::{self, Series};
 

@@ -89,18 +89,6 @@ pub(super) fn window_label(seconds: u64) -> String {
     }
 }
 
-/// For example `30 days` or `12 hours`.
-pub(super) fn window_text(span: Duration) -> String {
-    let hours = span.as_secs() / 3600;
-    match (hours, hours.is_multiple_of(24)) {
-        (0, _) => format!("{} minutes", span.as_secs() / 60),
-        (1, _) => "an hour".to_owned(),
-        (24, _) => "a day".to_owned(),
-        (_, true) => format!("{} days", hours / 24),
-        (_, false) => format!("{hours} hours"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use resources::kinds::objective::Sli;

@@ -1,13 +1,12 @@
 //! The SLI: counts good requests and total requests.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
 use resources::kinds::objective::{Sli, SloSettings};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::burn::window_text;
 use crate::{
     ObserveState,
     counts::{requests, slower_than},
@@ -90,6 +89,18 @@ pub(super) fn text(settings: &SloSettings) -> String {
         Sli::Latency(limit) => format!("complete within {limit:?}"),
     };
     format!("{percent} % of requests {good} in {}", window_text(settings.window))
+}
+
+/// For example `30 days` or `12 hours`.
+fn window_text(span: Duration) -> String {
+    let hours = span.as_secs() / 3600;
+    match (hours, hours.is_multiple_of(24)) {
+        (0, _) => format!("{} minutes", span.as_secs() / 60),
+        (1, _) => "an hour".to_owned(),
+        (24, _) => "a day".to_owned(),
+        (_, true) => format!("{} days", hours / 24),
+        (_, false) => format!("{hours} hours"),
+    }
 }
 
 #[cfg(test)]
