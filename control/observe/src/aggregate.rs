@@ -18,7 +18,7 @@ use tonic::{Status, transport::Channel};
 use types::{Revision, names::workload_name};
 
 use crate::{
-    ObserveState, edges,
+    Observer, edges,
     history::{Archive, RAW_RESOLUTION, TrafficQuery},
     proxies::{RECONNECT_TIME, dedup_proxies, is_lost},
     report::unix_time,
@@ -30,7 +30,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Concurrent queries for more than the last minutes. More wait, which bounds their memory.
 pub(crate) const LONG_QUERIES_MAX: usize = 4;
 
-impl ObserveState {
+impl Observer {
     /// This member. Without a leader it delivers no changes.
     fn this_member(&self) -> ObservedMember {
         let problem =

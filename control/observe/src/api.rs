@@ -51,7 +51,7 @@ use tower::ServiceExt;
 
 use self::{json::BodyCache, view::TimeRange};
 use crate::{
-    ObserveState,
+    Observer,
     metrics::{ALERT_METRICS, SLO_METRICS},
 };
 
@@ -120,7 +120,7 @@ pub fn is_dashboard_path(path: &str) -> bool {
 pub struct Dashboard(Router);
 
 impl Dashboard {
-    pub(crate) fn new(shared: Arc<ObserveState>) -> Self {
+    pub(crate) fn new(shared: Arc<Observer>) -> Self {
         let signed_in = Router::new()
             .route("/v1/mesh/graph", get(handlers::graph))
             .route("/v1/mesh/series", get(handlers::mesh_series))

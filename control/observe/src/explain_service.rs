@@ -21,7 +21,7 @@ use proto::mesh::{
 use tonic::{Request, Response, Status};
 use types::{UserRole, names::ClusterName};
 
-use crate::{ObserveService, ObserveState, counts::requests, report::unix_time, visibility};
+use crate::{ObserveService, Observer, counts::requests, report::unix_time, visibility};
 
 /// The most affected calls in a response. The worst come first.
 const AFFECTED_CALLS_MAX: usize = 2000;
@@ -29,7 +29,7 @@ const AFFECTED_CALLS_MAX: usize = 2000;
 /// Source: `proto/meshstore/explain.proto`.
 #[derive(Clone)]
 pub struct ExplainService {
-    state: Arc<ObserveState>,
+    state: Arc<Observer>,
     api: MeshApi,
 }
 
@@ -155,7 +155,7 @@ impl ExplainService {
     }
 }
 
-impl ObserveState {
+impl Observer {
     /// The proxies of this member, and their calls of the last `seconds`.
     pub(crate) fn own_calls(&self, seconds: u32) -> CallsResponse {
         let connected = self.connected.verified();

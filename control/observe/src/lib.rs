@@ -214,10 +214,10 @@ pub struct Config {
 
 /// One member's gRPC services for telemetry: `Observe`, Envoy's access logs, and OTLP traces.
 #[derive(Clone)]
-pub struct ObserveService(Arc<ObserveState>);
+pub struct ObserveService(Arc<Observer>);
 
 /// The state of one member. All handlers share it.
-struct ObserveState {
+struct Observer {
     started: Instant,
     local_server: LocalServer,
     connected: ConnectedProxies,
@@ -271,7 +271,7 @@ pub fn service(config: Config) -> ObserveService {
         directory: telemetry_directory,
         backoff_max: limits.backend_backoff_max,
     };
-    ObserveService(Arc::new(ObserveState {
+    ObserveService(Arc::new(Observer {
         started: Instant::now(),
         requests: RequestTelemetry::new(log_streams, envoy_streams, &limits),
         backends: Backends::new(backends),

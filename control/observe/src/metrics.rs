@@ -11,14 +11,14 @@ use types::{
 };
 
 use crate::{
-    ObserveState,
+    Observer,
     counts::was_connected,
     series::{Histogram, Sample, Series, number},
 };
 
 type Labels = Vec<(&'static str, String)>;
 
-impl ObserveState {
+impl Observer {
     /// The metrics of this member's proxies.
     pub(crate) fn series(&self) -> Vec<Series> {
         let mut edges = self.history.lock().totals(|_| true).edges;

@@ -22,7 +22,7 @@ use proto::mesh::{ObjectiveState, ObjectivesRequest, ObserveRequest, observe_cli
 
 pub(crate) use self::evaluator::run;
 use crate::{
-    ObserveState,
+    Observer,
     series::{Sample, Series},
 };
 
@@ -57,7 +57,7 @@ impl SloStates {
     }
 }
 
-impl ObserveState {
+impl Observer {
     /// The states of all SLOs, from whichever member computes them.
     pub(crate) async fn objectives(&self) -> Vec<ObjectiveState> {
         if let Some(own) = self.objectives.own() {

@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 use tracing::{info, warn};
 
 use crate::{
-    ObserveState,
+    Observer,
     cluster::MemberQueryError,
     history::{Archive, Inventory, SegmentName},
     report::unix_time,
@@ -41,7 +41,7 @@ enum ReplicationError {
 }
 
 /// Saves the closed buckets, rolls them up, and deletes what has expired. Runs until dropped.
-pub(crate) async fn save(observe: Arc<ObserveState>) {
+pub(crate) async fn save(observe: Arc<Observer>) {
     let mut was_failing = false;
     loop {
         sleep(observe.limits.history_save_interval.max(INTERVAL_MIN)).await;
@@ -62,7 +62,7 @@ pub(crate) async fn save(observe: Arc<ObserveState>) {
 }
 
 /// Copies the segments of the other members. Runs until dropped.
-pub(crate) async fn replicate(observe: Arc<ObserveState>) {
+pub(crate) async fn replicate(observe: Arc<Observer>) {
     let mut failing = BTreeSet::new();
     loop {
         sleep(observe.limits.history_save_interval.max(INTERVAL_MIN)).await;
@@ -81,7 +81,7 @@ pub(crate) async fn replicate(observe: Arc<ObserveState>) {
     }
 }
 
-impl ObserveState {
+impl Observer {
     /// Saves all traffic, that of the current bucket too. For a member that stops.
     pub(crate) async fn save_history(&self) {
         let buckets = self.history.lock().close();

@@ -32,7 +32,7 @@ pub(crate) use self::{
     observations::Observations,
 };
 use crate::{
-    ObserveState,
+    Observer,
     api::{ResponseCache, too_many_queries},
 };
 
@@ -61,7 +61,7 @@ pub(crate) fn evaluate(observed: &Observations, previous: &Problems) -> Problems
     found.following(previous)
 }
 
-impl ObserveState {
+impl Observer {
     /// The problems of the whole mesh, not older than a second.
     pub(crate) async fn problems(&self) -> Result<Arc<Problems>, Status> {
         let compute = Box::pin(async {

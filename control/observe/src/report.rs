@@ -22,7 +22,7 @@ use types::{
 };
 
 use crate::{
-    ObserveState,
+    Observer,
     history::{EdgeKey, History, RAW_RESOLUTION, sum_of_counts},
     proxies::{ProxyKey, ProxyNode},
 };
@@ -36,7 +36,7 @@ const COUNTS_MAX: u64 = 1 << 26;
 
 /// The reports of one proxy. Dropping it marks the proxy as disconnected.
 pub(crate) struct ReportingProxy {
-    shared: Arc<ObserveState>,
+    shared: Arc<Observer>,
     stream: u64,
     key: Option<ProxyKey>,
     /// Its properties, as its xDS stream has verified them.
@@ -48,7 +48,7 @@ pub(crate) struct ReportingProxy {
 }
 
 impl ReportingProxy {
-    pub(crate) fn new(shared: Arc<ObserveState>, address: Option<IpAddr>) -> Self {
+    pub(crate) fn new(shared: Arc<Observer>, address: Option<IpAddr>) -> Self {
         let stream = shared.reports.lock().new_stream();
         Self { shared, stream, key: None, proxy: None, address, sampled: (0, false) }
     }
@@ -108,7 +108,7 @@ fn host_of<'a>(key: &'a ProxyKey, verified: Option<&'a compiler::Proxy>) -> &'a 
     key.quota_identity.host().or_else(node).or(is_routable.then_some(address)).unwrap_or_default()
 }
 
-impl ObserveState {
+impl Observer {
     /// Whether a workload can have received requests for a host.
     pub(crate) fn may_serve(&self, own: &TrafficPeer, host: &str) -> bool {
         is_of_namespace(own, host) && self.description.may_serve(host, &own.service_account)

@@ -28,7 +28,7 @@ use self::{
     reporters::{Reporters, gateway_service_accounts},
 };
 use crate::{
-    ObserveState,
+    Observer,
     history::{MINUTE, MINUTES_RETENTION, RAW_RESOLUTION},
     report::unix_time,
 };
@@ -43,7 +43,7 @@ fn is_analyzed(state: &RolloutState) -> bool {
     matches!(state.phase, Phase::Progressing | Phase::Paused) && state.weight > 0
 }
 
-impl ObserveState {
+impl Observer {
     /// The status of the rollouts that a request names.
     pub(crate) async fn rollouts(&self, request: RolloutsRequest) -> Result<RolloutsResponse, Status> {
         // Read first, so that the rollouts are at least as new.

@@ -16,8 +16,8 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    Dashboard, ObserveService, ObserveState, alerts, api::ServiceHealth, backends::MetricsSource, objectives,
-    persistence, report::ReportingProxy, requests, rollouts, sessions::SESSION_TTL, visibility,
+    Dashboard, ObserveService, Observer, alerts, api::ServiceHealth, backends::MetricsSource, objectives, persistence,
+    report::ReportingProxy, requests, rollouts, sessions::SESSION_TTL, visibility,
 };
 
 /// The minimum interval between two reports of a proxy. It sends one per second.
@@ -214,11 +214,11 @@ impl ObserveService {
     }
 }
 
-async fn export_audit_log(shared: Arc<ObserveState>) {
+async fn export_audit_log(shared: Arc<Observer>) {
     shared.backends.export_audit_log(&shared.clients.store, shared.settings.clone()).await;
 }
 
-async fn export(shared: Arc<ObserveState>) {
+async fn export(shared: Arc<Observer>) {
     let source = Arc::clone(&shared);
     let metrics =
         MetricsSource { member: shared.local_server.server.name.clone(), read: Arc::new(move || source.own_series()) };

@@ -20,7 +20,7 @@ use super::{
     tracker::{Alerts, Tracker},
 };
 use crate::{
-    ObserveState,
+    Observer,
     problems::{Problem, Problems, kinds},
     report::unix_time,
 };
@@ -44,7 +44,7 @@ const REQUESTS_MAX: usize = 20;
 const TXN_OPS_MAX: usize = 100;
 
 /// Evaluates the alerts while there is a receiver and this member is their leader. Runs until dropped.
-pub(crate) async fn run(observe: Arc<ObserveState>) {
+pub(crate) async fn run(observe: Arc<Observer>) {
     let needed = || async {
         let is_stopping = observe.settings.clone().wait_for(|settings| !receivers(settings).is_empty()).await.is_err();
         if is_stopping {
@@ -56,7 +56,7 @@ pub(crate) async fn run(observe: Arc<ObserveState>) {
 }
 
 /// Runs until there is no receiver, or the store does not respond.
-async fn notify_as_leader(observe: &ObserveState, fence: Comparison) -> Result<(), ClientError> {
+async fn notify_as_leader(observe: &Observer, fence: Comparison) -> Result<(), ClientError> {
     let mut notifier = Notifier::new(observe, Some(fence), stored_alerts(observe, false).await?);
     while !receivers(&observe.settings.borrow()).is_empty() {
         if let Some(found) = evaluate(observe).await {
@@ -70,7 +70,7 @@ async fn notify_as_leader(observe: &ObserveState, fence: Comparison) -> Result<(
 
 /// Runs on each member, so that each one knows when a problem began. It sends the alert about a lost quorum. Runs until
 /// dropped.
-pub(crate) async fn monitor(observe: Arc<ObserveState>) {
+pub(crate) async fn monitor(observe: Arc<Observer>) {
     let mut notifier = None;
     loop {
         sleep(MONITOR_INTERVAL).await;
@@ -91,19 +91,19 @@ pub(crate) async fn monitor(observe: Arc<ObserveState>) {
     }
 }
 
-async fn evaluate(observe: &ObserveState) -> Option<Arc<Problems>> {
+async fn evaluate(observe: &Observer) -> Option<Arc<Problems>> {
     let found = observe.problems().await;
     found.inspect_err(|error| warn!(error = error.message(), "cannot evaluate the problems, will try again")).ok()
 }
 
 /// Whether no member with an earlier name responds. That replaces the election, which needs a quorum.
-async fn is_first_survivor(observe: &ObserveState) -> bool {
+async fn is_first_survivor(observe: &Observer) -> bool {
     let all = observe.recent_proxies().await.unwrap_or_default();
     all.members.iter().all(|member| member.version.is_empty() || member.name >= observe.local_server.server.name)
 }
 
 /// The alerts in the store. A serializable read needs no quorum.
-pub(super) async fn stored_alerts(observe: &ObserveState, serializable: bool) -> Result<Alerts, ClientError> {
+pub(super) async fn stored_alerts(observe: &Observer, serializable: bool) -> Result<Alerts, ClientError> {
     let found = Box::pin(observe.clients.store.get(Get { serializable, ..Get::prefix(PREFIX) })).await?;
     let stored = found.kvs.iter().filter_map(|kv| {
         let id = std::str::from_utf8(&kv.key).ok()?.strip_prefix(PREFIX)?;
@@ -121,7 +121,7 @@ pub(super) fn receivers(settings: &TelemetrySettings) -> BTreeMap<String, AlertP
 }
 
 struct Notifier<'a> {
-    observe: &'a ObserveState,
+    observe: &'a Observer,
     /// Fences all writes. Without it, the alerts are not stored.
     fence: Option<Comparison>,
     tracker: Tracker,
@@ -138,7 +138,7 @@ impl Drop for Notifier<'_> {
 }
 
 impl<'a> Notifier<'a> {
-    fn new(observe: &'a ObserveState, fence: Option<Comparison>, stored: Alerts) -> Self {
+    fn new(observe: &'a Observer, fence: Option<Comparison>, stored: Alerts) -> Self {
         Self { observe, fence, tracker: Tracker::new(stored.clone()), stored, delivered: BTreeMap::new() }
     }
 

@@ -11,12 +11,12 @@ use super::{
     silences::is_silenced,
 };
 use crate::{
-    ObserveState,
+    Observer,
     problems::{Problem, kinds::SUBJECT_LABELS},
     states::{AlertState, parse_state},
 };
 
-impl ObserveState {
+impl Observer {
     /// All problems and silences. It needs no quorum.
     pub(crate) async fn alerts(&self) -> Result<AlertsResponse, Status> {
         let found = self.problems().await?;

@@ -14,7 +14,7 @@ use tonic::Status;
 use types::rounded_duration;
 
 use crate::{
-    ObserveState,
+    Observer,
     problems::{Labels, kinds},
     report::unix_time,
 };
@@ -64,7 +64,7 @@ fn audit_event(user: &Caller, event: String) -> Result<Op, Status> {
     Ok(Attribution::from(user).record_event(event))
 }
 
-impl ObserveState {
+impl Observer {
     /// The silences that have not expired. It needs no quorum.
     pub(super) async fn silences(&self) -> Result<Vec<Silence>, ClientError> {
         Ok(self.active_and_expired_silences().await?.0)

@@ -21,7 +21,7 @@ use types::UserRole;
 use super::error::ApiError;
 use crate::metrics::{ALERT_METRICS, SLO_METRICS};
 use crate::{
-    ObserveState,
+    Observer,
     sessions::{SESSION_TTL, SignOutError},
 };
 
@@ -56,7 +56,7 @@ const CSRF_TOKEN: HeaderName = HeaderName::from_static("x-csrf-token");
 /// Allows Prometheus on the member's own host without a session. Elsewhere it needs the token of a session, since
 /// metrics reveal the service graph.
 pub(super) async fn require_loopback_or_session(
-    shared: State<Arc<ObserveState>>,
+    shared: State<Arc<Observer>>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
@@ -74,7 +74,7 @@ pub(super) async fn require_loopback_or_session(
 
 /// Rejects requests without a session, and adds [`SignedIn`] to the others.
 pub(super) async fn require_session(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
@@ -96,7 +96,7 @@ fn is_csrf_safe(headers: &HeaderMap) -> bool {
     headers.contains_key("x-requested-with") || headers.get(header::CONTENT_TYPE).is_some_and(is_json)
 }
 
-impl ObserveState {
+impl Observer {
     async fn signed_in(&self, Parts { headers, uri, .. }: &Parts) -> Result<SignedIn, ApiError> {
         let session = session(headers, uri).unwrap_or_default().to_owned();
         let user = self.sessions.user(&session).await.ok_or_else(|| {
@@ -138,7 +138,7 @@ pub(super) struct SignIn {
 
 /// Exchanges the token of a link for a session.
 pub(super) async fn sign_in(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     axum::Extension(OverTls(secure)): axum::Extension<OverTls>,
     uri: Uri,
     headers: HeaderMap,
@@ -157,7 +157,7 @@ pub(super) async fn sign_in(
 }
 
 pub(super) async fn sign_out(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     axum::Extension(OverTls(secure)): axum::Extension<OverTls>,
     uri: Uri,
     headers: HeaderMap,

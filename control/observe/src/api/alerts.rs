@@ -15,11 +15,11 @@ use super::{
     error::ApiError,
     types::{Alerts, Problem, Silence},
 };
-use crate::{ObserveState, states::parse_state};
+use crate::{Observer, states::parse_state};
 
 /// The response is not cached, so that it has a silence that was just created.
 pub(super) async fn list(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     Extension(signed_in): Extension<SignedIn>,
 ) -> Result<Json<Alerts>, ApiError> {
     Ok(Json(Box::pin(shared.alerts_of(signed_in.namespaces())).await?.into()))
@@ -35,7 +35,7 @@ pub(super) struct SilenceBody {
 }
 
 pub(super) async fn create_silence(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     Extension(signed_in): Extension<SignedIn>,
     body: Result<Json<SilenceBody>, JsonRejection>,
 ) -> Result<Json<Silence>, ApiError> {
@@ -45,7 +45,7 @@ pub(super) async fn create_silence(
 }
 
 pub(super) async fn delete_silence(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     Extension(signed_in): Extension<SignedIn>,
     Path(id): Path<String>,
 ) -> Result<StatusCode, ApiError> {

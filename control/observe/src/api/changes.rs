@@ -25,7 +25,7 @@ use super::{
     types::{ConfigChange, ConfigChanges, FieldChange, ResourceDiff, RollbackResult, Rollout, RolloutVersion},
 };
 use crate::{
-    ObserveState, Propagation, UnsyncedProxy, error_percent, mean_latency, quantile, requests, states::parse_state,
+    Observer, Propagation, UnsyncedProxy, error_percent, mean_latency, quantile, requests, states::parse_state,
     visibility,
 };
 
@@ -41,7 +41,7 @@ pub(super) struct ListParameters {
 }
 
 pub(super) async fn list(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     Extension(signed_in): Extension<SignedIn>,
     api_query: ApiQuery,
     parameters: Result<Query<ListParameters>, QueryRejection>,
@@ -57,7 +57,7 @@ pub(super) async fn list(
 }
 
 pub(super) async fn diff(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     Path(revision): Path<i64>,
     Extension(signed_in): Extension<SignedIn>,
     api_query: ApiQuery,
@@ -69,10 +69,7 @@ pub(super) async fn diff(
     shared.response_cache.bodies.respond(&api_query, compare).await
 }
 
-pub(super) async fn rollouts(
-    State(shared): State<Arc<ObserveState>>,
-    api_query: ApiQuery,
-) -> Result<Response, ApiError> {
+pub(super) async fn rollouts(State(shared): State<Arc<Observer>>, api_query: ApiQuery) -> Result<Response, ApiError> {
     let list = Box::pin(async {
         let all = shared.rollouts(mesh::RolloutsRequest::default()).await?.rollouts;
         Ok(all
@@ -119,7 +116,7 @@ pub(super) struct RollbackBody {
 }
 
 pub(super) async fn roll_back(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     Extension(signed_in): Extension<SignedIn>,
     body: Result<Json<RollbackBody>, JsonRejection>,
 ) -> Result<Json<RollbackResult>, ApiError> {
@@ -141,11 +138,11 @@ pub(super) async fn roll_back(
     }))
 }
 
-fn reader(shared: &ObserveState, signed_in: SignedIn) -> Caller {
+fn reader(shared: &Observer, signed_in: SignedIn) -> Caller {
     signed_in.user.filter(|user| *user.namespaces() != Namespaces::All).unwrap_or_else(|| viewer(shared))
 }
 
-pub(crate) fn viewer(shared: &ObserveState) -> Caller {
+pub(crate) fn viewer(shared: &Observer) -> Caller {
     let id = format!("spiffe://{}/ns/{SYSTEM_NAMESPACE}/sa/viewer-dashboard", shared.trust_domain);
     SpiffeId::parse(&id).expect("a trust domain and two DNS labels").into()
 }

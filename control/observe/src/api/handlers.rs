@@ -25,7 +25,7 @@ use super::{
     types::{Alerts, Graph, Session, TrafficStats},
 };
 use crate::{
-    ObserveState, TRAFFIC_RETENTION,
+    Observer, TRAFFIC_RETENTION,
     counts::sum,
     metrics::{exposition, scrape, targets},
     objectives,
@@ -46,7 +46,7 @@ pub(super) struct GraphParameters {
 }
 
 pub(super) async fn graph(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     api_query: ApiQuery,
     parameters: Parameters<GraphParameters>,
 ) -> HandlerResult {
@@ -98,7 +98,7 @@ impl TimeParameters {
 
 /// The traffic of the whole mesh over time, as the callers' proxies report it.
 pub(super) async fn mesh_series(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     api_query: ApiQuery,
     parameters: Parameters<TimeParameters>,
 ) -> HandlerResult {
@@ -114,7 +114,7 @@ pub(super) async fn mesh_series(
 }
 
 pub(super) async fn services(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     api_query: ApiQuery,
     parameters: Parameters<TimeParameters>,
 ) -> HandlerResult {
@@ -132,7 +132,7 @@ pub(super) struct ServiceParameters {
 }
 
 pub(super) async fn service(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     Path(name): Path<(String, String)>,
     api_query: ApiQuery,
     parameters: Parameters<ServiceParameters>,
@@ -150,7 +150,7 @@ pub(super) async fn service(
     shared.response_cache.bodies.respond(&api_query, describe).await
 }
 
-pub(super) async fn hosts(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
+pub(super) async fn hosts(State(shared): State<Arc<Observer>>, api_query: ApiQuery) -> HandlerResult {
     let list = async {
         let view = shared.view_of(&api_query.visible, (0, 0)).await?;
         Ok(hosts::list(
@@ -161,7 +161,7 @@ pub(super) async fn hosts(State(shared): State<Arc<ObserveState>>, api_query: Ap
     shared.response_cache.bodies.respond(&api_query, list).await
 }
 
-pub(super) async fn status(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
+pub(super) async fn status(State(shared): State<Arc<Observer>>, api_query: ApiQuery) -> HandlerResult {
     let describe = async { Ok(describe(&shared, &api_query.visible).await?) };
     shared.response_cache.bodies.respond(&api_query, describe).await
 }
@@ -173,7 +173,7 @@ pub(super) struct SearchParameters {
 }
 
 pub(super) async fn search(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     api_query: ApiQuery,
     parameters: Parameters<SearchParameters>,
 ) -> HandlerResult {
@@ -190,7 +190,7 @@ pub(super) async fn search(
 
 /// Responds only with a session.
 pub(super) async fn session(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     Extension(signed_in): Extension<SignedIn>,
 ) -> Json<Session> {
     let member = shared.local_server.server.name.clone();
@@ -209,13 +209,13 @@ pub(super) async fn session(
 }
 
 /// The scrape targets of all proxies and members, for Prometheus' HTTP service discovery.
-pub(super) async fn prometheus_targets(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
+pub(super) async fn prometheus_targets(State(shared): State<Arc<Observer>>, api_query: ApiQuery) -> HandlerResult {
     let list = async { Ok(targets(&*shared.recent_proxies().await?)) };
     shared.response_cache.bodies.respond(&api_query, list).await
 }
 
 /// The metrics of the whole mesh.
-pub(super) async fn prometheus_metrics(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
+pub(super) async fn prometheus_metrics(State(shared): State<Arc<Observer>>, api_query: ApiQuery) -> HandlerResult {
     let write = async {
         let totals = shared.all_traffic(ObserveRequest { totals: true, ..ObserveRequest::default() }).await?;
         let mut more = objectives::series(&shared.objectives().await);
@@ -226,19 +226,13 @@ pub(super) async fn prometheus_metrics(State(shared): State<Arc<ObserveState>>, 
 }
 
 /// The problems of the mesh, as metrics.
-pub(super) async fn prometheus_conditions(
-    State(shared): State<Arc<ObserveState>>,
-    api_query: ApiQuery,
-) -> HandlerResult {
+pub(super) async fn prometheus_conditions(State(shared): State<Arc<Observer>>, api_query: ApiQuery) -> HandlerResult {
     let write = Box::pin(async { Ok(CachedBody::metrics(shared.problem_metrics().await?)?) });
     shared.response_cache.bodies.respond_with(&api_query, write).await
 }
 
 /// The metrics of the SLOs.
-pub(super) async fn prometheus_objectives(
-    State(shared): State<Arc<ObserveState>>,
-    api_query: ApiQuery,
-) -> HandlerResult {
+pub(super) async fn prometheus_objectives(State(shared): State<Arc<Observer>>, api_query: ApiQuery) -> HandlerResult {
     let write = async { Ok(CachedBody::metrics(exposition(&objectives::series(&shared.objectives().await)))?) };
     shared.response_cache.bodies.respond_with(&api_query, write).await
 }

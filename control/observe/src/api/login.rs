@@ -42,7 +42,7 @@ use super::{
     error::ApiError,
 };
 use crate::{
-    ObserveState,
+    Observer,
     sessions::{SESSION_TTL, if_unchanged},
 };
 
@@ -116,7 +116,7 @@ struct Settings {
 }
 
 impl Settings {
-    fn of(shared: &ObserveState) -> Result<Self, Status> {
+    fn of(shared: &Observer) -> Result<Self, Status> {
         let missing = || Status::not_found("this mesh has no SingleSignOn");
         let snapshot = shared.clients.config_store.snapshot().ok_or_else(missing)?;
         let spec = snapshot
@@ -156,12 +156,12 @@ impl Settings {
 }
 
 /// The URL that starts a login; null without single sign-on.
-pub(super) async fn url(State(shared): State<Arc<ObserveState>>) -> Json<Option<String>> {
+pub(super) async fn url(State(shared): State<Arc<Observer>>) -> Json<Option<String>> {
     Json(Settings::of(&shared).ok().map(|settings| format!("{}/v1/login", settings.origin)))
 }
 
 pub(super) async fn start(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     headers: HeaderMap,
     requester: Result<Query<Requester>, QueryRejection>,
 ) -> Result<Response, ErrorPage> {
@@ -173,7 +173,7 @@ pub(super) async fn start(
 }
 
 pub(super) async fn finish(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ErrorPage> {
@@ -222,7 +222,7 @@ fn confirmation_page(status: StatusCode, sealed: &str, error: &'static str) -> R
 
 /// Sends the browser to the command with a ticket, if the person has typed the command's code.
 pub(super) async fn confirm(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     form: Result<Form<Confirmation>, FormRejection>,
 ) -> Result<Response, ErrorPage> {
     let Form(Confirmation { login, code }) = form.map_err(|_| LoginError::State)?;
@@ -236,7 +236,7 @@ pub(super) async fn confirm(
 }
 
 /// Stores a value for `ttl`. It is encrypted with its key as the purpose.
-async fn store_sealed(shared: &ObserveState, key: &str, value: &impl Serialize, ttl: Duration) -> Result<(), Status> {
+async fn store_sealed(shared: &Observer, key: &str, value: &impl Serialize, ttl: Duration) -> Result<(), Status> {
     let store = &shared.clients.store;
     let put = Put::new(key.to_owned(), shared.sessions.seal(key, value, u64::MAX));
     let lease = store.lease_grant(ttl, None).await.map_err(|error| store_status(&error))?;
@@ -244,7 +244,7 @@ async fn store_sealed(shared: &ObserveState, key: &str, value: &impl Serialize, 
 }
 
 /// Takes the tokens of a ticket out of the store. Only one call gets them, whichever member serves it.
-async fn redeem(shared: &ObserveState, ticket: &str, csr: &str) -> Result<Option<Tokens>, client::ClientError> {
+async fn redeem(shared: &Observer, ticket: &str, csr: &str) -> Result<Option<Tokens>, client::ClientError> {
     let store = &shared.clients.store;
     let purpose = format!("{TICKET_PURPOSE} {}", csr_hash(csr));
     let Some(key) = shared.sessions.open::<String>(&purpose, ticket) else { return Ok(None) };
@@ -255,7 +255,7 @@ async fn redeem(shared: &ObserveState, ticket: &str, csr: &str) -> Result<Option
 
 /// Issues the certificate of a login. Returns its chain with the roots, and its description.
 async fn issue(
-    shared: &ObserveState,
+    shared: &Observer,
     login: &Login,
     csr: String,
     tokens: Tokens,
@@ -270,7 +270,7 @@ async fn issue(
 }
 
 pub(super) async fn certificate(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     body: Result<Json<CertificateRequest>, JsonRejection>,
 ) -> Result<Json<CertificateResponse>, ApiError> {
     let Json(CertificateRequest { ticket, csr }) = body?;

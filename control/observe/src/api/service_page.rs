@@ -20,7 +20,7 @@ use super::{
     },
     view::{MeshView, TimeRange},
 };
-use crate::{ObserveState, counts::sum, visibility};
+use crate::{Observer, counts::sum, visibility};
 
 /// The state of one service.
 pub(crate) struct ServiceHealth {
@@ -84,7 +84,7 @@ pub(super) fn list(view: &MeshView, visible: &Namespaces) -> Services {
     Services { services: services.collect() }
 }
 
-impl ObserveState {
+impl Observer {
     /// One service or gateway, or with `instance` only the requests to that. `None` if nothing is known about it.
     pub(super) async fn service(
         &self,

@@ -11,7 +11,7 @@ use super::{
     catalog::NamespacedName, diagnosis::TrafficSums, health::Symptom, response_cache::ResponseCache,
     suspects::Suspects, view::TimeRange,
 };
-use crate::{ObserveState, report::unix_time};
+use crate::{Observer, report::unix_time};
 
 /// The baselines that latencies are compared with.
 pub(crate) type BaselineCache = ResponseCache<TimeRange, Option<Arc<TrafficSums>>>;
@@ -32,7 +32,7 @@ pub(crate) trait DiagnosisSource {
     async fn suspect_changes(&self, host: &str, symptom: Symptom, step: Range<u64>) -> Option<Suspects>;
 }
 
-impl DiagnosisSource for ObserveState {
+impl DiagnosisSource for Observer {
     fn now(&self) -> Duration {
         unix_time()
     }

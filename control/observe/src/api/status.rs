@@ -9,13 +9,13 @@ use super::{
     types::{Member, MeshStatus, ProxyStatus},
 };
 use crate::{
-    ObserveState,
+    Observer,
     proxies::{ProxyNode, SyncStatus, proxy_problems},
     states::{ProxyConfigState, parse_state},
     visibility,
 };
 
-pub(super) async fn status(shared: &ObserveState, visible: &Namespaces) -> Result<MeshStatus, Status> {
+pub(super) async fn status(shared: &Observer, visible: &Namespaces) -> Result<MeshStatus, Status> {
     let all = visibility::proxies(visible, ProxiesResponse::clone(&*shared.recent_proxies().await?));
     let mut objectives = telemetry::objectives(shared, None).await;
     objectives.retain(|objective| visible.contains(&objective.namespace));

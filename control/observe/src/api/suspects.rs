@@ -14,7 +14,7 @@ use proto::mesh::{
 };
 
 use super::{changes::viewer, health::Symptom};
-use crate::{ObserveState, history::MINUTE};
+use crate::{Observer, history::MINUTE};
 
 /// The kinds whose resources each apply to some services only.
 const SERVICE_KINDS: [&str; 8] = [
@@ -87,7 +87,7 @@ fn shows(symptom: Symptom, request: &AccessLogEntry) -> bool {
     }
 }
 
-impl ObserveState {
+impl Observer {
     /// The suspects for an incident of the service `host`, which began in `step`, in seconds of Unix time. `None`
     /// without any.
     pub(super) async fn suspects(&self, host: &str, symptom: Symptom, step: Range<u64>) -> Option<Suspects> {

@@ -18,7 +18,7 @@ use super::{
     error::ApiError,
     types::{TappedRequest, TraceSpan},
 };
-use crate::{ObserveState, requests, series::number};
+use crate::{Observer, requests, series::number};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -28,7 +28,7 @@ pub(super) struct TapParameters {
 }
 
 pub(super) async fn tap(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     Extension(SignedIn { user, session, .. }): Extension<SignedIn>,
     parameters: Result<Query<TapParameters>, QueryRejection>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ApiError> {
@@ -42,7 +42,7 @@ pub(super) async fn tap(
 }
 
 /// The host name of `NAMESPACE/NAME`. Any other text is already a host name, as an external service has.
-fn host(shared: &ObserveState, service: &str) -> String {
+fn host(shared: &Observer, service: &str) -> String {
     let name = service.split_once('/').map(|(namespace, name)| (namespace.to_owned(), name.to_owned()));
     name.map_or_else(|| service.to_owned(), |name| shared.host_of(&name))
 }
@@ -61,7 +61,7 @@ pub(super) struct RecordedParameters {
 
 /// Not cached, since the response depends on the user.
 pub(super) async fn recorded(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     Extension(SignedIn { user, .. }): Extension<SignedIn>,
     parameters: Result<Query<RecordedParameters>, QueryRejection>,
 ) -> Result<Json<Vec<TappedRequest>>, ApiError> {
@@ -72,7 +72,7 @@ pub(super) async fn recorded(
 }
 
 pub(super) async fn trace(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     Extension(SignedIn { user, .. }): Extension<SignedIn>,
     Path(trace_id): Path<String>,
 ) -> Result<Json<Vec<TraceSpan>>, ApiError> {

@@ -3,7 +3,7 @@
 use proto::mesh::{BackendState, ObjectiveState};
 
 use super::types::{Backend, BurnRate, Objective};
-use crate::{ObserveState, states::parse_state};
+use crate::{Observer, states::parse_state};
 
 impl From<&BackendState> for Backend {
     fn from(state: &BackendState) -> Self {
@@ -14,7 +14,7 @@ impl From<&BackendState> for Backend {
 }
 
 /// All SLOs, or those of the service with this host name.
-pub(super) async fn objectives(shared: &ObserveState, host: Option<&str>) -> Vec<Objective> {
+pub(super) async fn objectives(shared: &Observer, host: Option<&str>) -> Vec<Objective> {
     let all = shared.objectives().await.into_iter();
     all.filter(|state| host.is_none_or(|host| state.service == host)).map(Into::into).collect()
 }

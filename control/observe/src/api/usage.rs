@@ -14,7 +14,7 @@ use super::{
     json::{ApiQuery, CachedBody},
     types::{ApiUsage, ApiUsageRow},
 };
-use crate::ObserveState;
+use crate::Observer;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -27,7 +27,7 @@ pub(super) struct UsageParameters {
 }
 
 pub(super) async fn usage(
-    State(shared): State<Arc<ObserveState>>,
+    State(shared): State<Arc<Observer>>,
     api_query: ApiQuery,
     parameters: Result<Query<UsageParameters>, QueryRejection>,
 ) -> Result<Response, ApiError> {

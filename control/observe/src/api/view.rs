@@ -17,7 +17,7 @@ use super::{
     network::Timings,
     source::DiagnosisSource,
 };
-use crate::{ObserveState, edges::both_sides, history::MINUTE, visibility};
+use crate::{Observer, edges::both_sides, history::MINUTE, visibility};
 
 /// The mesh in one time range.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub(crate) struct MeshView {
 /// The end and the length of a time range, in seconds; 0 for now and for a minute.
 pub(crate) type TimeRange = (u64, u32);
 
-impl ObserveState {
+impl Observer {
     /// The whole mesh. All requests for the same time range within a second get the same view.
     pub(crate) async fn view(&self, (until, seconds): TimeRange) -> Result<Arc<MeshView>, Status> {
         let seconds = if u64::from(seconds) == MINUTE { 0 } else { seconds };

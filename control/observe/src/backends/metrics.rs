@@ -11,7 +11,7 @@ use super::{
     Backend,
     exporter::{Metrics, TelemetryData},
 };
-use crate::{ObserveState, series::Series};
+use crate::{Observer, series::Series};
 
 /// Metrics in one message. A histogram has some twenty samples.
 const SERIES_MAX: usize = 200;
@@ -41,7 +41,7 @@ pub(super) async fn run(backend: Arc<Backend>, source: MetricsSource) {
     }
 }
 
-impl ObserveState {
+impl Observer {
     /// The metrics that this member sends to backends.
     pub(crate) fn own_series(&self) -> Vec<Series> {
         self.series().into_iter().chain(self.objectives.own_series()).chain([self.build_series()]).collect()

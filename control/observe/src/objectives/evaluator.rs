@@ -21,7 +21,7 @@ use super::{
     sums::{MINUTES, RequestSums},
 };
 use crate::{
-    ObserveState,
+    Observer,
     history::HOUR,
     report::unix_time,
     states::{SloState, parse_state},
@@ -46,7 +46,7 @@ const OUTAGE_HOURS_MAX: u64 = 48;
 type Id = (String, String);
 
 /// Evaluates the SLOs while there are any and this member is their leader. Runs until dropped.
-pub(crate) async fn run(observe: Arc<ObserveState>) {
+pub(crate) async fn run(observe: Arc<Observer>) {
     let needed = || async {
         let is_stopping =
             observe.settings.clone().wait_for(|settings| !settings.stored_objectives.is_empty()).await.is_err();
@@ -60,7 +60,7 @@ pub(crate) async fn run(observe: Arc<ObserveState>) {
 }
 
 struct SloEvaluator<'a> {
-    observe: &'a ObserveState,
+    observe: &'a Observer,
     clients: &'a StoreClients,
     /// Fences all writes.
     fence: Comparison,

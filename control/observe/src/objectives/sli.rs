@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use crate::{
-    ObserveState,
+    Observer,
     counts::{requests, slower_than},
     edges,
     series::number,
@@ -40,7 +40,7 @@ impl SliCounts {
 /// Queries all members for the reports about the SLO's service in the `seconds` before `until`, which is 0 for now.
 /// Logs a failure.
 pub(super) async fn query(
-    observe: &ObserveState,
+    observe: &Observer,
     settings: &SloSettings,
     until: u64,
     seconds: u64,

@@ -8,7 +8,7 @@ use resources::Id;
 use tonic::Status;
 
 use crate::{
-    ObserveState, PeerDescription, ProxyNode,
+    Observer, PeerDescription, ProxyNode,
     api::{MeshView, viewer},
     report::unix_time,
 };
@@ -41,7 +41,7 @@ pub(crate) struct Observations {
     pub(crate) svid_ttl: u64,
 }
 
-impl ObserveState {
+impl Observer {
     pub(super) async fn observations(&self) -> Result<Observations, Status> {
         let since = unix_time().as_secs().saturating_sub(ROLLBACK_SECONDS) * 1_000_000;
         let recent = HistoryRequest { since: since.cast_signed(), limit: 200, ..HistoryRequest::default() };

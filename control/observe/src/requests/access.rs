@@ -14,7 +14,7 @@ use tonic::Status;
 use types::{UserRole, names::service_of_host};
 
 use super::cluster::tap;
-use crate::ObserveState;
+use crate::Observer;
 
 /// How often the access to an open tap is checked again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Opens a tap that closes when `user` loses permission, or when the dashboard's `session` becomes invalid. `user` is
 /// `None` where the dashboard allows anonymous access.
 pub(crate) async fn tap_as(
-    shared: &Arc<ObserveState>,
+    shared: &Arc<Observer>,
     request: TapRequest,
     user: Option<Caller>,
     session: Option<String>,
@@ -47,7 +47,7 @@ pub(crate) async fn tap_as(
 }
 
 struct TapAccess {
-    shared: Arc<ObserveState>,
+    shared: Arc<Observer>,
     service: String,
     user: Option<Caller>,
     session: Option<String>,
@@ -65,7 +65,7 @@ impl TapAccess {
 }
 
 /// Whether `user` may see the requests to a host. An empty one means all.
-pub(super) fn check_service(shared: &ObserveState, user: Option<&Caller>, host: &str) -> Result<(), Status> {
+pub(super) fn check_service(shared: &Observer, user: Option<&Caller>, host: &str) -> Result<(), Status> {
     let namespace = service_of_host(host).map_or("", |(_, namespace)| namespace);
     let snapshot =
         shared.clients.config_store.snapshot().ok_or_else(|| Status::unavailable("this member is starting"))?;

@@ -20,7 +20,7 @@ use tonic::Status;
 use types::{RateLimiter, SpiffeId};
 
 use super::{correlator::RequestCorrelator, reasons::explained, taps::OpenTap};
-use crate::ObserveState;
+use crate::Observer;
 
 /// Messages that are buffered for a slow subscriber. Further access log entries are dropped.
 const QUEUE_MESSAGES: usize = 64;
@@ -31,7 +31,7 @@ const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 /// once, although two proxies log it. Dropping the result closes the tap. `user`: the viewer or editor whose limit it
 /// counts against.
 pub(super) fn tap(
-    shared: &Arc<ObserveState>,
+    shared: &Arc<Observer>,
     request: TapRequest,
     user: Option<SpiffeId>,
 ) -> Result<BoxStream<'static, Result<AccessLogEntries, Status>>, Status> {
@@ -64,7 +64,7 @@ struct TapSession {
 }
 
 /// Reads the access log entries of all other members.
-async fn read_others(shared: Arc<ObserveState>, filter: TapFilter, rate: u32, sender: mpsc::Sender<AccessLogEntries>) {
+async fn read_others(shared: Arc<Observer>, filter: TapFilter, rate: u32, sender: mpsc::Sender<AccessLogEntries>) {
     let request = TapRequest { filter: Some(filter), rate_max: rate, local_only: true };
     let mut reading = HashMap::<String, AbortHandle>::new();
     let mut tasks = JoinSet::new();
@@ -83,7 +83,7 @@ async fn read_others(shared: Arc<ObserveState>, filter: TapFilter, rate: u32, se
 }
 
 async fn read_member(
-    shared: Arc<ObserveState>,
+    shared: Arc<Observer>,
     address: String,
     request: TapRequest,
     sender: mpsc::Sender<AccessLogEntries>,

@@ -23,7 +23,7 @@ use super::{
     log::{ENTRIES_MAX, sanitized},
 };
 use crate::{
-    ObserveService, ObserveState,
+    ObserveService, Observer,
     report::{reporter_workload, truncate, truncated},
     series::number,
 };
@@ -65,7 +65,7 @@ impl AccessLogService for ObserveService {
     }
 }
 
-impl ObserveState {
+impl Observer {
     fn receive_log(&self, stream: &OpenStream, own: &TrafficPeer, log: &str, message: StreamAccessLogsMessage) {
         let identity = stream.spiffe_id();
         let mut requests = access_log_entries(message, identity, own);

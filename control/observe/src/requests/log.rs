@@ -10,7 +10,7 @@ use tonic::{Request, Status, Streaming};
 use types::SpiffeId;
 
 use crate::{
-    ObserveState,
+    Observer,
     report::{reporter_workload, truncated, without_local_cluster},
 };
 
@@ -22,7 +22,7 @@ pub(super) const ENTRIES_MAX: usize = 4096;
 
 /// Receives the access log entries of a proxy, and sends it the tap filters.
 pub(crate) fn log_requests(
-    shared: &Arc<ObserveState>,
+    shared: &Arc<Observer>,
     request: Request<Streaming<AccessLogEntries>>,
 ) -> Result<BoxStream<'static, Result<TapConfig, Status>>, Status> {
     let open = shared.requests.log_streams.open(&request)?;
@@ -36,7 +36,7 @@ pub(crate) fn log_requests(
 }
 
 struct LogStream {
-    shared: Arc<ObserveState>,
+    shared: Arc<Observer>,
     open: OpenStream,
     requests: Streaming<AccessLogEntries>,
     tap_configs: watch::Receiver<TapConfig>,
@@ -64,7 +64,7 @@ impl LogStream {
     }
 }
 
-impl ObserveState {
+impl Observer {
     /// Forwards entries to the open taps, and to the backends that they name.
     pub(super) fn receive_requests(&self, quota_identity: &SpiffeId, requests: Vec<AccessLogEntry>) {
         self.requests.taps.publish(&requests);

@@ -26,7 +26,7 @@ use super::{
     reasons::{explained, reason},
 };
 use crate::{
-    ObserveState,
+    Observer,
     counts::failures,
     history::QueryRange,
     report::{truncate, unix_time},
@@ -254,7 +254,7 @@ fn limit(query: &RecordedRequestsRequest) -> usize {
     (if query.limit == 0 { LIMIT.0 } else { query.limit.min(LIMIT.1) }) as usize
 }
 
-impl ObserveState {
+impl Observer {
     /// Records the entries of a proxy's report.
     pub(crate) fn record_reported(&self, stream: &OpenStream, requests: Vec<AccessLogEntry>) {
         let requests = requests.into_iter().take(REPORTED_MAX).map(|request| sanitized(request, stream.spiffe_id()));

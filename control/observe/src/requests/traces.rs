@@ -17,7 +17,7 @@ use proto::{
 use tonic::Status;
 
 use super::access::check_service;
-use crate::{ObserveState, report::truncate};
+use crate::{Observer, report::truncate};
 
 /// The spans of one trace at one member.
 const SPANS_MAX: usize = 500;
@@ -145,7 +145,7 @@ fn waterfall(mut spans: Vec<TraceSpan>) -> Vec<TraceSpan> {
     ordered
 }
 
-impl ObserveState {
+impl Observer {
     /// The spans of a trace in the whole cluster. They cross namespaces, so an editor gets none.
     pub(crate) async fn trace(&self, request: TraceRequest, user: Option<&Caller>) -> Result<Vec<TraceSpan>, Status> {
         check_service(self, user, "")?;

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use super::{CONCURRENT_QUERIES, analysis::CanaryVerdict, is_analyzed, reporters::gateway_service_accounts};
-use crate::{ObserveState, report::unix_time};
+use crate::{Observer, report::unix_time};
 
 /// The leader election lock of the controller.
 const LOCK: &str = "/mesh/rollouts-member";
@@ -24,7 +24,7 @@ const LOCK_TTL: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs the rollouts while there are any and this member is their leader. Runs until dropped.
-pub(crate) async fn run(observe: Arc<ObserveState>) {
+pub(crate) async fn run(observe: Arc<Observer>) {
     let needed = || async {
         let is_stopping =
             observe.settings.clone().wait_for(|settings| !settings.rollout_hosts.is_empty()).await.is_err();
@@ -37,7 +37,7 @@ pub(crate) async fn run(observe: Arc<ObserveState>) {
 }
 
 struct RolloutController<'a> {
-    observe: &'a ObserveState,
+    observe: &'a Observer,
     /// Fences all writes.
     fence: Comparison,
     /// In seconds of Unix time.

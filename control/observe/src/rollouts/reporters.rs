@@ -6,7 +6,7 @@ use compiler::RolloutDescription;
 use proto::mesh::{Edge, TrafficPeer, TrafficResponse};
 use types::SpiffeId;
 
-use crate::{ObserveState, ProxyNode};
+use crate::{Observer, ProxyNode};
 
 /// The proxies that report about one service. Service accounts are `NAMESPACE/SERVICE_ACCOUNT`.
 pub(super) struct Reporters<'a> {
@@ -31,7 +31,7 @@ enum Scope {
 }
 
 /// The service accounts of the connected gateways.
-pub(super) async fn gateway_service_accounts(observe: &ObserveState) -> BTreeSet<String> {
+pub(super) async fn gateway_service_accounts(observe: &Observer) -> BTreeSet<String> {
     let proxies = observe.proxies().await.proxies.into_iter();
     let connected = proxies.filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state);
     let gateways = connected.filter(|state| ProxyNode::parse(&state.id).kind == "gateway").filter_map(|state| {
@@ -42,7 +42,7 @@ pub(super) async fn gateway_service_accounts(observe: &ObserveState) -> BTreeSet
 }
 
 impl<'a> Reporters<'a> {
-    pub(super) fn new(observe: &ObserveState, rollout: &'a RolloutDescription, gateways: &'a BTreeSet<String>) -> Self {
+    pub(super) fn new(observe: &Observer, rollout: &'a RolloutDescription, gateways: &'a BTreeSet<String>) -> Self {
         let host = &rollout.host;
         Self { host, namespace: &rollout.id.namespace, endpoints: observe.description.service_accounts(host), gateways }
     }

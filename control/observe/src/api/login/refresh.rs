@@ -19,7 +19,7 @@ use tonic::Status;
 use types::SpiffeId;
 
 use super::{Settings, store_sealed};
-use crate::{ObserveState, sessions::if_unchanged};
+use crate::{Observer, sessions::if_unchanged};
 
 const PREFIX: &str = "/mesh/login-tokens/";
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ const CONCURRENT_REFRESHES: usize = 8;
 type Record = ([u8; 16], Tokens);
 
 /// Stores the tokens of a new certificate, if they can be refreshed.
-pub(super) async fn keep(shared: &ObserveState, certificate: &PeerInfo, tokens: Tokens) -> Result<(), Status> {
+pub(super) async fn keep(shared: &Observer, certificate: &PeerInfo, tokens: Tokens) -> Result<(), Status> {
     if tokens.refresh_token.is_none() {
         return Ok(());
     }
@@ -43,7 +43,7 @@ pub(super) async fn keep(shared: &ObserveState, certificate: &PeerInfo, tokens: 
 }
 
 /// Refreshes each login when it is due. Every member runs this.
-pub(crate) async fn refresh_logins(shared: Arc<ObserveState>) {
+pub(crate) async fn refresh_logins(shared: Arc<Observer>) {
     let shared = &*shared;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -58,7 +58,7 @@ pub(crate) async fn refresh_logins(shared: Arc<ObserveState>) {
     }
 }
 
-async fn refresh_if_due(shared: &ObserveState, settings: &Settings, kv: &KeyValue) -> Result<(), Status> {
+async fn refresh_if_due(shared: &Observer, settings: &Settings, kv: &KeyValue) -> Result<(), Status> {
     let key = String::from_utf8_lossy(&kv.key).into_owned();
     let record = shared.sessions.open::<Record>(&key, &String::from_utf8_lossy(&kv.value));
     let Some((serial, mut tokens)) = record.filter(|(_, tokens)| tokens.is_due(now())) else { return Ok(()) };
