@@ -12,8 +12,8 @@ use std::{
 use axum::{extract::RawQuery, handler::HandlerWithoutStateExt};
 use control::Namespaces;
 use http::{Request, Uri, header};
+use login::{CertificateRequest, CertificateResponse, confirmation_code, csr_hash};
 use net::{Connector, HttpClient, read_body};
-use observe::{CertificateRequest, CertificateResponse, confirmation_code, csr_hash};
 use rcgen::KeyPair;
 use resources::kinds::oidc::secure_url;
 use serde::de::DeserializeOwned;

@@ -20,7 +20,7 @@ fn main() -> io::Result<()> {
     fs::write(Path::new(&out).join("files.rs"), format!("&[{rows}]"))
 }
 
-/// Writes the compressed file, and returns its row for the table in `src/lib.rs`.
+/// Writes the compressed file, and returns its row for the table in `src/pages.rs`.
 fn embed(name: &str, content: &[u8], out: &str) -> io::Result<String> {
     let mut encoder = GzEncoder::new(fs::File::create(format!("{out}/{name}.gz"))?, Compression::best());
     encoder.write_all(content)?;

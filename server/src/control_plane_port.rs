@@ -15,12 +15,15 @@ use std::{
 use ca::{CaSigner, Issuer, KeyStore, RegistrationPolicy, ServerIdentity};
 use client::Client;
 use control::{Cipher, CipherError, Control, Directory, LocalServer, ServerEntry};
+use dashboard::Dashboard;
 use federation::Federation;
+use login::Logins;
 use member::{
     AuditLog, CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MeshAddresses, MetricsCollector, workload_ca_keys,
 };
 use net::{HttpServer, Security};
-use observe::DashboardAccess;
+use observe::Observer;
+use rollouts::Rollouts;
 use tasks::{Supervisor, TaskGroup};
 use tls::{ClientAuth, ExpectedPeer};
 use tokio::time::timeout;
@@ -36,12 +39,14 @@ use super::{
     ca_renewal::{CaRenewal, UpstreamCa},
     certificate_log,
     certificate_names::server_identity,
-    dashboard::DashboardSite,
+    dashboard_site::DashboardSite,
     dispatch::Services,
     job,
     kubernetes_cluster::KubernetesCluster,
     lagging_proxies::{all_proxies, lagging_proxies},
-    logins, reflection,
+    logins,
+    observe_service::ObserveService,
+    reflection,
 };
 
 /// Lifetime of the port's certificate.
@@ -74,15 +79,16 @@ pub(super) struct ControlPlanePort {
     tasks: TaskGroup,
     /// The keys of the CA on disk.
     key_store: KeyStore,
-    /// The sessions of the dashboard.
-    dashboard: DashboardAccess,
+    /// The URLs of the member's client port.
+    client_urls: Vec<String>,
+    dashboard_access: dashboard::Access,
     /// The control plane's metrics.
     metrics: control::Metrics,
     /// The responses of external authorization providers that proxies share.
     authz_cache: ratelimit::AuthzCacheService,
     data_dir: PathBuf,
     /// Set when the port opens, for its metrics.
-    observed: Arc<OnceLock<observe::ObserveService>>,
+    observed: Arc<OnceLock<Arc<Observer>>>,
     limits: ServerLimits,
     cluster_id: String,
     upstream_ca: Option<UpstreamCa>,
@@ -131,8 +137,8 @@ impl ControlPlanePort {
             tasks,
             key_store,
             identity,
-            dashboard: DashboardAccess {
-                urls: settings.member.advertise_client_urls.clone(),
+            client_urls: settings.member.advertise_client_urls.clone(),
+            dashboard_access: dashboard::Access {
                 open_on_loopback: settings.open_dashboard,
                 open_alert_metrics: settings.open_alert_metrics,
             },
@@ -165,8 +171,8 @@ impl ControlPlanePort {
         MetricsCollector::new(move |exposition| {
             metrics.write(exposition);
             authz_cache.write_metrics(exposition);
-            if let Some(observe) = observed.get() {
-                observe.write_metrics(exposition);
+            if let Some(observer) = observed.get() {
+                observer.write_metrics(exposition);
             }
         })
     }
@@ -183,7 +189,7 @@ impl ControlPlanePort {
     ) -> anyhow::Result<()> {
         let audit_log = self.audit_log();
         let Self { identity, local_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
-        let Self { key_store, dashboard, metrics, authz_cache, observed, data_dir, limits, .. } = self;
+        let Self { key_store, client_urls, metrics, authz_cache, observed, data_dir, limits, .. } = self;
         let _stop_on_return = tasks.stop_token().clone().drop_guard();
         let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&key_store)).await else {
             return Ok(());
@@ -214,8 +220,13 @@ impl ControlPlanePort {
             limits: limits.rate_limits,
         };
         let rate_limits = ratelimit::RateLimitService::start(rate_limits, &tasks);
-        let observe = observe::service(observe::Config {
-            local_server,
+        let clients = observe::StoreClients {
+            store: client.clone(),
+            config_store: control.config_store(),
+            mesh_api: control.mesh_api(),
+        };
+        let observer = Arc::new(Observer::new(observe::Config {
+            local_server: local_server.clone(),
             connected: control.connected.clone(),
             directory: control.directory.clone(),
             description: control.description.clone(),
@@ -224,26 +235,48 @@ impl ControlPlanePort {
             streams: control.stream_limiter(),
             log_streams: control.stream_limiter(),
             envoy_streams: control.thread_stream_limiter(),
-            clients: observe::StoreClients {
-                store: client.clone(),
-                config_store: control.config_store(),
-                mesh_api: control.mesh_api(),
-            },
+            clients: clients.clone(),
             telemetry_directory: data_dir.join(TELEMETRY),
             traffic_directory: data_dir.join(TRAFFIC),
             credentials: credentials.clone(),
             svid_ttl: limits.issuing.svid_ttl,
-            cipher: cipher.clone(),
             ca_log: ca_log.clone(),
-            cluster_id: self.cluster_id,
             jobs: jobs.clone(),
-            dashboard,
+            client_urls: client_urls.clone(),
             supervisor: supervisor.clone(),
             limits: limits.observe,
             stop: stop.clone(),
+        }));
+        observed.get_or_init(|| Arc::clone(&observer));
+        let rollouts = Rollouts {
+            observer: Arc::clone(&observer),
+            description: control.description.clone(),
+            settings: control.telemetry.clone(),
+            store: client.clone(),
+            config_store: control.config_store(),
+        };
+        let logins = Logins::new(login::Config {
+            store: client.clone(),
+            config_store: control.config_store(),
+            directory: control.directory.clone(),
+            cipher: cipher.clone(),
+            credentials: credentials.clone(),
+            ca_log: ca_log.clone(),
+            cluster_id: self.cluster_id,
+            limits: limits.login,
         });
-        observed.get_or_init(|| observe.clone());
-        site.open(observe.dashboard());
+        let dashboard = Dashboard::new(dashboard::Config {
+            observer: Arc::clone(&observer),
+            rollouts: rollouts.clone(),
+            logins: logins.clone(),
+            description: control.description.clone(),
+            clients,
+            member: local_server.server.name,
+            trust_domain: credentials.trust_domain(),
+            access: self.dashboard_access,
+            queries_max: limits.observe.dashboard_queries_max,
+        });
+        site.open(dashboard.clone());
         let pods = kubernetes.as_ref().map(KubernetesCluster::pod_attestor);
         let api_server = kubernetes.as_ref().map(KubernetesCluster::api);
         if let Some(cluster) = kubernetes {
@@ -252,7 +285,7 @@ impl ControlPlanePort {
                 client.clone(),
                 &control,
                 Arc::clone(&identity.issuer),
-                all_proxies(observe.clone()),
+                all_proxies(Arc::clone(&observer)),
                 credentials.clone(),
                 &tasks,
             );
@@ -261,7 +294,7 @@ impl ControlPlanePort {
                 return Ok(());
             }
         }
-        let proxies = all_proxies(observe.clone());
+        let proxies = all_proxies(Arc::clone(&observer));
         let acme = acme::Config { store: client.clone(), config_store: control.config_store(), cipher, proxies };
         acme::start(acme, &tasks);
         let federation = Federation::new(federation::Config {
@@ -271,25 +304,33 @@ impl ControlPlanePort {
             directory: control.directory.clone(),
             issuer: Arc::clone(&identity.issuer),
             credentials: credentials.clone(),
-            proxies: all_proxies(observe.clone()),
+            proxies: all_proxies(Arc::clone(&observer)),
             streams: control.stream_limiter(),
             limits: limits.federation.clone(),
             stop: stop.clone(),
         });
-        let lagging_proxies = federation.with_lagging_peers(lagging_proxies(observe.clone()));
+        let lagging_proxies = federation.with_lagging_peers(lagging_proxies(Arc::clone(&observer)));
+        let observe = ObserveService {
+            observer: Arc::clone(&observer),
+            rollouts: rollouts.clone(),
+            logins: logins.clone(),
+            client_urls,
+        };
         // `control::authorize` decides which clients may call which method.
         let routes = with_control_plane(membership, &control, &identity.issuer, pods, &lagging_proxies)
             .add_service(federation.handshake())
             .add_service(federation.admin_service())
             .add_service(rate_limits.server())
             .add_service(authz_cache.server())
-            .add_service(observe.server())
-            .add_service(observe.explain_server(control.mesh_api(), control.apply_bytes_max()))
-            .add_service(observe.access_logs())
-            .add_service(observe.spans());
+            .add_service(observe.server(limits.observe.report_bytes_max))
+            .add_service(observer.explain_server(control.mesh_api(), control.apply_bytes_max()))
+            .add_service(observer.access_logs())
+            .add_service(observer.spans());
         let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);
         info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "control plane port is open");
-        observe.start(&tasks);
+        observer.start(&tasks);
+        rollouts.start(&tasks);
+        logins.start(&tasks);
         if let Some(upstream) = self.upstream_ca {
             let renewal = CaRenewal {
                 upstream,
@@ -314,7 +355,7 @@ impl ControlPlanePort {
             let tls =
                 tls::server_config(&credentials, ClientAuth::None, ExpectedPeer::OwnTrustDomain, tls::H2_AND_HTTP1);
             let server = limits.http_server(Security::Tls(tls));
-            let services = Services { dashboard: Some(observe.dashboard()), ..Services::new(None, None) };
+            let services = Services { dashboard: Some(dashboard.clone()), ..Services::new(None, None) };
             listening.spawn_fallible("dashboard-listener", server.serve(services, listener, stop.clone()));
         }
         tasks.spawn("server-certificate", identity.renew(credentials));
@@ -325,7 +366,7 @@ impl ControlPlanePort {
             federated: Some(GrpcService::uncounted(federation.routes_for_peers())),
             store: Some(Arc::new(Services { has_mesh_certificate: true, ca_log: Some(ca_log.clone()), ..store })),
             has_mesh_certificate: true,
-            dashboard: Some(observe.dashboard()),
+            dashboard: Some(dashboard),
             ca_log: Some(ca_log),
             decoded_bytes_max,
         };
@@ -336,7 +377,7 @@ impl ControlPlanePort {
         resign(&client).await;
         // This closes all xDS streams, so that the connections can drain.
         control.shutdown().await;
-        observe.flush(FLUSH_TIMEOUT).await;
+        observer.flush(FLUSH_TIMEOUT).await;
         tasks.shutdown().await;
         listening.shutdown().await;
         Ok(())

@@ -4,10 +4,10 @@
 
 use std::sync::{Arc, OnceLock};
 
+use dashboard::{Dashboard, is_dashboard_path};
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use member::WebUi;
-use observe::{Dashboard, is_dashboard_path};
 use tonic::body::Body;
 
 /// Metrics of the whole mesh, which ports for monitoring serve, too.

@@ -24,7 +24,7 @@ use tls::PeerInfo;
 use tonic::{Code, Status, body::Body};
 use types::names::{PEERING_SNI, STORE_SNI};
 
-use super::dashboard::text;
+use super::dashboard_site::text;
 
 /// Client-streaming and bidirectional gRPC methods.
 const STREAMS: [&str; 10] = [
@@ -56,7 +56,7 @@ pub(super) struct Services {
     /// dashboard.
     pub(super) has_mesh_certificate: bool,
     /// For a listener without `http`. Beside `grpc`, only users get it, so that no operator publishes that port.
-    pub(super) dashboard: Option<observe::Dashboard>,
+    pub(super) dashboard: Option<dashboard::Dashboard>,
     /// With it, users are checked by [`Caller::authenticate`].
     pub(super) ca_log: Option<SharedCertificateLog>,
     /// Memory limit for one decoded gRPC message.
@@ -184,7 +184,7 @@ impl Service<Request<Incoming>> for Dispatcher {
                 }
             }
             (_, Some(_))
-                if !observe::is_dashboard_path(request.uri().path())
+                if !dashboard::is_dashboard_path(request.uri().path())
                     && let Err(denied) = self.authorize(&mut request) =>
             {
                 let status =

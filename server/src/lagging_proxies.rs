@@ -3,22 +3,22 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ca::{LaggingProxies, LaggingProxiesError};
-use observe::ObserveService;
+use observe::Observer;
 use proto::mesh::ProxiesResponse;
 
 /// Queries all members for their proxies.
-pub(super) fn lagging_proxies(observe: ObserveService) -> LaggingProxies {
+pub(super) fn lagging_proxies(observer: Arc<Observer>) -> LaggingProxies {
     Arc::new(move |entries| {
-        let observe = observe.clone();
-        Box::pin(async move { with_stale_trust_bundle(observe.all_proxies().await, entries) })
+        let observer = Arc::clone(&observer);
+        Box::pin(async move { with_stale_trust_bundle(observer.all_proxies().await, entries) })
     })
 }
 
 /// The same query for the federation, which checks the trust bundles of peers, and for ACME, which checks routes.
-pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
+pub(super) fn all_proxies(observer: Arc<Observer>) -> federation::AllProxies {
     Box::new(move || {
-        let observe = observe.clone();
-        Box::pin(async move { observe.all_proxies().await })
+        let observer = Arc::clone(&observer);
+        Box::pin(async move { observer.all_proxies().await })
     })
 }
 

@@ -22,13 +22,14 @@ mod certificate_log;
 mod certificate_names;
 mod client_port_certificate;
 mod control_plane_port;
-mod dashboard;
+mod dashboard_site;
 mod dispatch;
 pub mod first_start;
 mod job;
 mod kubernetes_cluster;
 mod lagging_proxies;
 mod logins;
+mod observe_service;
 mod raft_thread;
 mod reflection;
 pub mod stateful_set;
@@ -41,7 +42,7 @@ use std::{
 };
 
 use anyhow::{anyhow, bail};
-use dashboard::DashboardSite;
+use dashboard_site::DashboardSite;
 use dispatch::Services;
 use member::{GrpcService, HttpAccess, HttpEndpoints, Member, PeerPort, member_ca_keys, workload_ca_keys};
 use net::{Http2Config, HttpServer, RequestLimits, Security};
@@ -112,6 +113,7 @@ pub struct ServerLimits {
     issuing: ca::Limits,
     control: control::Limits,
     observe: observe::Limits,
+    login: login::Limits,
     federation: federation::Limits,
     rate_limits: ratelimit::Limits,
 }
@@ -126,6 +128,7 @@ impl Default for ServerLimits {
             issuing: ca::Limits::default(),
             control: control::Limits::default(),
             observe: observe::Limits::default(),
+            login: login::Limits::default(),
             federation: federation::Limits::default(),
             rate_limits: ratelimit::Limits::default(),
         }
@@ -149,13 +152,14 @@ impl ServerLimits {
     }
 
     /// Each set of limits, for `--limit` and for the reference.
-    pub fn sets(&mut self) -> [&mut dyn types::Limits; 7] {
+    pub fn sets(&mut self) -> [&mut dyn types::Limits; 8] {
         [
             &mut self.ports,
             &mut self.requests,
             &mut self.issuing,
             &mut self.control,
             &mut self.observe,
+            &mut self.login,
             &mut self.federation,
             &mut self.rate_limits,
         ]

@@ -63,7 +63,7 @@ async fn forward(
     let origin = head.headers.remove(header::ORIGIN);
     let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let is_same_origin = is_loopback(host) && origin.is_none_or(|origin| origin == format!("http://{host}"));
-    if !is_same_origin || !observe::is_dashboard_path(head.uri.path()) {
+    if !is_same_origin || !dashboard::is_dashboard_path(head.uri.path()) {
         return Err((StatusCode::FORBIDDEN, "only the dashboard's own requests are forwarded\n".to_owned()));
     }
     let failed = |error: &dyn std::error::Error| (StatusCode::BAD_GATEWAY, format!("{}: {error}\n", upstream.url));

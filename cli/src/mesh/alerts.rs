@@ -74,7 +74,7 @@ impl AlertsArgs {
         match self.change {
             None => {
                 let alerts = self.admin.observer().await?.mesh_alerts().await.map_err(failed)?;
-                let document = observe::Alerts::from(alerts.clone());
+                let document = dashboard::Alerts::from(alerts.clone());
                 self.output.print(&document, &mut io::stdout(), |out| print(&alerts, out))
             }
             Some(SilenceCommand::Silence { matchers: given, duration, message, admin }) => {

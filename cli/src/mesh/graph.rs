@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, io, io::Write, time::Duration};
 
 use client::mesh::{Traffic, TrafficPeer, TrafficResponse};
+use observe::counts;
 use serde::Serialize;
 use types::rounded_duration;
 
@@ -78,7 +79,7 @@ struct Row {
 
 impl Row {
     fn requests(&self) -> u64 {
-        observe::requests(&self.traffic)
+        counts::requests(&self.traffic)
     }
 
     #[expect(clippy::cast_precision_loss, reason = "a rate to print")]
@@ -88,7 +89,7 @@ impl Row {
 
     /// The ratio of requests without a response or with a 5xx status, and of refused connections, in percent.
     fn errors(&self) -> f64 {
-        observe::error_percent(&self.traffic).unwrap_or_default()
+        counts::error_percent(&self.traffic).unwrap_or_default()
     }
 
     /// From the callers and to them, in requests and in TCP connections.
@@ -98,7 +99,7 @@ impl Row {
     }
 
     fn quantile(&self, fraction: f64) -> Option<Duration> {
-        observe::quantile(&self.traffic, fraction)
+        counts::quantile(&self.traffic, fraction)
     }
 }
 
@@ -114,7 +115,7 @@ fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
         let destination = peer(&edge.destination);
         let tls = match edge.mutual_tls {
             true => "mutual",
-            false if observe::was_connected(traffic) => "none",
+            false if counts::was_connected(traffic) => "none",
             false => "-",
         };
         let row = rows.entry((caller(&source), callee(&destination), tls)).or_default();
@@ -180,7 +181,7 @@ fn cells((from, to, tls): &EdgeKey, row: &Row, columns: usize) -> Vec<String> {
     } else {
         format!("{:.1}", row.rate(row.requests()))
     };
-    let errors = observe::error_percent(traffic).map_or_else(|| "-".to_owned(), |percent| format!("{percent:.1} %"));
+    let errors = counts::error_percent(traffic).map_or_else(|| "-".to_owned(), |percent| format!("{percent:.1} %"));
     #[expect(clippy::cast_possible_truncation, reason = "bytes per second are far below the limit")]
     let bytes = |count| crate::output::size(row.rate(count) as i64);
     let cells = [
@@ -254,7 +255,7 @@ fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> GraphD
             server_errors: row.traffic.server_errors,
             no_response: row.traffic.no_response,
             connections: row.traffic.connections,
-            refused_connections: observe::refused_connections(&row.traffic),
+            refused_connections: counts::refused_connections(&row.traffic),
             open_connections: row.traffic.open_connections,
             active_requests: row.traffic.active_requests,
             hung_requests: row.traffic.hung_requests,

@@ -6,6 +6,7 @@ use std::{
 };
 
 use client::mesh::{Edge, ObserveRequest, Traffic};
+use observe::counts;
 use serde::Serialize;
 
 use super::peer_names::callee;
@@ -35,7 +36,7 @@ impl PlaintextCalls {
         let mut calls = BTreeMap::<String, Traffic>::new();
         for edge in edges {
             let traffic = edge.traffic.unwrap_or_default();
-            if observe::requests(&traffic) > 0 || traffic.connections > 0 {
+            if counts::requests(&traffic) > 0 || traffic.connections > 0 {
                 calls.entry(callee(&edge.destination.unwrap_or_default())).or_default().add(&traffic);
             }
         }
@@ -45,7 +46,7 @@ impl PlaintextCalls {
     pub(super) fn document(&self) -> Vec<PlaintextCallee> {
         let one = |(to, traffic): (&String, &Traffic)| PlaintextCallee {
             to: to.clone(),
-            requests: observe::requests(traffic),
+            requests: counts::requests(traffic),
             connections: traffic.connections,
         };
         self.0.iter().map(one).collect()
@@ -57,7 +58,7 @@ impl PlaintextCalls {
             return Ok(());
         }
         let row = |(to, traffic): (&String, &Traffic)| {
-            vec![to.clone(), observe::requests(traffic).to_string(), traffic.connections.to_string()]
+            vec![to.clone(), counts::requests(traffic).to_string(), traffic.connections.to_string()]
         };
         writeln!(out, "\nSTRICT mTLS would reject these plaintext calls of the last {MINUTES} minutes:")?;
         table::columns(&["TO", "REQUESTS", "TCP CONNECTIONS"], &self.0.iter().map(row).collect::<Vec<_>>(), out)?;

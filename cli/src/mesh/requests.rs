@@ -99,7 +99,7 @@ impl TraceArgs {
             let hint = "it was not sampled, or is too old; a Telemetry resource turns on tracing";
             return Err(Failure::error(format!("the control plane has no span of the trace {}", self.id)).hint(hint));
         }
-        let document = observe::TraceSpan::of_trace(spans.clone());
+        let document = dashboard::TraceSpan::of_trace(spans.clone());
         self.output.print(&document, &mut io::stdout(), |out| waterfall(&spans, out))
     }
 }

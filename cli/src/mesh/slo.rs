@@ -30,7 +30,7 @@ impl SloArgs {
 }
 
 fn print(objectives: &[ObjectiveState], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
-    let documents: Vec<_> = objectives.iter().cloned().map(observe::Objective::from).collect();
+    let documents: Vec<_> = objectives.iter().cloned().map(dashboard::Objective::from).collect();
     output.print(&documents, out, |out| {
         if objectives.is_empty() {
             return writeln!(

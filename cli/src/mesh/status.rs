@@ -7,7 +7,8 @@ use client::{
     ClientError,
     mesh::{AlertsResponse, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TypeStatus},
 };
-use observe::{Backend, ProxyNode, SyncStatus, proxy_problems as problems};
+use dashboard::Backend;
+use observe::{ProxyNode, SyncStatus, proxy_problems as problems};
 use serde::Serialize;
 
 use super::{

@@ -6,6 +6,7 @@ use std::{
 };
 
 use client::mesh::{Incident, ServiceState, ServicesResponse, Traffic};
+use observe::counts;
 use serde::Serialize;
 
 use super::{
@@ -38,7 +39,7 @@ impl TopArgs {
         let show = async |request, out: &mut Vec<u8>| {
             let (response, alerts) = tokio::join!(client.mesh_services(request), client.mesh_alerts());
             let mut response = response.map_err(failed)?;
-            response.services.sort_by_key(|service| std::cmp::Reverse(observe::requests(&counts(service))));
+            response.services.sort_by_key(|service| std::cmp::Reverse(counts::requests(&counts(service))));
             self.output.print(&document(&response), out, |out| {
                 print_table(&response, out)?;
                 print_missing_members(&response.members, out)?;
@@ -91,12 +92,12 @@ impl ServiceMetrics {
     #[expect(clippy::cast_precision_loss, reason = "rates and percentages to print")]
     fn of(service: &ServiceState, seconds: f64) -> Self {
         let traffic = counts(service);
-        let all = observe::requests(&traffic) as f64;
+        let all = counts::requests(&traffic) as f64;
         Self {
             rate: if seconds > 0.0 { all / seconds } else { 0.0 },
-            success: observe::error_percent(&traffic).map(|errors| 100.0 - errors),
-            p50: observe::quantile(&traffic, 0.5),
-            p99: observe::quantile(&traffic, 0.99),
+            success: counts::error_percent(&traffic).map(|errors| 100.0 - errors),
+            p50: counts::quantile(&traffic, 0.5),
+            p99: counts::quantile(&traffic, 0.99),
         }
     }
 }

@@ -7,49 +7,50 @@ use axum::{
     extract::{Path, State, rejection::JsonRejection},
 };
 use http::StatusCode;
+use observe::parse_state;
 use proto::mesh::{self, AlertsResponse, CreateSilenceRequest};
 use serde::Deserialize;
 
-use super::{
+use crate::{
+    DashboardState,
     access::SignedIn,
     error::ApiError,
-    types::{Alerts, Problem, Silence},
+    responses::{Alerts, Problem, Silence},
 };
-use crate::{Observer, states::parse_state};
 
 /// The response is not cached, so that it has a silence that was just created.
-pub(super) async fn list(
-    State(shared): State<Arc<Observer>>,
+pub(crate) async fn list(
+    State(state): State<Arc<DashboardState>>,
     Extension(signed_in): Extension<SignedIn>,
 ) -> Result<Json<Alerts>, ApiError> {
-    Ok(Json(Box::pin(shared.alerts_of(signed_in.namespaces())).await?.into()))
+    Ok(Json(Box::pin(state.observer.alerts_of(signed_in.namespaces())).await?.into()))
 }
 
 /// The fields of `CreateSilenceRequest`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct SilenceBody {
+pub(crate) struct SilenceBody {
     matchers: BTreeMap<String, String>,
     seconds: u64,
     comment: String,
 }
 
-pub(super) async fn create_silence(
-    State(shared): State<Arc<Observer>>,
+pub(crate) async fn create_silence(
+    State(state): State<Arc<DashboardState>>,
     Extension(signed_in): Extension<SignedIn>,
     body: Result<Json<SilenceBody>, JsonRejection>,
 ) -> Result<Json<Silence>, ApiError> {
     let Json(SilenceBody { matchers, seconds, comment }) = body?;
     let request = CreateSilenceRequest { matchers, seconds, comment };
-    Ok(Json(Box::pin(shared.create_silence(&signed_in.writer()?, request)).await?.into()))
+    Ok(Json(Box::pin(state.observer.create_silence(&signed_in.writer()?, request)).await?.into()))
 }
 
-pub(super) async fn delete_silence(
-    State(shared): State<Arc<Observer>>,
+pub(crate) async fn delete_silence(
+    State(state): State<Arc<DashboardState>>,
     Extension(signed_in): Extension<SignedIn>,
     Path(id): Path<String>,
 ) -> Result<StatusCode, ApiError> {
-    Box::pin(shared.delete_silence(&signed_in.writer()?, &id)).await?;
+    Box::pin(state.observer.delete_silence(&signed_in.writer()?, &id)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -5,28 +5,26 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use ::types::{SYSTEM_NAMESPACE, SpiffeId};
 use axum::{
     Extension, Json,
-    extract::{
-        Path, Query, State,
-        rejection::{JsonRejection, QueryRejection},
-    },
-    response::Response,
+    extract::{Path, State, rejection::JsonRejection},
 };
 use control::{Caller, Namespaces};
+use observe::{
+    Propagation, UnsyncedProxy,
+    counts::{error_percent, mean_latency, quantile, requests},
+    parse_state,
+};
 use proto::mesh::{self, DiffRequest, HistoryEntry, HistoryRequest, ProxiesResponse, ResourceName, RollbackRequest};
 use serde::Deserialize;
 
-use super::{
-    access::SignedIn,
-    error::ApiError,
-    json::ApiQuery,
-    types::{ConfigChange, ConfigChanges, FieldChange, ResourceDiff, RollbackResult, Rollout, RolloutVersion},
-};
 use crate::{
-    Observer, Propagation, UnsyncedProxy, error_percent, mean_latency, quantile, requests, states::parse_state,
-    visibility,
+    DashboardState,
+    access::SignedIn,
+    error::{ApiError, HandlerResult},
+    json::ApiQuery,
+    parameters::Parameters,
+    responses::{ConfigChange, ConfigChanges, FieldChange, ResourceDiff, RollbackResult, Rollout, RolloutVersion},
 };
 
 /// The changes in one response.
@@ -36,49 +34,45 @@ const UNSYNCED_MAX: usize = 5;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct ListParameters {
+pub(crate) struct ListParameters {
     before: i64,
 }
 
-pub(super) async fn list(
-    State(shared): State<Arc<Observer>>,
+pub(crate) async fn list(
+    State(state): State<Arc<DashboardState>>,
     Extension(signed_in): Extension<SignedIn>,
     api_query: ApiQuery,
-    parameters: Result<Query<ListParameters>, QueryRejection>,
-) -> Result<Response, ApiError> {
+    parameters: Parameters<ListParameters>,
+) -> HandlerResult {
     let request = HistoryRequest { before: parameters?.before, limit: PAGE_SIZE, ..HistoryRequest::default() };
     let list = Box::pin(async {
-        let history = shared.clients.mesh_api.history_for(&reader(&shared, signed_in), request).await?;
-        let proxies = visibility::proxies(&api_query.visible, ProxiesResponse::clone(&*shared.recent_proxies().await?));
+        let history = state.clients.mesh_api.history_for(&reader(&state, signed_in), request).await?;
+        let proxies = state.observer.recent_proxies_of(&api_query.visible).await?;
         let changes = history.entries.into_iter().map(|entry| change(entry, &proxies)).collect();
         Ok(ConfigChanges { changes, more: history.more })
     });
-    shared.response_cache.bodies.respond(&api_query, list).await
+    state.bodies.respond(&api_query, list).await
 }
 
-pub(super) async fn diff(
-    State(shared): State<Arc<Observer>>,
+pub(crate) async fn diff(
+    State(state): State<Arc<DashboardState>>,
     Path(revision): Path<i64>,
     Extension(signed_in): Extension<SignedIn>,
     api_query: ApiQuery,
-) -> Result<Response, ApiError> {
+) -> HandlerResult {
     let request = DiffRequest { from: revision.saturating_sub(1), to: revision, filter: None };
     let compare = Box::pin(async {
-        Ok(diffs(shared.clients.mesh_api.diff_for(&reader(&shared, signed_in), request).await?.diffs))
+        Ok(diffs(state.clients.mesh_api.diff_for(&reader(&state, signed_in), request).await?.diffs))
     });
-    shared.response_cache.bodies.respond(&api_query, compare).await
+    state.bodies.respond(&api_query, compare).await
 }
 
-pub(super) async fn rollouts(State(shared): State<Arc<Observer>>, api_query: ApiQuery) -> Result<Response, ApiError> {
+pub(crate) async fn rollouts(State(state): State<Arc<DashboardState>>, api_query: ApiQuery) -> HandlerResult {
     let list = Box::pin(async {
-        let all = shared.rollouts(mesh::RolloutsRequest::default()).await?.rollouts;
-        Ok(all
-            .into_iter()
-            .filter(|one| api_query.visible.contains(&one.namespace))
-            .map(Rollout::from)
-            .collect::<Vec<_>>())
+        let all = state.rollouts.status_of(&api_query.visible, mesh::RolloutsRequest::default()).await?.rollouts;
+        Ok(all.into_iter().map(Rollout::from).collect::<Vec<_>>())
     });
-    shared.response_cache.bodies.respond(&api_query, list).await
+    state.bodies.respond(&api_query, list).await
 }
 
 impl From<mesh::RolloutStatus> for Rollout {
@@ -107,7 +101,7 @@ impl From<mesh::RolloutStatus> for Rollout {
 /// The fields of `RollbackRequest`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct RollbackBody {
+pub(crate) struct RollbackBody {
     to: i64,
     namespace: String,
     unchanged_since: i64,
@@ -115,8 +109,8 @@ pub(super) struct RollbackBody {
     message: String,
 }
 
-pub(super) async fn roll_back(
-    State(shared): State<Arc<Observer>>,
+pub(crate) async fn roll_back(
+    State(state): State<Arc<DashboardState>>,
     Extension(signed_in): Extension<SignedIn>,
     body: Result<Json<RollbackBody>, JsonRejection>,
 ) -> Result<Json<RollbackResult>, ApiError> {
@@ -124,7 +118,7 @@ pub(super) async fn roll_back(
     let user = signed_in.writer()?;
     let filter = Some(ResourceName { namespace, ..ResourceName::default() });
     let request = RollbackRequest { to, filter, unchanged_since, dry_run, message, strict: false };
-    let response = Box::pin(shared.clients.mesh_api.roll_back_as(&user, request)).await?;
+    let response = Box::pin(state.clients.mesh_api.roll_back_as(&user, request)).await?;
     let result = response.result.unwrap_or_default();
     let messages = |diagnostics: Vec<mesh::Diagnostic>| {
         diagnostics.iter().map(|one| format!("{}: {}", one.resource, one.message)).collect()
@@ -138,13 +132,8 @@ pub(super) async fn roll_back(
     }))
 }
 
-fn reader(shared: &Observer, signed_in: SignedIn) -> Caller {
-    signed_in.user.filter(|user| *user.namespaces() != Namespaces::All).unwrap_or_else(|| viewer(shared))
-}
-
-pub(crate) fn viewer(shared: &Observer) -> Caller {
-    let id = format!("spiffe://{}/ns/{SYSTEM_NAMESPACE}/sa/viewer-dashboard", shared.trust_domain);
-    SpiffeId::parse(&id).expect("a trust domain and two DNS labels").into()
+fn reader(state: &DashboardState, signed_in: SignedIn) -> Caller {
+    signed_in.user.filter(|user| *user.namespaces() != Namespaces::All).unwrap_or_else(|| state.observer.viewer())
 }
 
 fn change(entry: HistoryEntry, proxies: &ProxiesResponse) -> ConfigChange {

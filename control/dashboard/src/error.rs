@@ -6,18 +6,21 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::StatusCode;
+use login::SignOnError;
 use serde_json::json;
 use tonic::{Code, Status};
 
+pub(crate) type HandlerResult = Result<Response, ApiError>;
+
 /// Why a request was rejected, as a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ApiError {
-    pub(super) status: StatusCode,
-    pub(super) text: String,
+pub(crate) struct ApiError {
+    pub(crate) status: StatusCode,
+    pub(crate) text: String,
 }
 
 impl ApiError {
-    pub(super) fn new(status: StatusCode, text: impl Into<String>) -> Self {
+    pub(crate) fn new(status: StatusCode, text: impl Into<String>) -> Self {
         Self { status, text: text.into() }
     }
 }
@@ -43,6 +46,15 @@ impl From<Status> for ApiError {
     }
 }
 
+impl From<SignOnError> for ApiError {
+    fn from(error: SignOnError) -> Self {
+        match error {
+            SignOnError::Oidc(error) => Self::new(error.status(), error.to_string()),
+            SignOnError::Mesh(status) => status.into(),
+        }
+    }
+}
+
 impl From<std::io::Error> for ApiError {
     fn from(error: std::io::Error) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
@@ -61,10 +73,10 @@ impl From<JsonRejection> for ApiError {
     }
 }
 
-pub(super) async fn not_found() -> ApiError {
+pub(crate) async fn not_found() -> ApiError {
     ApiError::new(StatusCode::NOT_FOUND, "no such path")
 }
 
-pub(super) async fn method_not_allowed() -> ApiError {
+pub(crate) async fn method_not_allowed() -> ApiError {
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
 }

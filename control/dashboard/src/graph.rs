@@ -4,93 +4,87 @@
 //!   nodes with the least traffic.
 //! - Namespaces that the user expanded are merged last.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use proto::mesh::{Edge, Traffic, TrafficPeer};
-
-use super::{
-    catalog::{Catalog, NamespacedName, NodeKey},
-    diagnosis::Diagnosis,
-    health::HealthStatus,
-    types::{GraphEdge, GraphNode, Health, NodeKind, Problem, TrafficStats},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
-use crate::counts::{requests, was_connected};
+
+use axum::extract::{Query, State};
+use observe::{
+    counts::{requests, sum},
+    diagnosis::{
+        Catalog, Diagnosis, Health, HealthStatus, MergedEdge, MergedEdges, NamespacedName, NodeKey, NodeKind,
+        merged_edges,
+    },
+    unix_time,
+};
+use proto::mesh::{Edge, Traffic};
+use serde::Deserialize;
+
+use crate::{
+    DashboardState,
+    error::HandlerResult,
+    json::ApiQuery,
+    parameters::{Parameters, TimeParameters},
+    responses::{Alerts, Graph, GraphEdge, GraphNode, Problem, TrafficStats},
+};
 
 /// Maximum number of nodes of a graph.
 const NODES_MAX: usize = 600;
 
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct GraphParameters {
+    until: u64,
+    seconds: Option<u32>,
+    expand: String,
+    service: String,
+}
+
+pub(crate) async fn graph(
+    State(state): State<Arc<DashboardState>>,
+    api_query: ApiQuery,
+    parameters: Parameters<GraphParameters>,
+) -> HandlerResult {
+    let Query(GraphParameters { until, seconds, expand, service }) = parameters?;
+    let (until, seconds) = TimeParameters { until, seconds }.range(60);
+    let graph_filter = GraphFilter {
+        expand: expand.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect(),
+        service: service.split_once('/').map(|(namespace, name)| (namespace.to_owned(), name.to_owned())),
+    };
+    let compute = async {
+        let (view, alerts) = tokio::try_join!(
+            state.observer.view_of(&api_query.visible, (until, seconds)),
+            Box::pin(state.observer.alerts_of(&api_query.visible))
+        )?;
+        let problems = Alerts::from(alerts).problems;
+        let (mut nodes, edges) =
+            draw(&view.catalog, &view.diagnosis, &view.traffic.edges, &graph_filter, view.traffic.seconds);
+        if until == 0 && graph_filter.service.is_none() {
+            add_unserved_gateways(&mut nodes, &problems);
+        }
+        let total = sum(view.traffic.edges.iter().filter_map(|edge| edge.traffic.as_ref()));
+        Ok(Graph {
+            until: if until == 0 { unix_time().as_secs() } else { until },
+            seconds: u64::from(seconds),
+            total: TrafficStats::new(&total, view.traffic.seconds),
+            nodes,
+            edges,
+            incidents: view.diagnosis.incidents.clone(),
+            proxies: view.proxies.proxies.len(),
+            problems,
+        })
+    };
+    state.bodies.respond(&api_query, compute).await
+}
+
 /// The part of the graph that the user selected.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GraphFilter {
+struct GraphFilter {
     /// Namespaces to show in full.
-    pub(crate) expand: BTreeSet<String>,
+    expand: BTreeSet<String>,
     /// Only this service with its callers and callees.
-    pub(crate) service: Option<NamespacedName>,
-}
-
-/// Traffic from one node to another.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct MergedEdge {
-    pub(crate) traffic: Traffic,
-    /// Why a request has failed. That of a destination's proxy takes precedence, which alone knows the policy.
-    pub(crate) reason: String,
-    mutual_tls: bool,
-    plaintext: bool,
-}
-
-impl MergedEdge {
-    pub(crate) fn add(&mut self, edge: &Edge) {
-        let traffic = edge.traffic.clone().unwrap_or_default();
-        if !edge.reason.is_empty() && (edge.inbound || self.reason.is_empty()) {
-            self.reason.clone_from(&edge.reason);
-        }
-        self.mutual_tls |= edge.mutual_tls;
-        self.plaintext |= !edge.mutual_tls && was_connected(&traffic);
-        self.traffic.add(&traffic);
-    }
-
-    pub(crate) fn merge(&mut self, other: &Self) {
-        let has_denials = other.traffic.denied_requests + other.traffic.denied_connections > 0;
-        if !other.reason.is_empty() && (has_denials || self.reason.is_empty()) {
-            self.reason.clone_from(&other.reason);
-        }
-        self.mutual_tls |= other.mutual_tls;
-        self.plaintext |= other.plaintext;
-        self.traffic.add(&other.traffic);
-    }
-
-    /// `None` if no connection was made.
-    pub(crate) fn mutual_tls(&self) -> Option<bool> {
-        (self.mutual_tls || self.plaintext).then_some(!self.plaintext)
-    }
-}
-
-/// Traffic by its two nodes.
-pub(crate) type MergedEdges = BTreeMap<(NodeKey, NodeKey), MergedEdge>;
-
-/// Adds up the edges between the same nodes.
-pub(crate) fn merged_edges(catalog: &Catalog, edges: &[Edge]) -> MergedEdges {
-    let mut merged_edges = MergedEdges::new();
-    let unknown = TrafficPeer::default();
-    for edge in edges {
-        let source = catalog.caller(edge.source.as_ref().unwrap_or(&unknown));
-        let destination = catalog.callee(edge.destination.as_ref().unwrap_or(&unknown));
-        merged_edges.entry((source, destination)).or_default().add(edge);
-    }
-    add_clients_of_gateways(&mut merged_edges);
-    merged_edges
-}
-
-/// A gateway reports only what it forwards. That is what its clients send.
-fn add_clients_of_gateways(merged_edges: &mut MergedEdges) {
-    let forwarded = merged_edges.iter().filter(|((from, _), _)| matches!(from, NodeKey::Gateway(_)));
-    let mut sent = MergedEdges::new();
-    for ((gateway, _), edge) in forwarded {
-        sent.entry((NodeKey::Client, gateway.clone())).or_default().traffic.add(&edge.traffic);
-    }
-    for (key, edge) in sent {
-        merged_edges.entry(key).or_insert(edge);
-    }
+    service: Option<NamespacedName>,
 }
 
 /// How much of a namespace is shown.
@@ -102,7 +96,7 @@ enum DetailLevel {
 }
 
 /// Draws the graph. `seconds`: the length of the time range.
-pub(crate) fn draw(
+fn draw(
     catalog: &Catalog,
     diagnosis: &Diagnosis,
     edges: &[Edge],
@@ -126,7 +120,7 @@ pub(crate) fn draw(
 }
 
 /// Draws each Gateway without a proxy as down. It reports no traffic, so it would vanish from the graph.
-pub(super) fn add_unserved_gateways(nodes: &mut Vec<GraphNode>, problems: &[Problem]) {
+fn add_unserved_gateways(nodes: &mut Vec<GraphNode>, problems: &[Problem]) {
     for Problem { subject, summary, .. } in problems.iter().filter(|problem| problem.name == "MeshGatewayWithoutProxy")
     {
         let (Some(namespace), Some(name)) = (subject.get("namespace"), subject.get("gateway")) else { continue };

@@ -1,19 +1,24 @@
 //! The hosts of the mesh, with the instances that run on each.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
+use axum::extract::State;
 use compiler::Snapshot;
+use control::Namespaces;
+use observe::{
+    ProxyNode,
+    diagnosis::{Health, HealthStatus, MeshView, NodeKey, Symptom, TrafficSums},
+    is_lost,
+};
 use proto::mesh::{ObservedProxy, Traffic};
 use resources::kinds::host_grant::HostGrant;
 
-use super::{
-    catalog::NodeKey,
-    diagnosis::TrafficSums,
-    health::{HealthStatus, Symptom},
-    types::{Health, Host, HostInstance, TrafficStats},
-    view::MeshView,
+use crate::{
+    DashboardState,
+    error::HandlerResult,
+    json::ApiQuery,
+    responses::{Host, HostInstance, TrafficStats},
 };
-use crate::proxies::{ProxyNode, is_lost};
 
 #[derive(Default)]
 struct HostSums {
@@ -22,8 +27,16 @@ struct HostSums {
     instances: Vec<HostInstance>,
 }
 
+pub(crate) async fn hosts(State(state): State<Arc<DashboardState>>, api_query: ApiQuery) -> HandlerResult {
+    let compute = async {
+        let view = state.observer.view_of(&api_query.visible, (0, 0)).await?;
+        Ok(list(&view, state.clients.config_store.snapshot().as_ref().filter(|_| api_query.visible == Namespaces::All)))
+    };
+    state.bodies.respond(&api_query, compute).await
+}
+
 /// The hosts that have a proxy or a grant, by name.
-pub(super) fn list(view: &MeshView, configuration: Option<&Snapshot>) -> Vec<Host> {
+fn list(view: &MeshView, configuration: Option<&Snapshot>) -> Vec<Host> {
     let mut hosts = BTreeMap::<&str, HostSums>::new();
     for (stored, grant) in configuration.into_iter().flat_map(Snapshot::all::<HostGrant>) {
         hosts.entry(&stored.id().name).or_default().drained |= grant.drained;

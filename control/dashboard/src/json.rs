@@ -5,24 +5,25 @@ use std::{
     io::{self, Write},
 };
 
-use axum::{
-    extract::FromRequestParts,
-    response::{IntoResponse, Response},
-};
+use axum::{extract::FromRequestParts, response::IntoResponse};
 use bytes::Bytes;
 use control::Namespaces;
 use flate2::{Compression, write::GzEncoder};
 use http::{HeaderValue, header, request::Parts};
+use observe::ResponseCache;
 use serde::Serialize;
 
-use super::{access::SignedIn, error::ApiError, response_cache::ResponseCache, view::too_many_queries};
+use crate::{
+    access::SignedIn,
+    error::{ApiError, HandlerResult},
+};
 
 /// The prefix of the paths that need no session. They take no parameters.
 const PUBLIC_PATHS: &str = "/v1/prometheus/";
 
 /// A response body, uncompressed and in gzip.
 #[derive(Clone, Debug)]
-pub(super) struct CachedBody {
+pub(crate) struct CachedBody {
     content_type: HeaderValue,
     plain: Bytes,
     gzip: Bytes,
@@ -34,12 +35,12 @@ impl CachedBody {
     }
 
     /// Prometheus' text format.
-    pub(super) fn metrics(text: String) -> io::Result<Self> {
+    pub(crate) fn metrics(text: String) -> io::Result<Self> {
         Self::new(HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8"), text.into_bytes())
     }
 
     /// Comma-separated values.
-    pub(super) fn csv(text: String) -> io::Result<Self> {
+    pub(crate) fn csv(text: String) -> io::Result<Self> {
         Self::new(HeaderValue::from_static("text/csv; charset=utf-8"), text.into_bytes())
     }
 
@@ -51,14 +52,14 @@ impl CachedBody {
 }
 
 /// A client's query, and the encodings that it accepts.
-pub(super) struct ApiQuery {
+pub(crate) struct ApiQuery {
     /// The path. Unless the path is public, also the query and the visible namespaces.
     key: String,
     /// The path needs no session.
     is_public: bool,
-    pub(super) accepts_gzip: bool,
+    pub(crate) accepts_gzip: bool,
     /// The namespaces that the client sees. Only clients with the same ones share a response.
-    pub(super) visible: Namespaces,
+    pub(crate) visible: Namespaces,
 }
 
 impl<S: Sync> FromRequestParts<S> for ApiQuery {
@@ -77,36 +78,35 @@ impl<S: Sync> FromRequestParts<S> for ApiQuery {
 /// The response bodies of the last second. Unauthenticated clients have a cache of their own, and cannot fill it: only
 /// routes reach it, and their query does not count.
 #[derive(Debug)]
-pub(super) struct BodyCache {
+pub(crate) struct BodyCache {
     signed_in: ResponseCache<String, Result<CachedBody, ApiError>>,
     public: ResponseCache<String, Result<CachedBody, ApiError>>,
 }
 
 impl BodyCache {
     /// `max`: distinct queries of authenticated clients per second.
-    pub(super) fn new(max: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         Self { signed_in: ResponseCache::new(max), public: ResponseCache::new(usize::MAX) }
     }
 
     /// The response to a query as JSON. Within a second, it is the same for all clients.
-    pub(super) async fn respond<T: Serialize>(
+    pub(crate) async fn respond<T: Serialize>(
         &self,
         api_query: &ApiQuery,
         compute: impl Future<Output = Result<T, ApiError>>,
-    ) -> Result<Response, ApiError> {
+    ) -> HandlerResult {
         self.respond_with(api_query, async { Ok(CachedBody::json(&compute.await?)?) }).await
     }
 
     /// Like [`Self::respond`], for any content type.
-    pub(super) async fn respond_with(
+    pub(crate) async fn respond_with(
         &self,
         api_query: &ApiQuery,
         compute: impl Future<Output = Result<CachedBody, ApiError>>,
-    ) -> Result<Response, ApiError> {
+    ) -> HandlerResult {
         let cache = if api_query.is_public { &self.public } else { &self.signed_in };
         let body = cache.get(api_query.key.clone(), compute).await;
-        let CachedBody { content_type, plain, gzip } =
-            body.unwrap_or_else(|| too_many_queries().map_err(ApiError::from))?;
+        let CachedBody { content_type, plain, gzip } = body??;
         let headers =
             [(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
         if api_query.accepts_gzip {

@@ -1,35 +1,95 @@
-//! The files of the dashboard, embedded in the binary.
+//! The dashboard of a member: its pages, and the JSON API that they call.
 //!
-//! `make build` bundles them from `app/`. Without that, there is one page, which says so.
+//! Owns: the paths below `/dashboard/` and `/v1/`, and the cached responses.
+//! In:   HTTP requests; the queries of `observe` and `rollouts`, the sessions of `login`, and the mesh API.
+//! Out:  the files that `make build` has bundled from `app/`, and JSON as `responses` describes it.
+//!
+//! - A response covers all that its user sees, and is cached for a second, however many browsers request it.
+//! - Everything but the files, the login, and the metrics on loopback, needs a session: see `router` and `access`.
 
-/// A file of the dashboard.
+mod access;
+mod alerts;
+mod changes;
+mod error;
+mod graph;
+mod hosts;
+mod json;
+mod pages;
+mod parameters;
+mod prometheus;
+mod responses;
+mod router;
+mod search;
+mod series;
+mod service_page;
+mod single_sign_on;
+mod split;
+mod stats;
+mod status;
+mod tap;
+mod telemetry;
+mod usage;
+
+use std::sync::Arc;
+
+use compiler::MeshDescription;
+use login::Logins;
+use observe::{Observer, StoreClients};
+use rollouts::Rollouts;
+use types::TrustDomain;
+
+use json::BodyCache;
+pub use responses::{Alerts, Backend, Objective, Rollout, TraceSpan};
+pub use router::{Dashboard, is_dashboard_path};
+
+/// What a member needs to serve the dashboard.
+pub struct Config {
+    /// Has the traffic, the proxies, the diagnosis and the alerts.
+    pub observer: Arc<Observer>,
+    /// Has the status of each rollout.
+    pub rollouts: Rollouts,
+    /// Authenticates the users.
+    pub logins: Logins,
+    /// The description of the configured services.
+    pub description: MeshDescription,
+    /// The store and the mesh API, for the usage of APIs, the history of the configuration, and rollbacks.
+    pub clients: StoreClients,
+    /// The name of this member.
+    pub member: String,
+    /// The trust domain of the mesh.
+    pub trust_domain: TrustDomain,
+    /// The exceptions from signing in.
+    pub access: Access,
+    /// Distinct queries of signed-in users per second. More are rejected.
+    pub queries_max: usize,
+}
+
+/// What a client may read without a session.
 #[derive(Clone, Copy, Debug)]
-pub struct File {
-    /// The value of `content-type`.
-    pub content_type: &'static str,
-    /// The value of `etag`, with its quotes.
-    pub etag: &'static str,
-    /// The content, compressed by gzip.
-    pub gzip: &'static [u8],
+pub struct Access {
+    /// Any user of this host may use the dashboard without signing in.
+    pub open_on_loopback: bool,
+    /// Every client may read the metrics that the alerting rules need.
+    pub open_alert_metrics: bool,
 }
 
-/// Each path with its file, made by `build.rs`.
-const FILES: &[(&str, File)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
-
-/// The file at a path below `/dashboard/`, for example `app.js`. The empty path is the page itself.
-pub fn file(path: &str) -> Option<File> {
-    FILES.iter().find(|(name, _)| *name == path).map(|(_, file)| *file)
+/// What all handlers share. [`Config`] describes the fields.
+struct DashboardState {
+    observer: Arc<Observer>,
+    rollouts: Rollouts,
+    logins: Logins,
+    description: MeshDescription,
+    clients: StoreClients,
+    member: String,
+    trust_domain: TrustDomain,
+    access: Access,
+    bodies: BodyCache,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::file;
-
-    #[test]
-    fn the_page_is_there_with_and_without_a_bundle() {
-        let page = file("").expect("a page");
-        assert!(page.content_type.starts_with("text/html"));
-        assert_eq!(page.gzip[..2], [0x1f, 0x8b], "it is compressed by gzip");
-        assert!(file("app.ts").is_none());
+impl DashboardState {
+    fn new(config: Config) -> Self {
+        let Config { observer, rollouts, logins, description, clients, member, trust_domain, access, .. } = config;
+        let bodies = BodyCache::new(config.queries_max);
+        Self { observer, rollouts, logins, description, clients, member, trust_domain, access, bodies }
     }
 }

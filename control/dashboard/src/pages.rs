@@ -1,15 +1,33 @@
-//! The pages of the dashboard.
+//! The pages of the dashboard, embedded in the binary.
+//!
+//! `make build` bundles them from `app/`. Without that, there is one page, which says so.
 
 use std::io::Read;
 
 use axum::{
     extract::Path,
-    response::{IntoResponse, Redirect, Response},
+    response::{IntoResponse, Redirect},
 };
 use flate2::read::GzDecoder;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
-use super::{error::ApiError, json::ApiQuery};
+use crate::{
+    error::{ApiError, HandlerResult},
+    json::ApiQuery,
+};
+
+/// A file of the dashboard.
+struct File {
+    /// The value of `content-type`.
+    content_type: &'static str,
+    /// The value of `etag`, with its quotes.
+    etag: &'static str,
+    /// The content, compressed by gzip.
+    gzip: &'static [u8],
+}
+
+/// Each path with its file, made by `build.rs`.
+const FILES: &[(&str, File)] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
 /// The pages load nothing from other origins, and cannot be framed.
 const SECURITY_HEADERS: [(HeaderName, HeaderValue); 6] = [
@@ -24,21 +42,16 @@ const SECURITY_HEADERS: [(HeaderName, HeaderValue); 6] = [
     (HeaderName::from_static("cross-origin-resource-policy"), HeaderValue::from_static("same-origin")),
 ];
 
-pub(super) async fn redirect() -> Redirect {
+pub(crate) async fn redirect() -> Redirect {
     Redirect::temporary("/dashboard/")
 }
 
-pub(super) async fn index(api_query: ApiQuery, headers: HeaderMap) -> Result<Response, ApiError> {
+pub(crate) async fn index(api_query: ApiQuery, headers: HeaderMap) -> HandlerResult {
     file(Path(String::new()), api_query, headers).await
 }
 
-pub(super) async fn file(
-    Path(path): Path<String>,
-    api_query: ApiQuery,
-    headers: HeaderMap,
-) -> Result<Response, ApiError> {
-    let file =
-        dashboard::file(&path).ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "the dashboard has no such file"))?;
+pub(crate) async fn file(Path(path): Path<String>, api_query: ApiQuery, headers: HeaderMap) -> HandlerResult {
+    let file = embedded(&path).ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "the dashboard has no such file"))?;
     // Browsers revalidate the file on each use.
     let caching = [(header::ETAG, file.etag), (header::CACHE_CONTROL, "no-cache"), (header::VARY, "accept-encoding")];
     let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
@@ -54,4 +67,22 @@ pub(super) async fn file(
     let mut plain = Vec::new();
     GzDecoder::new(file.gzip).read_to_end(&mut plain)?;
     Ok((SECURITY_HEADERS, caching, content, plain).into_response())
+}
+
+/// The file at a path below `/dashboard/`, for example `app.js`. The empty path is the page itself.
+fn embedded(path: &str) -> Option<&'static File> {
+    FILES.iter().find(|(name, _)| *name == path).map(|(_, file)| file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::embedded;
+
+    #[test]
+    fn the_page_is_there_with_and_without_a_bundle() {
+        let page = embedded("").expect("a page");
+        assert!(page.content_type.starts_with("text/html"));
+        assert_eq!(page.gzip[..2], [0x1f, 0x8b], "it is compressed by gzip");
+        assert!(embedded("app.ts").is_none());
+    }
 }

@@ -5,10 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use observe::{
+    AlertState, DeliveryState, MemberRole, PeerDescription, Severity, SloState,
+    diagnosis::{Health, Incident, NodeKind},
+};
 use resources::kinds::rollout::Phase;
 use serde::Serialize;
-
-use crate::states::{AlertState, DeliveryState, MemberRole, ProxyConfigState, Severity, SloState};
 
 /// The traffic in a time range, of one edge or one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -35,20 +37,6 @@ pub(crate) struct TrafficStats {
     pub(crate) connections_per_second: f64,
     pub(crate) request_bytes_per_second: f64,
     pub(crate) response_bytes_per_second: f64,
-}
-
-/// From best to worst. "idle": no requests in the time range. "down": no healthy endpoint.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, derive_more::Display)]
-#[cfg_attr(test, derive(ts_rs::TS))]
-#[serde(rename_all = "lowercase")]
-#[display(rename_all = "lowercase")]
-pub(crate) enum Health {
-    #[default]
-    Idle,
-    Healthy,
-    Degraded,
-    Failing,
-    Down,
 }
 
 /// `GET /v1/mesh/hosts` returns a list of them, with the traffic of the last minute.
@@ -143,52 +131,6 @@ pub(crate) struct Graph {
     pub(crate) proxies: usize,
     /// The problems that the mesh has now, whatever the time range. The most severe is first.
     pub(crate) problems: Vec<Problem>,
-}
-
-/// A service or host that is unhealthy by itself, and the services that it affects. Like all health, it is of the last
-/// minute if the time range ends now, and of the whole range otherwise.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[cfg_attr(test, derive(ts_rs::TS))]
-pub(crate) struct Incident {
-    /// For example "fraud is slow (700 ms self time); it delays payments and web. It began within 5 s of revision 141."
-    pub(crate) summary: String,
-    pub(crate) cause: IncidentNode,
-    /// The nearest first.
-    pub(crate) affected: Vec<IncidentNode>,
-    /// When it began, if that was in the last 15 minutes.
-    pub(crate) since: Option<u64>,
-    /// The last change in the minute before that.
-    pub(crate) revision: Option<i64>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[cfg_attr(test, derive(ts_rs::TS))]
-pub(crate) struct IncidentNode {
-    /// The ID of its node, which a large graph may have merged into that of its namespace.
-    pub(crate) id: String,
-    pub(crate) kind: NodeKind,
-    pub(crate) name: String,
-    pub(crate) namespace: String,
-    pub(crate) cluster: String,
-    /// "healthy" for an affected service whose own callers do not notice.
-    pub(crate) health: Health,
-    pub(crate) reason: Option<String>,
-}
-
-/// "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host
-/// outside the mesh. "client": a caller without a proxy. "host": a machine, which is only ever the cause of an
-/// incident.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(ts_rs::TS))]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum NodeKind {
-    Client,
-    Gateway,
-    Service,
-    Version,
-    Namespace,
-    External,
-    Host,
 }
 
 #[derive(Debug, Serialize)]
@@ -453,7 +395,7 @@ pub(crate) struct MeshStatus {
     pub(crate) revision: i64,
     pub(crate) trust_domain: String,
     pub(crate) members: Vec<Member>,
-    pub(crate) peers: Vec<super::peer::PeerDescription>,
+    pub(crate) peers: Vec<PeerDescription>,
     pub(crate) proxies: Vec<ProxyStatus>,
     pub(crate) backends: Vec<Backend>,
     pub(crate) objectives: Vec<Objective>,
@@ -487,6 +429,18 @@ pub(crate) struct ProxyStatus {
     pub(crate) revision: i64,
     /// When its certificate expires; null if it reports none, as an Envoy.
     pub(crate) certificate_not_after: Option<i64>,
+}
+
+/// Whether a proxy runs the newest configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ProxyConfigState {
+    Synced,
+    Updating,
+    Rejected,
+    Stopping,
+    Disconnected,
 }
 
 /// A telemetry backend, at one member.
@@ -744,13 +698,13 @@ pub(crate) struct RollbackResult {
 mod tests {
     use std::{env, fs};
 
+    use observe::{PeeringState, diagnosis::IncidentNode};
     use ts_rs::{Config, TS};
 
     use super::*;
-    use crate::{api::PeerDescription, states::PeeringState};
 
-    const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../dashboard/app/api.generated.ts");
-    const REGENERATE: &str = "UPDATE_API_TYPES=1 cargo test -p meshstore-observe the_dashboards_types";
+    const GENERATED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/app/api.generated.ts");
+    const REGENERATE: &str = "UPDATE_API_TYPES=1 cargo test -p meshstore-dashboard the_dashboards_types";
 
     fn declaration<T: TS>() -> String {
         // JSON.parse reads 64-bit integers as numbers.
@@ -762,7 +716,7 @@ mod tests {
     fn the_dashboards_types_are_up_to_date() {
         let expected = [
             format!(
-                "// Generated from control/observe/src/api/types.rs. Do not edit. To regenerate:\n// {REGENERATE}\n"
+                "// Generated from control/dashboard/src/responses.rs. Do not edit. To regenerate:\n// {REGENERATE}\n"
             ),
             declaration::<TrafficStats>(),
             declaration::<Health>(),

@@ -1,19 +1,50 @@
 //! Finds services, workloads, SPIFFE IDs and resources by a part of their names.
 
-use compiler::FoundResource;
+use std::sync::Arc;
 
-use super::{
-    catalog::{NamespacedName, NodeKey},
-    types::{SearchResult, SearchResultKind, SearchResults},
-    view::MeshView,
+use axum::extract::State;
+use compiler::FoundResource;
+use observe::{
+    ProxyNode,
+    diagnosis::{MeshView, NamespacedName, NodeKey},
 };
-use crate::proxies::ProxyNode;
+use serde::Deserialize;
+
+use crate::{
+    DashboardState,
+    error::HandlerResult,
+    json::ApiQuery,
+    parameters::Parameters,
+    responses::{SearchResult, SearchResultKind, SearchResults},
+};
 
 /// Maximum number of results of each kind.
-pub(super) const RESULTS_MAX: usize = 20;
+const RESULTS_MAX: usize = 20;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SearchParameters {
+    q: String,
+}
+
+pub(crate) async fn search(
+    State(state): State<Arc<DashboardState>>,
+    api_query: ApiQuery,
+    parameters: Parameters<SearchParameters>,
+) -> HandlerResult {
+    let text = parameters?.q.trim().to_lowercase();
+    let find = async {
+        let view = state.observer.view_of(&api_query.visible, (0, 60)).await?;
+        let is_visible = |namespace: &str| api_query.visible.contains(namespace);
+        let mut found = results(&view, &text, state.description.find(&text, is_visible, RESULTS_MAX));
+        found.results.retain(|result| is_visible(&result.namespace));
+        Ok(found)
+    };
+    state.bodies.respond(&api_query, find).await
+}
 
 /// `text`: in lower case. `resources`: those that match it.
-pub(super) fn search(view: &MeshView, text: &str, resources: Vec<FoundResource>) -> SearchResults {
+fn results(view: &MeshView, text: &str, resources: Vec<FoundResource>) -> SearchResults {
     let results = services(view, text).chain(workloads(view, text)).chain(resources.into_iter().map(resource));
     SearchResults { results: results.collect() }
 }

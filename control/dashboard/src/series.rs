@@ -1,14 +1,23 @@
 //! Traffic over time, for charts.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use axum::extract::State;
+use control::Namespaces;
+use observe::{
+    counts::{quantile, refused_connections},
+    edges::by_step,
+    query_range, unix_time,
+};
 use proto::mesh::{Edge, ObserveRequest, Traffic};
 
-use super::{health::milliseconds, types::Series};
 use crate::{
-    counts::{quantile, refused_connections},
-    history::range,
-    report::unix_time,
+    DashboardState,
+    error::HandlerResult,
+    json::ApiQuery,
+    parameters::{Parameters, TimeParameters},
+    responses::Series,
+    stats::milliseconds,
 };
 
 /// Maximum number of points of a chart.
@@ -16,17 +25,34 @@ const POINTS: u32 = 180;
 
 /// The time axis of a chart: `count` steps of `length` seconds, as in a Prometheus range query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Steps {
+pub(crate) struct Steps {
     start: u64,
     length: u64,
     count: usize,
 }
 
+/// The traffic of the whole mesh over time, as the callers' proxies report it.
+pub(crate) async fn mesh_series(
+    State(state): State<Arc<DashboardState>>,
+    api_query: ApiQuery,
+    parameters: Parameters<TimeParameters>,
+) -> HandlerResult {
+    let (until, seconds) = parameters?.range(900);
+    let until = i64::try_from(until).unwrap_or_default();
+    let merged = api_query.visible == Namespaces::All;
+    let (request, steps) = steps(ObserveRequest { until, seconds, merged, ..ObserveRequest::default() });
+    let sum = async {
+        let edges = state.observer.reports_of(&api_query.visible, request).await?.edges;
+        Ok(series(edges.iter().filter(|edge| !edge.inbound), steps))
+    };
+    state.bodies.respond(&api_query, sum).await
+}
+
 /// Sets the request's step for a chart. The current step is omitted, because its counts are incomplete.
-pub(super) fn steps(request: ObserveRequest) -> (ObserveRequest, Steps) {
+pub(crate) fn steps(request: ObserveRequest) -> (ObserveRequest, Steps) {
     let now = unix_time();
     let request = ObserveRequest { step_seconds: request.seconds.div_ceil(POINTS).max(1), ..request };
-    let range = range(&request, now);
+    let range = query_range(&request, now);
     let start = range.from.next_multiple_of(range.step);
     // Proxies report once a second.
     let end = range.until.min(now.saturating_sub(Duration::from_secs(1))).as_secs();
@@ -35,19 +61,8 @@ pub(super) fn steps(request: ObserveRequest) -> (ObserveRequest, Steps) {
     (ObserveRequest { step_seconds, ..request }, Steps { start, length: range.step, count })
 }
 
-/// The sum of edges in each step, by its start.
-pub(super) fn by_step<'a>(edges: impl Iterator<Item = &'a Edge>) -> BTreeMap<u64, Traffic> {
-    let mut sums = BTreeMap::<_, Traffic>::new();
-    for step in edges.flat_map(|edge| &edge.steps) {
-        if let (Ok(start), Some(traffic)) = (u64::try_from(step.start), &step.traffic) {
-            sums.entry(start).or_default().add(traffic);
-        }
-    }
-    sums
-}
-
 /// The sum of edges over time.
-pub(super) fn series<'a>(edges: impl Iterator<Item = &'a Edge>, steps: Steps) -> Series {
+pub(crate) fn series<'a>(edges: impl Iterator<Item = &'a Edge>, steps: Steps) -> Series {
     let Steps { start, length, count } = steps;
     let mut by_start = by_step(edges);
     let sums: Vec<_> =

@@ -1,92 +1,85 @@
 //! The service list, and the details of one service.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
+use axum::extract::{Path, Query, State};
 use compiler::ServiceDescription;
 use control::Namespaces;
-use proto::mesh::{Edge, ObserveRequest, ProxiesResponse, ServiceState, Traffic};
+use http::StatusCode;
+use observe::{
+    counts::sum,
+    diagnosis::{
+        Catalog, HealthStatus, MergedEdge, MeshView, NamespacedName, NodeKey, ServiceHealth, TimeRange, merged_edges,
+    },
+};
+use proto::mesh::{Edge, ObserveRequest, ProxiesResponse, Traffic};
+use serde::Deserialize;
 use tonic::Status;
 
-use super::{
-    catalog::{Catalog, NamespacedName, NodeKey},
-    graph::{MergedEdge, merged_edges},
-    health::HealthStatus,
-    series::{series, steps},
-    split::splits,
-    telemetry,
-    types::{
+use crate::{
+    DashboardState,
+    error::{ApiError, HandlerResult},
+    json::ApiQuery,
+    parameters::{Parameters, TimeParameters},
+    responses::{
         AppliedResource, Instance, InstanceState, Neighbour, Port, RouteStats, Service, ServiceSummary, Services,
         StatusCount, TrafficStats,
     },
-    view::{MeshView, TimeRange},
+    series::{series, steps},
+    split::splits,
+    telemetry,
 };
-use crate::{Observer, counts::sum, visibility};
 
-/// The state of one service.
-pub(crate) struct ServiceHealth {
-    pub(crate) name: NamespacedName,
-    pub(crate) health_status: HealthStatus,
-    pub(crate) endpoints: usize,
-    pub(crate) received: Traffic,
+pub(crate) async fn services(
+    State(state): State<Arc<DashboardState>>,
+    api_query: ApiQuery,
+    parameters: Parameters<TimeParameters>,
+) -> HandlerResult {
+    let time = parameters?.range(60);
+    let list = async {
+        let view = state.observer.view_of(&api_query.visible, time).await?;
+        let services = view.services(&api_query.visible).into_iter();
+        Ok(Services { services: services.map(|service| summary(service, view.traffic.seconds)).collect() })
+    };
+    state.bodies.respond(&api_query, list).await
 }
 
-impl ServiceHealth {
-    fn new(MeshView { catalog, diagnosis, .. }: &MeshView, node: &NodeKey, received: Traffic) -> Self {
-        let name = &(node.namespace().to_owned(), node.name().to_owned());
-        let described = catalog.description(name).map(|service| service.endpoints.len());
-        let called = || catalog.workloads(name).filter(|(_, workload)| workload.disconnected.is_none()).count();
-        Self {
-            name: name.clone(),
-            health_status: diagnosis.node(node),
-            endpoints: described.unwrap_or_else(called),
-            received,
-        }
-    }
-
-    pub(crate) fn state(self) -> ServiceState {
-        let Self { name: (namespace, name), health_status: HealthStatus { health, reason, .. }, endpoints, received } =
-            self;
-        ServiceState {
-            namespace,
-            name,
-            health: health.to_string(),
-            reason: reason.unwrap_or_default(),
-            endpoints: u32::try_from(endpoints).unwrap_or(u32::MAX),
-            traffic: Some(received),
-        }
-    }
-
-    fn summary(self, seconds: f64) -> ServiceSummary {
-        let Self { name: (namespace, name), health_status: HealthStatus { health, reason, .. }, endpoints, received } =
-            self;
-        ServiceSummary { namespace, name, health, reason, endpoints, stats: TrafficStats::new(&received, seconds) }
-    }
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ServiceParameters {
+    until: u64,
+    seconds: Option<u32>,
+    instance: String,
 }
 
-impl MeshView {
-    /// The visible services, those of the configuration and those that were called.
-    pub(crate) fn services(&self, visible: &Namespaces) -> Vec<ServiceHealth> {
-        let declared =
-            self.catalog.declared().filter_map(|node_key| Some((node_key.service()?.clone(), Traffic::default())));
-        let mut received: BTreeMap<_, _> = declared.collect();
-        for ((_, to), edge) in merged_edges(&self.catalog, &self.traffic.edges) {
-            if let NodeKey::Service(name) | NodeKey::Version(name, _) = to {
-                received.entry(name).or_default().add(&edge.traffic);
-            }
-        }
-        received.retain(|(namespace, _), _| visible.contains(namespace));
-        received.into_iter().map(|(name, traffic)| ServiceHealth::new(self, &NodeKey::Service(name), traffic)).collect()
-    }
+pub(crate) async fn service(
+    State(state): State<Arc<DashboardState>>,
+    Path(name): Path<(String, String)>,
+    api_query: ApiQuery,
+    parameters: Parameters<ServiceParameters>,
+) -> HandlerResult {
+    let Query(ServiceParameters { until, seconds, instance }) = parameters?;
+    let time = TimeParameters { until, seconds };
+    let describe = async {
+        let service =
+            Box::pin(state.service(&api_query.visible, &name, &instance, time.range(60), time.range(900))).await?;
+        service.ok_or_else(|| {
+            let text = format!("there is no service {}/{}, and no requests to it", name.0, name.1);
+            ApiError::new(StatusCode::NOT_FOUND, text)
+        })
+    };
+    state.bodies.respond(&api_query, describe).await
 }
 
-pub(super) fn list(view: &MeshView, visible: &Namespaces) -> Services {
-    let services = view.services(visible).into_iter().map(|service| service.summary(view.traffic.seconds));
-    Services { services: services.collect() }
+fn summary(service: ServiceHealth, seconds: f64) -> ServiceSummary {
+    let ServiceHealth { name: (namespace, name), health_status, endpoints, received } = service;
+    let HealthStatus { health, reason, .. } = health_status;
+    ServiceSummary { namespace, name, health, reason, endpoints, stats: TrafficStats::new(&received, seconds) }
 }
 
-impl Observer {
+impl DashboardState {
     /// One service or gateway, or with `instance` only the requests to that. `None` if nothing is known about it.
-    pub(super) async fn service(
+    async fn service(
         &self,
         visible: &Namespaces,
         name: &NamespacedName,
@@ -95,10 +88,10 @@ impl Observer {
         charts: TimeRange,
     ) -> Result<Option<Service>, Status> {
         visible.require(&name.0)?;
-        let view = self.view_of(visible, tables).await?;
+        let view = self.observer.view_of(visible, tables).await?;
         let catalog = &view.catalog;
         let described = catalog.description(name);
-        let host = self.host_of(name);
+        let host = self.observer.host_of(name);
         let is_gateway = catalog.is_gateway(&name.0, &name.1);
         let node = if is_gateway { NodeKey::Gateway(name.clone()) } else { NodeKey::Service(name.clone()) };
         let is_served = |edge: &&Edge| match (&edge.source, &edge.destination) {
@@ -115,8 +108,10 @@ impl Observer {
         };
         let (in_steps, steps) = steps(request(charts, false));
         let of_routes = ObserveRequest { step_seconds: in_steps.step_seconds, ..request(tables, true) };
-        let (history, by_route) = tokio::try_join!(self.all_traffic(in_steps), self.all_traffic(of_routes))?;
-        let [history, by_route] = [history, by_route].map(|response| visibility::traffic(visible, response));
+        let (history, by_route) = tokio::try_join!(
+            self.observer.traffic_of(visible, in_steps),
+            self.observer.traffic_of(visible, of_routes)
+        )?;
         let served: Vec<_> = view.traffic.edges.iter().filter(is_served).cloned().collect();
         let received = sum(served.iter().filter_map(|edge| edge.traffic.as_ref()));
         let is_node = |other: &NodeKey| other.clone().without_version() == node;
@@ -139,7 +134,7 @@ impl Observer {
             health.health_status = view.diagnosis.instance(&node, instance);
         }
         let mut service = Service {
-            summary: health.summary(view.traffic.seconds),
+            summary: summary(health, view.traffic.seconds),
             ports: described.map(ports).unwrap_or_default(),
             series: series(history.edges.iter().filter(is_served), steps),
             callers: neighbours(&view, inbound, |caller| view.diagnosis.edge(caller, &node)),
@@ -151,23 +146,12 @@ impl Observer {
             splits: splits(&self.description.splits(&host), &host, &history, &by_route.edges),
             resources: self.resources(&host),
             instances: instances(&view, name, &host),
-            objectives: telemetry::objectives(self, Some(&host)).await,
+            objectives: telemetry::objectives(&self.observer, visible, Some(&host)).await,
             host,
         };
         service.splits.retain(|split| visible.contains(&split.namespace));
         service.resources.retain(|resource| visible.contains(&resource.namespace));
-        service.objectives.retain(|objective| visible.contains(&objective.namespace));
         Ok(Some(service))
-    }
-
-    /// The host name of a service. Without one, the workloads of that name have a page, too.
-    pub(super) fn host_of(&self, (namespace, name): &NamespacedName) -> String {
-        let services = self.description.services();
-        let described = services.iter().find(|service| service.namespace == *namespace && service.name == *name);
-        described.map_or_else(
-            || format!("{name}.{namespace}.svc.{}", self.description.cluster_domain()),
-            |service| service.host.clone(),
-        )
     }
 
     fn resources(&self, host: &str) -> Vec<AppliedResource> {

@@ -1,10 +1,10 @@
 //! Traffic splits: the configured weights of each route, and the observed shares.
 
 use compiler::{DestinationDescription, SplitDescription};
+use observe::counts::requests;
 use proto::mesh::{Edge, TrafficResponse};
 
-use super::types::{Split, SplitDestination};
-use crate::counts::requests;
+use crate::responses::{Split, SplitDestination};
 
 /// Shares are computed over the shortest of these windows (seconds) that has enough requests, so that a changed route
 /// shows soon.
@@ -12,7 +12,7 @@ const WINDOWS: [i64; 3] = [10, 30, 60];
 const REQUESTS_MIN: u64 = 20;
 
 /// The routes to a service. `history`: its traffic in steps, and `by_route` the same for each route.
-pub(super) fn splits(
+pub(crate) fn splits(
     configured: &[SplitDescription],
     host: &str,
     history: &TrafficResponse,

@@ -1,28 +1,33 @@
 //! Members and proxies.
 
+use std::sync::Arc;
+
+use axum::extract::State;
 use control::Namespaces;
-use proto::mesh::{ObservedProxy, ProxiesResponse};
+use observe::{ProxyNode, SyncStatus, parse_state, proxy_problems};
+use proto::mesh::ObservedProxy;
 use tonic::Status;
 
-use super::{
-    telemetry,
-    types::{Member, MeshStatus, ProxyStatus},
-};
 use crate::{
-    Observer,
-    proxies::{ProxyNode, SyncStatus, proxy_problems},
-    states::{ProxyConfigState, parse_state},
-    visibility,
+    DashboardState,
+    error::HandlerResult,
+    json::ApiQuery,
+    responses::{Member, MeshStatus, ProxyConfigState, ProxyStatus},
+    telemetry,
 };
 
-pub(super) async fn status(shared: &Observer, visible: &Namespaces) -> Result<MeshStatus, Status> {
-    let all = visibility::proxies(visible, ProxiesResponse::clone(&*shared.recent_proxies().await?));
-    let mut objectives = telemetry::objectives(shared, None).await;
-    objectives.retain(|objective| visible.contains(&objective.namespace));
+pub(crate) async fn status(State(state): State<Arc<DashboardState>>, api_query: ApiQuery) -> HandlerResult {
+    let compute = async { Ok(mesh_status(&state, &api_query.visible).await?) };
+    state.bodies.respond(&api_query, compute).await
+}
+
+async fn mesh_status(state: &DashboardState, visible: &Namespaces) -> Result<MeshStatus, Status> {
+    let all = state.observer.recent_proxies_of(visible).await?;
+    let objectives = telemetry::objectives(&state.observer, visible, None).await;
     let max_applied_index = all.members.iter().map(|member| member.applied_index).max().unwrap_or_default();
-    let mut members: Vec<_> = shared.raft_members(&all.members).await?.into_values().collect();
+    let mut members: Vec<_> = state.observer.raft_members(&all.members).await?.into_values().collect();
     members.sort_by(|left, right| left.name.cmp(&right.name));
-    let peers = shared.if_store_responds(Box::pin(shared.peers.read())).await.and_then(Result::ok);
+    let peers = state.observer.peers().await;
     let members = members.iter().map(|member| Member {
         name: member.name.clone(),
         address: member.address.clone(),
@@ -33,15 +38,9 @@ pub(super) async fn status(shared: &Observer, visible: &Namespaces) -> Result<Me
     });
     Ok(MeshStatus {
         revision: all.revisions.last().copied().unwrap_or_default(),
-        trust_domain: shared.trust_domain.to_string(),
+        trust_domain: state.trust_domain.to_string(),
         members: members.collect(),
-        peers: peers
-            .filter(|_| *visible == Namespaces::All)
-            .unwrap_or_default()
-            .peers
-            .into_iter()
-            .map(Into::into)
-            .collect(),
+        peers: peers.filter(|_| *visible == Namespaces::All).unwrap_or_default().into_iter().map(Into::into).collect(),
         proxies: all.proxies.iter().map(|proxy| describe(proxy, &all.revisions)).collect(),
         backends: all.backends.iter().map(Into::into).collect(),
         objectives,

@@ -1,55 +1,72 @@
 //! Streams the access log entries of completed requests, as server-sent events, and lists those of the flight recorder.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use axum::{
     Extension, Json,
-    extract::{Path, Query, State, rejection::QueryRejection},
+    extract::{Path, Query, State},
     response::sse::{Event, KeepAlive, Sse},
 };
 use futures_util::{Stream, StreamExt, stream};
+use observe::counts::number;
 use proto::mesh::{
     AccessLogEntries, AccessLogEntry, RecordedRequestsRequest, TapFilter, TapRequest, TraceRequest, TrafficPeer,
 };
 use serde::Deserialize;
+use tokio::time::sleep;
 
-use super::{
+use crate::{
+    DashboardState,
     access::SignedIn,
     error::ApiError,
-    types::{TappedRequest, TraceSpan},
+    parameters::Parameters,
+    responses::{TappedRequest, TraceSpan},
 };
-use crate::{Observer, requests, series::number};
+
+/// How often the session of an open tap is checked again.
+const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct TapParameters {
+pub(crate) struct TapParameters {
     service: String,
     failed: bool,
 }
 
-pub(super) async fn tap(
-    State(shared): State<Arc<Observer>>,
+pub(crate) async fn tap(
+    State(state): State<Arc<DashboardState>>,
     Extension(SignedIn { user, session, .. }): Extension<SignedIn>,
-    parameters: Result<Query<TapParameters>, QueryRejection>,
+    parameters: Parameters<TapParameters>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ApiError> {
     let Query(TapParameters { service, failed }) = parameters?;
-    let filter = TapFilter { service: host(&shared, &service), failed, ..TapFilter::default() };
+    let filter = TapFilter { service: host(&state, &service), failed, ..TapFilter::default() };
     let request = TapRequest { filter: Some(filter), ..TapRequest::default() };
-    let tapped = requests::tap_as(&shared, request, user, session).await?;
+    let tapped = state.observer.tap(request, user)?.take_until(end_of_session(state, session));
     let batches = tapped.take_while(|batch| std::future::ready(batch.is_ok())).filter_map(async |batch| batch.ok());
     let events = batches.flat_map(|AccessLogEntries { requests, .. }| stream::iter(requests)).map(event);
     Ok(Sse::new(events.map(Ok)).keep_alive(KeepAlive::default()))
 }
 
+/// Completes when the session is no longer valid. Anonymous access has no session, and never ends.
+async fn end_of_session(state: Arc<DashboardState>, session: Option<String>) {
+    let Some(session) = session else { return pending().await };
+    loop {
+        sleep(SESSION_CHECK_INTERVAL).await;
+        if state.logins.sessions.user(&session).await.is_none() {
+            return;
+        }
+    }
+}
+
 /// The host name of `NAMESPACE/NAME`. Any other text is already a host name, as an external service has.
-fn host(shared: &Observer, service: &str) -> String {
+fn host(state: &DashboardState, service: &str) -> String {
     let name = service.split_once('/').map(|(namespace, name)| (namespace.to_owned(), name.to_owned()));
-    name.map_or_else(|| service.to_owned(), |name| shared.host_of(&name))
+    name.map_or_else(|| service.to_owned(), |name| state.observer.host_of(&name))
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct RecordedParameters {
+pub(crate) struct RecordedParameters {
     service: String,
     workload: String,
     failed: bool,
@@ -60,23 +77,23 @@ pub(super) struct RecordedParameters {
 }
 
 /// Not cached, since the response depends on the user.
-pub(super) async fn recorded(
-    State(shared): State<Arc<Observer>>,
+pub(crate) async fn recorded(
+    State(state): State<Arc<DashboardState>>,
     Extension(SignedIn { user, .. }): Extension<SignedIn>,
-    parameters: Result<Query<RecordedParameters>, QueryRejection>,
+    parameters: Parameters<RecordedParameters>,
 ) -> Result<Json<Vec<TappedRequest>>, ApiError> {
     let Query(RecordedParameters { service, workload, failed, slowest, id, until, seconds }) = parameters?;
-    let filter = Some(TapFilter { service: host(&shared, &service), workload, failed, ..TapFilter::default() });
+    let filter = Some(TapFilter { service: host(&state, &service), workload, failed, ..TapFilter::default() });
     let query = RecordedRequestsRequest { filter, id, slowest, until, seconds, ..RecordedRequestsRequest::default() };
-    Ok(Json(shared.recorded_requests(query, user.as_ref()).await?.into_iter().map(tapped).collect()))
+    Ok(Json(state.observer.recorded_requests(query, user.as_ref()).await?.into_iter().map(tapped).collect()))
 }
 
-pub(super) async fn trace(
-    State(shared): State<Arc<Observer>>,
+pub(crate) async fn trace(
+    State(state): State<Arc<DashboardState>>,
     Extension(SignedIn { user, .. }): Extension<SignedIn>,
     Path(trace_id): Path<String>,
 ) -> Result<Json<Vec<TraceSpan>>, ApiError> {
-    let spans = shared.trace(TraceRequest { trace_id, local_only: false }, user.as_ref()).await?;
+    let spans = state.observer.trace(TraceRequest { trace_id, local_only: false }, user.as_ref()).await?;
     Ok(Json(TraceSpan::of_trace(spans)))
 }
 

@@ -1,9 +1,10 @@
 //! The state of backends and SLOs.
 
-use proto::mesh::{BackendState, ObjectiveState};
+use control::Namespaces;
+use observe::{Observer, parse_state};
+use proto::mesh::{BackendState, ObjectiveState, ObjectivesRequest};
 
-use super::types::{Backend, BurnRate, Objective};
-use crate::{Observer, states::parse_state};
+use crate::responses::{Backend, BurnRate, Objective};
 
 impl From<&BackendState> for Backend {
     fn from(state: &BackendState) -> Self {
@@ -13,9 +14,9 @@ impl From<&BackendState> for Backend {
     }
 }
 
-/// All SLOs, or those of the service with this host name.
-pub(super) async fn objectives(shared: &Observer, host: Option<&str>) -> Vec<Objective> {
-    let all = shared.objectives().await.into_iter();
+/// All visible SLOs, or those of the service with this host name.
+pub(crate) async fn objectives(observer: &Observer, visible: &Namespaces, host: Option<&str>) -> Vec<Objective> {
+    let all = observer.objectives_of(visible, ObjectivesRequest::default()).await.into_iter();
     all.filter(|state| host.is_none_or(|host| state.service == host)).map(Into::into).collect()
 }
 

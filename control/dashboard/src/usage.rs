@@ -2,23 +2,21 @@
 
 use std::sync::Arc;
 
-use axum::{
-    extract::{Query, State, rejection::QueryRejection},
-    response::Response,
-};
+use axum::extract::{Query, State};
 use client::api::{GetUsageRequest, Usage, UsageTable};
 use serde::Deserialize;
 
-use super::{
-    error::ApiError,
+use crate::{
+    DashboardState,
+    error::{ApiError, HandlerResult},
     json::{ApiQuery, CachedBody},
-    types::{ApiUsage, ApiUsageRow},
+    parameters::Parameters,
+    responses::{ApiUsage, ApiUsageRow},
 };
-use crate::Observer;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct UsageParameters {
+pub(crate) struct UsageParameters {
     from: String,
     to: String,
     /// Separated by commas.
@@ -26,18 +24,18 @@ pub(super) struct UsageParameters {
     csv: bool,
 }
 
-pub(super) async fn usage(
-    State(shared): State<Arc<Observer>>,
+pub(crate) async fn usage(
+    State(state): State<Arc<DashboardState>>,
     api_query: ApiQuery,
-    parameters: Result<Query<UsageParameters>, QueryRejection>,
-) -> Result<Response, ApiError> {
+    parameters: Parameters<UsageParameters>,
+) -> HandlerResult {
     let Query(UsageParameters { from, to, by, csv }) = parameters?;
     let by = by.split_terminator(',').map(str::to_owned).collect();
     let request = GetUsageRequest { from, to, namespace: String::new(), by };
     let read = Box::pin(async {
-        Ok::<_, ApiError>(ratelimit::read_usage(&shared.clients.store, &request, &api_query.visible).await?.usage)
+        Ok::<_, ApiError>(ratelimit::read_usage(&state.clients.store, &request, &api_query.visible).await?.usage)
     });
-    let bodies = &shared.response_cache.bodies;
+    let bodies = &state.bodies;
     if csv {
         let write = async { Ok(CachedBody::csv(UsageTable::new(&request.by, &read.await?).csv())?) };
         return bodies.respond_with(&api_query, write).await;

@@ -15,7 +15,7 @@ use std::{
 
 use client::{Client, ClientError, Get, Op};
 use compiler::Snapshot;
-use control::store_status;
+use control::{ConfigStore, store_status};
 use oidc::{SignOutList, SignOuts, logout_token, now};
 use parking_lot::Mutex;
 use proto::mesh::{SyncLogoutsRequest, SyncLogoutsResponse, UserLogouts};
@@ -41,9 +41,10 @@ const SWEEP_INTERVAL: Duration = Duration::from_mins(10);
 /// The namespaces that have each login, by its [`list_name`].
 type LoginIndex = HashMap<String, BTreeSet<String>>;
 
-/// The lists of all logins.
-pub(crate) struct Logouts {
+/// The sessions that users have ended at the logins of routes: one list for each login.
+pub struct Logouts {
     store: Client,
+    config_store: ConfigStore,
     /// With the configuration that it was built from.
     index: Mutex<Option<(Snapshot, LoginIndex)>>,
     /// By namespace.
@@ -51,19 +52,17 @@ pub(crate) struct Logouts {
 }
 
 impl Logouts {
-    pub(crate) fn new(store: Client) -> Self {
+    pub(crate) fn new(store: Client, config_store: ConfigStore) -> Self {
         let write_rate = Mutex::new(RateLimiter::new(WRITES_PER_MINUTE, Duration::from_mins(1), NAMESPACES_MAX));
-        Self { store, index: Mutex::default(), write_rate }
+        Self { store, config_store, index: Mutex::default(), write_rate }
     }
 
     /// Serves `Observe.SyncLogouts`. Reading needs no quorum, and works while the store is full.
-    pub(crate) async fn sync(
-        &self,
-        snapshot: &Snapshot,
-        request: SyncLogoutsRequest,
-    ) -> Result<SyncLogoutsResponse, Status> {
+    pub async fn sync(&self, request: SyncLogoutsRequest) -> Result<SyncLogoutsResponse, Status> {
+        let snapshot = self.config_store.snapshot();
+        let snapshot = snapshot.ok_or_else(|| Status::unavailable("this member has not read the configuration yet"))?;
         let list = list_name(&request.token);
-        let namespaces = self.namespaces_of(snapshot, &list);
+        let namespaces = self.namespaces_of(&snapshot, &list);
         if namespaces.is_empty() {
             return Err(Status::not_found("no RouteSettings has this login"));
         }

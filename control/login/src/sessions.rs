@@ -14,7 +14,7 @@
 
 use std::{
     collections::HashMap,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -22,18 +22,19 @@ use client::{Client, ClientError, Compare, Get, KeyValue, Op, Txn};
 use control::{Caller, Cipher, SharedCertificateLog};
 use oidc::SignOuts;
 use parking_lot::Mutex;
+use proto::mesh::SignInRequest;
 use serde::{Deserialize, Serialize};
 use tls::{Credentials, PeerInfo, RootId};
 use tokio::time::timeout;
 use tonic::Status;
 use types::{RateLimiter, SpiffeId};
 
-use crate::report::unix_time;
+use crate::Config;
 
 /// How long the token of a link is valid.
 const LINK_TTL: Duration = Duration::from_mins(10);
 /// How long a session lasts by default.
-pub(crate) const SESSION_TTL: Duration = Duration::from_hours(12);
+pub const SESSION_TTL: Duration = Duration::from_hours(12);
 /// Domain separation: no other ciphertext decrypts as a session.
 const PURPOSE: &str = "dashboard session";
 const CSRF_PURPOSE: &str = "dashboard CSRF token";
@@ -66,17 +67,20 @@ impl Claims {
 
 /// Why a sign-out failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SignOutError {
+pub enum SignOutError {
+    /// The user has exceeded its share of writes to the store.
     #[error("this user has signed out too often: try again in a minute")]
     RateLimited,
+    /// The store has rejected the write.
     #[error("cannot store the sign-out: {0}")]
     Store(#[from] ClientError),
+    /// The store has not responded in time.
     #[error("cannot store the sign-out: the cluster may have no leader")]
     Timeout,
 }
 
 /// Starts and verifies sessions.
-pub(crate) struct Sessions {
+pub struct Sessions {
     cipher: Cipher,
     /// For revocation checks.
     credentials: Credentials,
@@ -90,18 +94,25 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// `max`: the most unused links that are kept.
-    pub(crate) fn new(
-        cipher: Cipher,
-        credentials: Credentials,
-        ca_log: SharedCertificateLog,
-        cluster_id: String,
-        store: Client,
-        max: usize,
-    ) -> Self {
-        let links = Mutex::new(Links { max, entries: HashMap::new() });
-        let sign_out_rate = Mutex::new(RateLimiter::new(SIGN_OUTS_PER_MINUTE, Duration::from_mins(1), max));
-        Self { cipher, credentials, ca_log, cluster_id, links, store, sign_out_rate }
+    pub(crate) fn new(config: &Config) -> Self {
+        let max = config.limits.sessions_max;
+        Self {
+            cipher: config.cipher.clone(),
+            credentials: config.credentials.clone(),
+            ca_log: config.ca_log.clone(),
+            cluster_id: config.cluster_id.clone(),
+            links: Mutex::new(Links { max, entries: HashMap::new() }),
+            store: config.store.clone(),
+            sign_out_rate: Mutex::new(RateLimiter::new(SIGN_OUTS_PER_MINUTE, Duration::from_mins(1), max)),
+        }
+    }
+
+    /// Serves `Observe.SignIn`. Returns the token of a link for a browser, or that of a session for a script.
+    pub fn sign_in(&self, peer: &PeerInfo, request: SignInRequest) -> Result<String, Status> {
+        let SignInRequest { session: is_for_script, ttl_seconds } = request;
+        let ttl = if ttl_seconds == 0 { SESSION_TTL } else { Duration::from_secs(ttl_seconds) };
+        let session = self.begin(peer, ttl, is_for_script)?;
+        Ok(if is_for_script { session } else { self.link(session) })
     }
 
     /// Starts a session for the user with this certificate. Returns its token.
@@ -109,8 +120,8 @@ impl Sessions {
         let (Some(user), Some(serial), Some(not_after)) = (&peer.spiffe_id, peer.serial, peer.not_after) else {
             return Err(Status::unauthenticated("a session requires a client certificate of the mesh"));
         };
-        let lifetime = ttl.min(not_after.duration_since(std::time::SystemTime::now()).unwrap_or_default());
-        let now = unix_time();
+        let lifetime = ttl.min(not_after.duration_since(SystemTime::now()).unwrap_or_default());
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let issued = oidc::now_nanos();
         let claims = Claims {
             user: user.to_string(),
@@ -126,24 +137,24 @@ impl Sessions {
     }
 
     /// A token that [`redeem`](Self::redeem) exchanges for this session.
-    pub(crate) fn link(&self, session: String) -> String {
+    fn link(&self, session: String) -> String {
         let token = BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
-        self.links.lock().insert(token.clone(), session, (unix_time() + LINK_TTL).as_secs());
+        self.links.lock().insert(token.clone(), session, oidc::now() + LINK_TTL.as_secs());
         token
     }
 
     /// The session of a link, once.
-    pub(crate) async fn redeem(&self, link: &str) -> Option<String> {
+    pub async fn redeem(&self, link: &str) -> Option<String> {
         let (session, expires) = self.links.lock().entries.remove(link)?;
-        (unix_time().as_secs() < expires && self.user(&session).await.is_some()).then_some(session)
+        (oidc::now() < expires && self.user(&session).await.is_some()).then_some(session)
     }
 
     /// The user of a session; `None` if there is no such session, or it has expired, or was revoked or signed out, or
     /// if this member cannot read its own store.
-    pub(crate) async fn user(&self, session: &str) -> Option<Caller> {
+    pub async fn user(&self, session: &str) -> Option<Caller> {
         let claims = self.claims(session)?;
         let user = Caller::authenticate(SpiffeId::parse(&claims.user).ok()?, &claims.serial, &*self.ca_log).ok()?;
-        let is_invalid = claims.expires <= unix_time().as_secs()
+        let is_invalid = claims.expires <= oidc::now()
             || claims.cluster_id.as_ref().is_some_and(|id| *id != self.cluster_id)
             || self
                 .credentials
@@ -154,18 +165,18 @@ impl Sessions {
     }
 
     /// The token with which a session may make the changes that the role of its user allows.
-    pub(crate) fn csrf_token(&self, session: &str) -> Option<String> {
+    pub fn csrf_token(&self, session: &str) -> Option<String> {
         Some(BASE64_URL_SAFE_NO_PAD.encode(self.cipher.encrypt(CSRF_PURPOSE, session.as_bytes()).ok()?))
     }
 
     /// Whether `token` is the CSRF token of this session.
-    pub(crate) fn may_write(&self, session: &str, token: &[u8]) -> bool {
+    pub fn may_write(&self, session: &str, token: &[u8]) -> bool {
         let encrypted = BASE64_URL_SAFE_NO_PAD.decode(token).unwrap_or_default();
         self.cipher.decrypt(CSRF_PURPOSE, &encrypted).is_ok_and(|of| of == session.as_bytes())
     }
 
     /// Invalidates a session on all members.
-    pub(crate) async fn end(&self, session: &str) -> Result<(), SignOutError> {
+    pub async fn end(&self, session: &str) -> Result<(), SignOutError> {
         let Some(claims) = self.claims(session) else { return Ok(()) };
         self.sign_out_rate.lock().take(&claims.user, 1, Instant::now()).map_err(|_| SignOutError::RateLimited)?;
         let ended = SignOuts::of(claims.issued, claims.expires);
@@ -189,7 +200,7 @@ async fn sign_outs(store: &Client, key: &str, serializable: bool) -> Result<(Sig
 pub(crate) async fn add_sign_outs(store: &Client, key: &str, ended: &SignOuts) -> Result<(), ClientError> {
     loop {
         let (mut all, revision) = sign_outs(store, key, false).await?;
-        all.merge(ended, unix_time().as_secs());
+        all.merge(ended, oidc::now());
         let unchanged = Compare::mod_revision(key.to_owned()).equal(revision);
         if store.txn(Txn::new().when(unchanged).then(Op::put(key.to_owned(), all.encode()))).await?.succeeded {
             return Ok(());

@@ -15,19 +15,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use axum::{
-    Form, Json,
-    extract::{
-        Query, State,
-        rejection::{FormRejection, JsonRejection, QueryRejection},
-    },
-    response::{Html, IntoResponse, Redirect, Response},
-};
-use client::{Get, Op, Put};
+use client::{Client, Get, Op, Put};
 use compiler::Snapshot;
-use control::{Login, store_status};
-use http::{HeaderMap, StatusCode, Uri, header};
-use oidc::{Claims, Cookies, LoginError, Origin, Seal, Tokens};
+use control::{ConfigStore, Directory, Login, SharedCertificateLog, store_status};
+use http::{HeaderMap, header};
+use oidc::{Claims, Cookies, LoginError, Origin, Providers, Seal, Tokens};
+use parking_lot::Mutex;
 use proto::route::OidcClient;
 use rcgen::{CertificateParams, KeyPair};
 use resources::kinds::single_sign_on::SingleSignOn;
@@ -36,19 +29,17 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tls::PeerInfo;
 use tonic::Status;
+use types::{RateLimiter, TrustDomain};
 
-use super::{
-    access::{cookie, cookie_name},
-    error::ApiError,
-};
 use crate::{
-    Observer,
-    sessions::{SESSION_TTL, if_unchanged},
+    Config,
+    sessions::{SESSION_TTL, Sessions, if_unchanged},
 };
 
 pub(crate) use refresh::refresh_logins;
 
-pub(super) const CALLBACK_PATH: &str = "/v1/login/callback";
+/// The path of the redirect URI, below the URL of the dashboard.
+pub const CALLBACK_PATH: &str = "/v1/login/callback";
 const TICKET_PURPOSE: &str = "login ticket";
 const TICKET_SECONDS: u64 = 60;
 const FORM_PURPOSE: &str = "login confirmation";
@@ -56,11 +47,63 @@ const FORM_PURPOSE: &str = "login confirmation";
 const PENDING_PREFIX: &str = "/mesh/pending-logins/";
 /// The time that a person has to type the code.
 const PENDING_TTL: Duration = Duration::from_mins(10);
+/// How often a person can run `meshstore login` through one member. Each time is a write to the store.
+const LOGINS_PER_MINUTE: u64 = 10;
+
+/// A member as the OIDC client of the identity provider. Any member can continue a login that another one has
+/// started.
+pub struct RelyingParty {
+    sessions: Arc<Sessions>,
+    store: Client,
+    config_store: ConfigStore,
+    directory: Directory,
+    ca_log: SharedCertificateLog,
+    trust_domain: TrustDomain,
+    providers: Providers,
+    /// The logins of the command line that each person has begun.
+    login_rate: Mutex<RateLimiter<String>>,
+}
+
+/// How the browser continues a login.
+pub enum NextStep {
+    /// It goes to the identity provider, or to the command on loopback.
+    Redirect {
+        /// The value of `Location`.
+        url: String,
+        /// The `Set-Cookie` headers, which bind the login to this browser.
+        set_cookies: HeaderMap,
+    },
+    /// It shows the form for a [`Confirmation`].
+    AskForCode {
+        /// The form's hidden field, in base64.
+        login: String,
+        /// Whether the person has just typed another code.
+        was_wrong: bool,
+    },
+    /// The person has signed in.
+    OpenDashboard {
+        /// The URL of the dashboard, without a path.
+        origin: String,
+        /// The token of the new session.
+        session: String,
+    },
+}
+
+/// Why a login cannot continue.
+#[derive(Debug, thiserror::Error)]
+pub enum SignOnError {
+    /// The identity provider has failed or refused, or the browser's state is invalid.
+    #[error(transparent)]
+    Oidc(#[from] LoginError),
+    /// The mesh has refused the person, or its store or CA has failed.
+    #[error(transparent)]
+    Mesh(#[from] Status),
+}
 
 /// The query of `GET /v1/login`. It is empty for the dashboard.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(super) struct Requester {
+pub struct Requester {
     /// The port of the command on loopback.
     port: Option<u16>,
     /// The [`csr_hash`] of the command.
@@ -101,7 +144,7 @@ pub fn confirmation_code(csr_hash: &str) -> String {
 
 /// The body of `POST /v1/login/confirm`.
 #[derive(Deserialize)]
-pub(super) struct Confirmation {
+pub struct Confirmation {
     /// The key of the tokens, the port and the CSR's hash, sealed. It is also the form's CSRF token.
     login: String,
     code: String,
@@ -116,9 +159,9 @@ struct Settings {
 }
 
 impl Settings {
-    fn of(shared: &Observer) -> Result<Self, Status> {
+    fn of(config_store: &ConfigStore) -> Result<Self, Status> {
         let missing = || Status::not_found("this mesh has no SingleSignOn");
-        let snapshot = shared.clients.config_store.snapshot().ok_or_else(missing)?;
+        let snapshot = config_store.snapshot().ok_or_else(missing)?;
         let spec = snapshot
             .get(&SingleSignOn::id())
             .and_then(|stored| stored.spec::<SingleSignOn>())
@@ -155,152 +198,117 @@ impl Settings {
     }
 }
 
-/// The URL that starts a login; null without single sign-on.
-pub(super) async fn url(State(shared): State<Arc<Observer>>) -> Json<Option<String>> {
-    Json(Settings::of(&shared).ok().map(|settings| format!("{}/v1/login", settings.origin)))
-}
-
-pub(super) async fn start(
-    State(shared): State<Arc<Observer>>,
-    headers: HeaderMap,
-    requester: Result<Query<Requester>, QueryRejection>,
-) -> Result<Response, ErrorPage> {
-    let settings = Settings::of(&shared)?;
-    let mut cookies = settings.cookies(&headers);
-    let client = shared.identity_providers.client(&settings.client).await?;
-    let url = client.start(CALLBACK_PATH, requester?.0, &mut cookies, &shared.sessions)?;
-    Ok((cookies.changes, Redirect::to(&url)).into_response())
-}
-
-pub(super) async fn finish(
-    State(shared): State<Arc<Observer>>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Response, ErrorPage> {
-    let settings = Settings::of(&shared)?;
-    let mut cookies = settings.cookies(&headers);
-    let redirect = oidc::Redirect::<Requester>::parse(uri.query().unwrap_or_default(), &cookies, &shared.sessions);
-    let client = shared.identity_providers.client(&settings.client).await?;
-    let finished = Box::pin(client.finish(&redirect)).await;
-    let tokens = match finished {
-        Err(error) if error.is_outdated_callback() => {
-            let url = client.restart(CALLBACK_PATH, redirect, &mut cookies, &shared.sessions).ok_or(error)?;
-            return Ok((cookies.changes, Redirect::to(&url)).into_response());
+impl RelyingParty {
+    pub(crate) fn new(config: Config, sessions: Arc<Sessions>) -> Self {
+        let Config { store, config_store, directory, ca_log, credentials, limits, .. } = config;
+        Self {
+            sessions,
+            store,
+            config_store,
+            directory,
+            ca_log,
+            trust_domain: credentials.trust_domain(),
+            providers: Providers::default(),
+            login_rate: Mutex::new(RateLimiter::new(LOGINS_PER_MINUTE, Duration::from_mins(1), limits.sessions_max)),
         }
-        result => result?,
-    };
-    let login = settings.login(settings.person(&tokens.claims())?)?;
-    if let Some(Requester { port: Some(port), csr }) = redirect.into_context() {
-        let admitted = shared.login_rate.lock().take(&login.name, 1, Instant::now());
-        admitted.map_err(|_| Status::resource_exhausted("you have logged in too often: try again in a minute"))?;
-        let key = format!("{PENDING_PREFIX}{:032x}", rand::random::<u128>());
-        store_sealed(&shared, &key, &tokens, PENDING_TTL).await?;
-        let sealed = shared.sessions.seal(FORM_PURPOSE, &(key, port, csr), oidc::now() + PENDING_TTL.as_secs());
-        return Ok(confirmation_page(StatusCode::OK, &sealed, ""));
     }
-    let csr = KeyPair::generate().and_then(|key| CertificateParams::default().serialize_request(&key)?.pem());
-    let csr = csr.map_err(|error| Status::internal(error.to_string()))?;
-    let (_, peer) = issue(&shared, &login, csr, tokens).await?;
-    let session = shared.sessions.begin(&peer, SESSION_TTL, false)?;
-    let cookie =
-        cookie(&cookie_name(&headers, &uri), &session, SESSION_TTL.as_secs(), settings.origin.starts_with("https://"));
-    // Only the dashboard's own script can read the fragment.
-    let page =
-        format!("{}/dashboard/#csrf={}", settings.origin, shared.sessions.csrf_token(&session).unwrap_or_default());
-    Ok(([(header::SET_COOKIE, cookie)], Redirect::to(&page)).into_response())
-}
 
-/// `sealed` is in base64, so it needs no escaping.
-fn confirmation_page(status: StatusCode, sealed: &str, error: &'static str) -> Response {
-    let headers = [
-        (header::CONTENT_SECURITY_POLICY, "default-src 'none'; frame-ancestors 'none'"),
-        (header::CACHE_CONTROL, "no-store"),
-    ];
-    let page = format!(include_str!("login/confirm.html"), login = sealed, error = error);
-    (status, headers, Html(page)).into_response()
-}
-
-/// Sends the browser to the command with a ticket, if the person has typed the command's code.
-pub(super) async fn confirm(
-    State(shared): State<Arc<Observer>>,
-    form: Result<Form<Confirmation>, FormRejection>,
-) -> Result<Response, ErrorPage> {
-    let Form(Confirmation { login, code }) = form.map_err(|_| LoginError::State)?;
-    let (key, port, csr): (String, u16, String) =
-        shared.sessions.open(FORM_PURPOSE, &login).ok_or(LoginError::State)?;
-    if !code.replace(['-', ' '], "").eq_ignore_ascii_case(&confirmation_code(&csr).replace('-', "")) {
-        return Ok(confirmation_page(StatusCode::FORBIDDEN, &login, "That is not the code of this login."));
+    /// The URL that starts a login; `None` without single sign-on.
+    pub fn start_url(&self) -> Option<String> {
+        Settings::of(&self.config_store).ok().map(|settings| format!("{}/v1/login", settings.origin))
     }
-    let ticket = shared.sessions.seal(&format!("{TICKET_PURPOSE} {csr}"), &key, oidc::now() + TICKET_SECONDS);
-    Ok(Redirect::to(&format!("http://127.0.0.1:{port}/?ticket={ticket}")).into_response())
-}
 
-/// Stores a value for `ttl`. It is encrypted with its key as the purpose.
-async fn store_sealed(shared: &Observer, key: &str, value: &impl Serialize, ttl: Duration) -> Result<(), Status> {
-    let store = &shared.clients.store;
-    let put = Put::new(key.to_owned(), shared.sessions.seal(key, value, u64::MAX));
-    let lease = store.lease_grant(ttl, None).await.map_err(|error| store_status(&error))?;
-    store.put(Put { lease: Some(lease.id), ..put }).await.map(drop).map_err(|error| store_status(&error))
-}
-
-/// Takes the tokens of a ticket out of the store. Only one call gets them, whichever member serves it.
-async fn redeem(shared: &Observer, ticket: &str, csr: &str) -> Result<Option<Tokens>, client::ClientError> {
-    let store = &shared.clients.store;
-    let purpose = format!("{TICKET_PURPOSE} {}", csr_hash(csr));
-    let Some(key) = shared.sessions.open::<String>(&purpose, ticket) else { return Ok(None) };
-    let Some(kv) = store.get(Get::key(key.clone())).await?.kvs.pop() else { return Ok(None) };
-    let is_first = if_unchanged(store, &kv, Op::delete(key.clone())).await?;
-    Ok(shared.sessions.open(&key, &String::from_utf8_lossy(&kv.value)).filter(|_| is_first))
-}
-
-/// Issues the certificate of a login. Returns its chain with the roots, and its description.
-async fn issue(
-    shared: &Observer,
-    login: &Login,
-    csr: String,
-    tokens: Tokens,
-) -> Result<(Vec<String>, PeerInfo), Status> {
-    let chain = shared.ca_log.issue(login, csr).await?;
-    let without_roots = chain[..chain.len().saturating_sub(1)].concat();
-    let certificates = tls::certificates(without_roots.as_bytes(), "the new chain")
-        .map_err(|error| Status::internal(error.to_string()))?;
-    let peer = PeerInfo::in_mesh(([0; 4], 0).into(), &certificates);
-    refresh::keep(shared, &peer, tokens).await?;
-    Ok((chain, peer))
-}
-
-pub(super) async fn certificate(
-    State(shared): State<Arc<Observer>>,
-    body: Result<Json<CertificateRequest>, JsonRejection>,
-) -> Result<Json<CertificateResponse>, ApiError> {
-    let Json(CertificateRequest { ticket, csr }) = body?;
-    let tokens = redeem(&shared, &ticket, &csr).await.map_err(|error| store_status(&error))?.ok_or_else(|| {
-        ApiError::new(StatusCode::UNAUTHORIZED, "the ticket was already used, has expired, or is for another CSR")
-    })?;
-    let settings = Settings::of(&shared)?;
-    let login = settings.login(settings.person(&tokens.claims())?)?;
-    let (chain, _) = issue(&shared, &login, csr, tokens).await?;
-    let servers = shared.directory.servers().into_values().map(|server| server.address).collect();
-    Ok(Json(CertificateResponse { login, chain, servers }))
-}
-
-/// An error that a person reads in a browser.
-pub(super) struct ErrorPage(ApiError);
-
-impl<E: Into<ApiError>> From<E> for ErrorPage {
-    fn from(error: E) -> Self {
-        Self(error.into())
+    /// Sends the browser to the identity provider. `headers`: those of the browser's request.
+    pub async fn start(&self, requester: Requester, headers: &HeaderMap) -> Result<NextStep, SignOnError> {
+        let settings = Settings::of(&self.config_store)?;
+        let mut cookies = settings.cookies(headers);
+        let client = self.providers.client(&settings.client).await?;
+        let url = client.start(CALLBACK_PATH, requester, &mut cookies, &*self.sessions)?;
+        Ok(NextStep::Redirect { url, set_cookies: cookies.changes })
     }
-}
 
-impl From<LoginError> for ApiError {
-    fn from(error: LoginError) -> Self {
-        Self::new(error.status(), error.to_string())
+    /// Continues a login when the provider has sent the browser back to [`CALLBACK_PATH`], with this query.
+    pub async fn finish(&self, query: &str, headers: &HeaderMap) -> Result<NextStep, SignOnError> {
+        let settings = Settings::of(&self.config_store)?;
+        let mut cookies = settings.cookies(headers);
+        let redirect = oidc::Redirect::<Requester>::parse(query, &cookies, &*self.sessions);
+        let client = self.providers.client(&settings.client).await?;
+        let finished = Box::pin(client.finish(&redirect)).await;
+        let tokens = match finished {
+            Err(error) if error.is_outdated_callback() => {
+                let url = client.restart(CALLBACK_PATH, redirect, &mut cookies, &*self.sessions).ok_or(error)?;
+                return Ok(NextStep::Redirect { url, set_cookies: cookies.changes });
+            }
+            result => result?,
+        };
+        let login = settings.login(settings.person(&tokens.claims())?)?;
+        if let Some(Requester { port: Some(port), csr }) = redirect.into_context() {
+            let admitted = self.login_rate.lock().take(&login.name, 1, Instant::now());
+            admitted.map_err(|_| Status::resource_exhausted("you have logged in too often: try again in a minute"))?;
+            let key = format!("{PENDING_PREFIX}{:032x}", rand::random::<u128>());
+            self.store_sealed(&key, &tokens, PENDING_TTL).await?;
+            let login = self.sessions.seal(FORM_PURPOSE, &(key, port, csr), oidc::now() + PENDING_TTL.as_secs());
+            return Ok(NextStep::AskForCode { login, was_wrong: false });
+        }
+        let csr = KeyPair::generate().and_then(|key| CertificateParams::default().serialize_request(&key)?.pem());
+        let csr = csr.map_err(|error| Status::internal(error.to_string()))?;
+        let (_, peer) = self.issue(&login, csr, tokens).await?;
+        let session = self.sessions.begin(&peer, SESSION_TTL, false)?;
+        Ok(NextStep::OpenDashboard { origin: settings.origin, session })
     }
-}
 
-impl IntoResponse for ErrorPage {
-    fn into_response(self) -> Response {
-        (self.0.status, format!("Cannot log in: {}.\n", self.0.text)).into_response()
+    /// Sends the browser to the command with a ticket, if the person has typed the command's code.
+    pub fn confirm(&self, Confirmation { login, code }: Confirmation) -> Result<NextStep, SignOnError> {
+        let (key, port, csr): (String, u16, String) =
+            self.sessions.open(FORM_PURPOSE, &login).ok_or(LoginError::State)?;
+        if !code.replace(['-', ' '], "").eq_ignore_ascii_case(&confirmation_code(&csr).replace('-', "")) {
+            return Ok(NextStep::AskForCode { login, was_wrong: true });
+        }
+        let ticket = self.sessions.seal(&format!("{TICKET_PURPOSE} {csr}"), &key, oidc::now() + TICKET_SECONDS);
+        let url = format!("http://127.0.0.1:{port}/?ticket={ticket}");
+        Ok(NextStep::Redirect { url, set_cookies: HeaderMap::new() })
+    }
+
+    /// Exchanges the command's ticket for a certificate, once.
+    pub async fn certificate(&self, request: CertificateRequest) -> Result<CertificateResponse, Status> {
+        let CertificateRequest { ticket, csr } = request;
+        let tokens = self.redeem(&ticket, &csr).await.map_err(|error| store_status(&error))?;
+        let tokens = tokens.ok_or_else(|| {
+            Status::unauthenticated("the ticket was already used, has expired, or is for another CSR")
+        })?;
+        let settings = Settings::of(&self.config_store)?;
+        let login = settings.login(settings.person(&tokens.claims())?)?;
+        let (chain, _) = self.issue(&login, csr, tokens).await?;
+        let servers = self.directory.servers().into_values().map(|server| server.address).collect();
+        Ok(CertificateResponse { login, chain, servers })
+    }
+
+    /// Stores a value for `ttl`. It is encrypted with its key as the purpose.
+    async fn store_sealed(&self, key: &str, value: &impl Serialize, ttl: Duration) -> Result<(), Status> {
+        let store = &self.store;
+        let put = Put::new(key.to_owned(), self.sessions.seal(key, value, u64::MAX));
+        let lease = store.lease_grant(ttl, None).await.map_err(|error| store_status(&error))?;
+        store.put(Put { lease: Some(lease.id), ..put }).await.map(drop).map_err(|error| store_status(&error))
+    }
+
+    /// Takes the tokens of a ticket out of the store. Only one call gets them, whichever member serves it.
+    async fn redeem(&self, ticket: &str, csr: &str) -> Result<Option<Tokens>, client::ClientError> {
+        let store = &self.store;
+        let purpose = format!("{TICKET_PURPOSE} {}", csr_hash(csr));
+        let Some(key) = self.sessions.open::<String>(&purpose, ticket) else { return Ok(None) };
+        let Some(kv) = store.get(Get::key(key.clone())).await?.kvs.pop() else { return Ok(None) };
+        let is_first = if_unchanged(store, &kv, Op::delete(key.clone())).await?;
+        Ok(self.sessions.open(&key, &String::from_utf8_lossy(&kv.value)).filter(|_| is_first))
+    }
+
+    /// Issues the certificate of a login. Returns its chain with the roots, and its description.
+    async fn issue(&self, login: &Login, csr: String, tokens: Tokens) -> Result<(Vec<String>, PeerInfo), Status> {
+        let chain = self.ca_log.issue(login, csr).await?;
+        let without_roots = chain[..chain.len().saturating_sub(1)].concat();
+        let certificates = tls::certificates(without_roots.as_bytes(), "the new chain")
+            .map_err(|error| Status::internal(error.to_string()))?;
+        let peer = PeerInfo::in_mesh(([0; 4], 0).into(), &certificates);
+        refresh::keep(self, &peer, tokens).await?;
+        Ok((chain, peer))
     }
 }

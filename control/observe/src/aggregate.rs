@@ -41,7 +41,7 @@ impl Observer {
             name,
             address,
             problem: problem.to_owned(),
-            urls: self.dashboard.urls.clone(),
+            urls: self.client_urls.clone(),
             starting,
             failed_tasks: self.supervisor.down().into_iter().map(str::to_owned).collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -109,10 +109,7 @@ impl Observer {
 
     /// All members of the Raft group that have ever started, by their IDs. `listed` lacks a member that has stopped, or
     /// has long been down.
-    pub(crate) async fn raft_members(
-        &self,
-        listed: &[ObservedMember],
-    ) -> Result<BTreeMap<u64, ObservedMember>, Status> {
+    pub async fn raft_members(&self, listed: &[ObservedMember]) -> Result<BTreeMap<u64, ObservedMember>, Status> {
         let list =
             Box::pin(self.clients.store.member_list_serializable()).await.map_err(|error| store_status(&error))?;
         let observed = |name: String| {
@@ -130,8 +127,8 @@ impl Observer {
         if self.directory.has_leader() { timeout(STORE_TIMEOUT, read).await.ok() } else { None }
     }
 
-    /// The proxies of all members.
-    pub(crate) async fn proxies(&self) -> ProxiesResponse {
+    /// The proxies of all members. Members that do not respond are named.
+    pub async fn all_proxies(&self) -> ProxiesResponse {
         let mut all = self.own_proxies().await;
         let send = |mut client: ObserveClient<Channel>, request| async move { client.proxies(request).await };
         let mut revisions: BTreeSet<_> = all.revisions.drain(..).collect();

@@ -4,10 +4,8 @@ use std::time::Duration;
 
 use proto::mesh::Traffic;
 
-use crate::series::number;
-
 /// The z-score from which a difference is significant. It is high because each comparison is repeated many times.
-pub(crate) const Z: f64 = 3.0;
+pub const Z: f64 = 3.0;
 
 /// The latency at a quantile from 0 to 1, within 3.2 %. `None` without requests.
 pub fn quantile(traffic: &Traffic, fraction: f64) -> Option<Duration> {
@@ -28,18 +26,18 @@ pub fn mean_latency(traffic: &Traffic) -> Option<Duration> {
 }
 
 /// The requests in the histogram.
-pub(crate) fn latency_sample_count(traffic: &Traffic) -> u64 {
+pub fn latency_sample_count(traffic: &Traffic) -> u64 {
     traffic.latencies.values().copied().fold(0, u64::saturating_add)
 }
 
 /// The requests that took longer than `limit`. Those in its own bucket do not count.
-pub(crate) fn slower_than(traffic: &Traffic, limit: Duration) -> u64 {
+pub fn slower_than(traffic: &Traffic, limit: Duration) -> u64 {
     let bucket = proto::latency_bucket(u64::try_from(limit.as_micros()).unwrap_or(u64::MAX));
     traffic.latencies.range(bucket + 1..).map(|(_, count)| *count).fold(0, u64::saturating_add)
 }
 
 /// All counts together.
-pub(crate) fn sum<'a>(all: impl Iterator<Item = &'a Traffic>) -> Traffic {
+pub fn sum<'a>(all: impl Iterator<Item = &'a Traffic>) -> Traffic {
     let mut total = Traffic::default();
     all.for_each(|traffic| total.add(traffic));
     total
@@ -52,7 +50,7 @@ pub fn requests(traffic: &Traffic) -> u64 {
 }
 
 /// The requests without a response, or with a server error.
-pub(crate) fn failures(traffic: &Traffic) -> u64 {
+pub fn failures(traffic: &Traffic) -> u64 {
     traffic.server_errors.saturating_add(traffic.no_response)
 }
 
@@ -88,19 +86,37 @@ pub fn was_connected(traffic: &Traffic) -> bool {
     signs != [0; 4] || traffic.connections > traffic.failed_connections || traffic.tcp_received_bytes > 0
 }
 
+/// A count as a floating point number, for metrics and statistics.
+#[expect(clippy::cast_precision_loss, reason = "metrics are floating point numbers")]
+pub fn number(count: u64) -> f64 {
+    count as f64
+}
+
+/// The percentage that `part` is of `all`, [`rounded`]. It is at most 100, and 0 if both are 0.
+pub fn percent(part: u64, all: u64) -> f64 {
+    rounded(100.0 * number(part) / number(all.max(part).max(1)))
+}
+
+/// Rounds to three decimal places.
+pub fn rounded(number: f64) -> f64 {
+    (number * 1000.0).round() / 1000.0
+}
+
 /// A share of requests from 0 to 1, with its confidence interval.
 #[derive(Clone, Copy)]
-pub(crate) struct Proportion {
-    pub(crate) value: f64,
+pub struct Proportion {
+    /// The observed share.
+    pub value: f64,
     lower: f64,
     upper: f64,
 }
 
 impl Proportion {
-    pub(crate) const ZERO: Self = Self { value: 0.0, lower: 0.0, upper: 0.0 };
+    /// A share that is certainly 0.
+    pub const ZERO: Self = Self { value: 0.0, lower: 0.0, upper: 0.0 };
 
     /// Source: the Wilson score interval, which also holds for few requests and for shares near 0.
-    pub(crate) fn new(part: u64, traffic: &Traffic) -> Self {
+    pub fn new(part: u64, traffic: &Traffic) -> Self {
         let all = number(requests(traffic).max(part));
         let value = number(part) / all.max(1.0);
         let center = (number(part) + Z * Z / 2.0) / (all + Z * Z);
@@ -110,14 +126,14 @@ impl Proportion {
 
     /// Whether it significantly exceeds `baseline` by more than `tolerance`. Source: Newcombe's interval for the
     /// difference of two proportions.
-    pub(crate) fn exceeds(self, baseline: Self, tolerance: f64) -> bool {
+    pub fn exceeds(self, baseline: Self, tolerance: f64) -> bool {
         self.value - baseline.value - tolerance > (self.value - self.lower).hypot(baseline.upper - baseline.value)
     }
 }
 
 /// Traffic of `parts`: requests, how many of them fail, and their latency in milliseconds.
-#[cfg(test)]
-pub(crate) fn traffic(parts: &[(u64, u64, u64)]) -> Traffic {
+#[cfg(any(test, feature = "testing"))]
+pub fn traffic(parts: &[(u64, u64, u64)]) -> Traffic {
     let mut traffic = Traffic::default();
     for (all, failed, millis) in parts {
         traffic.succeeded += all - failed;

@@ -1,116 +1,72 @@
-//! The health of each service and edge. The graph and the lists show it, and the problems of the mesh are derived from
-//! it.
+//! The diagnosis: the health of each service and edge, and the incidents that explain it.
+//!
+//! In:   the services of the configuration, the proxies, and the traffic of a time range and of its baselines.
+//! Out:  a [`MeshView`]. The dashboard and `mesh top` show it, and the problems of the mesh are derived from it.
 //!
 //! - A service is as bad as the worst of: its requests, its endpoints, its SLOs, any one caller, and any one instance.
 //!   So an average hides neither a denied caller nor a bad replica.
+
+mod catalog;
+mod causes;
+mod health;
+mod incidents;
+mod network;
+mod source;
+mod sums;
+mod suspects;
+mod view;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use futures_util::future::join_all;
-use proto::mesh::{Edge, ObjectiveState, ObserveRequest, Traffic};
+use proto::mesh::{ObjectiveState, Traffic};
 
-use super::{
-    catalog::{Catalog, NamespacedName, NodeKey},
-    graph::{MergedEdges, merged_edges},
-    health::{HealthStatus, Symptom},
-    source::DiagnosisSource,
-    types::{Health, Incident},
-    view::TimeRange,
-};
 use crate::{
-    counts::{failures, refused_connections, requests},
-    edges::counted_once,
+    counts::{failures, refused_connections},
     states::{SloState, parse_state},
 };
 
-/// The earlier time ranges that latencies are compared with: the age of the end, the length, and the multiple that the
-/// end is rounded down to, so that the range can be cached. All in seconds. A slowdown shows until all of these
-/// baselines include it. The last one starts so early that it is read from six hourly buckets, which is cheap.
-const BASELINES: [(u64, u32, u64); 5] =
-    [(20, 60, 10), (60, 180, 30), (180, 480, 60), (600, 3600, 300), (3600, 21_600, 3600)];
-/// Traffic is steady if each of the first three [`BASELINES`] has this many calls: about one call a second, for some
+pub use self::{
+    catalog::{Catalog, KnownWorkload, NamespacedName, NodeKey, NodeKind},
+    health::{Health, HealthStatus, Symptom},
+    incidents::{Incident, IncidentNode},
+    source::TimeRange,
+    sums::{MergedEdge, MergedEdges, TrafficSums, merged_edges},
+    view::{MeshView, ServiceHealth},
+};
+pub(crate) use self::{incidents::enumerate, view::ViewCaches};
+#[cfg(test)]
+pub(crate) use self::{
+    source::{BaselineCache, DiagnosisSource},
+    suspects::Suspects,
+    view::diagnose,
+};
+
+/// Traffic is steady if each of the first three baselines has this many calls: about one call a second, for some
 /// minutes. The first baseline needs only a few, because it overlaps the minute in which the traffic has stopped.
 const STEADY_CALLS_MIN: [u64; 3] = [10, 120, 60];
 /// Failures from which one caller or instance degrades its service.
 const FAILURES_MIN: u64 = 5;
 
-/// The traffic of a time range, by version and also by service.
-#[derive(Debug, Default)]
-pub(crate) struct TrafficSums {
-    /// What each node has received.
-    pub(super) nodes: BTreeMap<NodeKey, Traffic>,
-    /// Between services, and between their versions.
-    pub(super) edges: MergedEdges,
-    /// By service and instance.
-    pub(super) instances: BTreeMap<(NodeKey, String), Traffic>,
-}
-
-impl TrafficSums {
-    pub(super) fn new(catalog: &Catalog, edges: &[Edge]) -> Self {
-        let mut sums = Self::default();
-        let mut of_services = MergedEdges::new();
-        for ((from, to), edge) in merged_edges(catalog, edges) {
-            let services = (from.clone().without_version(), to.clone().without_version());
-            sums.nodes.entry(services.1.clone()).or_default().add(&edge.traffic);
-            if to != services.1 {
-                sums.nodes.entry(to.clone()).or_default().add(&edge.traffic);
-            }
-            of_services.entry(services).or_default().merge(&edge);
-            sums.edges.insert((from, to), edge);
-        }
-        sums.edges.extend(of_services);
-        for (callee, traffic) in edges.iter().filter_map(|edge| edge.destination.as_ref().zip(edge.traffic.as_ref())) {
-            if !callee.workload.is_empty() {
-                let service = catalog.callee(callee).without_version();
-                sums.instances.entry((service, callee.workload.clone())).or_default().add(traffic);
-            }
-        }
-        sums
-    }
-
-    /// `None` if the time range cannot be read.
-    pub(super) async fn read(
-        source: &impl DiagnosisSource,
-        catalog: &Catalog,
-        (until, seconds): TimeRange,
-    ) -> Option<Self> {
-        let request = ObserveRequest { until: i64::try_from(until).ok()?, seconds, ..ObserveRequest::default() };
-        Some(Self::new(catalog, &counted_once(source.reports(request).await.ok()?).edges))
-    }
-
-    /// The nodes that clients outside the mesh have called at least `calls_min` times.
-    fn entry_points(&self, calls_min: u64) -> BTreeSet<NodeKey> {
-        let is_busy = |traffic: &Traffic| requests(traffic) + traffic.connections >= calls_min;
-        let edges = self.service_edges().filter(|(from, _, traffic)| **from == NodeKey::Client && is_busy(traffic));
-        edges.map(|(_, to, _)| to.clone()).collect()
-    }
-
-    /// The edges between whole services.
-    pub(super) fn service_edges(&self) -> impl Iterator<Item = (&NodeKey, &NodeKey, &Traffic)> {
-        let is_version = |node: &NodeKey| matches!(node, NodeKey::Version(..));
-        let whole = self.edges.iter().filter(move |((from, to), _)| !is_version(from) && !is_version(to));
-        whole.map(|((from, to), edge)| (from, to, &edge.traffic))
-    }
-}
-
 /// The health of all nodes and edges in a time range.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Diagnosis {
-    pub(crate) nodes: BTreeMap<NodeKey, HealthStatus>,
+pub struct Diagnosis {
+    /// Each node that is declared, or has received traffic.
+    pub nodes: BTreeMap<NodeKey, HealthStatus>,
     pub(crate) edges: BTreeMap<(NodeKey, NodeKey), HealthStatus>,
     /// By service and instance.
-    pub(super) instances: BTreeMap<(NodeKey, String), HealthStatus>,
+    instances: BTreeMap<(NodeKey, String), HealthStatus>,
     /// The gateways and services that clients outside the mesh have called steadily in the minutes before.
     pub(crate) steady_entry_points: BTreeSet<NodeKey>,
-    pub(crate) incidents: Vec<Incident>,
+    /// The one that affects the most services is first.
+    pub incidents: Vec<Incident>,
 }
 
 impl Diagnosis {
     /// Without the incidents.
-    pub(super) fn new(
+    fn new(
         catalog: &Catalog,
         now: &TrafficSums,
         baselines: &[Arc<TrafficSums>],
@@ -146,8 +102,8 @@ impl Diagnosis {
     }
 
     /// The health of edges between nodes, without baselines.
-    #[cfg(test)]
-    pub(crate) fn of_edges(catalog: &Catalog, edges: &[Edge]) -> Self {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn of_edges(catalog: &Catalog, edges: &[proto::mesh::Edge]) -> Self {
         Self::new(catalog, &TrafficSums::new(catalog, edges), &[], &[])
     }
 
@@ -203,7 +159,7 @@ impl Diagnosis {
 
     /// Takes the percentages of the services in an incident from `recent`, which covers only the time since its start.
     /// Their health stays that of the whole time range, so that one error in a few seconds is not critical.
-    pub(super) fn recount(&mut self, recent: &Self, services: &BTreeSet<&NodeKey>) {
+    fn recount(&mut self, recent: &Self, services: &BTreeSet<&NodeKey>) {
         let is_involved = |node: &NodeKey| services.contains(&node.clone().without_version());
         for (node, status) in self.nodes.iter_mut().filter(|(node, _)| is_involved(node)) {
             status.recount(recent.node(node));
@@ -216,15 +172,18 @@ impl Diagnosis {
         }
     }
 
-    pub(crate) fn node(&self, node: &NodeKey) -> HealthStatus {
+    /// An unknown node is idle.
+    pub fn node(&self, node: &NodeKey) -> HealthStatus {
         self.nodes.get(node).cloned().unwrap_or_default()
     }
 
-    pub(super) fn instance(&self, node: &NodeKey, name: &str) -> HealthStatus {
+    /// The health of one instance of a service, by the requests that it has received.
+    pub fn instance(&self, node: &NodeKey, name: &str) -> HealthStatus {
         self.instances.get(&(node.clone(), name.to_owned())).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn edge(&self, from: &NodeKey, to: &NodeKey) -> HealthStatus {
+    /// The health of the calls between two services, or between two of their versions.
+    pub fn edge(&self, from: &NodeKey, to: &NodeKey) -> HealthStatus {
         self.edges.get(&(from.clone(), to.clone())).cloned().unwrap_or_default()
     }
 }
@@ -243,16 +202,4 @@ fn is_significant(status: &HealthStatus, traffic: &Traffic) -> bool {
 fn explained(status: HealthStatus, why: &str) -> HealthStatus {
     let applies = !why.is_empty() && matches!(status.symptom, Symptom::Errors | Symptom::Denials);
     status.map_reason(|reason| if applies { format!("{reason} ({why})") } else { reason })
-}
-
-/// The traffic before a time, in seconds of Unix time. A range that cannot be read is empty.
-pub(super) async fn baselines(source: &impl DiagnosisSource, catalog: &Catalog, before: u64) -> Vec<Arc<TrafficSums>> {
-    let ranges = BASELINES
-        .into_iter()
-        .map(|(age, seconds, multiple)| (before.saturating_sub(age) / multiple * multiple, seconds));
-    let all = ranges.filter(|(until, _)| *until > 0).map(|range| {
-        let read = Box::pin(async move { TrafficSums::read(source, catalog, range).await.map(Arc::new) });
-        source.baseline_cache().get(range, read)
-    });
-    join_all(all).await.into_iter().map(|sums| sums.flatten().unwrap_or_default()).collect()
 }

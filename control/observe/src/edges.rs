@@ -1,4 +1,4 @@
-//! Deduplicates the edges that several proxies and members report.
+//! Deduplicates the edges that several proxies and members report, and adds them up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use proto::mesh::{Edge, Traffic, TrafficPeer, TrafficResponse};
 use crate::{counts::requests, history::merge_steps};
 
 /// The reports of all proxies, with each call in one edge.
-pub(crate) fn counted_once(reports: TrafficResponse) -> TrafficResponse {
+pub fn counted_once(reports: TrafficResponse) -> TrafficResponse {
     TrafficResponse { edges: deduplicate(reports.edges, &reports.reporting.iter().cloned().collect()), ..reports }
 }
 
@@ -41,6 +41,17 @@ pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<E
         same
     });
     edges
+}
+
+/// The sum of edges in each step, by its start.
+pub fn by_step<'a>(edges: impl Iterator<Item = &'a Edge>) -> BTreeMap<u64, Traffic> {
+    let mut sums = BTreeMap::<_, Traffic>::new();
+    for step in edges.flat_map(|edge| &edge.steps) {
+        if let (Ok(start), Some(traffic)) = (u64::try_from(step.start), &step.traffic) {
+            sums.entry(start).or_default().add(traffic);
+        }
+    }
+    sums
 }
 
 /// What only the destination's proxy knows of an edge: its caller sees a 403, or a closed connection.

@@ -21,7 +21,7 @@ use proto::mesh::{
 use tonic::{Request, Response, Status};
 use types::{UserRole, names::ClusterName};
 
-use crate::{ObserveService, Observer, counts::requests, report::unix_time, visibility};
+use crate::{Observer, counts::requests, report::unix_time, visibility};
 
 /// The most affected calls in a response. The worst come first.
 const AFFECTED_CALLS_MAX: usize = 2000;
@@ -33,11 +33,10 @@ pub struct ExplainService {
     api: MeshApi,
 }
 
-impl ObserveService {
+impl Observer {
     /// The gRPC service `Explain`. `request_bytes_max`: that of the mesh API.
-    pub fn explain_server(&self, api: MeshApi, request_bytes_max: usize) -> ExplainServer<ExplainService> {
-        ExplainServer::new(ExplainService { state: Arc::clone(&self.0), api })
-            .max_decoding_message_size(request_bytes_max)
+    pub fn explain_server(self: &Arc<Self>, api: MeshApi, request_bytes_max: usize) -> ExplainServer<ExplainService> {
+        ExplainServer::new(ExplainService { state: Arc::clone(self), api }).max_decoding_message_size(request_bytes_max)
     }
 }
 
@@ -72,7 +71,7 @@ impl ExplainService {
             let text = "this login explains only calls within its namespaces: name the caller as NAMESPACE/NAME, and an existing Service";
             return Err(Status::permission_denied(text));
         }
-        let ((reported, _), states) = tokio::join!(self.state.all_calls(0), self.state.proxies());
+        let ((reported, _), states) = tokio::join!(self.state.all_calls(0), self.state.all_proxies());
         let steps = blocking(move || explain::explain(&compiled, &request, &reported, &states.proxies)).await?;
         Ok(ExplainResponse { steps: steps.map_err(|error| Status::invalid_argument(error.to_string()))? })
     }
@@ -157,7 +156,7 @@ impl ExplainService {
 
 impl Observer {
     /// The proxies of this member, and their calls of the last `seconds`.
-    pub(crate) fn own_calls(&self, seconds: u32) -> CallsResponse {
+    pub fn own_calls(&self, seconds: u32) -> CallsResponse {
         let connected = self.connected.verified();
         self.calls.lock().query(&connected, seconds.into(), unix_time().as_secs())
     }

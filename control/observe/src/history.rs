@@ -34,9 +34,10 @@ use self::{buckets::TimeBuckets, segment::Segment, totals::CumulativeCounters};
 use crate::counts::requests;
 
 pub(crate) use archive::Archive;
-pub(crate) use query::{QueryRange, TrafficQuery, range};
-pub use tiers::TRAFFIC_RETENTION;
-pub(crate) use tiers::{HOUR, Inventory, MINUTE, MINUTES_RETENTION, RAW_RESOLUTION, RAW_RETENTION, SegmentName};
+pub(crate) use query::TrafficQuery;
+pub use query::{QueryRange, query_range};
+pub(crate) use tiers::{HOUR, Inventory, MINUTE, RAW_RETENTION, SegmentName};
+pub use tiers::{MINUTES_RETENTION, RAW_RESOLUTION, TRAFFIC_RETENTION};
 
 /// An edge without traffic for this time may be replaced by another one.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);

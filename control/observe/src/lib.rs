@@ -1,10 +1,10 @@
 //! Observability: the state of every proxy, and the traffic between workloads.
 //!
-//! Owns: the last report of each proxy that this member serves, the history of traffic, and
-//! the dashboard's sessions.
+//! Owns: the last report of each proxy that this member serves, the history of traffic, the flight recorder, and the
+//!       states of SLOs, problems and alerts.
 //! In:   one report a second from each proxy; the progress of each xDS stream, and a description of the services, from
 //!       `control`.
-//! Out:  the gRPC service `Observe` and the [`Dashboard`], which cover the whole cluster.
+//! Out:  the queries of the [`Observer`], which cover the whole cluster; telemetry and alerts, to their backends.
 //!
 //! - A member counts only what its own proxies report. The member that receives a query fans it out to all others.
 //! - A member that does not respond in time is named in the response. Its past traffic is taken from replicas.
@@ -13,30 +13,29 @@
 
 mod aggregate;
 mod alerts;
-mod api;
 mod backends;
 mod calls;
 mod cluster;
-mod counts;
-mod edges;
+pub mod counts;
+pub mod diagnosis;
+pub mod edges;
 mod explain_service;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod history;
 #[cfg(test)]
 mod load_test;
-mod logouts;
 mod metrics;
 mod objectives;
+mod peers;
 mod persistence;
 mod problems;
 mod proxies;
+mod queries;
 mod report;
 mod requests;
-mod rollouts;
+mod response_cache;
 mod series;
-mod service;
-mod sessions;
 mod states;
 mod visibility;
 
@@ -47,41 +46,34 @@ use std::{
 };
 
 use compiler::{MeshDescription, TelemetrySettings};
-use control::{Cipher, ConnectedProxies, Directory, LocalServer, SharedCertificateLog, StreamLimiter};
+use control::{Caller, ConnectedProxies, Directory, LocalServer, SharedCertificateLog, StreamLimiter};
 use parking_lot::Mutex;
-use tasks::Supervisor;
+use tasks::{Supervisor, TaskGroup};
 use tls::Credentials;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
-use types::{RateLimiter, TrustDomain};
+use types::{SYSTEM_NAMESPACE, SpiffeId, TrustDomain};
 
-pub use api::{
-    Alerts, Backend, CertificateRequest, CertificateResponse, Dashboard, Objective, PeerDescription, Rollout,
-    TraceSpan, confirmation_code, csr_hash, is_dashboard_path,
-};
-pub use counts::{error_percent, mean_latency, quantile, refused_connections, requests, was_connected};
 pub use explain_service::ExplainService;
-pub use history::TRAFFIC_RETENTION;
+pub use history::{MINUTES_RETENTION, QueryRange, RAW_RESOLUTION, TRAFFIC_RETENTION, query_range};
 pub use objectives::StoreClients;
-pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, is_proxyless, proxy_problems};
-pub use sessions::SIGN_OUTS_PREFIX;
-pub use states::{MemberRole, PeeringState, Severity, parse_state};
+pub use peers::PeerDescription;
+pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, is_lost, is_proxyless, proxy_problems};
+pub use report::unix_time;
+pub use response_cache::ResponseCache;
+pub use states::{AlertState, DeliveryState, MemberRole, PeeringState, Severity, SloState, parse_state};
 
 use self::{
-    api::ResponseCaches,
-    backends::Backends,
+    backends::{Backends, MetricsSource},
     calls::CallHistory,
     cluster::MemberClients,
+    diagnosis::ViewCaches,
     history::{Archive, Capacity, History},
     objectives::SloStates,
     problems::Evaluations,
     proxies::ProxyReports,
     requests::RequestTelemetry,
-    sessions::Sessions,
 };
-
-/// How often a person can run `meshstore login` through one member. Each time is a write to the store.
-const LOGINS_PER_MINUTE: u64 = 10;
 
 types::limits! {
     /// The limits of one member.
@@ -136,20 +128,7 @@ types::limits! {
         pub member_query_timeout: Duration = Duration::from_secs(1),
         /// Distinct dashboard queries per second.
         pub dashboard_queries_max: usize = 200,
-        /// Unused sign-in links that this member keeps.
-        pub sessions_max: usize = 1000,
     }
-}
-
-/// How users reach the dashboard of a member.
-#[derive(Clone, Debug, Default)]
-pub struct DashboardAccess {
-    /// The URLs of the member's client port.
-    pub urls: Vec<String>,
-    /// Any user of this host may use it without signing in.
-    pub open_on_loopback: bool,
-    /// Every client may read the metrics that the alerting rules need.
-    pub open_alert_metrics: bool,
 }
 
 /// The state of the jobs that one member runs for the whole cluster. Each is `None` unless this member runs it now.
@@ -184,7 +163,7 @@ pub struct Config {
     pub log_streams: StreamLimiter,
     /// Counts the streams of Envoys' access logs: one for each log and thread.
     pub envoy_streams: StreamLimiter,
-    /// The store and the mesh API, for SLOs and sessions.
+    /// The store and the mesh API, for SLOs, alerts and the history of the configuration.
     pub clients: StoreClients,
     /// The directory for files with telemetry.
     pub telemetry_directory: PathBuf,
@@ -194,16 +173,12 @@ pub struct Config {
     pub credentials: Credentials,
     /// The lifetime of workload certificates.
     pub svid_ttl: Duration,
-    /// Encrypts the tokens of the dashboard's sessions.
-    pub cipher: Cipher,
-    /// Checks the certificates of sessions, and issues those of logins.
+    /// Has the certificates of the CA, whose expiry is a problem.
     pub ca_log: SharedCertificateLog,
-    /// The ID of the Raft cluster. A restore changes it.
-    pub cluster_id: String,
     /// The jobs that this member may run for the cluster.
     pub jobs: Jobs,
-    /// The access settings of the dashboard.
-    pub dashboard: DashboardAccess,
+    /// The URLs of this member's client port.
+    pub client_urls: Vec<String>,
     /// Knows which tasks of this member have failed.
     pub supervisor: Supervisor,
     /// The limits.
@@ -212,12 +187,15 @@ pub struct Config {
     pub stop: CancellationToken,
 }
 
-/// One member's gRPC services for telemetry: `Observe`, Envoy's access logs, and OTLP traces.
-#[derive(Clone)]
-pub struct ObserveService(Arc<Observer>);
-
-/// The state of one member. All handlers share it.
-struct Observer {
+/// What one member has observed, and its queries of the whole cluster.
+///
+/// - **Proxies** send to [`Self::receive_reports`], [`Self::log_requests`], [`Self::access_logs`] and [`Self::spans`].
+/// - **Users** query the diagnosis ([`Self::view_of`]), the problems ([`Self::alerts_of`]), the reported numbers
+///   ([`Self::traffic_of`]), and single requests ([`Self::tap`]). Each such method takes the user or its namespaces,
+///   and limits its result to them.
+/// - **Controllers, Prometheus and other members** use the methods that take neither, such as [`Self::all_proxies`].
+///   Those cover all namespaces, so their caller checks the access.
+pub struct Observer {
     started: Instant,
     local_server: LocalServer,
     connected: ConnectedProxies,
@@ -230,9 +208,8 @@ struct Observer {
     trust_domain: TrustDomain,
     ca_log: SharedCertificateLog,
     jobs: Jobs,
-    identity_providers: oidc::Providers,
     svid_ttl: Duration,
-    dashboard: DashboardAccess,
+    client_urls: Vec<String>,
     limits: Limits,
     stop: CancellationToken,
     reports: Mutex<ProxyReports>,
@@ -246,70 +223,104 @@ struct Observer {
     calls: Mutex<CallHistory>,
     supervisor: Supervisor,
     evaluations: Evaluations,
-    sessions: Sessions,
-    logouts: Arc<logouts::Logouts>,
-    /// The logins of the command line that each person has begun.
-    login_rate: Mutex<RateLimiter<String>>,
-    response_cache: ResponseCaches,
+    views: ViewCaches,
 }
 
-/// The service `Observe` of a member.
-pub fn service(config: Config) -> ObserveService {
-    let Config { local_server, connected, directory, description, settings, streams, credentials, .. } = config;
-    let Config { dashboard, peers, limits, stop, .. } = config;
-    let Config { log_streams, envoy_streams, clients, telemetry_directory, .. } = config;
-    let capacity = Capacity {
-        edges: limits.edges_max,
-        service_account_edges: limits.account_edges_max,
-        bytes: limits.history_bytes_max,
-    };
-    let now = report::unix_time().as_secs();
-    let archive =
-        Archive::open(config.traffic_directory, &local_server.member, capacity, limits.history_disk_bytes_max, now);
-    let backends = backends::ExportSettings {
-        member: local_server.server.name.clone(),
-        directory: telemetry_directory,
-        backoff_max: limits.backend_backoff_max,
-    };
-    ObserveService(Arc::new(Observer {
-        started: Instant::now(),
-        requests: RequestTelemetry::new(log_streams, envoy_streams, &limits),
-        backends: Backends::new(backends),
-        objectives: SloStates::default(),
-        others: MemberClients::new(&credentials, limits.member_query_timeout),
-        trust_domain: credentials.trust_domain(),
-        ca_log: config.ca_log.clone(),
-        jobs: config.jobs,
-        identity_providers: oidc::Providers::default(),
-        svid_ttl: config.svid_ttl,
-        local_server,
-        connected,
-        directory,
-        description,
-        peers,
-        settings,
-        streams,
-        dashboard,
-        limits,
-        stop,
-        reports: Mutex::new(ProxyReports::new(limits.proxies_max, limits.account_proxies_max)),
-        history: Mutex::new(History::new(capacity).after(&archive)),
-        archive: Arc::new(archive),
-        long_queries: Arc::new(Semaphore::new(aggregate::LONG_QUERIES_MAX)),
-        calls: Mutex::new(CallHistory::new(limits.calls_max, limits.account_calls_max, now)),
-        supervisor: config.supervisor,
-        evaluations: Evaluations::default(),
-        sessions: Sessions::new(
-            config.cipher,
-            credentials,
-            config.ca_log,
-            config.cluster_id,
-            clients.store.clone(),
-            limits.sessions_max,
-        ),
-        logouts: Arc::new(logouts::Logouts::new(clients.store.clone())),
-        login_rate: Mutex::new(RateLimiter::new(LOGINS_PER_MINUTE, Duration::from_mins(1), limits.sessions_max)),
-        clients,
-        response_cache: ResponseCaches::new(limits.dashboard_queries_max),
-    }))
+impl Observer {
+    /// Opens the history of traffic on disk. No task runs until [`Self::start`].
+    pub fn new(config: Config) -> Self {
+        let Config { local_server, connected, directory, description, settings, streams, credentials, .. } = config;
+        let Config { client_urls, peers, limits, stop, .. } = config;
+        let Config { log_streams, envoy_streams, clients, telemetry_directory, .. } = config;
+        let capacity = Capacity {
+            edges: limits.edges_max,
+            service_account_edges: limits.account_edges_max,
+            bytes: limits.history_bytes_max,
+        };
+        let now = unix_time().as_secs();
+        let archive =
+            Archive::open(config.traffic_directory, &local_server.member, capacity, limits.history_disk_bytes_max, now);
+        let backends = backends::ExportSettings {
+            member: local_server.server.name.clone(),
+            directory: telemetry_directory,
+            backoff_max: limits.backend_backoff_max,
+        };
+        Self {
+            started: Instant::now(),
+            requests: RequestTelemetry::new(log_streams, envoy_streams, &limits),
+            backends: Backends::new(backends),
+            objectives: SloStates::default(),
+            others: MemberClients::new(&credentials, limits.member_query_timeout),
+            trust_domain: credentials.trust_domain(),
+            ca_log: config.ca_log,
+            jobs: config.jobs,
+            svid_ttl: config.svid_ttl,
+            local_server,
+            connected,
+            directory,
+            description,
+            peers,
+            settings,
+            streams,
+            client_urls,
+            limits,
+            stop,
+            reports: Mutex::new(ProxyReports::new(limits.proxies_max, limits.account_proxies_max)),
+            history: Mutex::new(History::new(capacity).after(&archive)),
+            archive: Arc::new(archive),
+            long_queries: Arc::new(Semaphore::new(aggregate::LONG_QUERIES_MAX)),
+            calls: Mutex::new(CallHistory::new(limits.calls_max, limits.account_calls_max, now)),
+            supervisor: config.supervisor,
+            evaluations: Evaluations::default(),
+            clients,
+            views: ViewCaches::new(limits.dashboard_queries_max),
+        }
+    }
+
+    /// Sends telemetry to backends, saves and replicates the history, and evaluates SLOs and alerts, until `tasks`
+    /// stops. Each of these tasks is restarted on its own.
+    pub fn start(self: &Arc<Self>, tasks: &TaskGroup) {
+        let shared = Arc::clone(self);
+        tasks.spawn_restarting("telemetry-export", move || export(Arc::clone(&shared)));
+        let shared = Arc::clone(self);
+        tasks.spawn_restarting("traffic-history", move || persistence::save(Arc::clone(&shared)));
+        let shared = Arc::clone(self);
+        tasks.spawn_restarting("traffic-replication", move || persistence::replicate(Arc::clone(&shared)));
+        let shared = Arc::clone(self);
+        tasks.spawn_restarting("slo-evaluator", move || objectives::run(Arc::clone(&shared)));
+        let shared = Arc::clone(self);
+        tasks.spawn_restarting("alert-evaluator", move || alerts::run(Arc::clone(&shared)));
+        let shared = Arc::clone(self);
+        tasks.spawn_restarting("problem-monitor", move || alerts::monitor(Arc::clone(&shared)));
+        let shared = Arc::clone(self);
+        tasks.spawn_restarting("audit-export", move || export_audit_log(Arc::clone(&shared)));
+    }
+
+    /// The identity with which this member reads the configuration and the flight recorder for all its users: a viewer
+    /// of the whole mesh.
+    pub fn viewer(&self) -> Caller {
+        let id = format!("spiffe://{}/ns/{SYSTEM_NAMESPACE}/sa/viewer-dashboard", self.trust_domain);
+        SpiffeId::parse(&id).expect("a trust domain and two DNS labels").into()
+    }
+
+    /// Writes this member's metrics of the telemetry backends.
+    pub fn write_metrics(&self, exposition: &mut types::prometheus::Exposition) {
+        self.backends.write_metrics(exposition);
+    }
+
+    /// Saves the traffic history, and drains the queues of the backends for at most this time.
+    pub async fn flush(&self, limit: Duration) {
+        tokio::join!(self.save_history(), self.backends.flush(limit));
+    }
+}
+
+async fn export_audit_log(shared: Arc<Observer>) {
+    shared.backends.export_audit_log(&shared.clients.store, shared.settings.clone()).await;
+}
+
+async fn export(shared: Arc<Observer>) {
+    let source = Arc::clone(&shared);
+    let metrics =
+        MetricsSource { member: shared.local_server.server.name.clone(), read: Arc::new(move || source.own_series()) };
+    shared.backends.run(shared.settings.clone(), metrics).await;
 }

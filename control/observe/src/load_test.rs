@@ -11,7 +11,7 @@ use prost::Message;
 use proto::mesh::{ObserveRequest, ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer};
 
 use crate::{
-    api::{Catalog, Diagnosis, GraphFilter, draw},
+    diagnosis::{Catalog, Diagnosis},
     history::{Archive, Capacity, EdgeKey, HOUR, History, MINUTE, TrafficQuery},
 };
 
@@ -131,15 +131,8 @@ fn two_hundred_proxies_with_ten_thousand_edges() {
 
     let started = cpu();
     let catalog = Catalog::new(services(), &traffic.edges, &[]);
-    let graph = draw(
-        &catalog,
-        &Diagnosis::of_edges(&catalog, &traffic.edges),
-        &traffic.edges,
-        &GraphFilter::default(),
-        traffic.seconds,
-    );
-    let json = serde_json::to_vec(&graph).expect("it is JSON").len();
-    println!("the graph of {} nodes, {} KiB of JSON: {:?}", graph.0.len(), json >> 10, cpu().saturating_sub(started));
+    let diagnosis = Diagnosis::of_edges(&catalog, &traffic.edges);
+    println!("the diagnosis of {} nodes: {:?}", diagnosis.nodes.len(), cpu().saturating_sub(started));
 
     let started = cpu();
     let of_one = ObserveRequest { seconds: 900, step_seconds: 5, service: host(7), ..ObserveRequest::default() };

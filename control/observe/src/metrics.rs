@@ -3,7 +3,7 @@
 //! - The names and labels are those of the proxies' own metrics.
 //! - Each series has a `member` label, so that its counters stay monotonic when a member restarts or does not respond.
 
-use proto::mesh::{Edge, ObservedMember, ProxiesResponse, Responses, Traffic, TrafficPeer, TrafficResponse};
+use proto::mesh::{Edge, Responses, Traffic, TrafficPeer, TrafficResponse};
 use types::{
     DurationHistogram, TrustDomain,
     istio_labels::{self, UNKNOWN, or_unknown},
@@ -12,8 +12,8 @@ use types::{
 
 use crate::{
     Observer,
-    counts::was_connected,
-    series::{Histogram, Sample, Series, number},
+    counts::{number, was_connected},
+    series::{Histogram, Sample, Series},
 };
 
 type Labels = Vec<(&'static str, String)>;
@@ -186,58 +186,6 @@ pub(crate) fn exposition(all: &[Series]) -> String {
         }
     }
     exposition.into_text()
-}
-
-/// A group of targets in the format of Prometheus' HTTP service discovery.
-#[derive(Debug, PartialEq, Eq, serde::Serialize)]
-pub(crate) struct TargetGroup {
-    targets: [String; 1],
-    labels: std::collections::BTreeMap<&'static str, String>,
-}
-
-/// The path of the SLOs' metrics. One member serves all of them.
-pub(crate) const SLO_METRICS: &str = "/v1/prometheus/objectives";
-
-/// The path of the conditions of alerts. One member serves those of the whole cluster.
-pub(crate) const ALERT_METRICS: &str = "/v1/prometheus/conditions";
-
-/// The metrics of all proxies, members, SLOs and conditions.
-pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<TargetGroup> {
-    let member = |member: &ObservedMember, path: &str, job: &str| {
-        let url: http::Uri = member.urls.first()?.parse().ok()?;
-        let labels = [
-            ("job", job.to_owned()),
-            ("member", member.name.clone()),
-            ("__scheme__", url.scheme_str()?.to_owned()),
-            ("__metrics_path__", path.to_owned()),
-        ];
-        Some(TargetGroup { targets: [url.authority()?.to_string()], labels: labels.into() })
-    };
-    let members = proxies.members.iter().filter_map(|one| member(one, "/metrics", "meshstore-server"));
-    // Without a quorum, each member that responds has a problem.
-    let working = proxies.members.iter().filter(|member| !member.urls.is_empty()).min_by_key(|member| &member.problem);
-    let objectives = working.and_then(|one| member(one, SLO_METRICS, "meshstore-objectives"));
-    let mut conditions = working.and_then(|one| member(one, ALERT_METRICS, "meshstore-conditions"));
-    if let Some(target) = &mut conditions {
-        // It would replace the label that names a member which is down.
-        target.labels.remove("member");
-    }
-    let reachable =
-        proxies.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0 && !proxy.metrics_address.is_empty());
-    let proxies = reachable.filter_map(|proxy| {
-        let state = proxy.state.as_ref()?;
-        let node = crate::ProxyNode::parse(&state.id);
-        let labels = [
-            ("job", "meshstore-proxy".to_owned()),
-            ("kind", node.kind.to_owned()),
-            ("namespace", node.namespace.to_owned()),
-            ("workload", types::names::workload_name(node.name).to_owned()),
-            ("__metrics_path__", "/stats/prometheus".to_owned()),
-            ("principal", state.spiffe_id.clone()),
-        ];
-        Some(TargetGroup { targets: [proxy.metrics_address.clone()], labels: labels.into() })
-    });
-    members.chain(objectives).chain(conditions).chain(proxies).collect()
 }
 
 /// The metrics of the whole mesh, for a Prometheus scrape. `more`: other metrics.

@@ -26,12 +26,12 @@ use crate::{
     series::{Sample, Series},
 };
 
-/// What the SLO evaluator and the rollout controller need.
+/// The clients by which a member reads and writes its own store.
 #[derive(Clone, Debug)]
 pub struct StoreClients {
     /// The store. It may write `/mesh/objectives/`.
     pub store: Client,
-    /// The write path of the configuration, for the states of rollouts.
+    /// The current configuration.
     pub config_store: control::ConfigStore,
     /// The history of the configuration, and the rollbacks of users.
     pub mesh_api: control::MeshApi,

@@ -3,11 +3,11 @@
 use proto::federation::PeerStatus;
 use serde::Serialize;
 
-use crate::states::PeeringState;
+use crate::{Observer, states::PeeringState};
 
 /// A peer, as the command line and the dashboard show it.
 #[derive(Clone, Debug, Serialize)]
-#[cfg_attr(test, derive(ts_rs::TS), ts(rename = "Peer"))]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS), ts(rename = "Peer"))]
 #[serde(rename_all = "camelCase")]
 pub struct PeerDescription {
     /// Its name in this cluster.
@@ -63,5 +63,12 @@ impl From<PeerStatus> for PeerDescription {
             ca_log_size,
             problems,
         }
+    }
+}
+
+impl Observer {
+    /// The status of each peer cluster. `None` if the store does not respond in time.
+    pub async fn peers(&self) -> Option<Vec<PeerStatus>> {
+        Some(self.if_store_responds(Box::pin(self.peers.read())).await?.ok()?.peers)
     }
 }

@@ -90,12 +90,14 @@ impl Observer {
         }
     }
 
-    pub(crate) fn list_segments(&self) -> ListSegmentsResponse {
+    /// The files of this member's traffic history, for the members that replicate them.
+    pub fn list_segments(&self) -> ListSegmentsResponse {
         let sizes = self.archive.inventory().0.into_iter().map(|(name, bytes)| (name.to_string(), bytes));
         ListSegmentsResponse { sizes: sizes.collect() }
     }
 
-    pub(crate) async fn get_segment(&self, text: &str) -> Result<GetSegmentResponse, Status> {
+    /// The content of a file that [`Self::list_segments`] has named.
+    pub async fn get_segment(&self, text: &str) -> Result<GetSegmentResponse, Status> {
         let not_found = || Status::not_found("this member has no such segment of the traffic history");
         let name = SegmentName::parse(text).ok_or_else(not_found)?;
         let content = self.on_disk(move |archive| archive.export(name)).await;

@@ -26,14 +26,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tonic::Status;
 
+use crate::{Observer, ResponseCache};
+
 pub(crate) use self::{
     certificates::timestamp,
     list::{Labels, Problem, Problems},
     observations::Observations,
-};
-use crate::{
-    Observer,
-    api::{ResponseCache, too_many_queries},
 };
 
 /// The evaluations of one member.
@@ -70,7 +68,7 @@ impl Observer {
             *last = Arc::new(evaluate(&observed, &last));
             Ok(Arc::clone(&last))
         });
-        self.evaluations.recent.get((), compute).await.unwrap_or_else(too_many_queries)
+        self.evaluations.recent.get((), compute).await?
     }
 }
 

@@ -20,8 +20,8 @@ use types::SpiffeId;
 
 pub(crate) use dedup::dedup_proxies;
 pub use propagation::{Propagation, UnsyncedProxy};
-pub use state::{ProxyNode, SyncStatus, is_proxyless, proxy_problems};
-pub(crate) use state::{RECONNECT_TIME, is_lost};
+pub(crate) use state::RECONNECT_TIME;
+pub use state::{ProxyNode, SyncStatus, is_lost, is_proxyless, proxy_problems};
 
 /// Problems of one proxy that are kept.
 const PROBLEMS_MAX: usize = 16;

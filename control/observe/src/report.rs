@@ -15,6 +15,8 @@ use proto::{
     mesh::{ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer},
     traffic_fields,
 };
+use tokio::time::{sleep, timeout};
+use tonic::{Request, Status, Streaming};
 use types::{
     DurationHistogram, SpiffeId, TrustDomain,
     names::{service_of_host, workload_name},
@@ -34,8 +36,31 @@ const NAME_LENGTH_MAX: usize = 253;
 /// overflows.
 const COUNTS_MAX: u64 = 1 << 26;
 
+/// The minimum interval between two reports of a proxy. It sends one per second.
+const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(50);
+
+impl Observer {
+    /// Receives the reports of one proxy, until the proxy closes the stream or stops reporting.
+    pub async fn receive_reports(self: &Arc<Self>, request: Request<Streaming<ProxyReport>>) -> Result<(), Status> {
+        let open = self.streams.open(&request)?;
+        let address = request.extensions().get::<tls::PeerInfo>().map(|peer| peer.addr.ip());
+        let mut proxy = ReportingProxy::new(Arc::clone(self), address);
+        let mut reports = request.into_inner();
+        loop {
+            let next = tokio::select! {
+                closed = open.closed() => return Err(closed),
+                next = timeout(self.limits.proxy_report_timeout, reports.message()) => next,
+            };
+            let next = next.map_err(|_| Status::deadline_exceeded("the proxy sent no report in time"))?;
+            let Some(report) = next? else { return Ok(()) };
+            proxy.receive(&open, report);
+            sleep(REPORT_INTERVAL_MIN).await;
+        }
+    }
+}
+
 /// The reports of one proxy. Dropping it marks the proxy as disconnected.
-pub(crate) struct ReportingProxy {
+struct ReportingProxy {
     shared: Arc<Observer>,
     stream: u64,
     key: Option<ProxyKey>,
@@ -48,12 +73,12 @@ pub(crate) struct ReportingProxy {
 }
 
 impl ReportingProxy {
-    pub(crate) fn new(shared: Arc<Observer>, address: Option<IpAddr>) -> Self {
+    fn new(shared: Arc<Observer>, address: Option<IpAddr>) -> Self {
         let stream = shared.reports.lock().new_stream();
         Self { shared, stream, key: None, proxy: None, address, sampled: (0, false) }
     }
 
-    pub(crate) fn receive(&mut self, stream: &OpenStream, mut report: ProxyReport) {
+    fn receive(&mut self, stream: &OpenStream, mut report: ProxyReport) {
         let spiffe_id = stream.spiffe_id();
         // A stream belongs to one proxy: the first report names it.
         let node = || ProxyKey {
@@ -227,8 +252,8 @@ impl Drop for ReportingProxy {
     }
 }
 
-/// The time since the Unix epoch.
-pub(crate) fn unix_time() -> Duration {
+/// The time since the Unix epoch, by the clock that the history of traffic uses.
+pub fn unix_time() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 

@@ -29,7 +29,6 @@ use control::StreamLimiter;
 use parking_lot::Mutex;
 use types::{RateLimiter, SpiffeId};
 
-pub(crate) use self::{access::tap_as, log::log_requests};
 use self::{envoy::EnvoyServiceAccounts, recorder::FlightRecorder, taps::Taps, traces::TraceStore};
 use crate::Limits;
 

@@ -11,13 +11,14 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
+use tonic::Status;
 
 /// How long a response is cached.
 const TTL: Duration = Duration::from_secs(1);
 
-/// Responses by query.
+/// Responses by query, each for a second. Concurrent requests for the same query share one computation.
 #[derive(Debug)]
-pub(crate) struct ResponseCache<Q, R> {
+pub struct ResponseCache<Q, R> {
     max: usize,
     ttl: Duration,
     entries: Mutex<HashMap<Q, CachedResponse<R>>>,
@@ -39,7 +40,7 @@ impl<R> CachedResponse<R> {
 
 impl<Q: Eq + Hash, R: Clone> ResponseCache<Q, R> {
     /// `max`: distinct queries per second.
-    pub(crate) fn new(max: usize) -> Self {
+    pub fn new(max: usize) -> Self {
         Self { max, ttl: TTL, entries: Mutex::default() }
     }
 
@@ -48,18 +49,18 @@ impl<Q: Eq + Hash, R: Clone> ResponseCache<Q, R> {
         Self { ttl, ..self }
     }
 
-    /// The cached response, or the result of `compute`. `None` if the cache is full.
-    pub(crate) async fn get(&self, query: Q, compute: impl Future<Output = R>) -> Option<R> {
+    /// The cached response, or the result of `compute`. It fails if the cache is full.
+    pub async fn get(&self, query: Q, compute: impl Future<Output = R>) -> Result<R, Status> {
         let cell = {
             let mut entries = self.entries.lock();
             entries.retain(|_, response| response.is_live(self.ttl));
             if entries.len() >= self.max && !entries.contains_key(&query) {
-                return None;
+                return Err(Status::resource_exhausted("too many dashboard queries: try again"));
             }
             let new = || CachedResponse { requested_at: Instant::now(), cell: Arc::default() };
             Arc::clone(&entries.entry(query).or_insert_with(new).cell)
         };
-        Some(cell.get_or_init(|| compute).await.clone())
+        Ok(cell.get_or_init(|| compute).await.clone())
     }
 }
 
@@ -82,7 +83,7 @@ mod tests {
                 computed.fetch_add(1, Ordering::Relaxed)
             })
         };
-        assert!(join_all((0..100).map(|_| query())).await.iter().all(|response| *response == Some(0)));
-        assert_eq!(response_cache.get("another", async { 5 }).await, None, "the cache is full");
+        assert!(join_all((0..100).map(|_| query())).await.iter().all(|response| matches!(response, Ok(0))));
+        assert!(response_cache.get("another", async { 5 }).await.is_err(), "the cache is full");
     }
 }

@@ -54,9 +54,3 @@ impl Histogram {
 pub(crate) fn bound_text(bound: f64) -> String {
     if bound.is_infinite() { "+Inf".to_owned() } else { bound.to_string() }
 }
-
-/// A count as a sample value.
-#[expect(clippy::cast_precision_loss, reason = "metrics are floating point numbers")]
-pub(crate) fn number(count: u64) -> f64 {
-    count as f64
-}

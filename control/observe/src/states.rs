@@ -10,7 +10,7 @@ pub fn parse_state<State: DeserializeOwned + Default>(text: &str) -> State {
 
 /// How urgent a problem is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
-#[cfg_attr(test, derive(ts_rs::TS))]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
 #[display(rename_all = "lowercase")]
 pub enum Severity {
@@ -25,30 +25,38 @@ pub enum Severity {
 
 /// "none": this kind of problem has no alert. "pending": the problem has not lasted long enough yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
-#[cfg_attr(test, derive(ts_rs::TS))]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
 #[display(rename_all = "lowercase")]
-pub(crate) enum AlertState {
+pub enum AlertState {
+    /// This kind of problem has no alert.
     None,
+    /// The problem has not lasted long enough yet.
     #[default]
     Pending,
+    /// The problem has lasted long enough for notifications.
     Firing,
+    /// A silence suppresses the notifications.
     Silenced,
 }
 
 /// How fast an SLO spends its error budget.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
-#[cfg_attr(test, derive(ts_rs::TS))]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
 #[display(rename_all = "lowercase")]
-pub(crate) enum SloState {
+pub enum SloState {
+    /// No burn rate is above its threshold.
     Ok,
+    /// The burn rate of the last days is above its threshold.
     #[serde(rename = "slow burn")]
     #[display("slow burn")]
     SlowBurn,
+    /// The burn rate of the last hours is above its threshold.
     #[serde(rename = "fast burn")]
     #[display("fast burn")]
     FastBurn,
+    /// The SLO's window has no requests.
     #[default]
     #[serde(rename = "no traffic")]
     #[display("no traffic")]
@@ -63,19 +71,22 @@ impl SloState {
 
 /// Whether the deliveries to a telemetry backend succeed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
-#[cfg_attr(test, derive(ts_rs::TS))]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
 #[display(rename_all = "lowercase")]
-pub(crate) enum DeliveryState {
+pub enum DeliveryState {
+    /// The backend accepts what it is sent.
     Working,
+    /// The last delivery has failed, or the settings are unusable.
     #[default]
     Failing,
+    /// Many deliveries in a row have failed.
     Paused,
 }
 
 /// A member's role in the Raft group; empty if the member does not respond.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
-#[cfg_attr(test, derive(ts_rs::TS))]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
 #[display(rename_all = "lowercase")]
 pub enum MemberRole {
@@ -93,7 +104,7 @@ pub enum MemberRole {
 
 /// The state of the connection to a peer cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Display)]
-#[cfg_attr(test, derive(ts_rs::TS))]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
 #[display(rename_all = "lowercase")]
 pub enum PeeringState {
@@ -103,18 +114,6 @@ pub enum PeeringState {
     Connecting,
     /// The peer has stopped responding.
     Unreachable,
-}
-
-/// Whether a proxy runs the newest configuration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(ts_rs::TS))]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum ProxyConfigState {
-    Synced,
-    Updating,
-    Rejected,
-    Stopping,
-    Disconnected,
 }
 
 #[cfg(test)]

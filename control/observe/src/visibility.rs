@@ -16,7 +16,7 @@ fn has_name(visible: &Namespaces, name: &str) -> bool {
     visible.contains(name.split('/').next().unwrap_or_default())
 }
 
-pub(crate) fn has_edge(visible: &Namespaces, edge: &Edge) -> bool {
+fn has_edge(visible: &Namespaces, edge: &Edge) -> bool {
     // A namespace of another cluster is another namespace, even if it has the same name.
     let is_own = |peer: &TrafficPeer| {
         peer.cluster.is_empty()

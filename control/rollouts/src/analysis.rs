@@ -8,15 +8,15 @@
 use std::time::Duration;
 
 use compiler::RolloutDescription;
+use observe::{
+    counts::{
+        Proportion, Z, failures, latency_sample_count, mean_latency, number, quantile, requests, slower_than, sum,
+    },
+    edges::counted_once,
+    unix_time,
+};
 use proto::mesh::{Traffic, TrafficResponse};
 use resources::kinds::rollout::Thresholds;
-
-use crate::{
-    counts::{Proportion, Z, failures, latency_sample_count, mean_latency, quantile, requests, slower_than, sum},
-    edges::deduplicate,
-    report::unix_time,
-    series::number,
-};
 
 /// The tolerated difference of the shares of 4xx responses, and of redirects. It is wide, since callers cause most of
 /// both.
@@ -32,7 +32,7 @@ const MEAN_REQUESTS_MIN: u64 = 30;
 
 /// The result of a comparison, with its reason. Later variants take precedence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum CanaryVerdict {
+pub(crate) enum CanaryVerdict {
     Good,
     Inconclusive(String),
     Worse(String),
@@ -40,9 +40,9 @@ pub(super) enum CanaryVerdict {
 
 /// The requests that the two versions have served.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Sample {
-    pub(super) stable: Traffic,
-    pub(super) canary: Traffic,
+pub(crate) struct Sample {
+    pub(crate) stable: Traffic,
+    pub(crate) canary: Traffic,
 }
 
 impl Sample {
@@ -57,8 +57,8 @@ impl Sample {
     }
 
     /// `is_all_split`: no route names a subset, so the weight says how many requests the canary should have.
-    pub(super) fn of(reports: TrafficResponse, rollout: &RolloutDescription, is_all_split: bool) -> Self {
-        let edges = deduplicate(reports.edges, &reports.reporting.into_iter().collect());
+    pub(crate) fn of(reports: TrafficResponse, rollout: &RolloutDescription, is_all_split: bool) -> Self {
+        let edges = counted_once(reports).edges;
         let of_version = |version: &str| {
             sum(edges.iter().filter_map(|edge| {
                 let callee = edge.destination.as_ref()?;
@@ -85,11 +85,11 @@ impl Sample {
     }
 
     /// `has_baseline`: the stable version has endpoints. Otherwise the canary is compared with one that never fails.
-    pub(super) fn verdict(&self, thresholds: &Thresholds, has_baseline: bool) -> CanaryVerdict {
+    pub(crate) fn verdict(&self, thresholds: &Thresholds, has_baseline: bool) -> CanaryVerdict {
         let stable =
             if has_baseline { Proportion::new(failures(&self.stable), &self.stable) } else { Proportion::ZERO };
         let canary = Proportion::new(failures(&self.canary), &self.canary);
-        let errors = canary.verdict(stable, thresholds.error_rate_increase, || {
+        let errors = compare_shares(canary, stable, thresholds.error_rate_increase, || {
             format!("its error rate is {:.1} %, against {:.1} %", canary.value * 100.0, stable.value * 100.0)
         });
         // Errors also change the latency, so they are the better reason.
@@ -116,10 +116,10 @@ impl Sample {
     ///
     /// Any caller can cause such responses at the instance of its choice. So in [`Self::verdict`] they only keep the
     /// step from passing.
-    pub(super) fn statuses(&self) -> CanaryVerdict {
+    pub(crate) fn statuses(&self) -> CanaryVerdict {
         let compare = |class: &str, count: fn(&Traffic) -> u64| {
             let [stable, canary] = [&self.stable, &self.canary].map(|traffic| Proportion::new(count(traffic), traffic));
-            canary.verdict(stable, STATUS_SHARE_INCREASE, || {
+            compare_shares(canary, stable, STATUS_SHARE_INCREASE, || {
                 format!(
                     "{:.1} % of its responses are {class}, against {:.1} %",
                     canary.value * 100.0,
@@ -138,7 +138,7 @@ impl Sample {
         }
         let [stable, canary] =
             [&self.stable, &self.canary].map(|traffic| Proportion::new(traffic.active_requests, traffic));
-        canary.verdict(stable, STATUS_SHARE_INCREASE, || {
+        compare_shares(canary, stable, STATUS_SHARE_INCREASE, || {
             format!(
                 "{} of its responses are unfinished, against {}",
                 self.canary.active_requests, self.stable.active_requests
@@ -148,7 +148,7 @@ impl Sample {
 
     /// Whether the canary has less than half of its share of the successful responses. A scanner that session affinity
     /// keeps on the canary adds 4xx responses, but takes no successful ones away.
-    pub(super) fn lacks_successes(&self, weight: u32) -> bool {
+    pub(crate) fn lacks_successes(&self, weight: u32) -> bool {
         let [stable, canary] =
             [&self.stable, &self.canary].map(|traffic| traffic.succeeded.saturating_sub(redirects(traffic)));
         canary < expected_share(stable, weight) / 2
@@ -158,7 +158,7 @@ impl Sample {
         let Some(stable) = quantile(&self.stable, TAIL) else { return CanaryVerdict::Good };
         let limit = latency_limit(stable, thresholds);
         let slow = |traffic: &Traffic| Proportion::new(slower_than(traffic, limit), traffic);
-        slow(&self.canary).verdict(slow(&self.stable), 1.0 - TAIL, || {
+        compare_shares(slow(&self.canary), slow(&self.stable), 1.0 - TAIL, || {
             let canary = quantile(&self.canary, TAIL).unwrap_or_default();
             format!("its p95 latency is {canary:.0?}, against {stable:.0?}")
         })
@@ -204,26 +204,29 @@ fn variance_of_mean(traffic: &Traffic) -> f64 {
     buckets.map(|(seconds, requests)| (seconds - mean).powi(2) * requests).sum::<f64>() / count / count
 }
 
-impl Proportion {
-    /// Whether it exceeds `baseline` by more than `tolerance`.
-    fn verdict(self, baseline: Self, tolerance: f64, reason: impl FnOnce() -> String) -> CanaryVerdict {
-        if self.value - baseline.value <= tolerance {
-            return CanaryVerdict::Good;
-        }
-        if self.exceeds(baseline, tolerance) {
-            CanaryVerdict::Worse(reason())
-        } else {
-            CanaryVerdict::Inconclusive(reason())
-        }
+/// Whether the canary's share exceeds that of the stable version by more than `tolerance`.
+fn compare_shares(
+    canary: Proportion,
+    stable: Proportion,
+    tolerance: f64,
+    reason: impl FnOnce() -> String,
+) -> CanaryVerdict {
+    if canary.value - stable.value <= tolerance {
+        return CanaryVerdict::Good;
+    }
+    if canary.exceeds(stable, tolerance) {
+        CanaryVerdict::Worse(reason())
+    } else {
+        CanaryVerdict::Inconclusive(reason())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use observe::counts::traffic;
     use resources::kinds::rollout::Rollout;
 
     use super::*;
-    use crate::counts::traffic;
 
     #[test]
     fn requests_that_never_complete_count_against_the_canary() {

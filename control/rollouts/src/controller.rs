@@ -1,11 +1,12 @@
 //! The rollout controller, which runs on one member.
 
-use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, future::pending, time::Duration};
 
 use client::{ClientError, Comparison};
 use compiler::RolloutDescription;
 use control::{Attribution, Change, Mode};
 use futures_util::{StreamExt, stream};
+use observe::unix_time;
 use resources::{
     Author, Id,
     kinds::rollout::{Phase, RolloutState},
@@ -13,8 +14,7 @@ use resources::{
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::{CONCURRENT_QUERIES, analysis::CanaryVerdict, is_analyzed, reporters::gateway_service_accounts};
-use crate::{Observer, report::unix_time};
+use crate::{CONCURRENT_QUERIES, Rollouts, analysis::CanaryVerdict, is_analyzed, reporters::gateway_service_accounts};
 
 /// The leader election lock of the controller.
 const LOCK: &str = "/mesh/rollouts-member";
@@ -24,20 +24,20 @@ const LOCK_TTL: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs the rollouts while there are any and this member is their leader. Runs until dropped.
-pub(crate) async fn run(observe: Arc<Observer>) {
+pub(crate) async fn run(rollouts: Rollouts) {
     let needed = || async {
         let is_stopping =
-            observe.settings.clone().wait_for(|settings| !settings.rollout_hosts.is_empty()).await.is_err();
+            rollouts.settings.clone().wait_for(|settings| !settings.rollout_hosts.is_empty()).await.is_err();
         if is_stopping {
             pending::<()>().await;
         }
     };
-    let work = |fence| RolloutController { observe: &observe, fence, elected: unix_time().as_secs() }.run();
-    observe.clients.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
+    let work = |fence| RolloutController { rollouts: &rollouts, fence, elected: unix_time().as_secs() }.run();
+    rollouts.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
 struct RolloutController<'a> {
-    observe: &'a Observer,
+    rollouts: &'a Rollouts,
     /// Fences all writes.
     fence: Comparison,
     /// In seconds of Unix time.
@@ -47,14 +47,15 @@ struct RolloutController<'a> {
 impl RolloutController<'_> {
     /// Runs until there is no rollout, or the store does not respond.
     async fn run(self) -> Result<(), ClientError> {
-        while !self.observe.settings.borrow().rollout_hosts.is_empty() {
-            let rollouts = self.observe.description.rollouts();
+        while !self.rollouts.settings.borrow().rollout_hosts.is_empty() {
+            let rollouts = self.rollouts.description.rollouts();
             let needs_reports = rollouts.iter().any(|rollout| is_analyzed(&rollout.state));
-            let gateways = if needs_reports { gateway_service_accounts(self.observe).await } else { BTreeSet::new() };
+            let gateways =
+                if needs_reports { gateway_service_accounts(&self.rollouts.observer).await } else { BTreeSet::new() };
             let evaluations: Vec<_> = rollouts.iter().map(|rollout| self.evaluate(rollout, &gateways)).collect();
             let results: Vec<_> = stream::iter(evaluations).buffer_unordered(CONCURRENT_QUERIES).collect().await;
             results.into_iter().collect::<Result<(), _>>()?;
-            for (id, revision) in self.observe.description.orphaned_rollout_states() {
+            for (id, revision) in self.rollouts.description.orphaned_rollout_states() {
                 let message = format!("the rollout of {} is deleted", id.name);
                 self.commit(&id, Change::delete(&id).if_revision(Some(revision)), &message).await?;
             }
@@ -65,7 +66,7 @@ impl RolloutController<'_> {
 
     async fn evaluate(&self, rollout: &RolloutDescription, gateways: &BTreeSet<String>) -> Result<(), ClientError> {
         let now = unix_time().as_secs();
-        let verdict = match self.observe.analyze(rollout, gateways, now).await {
+        let verdict = match self.rollouts.analyze(rollout, gateways, now).await {
             Ok((_, verdict)) => verdict,
             Err(status) => CanaryVerdict::Inconclusive(format!("its traffic is unknown: {}", status.message())),
         };
@@ -87,7 +88,7 @@ impl RolloutController<'_> {
     async fn commit(&self, id: &Id, change: Change, message: &str) -> Result<bool, ClientError> {
         let author = Attribution::from(Author::Rollout(format!("{}/{}", id.namespace, id.name)));
         let mode = Mode::PerObject { fence: vec![self.fence.clone()] };
-        let store = &self.observe.clients.config_store;
+        let store = &self.rollouts.config_store;
         let outcome = store.commit(vec![change], author.with_message(message.to_owned()), mode).await?;
         if let Some(error) = outcome.errors.first() {
             debug!(rollout = %id, error = error.message, "cannot store the state of a rollout, will evaluate it again");

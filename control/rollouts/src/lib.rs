@@ -1,7 +1,7 @@
 //! Progressive rollouts: analyzes each canary, and advances or rolls it back.
 //!
 //! Owns: the `RolloutState`s, apart from the actions of users.
-//! In:   the rollouts of the configuration, and the traffic of the whole mesh.
+//! In:   the rollouts of the configuration, and the traffic of the whole mesh from `observe`.
 //! Out:  commits of states, which the compiler turns into routes; the status of each rollout.
 //!
 //! - All progress is in the store. So any member can report it, and can take over from the controller.
@@ -12,14 +12,19 @@ mod analysis;
 mod controller;
 mod reporters;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use compiler::RolloutDescription;
+use client::Client;
+use compiler::{MeshDescription, RolloutDescription, TelemetrySettings};
+use control::{ConfigStore, Namespaces};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use observe::{MINUTES_RETENTION, Observer, RAW_RESOLUTION, unix_time};
 use proto::mesh::{
     ObserveRequest, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse, Traffic, TrafficResponse,
 };
 use resources::kinds::rollout::{Phase, RolloutState};
+use tasks::TaskGroup;
+use tokio::sync::watch;
 use tonic::Status;
 use types::format_duration;
 
@@ -27,32 +32,49 @@ use self::{
     analysis::{CanaryVerdict, Sample},
     reporters::{Reporters, gateway_service_accounts},
 };
-use crate::{
-    Observer,
-    history::{MINUTE, MINUTES_RETENTION, RAW_RESOLUTION},
-    report::unix_time,
-};
-
-pub(crate) use controller::run;
 
 /// The rollouts whose traffic is queried at the same time.
 const CONCURRENT_QUERIES: usize = 8;
+/// The end of a long step, which is also analyzed by itself.
+const RECENT_SECONDS: u64 = 60;
 
 /// Whether both versions get traffic.
 fn is_analyzed(state: &RolloutState) -> bool {
     matches!(state.phase, Phase::Progressing | Phase::Paused) && state.weight > 0
 }
 
-impl Observer {
-    /// The status of the rollouts that a request names.
-    pub(crate) async fn rollouts(&self, request: RolloutsRequest) -> Result<RolloutsResponse, Status> {
+/// The rollouts of the mesh, as one member analyzes them.
+#[derive(Clone)]
+pub struct Rollouts {
+    /// Has the traffic of both versions.
+    pub observer: Arc<Observer>,
+    /// Has each rollout with its state and its endpoints.
+    pub description: MeshDescription,
+    /// Tells whether the configuration has any rollout.
+    pub settings: watch::Receiver<Arc<TelemetrySettings>>,
+    /// The store, for the election of the controller.
+    pub store: Client,
+    /// The write path of the configuration, for the states.
+    pub config_store: ConfigStore,
+}
+
+impl Rollouts {
+    /// Runs the controller whenever this member is elected for it, until `tasks` stops.
+    pub fn start(&self, tasks: &TaskGroup) {
+        let rollouts = self.clone();
+        tasks.spawn_restarting("rollout-controller", move || controller::run(rollouts.clone()));
+    }
+
+    /// The status of the rollouts that a request names, as far as they are in `visible` namespaces.
+    pub async fn status_of(&self, visible: &Namespaces, request: RolloutsRequest) -> Result<RolloutsResponse, Status> {
         // Read first, so that the rollouts are at least as new.
-        let revision = self.clients.config_store.snapshot().map_or(0, |snapshot| snapshot.revision.get());
+        let revision = self.config_store.snapshot().map_or(0, |snapshot| snapshot.revision.get());
         let matches = |wanted: &str, own: &str| wanted.is_empty() || wanted == own;
         let mut rollouts = self.description.rollouts();
         rollouts.retain(|one| matches(&request.namespace, &one.id.namespace) && matches(&request.name, &one.id.name));
+        rollouts.retain(|one| visible.contains(&one.id.namespace));
         let needs_reports = rollouts.iter().any(|rollout| is_analyzed(&rollout.state));
-        let gateways = &if needs_reports { gateway_service_accounts(self).await } else { BTreeSet::new() };
+        let gateways = &if needs_reports { gateway_service_accounts(&self.observer).await } else { BTreeSet::new() };
         let now = unix_time().as_secs();
         let analyzed = stream::iter(rollouts).map(|rollout| async move {
             self.analyze(&rollout, gateways, now).await.map(|(sample, verdict)| status(rollout, sample, verdict, now))
@@ -74,15 +96,15 @@ impl Observer {
         if !is_analyzed(&rollout.state) || seconds == 0 {
             return Ok((Sample::default(), CanaryVerdict::Inconclusive("it has no requests yet".to_owned())));
         }
-        let reporters = Reporters::new(self, rollout, gateways);
+        let reporters = Reporters::new(&self.description, rollout, gateways);
         let mut routed = self.description.splits(&rollout.host).into_iter().flat_map(|split| split.destinations);
         let is_all_split = routed.all(|to| to.host != rollout.host || to.subset.is_empty());
         let (sample, mut verdict) =
             compare(rollout, &reporters, self.reports_of(rollout, seconds, now).await?, is_all_split);
         // The average of a long step would hide failures that have just begun.
-        if seconds > MINUTE
+        if seconds > RECENT_SECONDS
             && let (_, recent @ CanaryVerdict::Worse(_)) =
-                compare(rollout, &reporters, self.reports_of(rollout, MINUTE, now).await?, is_all_split)
+                compare(rollout, &reporters, self.reports_of(rollout, RECENT_SECONDS, now).await?, is_all_split)
         {
             verdict = recent;
         }
@@ -101,8 +123,8 @@ impl Observer {
         // Older buckets do not distinguish the reporters' hosts.
         let seconds = u32::try_from(seconds.min(MINUTES_RETENTION)).unwrap_or(u32::MAX);
         let until = i64::try_from(now).unwrap_or(i64::MAX);
-        self.all_reports(ObserveRequest { service: rollout.host.clone(), seconds, until, ..ObserveRequest::default() })
-            .await
+        let request = ObserveRequest { service: rollout.host.clone(), seconds, until, ..ObserveRequest::default() };
+        self.observer.reports_of(&Namespaces::All, request).await
     }
 }
 

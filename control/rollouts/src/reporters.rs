@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use compiler::RolloutDescription;
+use compiler::{MeshDescription, RolloutDescription};
+use observe::{Observer, ProxyNode};
 use proto::mesh::{Edge, TrafficPeer, TrafficResponse};
 use types::SpiffeId;
 
-use crate::{Observer, ProxyNode};
-
 /// The proxies that report about one service. Service accounts are `NAMESPACE/SERVICE_ACCOUNT`.
-pub(super) struct Reporters<'a> {
+pub(crate) struct Reporters<'a> {
     host: &'a str,
     /// The namespace of the service.
     namespace: &'a str,
@@ -31,8 +30,8 @@ enum Scope {
 }
 
 /// The service accounts of the connected gateways.
-pub(super) async fn gateway_service_accounts(observe: &Observer) -> BTreeSet<String> {
-    let proxies = observe.proxies().await.proxies.into_iter();
+pub(crate) async fn gateway_service_accounts(observer: &Observer) -> BTreeSet<String> {
+    let proxies = observer.all_proxies().await.proxies.into_iter();
     let connected = proxies.filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state);
     let gateways = connected.filter(|state| ProxyNode::parse(&state.id).kind == "gateway").filter_map(|state| {
         let id = SpiffeId::parse(&state.spiffe_id).ok()?;
@@ -42,15 +41,19 @@ pub(super) async fn gateway_service_accounts(observe: &Observer) -> BTreeSet<Str
 }
 
 impl<'a> Reporters<'a> {
-    pub(super) fn new(observe: &Observer, rollout: &'a RolloutDescription, gateways: &'a BTreeSet<String>) -> Self {
+    pub(crate) fn new(
+        description: &MeshDescription,
+        rollout: &'a RolloutDescription,
+        gateways: &'a BTreeSet<String>,
+    ) -> Self {
         let host = &rollout.host;
-        Self { host, namespace: &rollout.id.namespace, endpoints: observe.description.service_accounts(host), gateways }
+        Self { host, namespace: &rollout.id.namespace, endpoints: description.service_accounts(host), gateways }
     }
 
     /// Whether `is_regression` holds for the confirmed reports, and also without the calls that any one [`Scope`]
     /// reports. The exception is a caller of the service's namespace that is the service's only one: the route affects
     /// no other.
-    pub(super) fn agree(&self, reports: TrafficResponse, is_regression: impl Fn(TrafficResponse) -> bool) -> bool {
+    pub(crate) fn agree(&self, reports: TrafficResponse, is_regression: impl Fn(TrafficResponse) -> bool) -> bool {
         let callers: BTreeSet<_> = reports.edges.iter().filter(|edge| self.is_callee(edge)).map(caller).collect();
         let reports = self.confirmed(reports);
         let is_untrusted = |edge: &&Edge| {
@@ -83,7 +86,7 @@ impl<'a> Reporters<'a> {
 
     /// Keeps the reports of the service's sidecars, of gateways, and of the callers that the service has served. If it
     /// has served none, the callers in the service's namespace count.
-    pub(super) fn confirmed(&self, mut reports: TrafficResponse) -> TrafficResponse {
+    pub(crate) fn confirmed(&self, mut reports: TrafficResponse) -> TrafficResponse {
         reports.edges.retain(|edge| self.is_callee(edge));
         reports
             .edges
@@ -125,10 +128,10 @@ fn service_account(peer: Option<&TrafficPeer>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use observe::edges::counted_once;
     use proto::mesh::Traffic;
 
     use super::*;
-    use crate::edges::deduplicate;
 
     const HOST: &str = "pay.bank.svc.cluster.local";
 
@@ -163,7 +166,7 @@ mod tests {
         let gateways = &["edge/in".to_owned()].into();
         let reporters = Reporters { host: HOST, namespace: "bank", endpoints, gateways };
         let has_errors = |reports: TrafficResponse| {
-            let edges = deduplicate(reports.edges, &reports.reporting.into_iter().collect());
+            let edges = counted_once(reports).edges;
             edges.iter().filter_map(|edge| edge.traffic.as_ref()).any(|traffic| traffic.server_errors > 0)
         };
         for (reports, is_rolled_back) in [

@@ -244,7 +244,7 @@ async fn read_kvs(store: &Client, compiled: &CompiledMesh, known: &[KeyValue]) -
     }
     ranked.sort_by_key(|(rank, kv)| (*rank, kv.value.len()));
     // Without the sign-outs, ended sessions would work again.
-    let sign_outs = store.get(Get::prefix(observe::SIGN_OUTS_PREFIX)).await?.kvs.into_iter().map(wire);
+    let sign_outs = store.get(Get::prefix(login::SIGN_OUTS_PREFIX)).await?.kvs.into_iter().map(wire);
     // Without the JWKS, valid JWTs would be refused until their keys are fetched again.
     let jwks = store.get(Get::prefix(control::JWKS_PREFIX)).await?.kvs.into_iter().map(wire);
     Ok(sign_outs.chain(ranked.into_iter().map(|(_, kv)| kv)).chain(jwks).collect())

@@ -127,7 +127,7 @@ fn every_method_and_path_has_a_row() {
             }
         }
     }
-    let router = fs::read_to_string(repository().join("control/observe/src/api.rs")).unwrap();
+    let router = fs::read_to_string(repository().join("control/dashboard/src/router.rs")).unwrap();
     for route in router.split(".route(\"").skip(1) {
         let path = route.split('"').next().unwrap();
         assert!(PATHS.iter().any(|(listed, _)| *listed == path), "{path}");

@@ -9,7 +9,8 @@ use client::{
     Client,
     mesh::{RolloutStatus, RolloutVersion, RolloutsRequest},
 };
-use observe::{Rollout, error_percent, mean_latency, quantile, requests};
+use dashboard::Rollout;
+use observe::counts::{error_percent, mean_latency, quantile, requests};
 use resources::kinds::rollout::Phase;
 use tokio::time::sleep;
 use types::{format_duration, printable};

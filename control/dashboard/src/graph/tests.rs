@@ -1,7 +1,7 @@
-use std::sync::Arc;
+use std::time::Instant;
 
 use compiler::{EndpointDescription, ServiceDescription};
-use proto::mesh::{ObservedProxy, ProxyState};
+use proto::mesh::{ObservedProxy, ProxyState, TrafficPeer};
 
 use super::*;
 
@@ -151,4 +151,21 @@ fn a_node_that_is_down_has_a_reason() {
     assert_eq!(health_status("version/default/reviews/v1").0, Health::Healthy);
     assert_eq!(health_status("service/default/ratings").0, Health::Down);
     assert!(drawn_edges.iter().any(|edge| edge.to == "service/default/ratings" && edge.mutual_tls.is_none()));
+}
+
+/// The mesh of the load test in `observe`. `benches/README.md` has results.
+#[test]
+#[ignore = "a benchmark"]
+fn two_hundred_proxies_as_a_graph() {
+    let name = |number: usize| (format!("team-{}", number % 10), format!("service-{}", number % 200));
+    let services = (0..200).map(name).map(|(namespace, name)| service(&namespace, &name, &["v1"])).collect();
+    let edge = |index: usize| {
+        let [from, to] = [index / 50, index / 50 + index % 50 * 7 + 1].map(name);
+        call(traffic_peer(&from.0, &from.1, "v1"), traffic_peer(&to.0, &to.1, "v1"), &host(&to.0, &to.1), succeeded(20))
+    };
+    let edges: Vec<_> = (0..10_000).map(edge).collect();
+    let started = Instant::now();
+    let graph = drawn(services, &edges, &GraphFilter::default());
+    let json = serde_json::to_vec(&graph).expect("it is JSON").len();
+    println!("the graph of {} nodes, {} KiB of JSON: {:?}", graph.0.len(), json >> 10, started.elapsed());
 }

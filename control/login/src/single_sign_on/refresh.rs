@@ -18,8 +18,8 @@ use tls::PeerInfo;
 use tonic::Status;
 use types::SpiffeId;
 
-use super::{Settings, store_sealed};
-use crate::{Observer, sessions::if_unchanged};
+use super::{RelyingParty, Settings};
+use crate::sessions::if_unchanged;
 
 const PREFIX: &str = "/mesh/login-tokens/";
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ const CONCURRENT_REFRESHES: usize = 8;
 type Record = ([u8; 16], Tokens);
 
 /// Stores the tokens of a new certificate, if they can be refreshed.
-pub(super) async fn keep(shared: &Observer, certificate: &PeerInfo, tokens: Tokens) -> Result<(), Status> {
+pub(super) async fn keep(relying_party: &RelyingParty, certificate: &PeerInfo, tokens: Tokens) -> Result<(), Status> {
     if tokens.refresh_token.is_none() {
         return Ok(());
     }
@@ -39,18 +39,18 @@ pub(super) async fn keep(shared: &Observer, certificate: &PeerInfo, tokens: Toke
         return Err(Status::internal("the new certificate has no serial number of the mesh"));
     };
     let ttl = Duration::from_secs(not_after.duration_since(SystemTime::now()).unwrap_or_default().as_secs() + 1);
-    store_sealed(shared, &format!("{PREFIX}{}", const_hex::encode(serial)), &(serial, tokens), ttl).await
+    relying_party.store_sealed(&format!("{PREFIX}{}", const_hex::encode(serial)), &(serial, tokens), ttl).await
 }
 
 /// Refreshes each login when it is due. Every member runs this.
-pub(crate) async fn refresh_logins(shared: Arc<Observer>) {
-    let shared = &*shared;
+pub(crate) async fn refresh_logins(relying_party: Arc<RelyingParty>) {
+    let relying_party = &*relying_party;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let Ok(settings) = &Settings::of(shared) else { continue };
-        let Ok(found) = shared.clients.store.get(Get::prefix(PREFIX)).await else { continue };
+        let Ok(settings) = &Settings::of(&relying_party.config_store) else { continue };
+        let Ok(found) = relying_party.store.get(Get::prefix(PREFIX)).await else { continue };
         let refresh_one = |kv: KeyValue| async move {
-            if let Err(status) = Box::pin(refresh_if_due(shared, settings, &kv)).await {
+            if let Err(status) = Box::pin(refresh_if_due(relying_party, settings, &kv)).await {
                 tracing::warn!(error = status.message(), "cannot refresh a login, will try again");
             }
         };
@@ -58,23 +58,23 @@ pub(crate) async fn refresh_logins(shared: Arc<Observer>) {
     }
 }
 
-async fn refresh_if_due(shared: &Observer, settings: &Settings, kv: &KeyValue) -> Result<(), Status> {
+async fn refresh_if_due(relying_party: &RelyingParty, settings: &Settings, kv: &KeyValue) -> Result<(), Status> {
     let key = String::from_utf8_lossy(&kv.key).into_owned();
-    let record = shared.sessions.open::<Record>(&key, &String::from_utf8_lossy(&kv.value));
+    let record = relying_party.sessions.open::<Record>(&key, &String::from_utf8_lossy(&kv.value));
     let Some((serial, mut tokens)) = record.filter(|(_, tokens)| tokens.is_due(now())) else { return Ok(()) };
     // After a change of the issuer, the new provider must not get the tokens of the old one.
-    let is_valid = |login: &Login| !shared.ca_log.is_revoked(&serial) && login.is_granted_by(&settings.snapshot);
-    let Some(login) = shared.ca_log.login(&serial).filter(is_valid) else { return Ok(()) };
+    let is_valid = |login: &Login| !relying_party.ca_log.is_revoked(&serial) && login.is_granted_by(&settings.snapshot);
+    let Some(login) = relying_party.ca_log.login(&serial).filter(is_valid) else { return Ok(()) };
     let put = |tokens: &Tokens| Put {
         lease: kv.lease,
-        ..Put::new(key.clone(), shared.sessions.seal(&key, &(serial, tokens), u64::MAX))
+        ..Put::new(key.clone(), relying_party.sessions.seal(&key, &(serial, tokens), u64::MAX))
     };
-    let store = &shared.clients.store;
+    let store = &relying_party.store;
     tokens.refresh_at = now() + RETRY_SECONDS;
     if !if_unchanged(store, kv, Op::Put(put(&tokens))).await.map_err(|error| store_status(&error))? {
         return Ok(());
     }
-    let refreshed = async { shared.identity_providers.client(&settings.client).await?.refresh(&tokens).await };
+    let refreshed = async { relying_party.providers.client(&settings.client).await?.refresh(&tokens).await };
     let reason = match refreshed.await {
         Ok(new) if settings.person(&new.claims()).is_ok_and(|(_, groups)| login.groups.is_subset(&groups)) => {
             return store.put(put(&new)).await.map(drop).map_err(|error| store_status(&error));
@@ -83,6 +83,6 @@ async fn refresh_if_due(shared: &Observer, settings: &Settings, kv: &KeyValue) -
         Err(error @ LoginError::Unavailable(_)) => return Err(Status::unavailable(error.to_string())),
         Err(error) => error.to_string(),
     };
-    let server = SpiffeId::server(shared.trust_domain.clone());
-    shared.ca_log.revoke(RevokeTarget::Serial(serial), reason, &server).await.map(drop)
+    let server = SpiffeId::server(relying_party.trust_domain.clone());
+    relying_party.ca_log.revoke(RevokeTarget::Serial(serial), reason, &server).await.map(drop)
 }

@@ -48,8 +48,8 @@ impl Observer {
         Ok(AlertsResponse { problems, silences, receivers: receivers(&self.settings.borrow()).into_keys().collect() })
     }
 
-    /// The part of [`Self::alerts`] that a user sees.
-    pub(crate) async fn alerts_of(&self, visible: &Namespaces) -> Result<AlertsResponse, Status> {
+    /// The problems and silences that a user sees. It needs no quorum.
+    pub async fn alerts_of(&self, visible: &Namespaces) -> Result<AlertsResponse, Status> {
         let all = self.alerts().await?;
         if *visible == Namespaces::All {
             return Ok(all);
@@ -65,9 +65,9 @@ impl Observer {
     }
 
     /// The problems that have alerts, and the state of each peering, in Prometheus' text format.
-    pub(crate) async fn problem_metrics(&self) -> Result<String, Status> {
+    pub async fn problem_metrics(&self) -> Result<String, Status> {
         let problems = self.alerts().await?.problems;
-        let peers = self.if_store_responds(Box::pin(self.peers.read())).await.and_then(Result::ok);
+        let peers = self.peers().await.unwrap_or_default();
         let mut exposition = Exposition::default();
         let help =
             "1 for each problem of the mesh, or 0 while its alert is silenced. The label `problem` has its kind.";
@@ -80,7 +80,7 @@ impl Observer {
         }
         let help = "1 for each peering that works, else 0. The label `reason` has the first step that fails.";
         let mut gauge = exposition.gauge("meshstore_peering_ready", help);
-        for peer in peers.into_iter().flat_map(|list| list.peers) {
+        for peer in peers {
             let labels = [("cluster", self.trust_domain.as_str()), ("peer", &peer.name), ("reason", &peer.reason)];
             gauge.with(&labels, u8::from(peer.ready));
         }

@@ -12,7 +12,7 @@ use types::SpiffeId;
 
 use super::tracker::Tracker;
 use crate::{
-    api::{BaselineCache, Catalog, DiagnosisSource, MeshView, Suspects, Symptom, diagnose},
+    diagnosis::{BaselineCache, Catalog, DiagnosisSource, MeshView, Suspects, Symptom, diagnose},
     edges::both_sides,
     history::{Capacity, EdgeKey, History, RAW_RESOLUTION},
     problems::{Observations, Problems, evaluate},

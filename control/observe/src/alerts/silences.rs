@@ -76,7 +76,8 @@ impl Observer {
         Ok(all.partition(|silence| silence.ends_at > unix_time().as_secs()))
     }
 
-    pub(crate) async fn create_silence(&self, user: &Caller, request: CreateSilenceRequest) -> Result<Silence, Status> {
+    /// Stores a silence, with an audit event. Only an administrator may.
+    pub async fn create_silence(&self, user: &Caller, request: CreateSilenceRequest) -> Result<Silence, Status> {
         validate(&request).map_err(Status::invalid_argument)?;
         let CreateSilenceRequest { matchers, seconds, comment } = request;
         let id = format!("{:08x}", rand::random::<u32>());
@@ -97,7 +98,8 @@ impl Observer {
         Ok(silence)
     }
 
-    pub(crate) async fn delete_silence(&self, user: &Caller, id: &str) -> Result<(), Status> {
+    /// Ends a silence before its time, with an audit event. Only an administrator may.
+    pub async fn delete_silence(&self, user: &Caller, id: &str) -> Result<(), Status> {
         let event = audit_event(user, format!("ended the silence {id}"))?;
         let key = format!("{PREFIX}{id}");
         let exists = Compare::version(key.clone()).is(CompareResult::Greater, 0);

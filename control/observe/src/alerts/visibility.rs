@@ -4,7 +4,7 @@
 use control::Namespaces;
 use proto::mesh::AlertsResponse;
 
-use crate::api::Incident;
+use crate::diagnosis::Incident;
 
 /// `incidents`: the visible ones. `callees`: the IDs of the nodes to which visible calls are unhealthy.
 pub(super) fn alerts(

@@ -13,7 +13,10 @@ use super::{
     exporter::{ExportAck, ExportError, Exporter, Metrics, SettingsError, Signal, TelemetryData},
     http_endpoint::HttpEndpoint,
 };
-use crate::series::{self, Series};
+use crate::{
+    counts::number,
+    series::{self, Series},
+};
 
 pub(super) struct RemoteWrite(HttpEndpoint);
 
@@ -65,9 +68,8 @@ fn samples(series: &Series, timestamp: i64) -> Vec<TimeSeries> {
     match &series.value {
         series::Sample::Counter(value) | series::Sample::Gauge(value) => vec![one("", None, *value)],
         series::Sample::Histogram(histogram) => {
-            let buckets =
-                histogram.cumulative().map(|(bound, count)| one("_bucket", Some(bound), series::number(count)));
-            let totals = [one("_sum", None, histogram.sum), one("_count", None, series::number(histogram.count()))];
+            let buckets = histogram.cumulative().map(|(bound, count)| one("_bucket", Some(bound), number(count)));
+            let totals = [one("_sum", None, histogram.sum), one("_count", None, number(histogram.count()))];
             buckets.chain(totals).collect()
         }
     }

@@ -10,12 +10,10 @@ use std::{
 
 use compiler::ServiceDescription;
 use proto::mesh::{Edge, ObservedProxy, Traffic, TrafficPeer};
+use serde::Serialize;
 use types::names::workload_name;
 
-use super::{
-    health::{HealthStatus, Symptom},
-    types::{Health, NodeKind},
-};
+use super::health::{Health, HealthStatus, Symptom};
 use crate::{
     counts::requests,
     proxies::{ProxyNode, is_lost},
@@ -25,16 +23,41 @@ use crate::{
 const FALLBACK_CLUSTERS: [&str; 2] = [types::names::PASSTHROUGH_CLUSTER, types::names::BLACK_HOLE_CLUSTER];
 
 /// Namespace and name.
-pub(crate) type NamespacedName = (String, String);
+pub type NamespacedName = (String, String);
+
+/// "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host
+/// outside the mesh. "client": a caller without a proxy. "host": a machine, which is only ever the cause of an
+/// incident.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
+#[serde(rename_all = "lowercase")]
+pub enum NodeKind {
+    /// Callers without a proxy.
+    Client,
+    /// The proxies of a gateway.
+    Gateway,
+    /// A service, in this cluster or another one.
+    Service,
+    /// One version of a service.
+    Version,
+    /// Several services, merged into one node.
+    Namespace,
+    /// A host outside the mesh.
+    External,
+    /// A machine.
+    Host,
+}
 
 /// Identifies a node of the service graph.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum NodeKey {
+pub enum NodeKey {
     /// Callers without a proxy.
     Client,
+    /// The proxies of a gateway.
     Gateway(NamespacedName),
     /// A service, or the workloads with this label `app` if no service selects them.
     Service(NamespacedName),
+    /// The workloads of a service with this label `version`.
     Version(NamespacedName, String),
     /// An external service.
     External(String),
@@ -49,7 +72,8 @@ pub(crate) enum NodeKey {
 }
 
 impl NodeKey {
-    pub(crate) fn kind(&self) -> NodeKind {
+    /// How the dashboard draws the node.
+    pub fn kind(&self) -> NodeKind {
         match self {
             Self::Client => NodeKind::Client,
             Self::Gateway(_) => NodeKind::Gateway,
@@ -62,7 +86,7 @@ impl NodeKey {
     }
 
     /// Unique in a graph.
-    pub(crate) fn id(&self) -> String {
+    pub fn id(&self) -> String {
         match self {
             Self::Client => "client".to_owned(),
             Self::Gateway((namespace, name)) => format!("gateway/{namespace}/{name}"),
@@ -77,7 +101,7 @@ impl NodeKey {
     }
 
     /// The display name.
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         match self {
             Self::Client => "clients",
             Self::Gateway((_, name))
@@ -99,7 +123,8 @@ impl NodeKey {
         if self.cluster().is_empty() { name } else { format!("{name} in {}", self.cluster()) }
     }
 
-    pub(crate) fn namespace(&self) -> &str {
+    /// Empty for a node that is in no namespace.
+    pub fn namespace(&self) -> &str {
         match self {
             Self::Gateway((namespace, _))
             | Self::Service((namespace, _))
@@ -111,7 +136,7 @@ impl NodeKey {
     }
 
     /// Empty for the local cluster.
-    pub(crate) fn cluster(&self) -> &str {
+    pub fn cluster(&self) -> &str {
         if let Self::Remote(cluster, _) = self { cluster } else { "" }
     }
 
@@ -122,12 +147,12 @@ impl NodeKey {
 
     /// Without the version.
     #[must_use]
-    pub(crate) fn without_version(self) -> Self {
+    pub fn without_version(self) -> Self {
         if let Self::Version(service, _) = self { Self::Service(service) } else { self }
     }
 
     /// The service that has a page.
-    pub(crate) fn service(&self) -> Option<&NamespacedName> {
+    pub fn service(&self) -> Option<&NamespacedName> {
         match self {
             Self::Service(name) | Self::Version(name, _) => Some(name),
             _ => None,
@@ -137,10 +162,11 @@ impl NodeKey {
 
 /// A workload behind a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KnownWorkload {
-    pub(crate) version: String,
+pub struct KnownWorkload {
+    /// Its label `version`, or empty.
+    pub version: String,
     /// Seconds since its proxy disconnected.
-    pub(crate) disconnected: Option<u64>,
+    pub disconnected: Option<u64>,
     /// A problem that its proxy reports, for example that the application does not respond.
     pub(crate) problem: Option<String>,
 }
@@ -155,7 +181,7 @@ pub(crate) struct Placement {
 
 /// An index of all known services and workloads.
 #[derive(Debug, Default)]
-pub(crate) struct Catalog {
+pub struct Catalog {
     /// The services of the configuration, and their positions in the list.
     services: Arc<Vec<ServiceDescription>>,
     described: BTreeMap<NamespacedName, usize>,
@@ -173,7 +199,8 @@ pub(crate) struct Catalog {
 }
 
 impl Catalog {
-    pub(crate) fn new<'a>(
+    /// Indexes the services of the configuration, the workloads that `edges` lead to, and the placement of `proxies`.
+    pub fn new<'a>(
         services: Arc<Vec<ServiceDescription>>,
         edges: &[Edge],
         proxies: impl IntoIterator<Item = &'a ObservedProxy>,
@@ -222,7 +249,7 @@ impl Catalog {
     }
 
     /// The gateway, or the first service, of which a proxy is an instance.
-    pub(crate) fn node_of(&self, proxy: &ObservedProxy) -> NodeKey {
+    pub fn node_of(&self, proxy: &ObservedProxy) -> NodeKey {
         let ProxyNode { namespace, name, .. } = ProxyNode::of_proxy(proxy);
         let workload = workload_name(name).to_owned();
         self.caller(&TrafficPeer { namespace: namespace.to_owned(), workload, ..TrafficPeer::default() })
@@ -240,7 +267,7 @@ impl Catalog {
     }
 
     /// The host of an instance; empty if it is unknown.
-    pub(crate) fn host_of(&self, node: &NodeKey, instance: &str) -> &str {
+    pub fn host_of(&self, node: &NodeKey, instance: &str) -> &str {
         self.placements(node).get(instance).map_or("", |placement| &placement.host)
     }
 
@@ -267,7 +294,7 @@ impl Catalog {
     }
 
     /// The nodes of the configuration's services, and of their versions.
-    pub(crate) fn declared(&self) -> impl Iterator<Item = NodeKey> {
+    pub fn declared(&self) -> impl Iterator<Item = NodeKey> {
         self.described.iter().flat_map(|(name, index)| {
             // An imported service is drawn in its own cluster, once it is called.
             if self.services[*index].host.rsplit('.').next() == Some("mesh") {
@@ -283,26 +310,27 @@ impl Catalog {
     }
 
     /// The description of a service in the configuration.
-    pub(crate) fn description(&self, service: &NamespacedName) -> Option<&ServiceDescription> {
+    pub fn description(&self, service: &NamespacedName) -> Option<&ServiceDescription> {
         self.services.get(*self.described.get(service)?)
     }
 
-    pub(crate) fn service_of(&self, workload: &NamespacedName) -> Option<&NamespacedName> {
+    /// The first service that selects a workload or one of its instances.
+    pub fn service_of(&self, workload: &NamespacedName) -> Option<&NamespacedName> {
         self.workloads.get(&(workload.0.clone(), workload_name(&workload.1).to_owned()))
     }
 
     /// `name`: that of the workload, or of one of its instances.
-    pub(crate) fn is_gateway(&self, namespace: &str, name: &str) -> bool {
+    pub fn is_gateway(&self, namespace: &str, name: &str) -> bool {
         self.gateways.contains(&(namespace.to_owned(), workload_name(name).to_owned()))
     }
 
     /// The workloads of a service that are registered, or were called.
-    pub(crate) fn workloads(&self, service: &NamespacedName) -> impl Iterator<Item = (&String, &KnownWorkload)> {
+    pub fn workloads(&self, service: &NamespacedName) -> impl Iterator<Item = (&String, &KnownWorkload)> {
         self.workloads_by_service.get(service).into_iter().flatten()
     }
 
     /// The versions of a service's workloads.
-    pub(crate) fn versions(&self, service: &NamespacedName) -> BTreeSet<&str> {
+    pub fn versions(&self, service: &NamespacedName) -> BTreeSet<&str> {
         let versions = self.workloads(service).map(|(_, workload)| workload.version.as_str());
         versions.filter(|version| !version.is_empty()).collect()
     }
@@ -323,7 +351,8 @@ impl Catalog {
         self.description(name).is_some_and(|service| service.host.contains(".svc.") || has_workloads(service))
     }
 
-    pub(crate) fn caller(&self, traffic_peer: &TrafficPeer) -> NodeKey {
+    /// The node at the source of an edge.
+    pub fn caller(&self, traffic_peer: &TrafficPeer) -> NodeKey {
         let TrafficPeer { namespace, service_account, app, version, workload, .. } = traffic_peer;
         let name = |name: &str| (namespace.clone(), name.to_owned());
         let names = [workload, app, service_account].into_iter().find(|name| !name.is_empty());

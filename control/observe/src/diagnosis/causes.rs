@@ -13,16 +13,13 @@ use std::{
 use proto::mesh::Traffic;
 
 use super::{
+    Diagnosis,
     catalog::{Catalog, NodeKey},
-    diagnosis::{Diagnosis, TrafficSums},
-    health::{HealthStatus, Symptom, approximate},
+    health::{Health, HealthStatus, Symptom, approximate},
     network::{SlowNetwork, Timings},
-    types::Health,
+    sums::TrafficSums,
 };
-use crate::{
-    counts::{connections_without_response, failures, refused_connections, requests, slower_than},
-    series::number,
-};
+use crate::counts::{connections_without_response, failures, number, refused_connections, requests, slower_than};
 
 /// A service or a host that is unhealthy by itself.
 pub(super) struct RootCause {

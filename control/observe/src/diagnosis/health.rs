@@ -1,19 +1,16 @@
-//! Rates, error ratios and health, computed from counters.
+//! The health of a service or an edge, computed from its counters.
 //!
 //! The thresholds of errors are Kiali's: <https://kiali.io/docs/configuration/health/>
 
 use std::time::Duration;
 
 use proto::mesh::Traffic;
+use serde::Serialize;
 use types::rounded_duration;
 
-use super::types::{Health, TrafficStats};
-use crate::{
-    counts::{
-        Proportion, connections_without_response, error_percent, failures, is_used, latency_sample_count, quantile,
-        requests, slower_than,
-    },
-    series::number,
+use crate::counts::{
+    Proportion, connections_without_response, failures, is_used, latency_sample_count, percent, quantile, requests,
+    slower_than,
 };
 
 /// Percent of failed requests or refused connections from which a service is degraded, and above which it is failing.
@@ -36,57 +33,44 @@ const QUANTILES: [(f64, &str, u64, f64); 3] =
 const SLOWER_FACTOR: u32 = 3;
 const SLOWER_BY_MIN: Duration = Duration::from_millis(100);
 
-impl TrafficStats {
-    /// `seconds`: the length of the time range.
-    pub(crate) fn new(traffic: &Traffic, seconds: f64) -> Self {
-        let seconds = if seconds > 0.0 { seconds } else { 1.0 };
-        let all = requests(traffic);
-        let rate = |count: u64| rounded(number(count) / seconds);
-        let milliseconds = |fraction| quantile(traffic, fraction).map(milliseconds);
-        let retried = traffic.retried_attempts;
-        Self {
-            requests_per_second: rate(all),
-            error_percent: error_percent(traffic).map_or(0.0, rounded),
-            client_error_percent: percent(traffic.client_errors.saturating_sub(traffic.denied_requests), all),
-            denied_percent: percent(traffic.denied_requests + traffic.denied_connections, all + traffic.connections),
-            failed_attempt_percent: percent(failures(traffic) + retried, all + retried),
-            active_requests: traffic.active_requests,
-            hung_requests: traffic.hung_requests,
-            open_connections: traffic.open_connections,
-            p50_ms: milliseconds(0.5),
-            p99_ms: milliseconds(0.99),
-            connections_per_second: rate(traffic.connections),
-            request_bytes_per_second: rate(traffic.request_bytes.saturating_add(traffic.tcp_received_bytes)),
-            response_bytes_per_second: rate(traffic.response_bytes.saturating_add(traffic.tcp_sent_bytes)),
-        }
-    }
-}
-
-fn percent(part: u64, all: u64) -> f64 {
-    rounded(100.0 * number(part) / number(all.max(part).max(1)))
-}
-
-/// Rounds to three decimal places.
-fn rounded(number: f64) -> f64 {
-    (number * 1000.0).round() / 1000.0
-}
-
-pub(crate) fn milliseconds(span: Duration) -> f64 {
-    rounded(span.as_secs_f64() * 1000.0)
+/// From best to worst. "idle": no requests in the time range. "down": no healthy endpoint.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, derive_more::Display)]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+pub enum Health {
+    /// It has no requests in the time range.
+    #[default]
+    Idle,
+    /// It has requests, and no symptom.
+    Healthy,
+    /// It has a symptom that needs attention.
+    Degraded,
+    /// A large share of its calls is affected.
+    Failing,
+    /// It has no healthy endpoint.
+    Down,
 }
 
 /// What is wrong with a service or an edge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Symptom {
+pub enum Symptom {
+    /// Nothing is wrong.
     #[default]
     None,
+    /// Requests get a server error or no response, or connections fail.
     Errors,
+    /// Requests get a 4xx status.
     ClientErrors,
+    /// The callee's proxy denies calls.
     Denials,
+    /// Attempts fail, and are retried.
     Retries,
     /// Too many requests take longer than this.
     Slow(Duration),
+    /// Requests or connections wait for a response.
     Hung,
+    /// The error budget of an SLO burns.
     Slo,
     /// Endpoints are missing or disconnected.
     Endpoints,
@@ -101,19 +85,23 @@ impl Symptom {
 
 /// Health, with the reason if it is degraded or worse.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HealthStatus {
-    pub(crate) health: Health,
-    pub(crate) reason: Option<String>,
-    pub(crate) symptom: Symptom,
+pub struct HealthStatus {
+    /// How bad it is.
+    pub health: Health,
+    /// A clause for a person, such as "12 % of the requests fail".
+    pub reason: Option<String>,
+    /// The kind of fault that the reason describes.
+    pub symptom: Symptom,
 }
 
 impl HealthStatus {
-    pub(crate) fn new(health: Health, symptom: Symptom, reason: impl Into<String>) -> Self {
+    /// The status of something that is degraded or worse.
+    pub fn new(health: Health, symptom: Symptom, reason: impl Into<String>) -> Self {
         Self { health, reason: Some(reason.into()), symptom }
     }
 
     /// The health that the outcomes in a time range show.
-    pub(crate) fn of(traffic: &Traffic) -> Self {
+    pub fn of(traffic: &Traffic) -> Self {
         let all = requests(traffic);
         let failed =
             if traffic.no_response > traffic.server_errors { "requests get no response" } else { "requests fail" };
@@ -150,7 +138,7 @@ impl HealthStatus {
 
     /// The worse of both.
     #[must_use]
-    pub(crate) fn or_worse(self, other: Self) -> Self {
+    pub fn or_worse(self, other: Self) -> Self {
         if other.health > self.health { other } else { self }
     }
 
@@ -158,7 +146,8 @@ impl HealthStatus {
         self.health >= Health::Degraded
     }
 
-    pub(crate) fn is_slow(&self) -> bool {
+    /// Whether it is slower than its baseline, or has hung requests.
+    pub fn is_slow(&self) -> bool {
         matches!(self.symptom, Symptom::Slow(_) | Symptom::Hung)
     }
 
@@ -171,7 +160,7 @@ impl HealthStatus {
 
     /// Applies `change` to the reason.
     #[must_use]
-    pub(crate) fn map_reason(self, change: impl FnOnce(String) -> String) -> Self {
+    pub fn map_reason(self, change: impl FnOnce(String) -> String) -> Self {
         Self { reason: self.reason.map(change), ..self }
     }
 }

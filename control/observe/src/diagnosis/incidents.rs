@@ -2,24 +2,24 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use control::Namespaces;
 use futures_util::future::join_all;
 use proto::mesh::{self, ObserveRequest, Traffic};
+use serde::Serialize;
 
 use super::{
-    catalog::{Catalog, NodeKey},
+    Diagnosis,
+    catalog::{Catalog, NodeKey, NodeKind},
     causes::{CauseAnalysis, RootCause, affected, time_above},
-    diagnosis::{Diagnosis, TrafficSums},
-    health::{HealthStatus, Symptom, approximate},
-    series::by_step,
-    source::DiagnosisSource,
+    health::{Health, HealthStatus, Symptom, approximate},
+    source::{DiagnosisSource, read_sums},
+    sums::TrafficSums,
     suspects::Suspects,
-    types::{Health, Incident, IncidentNode},
 };
 use crate::{
-    counts::{connections_without_response, mean_latency, requests, slower_than},
-    edges::counted_once,
-    history::{MINUTE, RAW_RESOLUTION, RAW_RETENTION},
-    series::number,
+    counts::{connections_without_response, mean_latency, number, requests, slower_than},
+    edges::{by_step, counted_once},
+    history::{MINUTE, RAW_RESOLUTION, RAW_RETENTION, query_range},
 };
 
 /// The incidents that are reported.
@@ -31,6 +31,52 @@ const NAMED_MAX: usize = 4;
 /// How far the excess of bad requests must fall for a period to count as a recovery. A period without bad requests gets
 /// there once six were expected, which is unlikely while the incident lasts.
 const RECOVERY_DEFICIT_MIN: f64 = 3.0;
+
+/// A service or host that is unhealthy by itself, and the services that it affects. Like all health, it is of the last
+/// minute if the time range ends now, and of the whole range otherwise.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
+pub struct Incident {
+    /// For example "fraud is slow (700 ms self time); it delays payments and web. It began within 5 s of revision 141."
+    pub summary: String,
+    /// The service or host at the root of the incident.
+    pub cause: IncidentNode,
+    /// The nearest first.
+    pub(crate) affected: Vec<IncidentNode>,
+    /// When it began, if that was in the last 15 minutes.
+    pub(crate) since: Option<u64>,
+    /// The last change in the minute before that.
+    pub(crate) revision: Option<i64>,
+}
+
+/// A node that causes an incident, or that the incident affects.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[cfg_attr(feature = "testing", derive(ts_rs::TS))]
+pub struct IncidentNode {
+    /// The ID of its node, which a large graph may have merged into that of its namespace.
+    pub id: String,
+    pub(crate) kind: NodeKind,
+    pub(crate) name: String,
+    pub(crate) namespace: String,
+    pub(crate) cluster: String,
+    /// "healthy" for an affected service whose own callers do not notice.
+    pub health: Health,
+    pub(crate) reason: Option<String>,
+}
+
+impl Incident {
+    /// `None` if the incident touches no visible service. Its cause is named in any namespace.
+    pub(crate) fn limited_to(&self, visible: &Namespaces) -> Option<Self> {
+        let mut shown = self.clone();
+        shown.affected.retain(|node| visible.contains(&node.namespace));
+        let has_cause = visible.contains(&self.cause.namespace);
+        if !has_cause || shown.affected.len() < self.affected.len() {
+            let reason = self.cause.reason.as_deref().unwrap_or_default();
+            shown.summary = format!("{} is {}: {reason}.", self.cause.name, self.cause.health);
+        }
+        (has_cause || !shown.affected.is_empty()).then_some(shown)
+    }
+}
 
 /// Formats `a, b and 3 more`. `None` without names.
 pub(crate) fn enumerate(names: impl IntoIterator<Item = String>, conjunction: &str) -> Option<String> {
@@ -216,7 +262,7 @@ async fn find_onset(source: &impl DiagnosisSource, catalog: &Catalog, cause: &Ro
         service: host.clone(),
         ..ObserveRequest::default()
     };
-    let step = crate::history::range(&request, source.now()).step;
+    let step = query_range(&request, source.now()).step;
     let edges = counted_once(source.reports(request).await.ok()?).edges;
     let steps =
         by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
@@ -230,7 +276,7 @@ async fn find_onset(source: &impl DiagnosisSource, catalog: &Catalog, cause: &Ro
     // The first step also has calls from before the incident. It is skipped once a whole step has followed it.
     let from = if until >= since + 2 * step { since + step } else { since };
     let traffic = match until.next_multiple_of(step).saturating_sub(from) {
-        seconds @ 1..MINUTE => TrafficSums::read(source, catalog, (until, u32::try_from(seconds).ok()?)).await,
+        seconds @ 1..MINUTE => read_sums(source, catalog, (until, u32::try_from(seconds).ok()?)).await,
         _ => None,
     };
     Some(Onset { since, suspects, traffic })

@@ -15,12 +15,9 @@ use proto::mesh::{Edge, Traffic};
 
 use super::{
     catalog::{Catalog, NodeKey},
-    diagnosis::TrafficSums,
+    sums::TrafficSums,
 };
-use crate::{
-    counts::{latency_sample_count, mean_latency},
-    series::number,
-};
+use crate::counts::{latency_sample_count, mean_latency, number};
 
 /// With fewer calls, the mean latencies of a link say nothing.
 const CALLS_MIN: u64 = 5;

@@ -4,19 +4,31 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use proto::mesh::{ObserveRequest, TrafficResponse};
 use tonic::Status;
 
 use super::{
-    catalog::NamespacedName, diagnosis::TrafficSums, health::Symptom, response_cache::ResponseCache,
-    suspects::Suspects, view::TimeRange,
+    catalog::{Catalog, NamespacedName},
+    health::Symptom,
+    sums::TrafficSums,
+    suspects::Suspects,
 };
-use crate::{Observer, report::unix_time};
+use crate::{ResponseCache, edges::counted_once};
+
+/// The earlier time ranges that latencies are compared with: the age of the end, the length, and the multiple that the
+/// end is rounded down to, so that the range can be cached. All in seconds. A slowdown shows until all of these
+/// baselines include it. The last one starts so early that it is read from six hourly buckets, which is cheap.
+const BASELINES: [(u64, u32, u64); 5] =
+    [(20, 60, 10), (60, 180, 30), (180, 480, 60), (600, 3600, 300), (3600, 21_600, 3600)];
+
+/// The end and the length of a time range, in seconds; 0 for now and for a minute.
+pub type TimeRange = (u64, u32);
 
 /// The baselines that latencies are compared with.
 pub(crate) type BaselineCache = ResponseCache<TimeRange, Option<Arc<TrafficSums>>>;
 
-/// The input of [`diagnose`](super::view::diagnose).
+/// The input of `diagnose`.
 pub(crate) trait DiagnosisSource {
     /// The time since the Unix epoch.
     fn now(&self) -> Duration;
@@ -32,24 +44,24 @@ pub(crate) trait DiagnosisSource {
     async fn suspect_changes(&self, host: &str, symptom: Symptom, step: Range<u64>) -> Option<Suspects>;
 }
 
-impl DiagnosisSource for Observer {
-    fn now(&self) -> Duration {
-        unix_time()
-    }
+/// `None` if the time range cannot be read.
+pub(super) async fn read_sums(
+    source: &impl DiagnosisSource,
+    catalog: &Catalog,
+    (until, seconds): TimeRange,
+) -> Option<TrafficSums> {
+    let request = ObserveRequest { until: i64::try_from(until).ok()?, seconds, ..ObserveRequest::default() };
+    Some(TrafficSums::new(catalog, &counted_once(source.reports(request).await.ok()?).edges))
+}
 
-    async fn reports(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
-        self.all_reports(request).await
-    }
-
-    fn baseline_cache(&self) -> &BaselineCache {
-        &self.response_cache.baselines
-    }
-
-    fn service_host(&self, service: &NamespacedName) -> String {
-        self.host_of(service)
-    }
-
-    async fn suspect_changes(&self, host: &str, symptom: Symptom, step: Range<u64>) -> Option<Suspects> {
-        self.if_store_responds(Box::pin(self.suspects(host, symptom, step))).await?
-    }
+/// The traffic before a time, in seconds of Unix time. A range that cannot be read is empty.
+pub(super) async fn baselines(source: &impl DiagnosisSource, catalog: &Catalog, before: u64) -> Vec<Arc<TrafficSums>> {
+    let ranges = BASELINES
+        .into_iter()
+        .map(|(age, seconds, multiple)| (before.saturating_sub(age) / multiple * multiple, seconds));
+    let all = ranges.filter(|(until, _)| *until > 0).map(|range| {
+        let read = Box::pin(async move { read_sums(source, catalog, range).await.map(Arc::new) });
+        source.baseline_cache().get(range, read)
+    });
+    join_all(all).await.into_iter().map(|sums| sums.ok().flatten().unwrap_or_default()).collect()
 }

@@ -13,7 +13,7 @@ use proto::mesh::{
     change::Action,
 };
 
-use super::{changes::viewer, health::Symptom};
+use super::health::Symptom;
 use crate::{Observer, history::MINUTE};
 
 /// The kinds whose resources each apply to some services only.
@@ -94,7 +94,7 @@ impl Observer {
         let micros = |seconds| i64::try_from(seconds).ok()?.checked_mul(MICROS_PER_SECOND);
         let since = micros(step.start.saturating_sub(MINUTE))?;
         let request = HistoryRequest { since, limit: 200, ..HistoryRequest::default() };
-        let history = self.clients.mesh_api.history_for(&viewer(self), request).await.ok()?;
+        let history = self.clients.mesh_api.history_for(&self.viewer(), request).await.ok()?;
         let mut start = micros(step.start)?..micros(step.end)?;
         if let Some(failure) = self.first_failure(host, symptom, &step).await {
             start = start.start.min(failure)..start.end.min(failure);
@@ -123,7 +123,7 @@ impl Observer {
             limit: u32::MAX,
             ..RecordedRequestsRequest::default()
         };
-        let recorded = self.recorded_requests(query, Some(&viewer(self))).await.ok()?;
+        let recorded = self.recorded_requests(query, Some(&self.viewer())).await.ok()?;
         let failures = recorded.iter().filter(|request| shows(symptom, request));
         failures.map(|request| request.time.saturating_add_unsigned(request.duration_micros)).min()
     }
@@ -162,7 +162,7 @@ impl Observer {
                     name: changed.name.clone(),
                     revision,
                 };
-                let Ok(found) = self.clients.mesh_api.get_for(&viewer(self), request).await else { return true };
+                let Ok(found) = self.clients.mesh_api.get_for(&self.viewer(), request).await else { return true };
                 if found.resources.iter().any(|earlier| self.description.would_apply(earlier, host)) {
                     return true;
                 }

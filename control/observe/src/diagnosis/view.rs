@@ -1,36 +1,69 @@
 //! The configuration and the observed traffic, joined for one time range.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
+    ops::Range,
     sync::Arc,
+    time::Duration,
 };
 
 use control::Namespaces;
-use proto::mesh::{Edge, ObjectiveState, ObserveRequest, ObservedProxy, ProxiesResponse, TrafficResponse};
+use proto::mesh::{
+    Edge, ObjectiveState, ObserveRequest, ObservedProxy, ProxiesResponse, ServiceState, Traffic, TrafficResponse,
+};
 use tonic::Status;
 
 use super::{
-    catalog::{Catalog, NodeKey},
+    Diagnosis,
+    catalog::{Catalog, NamespacedName, NodeKey},
     causes::CauseAnalysis,
-    diagnosis::{Diagnosis, TrafficSums, baselines},
+    health::{HealthStatus, Symptom},
     incidents::add_incidents,
     network::Timings,
-    source::DiagnosisSource,
+    source::{BaselineCache, DiagnosisSource, TimeRange, baselines},
+    sums::{TrafficSums, merged_edges},
+    suspects::Suspects,
 };
-use crate::{Observer, edges::both_sides, history::MINUTE, visibility};
+use crate::{Observer, ResponseCache, edges::both_sides, history::MINUTE, report::unix_time, visibility};
+
+/// Enough for the live view, and for a few users who query earlier time ranges.
+const BASELINES_MAX: usize = 50;
 
 /// The mesh in one time range.
 #[derive(Debug, Default)]
-pub(crate) struct MeshView {
-    pub(crate) catalog: Catalog,
-    pub(crate) traffic: TrafficResponse,
-    pub(crate) proxies: Arc<ProxiesResponse>,
+pub struct MeshView {
+    /// The services and workloads, and the node of each caller and callee.
+    pub catalog: Catalog,
+    /// Each call is in one edge.
+    pub traffic: TrafficResponse,
+    /// The members and proxies as they are now, whatever the time range.
+    pub proxies: Arc<ProxiesResponse>,
     /// The health of the last minute, if the time range ends now: an hour of good requests must not hide that.
-    pub(crate) diagnosis: Diagnosis,
+    pub diagnosis: Diagnosis,
 }
 
-/// The end and the length of a time range, in seconds; 0 for now and for a minute.
-pub(crate) type TimeRange = (u64, u32);
+/// The views of the last second, and what they are made from.
+#[derive(Debug)]
+pub(crate) struct ViewCaches {
+    other_views: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
+    /// The view of the last minute has its own cache. Alerts depend on it, so other queries must not displace it.
+    live_view: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
+    proxies: ResponseCache<(), Arc<ProxiesResponse>>,
+    baselines: BaselineCache,
+}
+
+impl ViewCaches {
+    /// `max`: distinct queries per second.
+    pub(crate) fn new(max: usize) -> Self {
+        let baselines = ResponseCache::new(BASELINES_MAX).with_ttl(Duration::from_secs(30));
+        Self {
+            other_views: ResponseCache::new(max),
+            live_view: ResponseCache::new(1),
+            proxies: ResponseCache::new(1),
+            baselines,
+        }
+    }
+}
 
 impl Observer {
     /// The whole mesh. All requests for the same time range within a second get the same view.
@@ -53,13 +86,14 @@ impl Observer {
             let diagnosis = Box::pin(diagnose(self, &catalog, &traffic.edges, &inbound, &objectives, time)).await?;
             Ok(Arc::new(MeshView { catalog, traffic, proxies, diagnosis }))
         });
-        let caches = &self.response_cache;
-        let cache = if (until, seconds) == (0, 0) { &caches.live_view } else { &caches.views };
-        cache.get((until, seconds), compute).await.unwrap_or_else(too_many_queries)
+        let caches = &self.views;
+        let cache = if (until, seconds) == (0, 0) { &caches.live_view } else { &caches.other_views };
+        cache.get((until, seconds), compute).await?
     }
 
-    /// The part of [`Self::view`] that a user sees.
-    pub(crate) async fn view_of(&self, visible: &Namespaces, time: TimeRange) -> Result<Arc<MeshView>, Status> {
+    /// The services, traffic, proxies and incidents that a user sees. The diagnosis still has the health of all nodes,
+    /// so a caller looks up only those of the visible services and traffic.
+    pub async fn view_of(&self, visible: &Namespaces, time: TimeRange) -> Result<Arc<MeshView>, Status> {
         let whole = self.view(time).await?;
         if *visible == Namespaces::All {
             return Ok(whole);
@@ -84,10 +118,41 @@ impl Observer {
         Ok(Arc::new(MeshView { catalog, traffic, proxies: Arc::new(proxies), diagnosis }))
     }
 
+    /// The host name of a service. Without one, the workloads of that name have a page, too.
+    pub fn host_of(&self, (namespace, name): &NamespacedName) -> String {
+        let services = self.description.services();
+        let described = services.iter().find(|service| service.namespace == *namespace && service.name == *name);
+        described.map_or_else(
+            || format!("{name}.{namespace}.svc.{}", self.description.cluster_domain()),
+            |service| service.host.clone(),
+        )
+    }
+
     /// The proxies of all members, not older than a second.
     pub(crate) async fn recent_proxies(&self) -> Result<Arc<ProxiesResponse>, Status> {
-        let proxies = self.response_cache.proxies.get((), Box::pin(async { Arc::new(self.proxies().await) })).await;
-        proxies.map_or_else(too_many_queries, Ok)
+        self.views.proxies.get((), Box::pin(async { Arc::new(self.all_proxies().await) })).await
+    }
+}
+
+impl DiagnosisSource for Observer {
+    fn now(&self) -> Duration {
+        unix_time()
+    }
+
+    async fn reports(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
+        self.all_reports(request).await
+    }
+
+    fn baseline_cache(&self) -> &BaselineCache {
+        &self.views.baselines
+    }
+
+    fn service_host(&self, service: &NamespacedName) -> String {
+        self.host_of(service)
+    }
+
+    async fn suspect_changes(&self, host: &str, symptom: Symptom, step: Range<u64>) -> Option<Suspects> {
+        self.if_store_responds(Box::pin(self.suspects(host, symptom, step))).await?
     }
 }
 
@@ -119,14 +184,24 @@ pub(crate) async fn diagnose(
     Ok(add_incidents(source, analysis, until).await)
 }
 
-pub(crate) fn too_many_queries<T>() -> Result<T, Status> {
-    Err(Status::resource_exhausted("too many dashboard queries: try again"))
-}
-
 impl MeshView {
+    /// The visible services, those of the configuration and those that were called.
+    pub fn services(&self, visible: &Namespaces) -> Vec<ServiceHealth> {
+        let declared =
+            self.catalog.declared().filter_map(|node_key| Some((node_key.service()?.clone(), Traffic::default())));
+        let mut received: BTreeMap<_, _> = declared.collect();
+        for ((_, to), edge) in merged_edges(&self.catalog, &self.traffic.edges) {
+            if let NodeKey::Service(name) | NodeKey::Version(name, _) = to {
+                received.entry(name).or_default().add(&edge.traffic);
+            }
+        }
+        received.retain(|(namespace, _), _| visible.contains(namespace));
+        received.into_iter().map(|(name, traffic)| ServiceHealth::new(self, &NodeKey::Service(name), traffic)).collect()
+    }
+
     /// The proxies that should be running. That leaves out a proxy that is stopping, and a disconnected proxy whose
     /// workload has started another one since, as a supervisor does after a crash.
-    pub(crate) fn current_proxies(&self) -> Vec<&ObservedProxy> {
+    pub fn current_proxies(&self) -> Vec<&ObservedProxy> {
         let running = self.proxies.proxies.iter().filter(|proxy| !proxy.stopping);
         let mut youngest = HashMap::new();
         for proxy in running.clone().filter(|proxy| proxy.disconnected_seconds == 0) {
@@ -141,16 +216,42 @@ impl MeshView {
     }
 }
 
-impl super::Incident {
-    /// `None` if the incident touches no visible service. Its cause is named in any namespace.
-    pub(crate) fn limited_to(&self, visible: &Namespaces) -> Option<Self> {
-        let mut shown = self.clone();
-        shown.affected.retain(|node| visible.contains(&node.namespace));
-        let has_cause = visible.contains(&self.cause.namespace);
-        if !has_cause || shown.affected.len() < self.affected.len() {
-            let reason = self.cause.reason.as_deref().unwrap_or_default();
-            shown.summary = format!("{} is {}: {reason}.", self.cause.name, self.cause.health);
+/// The state of one service.
+pub struct ServiceHealth {
+    /// The service or gateway.
+    pub name: NamespacedName,
+    /// Its health in the diagnosis.
+    pub health_status: HealthStatus,
+    /// Without a description of the service, the connected workloads that were called.
+    pub endpoints: usize,
+    /// The calls to it in the time range.
+    pub received: Traffic,
+}
+
+impl ServiceHealth {
+    /// The state of a service or a gateway that has received this traffic.
+    pub fn new(MeshView { catalog, diagnosis, .. }: &MeshView, node: &NodeKey, received: Traffic) -> Self {
+        let name = &(node.namespace().to_owned(), node.name().to_owned());
+        let described = catalog.description(name).map(|service| service.endpoints.len());
+        let called = || catalog.workloads(name).filter(|(_, workload)| workload.disconnected.is_none()).count();
+        Self {
+            name: name.clone(),
+            health_status: diagnosis.node(node),
+            endpoints: described.unwrap_or_else(called),
+            received,
         }
-        (has_cause || !shown.affected.is_empty()).then_some(shown)
+    }
+
+    pub(crate) fn state(self) -> ServiceState {
+        let Self { name: (namespace, name), health_status: HealthStatus { health, reason, .. }, endpoints, received } =
+            self;
+        ServiceState {
+            namespace,
+            name,
+            health: health.to_string(),
+            reason: reason.unwrap_or_default(),
+            endpoints: u32::try_from(endpoints).unwrap_or(u32::MAX),
+            traffic: Some(received),
+        }
     }
 }

@@ -16,17 +16,17 @@ const RATE_WINDOW_MIN: Duration = Duration::from_secs(5);
 
 /// The time range and the step of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct QueryRange {
+pub struct QueryRange {
     /// Seconds of Unix time.
-    pub(crate) from: u64,
+    pub from: u64,
     /// Since the Unix epoch.
-    pub(crate) until: Duration,
+    pub until: Duration,
     /// The query's step in seconds; 0 for none.
-    pub(crate) step: u64,
+    pub step: u64,
 }
 
 /// The time range of a request, rounded outward to whole buckets. `now`: since the Unix epoch.
-pub(crate) fn range(request: &ObserveRequest, now: Duration) -> QueryRange {
+pub fn query_range(request: &ObserveRequest, now: Duration) -> QueryRange {
     let times = requested_times(request, now);
     let unit = resolution(&times, now.as_secs());
     let end = Duration::from_secs(times.end.next_multiple_of(unit));
@@ -60,7 +60,7 @@ pub(crate) struct TrafficQuery {
 impl TrafficQuery {
     /// `now`: since the Unix epoch.
     pub(crate) fn new(request: ObserveRequest, callers: Vec<(String, String)>, now: Duration) -> Self {
-        let range = range(&request, now);
+        let range = query_range(&request, now);
         let resolution = resolution(&requested_times(&request, now), now.as_secs());
         // The current bucket may start in the future: after a restart, or if the clock jumped backward.
         let end = if range.until < now { range.until.as_secs() } else { u64::MAX };
@@ -130,7 +130,7 @@ mod tests {
         let at = |seconds| Duration::from_secs(START + seconds);
         let requested = |until: u64, seconds, step_seconds| {
             let request = ObserveRequest { until: until.cast_signed(), seconds, step_seconds, ..Default::default() };
-            let QueryRange { from, until, step } = range(&request, now);
+            let QueryRange { from, until, step } = query_range(&request, now);
             (from.cast_signed() - START.cast_signed(), until, step)
         };
         assert_eq!(requested(0, 0, 0), (7145, now, 0), "by default the last minute, with the current bucket");

@@ -7,13 +7,13 @@
 use std::{cmp::Reverse, collections::BTreeMap, fmt, ops::Range, time::Duration};
 
 /// Seconds of the shortest bucket.
-pub(crate) const RAW_RESOLUTION: u64 = 5;
+pub const RAW_RESOLUTION: u64 = 5;
 pub(crate) const MINUTE: u64 = 60;
 pub(crate) const HOUR: u64 = 60 * MINUTE;
 /// Seconds for which queries get the shortest buckets.
 pub(crate) const RAW_RETENTION: u64 = 15 * MINUTE;
-/// Seconds for which they get one-minute buckets.
-pub(crate) const MINUTES_RETENTION: u64 = 6 * HOUR;
+/// Seconds for which queries get one-minute buckets.
+pub const MINUTES_RETENTION: u64 = 6 * HOUR;
 /// How long the members keep traffic.
 pub const TRAFFIC_RETENTION: Duration = Duration::from_hours(30 * 24);
 /// Seconds for which buckets outlast their retention, for the rounding of time ranges and for running queries.

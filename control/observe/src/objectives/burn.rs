@@ -13,7 +13,7 @@ use super::{
     sums::RequestSums,
 };
 use crate::{
-    series::number,
+    counts::number,
     states::SloState::{self, FastBurn, NoTraffic, SlowBurn},
 };
 

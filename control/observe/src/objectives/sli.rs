@@ -9,9 +9,8 @@ use tracing::warn;
 
 use crate::{
     Observer,
-    counts::{requests, slower_than},
+    counts::{number, requests, slower_than},
     edges,
-    series::number,
 };
 
 /// The good requests and all requests of a time range.

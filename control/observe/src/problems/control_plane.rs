@@ -11,7 +11,7 @@ use super::{
     list::Problems,
     observations::Observations,
 };
-use crate::{api::enumerate, proxies::RECONNECT_TIME, states::PeeringState};
+use crate::{diagnosis::enumerate, proxies::RECONNECT_TIME, states::PeeringState};
 
 /// How long a backend has a problem after it has dropped something.
 const DROPPED_SECONDS: u64 = 60;

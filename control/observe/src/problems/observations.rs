@@ -7,11 +7,7 @@ use proto::mesh::{HistoryEntry, HistoryRequest, ObjectiveState, ObservedMember};
 use resources::Id;
 use tonic::Status;
 
-use crate::{
-    Observer, PeerDescription, ProxyNode,
-    api::{MeshView, viewer},
-    report::unix_time,
-};
+use crate::{Observer, PeerDescription, ProxyNode, diagnosis::MeshView, report::unix_time};
 
 /// How long a rollback of the configuration is listed.
 const ROLLBACK_SECONDS: u64 = 600;
@@ -45,11 +41,11 @@ impl Observer {
     pub(super) async fn observations(&self) -> Result<Observations, Status> {
         let since = unix_time().as_secs().saturating_sub(ROLLBACK_SECONDS) * 1_000_000;
         let recent = HistoryRequest { since: since.cast_signed(), limit: 200, ..HistoryRequest::default() };
-        let viewer = viewer(self);
+        let viewer = self.viewer();
         let (view, objectives, peers, history) = tokio::join!(
             self.view((0, 0)),
             Box::pin(self.objectives()),
-            self.if_store_responds(Box::pin(self.peers.read())),
+            self.peers(),
             self.if_store_responds(Box::pin(self.clients.mesh_api.history_for(&viewer, recent))),
         );
         let view = view?;
@@ -69,7 +65,7 @@ impl Observer {
             rollouts: self.description.rollouts(),
             // While another member takes over the SLOs, there are no states.
             objectives: Some(objectives).filter(|states| states.len() >= self.settings.borrow().objectives.len()),
-            peers: peers.and_then(Result::ok).map(|list| list.peers.into_iter().map(Into::into).collect()),
+            peers: peers.map(|peers| peers.into_iter().map(Into::into).collect()),
             recent_changes: history.and_then(Result::ok).map(|history| history.entries),
             ca_chain: self.ca_log.active_chain(),
             svid_ttl: self.svid_ttl.as_secs(),

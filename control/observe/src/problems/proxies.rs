@@ -10,7 +10,7 @@ use types::pod::{ISTIO_MODE_LABEL, MODE_LABEL};
 use super::{kinds, list::Problems, observations::Observations};
 use crate::{
     ProxyNode, SyncStatus,
-    api::{MeshView, NodeKey, Symptom, enumerate},
+    diagnosis::{MeshView, NodeKey, Symptom, enumerate},
     proxies::{RECONNECT_TIME, is_lost},
     proxy_problems,
 };

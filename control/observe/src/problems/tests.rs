@@ -6,8 +6,8 @@ use proto::mesh::{
 
 use super::{list::PROBLEMS_MAX, *};
 use crate::{
-    api::{Catalog, Diagnosis, MeshView, NodeKey},
     counts::traffic,
+    diagnosis::{Catalog, Diagnosis, MeshView, NodeKey},
 };
 
 fn observe(now: u64, proxies: ProxiesResponse, edges: &[Edge]) -> Observations {

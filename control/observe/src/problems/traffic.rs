@@ -7,7 +7,7 @@ use types::names::service_of_host;
 
 use super::{kinds, list::Problems, observations::Observations};
 use crate::{
-    api::{Health, Incident, MeshView, NodeKind, Symptom},
+    diagnosis::{Health, Incident, MeshView, NodeKind, Symptom},
     history::MINUTE,
     states::{SloState, parse_state},
 };

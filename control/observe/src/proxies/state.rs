@@ -8,7 +8,7 @@ use proto::mesh::{ObservedProxy, ProxyState, TypeStatus};
 pub(crate) const RECONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// Whether a proxy has been disconnected for longer than it takes to move to another member.
-pub(crate) fn is_lost(proxy: &ObservedProxy) -> bool {
+pub fn is_lost(proxy: &ObservedProxy) -> bool {
     proxy.disconnected_seconds >= RECONNECT_TIME.as_secs()
 }
 
@@ -84,7 +84,7 @@ impl<'a> ProxyNode<'a> {
     }
 
     /// The node of a listed proxy.
-    pub(crate) fn of_proxy(proxy: &'a ObservedProxy) -> Self {
+    pub fn of_proxy(proxy: &'a ObservedProxy) -> Self {
         proxy.state.as_ref().map_or_else(|| Self::parse(""), Self::of)
     }
 

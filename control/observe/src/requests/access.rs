@@ -19,48 +19,32 @@ use crate::Observer;
 /// How often the access to an open tap is checked again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Opens a tap that closes when `user` loses permission, or when the dashboard's `session` becomes invalid. `user` is
-/// `None` where the dashboard allows anonymous access.
-pub(crate) async fn tap_as(
-    shared: &Arc<Observer>,
-    request: TapRequest,
-    user: Option<Caller>,
-    session: Option<String>,
-) -> Result<BoxStream<'static, Result<AccessLogEntries, Status>>, Status> {
-    let service = request.filter.as_ref().map(|filter| filter.service.clone()).unwrap_or_default();
-    let limited = user
-        .as_ref()
-        .map(|user| user.id.clone())
-        .filter(|user| matches!(user.user(), Some((UserRole::Viewer | UserRole::Editor, _))));
-    let access = TapAccess { shared: Arc::clone(shared), service, user, session };
-    access.check().await?;
-    let denied = stream::once(async move {
-        loop {
-            sleep(CHECK_INTERVAL).await;
-            access.check().await?;
-        }
-    });
-    // Either stream closes the tap: `None` marks the end of the entries, and gRPC and the dashboard stop at an error.
-    let requests = tap(shared, request, limited)?.map(Some).chain(stream::iter([None]));
-    let both = stream::select(requests, denied.map(Some));
-    Ok(both.scan((), |(), item| std::future::ready(item)).boxed())
-}
-
-struct TapAccess {
-    shared: Arc<Observer>,
-    service: String,
-    user: Option<Caller>,
-    session: Option<String>,
-}
-
-impl TapAccess {
-    async fn check(&self) -> Result<(), Status> {
-        if let Some(session) = &self.session
-            && self.shared.sessions.user(session).await.is_none()
-        {
-            return Err(Status::unauthenticated("the session is no longer valid"));
-        }
-        check_service(&self.shared, self.user.as_ref(), &self.service)
+impl Observer {
+    /// Opens a tap that closes when `user` loses permission. `user` is `None` where the dashboard allows anonymous
+    /// access.
+    pub fn tap(
+        self: &Arc<Self>,
+        request: TapRequest,
+        user: Option<Caller>,
+    ) -> Result<BoxStream<'static, Result<AccessLogEntries, Status>>, Status> {
+        let service = request.filter.as_ref().map(|filter| filter.service.clone()).unwrap_or_default();
+        let limited = user
+            .as_ref()
+            .map(|user| user.id.clone())
+            .filter(|user| matches!(user.user(), Some((UserRole::Viewer | UserRole::Editor, _))));
+        check_service(self, user.as_ref(), &service)?;
+        let shared = Arc::clone(self);
+        let denied = stream::once(async move {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                check_service(&shared, user.as_ref(), &service)?;
+            }
+        });
+        // Either stream closes the tap: `None` marks the end of the entries, and gRPC and the dashboard stop at an
+        // error.
+        let requests = tap(self, request, limited)?.map(Some).chain(stream::iter([None]));
+        let both = stream::select(requests, denied.map(Some));
+        Ok(both.scan((), |(), item| std::future::ready(item)).boxed())
     }
 }
 

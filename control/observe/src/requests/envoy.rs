@@ -23,39 +23,38 @@ use super::{
     log::{ENTRIES_MAX, sanitized},
 };
 use crate::{
-    ObserveService, Observer,
+    Observer,
+    counts::number,
     report::{reporter_workload, truncate, truncated},
-    series::number,
 };
 
 /// The log that every Envoy of the mesh has.
 const MESH_LOG: &str = "meshstore";
 
-impl ObserveService {
+impl Observer {
     /// The gRPC service that receives the access logs of Envoys.
-    pub fn access_logs(&self) -> AccessLogServiceServer<Self> {
-        AccessLogServiceServer::new(self.clone()).max_decoding_message_size(self.0.limits.telemetry_bytes_max)
+    pub fn access_logs(self: &Arc<Self>) -> AccessLogServiceServer<Self> {
+        AccessLogServiceServer::from_arc(Arc::clone(self)).max_decoding_message_size(self.limits.telemetry_bytes_max)
     }
 }
 
 #[tonic::async_trait]
-impl AccessLogService for ObserveService {
+impl AccessLogService for Observer {
     async fn stream_access_logs(
         &self,
         request: Request<Streaming<StreamAccessLogsMessage>>,
     ) -> Result<Response<StreamAccessLogsResponse>, Status> {
-        let shared = &self.0;
-        let open = shared.requests.envoy_streams.open(&request)?;
+        let open = self.requests.envoy_streams.open(&request)?;
         let mut messages = request.into_inner();
         let Some(mut first) = messages.message().await? else { return Ok(Response::new(StreamAccessLogsResponse {})) };
         let identifier = first.identifier.take();
         let (log_name, own) = identifier
             .map(log_and_workload)
             .ok_or_else(|| Status::invalid_argument("the first message names no log"))?;
-        let _reporting = (log_name == MESH_LOG).then(|| shared.requests.envoys.add(open.spiffe_id()));
+        let _reporting = (log_name == MESH_LOG).then(|| self.requests.envoys.add(open.spiffe_id()));
         let mut next = Some(first);
         while let Some(message) = next {
-            shared.receive_log(&open, &own, &log_name, message);
+            self.receive_log(&open, &own, &log_name, message);
             next = tokio::select! {
                 closed = open.closed() => return Err(closed),
                 message = messages.message() => message?,

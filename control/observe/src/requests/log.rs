@@ -20,19 +20,21 @@ const TEXT_LENGTH_MAX: usize = 2048;
 /// 1,000.
 pub(super) const ENTRIES_MAX: usize = 4096;
 
-/// Receives the access log entries of a proxy, and sends it the tap filters.
-pub(crate) fn log_requests(
-    shared: &Arc<Observer>,
-    request: Request<Streaming<AccessLogEntries>>,
-) -> Result<BoxStream<'static, Result<TapConfig, Status>>, Status> {
-    let open = shared.requests.log_streams.open(&request)?;
-    let mut tap_configs = shared.requests.taps.tap_configs();
-    // The first response is sent immediately.
-    tap_configs.mark_changed();
-    let state = LogStream { shared: Arc::clone(shared), open, requests: request.into_inner(), tap_configs };
-    Ok(Box::pin(stream::try_unfold(state, |mut state| async move {
-        Ok(state.next_tap_config().await?.map(|config| (config, state)))
-    })))
+impl Observer {
+    /// Receives the access log entries of a proxy, and sends it the tap filters.
+    pub fn log_requests(
+        self: &Arc<Self>,
+        request: Request<Streaming<AccessLogEntries>>,
+    ) -> Result<BoxStream<'static, Result<TapConfig, Status>>, Status> {
+        let open = self.requests.log_streams.open(&request)?;
+        let mut tap_configs = self.requests.taps.tap_configs();
+        // The first response is sent immediately.
+        tap_configs.mark_changed();
+        let state = LogStream { shared: Arc::clone(self), open, requests: request.into_inner(), tap_configs };
+        Ok(Box::pin(stream::try_unfold(state, |mut state| async move {
+            Ok(state.next_tap_config().await?.map(|config| (config, state)))
+        })))
+    }
 }
 
 struct LogStream {

@@ -279,7 +279,7 @@ impl Observer {
 
     /// The recorded requests of the whole cluster that match. `user` is `None` where the dashboard allows anonymous
     /// access.
-    pub(crate) async fn recorded_requests(
+    pub async fn recorded_requests(
         &self,
         query: RecordedRequestsRequest,
         user: Option<&Caller>,

@@ -3,35 +3,40 @@
 //! - The metadata `x-meshstore-backend` names the backends. Without it, all that accept traces get the spans.
 //! - The caller's SPIFFE ID is added to the spans' resource, as it is in the certificate.
 
-use proto::opentelemetry::collector::trace::v1::{
-    ExportTraceServiceRequest, ExportTraceServiceResponse,
-    trace_service_server::{TraceService, TraceServiceServer},
+use std::sync::Arc;
+
+use proto::opentelemetry::{
+    collector::trace::v1::{
+        ExportTraceServiceRequest, ExportTraceServiceResponse,
+        trace_service_server::{TraceService, TraceServiceServer},
+    },
+    common::v1::any_value::Value,
+    trace::v1::Span,
 };
-use proto::opentelemetry::{common::v1::any_value::Value, trace::v1::Span};
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
-use crate::{ObserveService, backends::messages::string_attribute};
+use crate::{Observer, backends::messages::string_attribute};
 
 /// Names of backends, separated by commas.
 const BACKEND: &str = "x-meshstore-backend";
 /// The attribute of a resource with the SPIFFE ID of the proxy that sent the spans.
 const SENDER: &str = "meshstore.spiffe_id";
 
-impl ObserveService {
+impl Observer {
     /// The gRPC service that receives the spans of proxies and Envoys.
-    pub fn spans(&self) -> TraceServiceServer<Self> {
-        TraceServiceServer::new(self.clone()).max_decoding_message_size(self.0.limits.telemetry_bytes_max)
+    pub fn spans(self: &Arc<Self>) -> TraceServiceServer<Self> {
+        TraceServiceServer::from_arc(Arc::clone(self)).max_decoding_message_size(self.limits.telemetry_bytes_max)
     }
 }
 
 #[tonic::async_trait]
-impl TraceService for ObserveService {
+impl TraceService for Observer {
     async fn export(
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let caller = control::caller(&request)?;
-        let quota_identity = self.0.streams.quota_identity_of(&request)?;
+        let quota_identity = self.streams.quota_identity_of(&request)?;
         let names = backends(request.metadata());
         let mut spans = request.into_inner();
         for resource in &mut spans.resource_spans {
@@ -41,10 +46,10 @@ impl TraceService for ObserveService {
             resource.scope_spans.iter_mut().flat_map(|scope| &mut scope.spans).for_each(redact_url);
         }
         let export = || {
-            self.0.requests.traces.lock().add(&spans);
-            self.0.backends.trace(names.as_deref(), &spans)
+            self.requests.traces.lock().add(&spans);
+            self.backends.trace(names.as_deref(), &spans)
         };
-        if !self.0.requests.export(&quota_identity, export) {
+        if !self.requests.export(&quota_identity, export) {
             let text = format!("the proxies of {quota_identity} send too many spans: try again later");
             return Err(Status::resource_exhausted(text));
         }

@@ -1,0 +1,38 @@
+//! The rates, error ratios and latencies that the pages show for a sum of traffic.
+
+use std::time::Duration;
+
+use observe::counts::{error_percent, failures, number, percent, quantile, requests, rounded};
+use proto::mesh::Traffic;
+
+use crate::responses::TrafficStats;
+
+impl TrafficStats {
+    /// `seconds`: the length of the time range.
+    pub(crate) fn new(traffic: &Traffic, seconds: f64) -> Self {
+        let seconds = if seconds > 0.0 { seconds } else { 1.0 };
+        let all = requests(traffic);
+        let rate = |count: u64| rounded(number(count) / seconds);
+        let milliseconds = |fraction| quantile(traffic, fraction).map(milliseconds);
+        let retried = traffic.retried_attempts;
+        Self {
+            requests_per_second: rate(all),
+            error_percent: error_percent(traffic).map_or(0.0, rounded),
+            client_error_percent: percent(traffic.client_errors.saturating_sub(traffic.denied_requests), all),
+            denied_percent: percent(traffic.denied_requests + traffic.denied_connections, all + traffic.connections),
+            failed_attempt_percent: percent(failures(traffic) + retried, all + retried),
+            active_requests: traffic.active_requests,
+            hung_requests: traffic.hung_requests,
+            open_connections: traffic.open_connections,
+            p50_ms: milliseconds(0.5),
+            p99_ms: milliseconds(0.99),
+            connections_per_second: rate(traffic.connections),
+            request_bytes_per_second: rate(traffic.request_bytes.saturating_add(traffic.tcp_received_bytes)),
+            response_bytes_per_second: rate(traffic.response_bytes.saturating_add(traffic.tcp_sent_bytes)),
+        }
+    }
+}
+
+pub(crate) fn milliseconds(span: Duration) -> f64 {
+    rounded(span.as_secs_f64() * 1000.0)
+}
