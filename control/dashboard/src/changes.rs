@@ -45,12 +45,12 @@ pub(crate) async fn list(
     parameters: Parameters<ListParameters>,
 ) -> HandlerResult {
     let request = HistoryRequest { before: parameters?.before, limit: PAGE_SIZE, ..HistoryRequest::default() };
-    let list = Box::pin(async {
+    let list = async {
         let history = state.clients.mesh_api.history_for(&reader(&state, signed_in), request).await?;
         let proxies = state.observer.recent_proxies_of(&api_query.visible).await?;
         let changes = history.entries.into_iter().map(|entry| change(entry, &proxies)).collect();
         Ok(ConfigChanges { changes, more: history.more })
-    });
+    };
     state.bodies.respond(&api_query, list).await
 }
 
@@ -61,17 +61,16 @@ pub(crate) async fn diff(
     api_query: ApiQuery,
 ) -> HandlerResult {
     let request = DiffRequest { from: revision.saturating_sub(1), to: revision, filter: None };
-    let compare = Box::pin(async {
-        Ok(diffs(state.clients.mesh_api.diff_for(&reader(&state, signed_in), request).await?.diffs))
-    });
+    let compare =
+        async { Ok(diffs(state.clients.mesh_api.diff_for(&reader(&state, signed_in), request).await?.diffs)) };
     state.bodies.respond(&api_query, compare).await
 }
 
 pub(crate) async fn rollouts(State(state): State<Arc<DashboardState>>, api_query: ApiQuery) -> HandlerResult {
-    let list = Box::pin(async {
+    let list = async {
         let all = state.rollouts.status_of(&api_query.visible, mesh::RolloutsRequest::default()).await?.rollouts;
         Ok(all.into_iter().map(Rollout::from).collect::<Vec<_>>())
-    });
+    };
     state.bodies.respond(&api_query, list).await
 }
 

@@ -9,6 +9,7 @@ use axum::{extract::FromRequestParts, response::IntoResponse};
 use bytes::Bytes;
 use control::Namespaces;
 use flate2::{Compression, write::GzEncoder};
+use futures_util::future::BoxFuture;
 use http::{HeaderValue, header, request::Parts};
 use observe::ResponseCache;
 use serde::Serialize;
@@ -93,16 +94,17 @@ impl BodyCache {
     pub(crate) async fn respond<T: Serialize>(
         &self,
         api_query: &ApiQuery,
-        compute: impl Future<Output = Result<T, ApiError>>,
+        compute: impl Future<Output = Result<T, ApiError>> + Send,
     ) -> HandlerResult {
-        self.respond_with(api_query, async { Ok(CachedBody::json(&compute.await?)?) }).await
+        self.respond_with(api_query, Box::pin(async { Ok(CachedBody::json(&compute.await?)?) })).await
     }
 
-    /// Like [`Self::respond`], for any content type.
+    /// Like [`Self::respond`], for any content type. The future is boxed, so that all handlers share one compiled copy
+    /// of the cache.
     pub(crate) async fn respond_with(
         &self,
         api_query: &ApiQuery,
-        compute: impl Future<Output = Result<CachedBody, ApiError>>,
+        compute: BoxFuture<'_, Result<CachedBody, ApiError>>,
     ) -> HandlerResult {
         let cache = if api_query.is_public { &self.public } else { &self.signed_in };
         let body = cache.get(api_query.key.clone(), compute).await;

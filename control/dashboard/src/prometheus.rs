@@ -23,7 +23,7 @@ pub(crate) async fn targets(State(state): State<Arc<DashboardState>>, api_query:
 
 /// The metrics of the whole mesh.
 pub(crate) async fn metrics(State(state): State<Arc<DashboardState>>, api_query: ApiQuery) -> HandlerResult {
-    let write = async { Ok(CachedBody::metrics(state.observer.mesh_metrics().await?)?) };
+    let write = Box::pin(async { Ok(CachedBody::metrics(state.observer.mesh_metrics().await?)?) });
     state.bodies.respond_with(&api_query, write).await
 }
 
@@ -35,7 +35,7 @@ pub(crate) async fn conditions(State(state): State<Arc<DashboardState>>, api_que
 
 /// The metrics of the SLOs.
 pub(crate) async fn objectives(State(state): State<Arc<DashboardState>>, api_query: ApiQuery) -> HandlerResult {
-    let write = async { Ok(CachedBody::metrics(state.observer.slo_metrics().await)?) };
+    let write = Box::pin(async { Ok(CachedBody::metrics(state.observer.slo_metrics().await)?) });
     state.bodies.respond_with(&api_query, write).await
 }
 

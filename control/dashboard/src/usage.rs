@@ -37,7 +37,7 @@ pub(crate) async fn usage(
     });
     let bodies = &state.bodies;
     if csv {
-        let write = async { Ok(CachedBody::csv(UsageTable::new(&request.by, &read.await?).csv())?) };
+        let write = Box::pin(async { Ok(CachedBody::csv(UsageTable::new(&request.by, &read.await?).csv())?) });
         return bodies.respond_with(&api_query, write).await;
     }
     bodies.respond(&api_query, async { Ok(ApiUsage { usage: read.await?.into_iter().map(row).collect() }) }).await
