@@ -1,11 +1,17 @@
 //! The states that the dashboard and the command line show. The gRPC API carries a state as the text that JSON has.
 
 use derive_more::Display;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{
+    Deserialize, Serialize,
+    de::{
+        DeserializeOwned,
+        value::{Error, StrDeserializer},
+    },
+};
 
 /// Parses a state in a gRPC message. A newer member may send an unknown state, which becomes the default.
 pub fn parse_state<State: DeserializeOwned + Default>(text: &str) -> State {
-    serde_json::from_value(text.into()).unwrap_or_default()
+    State::deserialize(StrDeserializer::<Error>::new(text)).unwrap_or_default()
 }
 
 /// How urgent a problem is.
