@@ -73,12 +73,9 @@ pub use http_filters::{
 pub use matcher::{Fraction, HeaderMatch, MATCH_STEPS_MAX, PathMatch, QueryMatch, RequestView, StringMatcher};
 pub use mutation::Mutations;
 pub use network_filters::{ConnectionDecision, FilterState, NetworkFilter, compile_network_filter};
-pub use normalize::{
-    EscapedSlashes, Malformed, OriginalPath, PathRules, RequestRules, URI_BYTES_MAX, escape_path, normalize,
-};
+pub use normalize::{EscapedSlashes, Malformed, OriginalPath, PathRules, RequestRules, URI_BYTES_MAX, normalize};
 pub use peer::{PeerLabels, Service, Workload};
 pub use public_url::{ProxiedConnection, PublicAuthority, PublicUrlRules};
-pub use ranges::parse_range;
 pub use rate_limits::{LimitAttribute, RateLimits, bucket_key};
 pub use rbac::{RbacDenial, all_of};
 pub use request::{DryRun, FilterRequest, LocalReply, forwarded_address};

@@ -10,7 +10,6 @@ use std::{borrow::Cow, net::Ipv6Addr};
 
 use http::{Method, Uri, uri::PathAndQuery};
 use message::{RequestHead, known::HOST};
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use crate::ambiguous_path::{AmbiguousPath, has_traversal, resolves_unambiguously};
 
@@ -295,12 +294,6 @@ fn decode(path: &[u8], rules: PathRules) -> Result<String, Malformed> {
         }
     }
     Ok(text)
-}
-
-/// Percent-encodes what a request's path cannot have literally: spaces, control characters, and all that is not ASCII.
-pub fn escape_path(path: &str) -> Cow<'_, str> {
-    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ');
-    utf8_percent_encode(path, ESCAPED).into()
 }
 
 const fn is_unreserved(byte: u8) -> bool {

@@ -3,13 +3,9 @@
 use std::{net::IpAddr, sync::Arc};
 
 use ipnet::IpNet;
+use types::parse_range;
 
 use crate::protobuf::XdsError;
-
-/// Parses an IP address or a CIDR range.
-pub fn parse_range(text: &str) -> Option<IpNet> {
-    text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok()
-}
 
 /// An ordered list of ranges, each with whether it includes its addresses or is an exception.
 #[derive(Clone, Debug, Default)]
@@ -19,7 +15,7 @@ impl Ranges {
     pub(crate) fn compile(texts: &[String]) -> Result<Self, XdsError> {
         let entry = |text: &String| {
             let exception = text.strip_prefix('!');
-            let range = parse_range(exception.unwrap_or(text)).ok_or_else(|| XdsError::invalid("range", text))?;
+            let range = parse_range(exception.unwrap_or(text)).map_err(|_| XdsError::invalid("range", text))?;
             Ok((range, exception.is_none()))
         };
         texts.iter().map(entry).collect::<Result<_, _>>().map(Self)

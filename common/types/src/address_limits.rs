@@ -5,6 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{AddrParseError, IpNet};
 
+use crate::parse_range;
+
 /// Cloud metadata services, which serve instance credentials. The others are link-local.
 const METADATA_SERVICES: [IpAddr; 8] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xc1, 0, 0, 0, 0, 0xa9fe, 0xa9fe)),
@@ -34,8 +36,7 @@ impl AddressLimits {
     /// # Errors
     /// An entry is neither an IP address nor a CIDR range.
     pub fn parse(is_public_only: bool, refused: &[String], allowed: &[String]) -> Result<Self, AddrParseError> {
-        let range = |text: &String| text.parse::<IpAddr>().map(IpNet::from).or_else(|_| text.parse::<IpNet>());
-        let ranges = |list: &[String]| list.iter().map(range).collect::<Result<Vec<_>, _>>();
+        let ranges = |list: &[String]| list.iter().map(|text| parse_range(text)).collect::<Result<Vec<_>, _>>();
         Ok(Self { is_public_only, refused: ranges(refused)?, allowed: ranges(allowed)? })
     }
 }

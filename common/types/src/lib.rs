@@ -49,7 +49,7 @@ pub use identity::{
 };
 pub use key_range::KeyRange;
 pub use limits::{Limit, LimitError, LimitValue, Limits, limit_name};
-pub use network::{host_of_ip, host_prefix, ip_of_host, on_demand_range};
+pub use network::{host_of_ip, host_prefix, ip_of_host, on_demand_range, parse_range};
 pub use printable::printable;
 pub use rate_limiter::RateLimiter;
 #[cfg(feature = "full")]

@@ -2,6 +2,13 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
+use ipnet::{AddrParseError, IpNet};
+
+/// Parses a CIDR range, or an IP address as the range that has only this address.
+pub fn parse_range(text: &str) -> Result<IpNet, AddrParseError> {
+    text.parse::<IpAddr>().map(IpNet::from).or_else(|_| text.parse())
+}
+
 /// The prefix of all addresses of a host: its IPv4 address, or the /64 prefix of an IPv6 address, which a host usually
 /// has for itself. A unique local address (`fc00::/7`) stands alone, because all pods of a node share such a /64.
 pub fn host_prefix(address: IpAddr) -> IpAddr {

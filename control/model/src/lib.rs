@@ -24,7 +24,9 @@ mod support;
 
 pub use action::{Action, Backend, Cause, Closed, Redirect, Target};
 pub use destination::{AddressLimits, Destination, Endpoints};
-pub use matches::{ClaimMatch, HeaderMatch, HttpMatch, MatchScope, PathMatch, Placement, StringMatch, TcpMatch};
+pub use matches::{
+    ClaimMatch, HeaderMatch, HttpMatch, MatchScope, PathMatch, Placement, StringMatch, TcpMatch, escape_path,
+};
 pub use policy::{Policy, PolicyKind, access::*, external_auth::*, traffic::*};
 pub use route::{Hosts, HttpRoute, Rule, TcpRoute};
 pub use routes::{Routes, bytes_of};

@@ -1,6 +1,8 @@
 //! Which requests and connections a route gets.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
+
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 /// Matches a request if all conditions hold. The default matches every request except CONNECT.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -45,6 +47,12 @@ pub enum PathMatch {
     Regex(String),
     /// A CONNECT request, which has no path. The proxy tunnels the client's bytes to the backend.
     Connect,
+}
+
+/// Percent-encodes what a request's path cannot have literally: spaces, control characters, and all that is not ASCII.
+pub fn escape_path(path: &str) -> Cow<'_, str> {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ');
+    utf8_percent_encode(path, ESCAPED).into()
 }
 
 /// A condition on a string.

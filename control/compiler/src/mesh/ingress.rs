@@ -30,7 +30,6 @@ use snippet::Snippet;
 
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use annotations::annotation_names;
-pub use annotations::is_setting;
 pub(crate) use annotations::{Annotations, AuthUrl, Finding, KEY_FIELD};
 pub(crate) use backend::{apply_backend_settings, backend_secrets};
 pub(crate) use cache::{IngressCache, MergedHost};

@@ -194,7 +194,7 @@ pub(super) fn route_name(ingress: &Id, service: &str) -> String {
 }
 
 fn path(location: &Location<'_>) -> PathMatch {
-    let path = filters::escape_path(location.path).to_string();
+    let path = model::escape_path(location.path).to_string();
     match location.kind {
         PathKind::Exact | PathKind::AddsSlash => PathMatch::Exact(path),
         PathKind::Segments => PathMatch::Segments(path),

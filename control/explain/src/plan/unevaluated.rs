@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use compiler::{ResourceType, Snapshot};
-use resources::{Id, Kind};
+use resources::{Id, Kind, kinds::ingress::is_setting};
 use serde_json::Value;
 
 use crate::walk::Explanation;
@@ -80,7 +80,7 @@ fn change(id: &Id, sides: [&Snapshot; 2]) -> Option<UnevaluatedChange> {
 /// A resource as JSON. The annotations of an Ingress are settings, so they do not count as metadata.
 fn document(resource: &resources::Resource) -> Option<Value> {
     let mut document: Value = serde_json::from_str(&resource.to_json()).ok()?;
-    let settings = resource.annotations.iter().filter(|(name, _)| compiler::ingress::is_setting(name));
+    let settings = resource.annotations.iter().filter(|(name, _)| is_setting(name));
     document["annotations"] = settings.map(|(name, value)| (name.as_str(), value.as_str())).collect();
     Some(document)
 }

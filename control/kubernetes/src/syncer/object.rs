@@ -1,10 +1,11 @@
 //! An object of the API server, reduced to what the syncer needs. The rest is never kept.
 
-use compiler::ingress;
+use compiler::ingress::CLASS_ANNOTATIONS;
 use resources::{
     CREATED_ANNOTATION, Diagnostic, Documents, Kind, ROOT_NAMESPACE, Resource, SourceText, Spec, UID_ANNOTATION,
     kinds::{
         endpoints::SERVICE_LABEL,
+        ingress::{NAMESPACE_ANNOTATION, is_setting},
         namespace::{CLUSTER_DOMAIN_ANNOTATION, KUBE_SYSTEM},
         workload_entry::pod_label,
     },
@@ -105,7 +106,7 @@ impl Object {
             if resource.id.kind == Kind::IngressClass {
                 resource
                     .annotations
-                    .entry(resources::kinds::ingress::NAMESPACE_ANNOTATION.to_owned())
+                    .entry(NAMESPACE_ANNOTATION.to_owned())
                     .or_insert_with(|| crate::gateways::INGRESS_NAMESPACE.to_owned());
             }
             if (resource.id.kind, &*resource.id.name) == (Kind::Namespace, KUBE_SYSTEM) {
@@ -145,8 +146,7 @@ fn retain_read_metadata(resource: &mut Resource) {
             .any(|own| domain.strip_suffix(own).is_some_and(|rest| rest.is_empty() || rest.ends_with('.')))
     };
     let is_ingress = matches!(resource.id.kind, Kind::Ingress | Kind::IngressClass);
-    let is_of_ingress =
-        |key: &str| is_ingress && (ingress::is_setting(key) || ingress::CLASS_ANNOTATIONS.contains(&key));
+    let is_of_ingress = |key: &str| is_ingress && (is_setting(key) || CLASS_ANNOTATIONS.contains(&key));
     resource.annotations.retain(|key, _| is_of_mesh(key) || is_of_ingress(key));
     // Selectors may name any label of these kinds.
     if !matches!(resource.id.kind, Kind::Namespace | Kind::WorkloadEntry) {

@@ -26,10 +26,17 @@ pub fn named_class(resource: &crate::Resource) -> Option<&String> {
         .or_else(|| resource.annotations.get(OLD_CLASS_ANNOTATION))
 }
 
+/// Whether an annotation of an Ingress is a setting of ingress-nginx or of another Ingress controller.
+pub fn is_setting(key: &str) -> bool {
+    let domain = key.split_once('/').map_or("", |(domain, _)| domain);
+    ["ingress", "haproxy", "nginx", "konghq"].iter().any(|word| domain.contains(word))
+}
+
 /// The name with or without `www.` that the annotation `from-to-www-redirect` redirects to `host`. A wildcard has none.
 pub fn www_twin(host: &str) -> Option<String> {
     (!host.starts_with('*')).then(|| host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned))
 }
+
 /// Each path becomes several routes, each with a copy of the Ingress's settings.
 const PATHS_MAX: usize = 1_024;
 

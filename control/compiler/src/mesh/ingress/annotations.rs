@@ -13,7 +13,7 @@ use resources::{
     Code, FieldError, Id, is_dns_label,
     kinds::{
         destination_rule::{ConsistentHash, HashCookie},
-        ingress::NGINX_PREFIX as PREFIX,
+        ingress::{NGINX_PREFIX as PREFIX, is_setting},
     },
 };
 
@@ -264,12 +264,6 @@ fn misspelled_guard(field: &str, name: &str) -> Option<Finding> {
     let similar = SETTINGS.iter().copied().filter(|row| row.guards).flat_map(Row::names).find(is_similar)?;
     let suggestion = format!("if you mean {similar:?}, check its spelling, and whether it is an annotation or a key");
     Some(Finding::warning(field, "this protects nothing, and ingress-nginx ignores it too", suggestion))
-}
-
-/// Whether an annotation of an Ingress is a setting of ingress-nginx or of another Ingress controller.
-pub fn is_setting(key: &str) -> bool {
-    let domain = key.split_once('/').map_or("", |(domain, _)| domain);
-    ["ingress", "haproxy", "nginx", "konghq"].iter().any(|word| domain.contains(word))
 }
 
 /// The names of the honoured annotations, without their prefix.

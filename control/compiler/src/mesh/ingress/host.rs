@@ -308,6 +308,6 @@ impl<'a> Location<'a> {
 
     /// Its path as an RE2 expression for a whole path.
     pub(crate) fn regex(&self) -> String {
-        format!("^(?i)(?:{}).*", filters::escape_path(self.path))
+        format!("^(?i)(?:{}).*", model::escape_path(self.path))
     }
 }

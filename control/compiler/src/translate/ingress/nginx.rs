@@ -151,7 +151,7 @@ impl Translation<'_> {
     /// What replaces the `route` of a location that only redirects.
     pub(super) fn own_redirect(self, location: &Location<'_>, route: &HttpRoute) -> Option<HttpRoute> {
         if location.kind == PathKind::AddsSlash {
-            let path = Some(PathRewrite::Full(format!("{}/", filters::escape_path(location.path))));
+            let path = Some(PathRewrite::Full(format!("{}/", model::escape_path(location.path))));
             let action = Action::Redirect(Redirect { status: 301, path, ..Redirect::default() });
             return Some(HttpRoute { action, ..route.clone() });
         }

@@ -301,7 +301,7 @@ fn network<T>(block: &str, matcher: fn(CidrRange) -> T) -> Condition<T> {
 /// The path may be a template, in which `{*}` is one segment and `{**}` any text.
 fn path_matcher(path: &str) -> StringMatcher {
     // Istio compares `/café/*` as it is written, which no request matches.
-    let path = &*filters::escape_path(path);
+    let path = &*model::escape_path(path);
     if !path.contains(['{', '}']) {
         return string_matcher(path);
     }

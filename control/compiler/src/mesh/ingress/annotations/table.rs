@@ -75,9 +75,8 @@ const HOSTS: Syntax = Value("a list of at most 64 DNS names", |text| {
     list(text).count() <= 64
         && list(text).all(|host| host.strip_prefix("*.").unwrap_or(host).split('.').all(is_dns_label))
 });
-const RANGES: Syntax = Value("a list of IP addresses and CIDR ranges", |text| {
-    list(text).all(|range| filters::parse_range(range).is_some())
-});
+const RANGES: Syntax =
+    Value("a list of IP addresses and CIDR ranges", |text| list(text).all(|range| types::parse_range(range).is_ok()));
 const REGEX: Syntax = Value("an RE2 expression", |text| {
     types::full_match_regex(&format!(".*(?:{text}).*")).is_ok() && regex::Regex::new(text).is_ok()
 });

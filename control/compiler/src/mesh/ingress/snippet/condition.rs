@@ -100,7 +100,7 @@ pub(super) fn of_location(arguments: &[&str]) -> (Modifier, String, Condition) {
 
 /// A condition on the path. nginx matches the decoded path, and the proxy matches the escaped path.
 pub(crate) fn path_match(kind: fn(String) -> StringMatch, path: &str) -> HeaderMatch {
-    HeaderMatch::new(PATH_WITHOUT_QUERY, kind(filters::escape_path(path).into_owned()))
+    HeaderMatch::new(PATH_WITHOUT_QUERY, kind(model::escape_path(path).into_owned()))
 }
 
 pub(crate) fn inverted(matched: HeaderMatch) -> HeaderMatch {
@@ -149,7 +149,7 @@ fn for_subject(subject: &str, pattern: &str) -> String {
 }
 
 fn escaped(subject: &str, text: &str) -> String {
-    if subject == PATH_WITHOUT_QUERY { filters::escape_path(text).into_owned() } else { text.to_owned() }
+    if subject == PATH_WITHOUT_QUERY { model::escape_path(text).into_owned() } else { text.to_owned() }
 }
 
 /// In nginx, the variable of a missing header is empty.

@@ -137,9 +137,7 @@ impl<'a> Reader<'a> {
         match (name, arguments) {
             ("if", _) if self.context != Context::If => self.read_if(arguments, inner),
             ("location", [_] | [_, _]) if may_restrict => self.read_location(arguments, inner),
-            ("allow" | "deny", [range])
-                if may_restrict && (*range == "all" || filters::parse_range(range).is_some()) =>
-            {
+            ("allow" | "deny", [range]) if may_restrict && (*range == "all" || types::parse_range(range).is_ok()) => {
                 self.block.access.push(AccessRule { range: (*range).to_owned(), allows: name == "allow" });
             }
             ("return", _) => {
