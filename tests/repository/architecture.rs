@@ -12,7 +12,8 @@ use serde_json::Value;
 use crate::{ROOT, sources::Sources};
 
 /// Crates that are functions of their input, and what they must not depend on.
-const PURE: [&str; 9] = ["compiler", "explain", "filters", "lua", "model", "proxyless", "resources", "tls", "xds"];
+const PURE: [&str; 10] =
+    ["compiler", "explain", "filters", "ingress-nginx", "lua", "model", "proxyless", "resources", "tls", "xds"];
 const IMPURE: [&str; 3] = ["tokio", "tonic", "client"];
 
 #[test]

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ingress_nginx::{Annotations, AuthUrl, Finding, KEY_FIELD};
 use resources::{Code, Diagnostic, FieldError, Id, Kind, ParsedResource, StoredResource};
 
 use super::field_error;
@@ -10,7 +11,7 @@ use crate::{
     mesh::{
         Mesh,
         gateway_api::permit,
-        ingress::{Annotations, AuthUrl, Class, Dialect, Finding, IngressHost, KEY_FIELD},
+        ingress::{Class, Dialect, IngressHost},
         namespace_trust::{is_by_tenant, is_trusted_name},
     },
     translate::Translator,

@@ -1,13 +1,12 @@
 //! Resolves Ingresses: which class has them, which gateway serves that class, and how the Ingresses of one host are
 //! merged.
 //!
-//! Owns: the meaning of classes, hosts and paths, and the parsing of ingress-nginx's annotations.
+//! Owns: the meaning of classes, hosts and paths. The crate `ingress_nginx` parses their settings.
 //! Out:  an `IngressHost` for each host. The front end translates it to the model.
 //!
 //! - A gateway proxy serves one class. So an internal class never appears at the address of a public one.
 //! - A setting that may restrict access and is not enforced closes its routes.
 
-mod annotations;
 mod backend;
 mod cache;
 mod class;
@@ -15,8 +14,8 @@ mod compression;
 mod header_maps;
 mod host;
 mod owner;
-pub(crate) mod snippet;
 
+use ingress_nginx::{Annotations, Finding, snippet::Snippet};
 use resources::{
     Id, Kind, StoredResource,
     kinds::{
@@ -26,15 +25,11 @@ use resources::{
 };
 
 use super::{Snapshot, gateway_api::permit};
-use snippet::Snippet;
 
-#[cfg(any(test, feature = "testing"))]
-pub(crate) use annotations::annotation_names;
-pub(crate) use annotations::{Annotations, AuthUrl, Finding, KEY_FIELD};
 pub(crate) use backend::{apply_backend_settings, backend_secrets};
 pub(crate) use cache::{IngressCache, MergedHost};
 pub use class::{CLASS_ANNOTATIONS, Class};
-pub(crate) use class::{CONTROLLER_ANNOTATION, Dialect, NGINX_CONTROLLER, class_name};
+pub(crate) use class::{CONTROLLER_ANNOTATION, Dialect, class_name};
 pub(crate) use host::{IngressHost, Location, PathKind};
 pub(crate) use owner::HostOwner;
 

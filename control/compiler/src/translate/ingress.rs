@@ -13,6 +13,7 @@ mod snippets;
 
 use std::sync::Arc;
 
+use ingress_nginx::{Annotations, snippet::has_alternatives};
 use model::{
     Action, Backend, Cause, Closed, Destination, HttpMatch, HttpRoute, PathMatch, Policy, PolicyKind, Reason, Routes,
     Rule, Source, StringMatch, TcpMatch, TcpRoute,
@@ -22,10 +23,7 @@ use resources::Id;
 use super::{source_of, unresolved};
 use crate::mesh::{
     gateway_api::Resolver,
-    ingress::{
-        Annotations, Dialect, IngressHost, Location, MergedHost, PathKind, ServedIngress,
-        snippet::condition::has_alternatives,
-    },
+    ingress::{Dialect, IngressHost, Location, MergedHost, PathKind, ServedIngress},
 };
 
 pub(crate) use default_backend::default_backend_route;

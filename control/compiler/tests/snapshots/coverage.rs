@@ -1,9 +1,9 @@
 //! Checks that the valid cases use each field and each enum value of the kinds that routes are compiled from.
-//!
-//! The same check for the annotations of an Ingress is beside their table, which is private.
+//! They also use each annotation of ingress-nginx that is honoured.
 
 use std::fs;
 
+use resources::kinds::ingress::NGINX_PREFIX;
 use serde_json::Value;
 
 use crate::{GROUPS, cases, is_invalid};
@@ -30,6 +30,14 @@ fn every_field_has_a_case() {
         }
     }
     assert!(missing.is_empty(), "add these fields to a case: {missing:#?}");
+}
+
+#[test]
+fn every_annotation_has_a_case() {
+    let cases: String = cases("ingress").iter().map(|case| fs::read_to_string(case).unwrap()).collect();
+    for name in ingress_nginx::annotation_names() {
+        assert!(cases.contains(&format!("  {NGINX_PREFIX}{name}: ")), "add {name} to a case");
+    }
 }
 
 fn is_exempt(kind: &str, field: &str) -> bool {

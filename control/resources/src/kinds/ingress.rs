@@ -1,6 +1,6 @@
 //! Kubernetes' `Ingress` and `IngressClass`. Source: `networking.k8s.io/v1`.
 //!
-//! What an annotation means depends on the Ingress's class, so the `compiler` crate reads and checks annotations.
+//! What an annotation means depends on the Ingress's class, so the crate `ingress_nginx` parses annotations.
 
 use super::{
     ConfigKind, KindNames,

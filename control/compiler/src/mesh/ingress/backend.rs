@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use ingress_nginx::{Annotations, Finding, hash_key};
 use resources::{
     GoDuration, Id, Kind, Protocol,
     kinds::{
@@ -15,7 +16,7 @@ use resources::{
     },
 };
 
-use super::{Annotations, Class, Dialect, Finding, ServedIngress, annotations::hash_key};
+use super::{Class, Dialect, ServedIngress};
 use crate::mesh::{
     Host, Port, Snapshot,
     destination_rules::{Caller, Policy},

@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use ingress_nginx::{Annotations, Finding, NGINX_CONTROLLER, check_class};
 use resources::{
     Id, Kind, StoredResource,
     kinds::{
@@ -13,11 +14,10 @@ use resources::{
     },
 };
 
-use super::{Annotations, Finding, ServedIngress, annotations, host, owner, parse_reference};
+use super::{ServedIngress, host, owner, parse_reference};
 use crate::mesh::{Snapshot, namespace_trust::has_untrusted_gateways};
 
 const CONTROLLER: &str = "meshstore.io/ingress-controller";
-pub(crate) const NGINX_CONTROLLER: &str = "meshstore.io/ingress-nginx";
 /// Overrides the controller of a class, which Kubernetes does not allow to change. The other controller serves the
 /// class, too.
 pub(crate) const CONTROLLER_ANNOTATION: &str = "meshstore.io/controller";
@@ -170,7 +170,7 @@ impl<'a> Class<'a> {
         if let Some(missing) = self.parameters().filter(|id| self.snapshot.get(id).is_none()) {
             return vec![Finding::closing("spec.parameters", format!("there is no {missing}"), "apply it")];
         }
-        let mut found = annotations::check_class(self.settings());
+        let mut found = check_class(self.settings());
         found.extend(owner::invalid_assignments(self));
         found.extend(self.header_map("proxy-set-headers").findings);
         found.extend(self.header_map("add-headers").findings);

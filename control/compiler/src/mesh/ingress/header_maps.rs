@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use ingress_nginx::{Annotations, Finding, KEY_FIELD, VALUE_BYTES_MAX, snippet::set_header};
 use model::HeaderChanges;
 use resources::{Id, Kind, kinds::config_map::ConfigMap};
 
-use super::{Annotations, Class, Finding, KEY_FIELD, ServedIngress, annotations::VALUE_BYTES_MAX, snippet::set_header};
+use super::{Class, ServedIngress};
 use crate::mesh::Snapshot;
 
 /// The headers of one `ConfigMap`, and what is wrong with them.

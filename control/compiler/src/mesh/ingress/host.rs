@@ -9,15 +9,16 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use ingress_nginx::{
+    Finding,
+    snippet::{AccessRule, Headers, Snippet},
+};
 use resources::{
     Id, Kind, covers,
     kinds::ingress::{Ingress, IngressBackend, IngressPath, PathType},
 };
 
-use super::{
-    Class, Dialect, Finding, HostOwner, ServedIngress, has_certificate,
-    snippet::{AccessRule, Headers, Snippet},
-};
+use super::{Class, Dialect, HostOwner, ServedIngress, has_certificate};
 use crate::mesh::{
     namespace_trust::{is_by_tenant, is_confined_in},
     parents::host_key,

@@ -1,8 +1,9 @@
 //! Which namespaces may have Ingresses for a host. The class may assign the host. Otherwise the oldest Ingress owns it.
 
+use ingress_nginx::Finding;
 use resources::{Id, Kind, StoredResource, covers, more_specific};
 
-use super::{Class, Finding};
+use super::Class;
 use crate::mesh::{namespace_trust::is_by_tenant, ownership::oldest_claim};
 
 /// On an `IngressClass`: entries `NAMESPACE/HOST` with commas, as in the `hosts` of Istio's Gateway. Only the entries

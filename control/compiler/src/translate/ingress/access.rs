@@ -1,6 +1,10 @@
 //! Which clients the routes of an Ingress let in, by ingress-nginx's annotations, and the reasons for which a route is
 //! closed.
 
+use ingress_nginx::{
+    Annotations, AuthUrl, Finding,
+    snippet::{Snippet, is_url},
+};
 use model::{
     AuthProtocol, BodyLimit, ClientCertificate, ClientLimits, Destination, Endpoints, ExternalAuth, ForwardedHeaders,
     HttpAuth, Policy, PolicyKind, Reason, Source, Subrequest,
@@ -11,10 +15,7 @@ use types::rate::{Period, Rate};
 use super::{Translation, nginx};
 use crate::{
     mesh::gateway_api::NOT_PERMITTED,
-    mesh::ingress::{
-        Annotations, AuthUrl, Dialect, Finding, IngressHost, Location, PathKind, ServedIngress,
-        snippet::{Snippet, is_url},
-    },
+    mesh::ingress::{Dialect, IngressHost, Location, PathKind, ServedIngress},
     translate::{basic_auth, source_of, with_return_url},
 };
 

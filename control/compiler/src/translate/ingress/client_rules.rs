@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use ingress_nginx::snippet::AccessRule;
 use model::{HeaderMatch, HttpRoute, Policy, PolicyKind, SourceRanges, StringMatch};
 
 use super::Translation;
-use crate::mesh::ingress::{ServedIngress, snippet::AccessRule};
+use crate::mesh::ingress::ServedIngress;
 
 /// The settings with rules for the addresses of one path.
 const SETTINGS: [&str; 5] = [

@@ -1,9 +1,10 @@
 //! The headers that ingress-nginx sets and hides without a snippet.
 
+use ingress_nginx::snippet::set_header;
 use model::{HeaderChanges, Policy, PolicyKind};
 
 use super::Translation;
-use crate::mesh::ingress::{ServedIngress, snippet::set_header};
+use crate::mesh::ingress::ServedIngress;
 
 impl Translation<'_> {
     /// The header changes of the class.

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use ingress_nginx::{
+    Annotations,
+    snippet::{Reply, SERVER_NAME, is_url},
+};
 use model::{
     Action, Backend, Cors, Destination, HeaderChanges, HeaderMatch, HttpMatch, HttpRoute, PathMatch, PathRewrite,
     Policy, PolicyKind, Redirect, Retry, Routes, SessionPersistence, Source, StringMatch,
@@ -12,10 +16,7 @@ use xds::RetryPolicy;
 use super::{Translation, access::ACME_CHALLENGES};
 use crate::{
     mesh::{
-        ingress::{
-            Annotations, Dialect, Location, PathKind, ServedIngress,
-            snippet::{Reply, SERVER_NAME, is_url},
-        },
+        ingress::{Dialect, Location, PathKind, ServedIngress},
         namespace_trust::is_by_tenant,
     },
     translate::{common::origin_match, source_of},

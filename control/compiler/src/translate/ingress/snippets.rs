@@ -6,19 +6,14 @@
 
 use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 
+use ingress_nginx::snippet::{Case, Headers, LocationBlock, Modifier, Outcome, Snippet, inverted, path_match};
 use model::{
     Action, Backend, Cause, HeaderChanges, HeaderMatch, HttpRoute, PathMatch, Policy, PolicyKind, Reason, Routes, Rule,
     Source, StringMatch,
 };
 
 use super::{Translation, access::check_regex, client_rules};
-use crate::mesh::ingress::{
-    Location, PathKind, ServedIngress,
-    snippet::{
-        Case, Headers, LocationBlock, Outcome, Snippet,
-        condition::{Modifier, inverted, path_match},
-    },
-};
+use crate::mesh::ingress::{Location, PathKind, ServedIngress};
 
 /// nginx takes the type of a body from the extension of the path. ingress-nginx makes HTML the default.
 const CONTENT_TYPES: [(&str, &str); 3] = [(".txt", "text/plain"), (".json", "application/json"), (".xml", "text/xml")];

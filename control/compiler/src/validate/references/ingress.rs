@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ingress_nginx::{Annotations, Finding, NGINX_CONTROLLER};
 use model::{Cause, HttpRoute, Reason};
 use resources::{Code, FieldError, Id, Kind, StoredResource, kinds::ingress::IngressBackend};
 
@@ -11,8 +12,8 @@ use crate::{
         Mesh,
         gateway_api::Resolver,
         ingress::{
-            Annotations, CONTROLLER_ANNOTATION, Class, Dialect, Finding, IngressHost, Location, NGINX_CONTROLLER,
-            PathKind, REFERENCES, ServedIngress, class_name, has_certificate,
+            CONTROLLER_ANNOTATION, Class, Dialect, IngressHost, Location, PathKind, REFERENCES, ServedIngress,
+            class_name, has_certificate,
         },
         namespace_trust::is_confined_in,
     },

@@ -7,10 +7,11 @@ use super::format_of;
 
 /// A response of the gateway itself.
 #[derive(Clone, Debug)]
-pub(crate) struct Reply {
-    pub(crate) action: Action,
+pub struct Reply {
+    /// A redirect, or a response with a fixed status.
+    pub action: Action,
     /// The format of its `Location`, for a URL that a [`Redirect`] cannot express.
-    pub(crate) location: Option<String>,
+    pub location: Option<String>,
 }
 
 impl Reply {
@@ -39,7 +40,7 @@ impl Reply {
     }
 
     /// A `rewrite` whose `pattern` matches the whole path. `None` unless the rewrite redirects.
-    pub(crate) fn of_rewrite(pattern: &str, target: &str, flags: &[&str]) -> Option<Self> {
+    pub fn of_rewrite(pattern: &str, target: &str, flags: &[&str]) -> Option<Self> {
         let status = match flags {
             ["permanent"] => 301,
             ["redirect"] => 302,
@@ -82,7 +83,7 @@ impl Reply {
 }
 
 /// Whether nginx takes the target of a `rewrite` or a `return` for a whole URL.
-pub(crate) fn is_url(target: &str) -> bool {
+pub fn is_url(target: &str) -> bool {
     ["http://", "https://", "$scheme://"].iter().any(|scheme| target.starts_with(scheme))
 }
 

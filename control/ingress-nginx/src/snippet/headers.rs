@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use http::{HeaderValue, uri::Authority};
 use model::{HeaderChanges, PolicyKind};
 
-use crate::mesh::ingress::annotations::{has_word, is_token};
+use crate::annotations::{has_word, is_token};
 
 /// Without `always`, `add_header` applies only to these statuses.
 const SUCCESSES: &[u32] = &[200, 201, 204, 206, 301, 302, 303, 304, 307, 308];
@@ -13,7 +13,7 @@ const SUCCESSES: &[u32] = &[200, 201, 204, 206, 301, 302, 303, 304, 307, 308];
 const HOP_BY_HOP: &str = "connection upgrade keep-alive te transfer-encoding content-length";
 
 /// The format of `$server_name`. A redirect replaces it by the host of its rule, so that an alias can redirect there.
-pub(crate) const SERVER_NAME: &str = "%REQ(host?:authority)%";
+pub const SERVER_NAME: &str = "%REQ(host?:authority)%";
 
 /// nginx's variables, and the command operators that have their values.
 const VARIABLES: &[(&str, &str)] = &[
@@ -69,7 +69,7 @@ pub(super) fn header_of(variable: &str, prefix: &str) -> Option<String> {
 
 /// The header directives of one block, in their order.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Headers {
+pub struct Headers {
     /// The arguments of [`set_header`] for the request.
     request: Vec<(String, String)>,
     /// The arguments of [`set_header`] for the response.
@@ -135,7 +135,7 @@ impl Headers {
     }
 
     /// The directives that apply within nested blocks. The outermost block comes first.
-    pub(crate) fn nested<'a>(blocks: impl IntoIterator<Item = &'a Arc<Self>>) -> Self {
+    pub fn nested<'a>(blocks: impl IntoIterator<Item = &'a Arc<Self>>) -> Self {
         let mut all = Self::default();
         for block in blocks {
             // A block with an `add_header` of its own inherits no `add_header`.
@@ -151,13 +151,14 @@ impl Headers {
         !self.request.is_empty()
     }
 
-    pub(crate) fn request_changes(&self) -> HeaderChanges {
+    /// What the directives change in a request.
+    pub fn request_changes(&self) -> HeaderChanges {
         changes(&self.request)
     }
 
     /// Translates the directives to policies of the model. `default_type` is the `Content-Type` of a body that the
     /// gateway sends itself, unless a directive sets one.
-    pub(crate) fn into_policies(mut self, default_type: Option<&str>) -> Vec<PolicyKind> {
+    pub fn into_policies(mut self, default_type: Option<&str>) -> Vec<PolicyKind> {
         let mut response = changes(&self.response);
         if let Some(default_type) = default_type {
             let added = self.added.extract_if(.., |header| header.name == "content-type").last();
@@ -194,7 +195,7 @@ pub(super) fn is_settable(header: &str) -> bool {
 }
 
 /// Sets a header, or removes it if the value is empty or cannot be translated. `None` in that last case.
-pub(crate) fn set_header(headers: &mut HeaderChanges, name: &str, value: &str) -> Option<()> {
+pub fn set_header(headers: &mut HeaderChanges, name: &str, value: &str) -> Option<()> {
     if name.eq_ignore_ascii_case("host") {
         if value.parse::<Authority>().is_err() || value.contains('$') {
             return has_word("$host $http_host $best_http_host", value).then_some(());

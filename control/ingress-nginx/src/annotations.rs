@@ -18,30 +18,33 @@ use resources::{
 };
 
 use self::table::{Place, Row, SETTINGS, Syntax};
-use super::{
-    NGINX_CONTROLLER,
-    snippet::{self, Snippet, format_of},
-};
+use crate::snippet::{self, Snippet, format_of};
 
-pub(super) use table::VALUE_BYTES_MAX;
+pub use table::VALUE_BYTES_MAX;
 
+/// The controller of an `IngressClass` that behaves as ingress-nginx.
+pub const NGINX_CONTROLLER: &str = "meshstore.io/ingress-nginx";
 /// The prefix of the field by which messages name a key of a class's `ConfigMap`.
-pub(crate) const KEY_FIELD: &str = "spec.parameters.";
+pub const KEY_FIELD: &str = "spec.parameters.";
 
 /// A setting that does not work as it is written.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Finding {
-    pub(crate) field: String,
-    pub(crate) message: String,
-    pub(crate) suggestion: String,
+pub struct Finding {
+    /// The path of the setting in its resource.
+    pub field: String,
+    /// What is wrong.
+    pub message: String,
+    /// What the author can do about it. It may be empty.
+    pub suggestion: String,
     /// Whether the routes that the setting applies to respond with status 503.
-    pub(crate) closes: bool,
+    pub closes: bool,
     /// Whether the finding applies only to one block of a snippet, which has routes of its own.
-    pub(crate) is_of_block: bool,
+    pub is_of_block: bool,
 }
 
 impl Finding {
-    pub(crate) fn warning(field: impl Into<String>, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
+    /// A finding that leaves the routes open.
+    pub fn warning(field: impl Into<String>, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
         Self {
             field: field.into(),
             message: message.into(),
@@ -51,17 +54,18 @@ impl Finding {
         }
     }
 
-    pub(crate) fn closing(field: impl Into<String>, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
+    /// A finding that closes the routes to which its setting applies.
+    pub fn closing(field: impl Into<String>, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
         Self { closes: true, ..Self::warning(field, message, suggestion) }
     }
 
     /// Whether the finding closes all routes to which its setting applies.
-    pub(crate) fn closes_all(&self) -> bool {
+    pub fn closes_all(&self) -> bool {
         self.closes && !self.is_of_block
     }
 
     /// The finding as a message about the resource `id`.
-    pub(crate) fn about(self, id: &Id) -> FieldError {
+    pub fn about(self, id: &Id) -> FieldError {
         let (code, effect) = match (self.closes, self.is_of_block) {
             (false, _) => (Code::IngressDiffers, ""),
             (true, false) => (Code::IngressClosed, "; requests get status 503"),
@@ -73,22 +77,23 @@ impl Finding {
 
 /// The settings of one Ingress, or those of its class alone.
 #[derive(Clone, Copy)]
-pub(crate) struct Annotations<'a> {
-    pub(super) own: Option<&'a BTreeMap<String, String>>,
+pub struct Annotations<'a> {
+    /// The annotations of the Ingress.
+    pub own: Option<&'a BTreeMap<String, String>>,
     /// The class's `ConfigMap`.
-    pub(super) defaults: Option<&'a BTreeMap<String, String>>,
-    /// Whether the class has the dialect of ingress-nginx. Otherwise only the keys of [`Place::AnyClass`] have values.
-    pub(super) is_nginx: bool,
+    pub defaults: Option<&'a BTreeMap<String, String>>,
+    /// Whether the class has the dialect of ingress-nginx. Otherwise only the keys for any class have values.
+    pub is_nginx: bool,
 }
 
 impl<'a> Annotations<'a> {
     /// The field of an annotation in messages.
-    pub(crate) fn field(name: &str) -> String {
+    pub fn field(name: &str) -> String {
         format!("metadata.annotations.{PREFIX}{name}")
     }
 
     /// The value of an annotation or of a class's key. `None` if it is unset, invalid or forbidden.
-    pub(crate) fn text(self, name: &str) -> Option<&'a str> {
+    pub fn text(self, name: &str) -> Option<&'a str> {
         let valid = |value: &'a String, row: Option<Row>| {
             Some(value.trim()).filter(|value| !value.is_empty() && row.is_some_and(|row| row.syntax.allows(value)))
         };
@@ -103,37 +108,42 @@ impl<'a> Annotations<'a> {
     }
 
     /// The value of an annotation, also if that is invalid or the class does not read it.
-    pub(crate) fn as_written(self, name: &str) -> Option<&'a str> {
+    pub fn as_written(self, name: &str) -> Option<&'a str> {
         Some(self.own?.get(&format!("{PREFIX}{name}"))?.trim()).filter(|value| !value.is_empty())
     }
 
-    pub(crate) fn flag(self, name: &str, default: bool) -> bool {
+    /// The value of a flag, or `default`.
+    pub fn flag(self, name: &str, default: bool) -> bool {
         self.text(name).map_or(default, |text| text.starts_with(['t', 'T', '1']))
     }
 
-    pub(crate) fn parse<T: FromStr>(self, name: &str) -> Option<T> {
+    /// The value as a `T`.
+    pub fn parse<T: FromStr>(self, name: &str) -> Option<T> {
         self.text(name)?.parse().ok()
     }
 
-    pub(crate) fn seconds(self, name: &str) -> Option<Duration> {
+    /// The value as a number of seconds.
+    pub fn seconds(self, name: &str) -> Option<Duration> {
         self.parse(name).map(Duration::from_secs)
     }
 
-    pub(crate) fn bytes(self, name: &str) -> Option<u64> {
+    /// The bytes of a size such as `8m`.
+    pub fn bytes(self, name: &str) -> Option<u64> {
         size(self.text(name)?)
     }
 
     /// The items of a list, or those of `default`.
-    pub(crate) fn list(self, name: &str, default: &str) -> Vec<String> {
+    pub fn list(self, name: &str, default: &str) -> Vec<String> {
         list(self.text(name).unwrap_or(default)).map(str::to_owned).collect()
     }
 
     /// A text with nginx's variables, as a format with Envoy's command operators.
-    pub(crate) fn format(self, name: &str) -> Option<String> {
+    pub fn format(self, name: &str) -> Option<String> {
         format_of(self.text(name)?)
     }
 
-    pub(crate) fn snippet(self, name: &str) -> Option<Arc<Snippet>> {
+    /// The value as a parsed snippet.
+    pub fn snippet(self, name: &str) -> Option<Arc<Snippet>> {
         Some(Snippet::read(name, self.text(name)?))
     }
 
@@ -149,7 +159,7 @@ impl<'a> Annotations<'a> {
     }
 
     /// Whether a finding about the class concerns the Ingress. It does not if the Ingress overrides that key.
-    pub(crate) fn inherits(self, of_class: &Finding) -> bool {
+    pub fn inherits(self, of_class: &Finding) -> bool {
         let Some(key) = of_class.field.strip_prefix(KEY_FIELD).filter(|_| self.is_nginx) else { return true };
         let lacks = |name: &str| self.as_written(name).is_none();
         match Row::of_key(key).map(|row| row.place) {
@@ -165,7 +175,7 @@ impl<'a> Annotations<'a> {
     }
 
     /// Whether an annotation that applies to all Ingresses of a host closes their routes.
-    pub(crate) fn closes_host(self) -> bool {
+    pub fn closes_host(self) -> bool {
         let is_of_host = |key: &str| {
             key.contains("/server-snippet") && !self.forbids("server-snippet") || key.contains("/auth-tls-")
         };
@@ -175,7 +185,7 @@ impl<'a> Annotations<'a> {
     }
 
     /// What is wrong with the annotations of the Ingress.
-    pub(crate) fn findings(self) -> Vec<Finding> {
+    pub fn findings(self) -> Vec<Finding> {
         let check = |(key, value): (&String, &String)| {
             let field = format!("metadata.annotations.{key}");
             match key.strip_prefix(PREFIX) {
@@ -209,7 +219,7 @@ impl<'a> Annotations<'a> {
 }
 
 /// What is wrong with the `ConfigMap` of a class.
-pub(super) fn check_class(settings: Annotations<'_>) -> Vec<Finding> {
+pub fn check_class(settings: Annotations<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     for (key, value) in settings.defaults.into_iter().flatten() {
         let field = format!("{KEY_FIELD}{key}");
@@ -267,8 +277,7 @@ fn misspelled_guard(field: &str, name: &str) -> Option<Finding> {
 }
 
 /// The names of the honoured annotations, without their prefix.
-#[cfg(any(test, feature = "testing"))]
-pub(crate) fn annotation_names() -> impl Iterator<Item = &'static str> {
+pub fn annotation_names() -> impl Iterator<Item = &'static str> {
     let honoured = SETTINGS.iter().copied().filter(|row| !matches!(row.syntax, Syntax::Harmless | Syntax::Unsupported));
     honoured.flat_map(Row::names).filter(|name| Row::of_annotation(name).is_some())
 }
@@ -277,7 +286,7 @@ fn is_off(value: &str) -> bool {
     has_word("false off", value)
 }
 
-pub(super) fn has_word(words: &str, word: &str) -> bool {
+pub(crate) fn has_word(words: &str, word: &str) -> bool {
     words.split(' ').any(|known| known.eq_ignore_ascii_case(word))
 }
 
@@ -286,7 +295,7 @@ fn list(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Whether `text` is a header name of at most 256 bytes. `*` and `%` are refused, although HTTP allows them in a name.
-pub(super) fn is_token(text: &str) -> bool {
+pub(crate) fn is_token(text: &str) -> bool {
     text.len() <= 256 && HeaderName::from_str(text).is_ok() && !text.contains(['*', '%'])
 }
 
@@ -298,7 +307,7 @@ fn size(text: &str) -> Option<u64> {
 }
 
 /// The key of `upstream-hash-by`, if that is a single variable.
-pub(super) fn hash_key(text: &str) -> Option<ConsistentHash> {
+pub fn hash_key(text: &str) -> Option<ConsistentHash> {
     let variable =
         text.strip_prefix('$').filter(|name| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_'))?;
     let mut key = ConsistentHash::default();
@@ -317,19 +326,23 @@ pub(super) fn hash_key(text: &str) -> Option<ConsistentHash> {
 }
 
 /// The parts of an `auth-url`.
-pub(crate) struct AuthUrl {
-    pub(crate) has_tls: bool,
-    pub(crate) authority: String,
-    pub(crate) host: String,
-    pub(crate) port: u16,
+pub struct AuthUrl {
+    /// Whether the scheme is `https`.
+    pub has_tls: bool,
+    /// The host and the port as they are written, in lower case.
+    pub authority: String,
+    /// The host, without a final dot.
+    pub host: String,
+    /// The port, or else the default port of the scheme.
+    pub port: u16,
     /// A format for the path and the query.
-    pub(crate) target: String,
+    pub target: String,
 }
 
 impl AuthUrl {
     /// Parses the value of an `auth-url`. `own_host` replaces `$host` in the authority. The client must not choose the
     /// server that authorizes it, so that host cannot be a wildcard.
-    pub(crate) fn parse(text: &str, own_host: &str) -> Option<Self> {
+    pub fn parse(text: &str, own_host: &str) -> Option<Self> {
         let (scheme, rest) = text.split_once("://").filter(|(scheme, _)| ["http", "https"].contains(scheme))?;
         let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let authority = authority.replace("$http_host", own_host).replace("$host", own_host).to_ascii_lowercase();
@@ -386,15 +399,6 @@ mod tests {
         let ingress = Annotations { own: Some(&own), defaults: Some(&defaults), is_nginx: true };
         assert_eq!(ingress.text("server-snippet"), None);
         assert!(ingress.findings()[0].closes && !ingress.closes_host());
-    }
-
-    #[test]
-    fn every_annotation_has_a_snapshot_case() {
-        let dir = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/snapshots/cases/ingress")).unwrap();
-        let cases: String = dir.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
-        for name in annotation_names() {
-            assert!(cases.contains(&format!("  {PREFIX}{name}: ")), "add {name} to a case");
-        }
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub(super) enum Place {
 }
 
 /// The maximum size of a setting's value. It is limited because each route of an Ingress has a copy of most values.
-pub(in crate::mesh::ingress) const VALUE_BYTES_MAX: usize = 32 << 10;
+pub const VALUE_BYTES_MAX: usize = 32 << 10;
 
 /// What a setting's value has to be.
 #[derive(Clone, Copy)]
@@ -459,7 +459,7 @@ mod tests {
 
     #[test]
     fn the_documentation_is_generated_from_the_table() {
-        const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p meshstore-compiler documentation";
+        const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p meshstore-ingress-nginx documentation";
         let mut sections = [
             ("Honoured", "Value | Another value | Note"),
             ("Closes its routes", "What to do"),

@@ -7,7 +7,7 @@
 //! - Any other directive closes the requests of its block, unless it is known to keep no client out.
 //! - A closed block matches at least the requests that it would match in nginx.
 
-pub(crate) mod condition;
+mod condition;
 mod headers;
 mod reader;
 mod reply;
@@ -21,11 +21,12 @@ use std::{
 use model::HeaderMatch;
 use quick_cache::sync::Cache;
 
-use super::Finding;
-use condition::Modifier;
+use crate::Finding;
 
-pub(crate) use headers::{Headers, SERVER_NAME, format_of, set_header};
-pub(crate) use reply::{Reply, is_url};
+pub use condition::{Modifier, has_alternatives, inverted, path_match};
+pub(crate) use headers::format_of;
+pub use headers::{Headers, SERVER_NAME, set_header};
+pub use reply::{Reply, is_url};
 
 /// The snippets that were read last, by setting and text. Reading compiles each regular expression, and the compiler
 /// asks for a snippet once for each path of each host.
@@ -33,56 +34,59 @@ static SNIPPETS: LazyLock<Cache<(String, String), Arc<Snippet>>> = LazyLock::new
 
 /// What a snippet, or one block of it, does.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Snippet {
+pub struct Snippet {
     /// Its header directives outside of inner blocks.
-    pub(crate) headers: Arc<Headers>,
+    pub headers: Arc<Headers>,
     /// Its `allow` and `deny` directives outside of inner blocks.
-    pub(crate) access: Vec<AccessRule>,
+    pub access: Vec<AccessRule>,
     /// The cases of its `if`, `return` and `rewrite` directives, in their order.
     steps: Vec<Case>,
     /// The `location` blocks, in the order of their precedence.
-    pub(crate) locations: Vec<LocationBlock>,
+    pub locations: Vec<LocationBlock>,
     /// The request headers whose formats read the response of the `auth-url`.
-    pub(crate) auth_request_headers: Vec<(String, String)>,
+    pub auth_request_headers: Vec<(String, String)>,
     /// The response headers whose formats read the response of the `auth-url`.
-    pub(crate) auth_response_headers: Vec<(String, String)>,
+    pub auth_response_headers: Vec<(String, String)>,
     /// Why all of its requests are closed.
-    pub(crate) closed: Option<String>,
+    pub closed: Option<String>,
     /// The messages about directives that have no effect.
     warnings: BTreeSet<String>,
 }
 
 /// An `allow` or a `deny`. The first rule that contains the client's address decides.
 #[derive(Clone, Debug)]
-pub(crate) struct AccessRule {
+pub struct AccessRule {
     /// An IP address, a CIDR range, or `all`.
-    pub(crate) range: String,
-    pub(crate) allows: bool,
+    pub range: String,
+    /// Whether the directive is `allow`.
+    pub allows: bool,
 }
 
 /// A `location` of a snippet.
 #[derive(Clone, Debug)]
-pub(crate) struct LocationBlock {
-    pub(crate) modifier: Modifier,
+pub struct LocationBlock {
+    /// How the block matches a path, which also decides its precedence.
+    pub modifier: Modifier,
     /// The path of the block. Empty for a regular expression.
-    pub(crate) path: String,
+    pub path: String,
     /// The cases, which together match all requests of the block.
-    pub(crate) cases: Vec<Case>,
+    pub cases: Vec<Case>,
 }
 
 /// The requests that a snippet treats alike. In a list of cases, the first case that matches applies.
 #[derive(Clone, Debug)]
-pub(crate) struct Case {
+pub struct Case {
     /// The conditions on a request, all of which must hold.
-    pub(crate) conditions: Vec<HeaderMatch>,
+    pub conditions: Vec<HeaderMatch>,
     /// The header directives of the blocks around the case, the outermost block first.
-    pub(crate) headers: Vec<Arc<Headers>>,
-    pub(crate) outcome: Outcome,
+    pub headers: Vec<Arc<Headers>>,
+    /// What happens to the requests that meet the conditions.
+    pub outcome: Outcome,
 }
 
 /// What happens to the requests of a case.
 #[derive(Clone, Debug)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// The requests go on. The snippet only changes their headers.
     Proceed,
     /// The gateway responds before it checks addresses and credentials.
@@ -95,7 +99,7 @@ pub(crate) enum Outcome {
 }
 
 /// What does not work in the snippet of the setting `name`. `field` names that setting in messages.
-pub(super) fn check(name: &str, field: &str, text: &str) -> Vec<Finding> {
+pub(crate) fn check(name: &str, field: &str, text: &str) -> Vec<Finding> {
     let snippet = Snippet::read(name, text);
     let closing = |message: &String| {
         Finding::closing(field, message, "replace it by an annotation, a path of its own, or an AuthorizationPolicy")
@@ -113,7 +117,7 @@ pub(super) fn check(name: &str, field: &str, text: &str) -> Vec<Finding> {
 
 impl Snippet {
     /// Reads the value of the setting `name`.
-    pub(crate) fn read(name: &str, text: &str) -> Arc<Self> {
+    pub fn read(name: &str, text: &str) -> Arc<Self> {
         let key = (name.to_owned(), text.to_owned());
         SNIPPETS.get(&key).unwrap_or_else(|| {
             let snippet = Arc::new(reader::read(name, text));
@@ -123,7 +127,7 @@ impl Snippet {
     }
 
     /// Joins the snippets that ingress-nginx inserts into the same block.
-    pub(crate) fn joined(parts: impl IntoIterator<Item = Arc<Self>>) -> Self {
+    pub fn joined(parts: impl IntoIterator<Item = Arc<Self>>) -> Self {
         let mut all = Self::default();
         for part in parts {
             Arc::make_mut(&mut all.headers).append(&part.headers);
@@ -137,12 +141,12 @@ impl Snippet {
     }
 
     /// The cases in which an `if`, a `return` or a `rewrite` ends a request.
-    pub(crate) fn final_cases(&self) -> impl Iterator<Item = &Case> {
+    pub fn final_cases(&self) -> impl Iterator<Item = &Case> {
         self.steps.iter().filter(|case| !matches!(case.outcome, Outcome::Proceed))
     }
 
     /// The cases of a snippet within a `location`. A request that matches none of them proceeds.
-    pub(crate) fn cases(&self) -> impl Iterator<Item = &Case> {
+    pub fn cases(&self) -> impl Iterator<Item = &Case> {
         // If several conditions hold, nginx takes the headers of the last `if`.
         let proceeding = self.steps.iter().rev().filter(|case| matches!(case.outcome, Outcome::Proceed));
         self.locations.iter().flat_map(|block| &block.cases).chain(self.final_cases()).chain(proceeding)
@@ -151,7 +155,7 @@ impl Snippet {
 
 impl Case {
     /// A case for all requests.
-    pub(crate) fn of(outcome: Outcome) -> Self {
+    pub fn of(outcome: Outcome) -> Self {
         Self { conditions: Vec::new(), headers: Vec::new(), outcome }
     }
 }

@@ -71,7 +71,7 @@ impl Condition {
 
 /// The kinds of `location`, in the order of their precedence. Among prefixes, the longest comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Modifier {
+pub enum Modifier {
     /// `=`
     Exact,
     /// `^~`: a prefix that wins over regular expressions, if it is the longest prefix that matches.
@@ -99,16 +99,17 @@ pub(super) fn of_location(arguments: &[&str]) -> (Modifier, String, Condition) {
 }
 
 /// A condition on the path. nginx matches the decoded path, and the proxy matches the escaped path.
-pub(crate) fn path_match(kind: fn(String) -> StringMatch, path: &str) -> HeaderMatch {
+pub fn path_match(kind: fn(String) -> StringMatch, path: &str) -> HeaderMatch {
     HeaderMatch::new(PATH_WITHOUT_QUERY, kind(model::escape_path(path).into_owned()))
 }
 
-pub(crate) fn inverted(matched: HeaderMatch) -> HeaderMatch {
+/// The condition that holds where `matched` does not.
+pub fn inverted(matched: HeaderMatch) -> HeaderMatch {
     HeaderMatch { is_inverted: true, ..matched }
 }
 
 /// Whether a regular expression may have a `|` outside its groups.
-pub(crate) fn has_alternatives(expression: &str) -> bool {
+pub fn has_alternatives(expression: &str) -> bool {
     expression.match_indices('|').map(|(index, _)| &expression[..index]).any(|before| {
         before.contains('[') || before.contains("\\(") || before.matches('(').count() <= before.matches(')').count()
     })
