@@ -1,6 +1,6 @@
 //! A resource of any kind, its name, and the JSON under which the store keeps it.
 
-use std::collections::BTreeMap;
+use std::{any::Any, collections::BTreeMap, sync::OnceLock};
 
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Map, Value as Json};
@@ -266,6 +266,28 @@ pub struct StoredResource {
     pub is_by_workload: bool,
     /// Read them by [`Self::claim`].
     pub claims: Claims,
+    /// What a later stage has parsed from `resource`. Do not change `resource` once this is filled.
+    pub memo: Memo,
+}
+
+/// Keeps a value that is computed from one version of a resource alone, for as long as that version exists. So the
+/// value needs no invalidation, and all snapshots with that version share it.
+#[derive(Debug, Default)]
+pub struct Memo(OnceLock<Box<dyn Any + Send + Sync>>);
+
+impl Memo {
+    /// The value, which starts as its default. All callers must name the same type for one kind of resource.
+    pub fn get<T: Any + Default + Send + Sync>(&self) -> &T {
+        let value = self.0.get_or_init(|| Box::new(T::default()));
+        value.downcast_ref().expect("each kind of resource has one type of memo")
+    }
+}
+
+impl Clone for Memo {
+    /// A clone is empty, because a resource is cloned in order to change it.
+    fn clone(&self) -> Self {
+        Self::default()
+    }
 }
 
 impl StoredResource {
@@ -279,6 +301,7 @@ impl StoredResource {
             is_by_editor: false,
             is_by_workload: false,
             claims: Claims::new(),
+            memo: Memo::default(),
         }
     }
 
