@@ -23,7 +23,7 @@ pub fn trust_domain() -> TrustDomain {
 
 /// The names of all annotations of ingress-nginx that the compiler honours, without their prefix.
 pub fn ingress_annotations() -> impl Iterator<Item = &'static str> {
-    ingress_nginx::annotation_names()
+    ingress_nginx::settings::honoured_annotations()
 }
 
 /// The revision with this number.

@@ -1,172 +1,97 @@
-//! Reads ingress-nginx's annotations and the keys of its `ConfigMap`, and reports those that are not honoured.
-//!
-//! - A value with the wrong syntax counts as unset. So no value can make a proxy reject a host's routes.
-//! - Whatever is not honoured is a [`Finding`]. It closes its routes if the [`table`] marks it as a guard.
-//! - A name or a value that ingress-nginx ignores has never guarded anything, so it is ignored here too.
+//! Looks a setting up: in the annotations of an Ingress, then in the `ConfigMap` of its class, then in the defaults.
 
-mod table;
+use std::sync::LazyLock;
 
-use std::{collections::BTreeMap, net::IpAddr, num::NonZeroU16, str::FromStr, sync::Arc, time::Duration};
-
-use http::HeaderName;
 use resources::{
-    Code, FieldError, Id, is_dns_label,
-    kinds::{
-        destination_rule::{ConsistentHash, HashCookie},
-        ingress::{NGINX_PREFIX as PREFIX, is_setting},
-    },
+    StoredResource,
+    kinds::{config_map::ConfigMap, ingress::NGINX_PREFIX},
 };
 
-use self::table::{Place, Row, SETTINGS, Syntax};
-use crate::snippet::{self, Snippet, format_of};
+use crate::{
+    Finding, KEY_FIELD, Row, Setting,
+    parsed::{Mode, Parsed},
+    row::{AnyValue, Place},
+    settings,
+    syntax::is_true,
+};
 
-pub use table::VALUE_BYTES_MAX;
-
-/// The controller of an `IngressClass` that behaves as ingress-nginx.
-pub const NGINX_CONTROLLER: &str = "meshstore.io/ingress-nginx";
-/// The prefix of the field by which messages name a key of a class's `ConfigMap`.
-pub const KEY_FIELD: &str = "spec.parameters.";
-
-/// A setting that does not work as it is written.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Finding {
-    /// The path of the setting in its resource.
-    pub field: String,
-    /// What is wrong.
-    pub message: String,
-    /// What the author can do about it. It may be empty.
-    pub suggestion: String,
-    /// Whether the routes that the setting applies to respond with status 503.
-    pub closes: bool,
-    /// Whether the finding applies only to one block of a snippet, which has routes of its own.
-    pub is_of_block: bool,
-}
-
-impl Finding {
-    /// A finding that leaves the routes open.
-    pub fn warning(field: impl Into<String>, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
-        Self {
-            field: field.into(),
-            message: message.into(),
-            suggestion: suggestion.into(),
-            closes: false,
-            is_of_block: false,
-        }
-    }
-
-    /// A finding that closes the routes to which its setting applies.
-    pub fn closing(field: impl Into<String>, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
-        Self { closes: true, ..Self::warning(field, message, suggestion) }
-    }
-
-    /// Whether the finding closes all routes to which its setting applies.
-    pub fn closes_all(&self) -> bool {
-        self.closes && !self.is_of_block
-    }
-
-    /// The finding as a message about the resource `id`.
-    pub fn about(self, id: &Id) -> FieldError {
-        let (code, effect) = match (self.closes, self.is_of_block) {
-            (false, _) => (Code::IngressDiffers, ""),
-            (true, false) => (Code::IngressClosed, "; requests get status 503"),
-            (true, true) => (Code::IngressClosed, "; the requests that it may apply to get status 503"),
-        };
-        FieldError { code: Some(code), ..FieldError::new(id, self.field, self.message + effect, self.suggestion) }
-    }
-}
+static DEFAULTS: LazyLock<Parsed> = LazyLock::new(Parsed::defaults);
 
 /// The settings of one Ingress, or those of its class alone.
 #[derive(Clone, Copy)]
 pub struct Annotations<'a> {
-    /// The annotations of the Ingress.
-    pub own: Option<&'a BTreeMap<String, String>>,
-    /// The class's `ConfigMap`.
-    pub defaults: Option<&'a BTreeMap<String, String>>,
-    /// Whether the class has the dialect of ingress-nginx. Otherwise only the keys for any class have values.
-    pub is_nginx: bool,
+    ingress: Option<&'a StoredResource>,
+    config_map: Option<&'a StoredResource>,
+    mode: Mode,
 }
 
 impl<'a> Annotations<'a> {
-    /// The field of an annotation in messages.
-    pub fn field(name: &str) -> String {
-        format!("metadata.annotations.{PREFIX}{name}")
+    /// The settings of a class. Unless the class behaves as ingress-nginx, it reads no annotation and only a few keys.
+    pub fn of_class(config_map: Option<&'a StoredResource>, is_nginx: bool) -> Self {
+        let class = Self { ingress: None, config_map, mode: if is_nginx { Mode::Nginx } else { Mode::Standard } };
+        if class.value(settings::ALLOW_SNIPPET_ANNOTATIONS) {
+            class
+        } else {
+            Self { mode: Mode::NginxWithoutSnippets, ..class }
+        }
     }
 
-    /// The value of an annotation or of a class's key. `None` if it is unset, invalid or forbidden.
-    pub fn text(self, name: &str) -> Option<&'a str> {
-        let valid = |value: &'a String, row: Option<Row>| {
-            Some(value.trim()).filter(|value| !value.is_empty() && row.is_some_and(|row| row.syntax.allows(value)))
-        };
-        let own = |name: &str| {
-            let value = self.own.filter(|_| self.is_nginx)?.get(&format!("{PREFIX}{name}"))?;
-            valid(value, Row::of_annotation(name)).filter(|_| !self.forbids(name))
-        };
-        let default = |key: &str| valid(self.defaults?.get(key)?, self.key_row(key));
-        let has_global_auth =
-            || name.starts_with("auth-") && own("auth-url").is_none() && self.flag("enable-global-auth", true);
-        own(name).or_else(|| default(name)).or_else(|| default(&format!("global-{name}")).filter(|_| has_global_auth()))
+    /// The settings of one Ingress of this class.
+    #[must_use]
+    pub fn with_ingress(self, ingress: &'a StoredResource) -> Self {
+        Self { ingress: Some(ingress), ..self }
     }
 
-    /// The value of an annotation, also if that is invalid or the class does not read it.
-    pub fn as_written(self, name: &str) -> Option<&'a str> {
-        Some(self.own?.get(&format!("{PREFIX}{name}"))?.trim()).filter(|value| !value.is_empty())
+    /// The value of a setting. `None` if the table has no default, and the setting is unset, invalid or forbidden.
+    pub fn get<T: 'static>(self, setting: &Setting<T>) -> Option<&'a T> {
+        self.find(setting)?.downcast_ref()
     }
 
-    /// The value of a flag, or `default`.
-    pub fn flag(self, name: &str, default: bool) -> bool {
-        self.text(name).map_or(default, |text| text.starts_with(['t', 'T', '1']))
+    /// As [`Self::get`], but a setting without a value is off, zero or empty.
+    pub fn value<T: Clone + Default + 'static>(self, setting: &Setting<T>) -> T {
+        self.get(setting).cloned().unwrap_or_default()
     }
 
-    /// The value as a `T`.
-    pub fn parse<T: FromStr>(self, name: &str) -> Option<T> {
-        self.text(name)?.parse().ok()
+    /// Whether [`Self::get`] has a value.
+    pub fn has(self, setting: &Row) -> bool {
+        self.find(setting).is_some()
     }
 
-    /// The value as a number of seconds.
-    pub fn seconds(self, name: &str) -> Option<Duration> {
-        self.parse(name).map(Duration::from_secs)
+    /// The value of the annotation alone, without the class's key and the default.
+    pub fn own<T: 'static>(self, setting: &Setting<T>) -> Option<&'a T> {
+        self.annotations()?.get(setting)?.downcast_ref()
     }
 
-    /// The bytes of a size such as `8m`.
-    pub fn bytes(self, name: &str) -> Option<u64> {
-        size(self.text(name)?)
+    /// The text of the annotation, also if that is invalid or the class does not read it.
+    pub fn as_written(self, setting: &Row) -> Option<&'a str> {
+        self.written(setting.names)
     }
 
-    /// The items of a list, or those of `default`.
-    pub fn list(self, name: &str, default: &str) -> Vec<String> {
-        list(self.text(name).unwrap_or(default)).map(str::to_owned).collect()
+    /// Whether the author has meant the paths as regular expressions, also if `use-regex` is invalid or not read.
+    pub fn asks_for_regex(self) -> bool {
+        self.as_written(settings::USE_REGEX).is_some_and(is_true)
     }
 
-    /// A text with nginx's variables, as a format with Envoy's command operators.
-    pub fn format(self, name: &str) -> Option<String> {
-        format_of(self.text(name)?)
+    /// What is wrong with the annotations of the Ingress.
+    pub fn findings(self) -> &'a [Finding] {
+        self.annotations().map_or(&[], |parsed| &parsed.findings)
     }
 
-    /// The value as a parsed snippet.
-    pub fn snippet(self, name: &str) -> Option<Arc<Snippet>> {
-        Some(Snippet::read(name, self.text(name)?))
-    }
-
-    fn key_row(self, key: &str) -> Option<Row> {
-        Row::of_key(key).filter(|row| self.is_nginx || row.place == Place::AnyClass)
-    }
-
-    /// Whether the class forbids an annotation.
-    fn forbids(self, name: &str) -> bool {
-        name.ends_with("-snippet")
-            && Row::of_annotation(name).is_some()
-            && !self.flag("allow-snippet-annotations", true)
+    /// What is wrong with the `ConfigMap` of the class.
+    pub fn class_findings(self) -> &'a [Finding] {
+        self.keys().map_or(&[], |parsed| &parsed.findings)
     }
 
     /// Whether a finding about the class concerns the Ingress. It does not if the Ingress overrides that key.
     pub fn inherits(self, of_class: &Finding) -> bool {
-        let Some(key) = of_class.field.strip_prefix(KEY_FIELD).filter(|_| self.is_nginx) else { return true };
-        let lacks = |name: &str| self.as_written(name).is_none();
-        match Row::of_key(key).map(|row| row.place) {
+        let Some(key) = of_class.field.strip_prefix(KEY_FIELD).filter(|_| self.is_nginx()) else { return true };
+        let lacks = |name: &str| self.written(name).is_none();
+        match settings::of_key(key).map(|row| row.place) {
             Some(Place::Global) => {
-                self.defaults.is_some_and(|keys| keys.contains_key("global-auth-url"))
+                let map = self.config_map.and_then(StoredResource::spec::<ConfigMap>);
+                map.is_some_and(|map| map.data.contains_key("global-auth-url"))
                     && lacks("auth-url")
-                    && self.flag("enable-global-auth", true)
+                    && self.value(settings::ENABLE_GLOBAL_AUTH)
             }
             Some(Place::Both) if key == "whitelist-source-range" => lacks(key) && lacks("allowlist-source-range"),
             Some(Place::Both) => key == "server-snippet" || lacks(key),
@@ -176,197 +101,108 @@ impl<'a> Annotations<'a> {
 
     /// Whether an annotation that applies to all Ingresses of a host closes their routes.
     pub fn closes_host(self) -> bool {
-        let is_of_host = |key: &str| {
-            key.contains("/server-snippet") && !self.forbids("server-snippet") || key.contains("/auth-tls-")
-        };
-        self.is_nginx
-            && self.own.is_some_and(|own| own.keys().any(|key| is_of_host(key)))
-            && self.findings().iter().any(|finding| finding.closes_all() && is_of_host(&finding.field))
+        let is_of_host =
+            |field: &str| field.contains("/server-snippet") && self.mode == Mode::Nginx || field.contains("/auth-tls-");
+        self.is_nginx() && self.findings().iter().any(|finding| finding.closes_all() && is_of_host(&finding.field))
     }
 
-    /// What is wrong with the annotations of the Ingress.
-    pub fn findings(self) -> Vec<Finding> {
-        let check = |(key, value): (&String, &String)| {
-            let field = format!("metadata.annotations.{key}");
-            match key.strip_prefix(PREFIX) {
-                Some(name) if self.forbids(name) && !value.trim().is_empty() => {
-                    let message = "the ConfigMap of the class sets allow-snippet-annotations to false";
-                    vec![Finding::closing(field, message, "remove the snippet")]
-                }
-                Some(name) if self.is_nginx => check(&field, name, value, Row::of_annotation(name)),
-                // ingress-nginx has ignored the annotations of other controllers, too.
-                None if self.is_nginx => Vec::new(),
-                // cert-manager's solvers allow all addresses in this way.
-                _ if !is_setting(key) || key.ends_with("whitelist-source-range") && value == "0.0.0.0/0,::/0" => {
-                    Vec::new()
-                }
-                name => {
-                    let opt_in = format!("use an IngressClass with the controller {NGINX_CONTROLLER}");
-                    let suggestion = if name.is_some() {
-                        &opt_in
-                    } else {
-                        "replace it by a RouteSettings or an AuthorizationPolicy"
-                    };
-                    let finding =
-                        Finding::warning(field, "the Ingress's class does not read this annotation", suggestion);
-                    let closes = name.and_then(Row::of_annotation).is_some_and(|row| row.guards);
-                    vec![Finding { closes: closes && !is_off(value), ..finding }]
-                }
-            }
-        };
-        self.own.into_iter().flatten().flat_map(check).collect()
+    fn find(self, setting: &Row) -> Option<&'a AnyValue> {
+        let has_global_auth = || self.own(settings::AUTH_URL).is_none() && self.value(settings::ENABLE_GLOBAL_AUTH);
+        let of_ingress = self.annotations().and_then(|parsed| parsed.get(setting));
+        let of_class = || self.keys()?.get(setting).filter(|_| setting.place != Place::Global || has_global_auth());
+        of_ingress.or_else(of_class).or_else(|| DEFAULTS.get(setting))
     }
-}
 
-/// What is wrong with the `ConfigMap` of a class.
-pub fn check_class(settings: Annotations<'_>) -> Vec<Finding> {
-    let mut found = Vec::new();
-    for (key, value) in settings.defaults.into_iter().flatten() {
-        let field = format!("{KEY_FIELD}{key}");
-        let row = settings.key_row(key);
-        if settings.is_nginx || row.is_some() {
-            found.extend(check(&field, key, value, row));
-        } else if !value.is_empty() && !is_off(value) {
-            let suggestion = "remove it, or use a class that behaves as ingress-nginx";
-            let finding = Finding::warning(field, "the class does not read this key", suggestion);
-            found.push(Finding { closes: Row::of_key(key).is_some_and(|row| row.guards), ..finding });
-        }
+    fn annotations(self) -> Option<&'a Parsed> {
+        Some(Parsed::of(self.ingress?, self.mode))
     }
-    if settings.text("custom-http-errors").is_some() && settings.text("default-backend-service").is_none() {
-        let suggestion = "copy the controller's flag --default-backend-service to a key of that name";
-        found.push(Finding::warning(format!("{KEY_FIELD}custom-http-errors"), "no Service has the pages", suggestion));
+
+    fn keys(self) -> Option<&'a Parsed> {
+        Some(Parsed::of(self.config_map?, if self.is_nginx() { Mode::Nginx } else { Mode::Standard }))
     }
-    found
-}
 
-/// `row` is `None` for a name that ingress-nginx does not read in this place.
-fn check(field: &str, name: &str, value: &str, row: Option<Row>) -> Vec<Finding> {
-    let value = value.trim();
-    let Some(row) = row else { return misspelled_guard(field, name).into_iter().collect() };
-    let (message, suggestion) = match row.syntax {
-        Syntax::Harmless | Syntax::Lenient(_) => return Vec::new(),
-        _ if value.is_empty() => return Vec::new(),
-        _ if value.len() > VALUE_BYTES_MAX => {
-            (format!("the value has more than {VALUE_BYTES_MAX} bytes"), String::new())
-        }
-        Syntax::Snippet => return snippet::check(name, field, value),
-        syntax if syntax.allows(value) => return Vec::new(),
-        Syntax::Value(expected, _) => (format!("the value is not {expected}"), "correct it, or remove it".to_owned()),
-        Syntax::Subset(_, lost) if !has_word(lost, value) => return Vec::new(),
-        Syntax::Choice(words) | Syntax::Subset(words, _) => {
-            (format!("{value:?} is not supported"), format!("use one of: {words}"))
-        }
-        Syntax::Unsupported if row.is_default(name, value) => return Vec::new(),
-        Syntax::Unsupported => ("this is not supported".to_owned(), row.note.to_owned()),
-    };
-    vec![Finding { closes: row.guards, ..Finding::warning(field, message, suggestion) }]
-}
-
-/// Warns of an unknown name that differs from a protection's name in at most two adjacent characters.
-/// Its author probably believes that the route is protected.
-fn misspelled_guard(field: &str, name: &str) -> Option<Finding> {
-    let written = name.strip_prefix("global-").unwrap_or(name).to_ascii_lowercase().replace('_', "-");
-    let is_similar = |known: &&str| {
-        let start = known.bytes().zip(written.bytes()).take_while(|(left, right)| left == right).count();
-        let end = known.bytes().rev().zip(written.bytes().rev()).take_while(|(left, right)| left == right).count();
-        start + end + 2 >= known.len().max(written.len())
-    };
-    let similar = SETTINGS.iter().copied().filter(|row| row.guards).flat_map(Row::names).find(is_similar)?;
-    let suggestion = format!("if you mean {similar:?}, check its spelling, and whether it is an annotation or a key");
-    Some(Finding::warning(field, "this protects nothing, and ingress-nginx ignores it too", suggestion))
-}
-
-/// The names of the honoured annotations, without their prefix.
-pub fn annotation_names() -> impl Iterator<Item = &'static str> {
-    let honoured = SETTINGS.iter().copied().filter(|row| !matches!(row.syntax, Syntax::Harmless | Syntax::Unsupported));
-    honoured.flat_map(Row::names).filter(|name| Row::of_annotation(name).is_some())
-}
-
-fn is_off(value: &str) -> bool {
-    has_word("false off", value)
-}
-
-pub(crate) fn has_word(words: &str, word: &str) -> bool {
-    words.split(' ').any(|known| known.eq_ignore_ascii_case(word))
-}
-
-fn list(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|item| !item.is_empty())
-}
-
-/// Whether `text` is a header name of at most 256 bytes. `*` and `%` are refused, although HTTP allows them in a name.
-pub(crate) fn is_token(text: &str) -> bool {
-    text.len() <= 256 && HeaderName::from_str(text).is_ok() && !text.contains(['*', '%'])
-}
-
-/// The bytes of a size such as `8m`.
-fn size(text: &str) -> Option<u64> {
-    let number = text.trim_end_matches(char::is_alphabetic);
-    let power = ["", "k", "m", "g"].iter().position(|unit| text[number.len()..].eq_ignore_ascii_case(unit))?;
-    number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
-}
-
-/// The key of `upstream-hash-by`, if that is a single variable.
-pub fn hash_key(text: &str) -> Option<ConsistentHash> {
-    let variable =
-        text.strip_prefix('$').filter(|name| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_'))?;
-    let mut key = ConsistentHash::default();
-    match (variable, variable.split_once('_').filter(|(_, name)| !name.is_empty())) {
-        ("remote_addr" | "binary_remote_addr", _) => key.use_source_ip = true,
-        ("request_uri", _) => ":path".clone_into(&mut key.http_header_name),
-        ("host", _) => ":authority".clone_into(&mut key.http_header_name),
-        (_, Some(("http", name))) => key.http_header_name = name.replace('_', "-"),
-        (_, Some(("arg", name))) => name.clone_into(&mut key.http_query_parameter_name),
-        (_, Some(("cookie", name))) => {
-            key.http_cookie = Some(HashCookie { name: name.to_owned(), ..HashCookie::default() });
-        }
-        _ => return None,
+    fn is_nginx(self) -> bool {
+        self.mode != Mode::Standard
     }
-    Some(key)
-}
 
-/// The parts of an `auth-url`.
-pub struct AuthUrl {
-    /// Whether the scheme is `https`.
-    pub has_tls: bool,
-    /// The host and the port as they are written, in lower case.
-    pub authority: String,
-    /// The host, without a final dot.
-    pub host: String,
-    /// The port, or else the default port of the scheme.
-    pub port: u16,
-    /// A format for the path and the query.
-    pub target: String,
-}
-
-impl AuthUrl {
-    /// Parses the value of an `auth-url`. `own_host` replaces `$host` in the authority. The client must not choose the
-    /// server that authorizes it, so that host cannot be a wildcard.
-    pub fn parse(text: &str, own_host: &str) -> Option<Self> {
-        let (scheme, rest) = text.split_once("://").filter(|(scheme, _)| ["http", "https"].contains(scheme))?;
-        let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let authority = authority.replace("$http_host", own_host).replace("$host", own_host).to_ascii_lowercase();
-        let has_tls = scheme == "https";
-        let (host, port) = authority.split_once(':').unwrap_or((&authority, if has_tls { "443" } else { "80" }));
-        let host = host.trim_end_matches('.').to_owned();
-        let port = port.parse::<NonZeroU16>().ok()?.get();
-        // The gateway's admin port, and a cloud's metadata service, trust the gateway's machine.
-        let is_local = host == "localhost"
-            || matches!(host.parse(), Ok(IpAddr::V4(ip)) if ip.is_loopback() || ip.is_link_local() || ip.is_unspecified());
-        let target = format_of(&format!("/{}", target.strip_prefix('/').unwrap_or(target)))?;
-        (host.split('.').all(is_dns_label) && !is_local).then_some(Self { has_tls, authority, host, port, target })
+    fn written(self, name: &str) -> Option<&'a str> {
+        let text = self.ingress?.resource.annotations.get(&format!("{NGINX_PREFIX}{name}"))?;
+        Some(text.trim()).filter(|text| !text.is_empty())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{ptr, time::Duration};
+
+    use resources::{Id, Kind, Resource, Spec, kinds::ingress::Ingress};
+    use types::Revision;
+
     use super::*;
+
+    fn config_map(keys: &[(&str, &str)]) -> StoredResource {
+        let data = keys.iter().map(|(key, text)| ((*key).to_owned(), (*text).to_owned())).collect();
+        let spec = Spec::ConfigMap(ConfigMap { data, ..ConfigMap::default() });
+        StoredResource::new(Resource::new(Id::new(Kind::ConfigMap, "a", "b"), spec), Revision::FIRST, Revision::FIRST)
+    }
+
+    /// A name without a slash gets the prefix of ingress-nginx.
+    fn ingress(annotations: &[(&str, &str)]) -> StoredResource {
+        let mut resource = Resource::new(Id::new(Kind::Ingress, "a", "b"), Spec::Ingress(Ingress::default()));
+        for (name, text) in annotations {
+            let prefix = if name.contains('/') { "" } else { NGINX_PREFIX };
+            resource.annotations.insert(format!("{prefix}{name}"), (*text).to_owned());
+        }
+        StoredResource::new(resource, Revision::FIRST, Revision::FIRST)
+    }
+
+    fn nginx<'a>(config_map: &'a StoredResource, ingress: &'a StoredResource) -> Annotations<'a> {
+        Annotations::of_class(Some(config_map), true).with_ingress(ingress)
+    }
 
     /// `None` without a finding, else whether it closes the routes.
     fn verdict(key: &str, value: &str, is_nginx: bool) -> Option<bool> {
-        let key = if key.contains('/') { key.to_owned() } else { format!("{PREFIX}{key}") };
-        let own = BTreeMap::from([(key, value.to_owned())]);
-        Annotations { own: Some(&own), defaults: None, is_nginx }.findings().iter().map(|finding| finding.closes).max()
+        let ingress = ingress(&[(key, value)]);
+        let findings = Annotations::of_class(None, is_nginx).with_ingress(&ingress).findings();
+        findings.iter().map(|finding| finding.closes).max()
+    }
+
+    #[test]
+    fn an_invalid_value_falls_back_to_the_key_and_then_to_the_default() {
+        for (own, key, seconds) in [(" 7 ", "8", 7), ("7s", "8", 8), ("", "8", 8), ("0", "8s", 60)] {
+            let map = config_map(&[("proxy-read-timeout", key)]);
+            let ingress = ingress(&[("proxy-read-timeout", own)]);
+            let timeout = nginx(&map, &ingress).value(settings::PROXY_READ_TIMEOUT);
+            assert_eq!(timeout, Duration::from_secs(seconds), "{own:?} {key:?}");
+        }
+    }
+
+    #[test]
+    fn a_global_key_applies_only_to_an_ingress_that_uses_the_global_auth_url() {
+        let map = config_map(&[("global-auth-url", "http://login/"), ("global-auth-method", "post")]);
+        for (name, text, method) in [
+            ("canary", "false", "POST"),
+            ("auth-url", "login", "POST"),
+            ("auth-url", "http://own/", "GET"),
+            ("enable-global-auth", "F", "GET"),
+        ] {
+            assert_eq!(nginx(&map, &ingress(&[(name, text)])).value(settings::AUTH_METHOD), method, "{name}: {text}");
+        }
+    }
+
+    #[test]
+    fn a_resource_is_parsed_once_for_each_way_in_which_a_class_reads_it() {
+        let allows = config_map(&[("http-port", "8080"), ("use-gzip", "true")]);
+        let forbids = config_map(&[("allow-snippet-annotations", "false")]);
+        let ingress = ingress(&[("server-snippet", "add_header A b;")]);
+        let snippet = |map| nginx(map, &ingress).get(settings::SERVER_SNIPPET);
+        let first = snippet(&allows).unwrap();
+        assert!(snippet(&forbids).is_none());
+        assert!(ptr::eq(first, snippet(&allows).unwrap()));
+
+        let standard = Annotations::of_class(Some(&allows), false).with_ingress(&ingress);
+        assert!(!standard.has(settings::SERVER_SNIPPET) && !standard.value(settings::USE_GZIP));
+        assert_eq!(standard.value(settings::HTTP_PORT), 8080);
     }
 
     #[test]
@@ -380,25 +216,21 @@ mod tests {
             ("block-cidrs", "office", "block-cidrs", "10.0.0.0/8", true),
             ("main-snippet", "env TZ;", "use-regex", "true", false),
         ] {
-            let defaults = BTreeMap::from([(key.to_owned(), value.to_owned())]);
-            let own = BTreeMap::from([(format!("{PREFIX}{name}"), own.to_owned())]);
-            let class = Annotations { own: None, defaults: Some(&defaults), is_nginx: true };
-            let ingress = Annotations { own: Some(&own), ..class };
-            assert_eq!(
-                check_class(class).iter().any(|one| one.closes && ingress.inherits(one)),
-                closes,
-                "{key} {name}"
-            );
+            let map = config_map(&[(key, value)]);
+            let ingress = ingress(&[(name, own)]);
+            let annotations = nginx(&map, &ingress);
+            let is_closed = annotations.class_findings().iter().any(|one| one.closes && annotations.inherits(one));
+            assert_eq!(is_closed, closes, "{key} {name}");
         }
     }
 
     #[test]
     fn a_forbidden_snippet_closes_only_its_own_ingress() {
-        let defaults = BTreeMap::from([("allow-snippet-annotations".to_owned(), "false".to_owned())]);
-        let own = BTreeMap::from([(format!("{PREFIX}server-snippet"), "add_header A b;".to_owned())]);
-        let ingress = Annotations { own: Some(&own), defaults: Some(&defaults), is_nginx: true };
-        assert_eq!(ingress.text("server-snippet"), None);
-        assert!(ingress.findings()[0].closes && !ingress.closes_host());
+        let map = config_map(&[("allow-snippet-annotations", "false")]);
+        let ingress = ingress(&[("server-snippet", "add_header A b;")]);
+        let annotations = nginx(&map, &ingress);
+        assert!(!annotations.has(settings::SERVER_SNIPPET));
+        assert!(annotations.findings()[0].closes && !annotations.closes_host());
     }
 
     #[test]

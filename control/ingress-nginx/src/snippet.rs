@@ -1,6 +1,6 @@
 //! Reads snippets of nginx's configuration language. No snippet is ever run.
 //!
-//! In:   the text of a snippet, and the name of its setting, which says where ingress-nginx inserts the text.
+//! In:   the text of a snippet, and the kind of block into which ingress-nginx inserts it.
 //! Out:  a [`Snippet`], whose [`Case`]s say what happens to which requests. The front end makes a route of each case.
 //!
 //! - `docs/reference/ingress-nginx-snippets.md` has the subset that is translated.
@@ -13,28 +13,23 @@ mod reader;
 mod reply;
 mod syntax;
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, LazyLock},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use model::HeaderMatch;
-use quick_cache::sync::Cache;
 
 use crate::Finding;
 
 pub use condition::{Modifier, has_alternatives, inverted, path_match};
 pub(crate) use headers::format_of;
 pub use headers::{Headers, SERVER_NAME, set_header};
+pub(crate) use reader::{Context, blocked_clients, read};
 pub use reply::{Reply, is_url};
-
-/// The snippets that were read last, by setting and text. Reading compiles each regular expression, and the compiler
-/// asks for a snippet once for each path of each host.
-static SNIPPETS: LazyLock<Cache<(String, String), Arc<Snippet>>> = LazyLock::new(|| Cache::new(256));
 
 /// What a snippet, or one block of it, does.
 #[derive(Clone, Debug, Default)]
 pub struct Snippet {
+    /// The text of a whole snippet. It is empty for a block, for joined snippets, and for a list of blocked clients.
+    pub text: String,
     /// Its header directives outside of inner blocks.
     pub headers: Arc<Headers>,
     /// Its `allow` and `deny` directives outside of inner blocks.
@@ -48,7 +43,7 @@ pub struct Snippet {
     /// The response headers whose formats read the response of the `auth-url`.
     pub auth_response_headers: Vec<(String, String)>,
     /// Why all of its requests are closed.
-    pub closed: Option<String>,
+    closed: Option<String>,
     /// The messages about directives that have no effect.
     warnings: BTreeSet<String>,
 }
@@ -98,36 +93,29 @@ pub enum Outcome {
     Closed(String),
 }
 
-/// What does not work in the snippet of the setting `name`. `field` names that setting in messages.
-pub(crate) fn check(name: &str, field: &str, text: &str) -> Vec<Finding> {
-    let snippet = Snippet::read(name, text);
-    let closing = |message: &String| {
-        Finding::closing(field, message, "replace it by an annotation, a path of its own, or an AuthorizationPolicy")
-    };
-    let mut findings: Vec<_> = snippet.closed.iter().map(closing).collect();
-    for case in snippet.cases() {
-        if let Outcome::Closed(message) = &case.outcome {
-            findings.push(Finding { is_of_block: true, ..closing(message) });
-        }
-    }
-    findings.extend(snippet.warnings.iter().map(|message| Finding::warning(field, message, "")));
-    findings.dedup();
-    findings
-}
-
 impl Snippet {
-    /// Reads the value of the setting `name`.
-    pub fn read(name: &str, text: &str) -> Arc<Self> {
-        let key = (name.to_owned(), text.to_owned());
-        SNIPPETS.get(&key).unwrap_or_else(|| {
-            let snippet = Arc::new(reader::read(name, text));
-            SNIPPETS.insert(key, snippet.clone());
-            snippet
-        })
+    /// What does not work in the snippet. `field` names its setting in messages.
+    pub(crate) fn findings(&self, field: &str) -> Vec<Finding> {
+        let closing = |message: &String| {
+            Finding::closing(
+                field,
+                message,
+                "replace it by an annotation, a path of its own, or an AuthorizationPolicy",
+            )
+        };
+        let mut findings: Vec<_> = self.closed.iter().map(closing).collect();
+        for case in self.cases() {
+            if let Outcome::Closed(message) = &case.outcome {
+                findings.push(Finding { is_of_block: true, ..closing(message) });
+            }
+        }
+        findings.extend(self.warnings.iter().map(|message| Finding::warning(field, message, "")));
+        findings.dedup();
+        findings
     }
 
     /// Joins the snippets that ingress-nginx inserts into the same block.
-    pub fn joined(parts: impl IntoIterator<Item = Arc<Self>>) -> Self {
+    pub fn joined<'a>(parts: impl IntoIterator<Item = &'a Arc<Self>>) -> Self {
         let mut all = Self::default();
         for part in parts {
             Arc::make_mut(&mut all.headers).append(&part.headers);

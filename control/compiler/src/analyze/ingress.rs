@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ingress_nginx::{Annotations, AuthUrl, Finding, KEY_FIELD};
+use ingress_nginx::{Finding, KEY_FIELD, settings};
 use resources::{Code, Diagnostic, FieldError, Id, Kind, ParsedResource, StoredResource};
 
 use super::field_error;
@@ -62,7 +62,7 @@ pub(super) fn add_verdicts(
 /// Reports the keys of ingress-nginx's `ConfigMap` at their own lines, and not once for each Ingress.
 fn report_keys(class: Class<'_>, config_map: &ParsedResource, warnings: &mut Vec<Diagnostic>) {
     let id = &config_map.resource.id;
-    let of_headers = ["proxy-set-headers", "add-headers"].map(|key| class.reference(key, Kind::ConfigMap));
+    let of_headers = [settings::PROXY_SET_HEADERS, settings::ADD_HEADERS].map(|key| class.reference(key));
     let used: Vec<_> = of_headers.iter().flatten().chain([id]).map(ToString::to_string).collect();
     warnings.retain(|warning| warning.code != Some(Code::NoEffect) || !used.contains(&warning.resource));
     for finding in class.findings() {
@@ -90,7 +90,7 @@ fn needed_grants<'a>(stored: &'a StoredResource, translator: &Translator<'a>) ->
         );
         Some(field_error(Code::IngressDiffers, id, "spec.rules", &message, &owner.how_to_share(&id.namespace)))
     };
-    let url = ingress.annotations.as_written("auth-url").and_then(|url| AuthUrl::parse(url, "host"));
+    let url = ingress.annotations.own(settings::AUTH_URL).and_then(|url| url.for_host("host"));
     let service = url.and_then(|url| match url.host.split('.').collect::<Vec<_>>()[..] {
         [name, namespace, "svc", ..] => Some(Id::new(Kind::Service, namespace, name)),
         _ => None,
@@ -99,7 +99,7 @@ fn needed_grants<'a>(stored: &'a StoredResource, translator: &Translator<'a>) ->
         let error = permit(snapshot, id, &service).err()?;
         let message = format!("on Kubernetes, requests will get status 503, because {}", error.message);
         let suggestion = ingress.how_to_grant(&service);
-        Some(field_error(Code::IngressDiffers, id, Annotations::field("auth-url"), &message, &suggestion))
+        Some(field_error(Code::IngressDiffers, id, settings::AUTH_URL.field(), &message, &suggestion))
     });
     translator
         .ingresses

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use ingress_nginx::settings;
 use resources::{
     Id, Kind,
     kinds::{gateway::Gateway, gateway_api::KubernetesGateway, ingress::Ingress, workload_entry::WorkloadEntry},
@@ -35,7 +36,7 @@ impl MeshDescription {
         let ingresses = snapshot.all::<Ingress>().filter_map(|(stored, _)| {
             let mut secrets = Class::of_ingress(snapshot, stored)?
                 .serve(stored)
-                .filter(|one| !one.annotations.flag("ssl-passthrough", false))?
+                .filter(|one| !one.annotations.value(settings::SSL_PASSTHROUGH))?
                 .certificates();
             let (_, missing) = secrets.find(|(_, secret)| !has_certificate(snapshot, secret))?;
             Some((stored.id().clone(), format!("there is no {missing} with its certificate")))

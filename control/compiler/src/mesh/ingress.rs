@@ -15,7 +15,9 @@ mod header_maps;
 mod host;
 mod owner;
 
-use ingress_nginx::{Annotations, Finding, snippet::Snippet};
+use std::sync::Arc;
+
+use ingress_nginx::{Annotations, Finding, Reference, Setting, VerifyClient, settings, snippet::Snippet};
 use resources::{
     Id, Kind, StoredResource,
     kinds::{
@@ -34,12 +36,12 @@ pub(crate) use host::{IngressHost, Location, PathKind};
 pub(crate) use owner::HostOwner;
 
 /// The annotations that name a Secret or a `ConfigMap`.
-pub(crate) const REFERENCES: [(&str, Kind); 5] = [
-    ("auth-secret", Kind::Secret),
-    ("auth-tls-secret", Kind::Secret),
-    ("proxy-ssl-secret", Kind::Secret),
-    ("auth-proxy-set-headers", Kind::ConfigMap),
-    ("custom-headers", Kind::ConfigMap),
+pub(crate) const REFERENCES: [&Setting<Reference>; 5] = [
+    settings::AUTH_SECRET,
+    settings::AUTH_TLS_SECRET,
+    settings::PROXY_SSL_SECRET,
+    settings::AUTH_PROXY_SET_HEADERS,
+    settings::CUSTOM_HEADERS,
 ];
 
 /// An Ingress with the annotations that its class reads.
@@ -56,47 +58,46 @@ impl<'a> ServedIngress<'a> {
     }
 
     pub(crate) fn is_canary(self) -> bool {
-        self.annotations.flag("canary", false)
+        self.annotations.value(settings::CANARY)
     }
 
     /// What ingress-nginx inserts into the `location` of each of its paths.
     pub(crate) fn location_snippet(self) -> Snippet {
-        Snippet::joined(
-            ["configuration-snippet", "location-snippet"].iter().filter_map(|name| self.annotations.snippet(name)),
-        )
+        let parts = [settings::CONFIGURATION_SNIPPET, settings::LOCATION_SNIPPET];
+        Snippet::joined(parts.into_iter().filter_map(|part| self.annotations.get(part)))
     }
 
-    /// The text of its own `server-snippet`, if that is valid and allowed.
-    pub(crate) fn server_snippet(self) -> Option<&'a str> {
-        self.annotations.as_written("server-snippet").filter(|own| self.annotations.text("server-snippet") == Some(own))
+    /// Its own `server-snippet`, if that is valid and allowed.
+    pub(crate) fn server_snippet(self) -> Option<&'a Arc<Snippet>> {
+        let written = self.annotations.as_written(settings::SERVER_SNIPPET)?;
+        self.annotations.get(settings::SERVER_SNIPPET).filter(|snippet| snippet.text == written)
     }
 
     /// Whether one of its own snippets treats some requests differently from others.
     pub(crate) fn has_snippet_blocks(self) -> bool {
-        let written = ["configuration-snippet", "server-snippet"]
+        let written = [settings::CONFIGURATION_SNIPPET, settings::SERVER_SNIPPET]
             .into_iter()
-            .filter(|name| self.annotations.as_written(name).is_some());
-        written.filter_map(|name| self.annotations.snippet(name)).any(|snippet| snippet.cases().next().is_some())
+            .filter(|setting| self.annotations.as_written(setting).is_some());
+        written.filter_map(|setting| self.annotations.get(setting)).any(|snippet| snippet.cases().next().is_some())
     }
 
     fn verifies_clients(self) -> bool {
-        let is_off =
-            || self.annotations.text("auth-tls-verify-client").is_some_and(|mode| mode.eq_ignore_ascii_case("off"));
-        self.annotations.text("auth-tls-secret").is_some() && !is_off()
+        self.annotations.has(settings::AUTH_TLS_SECRET)
+            && self.annotations.value(settings::AUTH_TLS_VERIFY_CLIENT) != VerifyClient::Off
     }
 
     /// The protocol in which the gateway calls the backends of the Ingress, for messages.
     pub(crate) fn backend_protocol(self) -> String {
-        let declared = self.annotations.text("backend-protocol").unwrap_or("HTTP").to_ascii_uppercase();
-        if self.annotations.flag("ssl-passthrough", false) { "TLS passthrough".to_owned() } else { declared }
+        let declared = self.annotations.value(settings::BACKEND_PROTOCOL).to_string();
+        if self.annotations.value(settings::SSL_PASSTHROUGH) { "TLS passthrough".to_owned() } else { declared }
     }
 
-    /// The resource that an annotation names as `NAME` or `NAMESPACE/NAME`. Fails if it lacks its `ReferenceGrant`.
-    pub(crate) fn reference(self, snapshot: &Snapshot, annotation: &str, kind: Kind) -> Option<Result<Id, Finding>> {
-        let id = parse_reference(kind, self.annotations.text(annotation)?, self.namespace());
+    /// The resource that an annotation names. Fails if it lacks its `ReferenceGrant`.
+    pub(crate) fn reference(self, snapshot: &Snapshot, annotation: &Setting<Reference>) -> Option<Result<Id, Finding>> {
+        let id = self.annotations.get(annotation)?.id(self.namespace());
         Some(match permit(snapshot, self.stored.id(), &id) {
             Ok(()) => Ok(id),
-            Err(error) => Err(Finding::closing(Annotations::field(annotation), error.message, self.how_to_grant(&id))),
+            Err(error) => Err(Finding::closing(annotation.field(), error.message, self.how_to_grant(&id))),
         })
     }
 
@@ -127,11 +128,6 @@ impl<'a> ServedIngress<'a> {
     }
 }
 
-fn parse_reference(kind: Kind, reference: &str, default_namespace: &str) -> Id {
-    let (namespace, name) = reference.split_once('/').unwrap_or((default_namespace, reference));
-    Id::new(kind, namespace, name)
-}
-
 /// Whether a Secret exists and has a certificate with its key.
 pub(crate) fn has_certificate(snapshot: &Snapshot, secret: &Id) -> bool {
     snapshot.secret(&secret.namespace, &secret.name).is_some_and(|secret| secret.certificate().is_some())
@@ -147,8 +143,8 @@ pub(super) fn referenced_objects(snapshot: &Snapshot, stored: &StoredResource) -
                 [
                     class.parameters(),
                     class.default_certificate(),
-                    class.reference("proxy-set-headers", Kind::ConfigMap),
-                    class.reference("add-headers", Kind::ConfigMap),
+                    class.reference(settings::PROXY_SET_HEADERS),
+                    class.reference(settings::ADD_HEADERS),
                 ]
             })
             .flatten()
@@ -157,7 +153,7 @@ pub(super) fn referenced_objects(snapshot: &Snapshot, stored: &StoredResource) -
     let Some(ingress) = Class::of_ingress(snapshot, stored).and_then(|class| class.serve(stored)) else {
         return Vec::new();
     };
-    let of_annotations = REFERENCES.map(|(name, kind)| ingress.reference(snapshot, name, kind)?.ok());
+    let of_annotations = REFERENCES.map(|annotation| ingress.reference(snapshot, annotation)?.ok());
     ingress.certificates().map(|(_, id)| id).chain(of_annotations.into_iter().flatten()).collect()
 }
 

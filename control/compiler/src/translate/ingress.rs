@@ -13,7 +13,7 @@ mod snippets;
 
 use std::sync::Arc;
 
-use ingress_nginx::{Annotations, snippet::has_alternatives};
+use ingress_nginx::{Row, settings, snippet::has_alternatives};
 use model::{
     Action, Backend, Cause, Closed, Destination, HttpMatch, HttpRoute, PathMatch, Policy, PolicyKind, Reason, Routes,
     Rule, Source, StringMatch, TcpMatch, TcpRoute,
@@ -81,7 +81,7 @@ impl Translation<'_> {
         let location = self.host.passthrough().filter(|location| self.access_policies(location).is_ok())?;
         let server_names = vec![self.host.name.to_owned()];
         Some(TcpRoute {
-            source: self.source(location.ingress, "ssl-passthrough"),
+            source: self.source(location.ingress, settings::SSL_PASSTHROUGH),
             hosts: server_names.clone().into(),
             matches: vec![TcpMatch { server_names, ..TcpMatch::default() }],
             backends: vec![Backend::new(self.destination(&location).ok()?, 1)],
@@ -160,9 +160,9 @@ impl Translation<'_> {
 
     /// The source of a setting: an annotation of the Ingress, or else the `ConfigMap` of its class, or else the
     /// compiler's default.
-    fn source(self, ingress: ServedIngress<'_>, setting: &str) -> Source {
+    fn source(self, ingress: ServedIngress<'_>, setting: &Row) -> Source {
         match ingress.annotations.as_written(setting) {
-            Some(_) => source_of(ingress.stored.id()).at(Annotations::field(setting)),
+            Some(_) => source_of(ingress.stored.id()).at(setting.field()),
             None => self.class_source(),
         }
     }
@@ -176,11 +176,11 @@ impl Translation<'_> {
     fn policies<const N: usize>(
         self,
         ingress: ServedIngress<'_>,
-        kinds: [(&[&str], Option<PolicyKind>); N],
+        kinds: [(&[&Row], Option<PolicyKind>); N],
     ) -> Vec<Policy> {
-        let source = |settings: &[&str]| {
-            let written = settings.iter().find(|name| ingress.annotations.as_written(name).is_some());
-            written.map_or_else(|| self.class_source(), |name| self.source(ingress, name))
+        let source = |settings: &[&Row]| {
+            let written = settings.iter().find(|setting| ingress.annotations.as_written(setting).is_some());
+            written.map_or_else(|| self.class_source(), |setting| self.source(ingress, setting))
         };
         kinds.into_iter().filter_map(|(settings, kind)| kind.map(|kind| Policy::new(source(settings), kind))).collect()
     }

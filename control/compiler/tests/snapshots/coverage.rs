@@ -35,7 +35,7 @@ fn every_field_has_a_case() {
 #[test]
 fn every_annotation_has_a_case() {
     let cases: String = cases("ingress").iter().map(|case| fs::read_to_string(case).unwrap()).collect();
-    for name in ingress_nginx::annotation_names() {
+    for name in ingress_nginx::settings::honoured_annotations() {
         assert!(cases.contains(&format!("  {NGINX_PREFIX}{name}: ")), "add {name} to a case");
     }
 }

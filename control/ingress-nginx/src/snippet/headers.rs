@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use http::{HeaderValue, uri::Authority};
 use model::{HeaderChanges, PolicyKind};
 
-use crate::annotations::{has_word, is_token};
+use crate::words::{has_word, is_token};
 
 /// Without `always`, `add_header` applies only to these statuses.
 const SUCCESSES: &[u32] = &[200, 201, 204, 206, 301, 302, 303, 304, 307, 308];

@@ -11,6 +11,7 @@ use super::{
     headers::{self, AuthVariables},
     syntax::{self, Directive},
 };
+use crate::words::list;
 
 /// The directives that neither deny a request nor send it to another backend. A final `*` stands for the further
 /// directives of the same feature.
@@ -40,7 +41,7 @@ const ALTERNATIVES_BYTES: usize = 1_024;
 
 /// The kind of block that contains a directive.
 #[derive(Clone, Copy, PartialEq)]
-enum Context {
+pub(crate) enum Context {
     /// `http` or `server`.
     Server,
     /// The `location` of a path of an Ingress.
@@ -61,15 +62,8 @@ struct Reader<'a> {
     block: Snippet,
 }
 
-/// Reads the value of the setting `name`.
-pub(super) fn read(name: &str, text: &str) -> Snippet {
-    let context = match name {
-        "block-user-agents" => return blocked_clients("user-agent", text),
-        "block-referers" => return blocked_clients("referer", text),
-        "http-snippet" | "server-snippet" => Context::Server,
-        "auth-snippet" | "global-auth-snippet" => Context::Auth,
-        _ => Context::Path,
-    };
+/// Reads a snippet that ingress-nginx inserts into a block of this kind.
+pub(crate) fn read(context: Context, text: &str) -> Arc<Snippet> {
     let mut snippet = match syntax::parse(text) {
         Ok(directives) => Reader::read(&directives, context, None),
         Err(message) => Snippet { closed: Some(message), ..Snippet::default() },
@@ -82,14 +76,14 @@ pub(super) fn read(name: &str, text: &str) -> Snippet {
             case.outcome = Outcome::Closed("a block of an auth-snippet is not translated".to_owned());
         }
     }
-    snippet
+    Arc::new(Snippet { text: text.to_owned(), ..snippet })
 }
 
 /// Reads a list of values and expressions for one header, in the syntax of nginx's `map`.
-fn blocked_clients(header: &str, list: &str) -> Snippet {
+pub(crate) fn blocked_clients(header: &str, entries: &str) -> Arc<Snippet> {
     let mut snippet = Snippet::default();
     let mut patterns = Vec::<String>::new();
-    for entry in list.split(',').map(str::trim).filter(|entry| !entry.is_empty()).map(syntax::unquoted) {
+    for entry in list(entries).map(syntax::unquoted) {
         let pattern = match (entry.strip_prefix("~*"), entry.strip_prefix('~')) {
             (Some(pattern), _) => format!("(?i:{pattern})"),
             (None, Some(pattern)) => format!("(?:{pattern})"),
@@ -112,7 +106,7 @@ fn blocked_clients(header: &str, list: &str) -> Snippet {
             snippet.warnings.insert(format!("the entries from {pattern:.64} on are too large, and have no effect"));
         }
     }
-    snippet
+    Arc::new(snippet)
 }
 
 impl<'a> Reader<'a> {

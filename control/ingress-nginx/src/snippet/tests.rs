@@ -12,13 +12,13 @@ enum Verdict {
     ClosesAll,
 }
 
-fn verdict(name: &str, text: &str) -> Verdict {
+fn verdict(snippet: &Snippet) -> Verdict {
     let of_finding = |finding: &Finding| match (finding.closes, finding.is_of_block) {
         (false, _) => Verdict::Warns,
         (true, true) => Verdict::ClosesBlock,
         (true, false) => Verdict::ClosesAll,
     };
-    check(name, "", text).iter().map(of_finding).max().unwrap_or(Verdict::Works)
+    snippet.findings("").iter().map(of_finding).max().unwrap_or(Verdict::Works)
 }
 
 #[test]
@@ -46,22 +46,22 @@ fn a_directive_outside_the_subset_closes_at_most_its_block() {
         ("} location /a { deny all; }", Verdict::ClosesAll),
         (&"location / {".repeat(1_000), Verdict::ClosesAll),
     ] {
-        assert_eq!(verdict("configuration-snippet", text), expected, "{text}");
+        assert_eq!(verdict(&read(Context::Path, text)), expected, "{text}");
     }
 }
 
 #[test]
 fn the_setting_decides_what_a_directive_means() {
-    assert_eq!(verdict("http-snippet", "map $a $b { default 0; } server { return 308 /; }"), Verdict::Warns);
-    assert_eq!(verdict("auth-snippet", "if ($request_method = OPTIONS) { return 200; }"), Verdict::ClosesBlock);
-    assert_eq!(verdict("auth-snippet", "deny all;"), Verdict::ClosesAll);
-    assert_eq!(verdict("block-user-agents", "~a(?!b)"), Verdict::Warns);
-    assert_eq!(verdict("block-user-agents", &"~*crawler,'Old Bot/1.0',".repeat(100)), Verdict::Works);
+    assert_eq!(verdict(&read(Context::Server, "map $a $b { default 0; } server { return 308 /; }")), Verdict::Warns);
+    assert_eq!(verdict(&read(Context::Auth, "if ($request_method = OPTIONS) { return 200; }")), Verdict::ClosesBlock);
+    assert_eq!(verdict(&read(Context::Auth, "deny all;")), Verdict::ClosesAll);
+    assert_eq!(verdict(&blocked_clients("user-agent", "~a(?!b)")), Verdict::Warns);
+    assert_eq!(verdict(&blocked_clients("user-agent", &"~*crawler,'Old Bot/1.0',".repeat(100))), Verdict::Works);
 }
 
 proptest! {
     #[test]
     fn no_text_panics(text in r#"(if|location|return|rewrite|\$uri|\$1|301|https://|[ ;{}()~=/"\\ä]){0,24}"#) {
-        check("server-snippet", "", &text);
+        read(Context::Server, &text).findings("");
     }
 }

@@ -7,6 +7,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use ingress_nginx::settings;
 use model::{Destination, Endpoints, Feature};
 use proto::envoy::{
     config::{
@@ -24,7 +25,7 @@ use resources::{
     Id, Kind, Protocol, StoredResource,
     kinds::{
         destination_rule::ClientTlsSettings,
-        gateway::{ServerTlsSettings, TlsMode, TlsProtocol},
+        gateway::{ServerTlsSettings, TlsMode},
         ingress::www_twin,
         proxy_settings::ProxySettings,
     },
@@ -109,7 +110,7 @@ impl<'a> Gateways<'a> {
     pub(super) fn ingress_clusters(self) -> Vec<Cluster> {
         let Some(class) = self.ingress_class() else { return Vec::new() };
         let mut clusters = Vec::new();
-        for name in class.hosts(class.ingresses().filter(|ingress| ingress.annotations.text("auth-url").is_some())) {
+        for name in class.hosts(class.ingresses().filter(|ingress| ingress.annotations.has(settings::AUTH_URL))) {
             let host = &IngressHost::new(class, name);
             let translation = Translation { resolver: Resolver::of(self.compiled), host, port: 0, has_tls: false };
             let services = host.ingresses.iter().filter_map(|ingress| translation.auth_service(*ingress));
@@ -167,7 +168,7 @@ impl<'a> IngressPort<'a> {
             manager.normalize_path = boolean(true);
             manager.merge_slashes = true;
             manager.set_path_with_escaped_slashes_action(PathWithEscapedSlashesAction::UnescapeAndForward);
-            let trusts_proxy = self.class.settings().flag("use-forwarded-headers", false);
+            let trusts_proxy = self.class.settings().value(settings::USE_FORWARDED_HEADERS);
             manager.xff_num_trusted_hops = manager.xff_num_trusted_hops.max(trusts_proxy.into());
         });
     }
@@ -330,11 +331,9 @@ impl<'a> IngressPort<'a> {
                     let mut settings = ServerTlsSettings {
                         mode: TlsMode::Simple,
                         credential_names: vec![certificate],
+                        min_protocol_version: self.class.settings().value(settings::SSL_PROTOCOLS),
                         ..Default::default()
                     };
-                    if self.class.settings().text("ssl-protocols").is_some_and(|versions| !versions.contains("1.2")) {
-                        settings.min_protocol_version = TlsProtocol::V1_3;
-                    }
                     if let Some((secret, accepts_any)) = clients {
                         // The routes require the certificate, so that a client without one gets a response.
                         settings.mode = TlsMode::OptionalMutual;
@@ -384,8 +383,8 @@ fn select(routes: &IngressRoutes, is_selected: impl Fn(&StoredResource) -> bool)
 /// The further names of a host, each with its author. They get the routes of all Ingresses over which that author has
 /// authority, including the routes that protect a path.
 fn aliases<'a>(host: &IngressHost<'a>) -> Vec<(&'a StoredResource, String)> {
-    let Some(author) = host.first_with("server-alias") else { return Vec::new() };
-    let names = author.annotations.list("server-alias", "").into_iter();
+    let Some(author) = host.first_with(settings::SERVER_ALIAS) else { return Vec::new() };
+    let names = author.annotations.value(settings::SERVER_ALIAS).into_iter();
     names
         .filter(|name| HostOwner::of(host.class, name).yields_to(author.stored))
         .map(|name| (author.stored, name))
@@ -394,6 +393,6 @@ fn aliases<'a>(host: &IngressHost<'a>) -> Vec<(&'a StoredResource, String)> {
 
 /// The name with or without `www.` that redirects to a host, with its author.
 fn twin<'a>(host: &IngressHost<'a>) -> Option<(&'a StoredResource, String)> {
-    let author = host.deciding().find(|one| one.annotations.flag("from-to-www-redirect", false))?.stored;
+    let author = host.deciding().find(|one| one.annotations.value(settings::FROM_TO_WWW_REDIRECT))?.stored;
     www_twin(host.name).filter(|name| HostOwner::of(host.class, name).yields_to(author)).map(|name| (author, name))
 }

@@ -1,6 +1,7 @@
 //! Configures a gateway's TCP listeners for the load balancer in front of them, and decides how far they trust it.
 
 use filters::PublicUrlRules;
+use ingress_nginx::settings::{PROXY_REAL_IP_CIDR, USE_FORWARDED_HEADERS, USE_PROXY_PROTOCOL};
 use proto::envoy::config::listener::v3::Listener;
 
 use super::Gateways;
@@ -17,10 +18,10 @@ impl Gateways<'_> {
     /// `ProxySettings` overrides the `ConfigMap` of the gateway's `IngressClass`.
     pub(in crate::compile) fn trust_load_balancer(self, listeners: &mut [Listener], settings: &AppliedSettings<'_>) {
         let class = self.ingress_class();
-        let has_flag = |key: &str| class.is_some_and(|class| class.settings().flag(key, false));
+        let has_flag = |key| class.is_some_and(|class| class.settings().value(key));
         let is_nginx = class.is_some_and(|class| class.dialect == Dialect::Nginx);
         let expects_header = settings.get(|one| one.connection.as_ref()?.proxy_protocol).unwrap_or_else(|| {
-            has_flag("use-proxy-protocol") || self.compiled.snapshot.mesh_config.expects_proxy_protocol()
+            has_flag(USE_PROXY_PROTOCOL) || self.compiled.snapshot.mesh_config.expects_proxy_protocol()
         });
         let mut rules = Vec::new();
         if expects_header {
@@ -31,10 +32,10 @@ impl Gateways<'_> {
             rules.extend(port.map(|port| (PublicUrlRules::HTTPS_PORT, string_value(&port.to_string()))));
         }
         let trusts_host = settings.get(|one| one.connection.as_ref()?.trust_forwarded_host);
-        if trusts_host.unwrap_or_else(|| is_nginx && has_flag("use-forwarded-headers")) {
+        if trusts_host.unwrap_or_else(|| is_nginx && has_flag(USE_FORWARDED_HEADERS)) {
             rules.push((PublicUrlRules::FORWARDED_HOST, string_value("true")));
         }
-        let ranges = class.map(|class| class.settings().list("proxy-real-ip-cidr", "")).unwrap_or_default();
+        let ranges = class.map(|class| class.settings().value(PROXY_REAL_IP_CIDR)).unwrap_or_default();
         if is_nginx && !ranges.is_empty() {
             rules.push((PublicUrlRules::TRUSTED_RANGES, string_value(&ranges.join(","))));
         }

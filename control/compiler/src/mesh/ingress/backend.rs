@@ -4,11 +4,11 @@
 //! change the port's ordinary cluster, but only in the gateways of the class. So rollouts and failover work as for any
 //! route.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
-use ingress_nginx::{Annotations, Finding, hash_key};
+use ingress_nginx::{BackendProtocol, Finding, settings};
 use resources::{
-    GoDuration, Id, Kind, Protocol,
+    GoDuration, Id, Protocol,
     kinds::{
         destination_rule::{ClientTlsMode, ClientTlsSettings, LoadBalancerSettings, SimpleLb},
         gateway_api::{AttachmentPoint, Backend, ConditionError},
@@ -22,9 +22,6 @@ use crate::mesh::{
     destination_rules::{Caller, Policy},
     gateway_api::{Resolver, backend_tls},
 };
-
-/// The default of `proxy-connect-timeout`.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<'a> Resolver<'a> {
     /// The host and the port of a backend of `ingress`.
@@ -72,54 +69,51 @@ pub(crate) fn apply_backend_settings(
     if all.is_empty() {
         return;
     }
-    let first = |name| all.iter().find_map(|annotations| annotations.text(name));
-
-    let connect_timeout = all.iter().map(|one| one.seconds("proxy-connect-timeout").unwrap_or(CONNECT_TIMEOUT)).max();
+    let connect_timeout = all.iter().map(|one| one.value(settings::PROXY_CONNECT_TIMEOUT)).max();
     let tcp = policy.pool.tcp.get_or_insert_default();
     tcp.connect_timeout = tcp.connect_timeout.or(connect_timeout.map(GoDuration));
     if policy.load_balancer == LoadBalancerSettings::default() {
-        policy.load_balancer.consistent_hash = first("upstream-hash-by").and_then(hash_key);
+        policy.load_balancer.consistent_hash = all.iter().find_map(|one| one.get(settings::UPSTREAM_HASH_BY)).cloned();
         policy.load_balancer.simple =
-            if first("load-balance") == Some("ewma") { SimpleLb::LeastRequest } else { SimpleLb::RoundRobin };
+            *all.iter().find_map(|one| one.get(settings::LOAD_BALANCE)).unwrap_or(&SimpleLb::RoundRobin);
     }
     // With passthrough, the client's own TLS reaches the backend. Argo CD's documentation sets both annotations.
-    let passes_through = all.iter().any(|one| one.flag("ssl-passthrough", false));
-    let Some(protocol) = first("backend-protocol").filter(|_| !passes_through).map(str::to_ascii_uppercase) else {
-        return;
-    };
-    port.protocol = if protocol.starts_with("GRPC") { Protocol::Http2 } else { Protocol::Http };
-    if protocol.ends_with('S') && policy.tls.is_none() && backend_tls(snapshot, host, port).is_none() {
+    let passes_through = all.iter().any(|one| one.value(settings::SSL_PASSTHROUGH));
+    let protocol = all.iter().find_map(|one| one.get(settings::BACKEND_PROTOCOL));
+    let Some(protocol) = protocol.filter(|_| !passes_through) else { return };
+    let is_grpc = matches!(protocol, BackendProtocol::Grpc | BackendProtocol::Grpcs);
+    let has_tls = matches!(protocol, BackendProtocol::Https | BackendProtocol::Grpcs);
+    port.protocol = if is_grpc { Protocol::Http2 } else { Protocol::Http };
+    if has_tls && policy.tls.is_none() && backend_tls(snapshot, host, port).is_none() {
         // An Ingress that verifies the backend wins, so that no older Ingress turns its verification off.
         let with_secret = users.iter().filter_map(|one| Some((one.annotations, one.backend_secret(snapshot)?.ok()?)));
-        let (author, secret) = with_secret.min_by_key(|(annotations, _)| !verifies(*annotations)).unzip();
-        let name = author.and_then(|author| author.text("proxy-ssl-name")).or_else(|| first("proxy-ssl-name"));
-        let is_verified = author.is_some_and(verifies);
+        let (author, secret) =
+            with_secret.min_by_key(|(annotations, _)| !annotations.value(settings::PROXY_SSL_VERIFY)).unzip();
+        let name = author.iter().chain(&all).find_map(|one| one.get(settings::PROXY_SSL_NAME));
+        let is_verified = author.is_some_and(|author| author.value(settings::PROXY_SSL_VERIFY));
         policy.tls_secret = secret;
         policy.tls = Some(Box::new(ClientTlsSettings {
             mode: ClientTlsMode::Simple,
             insecure_skip_verify: !is_verified,
-            sni: name.unwrap_or_default().to_owned(),
-            subject_alt_names: is_verified.then(|| name.unwrap_or(&host.name).to_owned()).into_iter().collect(),
+            sni: name.cloned().unwrap_or_default(),
+            subject_alt_names: is_verified.then(|| name.unwrap_or(&host.name).clone()).into_iter().collect(),
             ..Default::default()
         }));
     }
-}
-
-fn verifies(annotations: Annotations<'_>) -> bool {
-    annotations.text("proxy-ssl-verify").is_some_and(|mode| mode.eq_ignore_ascii_case("on"))
 }
 
 impl ServedIngress<'_> {
     /// The Secret of `proxy-ssl-secret`, with the backend's CAs and the gateway's client certificate.
     /// Fails if the Secret is missing or not granted, or if it has no CAs for `proxy-ssl-verify`.
     pub(crate) fn backend_secret(self, snapshot: &Snapshot) -> Option<Result<Id, Finding>> {
-        Some(self.reference(snapshot, "proxy-ssl-secret", Kind::Secret)?.and_then(|id| {
+        let verifies = self.annotations.value(settings::PROXY_SSL_VERIFY);
+        Some(self.reference(snapshot, settings::PROXY_SSL_SECRET)?.and_then(|id| {
             let message = match snapshot.secret(&id.namespace, &id.name) {
-                Some(secret) if !verifies(self.annotations) || secret.ca_certificates().is_some() => return Ok(id),
+                Some(secret) if !verifies || secret.ca_certificates().is_some() => return Ok(id),
                 Some(_) => format!("{id} lacks the key \"ca.crt\""),
                 None => format!("there is no {id}"),
             };
-            Err(Finding::closing(Annotations::field("proxy-ssl-secret"), message, ""))
+            Err(Finding::closing(settings::PROXY_SSL_SECRET.field(), message, ""))
         }))
     }
 }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use ingress_nginx::{Annotations, Finding, NGINX_CONTROLLER, check_class};
+use ingress_nginx::{Annotations, Finding, NGINX_CONTROLLER, Reference, Setting, settings};
 use resources::{
     Id, Kind, StoredResource,
     kinds::{
@@ -14,7 +14,7 @@ use resources::{
     },
 };
 
-use super::{ServedIngress, host, owner, parse_reference};
+use super::{ServedIngress, host, owner};
 use crate::mesh::{Snapshot, namespace_trust::has_untrusted_gateways};
 
 const CONTROLLER: &str = "meshstore.io/ingress-controller";
@@ -161,8 +161,8 @@ impl<'a> Class<'a> {
 
     /// Its settings, which are also the defaults of annotations.
     pub(crate) fn settings(self) -> Annotations<'a> {
-        let map = self.parameters().and_then(|id| self.snapshot.get(&id)?.spec::<ConfigMap>());
-        Annotations { own: None, defaults: map.map(|map| &map.data), is_nginx: self.dialect == Dialect::Nginx }
+        let map = self.parameters().and_then(|id| self.snapshot.get(&id));
+        Annotations::of_class(map.map(Arc::as_ref), self.dialect == Dialect::Nginx)
     }
 
     /// What is wrong with its settings.
@@ -170,26 +170,26 @@ impl<'a> Class<'a> {
         if let Some(missing) = self.parameters().filter(|id| self.snapshot.get(id).is_none()) {
             return vec![Finding::closing("spec.parameters", format!("there is no {missing}"), "apply it")];
         }
-        let mut found = check_class(self.settings());
+        let mut found = self.settings().class_findings().to_vec();
         found.extend(owner::invalid_assignments(self));
-        found.extend(self.header_map("proxy-set-headers").findings);
-        found.extend(self.header_map("add-headers").findings);
+        found.extend(self.header_map(settings::PROXY_SET_HEADERS).findings);
+        found.extend(self.header_map(settings::ADD_HEADERS).findings);
         found
     }
 
     /// The ports for HTTP and for HTTPS.
     pub(crate) fn ports(self) -> [u16; 2] {
-        [("http-port", 80), ("https-port", 443)].map(|(key, default)| self.settings().parse(key).unwrap_or(default))
+        [settings::HTTP_PORT, settings::HTTPS_PORT].map(|key| self.settings().value(key))
     }
 
     /// The Secret for the hosts without a certificate of their own, and for clients without SNI.
     pub(crate) fn default_certificate(self) -> Option<Id> {
-        self.reference("default-ssl-certificate", Kind::Secret)
+        self.reference(settings::DEFAULT_SSL_CERTIFICATE)
     }
 
-    /// The resource that a key names as `NAME` or `NAMESPACE/NAME`. A class needs no grant for it.
-    pub(crate) fn reference(self, key: &str, kind: Kind) -> Option<Id> {
-        Some(parse_reference(kind, self.settings().text(key)?, &self.parameters()?.namespace))
+    /// The resource that a key names. A class needs no grant for it.
+    pub(crate) fn reference(self, key: &Setting<Reference>) -> Option<Id> {
+        Some(self.settings().get(key)?.id(&self.parameters()?.namespace))
     }
 
     /// An Ingress as this class reads it. `None` unless the resource is an Ingress of this class.
@@ -197,10 +197,8 @@ impl<'a> Class<'a> {
         let spec = stored.spec()?;
         // The classes that need no resource do not exist in Kubernetes, where nothing would deploy their gateways.
         let exists = self.stored.is_some() || self.dialect == Dialect::Nginx || !stored.resource.is_from_kubernetes();
-        (exists && class_name(self.snapshot, stored) == self.name).then(|| {
-            let annotations = Annotations { own: Some(&stored.resource.annotations), ..self.settings() };
-            ServedIngress { stored, spec, annotations }
-        })
+        let is_own = exists && class_name(self.snapshot, stored) == self.name;
+        is_own.then(|| ServedIngress { stored, spec, annotations: self.settings().with_ingress(stored) })
     }
 
     /// Its Ingresses, the oldest first.

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use ingress_nginx::{Annotations, Finding, KEY_FIELD, VALUE_BYTES_MAX, snippet::set_header};
+use ingress_nginx::{Finding, Reference, Setting, VALUE_BYTES_MAX, settings, snippet::set_header};
 use model::HeaderChanges;
-use resources::{Id, Kind, kinds::config_map::ConfigMap};
+use resources::{Id, kinds::config_map::ConfigMap};
 
 use super::{Class, ServedIngress};
 use crate::mesh::Snapshot;
@@ -26,9 +26,9 @@ impl From<Finding> for ConfiguredHeaders {
 
 impl Class<'_> {
     /// The headers of the key `proxy-set-headers` or `add-headers`.
-    pub(crate) fn header_map(self, key: &str) -> ConfiguredHeaders {
-        let Some(id) = self.reference(key, Kind::ConfigMap) else { return ConfiguredHeaders::default() };
-        let field = format!("{KEY_FIELD}{key}");
+    pub(crate) fn header_map(self, key: &Setting<Reference>) -> ConfiguredHeaders {
+        let Some(id) = self.reference(key) else { return ConfiguredHeaders::default() };
+        let field = key.key_field();
         match entries(self.snapshot, &id) {
             Ok(entries) => translate(entries, &field),
             Err(message) => Finding::warning(field, message, "").into(),
@@ -39,13 +39,13 @@ impl Class<'_> {
 impl ServedIngress<'_> {
     /// The headers of `auth-proxy-set-headers`. They apply only to the Ingress's own `auth-url`.
     pub(crate) fn auth_headers(self, snapshot: &Snapshot) -> ConfiguredHeaders {
-        const NAME: &str = "auth-proxy-set-headers";
-        let mut headers =
-            match self.annotations.as_written("auth-url").and_then(|_| self.header_entries(snapshot, NAME)) {
-                None => ConfiguredHeaders::default(),
-                Some(Ok(entries)) => translate(entries, &Annotations::field(NAME)),
-                Some(Err(finding)) => finding.into(),
-            };
+        let setting = settings::AUTH_PROXY_SET_HEADERS;
+        let own_url = self.annotations.as_written(settings::AUTH_URL);
+        let mut headers = match own_url.and_then(|_| self.header_entries(snapshot, setting)) {
+            None => ConfiguredHeaders::default(),
+            Some(Ok(entries)) => translate(entries, &setting.field()),
+            Some(Err(finding)) => finding.into(),
+        };
         // The authorization service may decide by a header that it would not get.
         for finding in &mut headers.findings {
             finding.closes = true;
@@ -55,13 +55,13 @@ impl ServedIngress<'_> {
 
     /// The response headers of `custom-headers`. Their values have no variables.
     pub(crate) fn custom_headers(self, snapshot: &Snapshot) -> ConfiguredHeaders {
-        let entries = match self.header_entries(snapshot, "custom-headers") {
+        let entries = match self.header_entries(snapshot, settings::CUSTOM_HEADERS) {
             None => return ConfiguredHeaders::default(),
             Some(Ok(entries)) => entries,
             Some(Err(finding)) => return finding.into(),
         };
-        let field = Annotations::field("custom-headers");
-        let allowed = self.annotations.list("global-allowed-response-headers", "");
+        let field = settings::CUSTOM_HEADERS.field();
+        let allowed = self.annotations.value(settings::GLOBAL_ALLOWED_RESPONSE_HEADERS);
         if let Some(name) = entries.keys().find(|name| !allowed.contains(name)) {
             let suggestion = "add it to global-allowed-response-headers in the ConfigMap of the class";
             return Finding::closing(field, format!("the header {name:?} is not allowed"), suggestion).into();
@@ -77,12 +77,13 @@ impl ServedIngress<'_> {
         headers
     }
 
-    fn header_entries<'s>(self, snapshot: &'s Snapshot, annotation: &str) -> Option<Result<&'s Entries, Finding>> {
-        let closing = |message: String| Finding::closing(Annotations::field(annotation), message, "");
-        Some(
-            self.reference(snapshot, annotation, Kind::ConfigMap)?
-                .and_then(|id| entries(snapshot, &id).map_err(closing)),
-        )
+    fn header_entries<'s>(
+        self,
+        snapshot: &'s Snapshot,
+        annotation: &Setting<Reference>,
+    ) -> Option<Result<&'s Entries, Finding>> {
+        let closing = |message: String| Finding::closing(annotation.field(), message, "");
+        Some(self.reference(snapshot, annotation)?.and_then(|id| entries(snapshot, &id).map_err(closing)))
     }
 
     /// What is wrong with the headers that its annotations name.

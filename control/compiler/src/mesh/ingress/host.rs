@@ -10,7 +10,7 @@ use std::{
 };
 
 use ingress_nginx::{
-    Finding,
+    Finding, Row, settings,
     snippet::{AccessRule, Headers, Snippet},
 };
 use resources::{
@@ -151,24 +151,24 @@ impl<'a> IngressHost<'a> {
         let mut host_snippets = Vec::new();
         let mut confined_snippet = None;
         for (index, ingress) in indexes.iter().zip(&ingresses) {
-            let Some(text) = ingress.server_snippet().filter(|_| authors.insert(self.author_of(*ingress))) else {
+            let Some(snippet) = ingress.server_snippet().filter(|_| authors.insert(self.author_of(*ingress))) else {
                 continue;
             };
-            snippets.push(Snippet::read("server-snippet", text));
+            snippets.push(snippet);
             if self.ingresses.iter().any(|other| is_confined_in(self.class.snapshot, ingress.stored, other.namespace()))
             {
-                confined_snippet = snippets.last().cloned();
+                confined_snippet = Some(snippet.clone());
             } else {
                 host_snippets.push(*index);
             }
         }
-        let http = Snippet::joined(self.class.settings().snippet("http-snippet"));
-        let server = Snippet::joined(snippets.into_iter().chain(self.class.settings().snippet("server-snippet")));
+        let http = Snippet::joined(self.class.settings().get(settings::HTTP_SNIPPET));
+        let server = Snippet::joined(snippets.into_iter().chain(self.class.settings().get(settings::SERVER_SNIPPET)));
         SharedSettings {
             is_regex: self.class.dialect == Dialect::Nginx && ingresses.iter().any(|one| self.has_regex_paths(*one)),
             aliases: ingresses
                 .iter()
-                .map(|one| one.annotations.list("server-alias", "").len())
+                .map(|one| one.annotations.value(settings::SERVER_ALIAS).len())
                 .max()
                 .unwrap_or_default(),
             closing_keys: self.class.findings().into_iter().filter(Finding::closes_all).collect(),
@@ -188,9 +188,9 @@ impl<'a> IngressHost<'a> {
     }
 
     /// The `server-snippet` of an Ingress, if it applies to all requests of the host.
-    pub(crate) fn snippet_for_whole_host(&self, ingress: ServedIngress<'_>) -> Option<Arc<Snippet>> {
+    pub(crate) fn snippet_for_whole_host(&self, ingress: ServedIngress<'_>) -> Option<&'a Arc<Snippet>> {
         let mut authors = self.shared(ingress.namespace()).host_snippets.iter().map(|index| self.ingresses[*index]);
-        authors.find(|author| author.stored.id() == ingress.stored.id())?.annotations.snippet("server-snippet")
+        authors.find(|author| author.stored.id() == ingress.stored.id())?.annotations.get(settings::SERVER_SNIPPET)
     }
 
     /// The Ingresses that decide what a host has only once, such as its TLS handshake and its aliases. The oldest comes
@@ -200,8 +200,8 @@ impl<'a> IngressHost<'a> {
     }
 
     /// The oldest deciding Ingress with an annotation.
-    pub(crate) fn first_with(&self, annotation: &str) -> Option<ServedIngress<'a>> {
-        self.deciding().find(|ingress| ingress.annotations.text(annotation).is_some())
+    pub(crate) fn first_with(&self, annotation: &Row) -> Option<ServedIngress<'a>> {
+        self.deciding().find(|ingress| ingress.annotations.has(annotation))
     }
 
     /// The Secret with the host's certificate. ingress-nginx also tries a certificate whose entry does not list the
@@ -222,7 +222,7 @@ impl<'a> IngressHost<'a> {
 
     /// The location whose backend terminates TLS itself: the shortest one of an Ingress with `ssl-passthrough`.
     pub(crate) fn passthrough(&self) -> Option<Location<'a>> {
-        let ingress = self.deciding().find(|one| one.annotations.flag("ssl-passthrough", false))?;
+        let ingress = self.deciding().find(|one| one.annotations.value(settings::SSL_PASSTHROUGH))?;
         let shortest = self.declared(ingress, false).min_by_key(|location| location.path.len());
         shortest.filter(|_| !self.name.starts_with('*'))
     }
@@ -260,8 +260,7 @@ impl<'a> IngressHost<'a> {
     /// meant.
     fn has_regex_paths(&self, ServedIngress { spec, annotations, .. }: ServedIngress<'_>) -> bool {
         let rewrites = |target| spec.paths().any(|(_, host, path)| host == self.name && path.text() != target);
-        annotations.as_written("use-regex").is_some_and(|flag| flag.starts_with(['t', 'T', '1']))
-            || annotations.as_written("rewrite-target").is_some_and(rewrites)
+        annotations.asks_for_regex() || annotations.as_written(settings::REWRITE_TARGET).is_some_and(rewrites)
     }
 
     fn declared(&self, ingress: ServedIngress<'a>, is_regex: bool) -> impl Iterator<Item = Location<'a>> {

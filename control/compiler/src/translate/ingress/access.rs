@@ -2,14 +2,14 @@
 //! closed.
 
 use ingress_nginx::{
-    Annotations, AuthUrl, Finding,
+    Annotations, AuthUrl, Finding, Row, VerifyClient, settings,
     snippet::{Snippet, is_url},
 };
 use model::{
     AuthProtocol, BodyLimit, ClientCertificate, ClientLimits, Destination, Endpoints, ExternalAuth, ForwardedHeaders,
     HttpAuth, Policy, PolicyKind, Reason, Source, Subrequest,
 };
-use resources::{Id, Kind};
+use resources::Id;
 use types::rate::{Period, Rate};
 
 use super::{Translation, nginx};
@@ -22,9 +22,6 @@ use crate::{
 /// The path of ACME's HTTP-01 challenges. A CA has no credentials, and cert-manager may add this path to an Ingress
 /// that asks for credentials.
 pub(super) const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
-const BODY_BYTES_MAX: u64 = 1 << 20;
-const CLIENT_LIMITS: [&str; 3] = ["limit-rps", "limit-rpm", "limit-connections"];
-const BURST_FACTOR: u64 = 5;
 
 /// Checks that a proxy can match and rewrite the path of a location. PCRE has more features than RE2.
 pub(super) fn check_regex(location: &Location<'_>) -> Result<(), Finding> {
@@ -55,40 +52,48 @@ impl<'a> Translation<'a> {
                 "",
             ));
         }
-        let closing = |name, message| Err(Finding::closing(Annotations::field(name), message, ""));
-        if annotations.text("auth-type").is_some() && annotations.text("auth-secret").is_none() {
-            return closing("auth-type", "this needs the annotation auth-secret");
+        let closing = |setting: &Row, message| Err(Finding::closing(setting.field(), message, ""));
+        if annotations.has(settings::AUTH_TYPE) && !annotations.has(settings::AUTH_SECRET) {
+            return closing(settings::AUTH_TYPE, "this needs the annotation auth-secret");
         }
-        if annotations.text("auth-url").is_some_and(|url| AuthUrl::parse(url, name).is_none()) {
-            return closing("auth-url", "with a wildcard, $host would let the client choose the server");
+        if annotations.get(settings::AUTH_URL).is_some_and(|url| url.for_host(name).is_none()) {
+            return closing(settings::AUTH_URL, "with a wildcard, $host would let the client choose the server");
         }
         if shared.verifies_clients.is_some() && shared.verifies_clients != self.host.shared(decider).verifies_clients {
-            return closing("auth-tls-secret", "a host has one TLS handshake, and only its owner chooses the CAs");
+            return closing(
+                settings::AUTH_TLS_SECRET,
+                "a host has one TLS handshake, and only its owner chooses the CAs",
+            );
         }
         if *name == "*" && shared.verifies_clients.is_some() {
-            return closing("auth-tls-secret", "client certificates need a rule with a host");
+            return closing(settings::AUTH_TLS_SECRET, "client certificates need a rule with a host");
         }
         let has_guard = || {
-            ["auth-type", "auth-url", "auth-tls-secret"].iter().any(|name| annotations.text(name).is_some())
+            annotations.has(settings::AUTH_TYPE)
+                || annotations.has(settings::AUTH_URL)
+                || annotations.has(settings::AUTH_TLS_SECRET)
                 || !self.client_policies(location.ingress, Vec::new()).is_empty()
                 || location.ingress.has_snippet_blocks()
                 || location.ingress.has_authenticating_settings(class.snapshot)
         };
-        if annotations.flag("ssl-passthrough", false) && has_guard() {
+        if annotations.value(settings::SSL_PASSTHROUGH) && has_guard() {
             return closing(
-                "ssl-passthrough",
+                settings::SSL_PASSTHROUGH,
                 "authentication, source ranges and snippets do not apply to TLS that passes through",
             );
         }
-        if annotations.flag("ssl-passthrough", false) && location.ingress.namespace() != *decider {
-            return closing("ssl-passthrough", "a host has one TLS handshake, and only its owner can pass it through");
+        if annotations.value(settings::SSL_PASSTHROUGH) && location.ingress.namespace() != *decider {
+            return closing(
+                settings::SSL_PASSTHROUGH,
+                "a host has one TLS handshake, and only its owner can pass it through",
+            );
         }
         check_regex(location)?;
-        let redirects =
-            annotations.text("rewrite-target").is_some_and(is_url) && !location.path.starts_with(ACME_CHALLENGES);
+        let redirects = annotations.get(settings::REWRITE_TARGET).is_some_and(|target| is_url(target))
+            && !location.path.starts_with(ACME_CHALLENGES);
         if redirects && nginx::rewrite_to_url(location).is_none() {
             return closing(
-                "rewrite-target",
+                settings::REWRITE_TARGET,
                 "a URL may have either groups in its path, or variables such as $request_uri",
             );
         }
@@ -113,31 +118,31 @@ impl<'a> Translation<'a> {
             suggestion,
             ..Reason::new(source_of(stored.id()).at(field), message)
         };
-        let mut findings = annotations.findings();
-        findings.extend(ingress.header_findings(self.resolver.snapshot));
+        let mut findings = ingress.header_findings(self.resolver.snapshot);
         findings.extend(ingress.backend_secret(self.resolver.snapshot).and_then(Result::err));
-        let closing = findings.into_iter().find(Finding::closes_all);
+        let closing = annotations.findings().iter().chain(&findings).find(|finding| finding.closes_all()).cloned();
         closing.map_or_else(|| self.check(location), Err).map_err(reason)?;
         if self.host.class.dialect != Dialect::Nginx {
             return Ok(Vec::new());
         }
-        let body_limit = BodyLimit::new(annotations.bytes("proxy-body-size").unwrap_or(BODY_BYTES_MAX));
-        let buffers = annotations.text("proxy-request-buffering").is_none_or(|mode| mode.eq_ignore_ascii_case("on"));
+        let body_limit = BodyLimit::new(annotations.value(settings::PROXY_BODY_SIZE));
+        let buffers = annotations.value(settings::PROXY_REQUEST_BUFFERING);
+        let limits = client_limits(stored.id(), annotations).map(PolicyKind::ClientLimits);
         let mut policies = self.policies(
             ingress,
             [
                 (&[], Some(PolicyKind::ForwardedHeaders(forwarded_headers(annotations, self.port)))),
-                (&["enable-cors"], nginx::cors(annotations)),
-                (&["proxy-body-size"], Some(PolicyKind::BodyLimit(body_limit))),
-                (&["proxy-request-buffering"], Some(PolicyKind::RequestBuffering(buffers))),
-                (&CLIENT_LIMITS, client_limits(stored.id(), annotations).map(PolicyKind::ClientLimits)),
+                (&[settings::ENABLE_CORS], nginx::cors(annotations)),
+                (&[settings::PROXY_BODY_SIZE], Some(PolicyKind::BodyLimit(body_limit))),
+                (&[settings::PROXY_REQUEST_BUFFERING], Some(PolicyKind::RequestBuffering(buffers))),
+                (&[settings::LIMIT_RPS, settings::LIMIT_RPM, settings::LIMIT_CONNECTIONS], limits),
             ],
         );
         let mut credentials = Vec::new();
         if !location.path.starts_with(ACME_CHALLENGES) {
             let clients = client_validation(self.host, ingress.namespace()).map_err(reason)?;
             policies.extend(clients.map(ClientValidation::into_policy));
-            if !annotations.list("no-auth-locations", "").iter().any(|prefix| location.path.starts_with(prefix)) {
+            if !annotations.value(settings::NO_AUTH_LOCATIONS).iter().any(|prefix| location.path.starts_with(prefix)) {
                 credentials.extend(self.basic_auth(ingress)?);
                 credentials.extend(self.external_auth(ingress));
             }
@@ -149,9 +154,10 @@ impl<'a> Translation<'a> {
     /// The headers that the protections of an Ingress set, whether or not those can be enforced.
     pub(super) fn identity_headers(self, ingress: ServedIngress<'_>) -> Vec<String> {
         let of_auth = self.auth_settings(ingress);
-        let mut names = of_auth.map(|annotations| annotations.list("auth-response-headers", "")).unwrap_or_default();
+        let mut names =
+            of_auth.map(|annotations| annotations.value(settings::AUTH_RESPONSE_HEADERS)).unwrap_or_default();
         names.extend(ingress.location_snippet().auth_request_headers.into_iter().map(|(name, _)| name));
-        names.extend(ingress.annotations.text("auth-tls-secret").map(|_| "ssl-client-*".to_owned()));
+        names.extend(ingress.annotations.get(settings::AUTH_TLS_SECRET).map(|_| "ssl-client-*".to_owned()));
         names
     }
 
@@ -159,57 +165,57 @@ impl<'a> Translation<'a> {
     /// to the `global-auth-url` of its class.
     pub(super) fn auth_settings(self, ingress: ServedIngress<'a>) -> Option<Annotations<'a>> {
         let own = ingress.annotations;
-        own.as_written("auth-url").map(|_| own).or_else(|| own.text("auth-url").map(|_| self.host.class.settings()))
+        let of_class = || own.has(settings::AUTH_URL).then(|| self.host.class.settings());
+        own.as_written(settings::AUTH_URL).map(|_| own).or_else(of_class)
     }
 
     fn basic_auth(self, ingress: ServedIngress<'_>) -> Result<Option<Policy>, Reason> {
         let snapshot = self.resolver.snapshot;
         let Some(secret) =
-            ingress.annotations.text("auth-type").and(ingress.reference(snapshot, "auth-secret", Kind::Secret))
+            ingress.annotations.get(settings::AUTH_TYPE).and(ingress.reference(snapshot, settings::AUTH_SECRET))
         else {
             return Ok(None);
         };
-        let source = source_of(ingress.stored.id()).at(Annotations::field("auth-secret"));
+        let source = source_of(ingress.stored.id()).at(settings::AUTH_SECRET.field());
         let secret = secret.map_err(|Finding { message, suggestion, .. }| Reason {
             source: source.clone(),
             code: NOT_PERMITTED,
             message,
             suggestion,
         })?;
-        let auth = basic_auth(snapshot, &secret, ingress.annotations.text("auth-realm").unwrap_or_default(), &source)?;
+        let auth = basic_auth(snapshot, &secret, &ingress.annotations.value(settings::AUTH_REALM), &source)?;
         Ok(Some(Policy::new(source, PolicyKind::BasicAuth(auth))))
     }
 
     fn external_auth(self, ingress: ServedIngress<'_>) -> Option<Policy> {
         let (url, service) = self.auth_service(ingress)?;
-        let source = self.source(ingress, "auth-url");
+        let source = self.source(ingress, settings::AUTH_URL);
         let annotations = self.auth_settings(ingress)?;
-        let redirect = annotations.format("auth-request-redirect");
         let added = [
             ("x-original-url", "%REQ(:scheme)%://%REQ(:authority)%%REQ(:path)%"),
             ("x-original-uri", "%REQ(:path)%"),
             ("x-original-method", "%REQ(:method)%"),
-            ("x-auth-request-redirect", redirect.as_deref().unwrap_or("%REQ(:path)%")),
+            ("x-auth-request-redirect", &annotations.value(settings::AUTH_REQUEST_REDIRECT)),
             ("x-sent-from", "nginx-ingress-controller"),
         ];
         let of_map = ingress.auth_headers(self.resolver.snapshot).changes;
-        let of_snippet = annotations.snippet("auth-snippet").unwrap_or_default().headers.request_changes();
+        let of_snippet = annotations.value(settings::AUTH_SNIPPET).headers.request_changes();
         let added = added
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .chain(of_map.set)
             .chain(of_snippet.set);
-        let method = annotations.text("auth-method").unwrap_or("GET").to_ascii_uppercase();
+        let method = annotations.value(settings::AUTH_METHOD);
         let http = HttpAuth {
             path_prefix: String::new(),
             subrequest: Some(Subrequest { method, authority: url.authority, target: url.target }),
             added_headers: added.collect(),
-            headers_to_backend: Some(annotations.list("auth-response-headers", "")),
+            headers_to_backend: Some(annotations.value(settings::AUTH_RESPONSE_HEADERS)),
             headers_to_allowed_client: vec!["set-cookie".to_owned()],
             headers_to_denied_client: vec!["set-cookie".to_owned()],
         };
-        let parameter = annotations.text("auth-signin-redirect-param").unwrap_or("rd");
-        let sign_in_url = annotations.format("auth-signin").map(|url| with_return_url(&url, parameter));
+        let parameter = annotations.value(settings::AUTH_SIGNIN_REDIRECT_PARAM);
+        let sign_in_url = annotations.get(settings::AUTH_SIGNIN).map(|url| with_return_url(url, &parameter));
         let Snippet { auth_request_headers, auth_response_headers, .. } = ingress.location_snippet();
         let auth = ExternalAuth {
             derived_request_headers: auth_request_headers,
@@ -225,17 +231,17 @@ impl<'a> Translation<'a> {
     /// The `auth-url` of an Ingress, and its server. If a plain HTTP URL names a Service, the check has mutual TLS with
     /// that service's sidecar.
     pub(crate) fn auth_service(self, ingress: ServedIngress<'_>) -> Option<(AuthUrl, Destination)> {
-        let text = ingress.annotations.text("auth-url")?;
-        let url = AuthUrl::parse(text, self.host.name)?;
+        let template = ingress.annotations.get(settings::AUTH_URL)?;
+        let url = template.for_host(self.host.name)?;
         // With `$host`, the Ingress chooses the server, also in the URL of its class.
-        let is_fixed = AuthUrl::parse(text, "").is_some_and(|other| other.host == url.host);
+        let is_fixed = template.for_host("").is_some_and(|other| other.host == url.host);
         // An Ingress that reads more of the response than its class has listed also needs its own permission.
-        let reads_response =
-            ingress.annotations.text("configuration-snippet").is_some_and(|own| own.contains("$upstream_http_"));
+        let snippet = ingress.annotations.get(settings::CONFIGURATION_SNIPPET);
+        let reads_response = snippet.is_some_and(|own| own.text.contains("$upstream_http_"));
         let source = if is_fixed && !reads_response {
-            self.source(ingress, "auth-url")
+            self.source(ingress, settings::AUTH_URL)
         } else {
-            source_of(ingress.stored.id()).at(Annotations::field("auth-url"))
+            source_of(ingress.stored.id()).at(settings::AUTH_URL.field())
         };
         let service = self.resolver.service_in_url(&url.host);
         let host = service.and_then(|service| self.resolver.registry.resolve(&service.name, ingress.namespace()));
@@ -272,57 +278,60 @@ pub(crate) fn client_validation(host: &IngressHost<'_>, namespace: &str) -> Resu
     let Some(ingress) = host.shared(namespace).verifies_clients.map(|index| host.ingresses[index]) else {
         return Ok(None);
     };
-    let Some(secret) = ingress.reference(snapshot, "auth-tls-secret", Kind::Secret) else { return Ok(None) };
-    let mode = ingress.annotations.text("auth-tls-verify-client").unwrap_or("on").to_ascii_lowercase();
-    let closing = |message| Finding::closing(Annotations::field("auth-tls-secret"), message, "");
+    let Some(secret) = ingress.reference(snapshot, settings::AUTH_TLS_SECRET) else { return Ok(None) };
+    let mode = ingress.annotations.value(settings::AUTH_TLS_VERIFY_CLIENT);
+    let closing = |message| Finding::closing(settings::AUTH_TLS_SECRET.field(), message, "");
     let secret = secret?;
     if snapshot.secret(&secret.namespace, &secret.name).is_none_or(|secret| secret.ca_certificates().is_none()) {
         return Err(closing(format!("there is no {secret} with the key \"ca.crt\"")));
     }
     let annotations = ingress.annotations;
     let certificate = ClientCertificate {
-        is_required: mode == "on",
-        is_unverified: mode == "optional_no_ca",
-        intermediates_max: annotations.parse("auth-tls-verify-depth").unwrap_or(1),
-        subject: annotations.parse("auth-tls-match-cn").unwrap_or_default(),
-        error_page: annotations.parse("auth-tls-error-page").unwrap_or_default(),
-        forwards_certificate: annotations.flag("auth-tls-pass-certificate-to-upstream", false),
+        is_required: mode == VerifyClient::On,
+        is_unverified: mode == VerifyClient::OptionalNoCa,
+        intermediates_max: annotations.value(settings::AUTH_TLS_VERIFY_DEPTH),
+        subject: annotations.value(settings::AUTH_TLS_MATCH_CN),
+        error_page: annotations.value(settings::AUTH_TLS_ERROR_PAGE),
+        forwards_certificate: annotations.value(settings::AUTH_TLS_PASS_CERTIFICATE_TO_UPSTREAM),
     };
-    let source = source_of(ingress.stored.id()).at(Annotations::field("auth-tls-secret"));
+    let source = source_of(ingress.stored.id()).at(settings::AUTH_TLS_SECRET.field());
     Ok(Some(ClientValidation { source, secret, certificate }))
 }
 
 fn forwarded_headers(annotations: Annotations<'_>, port: u16) -> ForwardedHeaders {
-    let is_on = |name| annotations.flag(name, false);
-    let trusts_proxy = is_on("use-forwarded-headers");
-    let reads_header = (trusts_proxy || is_on("enable-real-ip")) && !is_on("use-proxy-protocol");
-    let header = annotations.text("forwarded-for-header").unwrap_or("x-forwarded-for");
+    let is_on = |flag| annotations.value(flag);
+    let has_proxy_protocol = is_on(settings::USE_PROXY_PROTOCOL);
+    let trusts_proxy = is_on(settings::USE_FORWARDED_HEADERS);
+    let reads_header = (trusts_proxy || is_on(settings::ENABLE_REAL_IP)) && !has_proxy_protocol;
+    let header = annotations.value(settings::FORWARDED_FOR_HEADER).to_ascii_lowercase();
+    let ranges = annotations.get(settings::PROXY_REAL_IP_CIDR);
+    let everywhere = || vec!["0.0.0.0/0".to_owned(), "::/0".to_owned()];
     // Without ranges, the listener's number of trusted hops decides.
-    let listener_decides = trusts_proxy
-        && header.eq_ignore_ascii_case("x-forwarded-for")
-        && annotations.text("proxy-real-ip-cidr").is_none();
+    let listener_decides = trusts_proxy && header == "x-forwarded-for" && ranges.is_none();
     ForwardedHeaders {
         port,
-        keeps_hops: trusts_proxy && is_on("compute-full-forwarded-for"),
-        allows_underscores: is_on("enable-underscores-in-headers"),
-        real_ip_header: if reads_header && !listener_decides { header.to_ascii_lowercase() } else { String::new() },
+        keeps_hops: trusts_proxy && is_on(settings::COMPUTE_FULL_FORWARDED_FOR),
+        allows_underscores: is_on(settings::ENABLE_UNDERSCORES_IN_HEADERS),
+        real_ip_header: if reads_header && !listener_decides { header } else { String::new() },
         // Without ranges the listener would decide, which prefers `X-Forwarded-For` to the PROXY protocol.
-        trusted_ranges: annotations
-            .list("proxy-real-ip-cidr", if is_on("use-proxy-protocol") { "0.0.0.0/0,::/0" } else { "" }),
+        trusted_ranges: ranges.cloned().or_else(|| has_proxy_protocol.then(everywhere)).unwrap_or_default(),
     }
 }
 
 fn client_limits(id: &Id, annotations: Annotations<'_>) -> Option<ClientLimits> {
-    let limits = CLIENT_LIMITS.map(|name| annotations.parse(name).unwrap_or(0_u32));
+    let limits =
+        [settings::LIMIT_RPS, settings::LIMIT_RPM, settings::LIMIT_CONNECTIONS].map(|one| annotations.value(one));
     let [per_second, per_minute, concurrent_requests_max] = limits;
-    let burst_factor = annotations.parse("limit-burst-multiplier").unwrap_or(BURST_FACTOR);
+    let burst_factor = u64::from(annotations.value(settings::LIMIT_BURST_MULTIPLIER));
     // In nginx, the burst is what may follow the first request.
     let rate = |requests: u32, per| Rate::new(requests.into(), per, u64::from(requests) * burst_factor + 1);
     (limits != [0; 3]).then(|| ClientLimits {
         id: format!("ingress/{}/{}", id.namespace, id.name),
         rates: rate(per_second, Period::Second).into_iter().chain(rate(per_minute, Period::Minute)).collect(),
         concurrent_requests_max,
-        exempt_ranges: ["limit-whitelist", "limit-allowlist"].map(|name| annotations.list(name, "")).concat(),
-        status: annotations.parse("limit-req-status-code").unwrap_or(503),
+        exempt_ranges: [settings::LIMIT_WHITELIST, settings::LIMIT_ALLOWLIST]
+            .map(|one| annotations.value(one))
+            .concat(),
+        status: annotations.value(settings::LIMIT_REQ_STATUS_CODE),
     })
 }

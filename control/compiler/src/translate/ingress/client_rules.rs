@@ -2,32 +2,21 @@
 
 use std::sync::Arc;
 
-use ingress_nginx::snippet::AccessRule;
+use ingress_nginx::{Row, Satisfy, settings, snippet::AccessRule};
 use model::{HeaderMatch, HttpRoute, Policy, PolicyKind, SourceRanges, StringMatch};
 
 use super::Translation;
 use crate::mesh::ingress::ServedIngress;
 
-/// The settings with rules for the addresses of one path.
-const SETTINGS: [&str; 5] = [
-    "allowlist-source-range",
-    "whitelist-source-range",
-    "denylist-source-range",
-    "configuration-snippet",
-    "server-snippet",
-];
-
 impl Translation<'_> {
     /// The rules of the paths of an Ingress, in the order of ingress-nginx. Only a path without any rule inherits the
     /// rules of the `server-snippet`.
     fn access_rules(self, ingress: ServedIngress<'_>) -> Vec<AccessRule> {
-        let listed = |name, allows| {
-            ingress.annotations.list(name, "").into_iter().map(move |range| AccessRule { range, allows })
-        };
-        let mut rules: Vec<_> = listed("denylist-source-range", false).collect();
-        let allow_lists = ["allowlist-source-range", "whitelist-source-range"];
-        if let Some(name) = allow_lists.into_iter().find(|name| ingress.annotations.text(name).is_some()) {
-            rules.extend(listed(name, true));
+        let listed = |ranges: Vec<String>, allows| ranges.into_iter().map(move |range| AccessRule { range, allows });
+        let mut rules: Vec<_> = listed(ingress.annotations.value(settings::DENYLIST_SOURCE_RANGE), false).collect();
+        let allow_lists = [settings::ALLOWLIST_SOURCE_RANGE, settings::WHITELIST_SOURCE_RANGE];
+        if let Some(allowed) = allow_lists.into_iter().find_map(|list| ingress.annotations.get(list)) {
+            rules.extend(listed(allowed.clone(), true));
             rules.push(AccessRule { range: "all".to_owned(), allows: false });
         }
         rules.extend(ingress.location_snippet().access);
@@ -49,14 +38,21 @@ impl Translation<'_> {
             }
         }
         // The class blocks these clients, so no setting of an Ingress lets them in.
-        let blocked = SourceRanges { ranges: ingress.annotations.list("block-cidrs", ""), denies: true };
+        let blocked = SourceRanges { ranges: ingress.annotations.value(settings::BLOCK_CIDRS), denies: true };
         let blocked = (!blocked.ranges.is_empty()).then_some(PolicyKind::SourceRanges(blocked));
-        [self.policies(ingress, [(&[], blocked), (&SETTINGS, denied(&rules))]), credentials].concat()
+        let with_rules: [&Row; 5] = [
+            settings::ALLOWLIST_SOURCE_RANGE,
+            settings::WHITELIST_SOURCE_RANGE,
+            settings::DENYLIST_SOURCE_RANGE,
+            settings::CONFIGURATION_SNIPPET,
+            settings::SERVER_SNIPPET,
+        ];
+        [self.policies(ingress, [(&[], blocked), (&with_rules, denied(&rules))]), credentials].concat()
     }
 }
 
 fn satisfies_any(ingress: ServedIngress<'_>) -> bool {
-    ingress.annotations.text("satisfy") == Some("any")
+    ingress.annotations.value(settings::SATISFY) == Satisfy::Any
 }
 
 /// The policy that enforces the rules. A client that no rule names is allowed.

@@ -1,5 +1,6 @@
 //! The default backends of ingress-nginx. They serve error pages, and the requests that no other backend can serve.
 
+use ingress_nginx::settings;
 use model::{Action, Destination, ErrorPages, HeaderChanges, HttpRoute, Policy, PolicyKind, Source};
 use resources::{
     Id, Kind,
@@ -27,8 +28,8 @@ impl Translation<'_> {
     /// The policy for `custom-http-errors`. The key of that name always uses the default backend of the class.
     pub(super) fn error_pages(self, location: &Location<'_>) -> Option<Policy> {
         let ingress @ ServedIngress { stored, annotations, .. } = location.ingress;
-        annotations.text("custom-http-errors")?;
-        let own = annotations.as_written("custom-http-errors").and_then(|_| self.own_default_backend(ingress));
+        let statuses = annotations.get(settings::CUSTOM_HTTP_ERRORS)?.clone();
+        let own = annotations.as_written(settings::CUSTOM_HTTP_ERRORS).and_then(|_| self.own_default_backend(ingress));
         let destination = own.or_else(|| of_class(self.resolver, self.host.class))?;
         let port = self.destination(location).map(|backend| backend.port.to_string()).unwrap_or_default();
         let service = location.service().replace('%', "%%");
@@ -45,18 +46,18 @@ impl Translation<'_> {
             ("x-service-port", port.as_str()),
         ];
         let pages = ErrorPages {
-            statuses: annotations.list("custom-http-errors", "").iter().filter_map(|one| one.parse().ok()).collect(),
-            is_local_only: annotations.flag("disable-proxy-intercept-errors", false),
+            statuses,
+            is_local_only: annotations.value(settings::DISABLE_PROXY_INTERCEPT_ERRORS),
             destination,
             status_header: "x-code".to_owned(),
             headers: headers.map(|(name, format)| (name.to_owned(), format.to_owned())).into(),
         };
-        Some(Policy::new(self.source(ingress, "custom-http-errors"), PolicyKind::ErrorPages(pages.into())))
+        Some(Policy::new(self.source(ingress, settings::CUSTOM_HTTP_ERRORS), PolicyKind::ErrorPages(pages.into())))
     }
 
     fn own_default_backend(self, ingress: ServedIngress<'_>) -> Option<Destination> {
-        let service = Id::new(Kind::Service, ingress.namespace(), ingress.annotations.text("default-backend")?);
-        first_port(self.resolver, ingress.stored.id(), &service, self.source(ingress, "default-backend"))
+        let service = Id::new(Kind::Service, ingress.namespace(), ingress.annotations.get(settings::DEFAULT_BACKEND)?);
+        first_port(self.resolver, ingress.stored.id(), &service, self.source(ingress, settings::DEFAULT_BACKEND))
     }
 }
 
@@ -72,7 +73,7 @@ pub(crate) fn default_backend_route(resolver: Resolver<'_>, class: Class<'_>) ->
 }
 
 fn of_class(resolver: Resolver<'_>, class: Class<'_>) -> Option<Destination> {
-    let service = class.reference("default-backend-service", Kind::Service)?;
+    let service = class.reference(settings::DEFAULT_BACKEND_SERVICE)?;
     // The Service counts as its own referrer, because a class needs no grant.
     first_port(resolver, &service, &service, source_of(&class.parameters()?).at("data"))
 }

@@ -1,6 +1,6 @@
 //! The headers that ingress-nginx sets and hides without a snippet.
 
-use ingress_nginx::snippet::set_header;
+use ingress_nginx::{settings, snippet::set_header};
 use model::{HeaderChanges, Policy, PolicyKind};
 
 use super::Translation;
@@ -10,15 +10,15 @@ impl Translation<'_> {
     /// The header changes of the class.
     pub(super) fn class_headers(self) -> Vec<Policy> {
         let class = self.host.class;
-        let mut request = class.header_map("proxy-set-headers").changes;
-        if class.settings().flag("proxy-add-original-uri-header", false) {
+        let mut request = class.header_map(settings::PROXY_SET_HEADERS).changes;
+        if class.settings().value(settings::PROXY_ADD_ORIGINAL_URI_HEADER) {
             _ = set_header(&mut request, "x-original-uri", "$request_uri");
         }
         let mut hidden = HeaderChanges::default();
-        for name in class.settings().list("hide-headers", "") {
+        for name in class.settings().value(settings::HIDE_HEADERS) {
             _ = set_header(&mut hidden, &name, "");
         }
-        let mut response = class.header_map("add-headers").changes;
+        let mut response = class.header_map(settings::ADD_HEADERS).changes;
         response.remove.extend(hidden.remove);
         let kinds =
             [if_any(request).map(PolicyKind::RequestHeaders), if_any(response).map(PolicyKind::ResponseHeaders)];
@@ -28,15 +28,14 @@ impl Translation<'_> {
     /// The header changes of the annotations.
     pub(super) fn own_headers(self, ingress: ServedIngress<'_>) -> Vec<Policy> {
         let mut request = HeaderChanges::default();
-        request.set.extend(
-            ingress.annotations.format("x-forwarded-prefix").map(|prefix| ("x-forwarded-prefix".to_owned(), prefix)),
-        );
+        let prefix = ingress.annotations.get(settings::X_FORWARDED_PREFIX);
+        request.set.extend(prefix.map(|prefix| ("x-forwarded-prefix".to_owned(), prefix.clone())));
         let response = ingress.custom_headers(self.resolver.snapshot).changes;
         self.policies(
             ingress,
             [
-                (&["x-forwarded-prefix"], if_any(request).map(PolicyKind::RequestHeaders)),
-                (&["custom-headers"], if_any(response).map(PolicyKind::ResponseHeaders)),
+                (&[settings::X_FORWARDED_PREFIX], if_any(request).map(PolicyKind::RequestHeaders)),
+                (&[settings::CUSTOM_HEADERS], if_any(response).map(PolicyKind::ResponseHeaders)),
             ],
         )
     }

@@ -1,9 +1,7 @@
 //! What ingress-nginx does with a request: redirects, rewrites, retries, CORS and canaries. Its defaults apply.
 
-use std::time::Duration;
-
 use ingress_nginx::{
-    Annotations,
+    Annotations, settings,
     snippet::{Reply, SERVER_NAME, is_url},
 };
 use model::{
@@ -22,13 +20,6 @@ use crate::{
     translate::{common::origin_match, source_of},
 };
 
-const READ_TIMEOUT: Duration = Duration::from_mins(1);
-const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
-const CORS_HEADERS: &str =
-    "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
-const CORS_MAX_AGE_SECONDS: u64 = 1_728_000;
-const HSTS_MAX_AGE_SECONDS: u32 = 31_536_000;
-const TRIES: u32 = 3;
 /// For nginx, 0 tries are as many as there are endpoints.
 const TRIES_MAX: u32 = 10;
 
@@ -54,11 +45,11 @@ impl Translation<'_> {
         if agree {
             routes.extend(self.redirect_to_https(oldest, not_found.clone()));
         }
-        if let Some(ingress) = self.host.first_with("app-root") {
+        if let Some(ingress) = self.host.first_with(settings::APP_ROOT) {
             let root = PathMatch::Exact("/".to_owned());
-            let route = self.host_route(self.source(ingress, "app-root"), root, Action::status(302));
+            let route = self.host_route(self.source(ingress, settings::APP_ROOT), root, Action::status(302));
             routes.extend(self.redirect_to_https(ingress, route.clone()).filter(|_| !agree));
-            let path = ingress.annotations.format("app-root").unwrap_or_default();
+            let path = ingress.annotations.value(settings::APP_ROOT);
             routes.push(self.with_location(route, format!("%REQ(:scheme)%://%REQ(:authority)%{path}")));
         }
         for location in locations {
@@ -81,7 +72,7 @@ impl Translation<'_> {
         if !self.host.name.starts_with('*') {
             url = url.replace(SERVER_NAME, self.host.name);
         }
-        if self.host.class.settings().flag("use-forwarded-headers", false) {
+        if self.host.class.settings().value(settings::USE_FORWARDED_HEADERS) {
             // The gateway has then removed this header, unless it has the host of the public URL.
             url = url.replace("%REQ(:authority)%", "%REQ(x-forwarded-host?:authority)%");
         }
@@ -101,11 +92,11 @@ impl Translation<'_> {
 
     /// Adds `Strict-Transport-Security`.
     pub(super) fn hsts(self) -> Option<Policy> {
-        let settings = self.host.class.settings();
-        let max_age = settings.parse("hsts-max-age").unwrap_or(HSTS_MAX_AGE_SECONDS);
-        let subdomains = if settings.flag("hsts-include-subdomains", true) { "; includeSubDomains" } else { "" };
-        let preload = if settings.flag("hsts-preload", false) { "; preload" } else { "" };
-        let is_on = self.has_tls && settings.flag("hsts", self.host.class.dialect == Dialect::Nginx);
+        let keys = self.host.class.settings();
+        let max_age = keys.value(settings::HSTS_MAX_AGE);
+        let subdomains = if keys.value(settings::HSTS_INCLUDE_SUBDOMAINS) { "; includeSubDomains" } else { "" };
+        let preload = if keys.value(settings::HSTS_PRELOAD) { "; preload" } else { "" };
+        let is_on = self.has_tls && self.host.class.dialect == Dialect::Nginx && keys.value(settings::HSTS);
         let value = format!("max-age={max_age}{subdomains}{preload}");
         is_on.then(|| {
             Policy::new(self.class_source(), PolicyKind::DefaultResponseHeader("strict-transport-security", value))
@@ -114,16 +105,16 @@ impl Translation<'_> {
 
     /// `None` if the Ingress serves plain HTTP. Otherwise whether its redirect keeps a trailing slash.
     fn https_redirect(self, ingress @ ServedIngress { annotations, .. }: ServedIngress<'_>) -> Option<bool> {
-        let redirects = annotations.flag("force-ssl-redirect", false)
-            || annotations.flag("ssl-redirect", true) && self.host.shared(ingress.namespace()).has_tls_entry;
-        (redirects && !self.has_tls).then(|| annotations.flag("preserve-trailing-slash", false))
+        let redirects = annotations.value(settings::FORCE_SSL_REDIRECT)
+            || annotations.value(settings::SSL_REDIRECT) && self.host.shared(ingress.namespace()).has_tls_entry;
+        (redirects && !self.has_tls).then(|| annotations.value(settings::PRESERVE_TRAILING_SLASH))
     }
 
     /// Redirects the requests of `route`, except for ACME challenges and for those whose TLS a trusted proxy has
     /// terminated.
     pub(super) fn redirect_to_https(self, ingress: ServedIngress<'_>, route: HttpRoute) -> Option<HttpRoute> {
         let keeps_slash = self.https_redirect(ingress)?;
-        let mut exempt = ingress.annotations.list("no-tls-redirect-locations", "");
+        let mut exempt = ingress.annotations.value(settings::NO_TLS_REDIRECT_LOCATIONS);
         exempt.push(ACME_CHALLENGES.to_owned());
         let outside = |prefix: String| HeaderMatch {
             is_inverted: true,
@@ -135,7 +126,7 @@ impl Translation<'_> {
             ..matched
         };
         let redirect = Redirect {
-            status: ingress.annotations.parse("http-redirect-code").unwrap_or(308),
+            status: ingress.annotations.value(settings::HTTP_REDIRECT_CODE),
             scheme: "https".to_owned(),
             path: (!keeps_slash).then(|| PathRewrite::Regex { pattern: "/$".to_owned(), substitution: String::new() }),
             ..Redirect::default()
@@ -157,38 +148,37 @@ impl Translation<'_> {
             return Some(HttpRoute { action, ..route.clone() });
         }
         let annotations = location.ingress.annotations;
-        let fixed = [("temporal-redirect", 302), ("permanent-redirect", 301)].into_iter().find_map(|(name, status)| {
-            let action = Action::status(annotations.parse(&format!("{name}-code")).unwrap_or(status));
-            Some((name, Reply { action, location: Some(annotations.format(name)?) }))
-        });
-        let (name, reply) = fixed.or_else(|| Some(("rewrite-target", rewrite_to_url(location)?)))?;
-        Some(self.with_reply(HttpRoute { source: self.source(location.ingress, name), ..route.clone() }, reply))
+        let fixed = |url, code| {
+            let location = Some(annotations.get::<String>(url)?.clone());
+            Some((url, Reply { action: Action::status(annotations.value(code)), location }))
+        };
+        let (setting, reply) = fixed(settings::TEMPORAL_REDIRECT, settings::TEMPORAL_REDIRECT_CODE)
+            .or_else(|| fixed(settings::PERMANENT_REDIRECT, settings::PERMANENT_REDIRECT_CODE))
+            .or_else(|| Some((settings::REWRITE_TARGET, rewrite_to_url(location)?)))?;
+        Some(self.with_reply(HttpRoute { source: self.source(location.ingress, setting), ..route.clone() }, reply))
     }
 
     /// The policies that change a location's requests and responses, and that decide how the requests are forwarded.
     pub(super) fn traffic_policies(self, location: &Location<'_>) -> Vec<Policy> {
         let ServedIngress { stored, annotations, .. } = location.ingress;
-        let host = annotations.text("upstream-vhost");
+        let host = annotations.get(settings::UPSTREAM_VHOST);
         let host = host.map(|host| {
             host.replace("$service_name", location.service()).replace("$namespace", &stored.id().namespace)
         });
-        let redirect = annotations.format("proxy-redirect-from").zip(annotations.format("proxy-redirect-to"));
-        let read_timeout = annotations.seconds("proxy-read-timeout").unwrap_or(READ_TIMEOUT);
-        let idle_timeout = annotations.seconds("proxy-send-timeout").max(Some(read_timeout));
+        let redirect = annotations.get(settings::PROXY_REDIRECT_FROM).zip(annotations.get(settings::PROXY_REDIRECT_TO));
+        let redirect = redirect.map(|(from, to)| PolicyKind::LocationRewrite { from: from.clone(), to: to.clone() });
+        let path = rewrite(location).map_or(PolicyKind::KeepPathSpelling, PolicyKind::PathRewrite);
+        let retry = PolicyKind::Retry(retries(annotations));
+        let idle = annotations.get(settings::PROXY_READ_TIMEOUT).max(annotations.get(settings::PROXY_SEND_TIMEOUT));
+        let idle = idle.copied().map(PolicyKind::IdleTimeout);
         let mut policies = self.policies(
             location.ingress,
             [
-                (&["upstream-vhost"], host.map(PolicyKind::HostRewrite)),
-                (
-                    &["rewrite-target"],
-                    Some(rewrite(location).map_or(PolicyKind::KeepPathSpelling, PolicyKind::PathRewrite)),
-                ),
-                (
-                    &["proxy-redirect-to", "proxy-redirect-from"],
-                    redirect.map(|(from, to)| PolicyKind::LocationRewrite { from, to }),
-                ),
-                (&["proxy-next-upstream", "proxy-next-upstream-tries"], Some(PolicyKind::Retry(retries(annotations)))),
-                (&["proxy-read-timeout", "proxy-send-timeout"], idle_timeout.map(PolicyKind::IdleTimeout)),
+                (&[settings::UPSTREAM_VHOST], host.map(PolicyKind::HostRewrite)),
+                (&[settings::REWRITE_TARGET], Some(path)),
+                (&[settings::PROXY_REDIRECT_TO, settings::PROXY_REDIRECT_FROM], redirect),
+                (&[settings::PROXY_NEXT_UPSTREAM, settings::PROXY_NEXT_UPSTREAM_TRIES], Some(retry)),
+                (&[settings::PROXY_READ_TIMEOUT, settings::PROXY_SEND_TIMEOUT], idle),
             ],
         );
         policies.extend(self.class_headers());
@@ -202,10 +192,10 @@ impl Translation<'_> {
     fn affinity(self, location: &Location<'_>) -> Option<Policy> {
         let mut both = [location].into_iter().chain(location.canary.as_deref());
         let (author, mut session) = both.find_map(|one| Some((one.ingress, session(one)?)))?;
-        if self.has_tls || location.ingress.annotations.flag("session-cookie-secure", false) {
+        if self.has_tls || location.ingress.annotations.value(settings::SESSION_COOKIE_SECURE) {
             session.cookie_attributes += "; Secure";
         }
-        Some(Policy::new(self.source(author, "affinity"), PolicyKind::SessionPersistence(session)))
+        Some(Policy::new(self.source(author, settings::AFFINITY), PolicyKind::SessionPersistence(session)))
     }
 
     /// Splits the `main` route of a location between its backend and its canary. The header decides first, then the
@@ -222,15 +212,15 @@ impl Translation<'_> {
         let exact = |value: &str| StringMatch::Exact(value.to_owned());
         let mut conditions = Vec::new();
         let choices = [("always", &canary), ("never", stable)];
-        if let Some(header) = annotations.text("canary-by-header") {
-            let pattern = annotations.text("canary-by-header-pattern");
+        if let Some(header) = annotations.get(settings::CANARY_BY_HEADER).map(String::as_str) {
+            let pattern = annotations.get(settings::CANARY_BY_HEADER_PATTERN);
             let by_pattern = pattern.map(|pattern| StringMatch::Regex(format!(".*(?:{pattern}).*")));
-            match annotations.text("canary-by-header-value").map(exact).or(by_pattern) {
+            match annotations.get(settings::CANARY_BY_HEADER_VALUE).cloned().map(StringMatch::Exact).or(by_pattern) {
                 Some(value) => conditions.push((header, value, &canary)),
                 None => conditions.extend(choices.map(|(value, to)| (header, exact(value), to))),
             }
         }
-        if let Some(cookie) = annotations.text("canary-by-cookie").map(regex::escape) {
+        if let Some(cookie) = annotations.get(settings::CANARY_BY_COOKIE).map(|name| regex::escape(name)) {
             let has = |value| StringMatch::Regex(format!("(.*; *)?{cookie}={value}(;.*)?"));
             conditions.extend(choices.map(|(value, to)| ("cookie", has(value), to)));
         }
@@ -241,8 +231,8 @@ impl Translation<'_> {
             }
             route
         });
-        let total = annotations.parse("canary-weight-total").unwrap_or(100).max(100);
-        let weight = annotations.parse("canary-weight").unwrap_or(0).min(total);
+        let total = annotations.value(settings::CANARY_WEIGHT_TOTAL).max(100);
+        let weight = annotations.value(settings::CANARY_WEIGHT).min(total);
         let split = vec![Backend::new(stable.clone(), total - weight), Backend::new(canary.clone(), weight)];
         conditional.chain([HttpRoute { action: Action::Forward(split), ..main.clone() }]).collect()
     }
@@ -276,13 +266,13 @@ pub(crate) fn health_route() -> HttpRoute {
 
 /// The `rewrite-target` of a location, without the groups that its path lacks. nginx takes those to be empty.
 fn rewrite_target(location: &Location<'_>) -> Option<String> {
-    let target = location.ingress.annotations.text("rewrite-target");
+    let target = location.ingress.annotations.get(settings::REWRITE_TARGET);
     let target = target.filter(|target| *target != location.path && !location.path.starts_with(ACME_CHALLENGES))?;
     let is_missing = |group: &u8| {
         target.contains(&format!("${group}"))
             && types::Substitution::new(&location.regex(), &format!("\\{group}")).is_err()
     };
-    Some((1..=9).filter(is_missing).fold(target.to_owned(), |text, group| text.replace(&format!("${group}"), "")))
+    Some((1..=9).filter(is_missing).fold(target.clone(), |text, group| text.replace(&format!("${group}"), "")))
 }
 
 /// A `rewrite-target` that is a path replaces the whole path.
@@ -293,36 +283,35 @@ fn rewrite(location: &Location<'_>) -> Option<PathRewrite> {
 
 /// The redirect of a location whose `rewrite-target` is a whole URL. `None` for any other location.
 pub(super) fn rewrite_to_url(location: &Location<'_>) -> Option<Reply> {
-    location.ingress.annotations.text("rewrite-target").filter(|target| is_url(target))?;
+    location.ingress.annotations.get(settings::REWRITE_TARGET).filter(|target| is_url(target))?;
     Reply::of_rewrite(&location.regex(), &rewrite_target(location)?, &[])
 }
 
 /// Source: nginx's `proxy_next_upstream`. Unlike there, a status is retried only with `non_idempotent`.
 fn retries(annotations: Annotations<'_>) -> Retry {
-    let conditions: Vec<_> = annotations.text("proxy-next-upstream").unwrap_or("error timeout").split(' ').collect();
-    let tries = match annotations.parse("proxy-next-upstream-tries").unwrap_or(TRIES) {
-        _ if conditions.contains(&"off") => 1,
+    let failures = annotations.value(settings::PROXY_NEXT_UPSTREAM);
+    let tries = match annotations.value(settings::PROXY_NEXT_UPSTREAM_TRIES) {
+        _ if failures.is_off => 1,
         0 => TRIES_MAX,
         tries => tries.min(TRIES_MAX),
     };
     let mut retry = Retry { retries_max: tries - 1, ..Retry::default() };
     retry.conditions.push(RetryPolicy::RESET_IF_IDEMPOTENT.to_owned());
-    if conditions.contains(&"non_idempotent") {
-        let statuses = [403, 404, 429, 500, 502, 503, 504].into_iter();
-        retry.statuses.extend(statuses.filter(|status| conditions.contains(&&*format!("http_{status}"))));
+    if failures.retries_non_idempotent {
+        retry.statuses = failures.statuses;
         retry.conditions.push("reset".to_owned());
     }
     retry
 }
 
 pub(super) fn cors(annotations: Annotations<'_>) -> Option<PolicyKind> {
-    let cors = annotations.flag("enable-cors", false).then(|| Cors {
-        origins: annotations.list("cors-allow-origin", "*").iter().map(|origin| origin_match(origin)).collect(),
-        methods: annotations.list("cors-allow-methods", CORS_METHODS),
-        headers: annotations.list("cors-allow-headers", CORS_HEADERS),
-        exposed_headers: annotations.list("cors-expose-headers", ""),
-        max_age: Some(annotations.seconds("cors-max-age").unwrap_or(Duration::from_secs(CORS_MAX_AGE_SECONDS))),
-        allows_credentials: Some(annotations.flag("cors-allow-credentials", true)),
+    let cors = annotations.value(settings::ENABLE_CORS).then(|| Cors {
+        origins: annotations.value(settings::CORS_ALLOW_ORIGIN).iter().map(|origin| origin_match(origin)).collect(),
+        methods: annotations.value(settings::CORS_ALLOW_METHODS),
+        headers: annotations.value(settings::CORS_ALLOW_HEADERS),
+        exposed_headers: annotations.value(settings::CORS_EXPOSE_HEADERS),
+        max_age: Some(annotations.value(settings::CORS_MAX_AGE)),
+        allows_credentials: Some(annotations.value(settings::CORS_ALLOW_CREDENTIALS)),
         forwards_unmatched_preflights: true,
         sends_wildcard: true,
     });
@@ -331,18 +320,19 @@ pub(super) fn cors(annotations: Annotations<'_>) -> Option<PolicyKind> {
 
 fn session(location: &Location<'_>) -> Option<SessionPersistence> {
     let annotations = location.ingress.annotations;
-    annotations.text("affinity")?;
+    annotations.get(settings::AFFINITY)?;
     let is_literal = location.path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_".contains(&byte));
+    let text = |setting| annotations.get(setting).map(String::as_str);
     let attributes = [
-        ("Max-Age", annotations.text("session-cookie-max-age").or_else(|| annotations.text("session-cookie-expires"))),
-        ("Path", annotations.text("session-cookie-path").or(Some(if is_literal { location.path } else { "/" }))),
-        ("Domain", annotations.text("session-cookie-domain")),
-        ("SameSite", annotations.text("session-cookie-samesite")),
+        ("Max-Age", text(settings::SESSION_COOKIE_MAX_AGE).or_else(|| text(settings::SESSION_COOKIE_EXPIRES))),
+        ("Path", text(settings::SESSION_COOKIE_PATH).or(Some(if is_literal { location.path } else { "/" }))),
+        ("Domain", text(settings::SESSION_COOKIE_DOMAIN)),
+        ("SameSite", text(settings::SESSION_COOKIE_SAMESITE)),
     ];
     let attributes: String =
         attributes.into_iter().filter_map(|(name, value)| Some(format!("; {name}={}", value?))).collect();
     Some(SessionPersistence {
-        name: annotations.text("session-cookie-name").unwrap_or("INGRESSCOOKIE").to_owned(),
+        name: annotations.value(settings::SESSION_COOKIE_NAME),
         cookie_attributes: attributes + "; HttpOnly",
         ..Default::default()
     })

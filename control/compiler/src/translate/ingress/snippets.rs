@@ -6,7 +6,10 @@
 
 use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 
-use ingress_nginx::snippet::{Case, Headers, LocationBlock, Modifier, Outcome, Snippet, inverted, path_match};
+use ingress_nginx::{
+    settings,
+    snippet::{Case, Headers, LocationBlock, Modifier, Outcome, Snippet, inverted, path_match},
+};
 use model::{
     Action, Backend, Cause, HeaderChanges, HeaderMatch, HttpRoute, PathMatch, Policy, PolicyKind, Reason, Routes, Rule,
     Source, StringMatch,
@@ -22,8 +25,8 @@ impl Translation<'_> {
     /// The routes of the class's snippets and of its lists of blocked clients. They precede all other routes of the
     /// host.
     pub(super) fn class_snippet_routes(self, locations: &[Location<'_>]) -> Vec<HttpRoute> {
-        let names = ["block-user-agents", "block-referers", "server-snippet"];
-        let snippet = Snippet::joined(names.into_iter().filter_map(|name| self.host.class.settings().snippet(name)));
+        let keys = [settings::BLOCK_USER_AGENTS, settings::BLOCK_REFERERS, settings::SERVER_SNIPPET];
+        let snippet = Snippet::joined(keys.into_iter().filter_map(|key| self.host.class.settings().get(key)));
         let base = LazyCell::new(|| self.base_of_host(self.class_source(), "", locations));
         let inherited = &self.host.shared("").snippet_headers;
         server_cases(&snippet, locations).map(|case| self.route_of(&case, &base, inherited)).collect()
@@ -38,12 +41,13 @@ impl Translation<'_> {
     ) {
         let snippet = self.host.snippet_for_whole_host(ingress).filter(|_| self.is_within_quota(ingress));
         let Some(snippet) = snippet else { return };
-        let mut base = self.base_of_host(self.source(ingress, "server-snippet"), ingress.namespace(), locations);
+        let mut base =
+            self.base_of_host(self.source(ingress, settings::SERVER_SNIPPET), ingress.namespace(), locations);
         // By this rule, the quota and the `RouteSettings` of the Ingress apply to the routes.
         base.rules.push(Rule { source: base.source.clone(), name: String::new() });
         let inherited = &self.host.shared(ingress.namespace()).snippet_headers;
         let asks_for_credentials = ingress.has_authenticating_settings(self.resolver.snapshot);
-        for case in server_cases(&snippet, locations) {
+        for case in server_cases(snippet, locations) {
             if routes.is_full() {
                 return;
             }
@@ -87,7 +91,7 @@ impl Translation<'_> {
             return all;
         }
         let own = location.ingress.location_snippet();
-        let of_auth = self.auth_settings(location.ingress).and_then(|settings| settings.snippet("auth-snippet"));
+        let of_auth = self.auth_settings(location.ingress).and_then(|of_auth| of_auth.get(settings::AUTH_SNIPPET));
         headers.push(own.headers.clone());
         let cases = of_auth.iter().flat_map(|snippet| snippet.final_cases()).chain(own.cases());
         for case in cases.chain([&Case::of(Outcome::Proceed)]) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ingress_nginx::{Annotations, Finding, NGINX_CONTROLLER};
+use ingress_nginx::{Finding, NGINX_CONTROLLER, Row, settings};
 use model::{Cause, HttpRoute, Reason};
 use resources::{Code, FieldError, Id, Kind, StoredResource, kinds::ingress::IngressBackend};
 
@@ -23,11 +23,12 @@ use crate::{
 pub(super) fn check_class(stored: &StoredResource, mesh: &Mesh, references: &mut References) {
     let Some(class) = Class::named(&mesh.snapshot, &stored.id().name) else { return };
     references.add_findings(stored, class.findings());
-    let service = class.reference("default-backend-service", Kind::Service);
-    references.add_findings(stored, missing_default_backend(mesh, service, "spec.parameters.default-backend-service"));
+    let service = class.reference(settings::DEFAULT_BACKEND_SERVICE);
+    references
+        .add_findings(stored, missing_default_backend(mesh, service, &settings::DEFAULT_BACKEND_SERVICE.key_field()));
     if let Some(secret) = class.default_certificate().filter(|secret| !has_certificate(&mesh.snapshot, secret)) {
         let message = format!("there is no {secret} with a certificate, so the default certificate is self-signed");
-        references.missing(stored.id(), "spec.parameters.default-ssl-certificate", message, "");
+        references.missing(stored.id(), settings::DEFAULT_SSL_CERTIFICATE.key_field(), message, "");
     }
 }
 
@@ -50,8 +51,9 @@ pub(super) fn check<'a>(stored: &'a StoredResource, translator: &Translator<'a>,
             found.insert(Finding::closing(&source.field, message, suggestion));
         }
     }
-    let fallback = ingress.annotations.text("default-backend").map(|name| Id::new(Kind::Service, &id.namespace, name));
-    found.extend(missing_default_backend(mesh, fallback, &Annotations::field("default-backend")));
+    let fallback =
+        ingress.annotations.get(settings::DEFAULT_BACKEND).map(|name| Id::new(Kind::Service, &id.namespace, name));
+    found.extend(missing_default_backend(mesh, fallback, &settings::DEFAULT_BACKEND.field()));
     references.add_findings(stored, found);
     for (field, backend) in ingress.spec.backends() {
         if let Err(error) = Resolver::of(mesh).ingress_destination(id, backend) {
@@ -77,8 +79,7 @@ pub(crate) fn findings_after_move<'a>(
         let translation = Translation { resolver: Resolver::of(mesh), host: &merged.host, port: 0, has_tls: false };
         found.extend(merged.locations_of(stored.id()).filter_map(|location| translation.check(location).err()));
     }
-    found
-        .extend(REFERENCES.into_iter().filter_map(|(name, kind)| ingress.reference(&mesh.snapshot, name, kind)?.err()));
+    found.extend(REFERENCES.into_iter().filter_map(|annotation| ingress.reference(&mesh.snapshot, annotation)?.err()));
     Some(found.into_iter().map(|finding| finding.about(stored.id())).collect())
 }
 
@@ -86,28 +87,27 @@ pub(crate) fn findings_after_move<'a>(
 fn findings<'a>(translator: &Translator<'a>, class: Class<'a>, ingress: ServedIngress<'a>) -> BTreeSet<Finding> {
     // The main Ingress decides all but how requests reach the canary.
     let applies = |finding: &Finding| !(ingress.is_canary() && finding.closes);
-    let mut found: BTreeSet<_> = ingress.annotations.findings().into_iter().filter(applies).collect();
+    let mut found: BTreeSet<_> = ingress.annotations.findings().iter().filter(|one| applies(one)).cloned().collect();
     found.extend(ingress.header_findings(class.snapshot).into_iter().filter(applies));
-    let has_pages =
-        ["default-backend", "default-backend-service"].iter().any(|name| ingress.annotations.text(name).is_some());
-    if class.dialect == Dialect::Nginx && !has_pages && ingress.annotations.as_written("custom-http-errors").is_some() {
+    let has_pages = ingress.annotations.has(settings::DEFAULT_BACKEND)
+        || ingress.annotations.has(settings::DEFAULT_BACKEND_SERVICE);
+    if class.dialect == Dialect::Nginx
+        && !has_pages
+        && ingress.annotations.as_written(settings::CUSTOM_HTTP_ERRORS).is_some()
+    {
         let suggestion = "add the annotation default-backend, or give the class the key default-backend-service";
-        found.insert(Finding::warning(
-            Annotations::field("custom-http-errors"),
-            "no Service has the pages",
-            suggestion,
-        ));
+        found.insert(Finding::warning(settings::CUSTOM_HTTP_ERRORS.field(), "no Service has the pages", suggestion));
     }
     found.extend(protocol_conflicts(translator, class, ingress));
     for merged in translator.ingresses.hosts_of(class, ingress) {
         let is_guest = merged.host.owner.admits(ingress.stored)
             && !ingress.is_canary()
             && is_confined_in(class.snapshot, ingress.stored, merged.host.decider);
-        let of_whole_host = ["app-root", "server-alias", "from-to-www-redirect"].into_iter();
-        for name in of_whole_host.filter(|name| is_guest && ingress.annotations.text(name).is_some()) {
+        let of_whole_host: [&Row; 3] = [settings::APP_ROOT, settings::SERVER_ALIAS, settings::FROM_TO_WWW_REDIRECT];
+        for setting in of_whole_host.iter().filter(|setting| is_guest && ingress.annotations.has(setting)) {
             let message =
                 format!("this has no effect on the host {:?}, which another namespace decides about", merged.host.name);
-            found.insert(Finding::warning(Annotations::field(name), message, ""));
+            found.insert(Finding::warning(setting.field(), message, ""));
         }
         found.extend(displaced_snippet(&merged.host, ingress));
         // The default backend of an Ingress with hosts still serves those.
@@ -142,10 +142,10 @@ fn displaced_snippet(host: &IngressHost<'_>, ingress: ServedIngress<'_>) -> Opti
     let own = ingress.server_snippet()?;
     let mut of_namespace = host.ingresses.iter().filter(|other| host.author_of(**other) == host.author_of(ingress));
     let oldest = of_namespace.find(|other| other.server_snippet().is_some())?;
-    (oldest.server_snippet() != Some(own)).then(|| {
+    (oldest.server_snippet()?.text != own.text).then(|| {
         let message =
             format!("as in ingress-nginx, only the snippet of {} applies to {:?}", oldest.stored.id(), host.name);
-        Finding::warning(Annotations::field("server-snippet"), message, "join the two snippets in that Ingress")
+        Finding::warning(settings::SERVER_SNIPPET.field(), message, "join the two snippets in that Ingress")
     })
 }
 
