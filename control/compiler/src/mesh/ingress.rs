@@ -128,6 +128,20 @@ impl<'a> ServedIngress<'a> {
     }
 }
 
+impl Class<'_> {
+    /// What is wrong with its settings.
+    pub(crate) fn findings(self) -> Vec<Finding> {
+        if let Some(missing) = self.parameters().filter(|id| self.snapshot.get(id).is_none()) {
+            return vec![Finding::closing("spec.parameters", format!("there is no {missing}"), "apply it")];
+        }
+        let mut found = self.settings().class_findings().to_vec();
+        found.extend(owner::invalid_assignments(self));
+        found.extend(self.header_map(settings::PROXY_SET_HEADERS).findings);
+        found.extend(self.header_map(settings::ADD_HEADERS).findings);
+        found
+    }
+}
+
 /// Whether a Secret exists and has a certificate with its key.
 pub(crate) fn has_certificate(snapshot: &Snapshot, secret: &Id) -> bool {
     snapshot.secret(&secret.namespace, &secret.name).is_some_and(|secret| secret.certificate().is_some())

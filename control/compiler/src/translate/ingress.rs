@@ -29,6 +29,10 @@ use crate::mesh::{
 pub(crate) use default_backend::default_backend_route;
 pub(crate) use nginx::{health_route, www_redirect};
 
+/// The path of ACME's HTTP-01 challenges. A CA has no credentials, and cert-manager may add this path to an Ingress
+/// that asks for credentials.
+const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
+
 /// The routes of one host at one port.
 #[derive(Clone, Copy)]
 pub(crate) struct Translation<'a> {

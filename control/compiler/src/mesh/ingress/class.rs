@@ -5,16 +5,18 @@ use std::{
     sync::Arc,
 };
 
-use ingress_nginx::{Annotations, Finding, NGINX_CONTROLLER, Reference, Setting, settings};
+use ingress_nginx::{Annotations, NGINX_CONTROLLER, Reference, Setting, settings};
 use resources::{
     Id, Kind, StoredResource,
     kinds::{
         config_map::ConfigMap,
-        ingress::{CLASS_LABEL, Ingress, IngressClass, NAMESPACE_ANNOTATION, OLD_CLASS_ANNOTATION, named_class},
+        ingress::{
+            CLASS_LABEL, Ingress, IngressClass, IngressRule, NAMESPACE_ANNOTATION, OLD_CLASS_ANNOTATION, named_class,
+        },
     },
 };
 
-use super::{ServedIngress, host, owner};
+use super::ServedIngress;
 use crate::mesh::{Snapshot, namespace_trust::has_untrusted_gateways};
 
 const CONTROLLER: &str = "meshstore.io/ingress-controller";
@@ -55,6 +57,13 @@ pub(crate) fn class_name<'a>(snapshot: &'a Snapshot, stored: &'a StoredResource)
         classes.rfind(|(class, _)| is_true(class, DEFAULT_ANNOTATION)).map(|(class, _)| &class.id().name)
     };
     named_class(&stored.resource).or_else(default).map_or("", String::as_str)
+}
+
+/// The hosts for which an Ingress has routes. In ingress-nginx, the default backend of an Ingress with rules serves
+/// only its hosts.
+pub(super) fn host_names(ingress: &Ingress, dialect: Dialect) -> impl Iterator<Item = &str> {
+    let serves_all = ingress.default_backend.is_some() && (dialect != Dialect::Nginx || ingress.rules.is_empty());
+    ingress.rules.iter().map(IngressRule::domain).chain(serves_all.then_some("*"))
 }
 
 fn is_true(stored: &StoredResource, annotation: &str) -> bool {
@@ -165,18 +174,6 @@ impl<'a> Class<'a> {
         Annotations::of_class(map.map(Arc::as_ref), self.dialect == Dialect::Nginx)
     }
 
-    /// What is wrong with its settings.
-    pub(crate) fn findings(self) -> Vec<Finding> {
-        if let Some(missing) = self.parameters().filter(|id| self.snapshot.get(id).is_none()) {
-            return vec![Finding::closing("spec.parameters", format!("there is no {missing}"), "apply it")];
-        }
-        let mut found = self.settings().class_findings().to_vec();
-        found.extend(owner::invalid_assignments(self));
-        found.extend(self.header_map(settings::PROXY_SET_HEADERS).findings);
-        found.extend(self.header_map(settings::ADD_HEADERS).findings);
-        found
-    }
-
     /// The ports for HTTP and for HTTPS.
     pub(crate) fn ports(self) -> [u16; 2] {
         [settings::HTTP_PORT, settings::HTTPS_PORT].map(|key| self.settings().value(key))
@@ -208,6 +205,6 @@ impl<'a> Class<'a> {
 
     /// The hosts that some of its Ingresses route.
     pub(crate) fn hosts(self, ingresses: impl IntoIterator<Item = ServedIngress<'a>>) -> BTreeSet<&'a str> {
-        ingresses.into_iter().flat_map(|ingress| host::names(ingress.spec, self.dialect)).collect()
+        ingresses.into_iter().flat_map(|ingress| host_names(ingress.spec, self.dialect)).collect()
     }
 }

@@ -15,10 +15,10 @@ use ingress_nginx::{
 };
 use resources::{
     Id, Kind, covers,
-    kinds::ingress::{Ingress, IngressBackend, IngressPath, PathType},
+    kinds::ingress::{IngressBackend, IngressPath, PathType},
 };
 
-use super::{Class, Dialect, HostOwner, ServedIngress, has_certificate};
+use super::{Class, Dialect, HostOwner, ServedIngress, class::host_names, has_certificate};
 use crate::mesh::{
     namespace_trust::{is_by_tenant, is_confined_in},
     parents::host_key,
@@ -94,13 +94,6 @@ pub(crate) struct Location<'a> {
     pub(crate) canary: Option<Box<Self>>,
 }
 
-/// The hosts for which an Ingress has routes. In ingress-nginx, the default backend of an Ingress with rules serves
-/// only its hosts.
-pub(super) fn names(ingress: &Ingress, dialect: Dialect) -> impl Iterator<Item = &str> {
-    let serves_all = ingress.default_backend.is_some() && (dialect != Dialect::Nginx || ingress.rules.is_empty());
-    ingress.rules.iter().map(resources::kinds::ingress::IngressRule::domain).chain(serves_all.then_some("*"))
-}
-
 impl<'a> IngressHost<'a> {
     pub(crate) fn new(class: Class<'a>, name: &'a str) -> Self {
         let all = class
@@ -108,7 +101,7 @@ impl<'a> IngressHost<'a> {
             .attached(&host_key(Kind::Ingress, name))
             .into_iter()
             .filter_map(|stored| class.serve(stored));
-        Self::of(class, name, all.filter(|ingress| names(ingress.spec, class.dialect).any(|own| own == name)))
+        Self::of(class, name, all.filter(|ingress| host_names(ingress.spec, class.dialect).any(|own| own == name)))
     }
 
     /// The host with these Ingresses, the oldest first.

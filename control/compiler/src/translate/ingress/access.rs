@@ -12,16 +12,12 @@ use model::{
 use resources::Id;
 use types::rate::{Period, Rate};
 
-use super::{Translation, nginx};
+use super::{ACME_CHALLENGES, Translation, nginx};
 use crate::{
     mesh::gateway_api::NOT_PERMITTED,
     mesh::ingress::{Dialect, IngressHost, Location, PathKind, ServedIngress},
     translate::{basic_auth, source_of, with_return_url},
 };
-
-/// The path of ACME's HTTP-01 challenges. A CA has no credentials, and cert-manager may add this path to an Ingress
-/// that asks for credentials.
-pub(super) const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
 /// Checks that a proxy can match and rewrite the path of a location. PCRE has more features than RE2.
 pub(super) fn check_regex(location: &Location<'_>) -> Result<(), Finding> {

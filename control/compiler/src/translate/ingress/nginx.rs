@@ -11,7 +11,7 @@ use model::{
 use resources::kinds::service::Service;
 use xds::RetryPolicy;
 
-use super::{Translation, access::ACME_CHALLENGES};
+use super::{ACME_CHALLENGES, Translation};
 use crate::{
     mesh::{
         ingress::{Dialect, Location, PathKind, ServedIngress},
