@@ -53,7 +53,7 @@ mod progress_bar;
 #[cfg(target_os = "linux")]
 mod proxy;
 #[cfg(test)]
-mod reference;
+mod reference_tests;
 #[cfg(target_os = "linux")]
 mod run;
 #[cfg(target_os = "linux")]

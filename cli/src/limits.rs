@@ -43,7 +43,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::reference::assert_is_current;
+    use crate::reference_tests::assert_is_current;
 
     const INTRO: &str = "# Limits
 

@@ -15,7 +15,7 @@ mod affected;
 mod api_cache;
 pub(crate) mod gateway;
 #[cfg(test)]
-mod incremental;
+mod incremental_tests;
 mod on_demand;
 mod outbound;
 mod pipeline;

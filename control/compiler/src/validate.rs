@@ -8,7 +8,7 @@
 mod conditions;
 mod dependents;
 #[cfg(test)]
-mod documentation;
+mod documentation_tests;
 mod empty_subsets;
 mod export_conditions;
 mod gateway_api_status;

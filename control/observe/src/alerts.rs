@@ -17,7 +17,7 @@ mod evaluator;
 mod listing;
 mod notification;
 #[cfg(test)]
-mod replay;
+mod replay_tests;
 mod silences;
 mod tracker;
 mod visibility;

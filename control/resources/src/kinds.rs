@@ -28,7 +28,7 @@ pub mod cluster_peer;
 pub mod config_map;
 pub mod destination_rule;
 #[cfg(test)]
-mod documentation;
+mod documentation_tests;
 pub mod editor_grant;
 mod empty_fields;
 pub mod endpoints;
