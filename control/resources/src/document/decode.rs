@@ -3,6 +3,7 @@
 //! - Unknown and unsupported fields do not stop the decoder: one pass reports all of them.
 //! - A value of the wrong type stops it. The decoder then starts again without that value, until it has found all of
 //!   them.
+//! - serde compiles each generic method here for hundreds of types. So these methods leave their work to plain functions.
 
 use std::{borrow::Cow, cell::RefCell, fmt};
 
@@ -51,28 +52,41 @@ impl Schema {
 
 /// Decodes `node` as a `T` and adds the errors to `issues`. Returns `None` if a value could not be decoded.
 pub(crate) fn decode<T: DeserializeOwned>(node: &Node, schema: Schema, issues: &mut Vec<DocumentIssue>) -> Option<T> {
+    let mut value = None;
+    let is_valid = decode_until_done(node, schema, issues, &mut |decoder| {
+        value = Some(T::deserialize(decoder)?);
+        Ok(())
+    });
+    value.filter(|_| is_valid)
+}
+
+/// Calls `attempt` until it finds no further value of a wrong type. Returns whether it has found none at all.
+fn decode_until_done(
+    node: &Node,
+    schema: Schema,
+    issues: &mut Vec<DocumentIssue>,
+    attempt: &mut dyn FnMut(Decoder<'_>) -> Result<(), DecodeError>,
+) -> bool {
     let mut type_errors = Vec::<DocumentIssue>::new();
     loop {
         let state = DecoderState { schema, issues: RefCell::default(), type_errors: &type_errors };
-        let result = T::deserialize(Decoder { node, path: &Path::Root, state: &state });
+        let result = attempt(Decoder { node, path: &Path::Root, state: &state });
         let found = state.issues.into_inner();
-        let (value, is_last) = match result {
-            Ok(value) => (Some(value).filter(|_| type_errors.is_empty()), true),
-            Err(failure) => {
-                let issue = failure.issue(node);
-                let is_last = issue.field.is_empty()
-                    || type_errors.len() == TYPE_ERRORS_MAX
-                    || type_errors.iter().any(|earlier| earlier.field == issue.field);
-                type_errors.push(issue);
-                (None, is_last)
+        if let Err(failure) = result {
+            let issue = failure.issue(node);
+            let is_last = issue.field.is_empty()
+                || type_errors.len() == TYPE_ERRORS_MAX
+                || type_errors.iter().any(|earlier| earlier.field == issue.field);
+            type_errors.push(issue);
+            if !is_last {
+                continue;
             }
-        };
-        if is_last {
-            let start = issues.len();
-            issues.extend(found.into_iter().chain(type_errors));
-            issues[start..].sort_by_key(|issue| issue.line);
-            return value;
         }
+        let is_valid = type_errors.is_empty();
+        let start = issues.len();
+        issues.extend(found.into_iter().chain(type_errors));
+        issues[start..].sort_by_key(|issue| issue.line);
+        return is_valid;
     }
 }
 
@@ -170,7 +184,7 @@ struct Decoder<'a> {
     state: &'a DecoderState<'a>,
 }
 
-impl Decoder<'_> {
+impl<'a> Decoder<'a> {
     fn locate(self, failure: DecodeError) -> DecodeError {
         let at = failure.at.unwrap_or_else(|| (self.node.line, self.path.to_string()));
         DecodeError { at: Some(at), ..failure }
@@ -195,14 +209,45 @@ impl Decoder<'_> {
         }
     }
 
-    /// The entries whose names are in `fields`. The others become issues.
-    fn known_fields<'n>(
-        &'n self,
-        name: &'static str,
-        fields: &'static [&'static str],
-    ) -> Vec<(Cow<'n, str>, &'n Node)> {
-        let Value::Map(entries) = &self.node.value else { return Vec::new() };
-        entries.iter().filter_map(|entry| self.known_field(name, fields, entry)).collect()
+    /// The variant of the enum `name` that the value stands for. An ignored value stands for the first variant.
+    fn variant(self, name: &'static str, variants: &'static [&'static str]) -> Result<&'static str, DecodeError> {
+        // An enum without a default in the upstream API has an empty value, which is not a valid value.
+        let named: Vec<_> = variants.iter().copied().filter(|variant| !variant.is_empty()).collect();
+        let one_of = format!("one of {}", named.join(", "));
+        let text = self.node.text().ok_or_else(|| self.expected(&one_of, String::new()))?;
+        // In Istio's API, a gateway's protocol is a string in any case.
+        let is_match =
+            |variant: &&&str| **variant == text || (name == "GatewayProtocol" && variant.eq_ignore_ascii_case(text));
+        if let Some(variant) = variants.iter().find(is_match) {
+            return Ok(variant);
+        }
+        let unsupported = self.state.schema.unsupported(name, text);
+        if let (Some(row), Some(first)) = (unsupported.filter(|row| row.is_ignored), variants.first()) {
+            let line = self.node.line;
+            let field = self.path.to_string();
+            let message = row.message(text);
+            self.state.issues.borrow_mut().push(DocumentIssue {
+                line,
+                field,
+                message,
+                is_warning: true,
+                ..DocumentIssue::default()
+            });
+            return Ok(first);
+        }
+        let choice = if let [only] = named[..] { format!("use {only}") } else { format!("use {one_of}") };
+        let (message, suggestion) = if let Some(row) = unsupported {
+            (row.message(text), choice)
+        } else {
+            let similar = closest(text, named);
+            (format!("unknown value {text:?}"), similar.map_or(choice, |similar| format!("did you mean {similar}?")))
+        };
+        Err(self.locate(DecodeError { message, suggestion, at: None }))
+    }
+
+    fn entries(self) -> Result<&'a [Entry], DecodeError> {
+        let Value::Map(entries) = &self.node.value else { return Err(self.expected("a map", String::new())) };
+        Ok(entries)
     }
 
     fn known_field<'n>(
@@ -324,10 +369,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        let Value::Map(entries) = &self.node.value else { return Err(self.expected("a map", String::new())) };
-        let valid = entries.iter().filter(|entry| !self.state.has_type_error(&Path::Field(self.path, &entry.key)));
-        let fields = valid.map(|entry| (Cow::Borrowed(&*entry.key), &entry.node)).collect::<Vec<_>>();
-        visitor.visit_map(Fields::of(self, fields)).map_err(|failure| self.locate(failure))
+        visitor.visit_map(Fields::of_map(self)?).map_err(|failure| self.locate(failure))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -336,9 +378,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        let Value::Map(_) = &self.node.value else { return Err(self.expected("a map", String::new())) };
-        let known = self.known_fields(name, fields);
-        visitor.visit_map(Fields::of(self, known)).map_err(|failure| self.locate(failure))
+        visitor.visit_map(Fields::of_struct(self, name, fields)?).map_err(|failure| self.locate(failure))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -347,38 +387,8 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        // An enum without a default in the upstream API has an empty value, which is not a valid value.
-        let named: Vec<_> = variants.iter().copied().filter(|variant| !variant.is_empty()).collect();
-        let one_of = format!("one of {}", named.join(", "));
-        let text = self.node.text().ok_or_else(|| self.expected(&one_of, String::new()))?;
-        // In Istio's API, a gateway's protocol is a string in any case.
-        let is_match =
-            |variant: &&&str| **variant == text || (name == "GatewayProtocol" && variant.eq_ignore_ascii_case(text));
-        if let Some(variant) = variants.iter().find(is_match) {
-            return visitor.visit_enum(StrDeserializer::new(variant)).map_err(|failure| self.locate(failure));
-        }
-        let unsupported = self.state.schema.unsupported(name, text);
-        if let (Some(row), Some(first)) = (unsupported.filter(|row| row.is_ignored), variants.first()) {
-            let line = self.node.line;
-            let field = self.path.to_string();
-            let message = row.message(text);
-            self.state.issues.borrow_mut().push(DocumentIssue {
-                line,
-                field,
-                message,
-                is_warning: true,
-                ..DocumentIssue::default()
-            });
-            return visitor.visit_enum(StrDeserializer::new(first));
-        }
-        let choice = if let [only] = named[..] { format!("use {only}") } else { format!("use {one_of}") };
-        let (message, suggestion) = if let Some(row) = unsupported {
-            (row.message(text), choice)
-        } else {
-            let similar = closest(text, named);
-            (format!("unknown value {text:?}"), similar.map_or(choice, |similar| format!("did you mean {similar}?")))
-        };
-        Err(self.locate(DecodeError { message, suggestion, at: None }))
+        let variant = self.variant(name, variants)?;
+        visitor.visit_enum(StrDeserializer::new(variant)).map_err(|failure| self.locate(failure))
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
@@ -415,8 +425,17 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    fn of(of: Decoder<'a>, fields: Vec<(Cow<'a, str>, &'a Node)>) -> Self {
-        Self { of, rest: fields.into_iter(), current: None }
+    /// All entries of a map.
+    fn of_map(of: Decoder<'a>) -> Result<Self, DecodeError> {
+        let valid = of.entries()?.iter().filter(|entry| !of.state.has_type_error(&Path::Field(of.path, &entry.key)));
+        let fields: Vec<_> = valid.map(|entry| (Cow::Borrowed(&*entry.key), &entry.node)).collect();
+        Ok(Self { of, rest: fields.into_iter(), current: None })
+    }
+
+    /// The entries whose names are in `fields`. The others become issues.
+    fn of_struct(of: Decoder<'a>, name: &'static str, fields: &'static [&'static str]) -> Result<Self, DecodeError> {
+        let known: Vec<_> = of.entries()?.iter().filter_map(|entry| of.known_field(name, fields, entry)).collect();
+        Ok(Self { of, rest: known.into_iter(), current: None })
     }
 }
 
