@@ -102,7 +102,7 @@ impl Client {
     /// [`ClientError::Rejected`] with `NotFound` if there is no such lease.
     pub async fn lease_keep_alive_once(&self, id: LeaseId) -> Result<LeaseResponse, ClientError> {
         let ids = [id];
-        let response = self.transport.call(Retry::Always, |channel| renew(channel, &ids)).await?.remove(0);
+        let response = self.transport.call(Retry::Always, &|channel| Box::pin(renew(channel, &ids))).await?.remove(0);
         let (header, revision) = Header::with_revision(response.header, None)?;
         if response.ttl <= 0 {
             return Err(ClientError::Rejected { code: Code::NotFound, text: NOT_FOUND.to_owned() });
@@ -116,7 +116,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Some of the leases may have been renewed.
     pub async fn lease_keep_alive_all(&self, ids: &[LeaseId]) -> Result<Vec<Option<Duration>>, ClientError> {
-        let responses = self.transport.call(Retry::Always, |channel| renew(channel, ids)).await?;
+        let responses = self.transport.call(Retry::Always, &|channel| Box::pin(renew(channel, ids))).await?;
         Ok(responses.iter().map(|response| (response.ttl > 0).then(|| seconds(response.ttl))).collect())
     }
 

@@ -13,6 +13,7 @@ use crate::{
 };
 use dial::Backoff;
 use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use proto::etcdserverpb::auth_client::AuthClient;
 use rustls::pki_types::ServerName;
@@ -69,9 +70,9 @@ macro_rules! rpc {
         let attempt = |channel| {
             let mut service = $service::new(channel).max_decoding_message_size($crate::transport::MESSAGE_BYTES_MAX);
             let request = Clone::clone(&request);
-            async move { service.$method(request).await }
+            futures_util::FutureExt::boxed(async move { service.$method(request).await })
         };
-        $client.transport.call($retry, attempt).await
+        $client.transport.call($retry, &attempt).await
     }};
 }
 pub(crate) use rpc;
@@ -166,54 +167,23 @@ impl Transport {
     }
 
     /// Makes a call, with failover and retries as `retry` allows.
-    pub(crate) async fn call<T, F>(&self, retry: Retry, attempt: impl Fn(AuthChannel) -> F) -> Result<T, ClientError>
-    where
-        F: Future<Output = Result<tonic::Response<T>, Status>>,
-    {
-        let deadline = Instant::now() + self.shared.request_timeout;
-        let mut backoff = RETRY;
-        let mut attempts = 0_usize;
-        let mut renewed = false;
-        loop {
-            let preferred = self.preferred();
-            let error = match self.log_in(&preferred, deadline).await {
-                Ok(used) => match self.once(&preferred, retry, deadline, &attempt).await {
-                    Ok(response) => return Ok(response.into_inner()),
-                    Err(Ok(status)) if !renewed && self.needs_login(used.as_ref(), status.message()) => {
-                        renewed = true;
-                        continue;
-                    }
-                    Err(Ok(status)) => preferred.failed(retry, &status)?,
-                    Err(Err(waited)) => preferred.timed_out(retry, waited)?,
-                },
-                Err(status) => preferred.failed(Retry::Always, &status)?,
-            };
-            attempts += 1;
-            let round_is_over = attempts.is_multiple_of(self.shared.endpoints.len());
-            let wait = if round_is_over { backoff.next_delay() } else { Duration::ZERO };
-            let next = Instant::now() + wait;
-            if next >= deadline {
-                return Err(error);
-            }
-            sleep_until(next).await;
-        }
-    }
-
-    /// Makes one attempt. Fails with the status, or after a timeout with the time waited.
-    async fn once<T, F>(
+    pub(crate) async fn call<'a, T>(
         &self,
-        preferred: &PreferredEndpoint<'_>,
         retry: Retry,
-        deadline: Instant,
-        attempt: &impl Fn(AuthChannel) -> F,
-    ) -> Result<tonic::Response<T>, Result<Status, Duration>>
-    where
-        F: Future<Output = Result<tonic::Response<T>, Status>>,
-    {
-        let started = Instant::now();
-        match timeout_at(self.attempt_deadline(retry, deadline), attempt(preferred.calls())).await {
-            Ok(outcome) => outcome.map_err(Ok),
-            Err(_) => Err(Err(started.elapsed())),
+        attempt: &(dyn Fn(AuthChannel) -> BoxFuture<'a, Result<tonic::Response<T>, Status>> + Sync),
+    ) -> Result<T, ClientError> {
+        // This function is compiled for each type of response, so `Attempts` has all that does not depend on it.
+        let mut attempts = Attempts::new(self, retry);
+        loop {
+            let (preferred, login) = attempts.logged_in_endpoint().await?;
+            let started = Instant::now();
+            let failure = match timeout_at(attempts.next_deadline(), attempt(preferred.calls())).await {
+                Ok(Ok(response)) => return Ok(response.into_inner()),
+                Ok(Err(status)) if attempts.renews_login(login.as_ref(), &status) => continue,
+                Ok(Err(status)) => preferred.failed(retry, &status),
+                Err(_) => preferred.timed_out(retry, started.elapsed()),
+            };
+            attempts.back_off(failure?).await?;
         }
     }
 
@@ -231,6 +201,57 @@ impl Transport {
 impl fmt::Debug for Transport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.shared.endpoints.iter().map(|endpoint| &endpoint.name)).finish()
+    }
+}
+
+/// The state of one call between its attempts.
+struct Attempts<'a> {
+    transport: &'a Transport,
+    retry: Retry,
+    deadline: Instant,
+    backoff: Backoff,
+    failures: usize,
+    has_renewed_login: bool,
+}
+
+impl<'a> Attempts<'a> {
+    fn new(transport: &'a Transport, retry: Retry) -> Self {
+        let deadline = Instant::now() + transport.request_timeout();
+        Self { transport, retry, deadline, backoff: RETRY, failures: 0, has_renewed_login: false }
+    }
+
+    /// The endpoint for the next attempt, and the login that the attempt will send.
+    async fn logged_in_endpoint(&mut self) -> Result<(PreferredEndpoint<'a>, Option<SentLogin>), ClientError> {
+        loop {
+            let preferred = self.transport.preferred();
+            match self.transport.log_in(&preferred, self.deadline).await {
+                Ok(login) => return Ok((preferred, login)),
+                Err(status) => self.back_off(preferred.failed(Retry::Always, &status)?).await?,
+            }
+        }
+    }
+
+    fn next_deadline(&self) -> Instant {
+        self.transport.attempt_deadline(self.retry, self.deadline)
+    }
+
+    /// Whether the call is repeated with a new login. That happens at most once.
+    fn renews_login(&mut self, used: Option<&SentLogin>, status: &Status) -> bool {
+        let renews = !self.has_renewed_login && self.transport.needs_login(used, status.message());
+        self.has_renewed_login |= renews;
+        renews
+    }
+
+    /// Waits if each endpoint has now failed once more. Returns `error` if no time is left for another attempt.
+    async fn back_off(&mut self, error: ClientError) -> Result<(), ClientError> {
+        self.failures += 1;
+        let round_is_over = self.failures.is_multiple_of(self.transport.shared.endpoints.len());
+        let next = Instant::now() + if round_is_over { self.backoff.next_delay() } else { Duration::ZERO };
+        if next >= self.deadline {
+            return Err(error);
+        }
+        sleep_until(next).await;
+        Ok(())
     }
 }
 
