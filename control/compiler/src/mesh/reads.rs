@@ -122,9 +122,20 @@ fn is_implied(read: &Read, record: &BTreeSet<Read>) -> bool {
 
 /// Records that the running computation reads something.
 pub(crate) fn record_read(read: impl FnOnce() -> Read) {
+    // This function is compiled for each of its callers, so it leaves the thread-local to two plain ones.
+    if is_recording() {
+        insert_read(read());
+    }
+}
+
+fn is_recording() -> bool {
+    RECORD.with_borrow(Option::is_some)
+}
+
+fn insert_read(read: Read) {
     RECORD.with_borrow_mut(|record| {
-        if let Some(record) = record {
-            record.extend(Some(read()).filter(|read| !is_implied(read, record)));
+        if let Some(record) = record.as_mut().filter(|record| !is_implied(&read, record)) {
+            record.insert(read);
         }
     });
 }
