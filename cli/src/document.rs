@@ -83,12 +83,19 @@ pub(crate) fn manifest(resource: &resources::Resource) -> Value {
 
 /// Prints a stream of YAML documents.
 pub(crate) fn yaml(documents: &[impl Serialize], out: &mut dyn Write) -> Result<(), Failure> {
-    for (index, document) in documents.iter().enumerate() {
+    // The conversion gives YAML the same structure as JSON, also for enums.
+    yaml_of_json(&mut documents.iter().map(serde_json::to_value), out)
+}
+
+fn yaml_of_json(
+    documents: &mut dyn Iterator<Item = serde_json::Result<Value>>,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    for (index, document) in documents.enumerate() {
         if index > 0 {
             writeln!(out, "---")?;
         }
-        // The conversion gives YAML the same structure as JSON, also for enums.
-        let document = serde_json::to_value(document).map_err(io::Error::from)?;
+        let document = document.map_err(io::Error::from)?;
         let text = serde_saphyr::to_string(&document).map_err(io::Error::other)?;
         writeln!(out, "{}", text.trim_end())?;
     }

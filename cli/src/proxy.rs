@@ -270,7 +270,7 @@ async fn serve_until_stopped(
     host: Option<JoinedHost>,
     restarter: HotRestarter,
 ) -> Result<(), Failure> {
-    let served = signals::until_stopped(|stop| Box::pin(serve(config, rules, restarter, stop)));
+    let served = signals::until_stopped(|stop| serve(config, rules, restarter, stop));
     host::with_certificate_renewal(host, served).await
 }
 

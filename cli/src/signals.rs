@@ -1,22 +1,30 @@
 //! Ctrl-C and SIGTERM: the first stops a long-running command gracefully, the second immediately.
 
-use super::failure::{Exit, Failure};
-use std::{future::Future, pin::pin};
+use futures_util::future::LocalBoxFuture;
 use tokio::{
     select,
     signal::unix::{Signal, SignalKind, signal},
 };
 use tokio_util::sync::CancellationToken;
 
+use super::failure::{Exit, Failure};
+
 /// Runs `work`. The first signal cancels the token that it gets.
 pub(crate) async fn until_stopped<F>(work: impl FnOnce(CancellationToken) -> F) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,
 {
+    let stop = CancellationToken::new();
+    // The box keeps the rest from being compiled again for each command.
+    run_until_stopped(Box::pin(work(stop.clone())), stop).await
+}
+
+async fn run_until_stopped(
+    mut work: LocalBoxFuture<'_, Result<(), Failure>>,
+    stop: CancellationToken,
+) -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let stop = CancellationToken::new();
-    let mut work = pin!(work(stop.clone()));
     select! {
         outcome = &mut work => return outcome,
         () = either(&mut interrupt, &mut terminate) => stop.cancel(),
