@@ -13,6 +13,7 @@
 
 mod affected;
 mod api_cache;
+mod erased;
 pub(crate) mod gateway;
 #[cfg(test)]
 mod incremental_tests;
@@ -29,6 +30,7 @@ mod weak_map;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Deref,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -59,6 +61,7 @@ use crate::{
     proxy::{NodeType, Pod, Proxy},
     translate::istio::authorizer,
 };
+use erased::Erased;
 use gateway::Gateways;
 use outbound::HostRoutes;
 use proxy_scope::ProxyScope;
@@ -177,15 +180,22 @@ impl Dependencies {
 }
 
 /// The configuration at a revision, with everything that is compiled once for all proxies.
-#[derive(Debug, derive_more::Deref)]
+#[derive(Debug)]
 pub struct CompiledMesh {
-    #[deref]
-    context: MeshContext,
+    context: Erased<MeshContext>,
     /// This revision and those before it, in order.
     recent: Vec<Revision>,
-    caches: Arc<Caches>,
+    caches: Erased<Caches>,
     /// The client labels that some rule matches on. Only these distinguish the route tables of sidecars.
     source_labels: BTreeSet<String>,
+}
+
+impl Deref for CompiledMesh {
+    type Target = MeshContext;
+
+    fn deref(&self) -> &MeshContext {
+        &self.context
+    }
 }
 
 /// The results that proxies use, of all revisions.
@@ -238,8 +248,8 @@ impl CompiledMesh {
         Self {
             source_labels: of_rules.chain(selector_labels(&mesh.snapshot)).collect(),
             recent: recent(earlier, mesh.snapshot.revision),
-            context: MeshContext { mesh, trust_domain: trust_domain.clone(), peer_authentications },
-            caches: earlier.map(|earlier| earlier.caches.clone()).unwrap_or_default(),
+            context: Erased::new(MeshContext { mesh, trust_domain: trust_domain.clone(), peer_authentications }),
+            caches: earlier.map_or_else(|| Erased::new(Caches::default()), |earlier| earlier.caches.clone()),
         }
     }
 
