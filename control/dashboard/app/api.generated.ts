@@ -1,5 +1,5 @@
-// Generated from control/observe/src/api/types.rs. Do not edit. To regenerate:
-// UPDATE_API_TYPES=1 cargo test -p meshstore-observe the_dashboards_types
+// Generated from control/dashboard/src/responses.rs. Do not edit. To regenerate:
+// UPDATE_API_TYPES=1 cargo test -p meshstore-dashboard the_dashboards_types
 
 /**
  * The traffic in a time range, of one edge or one node.
@@ -138,7 +138,11 @@ export type Incident = {
 /**
  * For example "fraud is slow (700 ms self time); it delays payments and web. It began within 5 s of revision 141."
  */
-summary: string, cause: IncidentNode,
+summary: string,
+/**
+ * The service or host at the root of the incident.
+ */
+cause: IncidentNode,
 /**
  * The nearest first.
  */
@@ -152,6 +156,9 @@ since: number | null,
  */
 revision: number | null, };
 
+/**
+ * A node that causes an incident, or that the incident affects.
+ */
 export type IncidentNode = {
 /**
  * The ID of its node, which a large graph may have merged into that of its namespace.
