@@ -13,7 +13,7 @@ endif
 
 # The demo and the tests are built with the same features, so that neither compiles again what the other has compiled.
 # Optimized builds leave these flags out, because they turn on features for tests, such as tokio's paused clock.
-CARGO_FLAGS := --workspace --features meshstore-compiler/testing
+CARGO_FLAGS := --workspace --features meshstore-compiler/testing,meshstore-observe/testing
 PROFILE := debug
 # AWS-LC measures CPU jitter to seed its random numbers, once in each process. The tests start thousands of processes, so debug
 # builds take the seed from the kernel. Optimized builds keep the library's default.
