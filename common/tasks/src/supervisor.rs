@@ -1,7 +1,7 @@
 //! Detects when a long-running task panics or returns early.
 //!
-//! Each way to spawn a task first boxes the future. Otherwise each type of future would get its own copy of tokio's code
-//! for tasks, which is slow to compile.
+//! Each way to spawn a task first boxes the future. Otherwise each type of future would get its own copy of tokio's
+//! code for tasks, which is slow to compile.
 
 use std::{
     any::Any,

@@ -7,7 +7,7 @@
 //! In:   an etcd v3 client for the store, in this process or over the network.
 //! Out:  [`Control`], whose services a server offers on its control plane port.
 //!
-//! - The configuration of a proxy is a function of a store revision and the proxy's properties: see the crate `compiler`.
+//! - The configuration of a proxy is a function of a store revision and the proxy's properties: see `compiler`.
 //!   Only for a second after a change of mutual TLS does it also depend on the revision before.
 //! - Each service requires a client certificate of the mesh. The listener in front of it need not.
 

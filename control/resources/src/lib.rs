@@ -5,7 +5,7 @@
 //! In:   YAML or JSON from users; values of the store.
 //! Out:  typed [`Resource`]s, and [`Diagnostic`]s with file, line and field.
 //!
-//! - Nothing here knows of more than one resource. References between resources are the subject of the crate `compiler`.
+//! - Nothing here knows of more than one resource. The crate `compiler` resolves the references between resources.
 //! - Canonical JSON of equal resources is equal, byte for byte.
 //! - Nothing here does IO, and untrusted input never causes a panic.
 

@@ -1,7 +1,8 @@
 //! A game day: each test causes an incident in a small production. The dashboard's first page, `doctor` and a webhook
 //! must name its cause and nothing else, and all must clear after the repair.
 //!
-//! These tests wait for real alerts. `control/observe/src/alerts/replay_tests.rs` replays more incidents in simulated time.
+//! These tests wait for real alerts. `control/observe/src/alerts/replay_tests.rs` replays more incidents in
+//! simulated time.
 
 mod shop;
 

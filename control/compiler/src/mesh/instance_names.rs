@@ -1,4 +1,4 @@
-//! The `InstanceName`s of a Service. They let the name of an instance resolve even while the instance is not registered.
+//! The `InstanceName`s of a Service. They let an instance's name resolve even while the instance is not registered.
 
 use resources::{
     Id, StoredResource,

@@ -3,7 +3,7 @@
 //! - Unknown and unsupported fields do not stop the decoder: one pass reports all of them.
 //! - A value of the wrong type stops it. The decoder then starts again without that value, until it has found all of
 //!   them.
-//! - serde compiles each generic method here for hundreds of types. So these methods leave their work to plain functions.
+//! - serde compiles each generic method here for hundreds of types. So they leave their work to plain functions.
 
 use std::{borrow::Cow, cell::RefCell, fmt};
 
