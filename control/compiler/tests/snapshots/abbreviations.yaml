@@ -115,16 +115,6 @@ outbound-http-log:
 outbound-tcp-log:
   name: envoy.access_loggers.tcp_grpc
   typedConfig: {'@type': envoy.extensions.access_loggers.grpc.v3.TcpGrpcAccessLogConfig, commonConfig: *outbound-log}
-deny-lower-case-methods:
-  name: envoy.filters.http.rbac
-  typedConfig:
-    '@type': envoy.extensions.filters.http.rbac.v3.RBAC
-    rules:
-      action: DENY
-      policies:
-        method-in-lower-case:
-          permissions: [{header: {name: ':method', stringMatch: {safeRegex: {googleRe2: *re2, regex: '.*[a-z].*'}}}}]
-          principals: [{any: true}]
 remove-api-client: &remove-client
   removeOnMatch: {keyMatcher: {safeRegex: {googleRe2: *re2, regex: 'x[!-.^-`|~]api[!-.^-`|~]client'}}}
 remove-api-product: &remove-product
