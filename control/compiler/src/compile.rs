@@ -13,7 +13,6 @@
 
 mod affected;
 mod api_cache;
-mod erased;
 pub(crate) mod gateway;
 #[cfg(test)]
 mod incremental_tests;
@@ -49,6 +48,7 @@ use crate::{
         resource::{EncodedResource, ResourceMap, Resources, named},
         tls, udp,
     },
+    erased::Erased,
     mesh::{
         Changes, Mesh, Peer, Read, ReadSet, Snapshot, complete_proxy,
         destination_rules::Caller,
@@ -61,7 +61,6 @@ use crate::{
     proxy::{NodeType, Pod, Proxy},
     translate::istio::authorizer,
 };
-use erased::Erased;
 use gateway::Gateways;
 use outbound::HostRoutes;
 use proxy_scope::ProxyScope;

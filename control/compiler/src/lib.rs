@@ -20,6 +20,7 @@ mod compile;
 mod confine;
 mod describe;
 mod encode;
+mod erased;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod lookup;

@@ -53,13 +53,13 @@ proptest! {
         for (row, spec) in steps {
             let text = spec.map(|spec| resource(&RESOURCES[row], spec)).unwrap_or_default();
             let changed = read(&text);
-            let mut after = with(&known.mesh.snapshot, &text);
+            let mut after = with(&known.mesh().snapshot, &text);
             if spec.is_none() {
                 after.remove(&id(&RESOURCES[row]));
             }
-            let expected = validate(&changed, &known.mesh.snapshot, &after, &trust_domain());
-            let after = Mesh::new(after, Some(&known.mesh));
-            let found = validate_affected(&changed, &known, [&known.mesh, &after]);
+            let expected = validate(&changed, &known.mesh().snapshot, &after, &trust_domain());
+            let after = Mesh::new(after, Some(known.mesh()));
+            let found = validate_affected(&changed, &known, [known.mesh(), &after]);
             prop_assert_eq!((found.errors, found.warnings), (expected.errors, expected.warnings));
             known.advance_to(after);
         }

@@ -9,6 +9,7 @@ use types::TrustDomain;
 
 use super::references::{CheckTarget, References};
 use crate::{
+    erased::Erased,
     mesh::{Mesh, Read, ReadSetIndex, recording},
     translate::Translator,
 };
@@ -16,8 +17,7 @@ use crate::{
 /// A configuration, and which checks depend on each of its parts.
 #[derive(Debug)]
 pub struct Dependents {
-    /// The configuration.
-    pub mesh: Mesh,
+    mesh: Erased<Mesh>,
     pub(super) trust_domain: TrustDomain,
     readers: ReadSetIndex<CheckTarget>,
 }
@@ -26,15 +26,21 @@ impl Dependents {
     /// Runs all checks.
     pub fn new(mesh: Mesh, trust_domain: &TrustDomain) -> Self {
         let all = CheckTarget::all(&mesh).collect();
-        let mut this = Self { mesh, trust_domain: trust_domain.clone(), readers: ReadSetIndex::default() };
+        let mut this =
+            Self { mesh: Erased::new(mesh), trust_domain: trust_domain.clone(), readers: ReadSetIndex::default() };
         this.record(all);
         this
+    }
+
+    /// The configuration.
+    pub fn mesh(&self) -> &Mesh {
+        &self.mesh
     }
 
     /// Advances to `later`, which was [made](Mesh::new) from this configuration in any number of steps.
     pub fn advance_to(&mut self, later: Mesh) {
         let affected = self.affected(&later);
-        self.mesh = later;
+        self.mesh = Erased::new(later);
         self.record(affected);
     }
 

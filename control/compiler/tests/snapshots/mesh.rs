@@ -85,8 +85,8 @@ impl AppliedMesh {
         }
         let trust_domain = TrustDomain::parse("cluster.local").unwrap();
         let base = Dependents::new(Mesh::new(before.clone(), None), &trust_domain);
-        let after = Mesh::new(snapshot.clone(), Some(&base.mesh));
-        let result = validate_affected(&documents.parsed, &base, [&base.mesh, &after]);
+        let after = Mesh::new(snapshot.clone(), Some(base.mesh()));
+        let result = validate_affected(&documents.parsed, &base, [base.mesh(), &after]);
         if !result.errors.is_empty() {
             return Err(result.errors);
         }

@@ -182,7 +182,7 @@ impl ConfigStore {
         base: Arc<Dependents>,
     ) -> Vec<ValidatedCommit> {
         let started = Instant::now();
-        let mut mesh = base.mesh.clone();
+        let mut mesh = base.mesh().clone();
         let mut predecessor = Predecessor::AtOrBefore(mesh.snapshot.revision);
         let mut bytes = 0;
         let mut validated = Vec::new();

@@ -7,10 +7,10 @@
 use std::{borrow::Borrow, fmt, ops::Deref, sync::Arc};
 
 /// An `Arc<T>` behind a trait object.
-pub(super) struct Erased<T>(Arc<dyn Borrow<T> + Send + Sync>);
+pub(crate) struct Erased<T>(Arc<dyn Borrow<T> + Send + Sync>);
 
 impl<T: Send + Sync + 'static> Erased<T> {
-    pub(super) fn new(value: T) -> Self {
+    pub(crate) fn new(value: T) -> Self {
         Self(Arc::new(value))
     }
 }
