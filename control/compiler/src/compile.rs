@@ -94,7 +94,7 @@ pub struct ProxyConfig {
     uses_vhds: bool,
 }
 
-/// The listeners of a workload's proxies, with the clusters and secrets that only these need.
+/// The listeners of a workload's proxies, with the clusters, secrets and filters that only these need.
 #[derive(Debug)]
 struct OwnResources {
     resources: BTreeMap<ResourceType, Arc<ResourceMap>>,
@@ -385,7 +385,7 @@ impl CompiledMesh {
         clusters::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
         scripts::add(&mut listeners, &scripts, proxy);
         let api = (*node_type == NodeType::Gateway).then(|| self.api());
-        let api_secrets = rate_limits::add(&mut listeners, proxy, self, &authorization, api.as_deref());
+        let (api_secrets, filters) = rate_limits::add(&mut listeners, proxy, self, &authorization, api.as_deref());
         telemetry::add(&mut listeners, proxy, self);
         pod::merge_inbound(&mut listeners, proxy);
         udp::adapt_to_client(&mut listeners, proxy);
@@ -394,9 +394,11 @@ impl CompiledMesh {
         let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
         let secrets = secrets.iter().map(|secret| EncodedResource::new(&secret.name, secret, self.revision()));
         let secrets = named(secrets.chain(api_secrets), own(ResourceType::Secret));
+        let filters = self.encode(&filters, |filter| &filter.name, own(ResourceType::ExtensionConfig));
         BTreeMap::from([
             (ResourceType::Cluster, clusters),
             (ResourceType::Secret, secrets),
+            (ResourceType::ExtensionConfig, filters),
             (ResourceType::Listener, listeners),
         ])
     }

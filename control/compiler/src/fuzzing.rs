@@ -68,7 +68,7 @@ pub fn documents(text: &str) -> Vec<Resource> {
     }
     let compiled = CompiledMesh::new(after, &trust_domain(), None);
     let _conditions = Conditions::new(&compiled);
-    let envoys = base_proxies().map(|proxy| Proxy { client: model::Client::Envoy, ..proxy });
+    let envoys = base_proxies().map(|proxy| Proxy { client: model::Client::Envoy, has_filter_chain: true, ..proxy });
     let _for_envoys = resources_for(&compiled, &envoys);
     resources_for(&compiled, &base_proxies())
 }
@@ -146,6 +146,7 @@ pub fn proxy(node_type: NodeType) -> Proxy {
         tcp_outbound: if is_sidecar { vec![outbound] } else { Vec::new() },
         on_demand: None,
         client: model::Client::BuiltIn,
+        has_filter_chain: false,
         trusted_proxies: None,
         secrets_dir: None,
         retained_hosts: [].into(),

@@ -261,6 +261,7 @@ impl From<ProxyProperties> for Proxy {
             tcp_outbound: properties.tcp_outbound.into_iter().filter_map(outbound).collect(),
             on_demand: None,
             client: model::Client::BuiltIn,
+            has_filter_chain: false,
             trusted_proxies: None,
             secrets_dir: None,
             retained_hosts: [].into(),

@@ -58,6 +58,8 @@ pub struct Proxy {
     pub retained_hosts: BTreeSet<String>,
     /// The program, which decides the features that its configuration may use.
     pub client: Client,
+    /// Whether it has Envoy's `filter_chain` filter, which older Envoys lack.
+    pub(crate) has_filter_chain: bool,
     /// Whether it gets its virtual hosts one by one, by VHDS: an Envoy sidecar or a built-in gateway. That needs delta
     /// xDS.
     pub uses_vhds: bool,
@@ -117,6 +119,7 @@ impl Proxy {
             on_demand: None,
             retained_hosts: BTreeSet::new(),
             client: Client::BuiltIn,
+            has_filter_chain: false,
             uses_vhds: false,
             trusted_proxies: None,
             secrets_dir: None,
@@ -187,6 +190,10 @@ impl Proxy {
                 }
             }),
             client,
+            has_filter_chain: node
+                .extensions
+                .iter()
+                .any(|one| one.name == "envoy.filters.http.filter_chain" && !one.disabled),
             uses_vhds: match node_type {
                 NodeType::Sidecar => envoy_version(node) >= Some(VHDS_SINCE),
                 NodeType::Gateway => node.client_features.iter().any(|feature| feature == VHDS_FEATURE),

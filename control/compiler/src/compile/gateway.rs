@@ -373,7 +373,7 @@ impl GatewayPort<'_> {
         let has_host = |host: &str| {
             server_of(servers, host).is_some() || declared.iter().any(|one| covers(one.spec.hostname(), host))
         };
-        let challenged = acme::challenged_hosts(self.gateways, &hosts, has_host, redirects);
+        let challenged = acme::challenged_hosts(self.gateways, self.port, &hosts, has_host, redirects);
         hosts.extend(challenged.clone());
         let requires_tls = |host: &str| redirects(host) && !challenged.contains_key(host);
         vec![self.table(names::gateway_routes(self.bind, self.port), hosts, requires_tls, encoder)]
@@ -392,9 +392,11 @@ impl GatewayPort<'_> {
         redirects: impl Fn(&str) -> bool,
         encoder: &Encoder<'_>,
     ) -> Arc<EncodedResource> {
+        let Gateways { compiled, proxy } = self.gateways;
+        listeners::rate_limits::report_products(&compiled.snapshot, proxy, hosts.keys().map(String::as_str));
         let mut hosts: Vec<_> = hosts.into_iter().collect();
         hosts.sort_by(|(left, _), (right, _)| more_specific(left, right));
-        let include_request_attempt_count = self.gateways.compiled.snapshot.mesh_config.includes_attempt_count();
+        let include_request_attempt_count = compiled.snapshot.mesh_config.includes_attempt_count();
         let virtual_host = |name: &str, domain: String, requires_tls: bool| VirtualHost {
             name: format!("{name}:{}", self.port),
             require_tls: if requires_tls { TlsRequirementType::All } else { TlsRequirementType::None }.into(),

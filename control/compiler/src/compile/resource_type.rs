@@ -10,6 +10,8 @@ pub enum ResourceType {
     Endpoints,
     /// SDS.
     Secret,
+    /// ECDS.
+    ExtensionConfig,
     /// LDS.
     Listener,
     /// RDS.
@@ -58,6 +60,13 @@ const TYPES: &[TypeInfo] = &[
         resource_type: ResourceType::Secret,
         short_name: "sds",
         type_url: "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret",
+        stage: Stage::Referenced,
+        is_wildcard: false,
+    },
+    TypeInfo {
+        resource_type: ResourceType::ExtensionConfig,
+        short_name: "ecds",
+        type_url: "type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig",
         stage: Stage::Referenced,
         is_wildcard: false,
     },

@@ -98,6 +98,10 @@ tls-inspector:
   typedConfig: {'@type': envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector}
 
 # Filters and access logs of Envoys.
+from-ecds:
+  configDiscovery:
+    configSource: {ads: {}, resourceApiVersion: V3}
+    typeUrls: [type.googleapis.com/envoy.extensions.filters.http.filter_chain.v3.FilterChainConfig]
 outbound-http-log:
   name: envoy.access_loggers.http_grpc
   typedConfig:
@@ -115,12 +119,22 @@ outbound-http-log:
 outbound-tcp-log:
   name: envoy.access_loggers.tcp_grpc
   typedConfig: {'@type': envoy.extensions.access_loggers.grpc.v3.TcpGrpcAccessLogConfig, commonConfig: *outbound-log}
+deny-lower-case-methods:
+  name: envoy.filters.http.rbac
+  typedConfig:
+    '@type': envoy.extensions.filters.http.rbac.v3.RBAC
+    rules:
+      action: DENY
+      policies:
+        method-in-lower-case:
+          permissions: [{header: {name: ':method', stringMatch: {safeRegex: {googleRe2: *re2, regex: '.*[a-z].*'}}}}]
+          principals: [{any: true}]
 remove-api-client: &remove-client
   removeOnMatch: {keyMatcher: {safeRegex: {googleRe2: *re2, regex: 'x[!-.^-`|~]api[!-.^-`|~]client'}}}
 remove-api-product: &remove-product
   removeOnMatch: {keyMatcher: {safeRegex: {googleRe2: *re2, regex: 'x[!-.^-`|~]api[!-.^-`|~]product'}}}
 api-headers-only-from-gateways:
-  name: meshstore.api_headers
+  name: meshstore.api_credentials
   typedConfig:
     '@type': envoy.extensions.filters.http.header_mutation.v3.HeaderMutation
     mutations:

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use prost_reflect::DynamicMessage;
 use proto::envoy::{
-    config::core::v3::{Node, data_source::Specifier},
+    config::core::v3::{Extension, Node, data_source::Specifier},
     extensions::transport_sockets::tls::v3::{Secret, secret::Type},
 };
 use resources::{Diagnostic, Documents, SourceText, StoredResource};
@@ -106,7 +106,8 @@ impl AppliedMesh {
 }
 
 fn as_envoy(node: &Node) -> Node {
-    Node { user_agent_name: "envoy".to_owned(), ..node.clone() }
+    let filter_chain = Extension { name: "envoy.filters.http.filter_chain".to_owned(), ..Extension::default() };
+    Node { user_agent_name: "envoy".to_owned(), extensions: vec![filter_chain], ..node.clone() }
 }
 
 /// The outbound routes of an Envoy sidecar have no metadata, and a short name for their retry predicate. Each snapshot

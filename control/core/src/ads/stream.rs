@@ -291,11 +291,6 @@ impl<F: XdsVariant> Connection<F> {
     }
 
     fn request_unsupported(&mut self, request: F::Request) -> Result<(), Status> {
-        // An Envoy that comes from a member of release 0.4 has listeners whose filters came by ECDS. If it were told
-        // that those are removed, it would respond with status 500 until its new listeners have replaced the old ones.
-        if F::type_url(&request).ends_with(".TypedExtensionConfig") {
-            return Ok(());
-        }
         self.unsupported_count += 1;
         if self.unsupported.len() >= UNSUPPORTED_MAX {
             return Err(Status::resource_exhausted("too many requests for unsupported resource types"));

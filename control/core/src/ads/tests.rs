@@ -116,9 +116,10 @@ impl Fixture {
             assert_eq!(ack_state.rejected, None, "{resource_type:?}");
         }
         let done = |proxy: &ProxyStatus| proxy.types.values().all(|ack_state| ack_state.acknowledged == Some(wanted));
-        // No gateway has a certificate here, so no proxy subscribes to secrets. Only an Envoy uses VHDS.
+        // No gateway has a certificate here, so no proxy subscribes to secrets. Only an Envoy uses ECDS.
         let is_subscribed = |proxy: &ProxyStatus| {
-            let mut types = ResourceType::all().filter(|one| *one != ResourceType::VirtualHost);
+            let mut types = ResourceType::all()
+                .filter(|one| !matches!(one, ResourceType::ExtensionConfig | ResourceType::VirtualHost));
             types.all(|one| proxy.types.contains_key(&one) == (one != ResourceType::Secret))
         };
         proxies.len() == 1 && is_subscribed(&proxies[0]) && proxies.iter().all(done)

@@ -116,6 +116,7 @@ fn type_name(status: &TypeStatus) -> &str {
         "ClusterLoadAssignment" => "endpoints",
         "Listener" => "listeners",
         "RouteConfiguration" | "VirtualHost" => "routes",
+        "TypedExtensionConfig" => "HTTP filters",
         other => other,
     }
 }

@@ -20,7 +20,7 @@ use crate::{
         listeners::{
             gateway_trust::API_HEADERS_FILTER,
             proxy_settings::BUFFER,
-            rate_limits::{API_PRODUCTS, RATE_LIMITS},
+            rate_limits::{API_PRODUCTS, RATE_LIMITS, discovered_name},
             scripts::filter_name,
         },
         routes::{every_path, plain_route},
@@ -42,6 +42,7 @@ const DISABLED_FILTERS: [&str; 7] =
 /// host gets a redirecting route, because Envoy would apply `require_tls` before the challenge's route.
 pub(super) fn challenged_hosts(
     gateways: Gateways<'_>,
+    port: u16,
     hosts: &Hosts,
     serves: impl Fn(&str) -> bool,
     redirects: impl Fn(&str) -> bool,
@@ -50,7 +51,7 @@ pub(super) fn challenged_hosts(
     let pending = certificates.filter_map(|stored| stored.spec::<AcmeCertificate>()).flat_map(|one| &one.challenges);
     let mut challenged = Hosts::new();
     for (host, key_authorization) in pending.filter(|(host, _)| serves(host)) {
-        challenged.entry(host.clone()).or_default().push(encoded(&challenge_route(gateways, key_authorization)));
+        challenged.entry(host.clone()).or_default().push(encoded(&challenge_route(gateways, key_authorization, port)));
     }
     for (host, routes) in &mut challenged {
         let covering = hosts.iter().filter(|(domain, _)| covers(domain, host));
@@ -63,13 +64,13 @@ pub(super) fn challenged_hosts(
 }
 
 /// A key authorization is `TOKEN.THUMBPRINT`.
-fn challenge_route(Gateways { compiled, proxy }: Gateways<'_>, key_authorization: &str) -> Route {
+fn challenge_route(Gateways { compiled, proxy }: Gateways<'_>, key_authorization: &str, port: u16) -> Route {
     let token = key_authorization.split('.').next().unwrap_or_default();
     let path = PathSpecifier::Path(format!("/.well-known/acme-challenge/{token}"));
     let matched = RouteMatch { path_specifier: Some(path), ..Default::default() };
     let response = DirectResponseAction { status: 200, body: inline(key_authorization.into()), ..Default::default() };
     let disabled = any(&FilterConfig { disabled: true, ..Default::default() });
-    let names = DISABLED_FILTERS.into_iter().map(str::to_owned);
+    let names = DISABLED_FILTERS.into_iter().map(str::to_owned).chain([discovered_name(&[port])]);
     // A script may deny the request, and may clear the route cache.
     let scripts = scripts_of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
     let names = names.chain(scripts.iter().map(|script| filter_name(script.id)));

@@ -96,7 +96,7 @@ fn harden(chain: &mut FilterChain, trust_domain: &TrustDomain) {
     });
 }
 
-fn deny_lower_case_methods() -> HttpFilter {
+pub(super) fn deny_lower_case_methods() -> HttpFilter {
     let method = match_header(":method", HeaderMatchSpecifier::StringMatch(safe_regex_matcher(".*[a-z].*")));
     let rules = Some(denying("method-in-lower-case", Rule::Header(method), Identifier::Any(true)));
     filters::filter(authorization::HTTP, any(&HttpRbac { rules, ..Default::default() }))

@@ -3,8 +3,9 @@
 //! - The client's address is the last address in a gateway's `x-forwarded-for`. For other callers it is the peer's
 //!   address, unless the workload's `ProxySettings` trusts proxies. The header itself passes unchanged.
 //! - The headers of API products are removed from the requests of other callers, while the mesh has a product.
-//! - Our proxy reads this from its listener's metadata. An Envoy gets header mutations with CEL expressions. They are
-//!   in its listener, which drains when the gateways change. So it gets them only where something depends on them.
+//! - Our proxy reads this from its listener's metadata. An Envoy gets header mutations with CEL expressions. Those for
+//!   the client's address are in its listener, which drains when the gateways change. So it gets them only where
+//!   something depends on them.
 
 use model::Feature;
 use proto::envoy::{
@@ -47,8 +48,9 @@ use crate::{
     proxy::{NodeType, Proxy},
 };
 
-/// The name of the filters by which an Envoy removes the headers of API products.
-pub(crate) const API_HEADERS_FILTER: &str = "meshstore.api_headers";
+/// The name of the filters by which an Envoy removes the headers of API products. Release 0.4 has chosen it, and
+/// another name would drain the listeners.
+pub(crate) const API_HEADERS_FILTER: &str = "meshstore.api_credentials";
 /// An Envoy keeps intermediate results in these headers. They come from no caller, and reach no application.
 const IS_GATEWAY: &str = "x-meshstore-is-gateway";
 const SAVED: &str = "x-meshstore-saved";

@@ -7,15 +7,19 @@
 //! - A client without our filters denies what they protect: see [`closed`].
 
 mod closed;
+mod discovered;
 mod route_conditions;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
 use model::Feature;
 use proto::{
     envoy::{
         config::{
-            core::v3::{TrafficDirection, address::Address, socket_address::PortSpecifier},
+            core::v3::{TrafficDirection, TypedExtensionConfig, address::Address, socket_address::PortSpecifier},
             listener::v3::{Filter, Listener, filter::ConfigType},
             rbac::v3::Rbac,
         },
@@ -29,7 +33,8 @@ use resources::{
 };
 
 use super::{
-    gateway_trust, has_http,
+    gateway_trust::{self, API_HEADERS_FILTER},
+    has_http,
     proxy_settings::{BUFFER, REQUEST_HEADERS},
 };
 use crate::{
@@ -48,6 +53,8 @@ use crate::{
     mesh::{Snapshot, complete_proxy, policies::applies_to},
     proxy::{NodeType, Proxy},
 };
+
+pub(crate) use closed::report_products;
 
 pub(crate) const API_PRODUCTS: &str = "meshstore.api_products";
 pub(crate) const RATE_LIMITS: &str = "meshstore.rate_limits";
@@ -73,14 +80,20 @@ fn is_for(snapshot: &Snapshot, stored: &StoredResource, spec: &RateLimit, proxy:
     applies_to(spec.targets(), stored, snapshot, &proxy.namespace, &proxy.labels)
 }
 
-/// Adds the filters. Only a gateway has `api`. Returns the secrets that they need.
+/// The name of an Envoy's filter, and of its ECDS resource, with the products and limits of a listener that has these
+/// [`ports`].
+pub(crate) fn discovered_name(ports: &[u16]) -> String {
+    ports.iter().fold(RATE_LIMITS.to_owned(), |name, port| format!("{name}.{port}"))
+}
+
+/// Adds the filters. Only a gateway has `api`. Returns the secrets and the ECDS resources that they need.
 pub(crate) fn add(
     listeners: &mut [Listener],
     proxy: &Proxy,
     context: &MeshContext,
     authorization: &Authorization,
     api: Option<&ApiConfig>,
-) -> Vec<Arc<EncodedResource>> {
+) -> (Vec<Arc<EncodedResource>>, Vec<TypedExtensionConfig>) {
     let snapshot = &context.snapshot;
     let limits = snapshot.policies::<RateLimit>(&proxy.namespace);
     let has_filters = proxy.client.has(Feature::LimitFilters);
@@ -89,10 +102,18 @@ pub(crate) fn add(
     let limits = limits.filter(|(_, spec)| !(spec.dry_run && omits_dry_runs));
     let limits: Vec<_> = limits.filter(|(stored, spec)| is_for(snapshot, stored, spec, proxy)).collect();
     let api = api.filter(|api| !api.filter.products.is_empty());
-    let first = if has_filters { Vec::new() } else { gateway_trust::api_header_filters(context, proxy) };
-    if limits.is_empty() && api.is_none() && first.is_empty() {
-        return Vec::new();
+    if limits.is_empty() && api.is_none() && has_filters {
+        return (Vec::new(), Vec::new());
     }
+    let mut contents = BTreeMap::new();
+    let mut by_ecds = |name: String, filters: Vec<HttpFilter>| {
+        if !proxy.has_filter_chain {
+            return filters;
+        }
+        let filter = discovered::filter(&name);
+        contents.insert(name, filters);
+        vec![filter]
+    };
     let products = api.map(|api| api.filter_in(&proxy.namespace));
     for listener in listeners {
         let Some(ports) = ports(listener, proxy) else { continue };
@@ -101,14 +122,17 @@ pub(crate) fn add(
             let counting = limits.iter().filter(|(_, spec)| spec.unit == unit);
             counting.filter_map(|(stored, spec)| PortLimit::new(stored, spec, port)).collect()
         };
-        let last = if has_http(listener) {
-            http_filters(&of_unit(Unit::Requests), products.as_ref(), proxy)
-        } else {
-            Vec::new()
-        };
+        let (mut first, mut last) = (Vec::new(), Vec::new());
+        if has_http(listener) {
+            if !has_filters {
+                first = by_ecds(API_HEADERS_FILTER.to_owned(), gateway_trust::api_header_filters(context, proxy));
+            }
+            last = by_ecds(discovered_name(&ports), http_filters(&of_unit(Unit::Requests), products.as_ref(), proxy));
+        }
         insert(listener, &first, &last, &network_filters(&of_unit(Unit::Connections), proxy));
     }
-    api.filter(|_| has_filters).map(|api| api.secrets.clone()).unwrap_or_default()
+    let secrets = api.filter(|_| has_filters).map(|api| api.secrets.clone()).unwrap_or_default();
+    (secrets, contents.into_iter().map(|(name, filters)| discovered::content(name, filters)).collect())
 }
 
 /// `first` precedes all HTTP filters, and `last` follows those that can deny a request. `network` precedes the terminal

@@ -107,7 +107,8 @@ impl Client {
     }
 
     fn step(&mut self, action: u8, argument: u8) {
-        let resource_type = ResourceType::all().nth(usize::from(action / 8) % 4).expect("there are four types");
+        let mut types = ResourceType::all().filter(|resource_type| *resource_type != ResourceType::ExtensionConfig);
+        let resource_type = types.nth(usize::from(action / 8) % 4).expect("there are four types");
         match action % 8 {
             0 | 1 => self.subscribe(resource_type, chosen(resource_type, argument), action % 8 == 1),
             2 => self.inbox.extend(self.session.next()),
@@ -269,7 +270,7 @@ fn chosen(resource_type: ResourceType, argument: u8) -> Vec<String> {
             WILDCARD,
         ],
         ResourceType::Listener => ["127.0.0.1_15001", "virtualInbound", "nothing", WILDCARD],
-        ResourceType::Secret => ["kubernetes://a", "a", "nothing", WILDCARD],
+        ResourceType::Secret | ResourceType::ExtensionConfig => ["kubernetes://a", "a", "nothing", WILDCARD],
         ResourceType::Route | ResourceType::VirtualHost => ["http_proxy", "a", "nothing", WILDCARD],
     };
     let chosen = names.into_iter().enumerate().filter(|(bit, _)| argument >> bit & 1 == 1);

@@ -236,8 +236,8 @@ fn a_changed_route_sends_only_routes() {
         fixture.apply(ROUTE);
         assert_eq!(fixture.ack_all(), [(ResourceType::Route, names(&["http_proxy"]), vec![])]);
         let at = Some(fixture.snapshot.revision);
-        // A sidecar subscribes to no secrets, and only an Envoy uses VHDS.
-        let unused = [ResourceType::Secret, ResourceType::VirtualHost];
+        // A sidecar subscribes to no secrets, and only an Envoy uses ECDS and VHDS.
+        let unused = [ResourceType::Secret, ResourceType::ExtensionConfig, ResourceType::VirtualHost];
         for resource_type in ResourceType::all().filter(|resource_type| !unused.contains(resource_type)) {
             assert_eq!(
                 fixture.ack_state(resource_type).acknowledged,

@@ -152,7 +152,7 @@ impl Client {
                 .filter_map(|one: RouteConfiguration| one.vhds)
                 .map(|_| "*".to_owned())
                 .collect(),
-            ResourceType::Secret => BTreeSet::new(),
+            ResourceType::Secret | ResourceType::ExtensionConfig => BTreeSet::new(),
         }
     }
 

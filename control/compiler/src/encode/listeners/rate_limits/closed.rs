@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use filters::{AnonymousRequests, anonymous_requests};
+use model::Feature;
 use proto::{
     envoy::{
         config::{
@@ -25,18 +26,21 @@ use proto::{
             http::rbac::v3::Rbac as HttpRbac,
             network::{http_connection_manager::v3::HttpFilter, rbac::v3::Rbac as NetworkRbac},
         },
-        r#type::matcher::v3::{PathMatcher, path_matcher},
+        r#type::matcher::v3::{PathMatcher, StringMatcher, path_matcher},
     },
     ratelimit::Product,
 };
+use resources::{intersection, kinds::api::ApiProduct};
 
 use super::{PortLimit, route_conditions, rule_name};
 use crate::{
     encode::{
         filters::{authorization, ext_authz::shadow_rule, filter, network_filter},
+        listeners::envoy_hardening::deny_lower_case_methods,
         wire::{any, exact_matcher, match_header, safe_regex_matcher},
     },
-    mesh::{Read, record_read},
+    mesh::{Read, Snapshot, record_read},
+    proxy::Proxy,
 };
 
 /// An authority that [`filters::ApiProducts::authorize`] does not deny for its characters.
@@ -51,9 +55,12 @@ pub(super) fn http_filters(limits: &[PortLimit<'_>], products: &[Product]) -> Ve
         ..HttpRbac::default()
     };
     let of_limits = limits.iter().map(|limit| limit_policy(limit, authorization::HTTP));
-    let rules = denying(of_limits.chain(product_policies(&closing_products(products))).collect());
-    let denial = rules.map(|rules| HttpRbac { rules: Some(rules), ..HttpRbac::default() });
-    limits.iter().map(shadow).chain(denial).map(|config| filter(authorization::HTTP, any(&config))).collect()
+    // `failOpen` concerns only the limits of a product. Its requests need a key in any case.
+    let products: Vec<_> = products.iter().filter(|product| !product.dry_run).collect();
+    let Some(rules) = denying(of_limits.chain(product_policies(&products)).collect()) else { return Vec::new() };
+    let configs = limits.iter().map(shadow).chain([HttpRbac { rules: Some(rules), ..HttpRbac::default() }]);
+    let filters = configs.map(|config| filter(authorization::HTTP, any(&config)));
+    [deny_lower_case_methods()].into_iter().chain(filters).collect()
 }
 
 /// The filters that deny the connections of these limits.
@@ -78,12 +85,18 @@ fn closing_limits<'a>(limits: &'a [PortLimit<'a>]) -> Vec<&'a PortLimit<'a>> {
     limits.iter().filter(|limit| closes(limit)).collect()
 }
 
-/// `failOpen` concerns only the limits of a product. Its requests need a key in any case.
-fn closing_products(products: &[Product]) -> Vec<&Product> {
-    for product in products {
-        report(format!("ApiProduct {}/{}", product.namespace, product.name), !product.dry_run);
+/// Records the products that a gateway without our filters closes or ignores at these virtual hosts. Its filters have
+/// all products of the mesh, but only these change a response.
+pub(crate) fn report_products<'a>(snapshot: &Snapshot, proxy: &Proxy, hosts: impl Iterator<Item = &'a str>) {
+    if proxy.client.has(Feature::LimitFilters) {
+        return;
     }
-    products.iter().filter(|product| !product.dry_run).collect()
+    let hosts: Vec<_> = hosts.collect();
+    for (stored, product) in snapshot.all::<ApiProduct>() {
+        if product.hosts.iter().any(|own| hosts.iter().any(|host| intersection(own, host).is_some())) {
+            report(stored.id().to_string(), !product.dry_run);
+        }
+    }
 }
 
 fn report(resource: String, is_closed: bool) {
@@ -151,8 +164,8 @@ fn is_host(host: &str) -> Permission {
 
 fn is_anonymous(AnonymousRequests { methods, path }: AnonymousRequests) -> Permission {
     let path = PathMatcher { rule: Some(path_matcher::Rule::Path(safe_regex_matcher(&path))) };
-    let methods: Vec<_> = methods.into_iter().map(|method| regex::escape(method.as_str())).collect();
-    let method = (!methods.is_empty()).then(|| header_matches(":method", &methods.join("|")));
+    let is_method = |method: &str| header_is(":method", exact_matcher(method));
+    let method = (!methods.is_empty()).then(|| any_of(methods.iter().map(|method| is_method(method.as_str()))));
     all_of(method.into_iter().chain([permission(Rule::UrlPath(path))]).collect())
 }
 
@@ -181,37 +194,67 @@ fn any_of(rules: impl Iterator<Item = Permission>) -> Permission {
 }
 
 fn header_matches(name: &str, expression: &str) -> Permission {
-    permission(Rule::Header(match_header(name, HeaderMatchSpecifier::StringMatch(safe_regex_matcher(expression)))))
+    header_is(name, safe_regex_matcher(expression))
+}
+
+fn header_is(name: &str, value: StringMatcher) -> Permission {
+    permission(Rule::Header(match_header(name, HeaderMatchSpecifier::StringMatch(value))))
 }
 
 #[cfg(test)]
 mod tests {
     use crate::{
-        Client, CompiledMesh, Proxy,
+        Client, CompiledMesh, Proxy, ProxyConfig, ResourceType,
         testing::{gateway, istio, mesh, trust_domain},
     };
 
+    fn resource(kind: &str, name: &str, spec: &str) -> String {
+        format!("---\n{{apiVersion: meshstore.io/v1, kind: {kind}, metadata: {{name: {name}}}, spec: {{{spec}}}}}\n")
+    }
+
+    /// The configuration of a gateway that serves `*.shop.test`.
+    fn config_of(client: Client, resources: &[String]) -> ProxyConfig {
+        let text = istio("Gateway", "web", "servers: [{port: {number: 80, protocol: HTTP}, hosts: ['*']}]")
+            + &istio(
+                "VirtualService",
+                "web",
+                "hosts: ['*.shop.test'], gateways: [web], http: [{directResponse: {status: 200}}]",
+            )
+            + &resources.concat();
+        let proxy = Proxy { client, has_filter_chain: client == Client::Envoy, ..gateway() };
+        CompiledMesh::new(mesh(&text), &trust_domain(), None).for_proxy(&proxy, None)
+    }
+
     #[test]
     fn an_envoy_names_what_it_closes_and_what_it_ignores() {
-        let resource = |kind: &str, name: &str, spec: &str| {
-            format!(
-                "---\n{{apiVersion: meshstore.io/v1, kind: {kind}, metadata: {{name: {name}}}, spec: {{{spec}}}}}\n"
-            )
-        };
-        let text = [
-            istio("Gateway", "web", "servers: [{port: {number: 80, protocol: HTTP}, hosts: ['*']}]"),
+        let resources = [
             resource("RateLimit", "strict", "requests: 1, per: hour"),
             resource("RateLimit", "lenient", "requests: 1, per: hour, scope: Global, failOpen: true"),
             resource("RateLimit", "dry", "requests: 1, per: hour, dryRun: true, unit: Connections"),
-            resource("ApiProduct", "keys", "hosts: [a.test], failOpen: true"),
-            resource("ApiProduct", "dry", "hosts: [b.test], dryRun: true"),
+            resource("ApiProduct", "keys", "hosts: [a.shop.test], failOpen: true"),
+            resource("ApiProduct", "dry", "hosts: ['*.test'], dryRun: true"),
+            resource("ApiProduct", "of-another-gateway", "hosts: [blog.test]"),
         ];
-        let compiled = CompiledMesh::new(mesh(&text.concat()), &trust_domain(), None);
-        let envoy = compiled.for_proxy(&Proxy { client: Client::Envoy, ..gateway() }, None);
+        let envoy = config_of(Client::Envoy, &resources);
         assert_eq!(envoy.unenforced(), ["ApiProduct default/keys", "RateLimit default/strict"]);
         assert_eq!(envoy.ignored(), ["ApiProduct default/dry", "RateLimit default/dry", "RateLimit default/lenient"]);
 
-        let built_in = compiled.for_proxy(&gateway(), None);
+        let built_in = config_of(Client::BuiltIn, &resources);
         assert!(built_in.unenforced().is_empty() && built_in.ignored().is_empty());
+    }
+
+    #[test]
+    fn neither_a_product_nor_a_limit_on_requests_drains_an_envoy() {
+        let bodies = |resources: &[String], resource_type| -> Vec<_> {
+            let config = config_of(Client::Envoy, resources);
+            config.resources(resource_type).iter().map(|resource| resource.body.clone()).collect()
+        };
+        for added in
+            [resource("ApiProduct", "a", "hosts: [a.test]"), resource("RateLimit", "a", "requests: 1, per: hour")]
+        {
+            let added = [added];
+            assert_eq!(bodies(&added, ResourceType::Listener), bodies(&[], ResourceType::Listener));
+            assert_ne!(bodies(&added, ResourceType::ExtensionConfig), bodies(&[], ResourceType::ExtensionConfig));
+        }
     }
 }
