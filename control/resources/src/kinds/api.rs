@@ -18,6 +18,8 @@ use crate::document::field::message;
 pub const OPERATIONS_MAX: usize = 1_000;
 /// Maximum number of hosts, products and JWT identities.
 const LIST_MAX: usize = 64;
+/// The longest method in IANA's registry has 17 bytes.
+const METHOD_BYTES_MAX: usize = 32;
 /// The name of an operation is a part of keys in the store.
 pub const OPERATION_NAME_BYTES_MAX: usize = 253;
 const DEFAULT_HEADER: &str = "x-api-key";
@@ -156,9 +158,12 @@ impl ApiOperation {
             let message = format!("{:?} is not a path template: {error}", self.path);
             check.error(format_args!("{field}.path"), message, "for example /v1/orders/{id} or /v1/**");
         }
-        for (index, method) in self.methods.iter().enumerate() {
-            if method.is_empty() || !method.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-') {
-                let message = format!("{method:?} is not an HTTP method");
+        validate_length(&format!("{field}.methods"), self.methods.len(), LIST_MAX, check);
+        for (index, method) in self.methods.iter().enumerate().take(LIST_MAX) {
+            if !(1..=METHOD_BYTES_MAX).contains(&method.len())
+                || !method.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-')
+            {
+                let message = format!("{:?} is not an HTTP method", format!("{method:.METHOD_BYTES_MAX$}"));
                 check.error(format_args!("{field}.methods[{index}]"), message, "use upper case, such as GET");
             }
         }
