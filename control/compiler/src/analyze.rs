@@ -88,7 +88,11 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str, live: Option
     if let Some(live) = live {
         let replaced = parsed.iter().chain(&deleted).map(|parsed| parsed.resource.id.to_string()).collect();
         errors.extend(input.add_live(&live.response, &replaced));
-        of_proxies = unenforced::check(&live.proxies, &replaced);
+        let is_changed = |new: &&ParsedResource| {
+            input.snapshot.get(&new.resource.id).is_none_or(|old| old.resource.spec != new.resource.spec)
+        };
+        let changed = parsed.iter().filter(is_changed).chain(&deleted).map(|one| one.resource.id.to_string());
+        of_proxies = unenforced::check(&live.proxies, &changed.collect());
     }
     input.add_files(parsed, &deleted);
     let [invalid, warnings] = input.check(live.map(|live| live.trust_domain.clone()));

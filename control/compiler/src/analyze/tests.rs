@@ -1,5 +1,7 @@
 //! Errors with their codes and levels.
 
+use serde_json::json;
+
 use super::*;
 use crate::testing::istio;
 
@@ -213,8 +215,19 @@ fn a_live_mesh_reports_what_its_proxies_cannot_enforce() {
         ..Default::default()
     };
     let trust_domain = crate::testing::trust_domain();
-    let live = LiveMesh { response: mesh::GetResponse::default(), trust_domain, proxies: vec![envoy.clone(), envoy] };
-    assert_eq!(codes(&analyze(Vec::new(), "default", Some(&live))), "Warning IST9006, Error IST9005");
+    let strict = |requests: u32| {
+        let (metadata, spec) =
+            (json!({"name": "strict", "namespace": "default"}), json!({"requests": requests, "per": "hour"}));
+        json!({"apiVersion": "meshstore.io/v1", "kind": "RateLimit", "metadata": metadata, "spec": spec}).to_string()
+    };
+    let id = Id::new(Kind::RateLimit, "default", "strict");
+    let resources = vec![mesh::Resource { json: strict(1), ..wire::resource_name(&(&id).into(), 1, 1) }];
+    let response = mesh::GetResponse { resources, ..Default::default() };
+    let live = LiveMesh { response, trust_domain, proxies: vec![envoy.clone(), envoy] };
+    let reports_strict = |text: &str| codes(&analyze(file(text), "default", Some(&live))).contains("IST9005");
+    assert!(reports_strict(&strict(1)), "a pipeline also passes its unchanged files");
+    assert!(!reports_strict(&strict(2)));
+    assert!(reports_strict(""));
 
     let deletion = "{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {name: strict}, $patch: delete}";
     assert_eq!(codes(&analyze(file(deletion), "default", Some(&live))), "Warning IST9006");

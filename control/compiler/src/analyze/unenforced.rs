@@ -7,13 +7,13 @@ use proto::mesh::ProxyState;
 use resources::{Code, Diagnostic};
 
 /// One message for each resource and consequence. The proxies know nothing yet of the resources that files have
-/// `replaced`.
-pub(super) fn check(proxies: &[ProxyState], replaced: &BTreeSet<String>) -> Vec<Diagnostic> {
+/// `changed`.
+pub(super) fn check(proxies: &[ProxyState], changed: &BTreeSet<String>) -> Vec<Diagnostic> {
     let mut counts = BTreeMap::<_, usize>::new();
     for proxy in proxies {
         let closed = proxy.unenforced.iter().map(|resource| (resource, Code::ClosedByProxy));
         let ignored = proxy.ignored.iter().map(|resource| (resource, Code::IgnoredByProxy));
-        for finding in closed.chain(ignored).filter(|(resource, _)| !replaced.contains(*resource)) {
+        for finding in closed.chain(ignored).filter(|(resource, _)| !changed.contains(*resource)) {
             *counts.entry(finding).or_default() += 1;
         }
     }
