@@ -77,10 +77,12 @@ test test-slow test-long test-upgrade test-kubernetes: export MESHSTORE_CONFIG :
 
 # .config/nextest.toml defines the tiers and the time limits. Most tests spend much of their time waiting for a lease, a timeout
 # or another process, so several run on each core.
-TEST_THREADS ?= $(shell echo $$((3 * $$(nproc))))
+TEST_THREADS ?= $(shell echo $$(($(threads_per_core) * $$(nproc))))
+threads_per_core := 3
 may_skip = MESHSTORE_MAY_SKIP=$${MESHSTORE_MAY_SKIP:-$$(scripts/missing-abilities.sh)}
 nextest = $(may_skip) scripts/nextest.sh $(CARGO_FLAGS) --test-threads $(TEST_THREADS)
 
+test: threads_per_core := $(if $(TEST),3,4)
 test: setup-$(if $(TEST),test-all,test) $(dashboard) ## The fast tier: unit tests, and an end-to-end test of each feature; TEST=NAME selects from both tiers
 ifdef TEST
 	$(nextest) --ignore-default-filter $(TEST)
