@@ -347,7 +347,7 @@ claim_target_directory() {
 # those of a recent server CPU. A 2.0 GHz Xeon needs twice as many.
 phase() {
   local seconds=$(($2 / (cores < $3 ? cores : $3)))
-  say "$(printf '  %-44s %d to %d min' "$1" $((seconds / 60)) $((seconds / 30 + 1)))"
+  say "$(printf '  %-46s %d to %d min' "$1" $((seconds / 60)) $((seconds / 30 + 1)))"
 }
 
 announce_first_build() {
@@ -356,8 +356,8 @@ announce_first_build() {
   cores=$(getconf _NPROCESSORS_ONLN)
   say "This is the first build. Later builds reuse it. With $cores cores, its phases take about:"
   phase "1. Install missing packages, download crates" 60 1
-  phase "2. Compile RocksDB" 140 8
-  phase "3. Compile the libraries and meshstore" 700 6
+  phase "2. Compile RocksDB" 120 8
+  phase "3. Compile the libraries and meshstore" 750 6
 }
 
 cd "$(dirname "$0")/.."
