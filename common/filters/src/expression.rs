@@ -93,7 +93,7 @@ impl Expression {
 
     /// Whether an access log with this filter gets an entry.
     ///
-    /// Envoy drops the entry if the filter reads an absent attribute. Here [`holds`] decides instead. Such an entry is
+    /// Envoy drops the entry if the filter reads an absent attribute. Here `holds` decides instead. Such an entry is
     /// always kept if it has a response flag, so that `response.code >= 500` hides no request without a response.
     pub fn matches(&self, record: &StreamInfo) -> bool {
         let context = self.context(record);
