@@ -4,7 +4,7 @@
 //! | this pod's volume | other pods with a member | what it does |
 //! |---|---|---|
 //! | empty | some | it joins them with its service account token, and replaces the member of its name |
-//! | empty | none | pod 0 rebuilds the mesh from the [checkpoint] in the CA's Secret, or else restores a backup or creates the first mesh |
+//! | empty | none | pod 0 rebuilds the mesh from the checkpoint in the CA's Secret, or else restores a backup or creates the first mesh |
 //! | a member | some | it runs |
 //! | a member | none | it removes the other voters, as `--force-new-cluster` does |
 //!
