@@ -36,13 +36,19 @@ macro_rules! groups {
 
 groups! {
     api_product,
+    authorization_policy,
     grpc_route,
     http_route,
     ingress,
+    listener,
+    proxy_settings,
     rate_limit,
+    request_authentication,
     rollout,
     route_settings,
     tcp_tls_route,
+    telemetry,
+    traffic_extension,
     virtual_service,
 }
 
