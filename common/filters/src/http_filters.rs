@@ -142,19 +142,20 @@ pub trait HttpFilter: Debug + Send + Sync {
         &[]
     }
 
-    /// Whether it controls access. After a change of the listener, such a filter also sees the requests in flight.
-    fn controls_access(&self) -> bool {
+    /// Whether it sees the requests in flight again after a change of the configuration. That is right for a filter
+    /// that checks who may have access, and for one that prepares the headers of such a check.
+    fn is_rechecked(&self) -> bool {
         false
     }
 
     /// Whether it may deny a request by an attribute that was not recorded.
     fn is_indeterminate(&self, _request: &FilterRequest<'_>, _recorded: RecordedAttributes) -> bool {
-        self.controls_access()
+        self.is_rechecked()
     }
 
     /// Whether its decision may depend on the path. The endpoint then gets the normalized path.
     fn reads_path(&self) -> bool {
-        self.controls_access()
+        self.is_rechecked()
     }
 }
 

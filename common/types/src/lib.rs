@@ -11,6 +11,7 @@ mod bug;
 mod date;
 mod duration;
 mod error_chain;
+mod filter_type;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod histogram;
@@ -42,6 +43,7 @@ pub use bug::Bug;
 pub use date::rfc3339;
 pub use duration::{DurationError, format_duration, parse_duration, rounded_duration};
 pub use error_chain::error_chain;
+pub use filter_type::FilterType;
 pub use histogram::{DurationHistogram, HistogramSnapshot};
 pub use identity::{
     ClusterDomain, HOSTS_NAMESPACE, IdentityError, LOGIN_PREFIX, Namespace, RESERVED_NAMESPACES, SYSTEM_NAMESPACE,

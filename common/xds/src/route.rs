@@ -536,7 +536,7 @@ impl Route {
 
     /// Whether it keeps some clients out, or all of them because it is closed.
     fn restricts_access(&self) -> bool {
-        !self.revoked_hosts.is_empty() || self.filters.own.as_ref().is_some_and(|own| own.restricts_access)
+        !self.revoked_hosts.is_empty() || self.filters.own.as_ref().is_some_and(|own| own.restricts_access())
     }
 
     /// Whether it always responds with a client error, which is how a `VirtualService` blocks a path.

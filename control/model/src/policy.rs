@@ -6,6 +6,8 @@ pub(crate) mod traffic;
 
 use std::{sync::Arc, time::Duration};
 
+use types::FilterType;
+
 use crate::{
     BasicAuth, BodyLimit, ClientCertificate, ClientLimits, Cors, Destination, ErrorPages, ExternalAuth, Fault, Feature,
     ForwardedHeaders, Fraction, HeaderChanges, Login, PathRewrite, Retry, SessionPersistence, Source, SourceRanges,
@@ -23,7 +25,7 @@ pub struct Policy {
 /// The settings that a route or a backend can have. Each kind has one meaning, however an API spells it.
 ///
 /// Header changes, mirrors, source ranges, identity headers and external authorization add up. For the other kinds, the
-/// last policy in a list wins. The order of a list is not the order in which a proxy runs the policies.
+/// last policy in a list wins. A proxy runs the policies in the order of [`FilterType`], and not in that of a list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PolicyKind {
     /// Changes the headers that the backend gets.
@@ -194,16 +196,42 @@ impl PolicyKind {
 
     /// Whether the policy keeps some clients from the backend.
     pub fn restricts_access(&self) -> bool {
-        matches!(
-            self,
-            Self::ClientCertificate(_)
-                | Self::SourceRanges(_)
-                | Self::ClientLimits(_)
-                | Self::BasicAuth(_)
-                | Self::Login(_)
-                | Self::ExternalAuth(_)
-                | Self::Fault(Fault { abort: Some(_), .. })
-        )
+        self.filter_type().is_some_and(FilterType::restricts_access)
+    }
+
+    /// The filter that enforces the policy. `None` for a policy that the router applies, and for one that only delays
+    /// requests.
+    fn filter_type(&self) -> Option<FilterType> {
+        Some(match self {
+            Self::Fault(Fault { abort: Some(_), .. }) => FilterType::Fault,
+            Self::Cors(Cors { sends_wildcard: false, .. }) => FilterType::Cors,
+            Self::Cors(_) => FilterType::RouteCors,
+            Self::ForwardedHeaders(_) => FilterType::ForwardedHeaders,
+            Self::ErrorPages(_) => FilterType::ErrorPages,
+            Self::ClientCertificate(_) => FilterType::ClientCertificate,
+            Self::SourceRanges(_) => FilterType::SourceRanges,
+            Self::BodyLimit(_) => FilterType::RouteBodyLimit,
+            Self::ClientLimits(_) => FilterType::ClientLimits,
+            Self::BasicAuth(_) => FilterType::BasicAuth,
+            Self::Login(_) => FilterType::Login,
+            Self::ExternalAuth(_) => FilterType::ExternalAuth,
+            Self::LocationRewrite { .. } => FilterType::LocationRewrite,
+            Self::Fault(_)
+            | Self::RequestHeaders(_)
+            | Self::ResponseHeaders(_)
+            | Self::StatusHeaders { .. }
+            | Self::DefaultResponseHeader(..)
+            | Self::HostRewrite(_)
+            | Self::PathRewrite(_)
+            | Self::KeepPathSpelling
+            | Self::Timeout(_)
+            | Self::IdleTimeout(_)
+            | Self::Retry(_)
+            | Self::Mirror(..)
+            | Self::SessionPersistence(_)
+            | Self::RequestBuffering(_)
+            | Self::IdentityHeaders(_) => return None,
+        })
     }
 
     /// Whether no request could pass both policies. A request has only one password and one set of claims, so it cannot

@@ -76,7 +76,7 @@ impl HttpFilter for ExternalAuthorization {
         Some(&self.authorizer.cluster.name)
     }
 
-    fn controls_access(&self) -> bool {
+    fn is_rechecked(&self) -> bool {
         !self.authorizer.is_dry_run
     }
 }

@@ -280,7 +280,7 @@ impl HttpFilter for JwtAuthn {
         }
     }
 
-    fn controls_access(&self) -> bool {
+    fn is_rechecked(&self) -> bool {
         true
     }
 

@@ -61,7 +61,7 @@ impl HttpFilter for ApiProducts {
         self.secret_names()
     }
 
-    fn controls_access(&self) -> bool {
+    fn is_rechecked(&self) -> bool {
         true
     }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use prost::Message;
 use proto::{google::protobuf::Any, route::RouteFilters as Wire};
 use twox_hash::XxHash64;
+use types::FilterType;
 
 use super::{Decision, FilterRequest, HttpFilter, RequestBodyLimit, cors, ext_authz};
 use crate::{
@@ -42,8 +43,8 @@ pub struct OwnFilters {
     pub version: u64,
     /// Response header mutations, each with the statuses that it applies to.
     pub status_headers: Vec<(Vec<u32>, Mutations)>,
-    /// Whether they keep some clients out.
-    pub restricts_access: bool,
+    /// The types of the filters, in order. The sanitizer and the other steps before them have none.
+    types: Vec<FilterType>,
     /// Whether an endpoint or a redirect gets the path as the client has spelled it.
     pub keeps_path_spelling: bool,
     /// Whether the proxy reads the whole body of a request before it chooses an endpoint.
@@ -59,32 +60,26 @@ impl OwnFilters {
         let sources = wire.sources.take().unwrap_or_default();
         let version = XxHash64::oneshot(0, &wire.encode_to_vec());
         let login = wire.login.map(|login| Login::compile(login, Some(sources.login).filter(|name| !name.is_empty())));
-        let restricts_access = login.is_some()
-            || wire.basic_auth.is_some()
-            || !wire.external_auth.is_empty()
-            || !wire.source_ranges.is_empty();
         let body_limit = (wire.body_bytes_max > 0).then(|| Ok(Arc::new(RequestBodyLimit(wire.body_bytes_max)) as _));
         let real_ip = wire.forwarded_headers.as_ref().and_then(clients::real_ip).transpose()?;
+        let certificate = wire.client_certificate.map(client_certificate::compile);
+        let authorizers = wire.external_auth.iter().map(ext_authz::compile_for_route);
         let mut own = Self::default();
-        // CORS comes first, because a preflight request has no credentials, and a browser needs CORS headers to read a
-        // denial.
-        own.add((!wire.cors.is_empty()).then(|| cors::compile_for_route(&wire.cors)), &[])?;
-        // The forwarded headers and the client certificate set headers that an authorization service may read.
-        own.add(wire.forwarded_headers.map(|settings| Ok(Arc::new(settings) as _)), &[])?;
-        // Error pages precede the checks, so that a denial gets its page.
-        own.add(wire.error_pages.map(error_pages::compile), &[])?;
-        own.add(wire.client_certificate.map(client_certificate::compile), &[sources.client_certificate])?;
-        // The cheap checks come before the client's limits, so that a request which they deny takes no token.
-        own.add(wire.source_ranges.iter().map(clients::source_ranges), &sources.source_ranges)?;
-        own.add(body_limit, &[sources.body_limit])?;
-        // The limits come before the checks of credentials, so that they count wrong guesses.
-        own.add(wire.client_limits.map(clients::limits), &[sources.client_limits])?;
-        own.add(wire.basic_auth.iter().map(basic_auth::compile), &[sources.basic_auth])?;
-        own.add(login.clone().map(|login| Ok(login as _)), &[])?;
-        // An authorization service is the last check. So it sees the user of a login, and no password that the route
-        // has checked.
-        own.add(wire.external_auth.iter().map(ext_authz::compile_for_route), &sources.external_auth)?;
-        own.add(wire.location_rewrite.iter().map(headers::location_rewrite), &[])?;
+        own.add(FilterType::RouteCors, (!wire.cors.is_empty()).then(|| cors::compile_for_route(&wire.cors)), &[])?;
+        own.add(FilterType::ForwardedHeaders, wire.forwarded_headers.map(|settings| Ok(Arc::new(settings) as _)), &[])?;
+        own.add(FilterType::ErrorPages, wire.error_pages.map(error_pages::compile), &[])?;
+        own.add(FilterType::ClientCertificate, certificate, &[sources.client_certificate])?;
+        own.add(
+            FilterType::SourceRanges,
+            wire.source_ranges.iter().map(clients::source_ranges),
+            &sources.source_ranges,
+        )?;
+        own.add(FilterType::RouteBodyLimit, body_limit, &[sources.body_limit])?;
+        own.add(FilterType::ClientLimits, wire.client_limits.map(clients::limits), &[sources.client_limits])?;
+        own.add(FilterType::BasicAuth, wire.basic_auth.iter().map(basic_auth::compile), &[sources.basic_auth])?;
+        own.add(FilterType::Login, login.clone().map(|login| Ok(login as _)), &[])?;
+        own.add(FilterType::ExternalAuth, authorizers, &sources.external_auth)?;
+        own.add(FilterType::LocationRewrite, wire.location_rewrite.iter().map(headers::location_rewrite), &[])?;
         for conditional in wire.status_headers {
             own.status_headers.push((conditional.statuses, Mutations::appending(&conditional.headers)?));
         }
@@ -100,16 +95,16 @@ impl OwnFilters {
             sanitizer,
             login,
             version,
-            restricts_access,
             keeps_path_spelling: wire.keeps_path_spelling,
             buffers_request: wire.buffers_request,
             ..own
         })
     }
 
-    /// Appends filters. `sources` has their resources in the same order.
+    /// Adds filters at the place of their type. `sources` has their resources in the same order.
     fn add(
         &mut self,
+        filter_type: FilterType,
         filters: impl IntoIterator<Item = Result<Arc<dyn HttpFilter>, XdsError>>,
         sources: &[String],
     ) -> Result<(), XdsError> {
@@ -118,9 +113,16 @@ impl OwnFilters {
             if let Some(source) = sources.get(index).filter(|source| !source.is_empty()) {
                 self.sources.push((filter.clone(), source.clone()));
             }
-            self.filters.push(filter);
+            let place = self.types.partition_point(|other| *other <= filter_type);
+            self.types.insert(place, filter_type);
+            self.filters.insert(place, filter);
         }
         Ok(())
+    }
+
+    /// Whether they keep some clients from the backend.
+    pub fn restricts_access(&self) -> bool {
+        self.types.iter().copied().any(FilterType::restricts_access)
     }
 
     /// The resource that has configured the filter with this index. `None` if that is the route's resource.
@@ -164,7 +166,7 @@ impl HttpFilter for Sanitizer {
         Decision::Continue
     }
 
-    fn controls_access(&self) -> bool {
+    fn is_rechecked(&self) -> bool {
         true
     }
 
@@ -176,7 +178,7 @@ impl HttpFilter for Sanitizer {
 #[cfg(test)]
 mod tests {
     use prost::Name;
-    use proto::route::{FilterSources, SourceRanges};
+    use proto::route::{ClientCertificate, FilterSources, SourceRanges};
 
     use super::*;
 
@@ -192,5 +194,15 @@ mod tests {
         // The route's sanitizer has the index 0.
         assert_eq!([own.source_at(1), own.source_at(2)], [None, Some("ConfigMap a/b")]);
         assert_eq!(own.version, compile(["ConfigMap a/c", ""]).version);
+    }
+
+    /// Otherwise an ambiguous spelling of the route's path would fall through to a route without the check.
+    #[test]
+    fn a_client_certificate_restricts_access() {
+        let compile =
+            |wire: Wire| OwnFilters::compile(&Any { type_url: Wire::type_url(), value: wire.encode_to_vec() });
+        let client_certificate = Some(ClientCertificate { is_required: true, ..ClientCertificate::default() });
+        assert!(compile(Wire { client_certificate, ..Wire::default() }).unwrap().restricts_access());
+        assert!(!compile(Wire { body_bytes_max: 1, ..Wire::default() }).unwrap().restricts_access());
     }
 }

@@ -263,7 +263,7 @@ impl AuthorizedRequest {
                 .config
                 .filters
                 .of_route(of_route)
-                .any(|filter| filter.controls_access() && filter.reads_path())
+                .any(|filter| filter.is_rechecked() && filter.reads_path())
         {
             let details = Some("path_not_normalized_before_the_policy".into());
             let denial = LocalReply { details, ..LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied") };
@@ -339,7 +339,7 @@ impl Effects for Recheck<'_> {
             sanitizer: &self.connection.config.sanitizer,
             request: FilterRequest { head: request.head, connection: request.connection, client: request.client },
             prepare: move |filter: &dyn HttpFilter, _: &mut FilterRequest<'_>| {
-                !is_finished && (filter.controls_access() || filter.script().is_some())
+                !is_finished && (filter.is_rechecked() || filter.script().is_some())
             },
         }
     }

@@ -45,7 +45,7 @@ impl HttpFilter for BasicAuth {
         }
     }
 
-    fn controls_access(&self) -> bool {
+    fn is_rechecked(&self) -> bool {
         true
     }
 }

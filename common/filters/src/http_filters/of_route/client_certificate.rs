@@ -62,7 +62,7 @@ impl HttpFilter for CertificateCheck {
         Decision::Continue
     }
 
-    fn controls_access(&self) -> bool {
+    fn is_rechecked(&self) -> bool {
         true
     }
 }

@@ -57,7 +57,7 @@ impl HttpFilter for RealIp {
         Decision::Continue
     }
 
-    fn controls_access(&self) -> bool {
+    fn is_rechecked(&self) -> bool {
         true
     }
 
@@ -85,7 +85,7 @@ impl HttpFilter for SourceRanges {
         Decision::LocalReply(reply.denying(DenialReason::SourceAddress, "source_range_denied"))
     }
 
-    fn controls_access(&self) -> bool {
+    fn is_rechecked(&self) -> bool {
         true
     }
 }

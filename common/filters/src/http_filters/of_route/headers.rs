@@ -49,7 +49,7 @@ impl HttpFilter for ForwardedHeaders {
     }
 
     /// An authorization service may decide by these headers.
-    fn controls_access(&self) -> bool {
+    fn is_rechecked(&self) -> bool {
         true
     }
 

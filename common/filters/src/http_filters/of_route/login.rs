@@ -182,7 +182,7 @@ impl HttpFilter for Login {
         }
     }
 
-    fn controls_access(&self) -> bool {
+    fn is_rechecked(&self) -> bool {
         true
     }
 }
