@@ -53,7 +53,8 @@ pub enum FilterType {
     DynamicForwardProxy,
     /// Limits the size of a request's body. It follows all checks, so that an Envoy buffers no denied body.
     BodyLimit,
-    /// Changes the headers of requests. It is the listener's last filter, so that it changes nothing that a policy sees.
+    /// Changes the headers of requests. It is the listener's last filter, so that it changes nothing that a policy
+    /// sees.
     RequestHeaders,
     /// The CORS policy of ingress-nginx. It is the route's first filter, because a preflight request has no
     /// credentials, and a browser needs CORS headers to read a denial.

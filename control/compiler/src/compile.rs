@@ -13,12 +13,15 @@
 
 mod affected;
 mod api_cache;
+pub(crate) mod east_west;
 pub(crate) mod gateway;
+mod inbound;
 #[cfg(test)]
 mod incremental_tests;
 mod on_demand;
 mod outbound;
 mod pipeline;
+mod pod;
 mod proxy_scope;
 mod resource_type;
 mod selection;
@@ -36,30 +39,26 @@ use std::{
     },
 };
 
+use model::Feature;
 use prost::Name;
 use resources::{Kind, kinds::sidecar::Sidecar};
 use types::{Revision, TrustDomain};
 
 use crate::{
     encode::{
-        MeshContext, clusters,
-        filters::authorization::Authorization,
-        listeners::{east_west, gateway_trust, inbound, pod, proxy_settings, rate_limits, scripts, telemetry},
+        clusters,
         resource::{EncodedResource, ResourceMap, Resources, named},
-        tls, udp,
+        tls,
     },
     erased::Erased,
     mesh::{
-        Changes, Mesh, Peer, Read, ReadSet, Snapshot, complete_proxy,
+        Changes, Mesh, MeshContext, Peer, Read, ReadSet, Snapshot, complete_proxy,
         destination_rules::Caller,
         mutual_tls::PeerAuthentications,
-        proxy_settings::AppliedSettings,
         recording,
-        scripts::scripts_of,
         sidecars::{selector_labels, sidecar_of},
     },
     proxy::{NodeType, Pod, Proxy},
-    translate::istio::authorizer,
 };
 use gateway::Gateways;
 use outbound::HostRoutes;
@@ -319,13 +318,8 @@ impl CompiledMesh {
     /// The listeners of `proxy`, compiled once for all replicas of its workload.
     fn shared_own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> Arc<OwnResources> {
         // They are compiled from the key, so they cannot depend on what it omits.
-        let mut replica = Proxy {
-            id: String::new(),
-            on_demand: None,
-            retained_hosts: BTreeSet::new(),
-            secrets_dir: None,
-            ..proxy.clone()
-        };
+        let mut replica =
+            Proxy { id: String::new(), on_demand: None, retained_hosts: BTreeSet::new(), ..proxy.clone() };
         replica.labels.remove(types::pod::NODE_LABEL);
         let is_current = |own: &OwnResources| own.dependencies.is_current(&self.changes);
         self.caches.own.get_or_insert_with(replica.clone(), is_current, || {
@@ -348,17 +342,10 @@ impl CompiledMesh {
             .filter(|_| *node_type == NodeType::Sidecar)
             .map(|(_, sidecar)| sidecar);
         let proxy = &inbound::with_ingress(&pod::with_ports(self, proxy), sidecar);
-        let authorization =
-            Authorization::of(self, namespace, labels, *node_type, proxy.client, |name| authorizer(self, name));
-        let settings = AppliedSettings::of(&self.snapshot, namespace, labels);
-        let scripts = scripts_of(&self.snapshot, namespace, labels);
-        let (clusters, mut listeners, mut secrets) = match proxy.node_type {
+        let (clusters, listeners, mut secrets) = match proxy.node_type {
             NodeType::Sidecar => {
                 let mut listeners = outbound::listeners(&self.mesh, proxy);
-                let mut inbound_listeners = inbound::listeners(self, proxy, &authorization);
-                gateway_trust::apply(&mut inbound_listeners, self, proxy, &settings);
-                proxy_settings::apply(&mut inbound_listeners, &settings, proxy);
-                listeners.extend(inbound_listeners);
+                listeners.extend(inbound::listeners(self, proxy));
                 let mut clusters = inbound::clusters(&self.registry, proxy, sidecar);
                 let routes_requests = proxy.http_proxy_port.is_some() || sidecar.is_some_and(Sidecar::has_http_egress);
                 clusters.extend(routes_requests.then(|| clusters::passthrough(&self.snapshot.mesh_config)));
@@ -366,34 +353,23 @@ impl CompiledMesh {
             }
             NodeType::Gateway => {
                 let gateways = Gateways { compiled: self, proxy };
-                let mut listeners = gateways.listeners(&authorization);
-                gateways.pipeline().refer_to_called_clusters(&scripts);
-                let of_class = gateways.ingress_proxy_settings();
-                proxy_settings::apply(&mut listeners, &settings.with_defaults(of_class.as_ref()), proxy);
-                gateways.trust_load_balancer(&mut listeners, &settings);
                 let (for_peers, exported) = east_west::gateway(self, proxy).unzip();
-                listeners.extend(for_peers);
-                let (udp_listeners, udp_clusters) = gateways.udp(&authorization);
-                listeners.extend(udp_listeners);
-                let clusters = [gateways.clusters(), exported.unwrap_or_default(), udp_clusters].concat();
-                (clusters, listeners, gateways.secrets())
+                let listeners = gateways.listeners().into_iter().chain(for_peers).chain(gateways.udp_listeners());
+                ([gateways.clusters(), exported.unwrap_or_default()].concat(), listeners.collect(), gateways.secrets())
             }
         };
         secrets.extend(clusters::transport::secrets(&self.mesh, proxy));
         secrets.extend(Peer::all(&self.snapshot).iter().filter(|peer| peer.is_trusted()).map(tls::peer_bundle_secret));
         secrets.extend(tls::external_cas_secret(&self.snapshot.mesh_config.external_cas(&self.trust_domain)));
-        clusters::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
-        scripts::add(&mut listeners, &scripts, proxy);
-        let api = (*node_type == NodeType::Gateway).then(|| self.api());
-        let (api_secrets, filters) = rate_limits::add(&mut listeners, proxy, self, &authorization, api.as_deref());
-        telemetry::add(&mut listeners, proxy, self);
-        pod::merge_inbound(&mut listeners, proxy);
-        udp::adapt_to_client(&mut listeners, proxy);
-        listeners.extend(scripts::closed_outbound(&scripts, proxy));
+        let checks_api_keys = *node_type == NodeType::Gateway && proxy.client.has(Feature::LimitFilters);
+        let api_secrets = checks_api_keys.then(|| self.api_clients()).unwrap_or_default();
+        let encoded = pipeline::listeners(listeners, self, proxy);
+        let (listeners, filters) = (encoded.listeners, Vec::from_iter(encoded.filters.into_values()));
+        let clusters = [clusters, encoded.clusters].concat();
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
         let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
         let secrets = secrets.iter().map(|secret| EncodedResource::new(&secret.name, secret, self.revision()));
-        let secrets = named(secrets.chain(api_secrets), own(ResourceType::Secret));
+        let secrets = named(secrets.chain(api_secrets.iter().cloned()), own(ResourceType::Secret));
         let filters = self.encode(&filters, |filter| &filter.name, own(ResourceType::ExtensionConfig));
         BTreeMap::from([
             (ResourceType::Cluster, clusters),

@@ -1,8 +1,8 @@
-//! Limits each route to the authority of its author: a setting reaches only what its namespace may reach.
+//! Limits each route and listener to the authority of its authors: a setting reaches only what its namespace may reach.
 //!
-//! Owns: [`Confined`], the only form in which the back end accepts a route; the quota of each namespace's routes.
-//! In:   the routes of the [`model`] for one proxy, with all attached policies.
-//! Out:  the same routes, in which all that a tenant may not do is closed; the [`violations`] of a resource, for its
+//! Owns: [`Confined`], the only form in which the back end accepts them; the quota of each namespace's routes.
+//! In:   the routes and listeners of the [`model`] for one proxy, with all attached policies.
+//! Out:  the same values, in which all that a tenant may not do is closed; the [`violations`] of a resource, for its
 //!       author.
 //!
 //! - The pass reads only the model and its sources. So a new API or policy is confined without any code of its own.
@@ -16,6 +16,7 @@ mod client_address;
 mod cookie_domain;
 mod destinations;
 pub(crate) mod identity;
+mod listeners;
 pub(crate) mod quota;
 mod violations;
 
@@ -57,12 +58,6 @@ impl<'a> Confinement<'a> {
     pub(crate) fn http(self, mut route: HttpRoute) -> Confined<HttpRoute> {
         self.confine_route(&mut route, &mut Vec::new());
         Confined(route)
-    }
-
-    /// Confines the backends of the connections for `hosts`.
-    pub(crate) fn tcp(self, hosts: &[String], mut backends: Vec<Backend>) -> Confined<Vec<Backend>> {
-        self.confine_backends(&mut backends, Call { hosts, ..Call::default() }, &mut Vec::new());
-        Confined(backends)
     }
 
     /// `refused` gets the reason for each destination that the route may not call.

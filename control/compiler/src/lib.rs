@@ -36,17 +36,15 @@ mod validate;
 mod wire;
 
 pub use analyze::{Level, LiveMesh, Message, analyze, declared_resources, summarize};
-pub use compile::{AffectedProxies, CompiledMesh, ProxyConfig, ResourceType, Stage, StandbyConfig};
+pub use compile::{AffectedProxies, CompiledMesh, ProxyConfig, ResourceType, Stage, StandbyConfig, east_west::exports};
 pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
     ResourceFault, RolloutDescription, ServiceDescription, SplitDescription,
 };
 pub use encode::{
     endpoints::TLS_MODE_LABEL,
-    filters::api_products::ApiConfig,
-    listeners::{east_west::exports, envoy_agent::with_network_ext_authz, envoy_hardening::hardened_for_envoy},
     resource::{EncodedResource, ResourceMap, Resources, named},
-    tls::{roots_secret, with_secrets_from},
+    tls::roots_secret,
 };
 pub use lookup::{CalledInstance, ServiceHost};
 pub use mesh::{

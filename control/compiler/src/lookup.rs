@@ -7,6 +7,7 @@ use proto::mesh::{ProxyPort, ProxyProperties};
 use resources::{
     Id, Protocol,
     kinds::{
+        authorization_policy::Action,
         instance_name::InstanceName,
         workload_entry::{GATEWAY_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry, app_ports},
     },
@@ -14,12 +15,10 @@ use resources::{
 
 use crate::{
     compile::CompiledMesh,
-    encode::{
-        endpoints::remote::{hostname, imports},
-        filters::authorization::Authorization,
-    },
+    encode::endpoints::remote::{hostname, imports},
     mesh::{
-        EndpointSource, Host, complete_proxy, east_west_gateway::cluster_name, registered_name, sidecars::sidecar_of,
+        EndpointSource, Host, complete_proxy, east_west_gateway::cluster_name, policies::authorization_policies,
+        registered_name, sidecars::sidecar_of,
     },
     proxy::{Inbound, NodeType, Pod, Proxy, TcpOutbound},
 };
@@ -172,8 +171,9 @@ impl CompiledMesh {
     /// `NAMESPACE/NAME` of a proxy's enforced `ALLOW` policies. If there are any, one of them has to allow each
     /// request.
     pub fn allow_policies_of(&self, proxy: &Proxy) -> Vec<String> {
-        Authorization::of(self, &proxy.namespace, &self.labels_of(proxy), proxy.node_type, proxy.client, |_| None)
-            .allowing()
+        let policies = authorization_policies(&self.snapshot, &proxy.namespace, &self.labels_of(proxy));
+        let enforced = policies.iter().filter(|one| one.policy().action == Action::Allow && !one.is_dry_run);
+        enforced.map(|one| format!("{}/{}", one.id().namespace, one.id().name)).collect()
     }
 }
 

@@ -20,6 +20,9 @@ use types::names::{HTTP_PROXY_ROUTES, VHDS_FEATURE};
 /// Maximum number of inbound or outbound listeners that a proxy may declare.
 const LISTENERS_MAX: usize = 256;
 
+/// The longest name in a node's metadata that is copied into each cluster or filter chain.
+const COPIED_NAME_BYTES_MAX: usize = 512;
+
 /// The oldest Envoy whose VHDS over ADS is tested: its major and minor version.
 const VHDS_SINCE: (u32, u32) = (1, 40);
 
@@ -67,9 +70,9 @@ pub struct Proxy {
     pub(crate) trusted_proxies: Option<u32>,
     /// The directory from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap
     /// file.
-    pub secrets_dir: Option<String>,
-    /// The network `ext_authz` cluster in an Envoy's bootstrap file: see [`crate::with_network_ext_authz`].
-    pub agent_cluster: Option<String>,
+    pub(crate) secrets_dir: Option<String>,
+    /// The cluster in an Envoy's bootstrap file by which its agent checks the user of each local client.
+    pub(crate) agent_cluster: Option<String>,
 }
 
 /// What the API server reports about a proxy's pod, besides its labels.
@@ -202,6 +205,10 @@ impl Proxy {
             agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),
         };
+        if proxy.secrets_dir.iter().chain(&proxy.agent_cluster).any(|name| name.len() > COPIED_NAME_BYTES_MAX) {
+            let names = "MESHSTORE_SECRETS_DIR and MESHSTORE_AGENT_CLUSTER";
+            return Err(NodeError(format!("metadata {names} may have at most {COPIED_NAME_BYTES_MAX} bytes")));
+        }
         if client == Client::Grpc {
             proxy.set_grpc_listeners(BTreeSet::new(), &BTreeSet::new());
         }

@@ -8,6 +8,7 @@ mod common;
 pub(crate) mod gateway_api;
 pub(crate) mod ingress;
 pub(crate) mod istio;
+mod tls;
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -24,6 +25,7 @@ use crate::mesh::{
 };
 
 pub(crate) use common::{basic_auth, with_return_url};
+pub(crate) use tls::server_tls;
 
 /// Translates single resources of one configuration, independently of any proxy.
 ///
@@ -114,6 +116,11 @@ pub(crate) fn name_of(Id { kind, namespace, name }: &Id) -> ResourceName {
 /// The source of a whole resource.
 pub(crate) fn source_of(id: &Id) -> Source {
     Source { resource: Some(Arc::new(name_of(id))), field: String::new() }
+}
+
+/// The source of the `MeshConfig`.
+pub(crate) fn mesh_config_source() -> Source {
+    source_of(&Id::new(Kind::ConfigMap, resources::ROOT_NAMESPACE, "istio")).at("data.mesh")
 }
 
 /// The resource of a source. The translation that has made the source depends on that resource already, so this records

@@ -11,6 +11,7 @@ use std::{
 use compiler::{CompiledMesh, NodeType, Proxy, ProxyConfig, ResourceType};
 use filters::{ApiProducts, Direction, RecordedAttributes};
 use proto::mesh::{AffectedCall, ProxyCalls, ReportedCall, affected_call::Effect, explain_step::Stage};
+use resources::kinds::{api::ApiProduct, editor_grant::EditorGrant};
 use types::{SpiffeId, names::ClusterName};
 
 use self::limits::{Demands, timeout_effect};
@@ -99,10 +100,19 @@ pub fn plan(
     impact
 }
 
+/// Whether the API products or their clients differ. The grants of a namespace decide which hosts its products get.
 fn api_differs(before: &CompiledMesh, after: &CompiledMesh) -> bool {
-    let [before, after] = [before, after].map(CompiledMesh::api);
-    before.filter != after.filter
-        || before.secrets.iter().map(|shard| &shard.body).ne(after.secrets.iter().map(|shard| &shard.body))
+    let products = [before, after].map(|mesh| {
+        mesh.snapshot
+            .all::<ApiProduct>()
+            .map(|(stored, spec)| {
+                let grants = mesh.snapshot.all_in::<EditorGrant>(&stored.id().namespace);
+                (stored.id(), spec, Vec::from_iter(grants.map(|grant| grant.spec::<EditorGrant>())))
+            })
+            .collect::<Vec<_>>()
+    });
+    let [old, new] = [before, after].map(CompiledMesh::api_clients);
+    products[0] != products[1] || old.iter().map(|shard| &shard.body).ne(new.iter().map(|shard| &shard.body))
 }
 
 fn before_and_after(sides: &[Proxies<'_>; 2], proxy: &Proxy) -> [ProxyConfig; 2] {

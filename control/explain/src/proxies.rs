@@ -71,8 +71,8 @@ impl<'a> Proxies<'a> {
     /// The clients of all API products, which all gateways share.
     pub(crate) fn api_clients(&self) -> &ApiClients {
         self.api_clients.get_or_init(|| {
-            let api = self.compiled.api();
-            let shards = api.secrets.iter().filter_map(|shard| Secret::compile(unpack(&shard.body).ok()?).ok());
+            let secrets = self.compiled.api_clients();
+            let shards = secrets.iter().filter_map(|shard| Secret::compile(unpack(&shard.body).ok()?).ok());
             shards.filter_map(|Secret { name, content }| Some((name, content.api_clients()?.clone()))).collect()
         })
     }

@@ -62,7 +62,7 @@ pub struct Redirect {
     pub drops_query: bool,
 }
 
-/// Why a route or a backend serves nothing.
+/// Why a route or a backend serves nothing, or why a filter denies everything.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Closed {
     /// The kind of failure, which decides the response that clients get.

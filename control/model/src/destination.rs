@@ -1,4 +1,4 @@
-//! One type for everything that a route makes a proxy call.
+//! One type for everything that a route or a listener makes a proxy call.
 
 use crate::Source;
 
@@ -38,6 +38,9 @@ pub enum Endpoints {
     },
     /// The address that the client has called. The destination has no host and no port.
     Passthrough,
+    /// The cluster with this name, which only this proxy has, such as that of its own workload. The destination has no
+    /// host and no port.
+    Cluster(String),
 }
 
 /// The addresses to which a proxy connects for a name that a tenant has chosen. The proxy checks each resolved address.
@@ -63,6 +66,16 @@ impl Destination {
     /// The address that the client has called.
     pub fn passthrough() -> Self {
         Self { endpoints: Endpoints::Passthrough, ..Self::default() }
+    }
+
+    /// The cluster with this name, which belongs to no host.
+    pub fn cluster(name: impl Into<String>) -> Self {
+        Self { endpoints: Endpoints::Cluster(name.into()), ..Self::default() }
+    }
+
+    /// Whether its cluster is one of those that the host has in the service registry, and that proxies share.
+    pub fn is_in_registry(&self) -> bool {
+        matches!(self.endpoints, Endpoints::All | Endpoints::Subset(_) | Endpoints::Version(_))
     }
 
     /// The name of the destination's subset in a `DestinationRule`, if the destination is a subset.

@@ -1,19 +1,21 @@
-//! The model of a route: the compiler's intermediate representation, between the APIs that users write and xDS.
+//! The model of routes and listeners: the compiler's intermediate representation, between the APIs that users write and
+//! xDS.
 //!
-//! Owns: the meaning of a route and of each policy, and the table of what each xDS client can enforce.
-//! In:   the front ends for Istio, the Gateway API and Ingress build [`Routes`].
-//! Out:  the back end encodes the routes as xDS. Validation, descriptions and the editors' quota read the same routes.
+//! Owns: the meaning of a route, a listener, a policy and a filter; the table of what each xDS client can enforce.
+//! In:   the front ends for Istio, the Gateway API and Ingress build [`Routes`] and [`Listener`]s.
+//! Out:  the back end encodes them as xDS. Validation, descriptions and the editors' quota read the same values.
 //!
 //! - The model names no protobuf message and no type of a YAML document.
-//! - Each route, policy and destination has a [`Source`]: the resource and the field that it comes from.
-//! - A route that cannot work is [`Closed`]. It keeps its matches, so that its requests do not fall through to another
-//!   route.
+//! - Each part has a [`Source`]: the resource and the field that it comes from.
+//! - A route or a filter that cannot work is [`Closed`]. It keeps its matches, so that its requests neither fall
+//!   through to another route nor pass unchecked.
 //!
 //! Some strings are *formats*. A format may have Envoy's command operators, such as `%REQ(:path)%`, and has `%%` for a
 //! percent sign.
 
 mod action;
 mod destination;
+mod listener;
 mod matches;
 mod policy;
 mod route;
@@ -24,6 +26,10 @@ mod support;
 
 pub use action::{Action, Backend, Cause, Closed, Redirect, Target};
 pub use destination::{AddressLimits, Destination, Endpoints};
+pub use listener::{
+    ChainAction, ChainMatch, FilterChain, Inspection, Listener, ListenerRole, authorization::*, filter::*, limits::*,
+    setting::*, tls::*,
+};
 pub use matches::{
     ClaimMatch, HeaderMatch, HttpMatch, MatchScope, PathMatch, Placement, StringMatch, TcpMatch, escape_path,
 };

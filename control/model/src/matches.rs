@@ -64,6 +64,8 @@ pub enum StringMatch {
     Exact(String),
     /// The beginning of the value.
     Prefix(String),
+    /// The end of the value.
+    Suffix(String),
     /// An RE2 expression for the whole value.
     Regex(String),
     /// An expression of the compiler that is known to be within Envoy's default limit for the size of an RE2 program.

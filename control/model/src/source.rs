@@ -27,6 +27,11 @@ pub struct Source {
 }
 
 impl Source {
+    /// The namespace and the name of the resource. Both are empty if no user has written this part.
+    pub fn names(&self) -> (&str, &str) {
+        self.resource.as_deref().map_or(("", ""), |resource| (&resource.namespace, &resource.name))
+    }
+
     /// The source of a field below this field. `path` is relative, such as `filters[0]`.
     #[must_use]
     pub fn at(&self, path: impl Display) -> Self {

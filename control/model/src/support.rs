@@ -68,6 +68,9 @@ pub enum Feature {
     ScriptPorts,
     /// A sidecar reads the metadata of its outbound routes. Otherwise a route table that is sent whole leaves it out.
     RouteMetadata,
+    /// The client rejects a host's certificate, a resumed session, a forged identity and a method in lower case by
+    /// itself. Otherwise its listeners get filters and TLS settings that do.
+    StrictDefaults,
 }
 
 impl Client {
@@ -96,6 +99,7 @@ impl Client {
             | Feature::ClusterTcpSettings
             | Feature::Instances
             | Feature::RouteMetadata
+            | Feature::StrictDefaults
             | Feature::OwnTelemetry => &[BuiltIn, Grpc],
         };
         clients.contains(&self)

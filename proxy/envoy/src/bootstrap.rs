@@ -93,7 +93,8 @@ impl Bootstrap<'_> {
 
     fn node(&self) -> Value {
         let mut metadata = self.metadata.clone();
-        metadata["MESHSTORE_SECRETS_DIR"] = json!(self.dir);
+        // Envoy runs in the directory of its secrets. With the same path, all Envoys can share their compiled clusters.
+        metadata["MESHSTORE_SECRETS_DIR"] = json!(".");
         metadata["MESHSTORE_AGENT_CLUSTER"] = json!(AGENT_CLUSTER);
         json!({ "id": self.node.id, "cluster": self.node.cluster, "metadata": metadata })
     }

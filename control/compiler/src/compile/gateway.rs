@@ -19,23 +19,22 @@ mod udp;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
 };
 
-use model::{Feature, HttpMatch, HttpRoute};
-use prost::Message;
+use model::{
+    ChainAction, FilterChain, FilterKind, HttpMatch, HttpRoute, Listener, ListenerRole, Source, TcpRoute, Traffic,
+};
 use proto::envoy::{
     config::{
         cluster::v3::Cluster,
-        core::v3::{TrafficDirection, transport_socket::ConfigType},
-        listener::v3::{Filter, FilterChain, Listener},
         route::v3::{VirtualHost, virtual_host::TlsRequirementType},
     },
-    extensions::transport_sockets::tls::v3::{DownstreamTlsContext, Secret},
+    extensions::transport_sockets::tls::v3::Secret,
 };
 use resources::{
-    Id, Protocol, covers, intersection,
+    Id, covers, intersection,
     kinds::{
         gateway::{Gateway, GatewayProtocol, Server, allowed_host},
         gateway_api::ListenerProtocol,
@@ -45,13 +44,7 @@ use resources::{
 
 use super::{CompiledMesh, pipeline::Pipeline};
 use crate::{
-    encode::{
-        filters::{ListenerClass, authorization::Authorization},
-        listeners::{self, Routes},
-        names,
-        resource::EncodedResource,
-        routes::{WeightedClusters, route_table},
-    },
+    encode::{names, resource::EncodedResource, routes::route_table},
     mesh::{
         ResolvedTargetPort,
         gateway_api::Listener as DeclaredListener,
@@ -61,6 +54,7 @@ use crate::{
         virtual_services::{BoundVirtualService, bind_if_exported, bound_to},
     },
     proxy::Proxy,
+    translate::source_of,
 };
 use encoder::{EncodedRoutes, Encoder, Rank, Section, SectionRoutes, merged_hosts};
 use ingress::IngressPort;
@@ -95,11 +89,8 @@ pub(super) struct Gateways<'a> {
 }
 
 impl<'a> Gateways<'a> {
-    pub(super) fn listeners(self, authorization: &Authorization) -> Vec<Listener> {
-        self.ports()
-            .into_iter()
-            .filter_map(|(port, servers, declared)| port.listener(&servers, &declared, authorization))
-            .collect()
+    pub(super) fn listeners(self) -> Vec<Listener> {
+        self.ports().into_iter().filter_map(|(port, servers, declared)| port.listener(&servers, &declared)).collect()
     }
 
     /// The route tables, and what their next version can reuse. `earlier` is what the last call returned for reuse.
@@ -174,6 +165,13 @@ impl<'a> Gateways<'a> {
         snapshot.get(gateway).is_some_and(|stored| is_confined_in(snapshot, stored, &self.proxy.namespace))
     }
 
+    /// The field that declares a server of one of Istio's Gateways.
+    fn server_source(self, gateway: &Id, server: &Server) -> Source {
+        let spec = self.compiled.snapshot.peek(gateway).and_then(|stored| stored.spec::<Gateway>());
+        let index = spec.and_then(|spec| spec.servers.element_offset(server)).unwrap_or_default();
+        source_of(gateway).at(format_args!("spec.servers[{index}]"))
+    }
+
     /// Whether `namespace` may route a host through a Gateway. A tenant's Gateway gives no rights that the host's owner
     /// withholds.
     fn may_route(self, gateway: &Id, host: &str, namespace: &str) -> bool {
@@ -244,9 +242,7 @@ impl<'a> Gateways<'a> {
         let services = self.compiled.registry.serving(&self.proxy.namespace, &self.proxy.labels);
         let of_service = services.iter().flat_map(|host| &host.ports).find_map(|port| match port.target {
             ResolvedTargetPort::Number(target) if port.number == number => Some(target),
-            ResolvedTargetPort::Name(_) if port.number == number => {
-                listeners::pod::target_port(self.proxy.pod.as_ref()?, port)
-            }
+            ResolvedTargetPort::Name(_) if port.number == number => port.in_pod(self.proxy.pod.as_ref()?),
             _ => None,
         });
         of_service.unwrap_or(number)
@@ -279,56 +275,33 @@ impl GatewayPort<'_> {
         self.gateways.pipeline().attach(routes, &format!("{}/*", self.gateways.proxy.namespace), self.number)
     }
 
-    fn address(self) -> IpAddr {
-        self.bind.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
-    }
-
-    fn listener(
-        self,
-        servers: &PortServers<'_>,
-        declared: &PortListeners<'_>,
-        authorization: &Authorization,
-    ) -> Option<Listener> {
-        if self.has_tls(servers, declared) {
-            let mut chains = tls::chains(self, servers, declared, authorization);
-            for chain in chains
-                .iter_mut()
-                .filter(|chain| !self.gateways.proxy.client.has(Feature::ConnectionRechecks) && verifies_clients(chain))
-            {
-                chain.filters.iter_mut().for_each(listeners::set_max_connection_duration);
-            }
-            return (!chains.is_empty()).then(|| listeners::by_sni(self.address(), self.port, chains));
-        }
-        let filters = if is_tcp(servers, declared) {
-            self.tcp(servers, authorization).or_else(|| gateway_api::tcp(self, declared, authorization))?
+    fn listener(self, servers: &PortServers<'_>, declared: &PortListeners<'_>) -> Option<Listener> {
+        let of_server = |(gateway, server): &(&Id, &Server)| self.gateways.server_source(gateway, server);
+        let source = servers.first().map(of_server).or_else(|| declared.first().map(gateway_api::source_of_listener));
+        let source = source.or_else(|| self.ingress.map(IngressPort::source))?;
+        let address = address(self.bind, self.port);
+        let mut listener = if self.has_tls(servers, declared) {
+            let chains = Some(tls::chains(self, servers, declared)).filter(|chains| !chains.is_empty())?;
+            Listener::by_server_name(source, address, ListenerRole::Gateway, chains)
         } else {
-            self.http(names::gateway_routes(self.bind, self.port), servers, authorization)
+            let chain = if is_tcp(servers, declared) {
+                self.tcp_chain(servers).or_else(|| gateway_api::tcp_chain(self, declared))?
+            } else {
+                FilterChain::new(source.clone(), ChainAction::Route(names::gateway_routes(self.bind, self.port)))
+            };
+            Listener::new(source, address, ListenerRole::Gateway, vec![chain])
         };
-        Some(listeners::listener(self.address(), self.port, TrafficDirection::Outbound, filters))
-    }
-
-    fn http(self, routes: String, servers: &PortServers<'_>, authorization: &Authorization) -> Vec<Filter> {
-        let Gateways { compiled, proxy } = self.gateways;
-        let trusted_proxies = proxy.trusted_proxies.unwrap_or_else(|| compiled.snapshot.mesh_config.trusted_proxies());
-        let grpc_web = servers.iter().any(|(_, server)| server.protocol() == GatewayProtocol::GrpcWeb);
-        let class = ListenerClass::Gateway { trusted_proxies, grpc_web };
-        let stats = listeners::stat_prefix("gateway", self.address(), self.port, Protocol::Http);
-        let mut manager =
-            listeners::http(&stats, Routes::Rds(routes), class, authorization.http(&[self.port]), &compiled.snapshot);
-        if let Some(ingress) = self.ingress {
-            ingress.configure(&mut manager);
+        let grpc_web = servers.iter().find(|(_, server)| server.protocol() == GatewayProtocol::GrpcWeb);
+        if let Some(server) = grpc_web.filter(|_| listener.inspection.is_none()) {
+            listener.add_filter(of_server(server).at("port.protocol"), Traffic::Requests, FilterKind::GrpcWeb);
         }
-        vec![manager]
+        self.trust_load_balancer(&mut listener);
+        Some(listener)
     }
 
-    fn tcp(self, servers: &PortServers<'_>, authorization: &Authorization) -> Option<Vec<Filter>> {
-        let clusters = servers.iter().find_map(|(gateway, server)| self.tcp_clusters(gateway, server))?;
-        Some(self.tcp_filters(clusters, authorization))
-    }
-
-    fn tcp_filters(self, clusters: WeightedClusters, authorization: &Authorization) -> Vec<Filter> {
-        let stats = listeners::stat_prefix("gateway", self.address(), self.port, Protocol::Tcp);
-        authorization.tcp(&[self.port], Protocol::Tcp).into_iter().chain([listeners::tcp(&stats, clusters)]).collect()
+    /// The chain of the first TCP route that a virtual service has for one of the servers.
+    fn tcp_chain(self, servers: &PortServers<'_>) -> Option<FilterChain> {
+        servers.iter().find_map(|(gateway, server)| self.tcp_route(gateway, server)).map(forwarding)
     }
 
     fn route_tables(
@@ -393,7 +366,7 @@ impl GatewayPort<'_> {
         encoder: &Encoder<'_>,
     ) -> Arc<EncodedResource> {
         let Gateways { compiled, proxy } = self.gateways;
-        listeners::rate_limits::report_products(&compiled.snapshot, proxy, hosts.keys().map(String::as_str));
+        report_products(&compiled.snapshot, proxy, hosts.keys().map(String::as_str));
         let mut hosts: Vec<_> = hosts.into_iter().collect();
         hosts.sort_by(|(left, _), (right, _)| more_specific(left, right));
         let include_request_attempt_count = compiled.snapshot.mesh_config.includes_attempt_count();
@@ -435,19 +408,40 @@ impl GatewayPort<'_> {
         })
     }
 
-    fn tcp_clusters(self, gateway: &Id, server: &Server) -> Option<WeightedClusters> {
+    fn tcp_route(self, gateway: &Id, server: &Server) -> Option<TcpRoute> {
         let name = format!("{}/{}", gateway.namespace, gateway.name);
         self.gateways.virtual_services(&name).iter().find_map(|service| {
             let hosts = Some(common_hosts(self.gateways, &vec![(gateway, server)], gateway, service))
                 .filter(|hosts| !hosts.is_empty())?;
-            let pipeline = self.gateways.pipeline();
-            let routes =
-                pipeline.tcp_routes(service, hosts.into_iter().map(str::to_owned).collect(), &name, self.number);
-            routes
-                .into_iter()
-                .find(|route| !route.is_tls())
-                .map(|route| pipeline.encode_tcp(&route.hosts, route.backends))
+            let hosts = hosts.into_iter().map(str::to_owned).collect();
+            let routes = self.gateways.pipeline().tcp_routes(service, hosts, &name, self.number);
+            routes.into_iter().find(|route| !route.is_tls())
         })
+    }
+}
+
+/// Without an address of its own, a listener has all addresses of its host.
+fn address(bind: &str, port: u16) -> SocketAddr {
+    (bind.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port).into()
+}
+
+/// The chain that forwards all of its connections by this route.
+fn forwarding(TcpRoute { source, hosts, backends, .. }: TcpRoute) -> FilterChain {
+    FilterChain::new(source, ChainAction::Forward { hosts, backends })
+}
+
+/// Records the products that a gateway without our filters closes or ignores at these virtual hosts. Its filters have
+/// all products of the mesh, but only these change a response.
+fn report_products<'a>(snapshot: &crate::Snapshot, proxy: &Proxy, hosts: impl Iterator<Item = &'a str>) {
+    if proxy.client.has(model::Feature::LimitFilters) {
+        return;
+    }
+    let hosts: Vec<_> = hosts.collect();
+    for (stored, product) in snapshot.all::<resources::kinds::api::ApiProduct>() {
+        if product.hosts.iter().any(|own| hosts.iter().any(|host| intersection(own, host).is_some())) {
+            let read = if product.dry_run { crate::mesh::Read::Ignored } else { crate::mesh::Read::Unenforced };
+            crate::mesh::record_read(|| read(stored.id().to_string()));
+        }
     }
 }
 
@@ -462,13 +456,6 @@ fn common_hosts<'a>(
     let served = served.filter_map(|host| allowed_host(host, &gateway.namespace, &service.stored.id().namespace));
     let common = served.flat_map(|served| service.hosts.iter().filter_map(move |host| intersection(host, served)));
     common.filter(|host| gateways.may_route(gateway, host, &service.stored.id().namespace)).collect()
-}
-
-fn verifies_clients(chain: &FilterChain) -> bool {
-    let socket = chain.transport_socket.as_ref().and_then(|socket| socket.config_type.as_ref());
-    let Some(ConfigType::TypedConfig(config)) = socket else { return false };
-    let context = DownstreamTlsContext::decode(&config.value[..]).unwrap_or_default();
-    context.common_tls_context.is_some_and(|common| common.validation_context_type.is_some())
 }
 
 fn is_tcp(servers: &PortServers<'_>, declared: &PortListeners<'_>) -> bool {

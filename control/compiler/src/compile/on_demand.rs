@@ -14,10 +14,11 @@ use types::{names::HTTP_PROXY_ROUTES, virtual_ip};
 use super::{
     CompiledMesh,
     outbound::{OutboundTable, frontend_routes, http_proxy_routes},
+    pod::DestinationPod,
     selection::HostSelection,
 };
 use crate::{
-    encode::{listeners::pod::DestinationPod, wire},
+    encode::wire,
     mesh::{Mesh, sidecars::SidecarScope},
     proxy::{NodeType, Proxy},
     translate::istio::default_retry,

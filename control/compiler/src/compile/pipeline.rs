@@ -1,28 +1,94 @@
-//! The stages that a route passes on its way to one proxy.
+//! The stages that a route or a listener passes on its way to one proxy.
 //!
 //! 1. A front end translates a resource to the model.
 //! 2. [`Pipeline::attach`] keeps the matches that apply at the proxy, and adds the policies of `RouteSettings`.
 //! 3. The caller orders the routes, and assigns them to virtual hosts.
 //! 4. [`Pipeline::encode`] closes what the proxy cannot enforce, applies rollouts, confines the routes, and calls the
 //!    back end.
+//!
+//! [`listeners`] has the same stages for listeners, from the second one on.
 
-use model::{Action, Backend, Cause, Destination, Hosts, HttpMatch, HttpRoute, Placement, Routes, TcpRoute};
-use proto::envoy::config::route::v3::Route;
-use types::names::ClusterName;
+use model::{
+    Action, Cause, ChainAction, Destination, Feature, FilterKind, Hosts, HttpMatch, HttpRoute, Listener, Placement,
+    Routes, Source, TcpRoute,
+};
+use proto::envoy::config::{listener::v3 as wire, route::v3::Route};
+use types::names::{CLOSED_OUTBOUND_LISTENER, ClusterName};
 
 use crate::{
-    attach::{rollouts, route_settings},
+    attach::{self, rollouts, route_settings},
     confine::Confinement,
     encode::{
-        names::cluster_of,
-        routes::{self, RouteDefaults, WeightedClusters},
+        self,
+        listeners::EncodedListeners,
+        names::{self, cluster_of},
+        routes::{self, RouteDefaults},
     },
     mesh::{
-        Mesh, Read, gateway_api::Resolver, record_read, scripts::AppliedScript, virtual_services::BoundVirtualService,
+        Mesh, MeshContext, Read, gateway_api::Resolver, record_read, scripts::scripts_of,
+        virtual_services::BoundVirtualService,
     },
     proxy::{NodeType, Proxy},
-    translate::{istio, source_of},
+    translate::istio,
 };
+
+/// Attaches the policies of a proxy to its listeners, closes what it cannot enforce, confines them, and encodes them.
+pub(super) fn listeners(mut listeners: Vec<Listener>, context: &MeshContext, proxy: &Proxy) -> EncodedListeners {
+    attach::to_listeners(&mut listeners, context, proxy);
+    for listener in &mut listeners {
+        for chain in &mut listener.chains {
+            if let ChainAction::Forward { backends, .. } = &mut chain.action {
+                rollouts::apply(backends, context, &proxy.namespace);
+            }
+        }
+        for skipped in listener.close_unsupported(proxy.client) {
+            report(&skipped, Read::Ignored);
+        }
+    }
+    let confinement = Confinement::of(context, proxy);
+    let mut listeners = confinement.listeners(listeners);
+    for filter in listeners.iter().flat_map(|listener| &listener.filters) {
+        match (&filter.closed, &*filter.kind) {
+            (Some(closed), _) if closed.cause == Cause::Unsupported => report(filter, Read::Unenforced),
+            (None, FilterKind::Script(script)) if proxy.node_type == NodeType::Gateway => {
+                called_by(&filter.source, &script.code)
+                    .filter_map(|to| confinement.destination(to))
+                    .for_each(|to| drop(cluster_of(&to)));
+            }
+            _ => {}
+        }
+    }
+    for closed in listeners.extract_if(.., |listener| !listener.is_supported_by(proxy.client)) {
+        record_read(|| Read::Unenforced(format!("the UDPRoute of listener {}", names::listener(&closed))));
+    }
+    let mut encoded = encode::listeners::encode(&listeners, context, proxy);
+    // A proxyless gRPC client has no outbound listener in which a script could be closed.
+    let scripts = || scripts_of(&context.snapshot, &proxy.namespace, &proxy.labels);
+    if !proxy.client.has(Feature::Scripts)
+        && let Some(script) = scripts().iter().find(|script| script.applies_outbound())
+    {
+        record_read(|| Read::Unenforced(script.id.to_string()));
+        encoded.listeners.push(wire::Listener { name: CLOSED_OUTBOUND_LISTENER.to_owned(), ..Default::default() });
+    }
+    encoded
+}
+
+fn report(filter: &model::Filter, read: fn(String) -> Read) {
+    if let Some(resource) =
+        filter.source.resource.as_ref().filter(|_| !matches!(*filter.kind, FilterKind::ApiProduct(_)))
+    {
+        record_read(|| read(resource.to_string()));
+    }
+}
+
+/// The hosts whose clusters occur literally in a script. The gateway gets them, so that `httpCall` finds them.
+fn called_by(source: &Source, code: &str) -> impl Iterator<Item = Destination> {
+    code.split(['"', '\'', '[', ']']).filter_map(|word| match ClusterName::parse(word)? {
+        // Naming one cluster of a host gives the proxy the clusters of all its subsets.
+        ClusterName::Outbound { port, host, .. } => Some(Destination::new(source.clone(), host, port)),
+        ClusterName::Inbound(_) => None,
+    })
+}
 
 /// Compiles routes for one proxy. In its methods, `gateway` and `port` are the fields of a [`Placement`].
 #[derive(Clone, Copy)]
@@ -92,27 +158,6 @@ impl<'a> Pipeline<'a> {
             routes::encode(&Confinement::of(self.mesh, self.proxy).http(route), &defaults)
         };
         routes.into_iter().flat_map(encode).collect()
-    }
-
-    /// As [`Self::encode`], for the backends of a TCP listener that gets the connections for `hosts`.
-    pub(super) fn encode_tcp(self, hosts: &[String], mut backends: Vec<Backend>) -> WeightedClusters {
-        rollouts::apply(&mut backends, self.mesh, &self.proxy.namespace);
-        routes::encode_tcp(&Confinement::of(self.mesh, self.proxy).tcp(hosts, backends))
-    }
-
-    /// Gives the proxy the clusters whose names occur literally in its scripts, so that `httpCall` finds them.
-    pub(super) fn refer_to_called_clusters(self, scripts: &[AppliedScript<'_>]) {
-        for script in scripts.iter().filter(|script| !script.is_beyond_quota) {
-            for name in script.spec.code().split(['"', '\'', '[', ']']).filter_map(ClusterName::parse) {
-                // Naming one cluster of a host gives the proxy the clusters of all its subsets.
-                if let ClusterName::Outbound { port, host, .. } = name {
-                    let called = Destination::new(source_of(script.id), host, port);
-                    if let Some(confined) = Confinement::of(self.mesh, self.proxy).destination(called) {
-                        cluster_of(&confined);
-                    }
-                }
-            }
-        }
     }
 
     fn istio(self, service: &BoundVirtualService<'a>, hosts: Hosts, port: u16) -> istio::Translation<'a> {

@@ -141,6 +141,7 @@ fn condition(name: &str, value: &StringMatch, is_inverted: bool) -> String {
     let text = match value {
         StringMatch::Exact(text) => format!("{name} is {text}"),
         StringMatch::Prefix(text) => format!("{name} starts with {text}"),
+        StringMatch::Suffix(text) => format!("{name} ends with {text}"),
         StringMatch::Regex(text) | StringMatch::SmallRegex(text) => format!("{name} matches {text}"),
         StringMatch::Present => format!("{name} is present"),
     };

@@ -4,10 +4,10 @@ mod balancing;
 mod health_check;
 mod http;
 mod limits;
-pub(crate) mod tcp;
+pub(super) mod tcp;
 pub(crate) mod transport;
 
-use model::{AddressLimits, Feature};
+use model::{AddressLimits, Client, Feature};
 use proto::{
     envoy::{
         config::{
@@ -26,6 +26,7 @@ use proto::{
                 ClusterConfig as PassthroughConfig, cluster_config::ClusterImplementationSpecifier,
             },
             common::dynamic_forward_proxy::v3::DnsCacheConfig,
+            upstreams::http::v3::HttpProtocolOptions,
         },
     },
     google::protobuf::Value,
@@ -58,8 +59,6 @@ use crate::mesh::{EndpointSource, Host, Port, ResolvedTargetPort, destination_ru
 use health_check::health_check;
 use http::Version;
 
-pub(super) use http::isolate_clients;
-
 /// The timeout for new connections. Source: Istio's `connectTimeout`.
 pub(crate) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 /// The same for a host with endpoints in other clusters. A broken link between clusters usually drops packets silently.
@@ -76,6 +75,12 @@ pub(crate) fn outbound(destination: &ClusterTarget<'_>) -> Cluster {
     let version = Version::of(destination);
     let protocol = version.protocol().unwrap_or(destination.port.protocol);
     let check = policy.health_check.clone().or_else(|| partition_check(destination));
+    let mut http = http::options(version, policy);
+    if let Some(http) = http.as_mut().filter(|_| host.resolution == Resolution::Passthrough) {
+        http.upstream_http_protocol_options = http::auto_sni(policy, &host.subject_alt_names);
+    }
+    let is_shared = caller.is_gateway && version.protocol().is_none_or(Protocol::is_http2);
+    let pool = Pool { policy, http, isolates_clients: is_shared && !caller.client.has(Feature::StreamIsolation) };
     let mut cluster = Cluster {
         outlier_detection: limits::outlier_detection(policy),
         health_checks: check.iter().map(|check| health_check(check, &host.name, protocol)).collect(),
@@ -85,14 +90,8 @@ pub(crate) fn outbound(destination: &ClusterTarget<'_>) -> Cluster {
             typed_filter_metadata: tcp::metadata(policy),
             ..service_metadata(&[host], destination.subset_name())
         }),
-        ..with_pool(destination.name(), version, policy, &snapshot.mesh_config)
+        ..pool.cluster(destination.name(), &snapshot.mesh_config)
     };
-    if !caller.client.has(Feature::StreamIsolation)
-        && caller.is_gateway
-        && version.protocol().is_none_or(Protocol::is_http2)
-    {
-        isolate_clients(&mut cluster);
-    }
     set_dns_records(&mut cluster, destination);
     // Only a gateway limits the bodies that it sends to other workloads. An upgrade must not exempt them as gRPC.
     if caller.is_gateway && matches!(destination.port.protocol, Protocol::Http) && protocol.is_http2() {
@@ -102,9 +101,6 @@ pub(crate) fn outbound(destination: &ClusterTarget<'_>) -> Cluster {
     balancing::set(&mut cluster, destination);
     set_discovery(&mut cluster, destination);
     confine(&mut cluster, destination);
-    if host.resolution == Resolution::Passthrough {
-        http::set_auto_sni(&mut cluster, policy, &host.subject_alt_names);
-    }
     transport::set(&mut cluster, destination, version);
     if let Some(setting) = &policy.proxy_protocol {
         send(&mut cluster, setting.version);
@@ -189,7 +185,7 @@ pub(crate) fn by_sni(destination: &ClusterTarget<'_>) -> Cluster {
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
         load_assignment: Some(assignment),
         metadata: Some(service_metadata(&[host], destination.subset_name())),
-        ..with_pool(name, Version::of(destination), policy, &snapshot.mesh_config)
+        ..Pool::new(Version::of(destination), policy).cluster(name, &snapshot.mesh_config)
     }
 }
 
@@ -197,17 +193,34 @@ fn configured_connect_timeout(policy: &Policy, mesh: &MeshConfig) -> Option<std:
     policy.pool.tcp.as_ref().and_then(|tcp| tcp.connect_timeout).or(mesh.connect_timeout).map(|value| value.0)
 }
 
-/// A cluster with its connection pool settings: those of the policy, else those of the mesh.
-fn with_pool(name: String, version: Version, policy: &Policy, mesh: &MeshConfig) -> Cluster {
-    let tcp = policy.pool.tcp.clone().unwrap_or_default();
-    let connect_timeout = configured_connect_timeout(policy, mesh).unwrap_or(CONNECT_TIMEOUT);
-    Cluster {
-        name,
-        connect_timeout: Some(duration(connect_timeout)),
-        circuit_breakers: Some(limits::circuit_breakers(policy)),
-        typed_extension_protocol_options: http::options(version, policy),
-        upstream_connection_options: limits::keepalive(tcp.tcp_keepalive.as_ref(), mesh.tcp_keepalive.as_ref()),
-        ..Default::default()
+/// The connection pool of a cluster.
+struct Pool<'a> {
+    policy: &'a Policy,
+    http: Option<HttpProtocolOptions>,
+    /// Whether each client of an Envoy gets its own pool. On a shared HTTP/2 connection, one client's unread uploads
+    /// would stall the others, and its cancellations would reset their streams. Our proxy separates them by itself.
+    isolates_clients: bool,
+}
+
+impl<'a> Pool<'a> {
+    fn new(version: Version, policy: &'a Policy) -> Self {
+        Self { policy, http: http::options(version, policy), isolates_clients: false }
+    }
+
+    /// A cluster with the settings of the policy, or else those of the mesh.
+    fn cluster(self, name: String, mesh: &MeshConfig) -> Cluster {
+        let Self { policy, http, isolates_clients } = self;
+        let tcp = policy.pool.tcp.clone().unwrap_or_default();
+        let http = if isolates_clients { http.map(http::isolated) } else { http };
+        Cluster {
+            name,
+            connect_timeout: Some(duration(configured_connect_timeout(policy, mesh).unwrap_or(CONNECT_TIMEOUT))),
+            circuit_breakers: Some(limits::circuit_breakers(policy)),
+            typed_extension_protocol_options: http::packed(http.as_ref()),
+            connection_pool_per_downstream_connection: isolates_clients,
+            upstream_connection_options: limits::keepalive(tcp.tcp_keepalive.as_ref(), mesh.tcp_keepalive.as_ref()),
+            ..Default::default()
+        }
     }
 }
 
@@ -218,7 +231,7 @@ pub(crate) fn by_dns(name: String, host: &str, port: u16, mesh: &MeshConfig) -> 
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::StrictDns.into())),
         load_assignment: Some(ClusterLoadAssignment { cluster_name: name.clone(), endpoints, ..Default::default() }),
         dns_lookup_family: DnsLookupFamily::V4Preferred.into(),
-        ..with_pool(name, Version::Fixed(Protocol::Http), &Policy::default(), mesh)
+        ..Pool::new(Version::Fixed(Protocol::Http), &Policy::default()).cluster(name, mesh)
     }
 }
 
@@ -226,7 +239,7 @@ pub(crate) fn by_dns(name: String, host: &str, port: u16, mesh: &MeshConfig) -> 
 pub(crate) fn tcp_passthrough(name: String) -> Cluster {
     Cluster {
         lb_policy: LbPolicy::LeastRequest.into(),
-        ..with_pool(name, Version::Fixed(Protocol::Tcp), &Policy::default(), &MeshConfig::default())
+        ..Pool::new(Version::Fixed(Protocol::Tcp), &Policy::default()).cluster(name, &MeshConfig::default())
     }
 }
 
@@ -237,9 +250,12 @@ pub(crate) fn inbound(
     protocol: Protocol,
     hosts: &[&Host],
     pool: &ConnectionPoolSettings,
+    client: Client,
 ) -> Cluster {
     let assignment = loopback_assignment(&name, app);
     let policy = Policy { pool: pool.clone(), ..Policy::default() };
+    let isolates_clients = protocol.is_http2() && !client.has(Feature::StreamIsolation);
+    let pool = Pool { isolates_clients, ..Pool::new(Version::of_pool(protocol, pool, false), &policy) };
     let source = SocketAddress {
         address: types::names::INBOUND_SOURCE.to_string(),
         port_specifier: Some(PortSpecifier::PortValue(0)),
@@ -253,7 +269,7 @@ pub(crate) fn inbound(
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
         load_assignment: Some(assignment),
         metadata: Some(service_metadata(hosts, "")),
-        ..with_pool(name, Version::of_pool(protocol, pool, false), &policy, &MeshConfig::default())
+        ..pool.cluster(name, &MeshConfig::default())
     }
 }
 
@@ -265,7 +281,7 @@ pub(crate) fn passthrough(mesh: &MeshConfig) -> Cluster {
         lb_policy: LbPolicy::ClusterProvided.into(),
         cluster_discovery_type: Some(dynamic_forward_proxy()),
         metadata: Some(metadata([("istio", fields([("services", list(vec![service]))]))])),
-        ..with_pool(PASSTHROUGH_CLUSTER.to_owned(), Version::Downstream, &Policy::default(), mesh)
+        ..Pool::new(Version::Downstream, &Policy::default()).cluster(PASSTHROUGH_CLUSTER.to_owned(), mesh)
     }
 }
 

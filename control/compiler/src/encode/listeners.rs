@@ -1,218 +1,239 @@
-//! Listeners and their network filters.
+//! Encodes the listeners of the [`model`].
+//!
+//! Each filter chain of xDS gets its own copy of the listener's filters. The ports of a pod become one listener, as
+//! Istio's `virtualInbound` is.
 
-pub(crate) mod east_west;
-pub(crate) mod envoy_agent;
-pub(crate) mod envoy_hardening;
-pub(crate) mod gateway_trust;
-pub(crate) mod inbound;
-pub(crate) mod pod;
-mod protocol_detection;
+mod connection_manager;
+mod discovered;
 mod proxy_headers;
-pub(crate) mod proxy_settings;
-pub(crate) mod rate_limits;
-pub(crate) mod scripts;
-pub(crate) mod telemetry;
+mod settings;
+mod telemetry;
 
-use std::net::IpAddr;
+use std::collections::BTreeMap;
 
-use proto::{
-    envoy::{
-        config::{
-            core::v3::{Http1ProtocolOptions, Http2ProtocolOptions, TrafficDirection, TransportSocket},
-            listener::v3::{Filter, FilterChain, FilterChainMatch, Listener, ListenerFilter, filter},
-            route::v3::RouteConfiguration,
-        },
-        extensions::filters::{
-            listener::tls_inspector::v3::TlsInspector,
-            network::{
-                http_connection_manager::v3::{HttpConnectionManager, HttpFilter, Rds, http_connection_manager},
-                tcp_proxy::v3::{TcpProxy, tcp_proxy},
-            },
-        },
-        r#type::http::v3::PathTransformation,
+use model::{Backend, ChainAction, ChainMatch, Feature, FilterChain, FilterKind, Listener, ListenerRole, Traffic};
+use proto::envoy::{
+    config::{
+        cluster::v3::Cluster,
+        core::v3::{Address, TrafficDirection, TypedExtensionConfig, address, socket_address::Protocol},
+        listener::v3::{self as wire, FilterChainMatch, ListenerFilter, filter::ConfigType},
     },
-    google::protobuf::Duration,
+    extensions::filters::{
+        listener::{
+            http_inspector::v3::HttpInspector, proxy_protocol::v3::ProxyProtocol, tls_inspector::v3::TlsInspector,
+        },
+        network::tcp_proxy::v3::{TcpProxy, tcp_proxy},
+        udp::udp_proxy::v3::{UdpProxyConfig, udp_proxy_config::RouteSpecifier},
+    },
 };
-use resources::{Protocol, kinds::config_map::Normalization};
+use types::names::ANY_PORT;
 
 use super::{
-    filters::{ListenerClass, http_filters, network_filter},
+    clusters,
+    filters::{self, FilterPlace, Level, NamedFilter, envoy_agent, envoy_hardening},
     names,
-    wire::{any, boolean, edit, from_ads, ip_socket, listener_filter},
+    routes::tcp_clusters,
+    tls, udp,
+    wire::{any, boolean, duration, ip_socket, listener_filter, number},
 };
-use crate::mesh::Snapshot;
+use crate::{confine::Confined, mesh::MeshContext, proxy::Proxy};
+use connection_manager::HttpFilters;
+use settings::Settings;
 
-const HTTP_CONNECTION_MANAGER: &str = "envoy.filters.network.http_connection_manager";
-
-/// How long the TLS inspector waits for a client's first bytes.
-const LISTENER_FILTERS_TIMEOUT: Duration = Duration { seconds: 15, nanos: 0 };
-
-/// Envoy's maximum connection duration for a client with a certificate.
-const ENVOY_MAX_CONNECTION_DURATION: Duration = Duration { seconds: 30, nanos: 0 };
-/// The drain timeout: how long an Envoy accepts requests after its first `GOAWAY`. It is longer than a round trip.
-const ENVOY_DRAIN_TIMEOUT: Duration = Duration { seconds: 0, nanos: 500_000_000 };
-
-/// Where the routes of a connection manager come from.
-pub(crate) enum Routes {
-    /// By RDS, under this name.
-    Rds(String),
-    Inline(Box<RouteConfiguration>),
+/// The listeners of one proxy, with the resources that only they need.
+#[derive(Default)]
+pub(crate) struct EncodedListeners {
+    pub(crate) listeners: Vec<wire::Listener>,
+    /// The clusters of the backends of UDP listeners.
+    pub(crate) clusters: Vec<Cluster>,
+    /// The content of the filters that an Envoy gets by ECDS, by name.
+    pub(crate) filters: BTreeMap<String, TypedExtensionConfig>,
 }
 
-/// A listener with one filter chain for all connections.
-pub(crate) fn listener(bind: IpAddr, port: u16, direction: TrafficDirection, filters: Vec<Filter>) -> Listener {
-    let chain = FilterChain { filters, ..Default::default() };
-    Listener {
-        name: names::listener(bind, port),
-        address: Some(ip_socket(bind, port)),
-        traffic_direction: direction.into(),
-        filter_chains: vec![chain],
-        ..Default::default()
-    }
-}
-
-/// A listener that chooses a filter chain by SNI.
-pub(crate) fn by_sni(bind: IpAddr, port: u16, filter_chains: Vec<FilterChain>) -> Listener {
-    Listener {
-        filter_chains,
-        listener_filters: vec![tls_inspector()],
-        listener_filters_timeout: Some(LISTENER_FILTERS_TIMEOUT),
-        ..listener(bind, port, TrafficDirection::Outbound, Vec::new())
-    }
-}
-
-/// The filter chain for some server names, or the catch-all chain.
-pub(crate) fn chain(
-    server_names: Vec<String>,
-    transport_socket: Option<TransportSocket>,
-    filters: Vec<Filter>,
-) -> FilterChain {
-    let matches = FilterChainMatch { server_names, ..Default::default() };
-    FilterChain {
-        name: matches.server_names.first().cloned().unwrap_or_default(),
-        filter_chain_match: (!matches.server_names.is_empty()).then_some(matches),
-        filters,
-        transport_socket,
-        ..Default::default()
-    }
-}
-
-pub(crate) fn tls_inspector() -> ListenerFilter {
-    listener_filter("envoy.filters.listener.tls_inspector", any(&TlsInspector::default()))
-}
-
-/// The HTTP connection manager filter.
-pub(crate) fn http(
-    stat_prefix: &str,
-    routes: Routes,
-    class: ListenerClass,
-    authorization: Vec<HttpFilter>,
-    snapshot: &Snapshot,
-) -> Filter {
-    let manager = connection_manager(stat_prefix, routes, class, authorization, snapshot);
-    network_filter(HTTP_CONNECTION_MANAGER, any(&manager))
-}
-
-/// Limits the duration of an HTTP connection manager's connections. Any other filter stays unchanged.
-///
-/// Envoy checks a certificate only in the handshake, and keeps a connection's original policies. So its callers must
-/// reconnect soon. Requests in flight are not interrupted.
-pub(crate) fn set_max_connection_duration(filter: &mut Filter) {
-    let Some(filter::ConfigType::TypedConfig(config)) = &mut filter.config_type else { return };
-    edit(config, |manager: &mut HttpConnectionManager| {
-        let options = manager.common_http_protocol_options.get_or_insert_default();
-        options.max_connection_duration = Some(ENVOY_MAX_CONNECTION_DURATION);
-        // Closing an idle connection would race with its next request.
-        manager.http1_safe_max_connection_duration = true;
-        manager.drain_timeout = Some(ENVOY_DRAIN_TIMEOUT);
-    });
-}
-
-/// The configuration of the HTTP connection manager.
-pub(crate) fn connection_manager(
-    stat_prefix: &str,
-    routes: Routes,
-    class: ListenerClass,
-    authorization: Vec<HttpFilter>,
-    snapshot: &Snapshot,
-) -> HttpConnectionManager {
-    let route_specifier = match routes {
-        Routes::Rds(route_config_name) => {
-            http_connection_manager::RouteSpecifier::Rds(Rds { config_source: Some(from_ads()), route_config_name })
+/// Encodes all listeners of a proxy.
+pub(crate) fn encode(listeners: &[Confined<Listener>], context: &MeshContext, proxy: &Proxy) -> EncodedListeners {
+    let mut encoded = EncodedListeners::default();
+    let mut of_pod = Vec::new();
+    let is_catch_all = |listener: &Listener| matches!(listener.role, ListenerRole::Inbound { app_port: ANY_PORT, .. });
+    let has_catch_all = listeners.iter().any(|listener| is_catch_all(listener));
+    for listener in listeners {
+        let encoder = ListenerEncoder { listener, settings: Settings::of(listener), context, proxy };
+        let wire = encoder.listener(&encoder.http_filters(&mut encoded.filters));
+        let for_udp = listener.destinations().filter(|_| listener.is_udp);
+        encoded.clusters.extend(for_udp.filter_map(|destination| udp::cluster(destination, context, proxy)));
+        if has_catch_all && listener.is_inbound() {
+            of_pod.push((Some(listener.address.port()).filter(|_| !is_catch_all(listener)), wire));
+        } else {
+            encoded.listeners.push(wire);
         }
-        Routes::Inline(routes) => http_connection_manager::RouteSpecifier::RouteConfig(*routes),
-    };
-    let upgrade =
-        |name: &str| http_connection_manager::UpgradeConfig { upgrade_type: name.to_owned(), ..Default::default() };
-    let tunnels = class == ListenerClass::Outbound;
-    let normalization = snapshot.mesh_config.normalization();
-    let decodes = normalization == Normalization::DecodeAndMergeSlashes;
-    let escaped_slashes = if decodes {
-        http_connection_manager::PathWithEscapedSlashesAction::UnescapeAndForward
-    } else {
-        http_connection_manager::PathWithEscapedSlashesAction::KeepUnchanged
-    };
-    HttpConnectionManager {
-        codec_type: http_connection_manager::CodecType::Auto.into(),
-        stat_prefix: stat_prefix.to_owned(),
-        http_filters: http_filters(class, authorization, &snapshot.mesh_config),
-        route_specifier: Some(route_specifier),
-        use_remote_address: boolean(matches!(class, ListenerClass::Gateway { .. })),
-        xff_num_trusted_hops: match class {
-            ListenerClass::Gateway { trusted_proxies, .. } => trusted_proxies,
-            ListenerClass::Inbound { .. } | ListenerClass::Outbound => 0,
-        },
-        normalize_path: boolean(normalization != Normalization::None),
-        // Istio always forwards the normalized path, which breaks signed URLs. So does Envoy, which ignores this field.
-        path_normalization_options: (normalization == Normalization::Default
-            && !matches!(class, ListenerClass::Gateway { .. }))
-        .then(|| http_connection_manager::PathNormalizationOptions {
-            forwarding_transformation: Some(PathTransformation::default()),
-            http_filter_transformation: None,
-        }),
-        // As in Istio, the server decides whether the client sends its body.
-        proxy_100_continue: true,
-        merge_slashes: decodes || normalization == Normalization::MergeSlashes,
-        path_with_escaped_slashes_action: escaped_slashes.into(),
-        upgrade_configs: std::iter::once("websocket").chain(tunnels.then_some("CONNECT")).map(upgrade).collect(),
-        // nginx proxies by HTTP/1.0 by default. Istio responds to that with 426, unless `PILOT_HTTP10` is set.
-        http_protocol_options: (!matches!(class, ListenerClass::Gateway { .. }))
-            .then(|| Http1ProtocolOptions { accept_http_10: true, ..Default::default() }),
-        // WebSockets between proxies. At a gateway, browsers would use it too, and Envoy would forward them without a
-        // key.
-        http2_protocol_options: (!matches!(class, ListenerClass::Gateway { .. }))
-            .then(|| Http2ProtocolOptions { allow_connect: true, ..Default::default() }),
-        // Routes have timeouts for requests. As in Istio, idle streams have none.
-        stream_idle_timeout: Some(Duration::default()),
-        ..proxy_headers::manager(class, &snapshot.mesh_config)
     }
+    encoded.listeners.extend(merge_ports(of_pod));
+    encoded
 }
 
-/// The TCP proxy filter, which forwards to one of some weighted clusters.
-pub(crate) fn tcp(stat_prefix: &str, mut clusters: Vec<(String, u32)>) -> Filter {
-    let specifier = if clusters.len() == 1 {
-        tcp_proxy::ClusterSpecifier::Cluster(clusters.remove(0).0)
-    } else {
-        let weight = |(name, weight)| tcp_proxy::weighted_cluster::ClusterWeight { name, weight, metadata_match: None };
-        let clusters = clusters.into_iter().map(weight).collect();
-        tcp_proxy::ClusterSpecifier::WeightedClusters(tcp_proxy::WeightedCluster { clusters })
-    };
-    let proxy =
-        TcpProxy { stat_prefix: stat_prefix.to_owned(), cluster_specifier: Some(specifier), ..Default::default() };
-    network_filter("envoy.filters.network.tcp_proxy", any(&proxy))
+/// Moves the filter chains of a pod's ports into the listener for all other ports, which has no port here.
+fn merge_ports(mut ports: Vec<(Option<u16>, wire::Listener)>) -> Option<wire::Listener> {
+    let (_, mut merged) = ports.remove(ports.iter().position(|(port, _)| port.is_none())?);
+    for (port, own) in ports.into_iter().filter_map(|(port, own)| Some((port?, own))) {
+        // The client of a server-first protocol waits for this timeout.
+        let timeouts = merged.listener_filters_timeout.into_iter().chain(own.listener_filters_timeout);
+        merged.listener_filters_timeout = timeouts.min_by_key(|timeout| (timeout.seconds, timeout.nanos));
+        for mut chain in own.filter_chains {
+            chain.filter_chain_match.get_or_insert_default().destination_port = number(port.into());
+            chain.name = format!("{port}-{}", chain.name);
+            merged.filter_chains.push(chain);
+        }
+    }
+    Some(wire::Listener { use_original_dst: boolean(true), ..merged })
 }
 
-/// A listener's stat prefix in Envoy.
-pub(crate) fn stat_prefix(direction: &str, bind: IpAddr, port: u16, protocol: Protocol) -> String {
-    let kind = if protocol.is_http() { "http" } else { "tcp" };
-    format!("{direction}_{bind}_{port}_{kind}")
+/// Encodes one listener for one proxy.
+struct ListenerEncoder<'a> {
+    listener: &'a Listener,
+    settings: Settings<'a>,
+    context: &'a MeshContext,
+    proxy: &'a Proxy,
 }
 
-/// Whether a filter chain ends in an HTTP connection manager.
-fn is_http(chain: &FilterChain) -> bool {
-    chain.filters.last().is_some_and(|terminal| terminal.name == HTTP_CONNECTION_MANAGER)
-}
+impl ListenerEncoder<'_> {
+    fn listener(&self, http_filters: &HttpFilters) -> wire::Listener {
+        let listener = self.listener;
+        let direction = if listener.is_inbound() { TrafficDirection::Inbound } else { TrafficDirection::Outbound };
+        let inspection = listener.inspection.unwrap_or_default();
+        let without_chains = wire::Listener {
+            name: names::listener(listener),
+            address: Some(self.address()),
+            traffic_direction: direction.into(),
+            listener_filters: self.listener_filters(),
+            listener_filters_timeout: inspection.timeout.map(duration),
+            continue_on_listener_filters_timeout: inspection.continues_after_timeout,
+            metadata: self.metadata(),
+            ..Default::default()
+        };
+        if listener.is_udp && !self.proxy.client.has(Feature::UdpFilterChains) {
+            return wire::Listener { listener_filters: vec![self.udp_proxy()], ..without_chains };
+        }
+        let [for_http, for_tcp] = [Traffic::Requests, Traffic::Tcp].map(|traffic| self.network_filters(traffic));
+        let chain = |chain: &FilterChain| {
+            let (filters, terminal) = match &chain.action {
+                ChainAction::Forward { backends, .. } => (&for_tcp, self.tcp_proxy(backends)),
+                ChainAction::Route(_) | ChainAction::Workload => {
+                    (&for_http, self.connection_manager(chain, http_filters))
+                }
+            };
+            let all = self.guards(chain, filters).chain(filters.iter().cloned()).chain([terminal]);
+            self.chain(chain, all)
+        };
+        wire::Listener { filter_chains: listener.chains.iter().map(chain).collect(), ..without_chains }
+    }
 
-fn has_http(listener: &Listener) -> bool {
-    listener.filter_chains.iter().chain(&listener.default_filter_chain).any(is_http)
+    fn address(&self) -> Address {
+        let mut encoded = ip_socket(self.listener.address.ip(), self.listener.address.port());
+        if let Some(address::Address::SocketAddress(socket)) = encoded.address.as_mut().filter(|_| self.listener.is_udp)
+        {
+            socket.set_protocol(Protocol::Udp);
+        }
+        encoded
+    }
+
+    /// The header of the PROXY protocol precedes all that the inspectors read.
+    fn listener_filters(&self) -> Vec<ListenerFilter> {
+        let filters = [
+            (self.settings.expects_proxy_protocol, "proxy_protocol", any(&ProxyProtocol::default())),
+            (self.listener.inspection.is_some(), "tls_inspector", any(&TlsInspector::default())),
+            (self.listener.detects_protocol(), "http_inspector", any(&HttpInspector::default())),
+        ];
+        let needed = filters.into_iter().filter(|(is_needed, ..)| *is_needed);
+        needed.map(|(_, name, config)| listener_filter(&format!("envoy.filters.listener.{name}"), config)).collect()
+    }
+
+    fn place(&self, level: Level) -> FilterPlace<'_> {
+        FilterPlace { level, client: self.proxy.client, gateways: self.settings.gateways }
+    }
+
+    /// The network filters of the chains that carry requests, or TCP.
+    fn network_filters(&self, carried: Traffic) -> Vec<NamedFilter> {
+        let applies = |traffic| traffic == Traffic::Connections || traffic == Traffic::Tcp && carried == Traffic::Tcp;
+        filters::encode(self.listener.filters.iter().filter(|one| applies(one.traffic)), self.place(Level::Network))
+    }
+
+    /// Whether an `AuthorizationPolicy` applies to the listener's requests.
+    fn authorizes_requests(&self) -> bool {
+        let mut for_requests = self.listener.filters.iter().filter(|filter| filter.traffic == Traffic::Requests);
+        for_requests.any(|filter| matches!(*filter.kind, FilterKind::Authorization(_)))
+    }
+
+    /// The checks that an Envoy needs before the network filters of a chain.
+    fn guards(&self, chain: &FilterChain, network_filters: &[NamedFilter]) -> impl Iterator<Item = NamedFilter> {
+        let Listener { role, address, .. } = self.listener;
+        let is_local = *role == ListenerRole::Outbound && address.ip().to_canonical().is_loopback();
+        let user_check = self.proxy.agent_cluster.as_deref().filter(|_| is_local).map(envoy_agent::check_local_user);
+        let has_policies =
+            !network_filters.is_empty() || chain.carries(Traffic::Requests) && self.authorizes_requests();
+        let needs_guards = !self.proxy.client.has(Feature::StrictDefaults);
+        let identity_check = envoy_hardening::deny_foreign_identities(chain, has_policies, &self.context.trust_domain);
+        user_check.into_iter().chain(identity_check).filter(move |_| needs_guards)
+    }
+
+    fn chain(&self, chain: &FilterChain, filters: impl Iterator<Item = NamedFilter>) -> wire::FilterChain {
+        let ChainMatch { is_tls, server_names, application_protocols } = chain.matches.clone();
+        let transport_protocol = is_tls.map_or("", |is_tls| if is_tls { "tls" } else { "raw_buffer" }).to_owned();
+        let matches =
+            FilterChainMatch { transport_protocol, server_names, application_protocols, ..Default::default() };
+        let filter =
+            |NamedFilter { name, config }| wire::Filter { name, config_type: Some(ConfigType::TypedConfig(config)) };
+        let is_http = chain.carries(Traffic::Requests);
+        wire::FilterChain {
+            name: chain.name.clone(),
+            filter_chain_match: Some(matches).filter(|_| chain.matches != ChainMatch::default()),
+            filters: filters.map(filter).collect(),
+            transport_socket: chain.tls.as_ref().map(|settings| tls::downstream(settings, is_http, self.proxy)),
+            ..Default::default()
+        }
+    }
+
+    /// The prefix of Envoy's statistics, such as `inbound_0.0.0.0_80_http`.
+    fn stat_prefix(&self, protocol: &str) -> String {
+        let Listener { role, address, is_udp, .. } = self.listener;
+        let role = match role {
+            ListenerRole::Outbound => "outbound",
+            ListenerRole::Inbound { .. } => "inbound",
+            ListenerRole::Gateway | ListenerRole::EastWest => "gateway",
+        };
+        format!("{role}_{}_{}_{}", address.ip(), address.port(), if *is_udp { "udp" } else { protocol })
+    }
+
+    fn tcp_proxy(&self, backends: &[Backend]) -> NamedFilter {
+        let mut clusters = tcp_clusters(backends);
+        let specifier = if clusters.len() == 1 {
+            tcp_proxy::ClusterSpecifier::Cluster(clusters.remove(0).0)
+        } else {
+            let weight =
+                |(name, weight)| tcp_proxy::weighted_cluster::ClusterWeight { name, weight, metadata_match: None };
+            let clusters = clusters.into_iter().map(weight).collect();
+            tcp_proxy::ClusterSpecifier::WeightedClusters(tcp_proxy::WeightedCluster { clusters })
+        };
+        let config = TcpProxy {
+            stat_prefix: self.stat_prefix("tcp"),
+            cluster_specifier: Some(specifier),
+            access_log: self.access_logs(Traffic::Tcp),
+            ..clusters::tcp::of_listener(backends, self.context, self.proxy)
+        };
+        NamedFilter::new("envoy.filters.network.tcp_proxy", &config)
+    }
+
+    /// Envoy has no filter chains for UDP. This filter forwards all datagrams to the listener's only backend.
+    #[expect(
+        deprecated,
+        reason = "the replacement of the field `cluster` is a matcher tree, and there is nothing to match"
+    )]
+    fn udp_proxy(&self) -> ListenerFilter {
+        let cluster = self.listener.chains.iter().flat_map(|chain| tcp_clusters(chain.backends())).next();
+        let config = UdpProxyConfig {
+            stat_prefix: self.stat_prefix("udp"),
+            route_specifier: cluster.map(|(name, _)| RouteSpecifier::Cluster(name)),
+            ..Default::default()
+        };
+        listener_filter("envoy.filters.udp_listener.udp_proxy", any(&config))
+    }
 }

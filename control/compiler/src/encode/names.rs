@@ -1,9 +1,9 @@
 //! Names of generated resources. They are the same as in Istio, because its tools and dashboards expect them.
 
-use model::{Destination, Endpoints};
+use model::{Destination, Endpoints, Listener};
 use resources::Id;
 use types::{
-    names::{ClusterName, PASSTHROUGH_CLUSTER, VERSION_SUBSET_PREFIX},
+    names::{ClusterName, PASSTHROUGH_CLUSTER, UDP_LISTENER_SUFFIX, VERSION_SUBSET_PREFIX},
     sidecar_protocol::MESH_SNI_PREFIX,
 };
 
@@ -34,6 +34,7 @@ pub(crate) fn cluster_of(Destination { source, host, port, endpoints }: &Destina
             ClusterName::Outbound { port: *port, subset: &subset.join("."), host }.to_string()
         }
         Endpoints::Passthrough => PASSTHROUGH_CLUSTER.to_owned(),
+        Endpoints::Cluster(name) => name.clone(),
     }
 }
 
@@ -53,8 +54,8 @@ pub(crate) fn gateway_routes(bind: &str, port: u16) -> String {
 }
 
 /// The name of a listener, such as `0.0.0.0_8080`.
-pub(crate) fn listener(bind: std::net::IpAddr, port: u16) -> String {
-    format!("{bind}_{port}")
+pub(crate) fn listener(Listener { address, is_udp, .. }: &Listener) -> String {
+    format!("{}_{}{}", address.ip(), address.port(), if *is_udp { UDP_LISTENER_SUFFIX } else { "" })
 }
 
 /// The name of a secret of the Gateway API, such as `default/shop`. The secret may be in another namespace than the

@@ -1,29 +1,15 @@
-//! The PROXY protocol, which carries the client's address at the start of a connection: from load balancers to
-//! gateways, and from proxies to servers.
+//! The PROXY protocol, which carries the client's address at the start of a connection from a proxy to a server.
 
 use proto::envoy::{
     config::{
         cluster::v3::Cluster,
         core::v3::{ProxyProtocolConfig, proxy_protocol_config::Version},
-        listener::v3::Listener,
     },
-    extensions::{
-        filters::listener::proxy_protocol::v3::ProxyProtocol,
-        transport_sockets::proxy_protocol::v3::ProxyProtocolUpstreamTransport,
-    },
+    extensions::transport_sockets::proxy_protocol::v3::ProxyProtocolUpstreamTransport,
 };
 use resources::kinds::destination_rule::ProxyProtocolVersion;
 
-use super::{
-    tls,
-    wire::{any, listener_filter, transport_socket},
-};
-
-/// Makes a listener parse the header before anything else.
-pub(crate) fn expect(listener: &mut Listener) {
-    let filter = listener_filter("envoy.filters.listener.proxy_protocol", any(&ProxyProtocol::default()));
-    listener.listener_filters.insert(0, filter);
-}
+use super::{tls, wire::transport_socket};
 
 /// Makes a cluster send the header. Endpoints with auto mTLS get none, since their sidecars expect none.
 pub(crate) fn send(cluster: &mut Cluster, version: ProxyProtocolVersion) {

@@ -30,7 +30,7 @@ use super::wire::{boolean, fields, metadata, number, string_value};
 use crate::confine::Confined;
 use policies::{EncodedPolicies, fits_weighted_cluster};
 
-pub(crate) use actions::WeightedClusters;
+pub(super) use actions::tcp_clusters;
 pub(crate) use matches::every_path;
 
 /// The headers of metadata exchange, which identify the calling workload between proxies. They are removed so that
@@ -72,7 +72,7 @@ pub(crate) fn encode(route: &Confined<HttpRoute>, defaults: &RouteDefaults) -> V
     for matched in &route.matches {
         for wire in matches::encode(matched) {
             if let (PathMatch::Connect, Action::Forward(backends)) = (&matched.path, &route.action) {
-                encoded.push(plain_route(&route.name, wire, actions::tunnel(actions::tcp_clusters(backends))));
+                encoded.push(plain_route(&route.name, wire, actions::tunnel(tcp_clusters(backends))));
                 continue;
             }
             encoded.extend(shares.iter().map(|share| Route {
@@ -83,11 +83,6 @@ pub(crate) fn encode(route: &Confined<HttpRoute>, defaults: &RouteDefaults) -> V
         }
     }
     encoded
-}
-
-/// The clusters of a TCP listener.
-pub(crate) fn encode_tcp(backends: &Confined<Vec<Backend>>) -> WeightedClusters {
-    actions::tcp_clusters(backends)
 }
 
 fn shares(route: &HttpRoute) -> Vec<Share<'_>> {

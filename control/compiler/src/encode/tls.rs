@@ -7,19 +7,15 @@
 mod server;
 
 use proto::envoy::{
-    config::{
-        cluster::v3::Cluster,
-        core::v3::{
-            ApiVersion, ConfigSource, DataSource, PathConfigSource, TransportSocket, TypedExtensionConfig,
-            WatchedDirectory, config_source::ConfigSourceSpecifier, data_source, transport_socket,
-        },
-        listener::v3::Listener,
+    config::core::v3::{
+        ApiVersion, ConfigSource, DataSource, PathConfigSource, TransportSocket, TypedExtensionConfig,
+        WatchedDirectory, config_source::ConfigSourceSpecifier, data_source,
     },
     extensions::transport_sockets::{
         raw_buffer::v3::RawBuffer,
         tls::v3::{
-            CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret,
-            SpiffeCertValidatorConfig, SubjectAltNameMatcher, TlsCertificate, TlsParameters, UpstreamTlsContext,
+            CertificateValidationContext, CommonTlsContext, SdsSecretConfig, Secret, SpiffeCertValidatorConfig,
+            SubjectAltNameMatcher, TlsCertificate, TlsParameters, UpstreamTlsContext,
             common_tls_context::{CombinedCertificateValidationContext, ValidationContextType},
             secret, spiffe_cert_validator_config,
             subject_alt_name_matcher::SanType,
@@ -40,18 +36,24 @@ use types::{
     names::{ROOTS_SECRET, STORE_SNI},
 };
 
-use super::{
-    resource::EncodedResource,
-    wire::{any, edit, exact_matcher, from_ads, inline, number, prefix_matcher, transport_socket},
-};
+use super::wire::{any, exact_matcher, from_ads, inline, number, prefix_matcher, transport_socket};
 use crate::mesh::Peer;
 
-pub(crate) use server::{downstream, edge, istio_mutual};
+pub(super) use server::{downstream, identities_outside};
 
 /// The secret with the proxy's certificate and key.
-pub(crate) const CERTIFICATE: &str = "default";
+const CERTIFICATE: &str = "default";
 /// The system trust store on most Linux distributions. Our proxy maps this path to its host's store, wherever that is.
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// Where a proxy finds the secrets for mutual TLS.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct MeshSecrets<'a> {
+    /// The directory with the files of an Envoy's certificate and of the mesh's roots.
+    pub(crate) directory: Option<&'a str>,
+    /// The trust domain of a peer cluster, whose trust bundle replaces the mesh's roots.
+    pub(crate) peer: Option<&'a str>,
+}
 
 /// The servers that a client accepts.
 #[derive(Clone, Debug)]
@@ -77,7 +79,12 @@ impl SanPolicy {
 /// With that certificate, the control plane port gives out certificates and secrets. An application must not get those
 /// through a `ServiceEntry` for the port. So each connection that could reach the port has the SNI for which it serves
 /// only the store.
-pub(crate) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protocol) -> TransportSocket {
+pub(crate) fn upstream(
+    accept: &SanPolicy,
+    server_name: String,
+    protocol: Protocol,
+    secrets: MeshSecrets<'_>,
+) -> TransportSocket {
     let mut sni = if accept.accepts_control_plane() { STORE_SNI.to_owned() } else { server_name };
     // The names of a subset and its host can add up to more, and Envoy would reject the cluster.
     sni.truncate(sni.floor_char_boundary(types::names::SNI_BYTES_MAX));
@@ -85,7 +92,7 @@ pub(crate) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protoc
         SanPolicy::OneOf(uris) => uris.iter().map(|uri| san(exact_matcher(uri))).collect(),
         SanPolicy::Prefixes(prefixes) => prefixes.iter().map(|prefix| san(prefix_matcher(prefix))).collect(),
     };
-    let common_tls_context = Some(common(names, client_alpn(protocol)));
+    let common_tls_context = Some(common(names, client_alpn(protocol), secrets));
     transport_socket(
         "envoy.transport_sockets.tls",
         // Envoy does not verify the certificate of a resumed session again.
@@ -206,7 +213,7 @@ pub fn roots_secret(roots: &str, crls: &str) -> Secret {
 /// The trust bundle and CRLs of a federated cluster. The secret is named after its trust domain, as in SPIRE.
 pub(crate) fn peer_bundle_secret(peer: &Peer) -> Secret {
     let (roots, crls) = peer.trust_bundle();
-    Secret { name: peer_bundle_name(peer), ..roots_secret(roots, crls) }
+    Secret { name: peer_bundle_name(peer.trust_domain().as_str()), ..roots_secret(roots, crls) }
 }
 
 /// The CAs outside the mesh, as a configuration of Envoy's SPIFFE certificate validator. `None` without any.
@@ -224,25 +231,8 @@ pub(crate) fn external_cas_secret(bundles: &[::tls::TrustBundle]) -> Option<Secr
     (!bundles.is_empty()).then_some(Secret { name, r#type: Some(secret::Type::ValidationContext(context)) })
 }
 
-fn peer_bundle_name(peer: &Peer) -> String {
-    format!("spiffe://{}", peer.trust_domain())
-}
-
-/// The same settings of a client or a server, with the trust bundle of `peer` instead of our own.
-pub(crate) fn with_bundle_of(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
-    edit_common(&mut socket, |common| {
-        if let Some(ValidationContextType::CombinedValidationContext(combined)) = &mut common.validation_context_type {
-            combined.validation_context_sds_secret_config = Some(by_ads(peer_bundle_name(peer)));
-        }
-    });
-    socket
-}
-
-/// A downstream mesh TLS context, for the clients of `peer` instead of our own.
-pub(crate) fn downstream_for(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
-    let names = vec![san(prefix_matcher(format!("spiffe://{}/", peer.trust_domain())))];
-    edit_common(&mut socket, |own| *own = common(names.clone(), own.alpn_protocols.clone()));
-    with_bundle_of(peer, socket)
+fn peer_bundle_name(trust_domain: &str) -> String {
+    format!("spiffe://{trust_domain}")
 }
 
 /// The CA certificates that verify clients, and their CRLs, PEM.
@@ -260,16 +250,27 @@ pub(crate) fn plain() -> TransportSocket {
     transport_socket("envoy.transport_sockets.raw_buffer", &RawBuffer {})
 }
 
-fn common(names: Vec<SubjectAltNameMatcher>, alpn_protocols: Vec<String>) -> CommonTlsContext {
+/// The settings of both sides of mutual TLS. `names` are the accepted SPIFFE IDs of the other side.
+fn common(
+    names: Vec<SubjectAltNameMatcher>,
+    alpn_protocols: Vec<String>,
+    secrets: MeshSecrets<'_>,
+) -> CommonTlsContext {
+    // Without a source, a secret is part of the proxy's bootstrap configuration.
+    let own = |name: &str| SdsSecretConfig {
+        name: name.to_owned(),
+        sds_config: secrets.directory.map(|directory| file(directory, name)),
+    };
+    let roots = secrets.peer.map_or_else(|| own(ROOTS_SECRET), |peer| by_ads(peer_bundle_name(peer)));
     let validation = CertificateValidationContext { match_typed_subject_alt_names: names, ..Default::default() };
     let combined = CombinedCertificateValidationContext {
         default_validation_context: Some(validation),
-        validation_context_sds_secret_config: Some(static_secret(ROOTS_SECRET)),
+        validation_context_sds_secret_config: Some(roots),
         ..Default::default()
     };
     CommonTlsContext {
         tls_params: Some(versions()),
-        tls_certificate_sds_secret_configs: vec![static_secret(CERTIFICATE)],
+        tls_certificate_sds_secret_configs: vec![own(CERTIFICATE)],
         alpn_protocols,
         validation_context_type: Some(ValidationContextType::CombinedValidationContext(combined)),
         ..Default::default()
@@ -285,44 +286,7 @@ fn versions() -> TlsParameters {
     }
 }
 
-/// The same resource for an Envoy that reads its secrets from files in `directory`. It watches the directory for
-/// rotations.
-pub fn with_secrets_from(directory: &str, resource: &EncodedResource) -> EncodedResource {
-    let mut body = resource.body.clone();
-    edit(&mut body, |cluster: &mut Cluster| {
-        let by_match = cluster.transport_socket_matches.iter_mut().map(|one| &mut one.transport_socket);
-        by_match.chain([&mut cluster.transport_socket]).flatten().for_each(|socket| set_source(socket, directory));
-    });
-    edit(&mut body, |listener: &mut Listener| {
-        let chains = listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain);
-        chains.filter_map(|chain| chain.transport_socket.as_mut()).for_each(|socket| set_source(socket, directory));
-    });
-    EncodedResource { name: resource.name.clone(), version: resource.version, body }
-}
-
-fn set_source(socket: &mut TransportSocket, directory: &str) {
-    edit_common(socket, |common| {
-        let roots = match &mut common.validation_context_type {
-            Some(ValidationContextType::CombinedValidationContext(combined)) => {
-                combined.validation_context_sds_secret_config.as_mut()
-            }
-            _ => None,
-        };
-        let all = common.tls_certificate_sds_secret_configs.iter_mut().chain(roots);
-        // Those with a source come from the control plane.
-        for secret in all.filter(|secret| secret.sds_config.is_none()) {
-            secret.sds_config = Some(file(directory, &secret.name));
-        }
-    });
-}
-
-fn edit_common(socket: &mut TransportSocket, set: impl Fn(&mut CommonTlsContext)) {
-    let Some(transport_socket::ConfigType::TypedConfig(context)) = &mut socket.config_type else { return };
-    edit(context, |context: &mut UpstreamTlsContext| context.common_tls_context.iter_mut().for_each(&set));
-    edit(context, |context: &mut DownstreamTlsContext| context.common_tls_context.iter_mut().for_each(&set));
-}
-
-/// The file `DIRECTORY/NAME.json`.
+/// The file `DIRECTORY/NAME.json`. Envoy watches the directory for rotations.
 fn file(directory: &str, name: &str) -> ConfigSource {
     let source = PathConfigSource {
         path: format!("{directory}/{name}.json"),
@@ -334,11 +298,6 @@ fn file(directory: &str, name: &str) -> ConfigSource {
         config_source_specifier: Some(ConfigSourceSpecifier::PathConfigSource(source)),
         ..Default::default()
     }
-}
-
-/// Without a source, a secret is part of the proxy's bootstrap configuration.
-fn static_secret(name: &str) -> SdsSecretConfig {
-    SdsSecretConfig { name: name.to_owned(), sds_config: None }
 }
 
 fn by_ads(name: String) -> SdsSecretConfig {

@@ -1,82 +1,29 @@
-//! The listeners and clusters of UDP routes.
-//!
-//! - A UDP listener has the filter chain of a TCP listener, so policies, rate limits and access logs apply to its
-//!   sessions without any code of their own. Envoy has no filter chains for UDP, and gets its `udp_proxy` instead.
-//! - Only a gateway that routes to a UDP port gets its cluster. No `DestinationRule` applies to that cluster.
+//! The clusters of UDP routes. Only a gateway that routes to a UDP port gets its cluster, and no `DestinationRule`
+//! applies to that cluster.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::collections::BTreeMap;
 
 use model::{Destination, Feature};
-use proto::envoy::{
-    config::{
-        cluster::v3::{
-            Cluster,
-            cluster::{ClusterDiscoveryType, DiscoveryType},
-        },
-        core::v3::{TrafficDirection, address::Address, socket_address::Protocol},
-        endpoint::v3::{ClusterLoadAssignment, LbEndpoint},
-        listener::v3::{Filter, Listener, filter::ConfigType},
+use proto::envoy::config::{
+    cluster::v3::{
+        Cluster,
+        cluster::{ClusterDiscoveryType, DiscoveryType},
     },
-    extensions::filters::{
-        network::tcp_proxy::v3::{TcpProxy, tcp_proxy::ClusterSpecifier},
-        udp::udp_proxy::v3::{UdpProxyConfig, udp_proxy_config::RouteSpecifier},
-    },
+    endpoint::v3::{ClusterLoadAssignment, LbEndpoint},
 };
 use resources::kinds::{locality::Locality, service::UDP_PORT_PREFIX, workload_entry::WorkloadEntry};
-use types::names::UDP_LISTENER_SUFFIX;
 
 use super::{
-    clusters, endpoints, listeners, names,
-    wire::{any, listener_filter, metadata, socket},
+    clusters, endpoints, names,
+    wire::{metadata, socket},
 };
 use crate::{
-    mesh::{Host, Mesh, Port, Read, ResolvedTargetPort, TenantAddresses, record_read, registered_name},
+    mesh::{Host, Mesh, Port, ResolvedTargetPort, TenantAddresses, registered_name},
     proxy::Proxy,
 };
 
-/// A UDP listener whose sessions pass these network filters.
-pub(crate) fn listener(bind: IpAddr, port: u16, filters: Vec<Filter>) -> Listener {
-    let mut listener = listeners::listener(bind, port, TrafficDirection::Outbound, filters);
-    listener.name += UDP_LISTENER_SUFFIX;
-    if let Some(Address::SocketAddress(address)) = listener.address.as_mut().and_then(|one| one.address.as_mut()) {
-        address.set_protocol(Protocol::Udp);
-    }
-    listener
-}
-
-/// Gives an Envoy `udp_proxy` in place of each UDP filter chain. A listener that needs more than that is removed.
-pub(crate) fn adapt_to_client(listeners: &mut Vec<Listener>, proxy: &Proxy) {
-    listeners.retain_mut(|listener| {
-        if proxy.client.has(Feature::UdpFilterChains) || !listener.name.ends_with(UDP_LISTENER_SUFFIX) {
-            return true;
-        }
-        let Some(config) = listener.filter_chains.pop().and_then(|chain| udp_proxy(&chain.filters)) else {
-            record_read(|| Read::Unenforced(format!("the UDPRoute of listener {}", listener.name)));
-            return false;
-        };
-        listener.listener_filters = vec![listener_filter("envoy.filters.udp_listener.udp_proxy", any(&config))];
-        true
-    });
-}
-
-/// `None` unless the filters only forward to one cluster.
-#[expect(
-    deprecated,
-    reason = "the replacement of the field `cluster` is a matcher tree, and there is nothing to match"
-)]
-fn udp_proxy(filters: &[Filter]) -> Option<UdpProxyConfig> {
-    let [Filter { config_type: Some(ConfigType::TypedConfig(config)), .. }] = filters else { return None };
-    let tcp: TcpProxy = filters::protobuf::unpack(config).ok()?;
-    let ClusterSpecifier::Cluster(cluster) = tcp.cluster_specifier? else { return None };
-    Some(UdpProxyConfig {
-        stat_prefix: tcp.stat_prefix,
-        route_specifier: Some(RouteSpecifier::Cluster(cluster)),
-        ..Default::default()
-    })
-}
-
 /// The cluster of a UDP port, with its endpoints. `None` if the gateway cannot call that port.
-pub(crate) fn cluster(destination: &Destination, mesh: &Mesh, proxy: &Proxy) -> Option<Cluster> {
+pub(super) fn cluster(destination: &Destination, mesh: &Mesh, proxy: &Proxy) -> Option<Cluster> {
     let host: &Host = mesh.registry.find(&destination.host, &proxy.namespace)?;
     let port = host.udp_port(destination.port.into())?;
     let name = names::cluster_of(destination);

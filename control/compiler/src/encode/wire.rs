@@ -4,6 +4,7 @@ mod canonical;
 
 use std::{collections::HashMap, net::IpAddr, time::Duration};
 
+use model::StringMatch;
 use prost::Name;
 use proto::{
     envoy::{
@@ -15,7 +16,7 @@ use proto::{
             listener::v3::{ListenerFilter, listener_filter},
             route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
         },
-        r#type::matcher::v3::{RegexMatcher, StringMatcher, regex_matcher, string_matcher},
+        r#type::matcher::v3::{RegexMatcher, StringMatcher, regex_matcher, string_matcher::MatchPattern},
     },
     google::protobuf::{self as pb, Any, BoolValue, ListValue, Struct, UInt32Value, Value, value},
 };
@@ -26,16 +27,6 @@ use canonical::canonical;
 /// Packs a message into an `Any`. Equal messages give equal bytes.
 pub fn any<M: Name>(message: &M) -> Any {
     Any { type_url: M::type_url(), value: canonical(&M::full_name(), &message.encode_to_vec()) }
-}
-
-/// Changes the packed message, if it is of this type.
-pub(crate) fn edit<M: Name + Default>(packed: &mut Any, change: impl FnOnce(&mut M)) {
-    if packed.type_url == M::type_url()
-        && let Ok(mut message) = M::decode(&packed.value[..])
-    {
-        change(&mut message);
-        *packed = any(&message);
-    }
 }
 
 #[expect(clippy::cast_possible_wrap, reason = "durations are validated to be at most a day")]
@@ -105,11 +96,11 @@ pub(crate) fn structure(fields: Struct) -> Value {
 
 /// Matches exactly this string.
 pub(crate) fn exact_matcher(text: impl Into<String>) -> StringMatcher {
-    StringMatcher { ignore_case: false, match_pattern: Some(string_matcher::MatchPattern::Exact(text.into())) }
+    StringMatcher { ignore_case: false, match_pattern: Some(MatchPattern::Exact(text.into())) }
 }
 
 pub(crate) fn prefix_matcher(text: impl Into<String>) -> StringMatcher {
-    StringMatcher { ignore_case: false, match_pattern: Some(string_matcher::MatchPattern::Prefix(text.into())) }
+    StringMatcher { ignore_case: false, match_pattern: Some(MatchPattern::Prefix(text.into())) }
 }
 
 /// Matches the whole string with an RE2 expression.
@@ -120,14 +111,32 @@ pub(crate) fn regex(regex: &str) -> RegexMatcher {
 }
 
 /// A short RE2 expression, which is within every Envoy's program size limit.
-pub(crate) fn short_regex(regex: &str) -> RegexMatcher {
+fn short_regex(regex: &str) -> RegexMatcher {
     RegexMatcher { regex: regex.to_owned(), ..Default::default() }
 }
 
 /// Matches a whole string with an RE2 expression.
 pub fn safe_regex_matcher(expression: &str) -> StringMatcher {
-    let pattern = string_matcher::MatchPattern::SafeRegex(regex(expression));
+    let pattern = MatchPattern::SafeRegex(regex(expression));
     StringMatcher { ignore_case: false, match_pattern: Some(pattern) }
+}
+
+/// Encodes a condition on a string. `None` for a presence match.
+pub(crate) fn string_match(matched: &StringMatch) -> Option<StringMatcher> {
+    let pattern = match matched {
+        StringMatch::Present => return None,
+        StringMatch::Exact(text) => MatchPattern::Exact(text.clone()),
+        StringMatch::Prefix(text) => MatchPattern::Prefix(text.clone()),
+        StringMatch::Suffix(text) => MatchPattern::Suffix(text.clone()),
+        StringMatch::Regex(text) => MatchPattern::SafeRegex(regex(text)),
+        StringMatch::SmallRegex(text) => MatchPattern::SafeRegex(short_regex(text)),
+    };
+    Some(StringMatcher { ignore_case: false, match_pattern: Some(pattern) })
+}
+
+/// As [`string_match`], where Envoy has no presence match.
+pub(crate) fn value_match(matched: &StringMatch) -> StringMatcher {
+    string_match(matched).unwrap_or_else(|| safe_regex_matcher(".*"))
 }
 
 pub(crate) fn match_header(name: &str, specifier: HeaderMatchSpecifier) -> HeaderMatcher {

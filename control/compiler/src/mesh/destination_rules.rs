@@ -98,6 +98,7 @@ impl DestinationRules {
             is_gateway: proxy.node_type == NodeType::Gateway,
             has_address_limits: false,
             client: proxy.client,
+            secrets_dir: proxy.secrets_dir.clone(),
             gets_keys: proxy.node_type == NodeType::Gateway && self.with_certificates.keys().next().is_some(),
         }
     }

@@ -37,6 +37,14 @@ pub(crate) struct Port {
 }
 
 impl Port {
+    /// The port of a pod that serves this port of a Service.
+    pub(crate) fn in_pod(&self, pod: &crate::proxy::Pod) -> Option<u16> {
+        match &self.target {
+            ResolvedTargetPort::Number(number) => Some(*number),
+            ResolvedTargetPort::Name(name) => u16::try_from(*pod.ports.get(name)?).ok(),
+        }
+    }
+
     /// The port of `workload` that serves this port.
     pub(crate) fn at(&self, workload: &WorkloadEntry) -> Option<u16> {
         let named = |name: &str| workload.ports.get(name).and_then(|port| u16::try_from(*port).ok());

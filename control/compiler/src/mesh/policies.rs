@@ -68,18 +68,8 @@ impl AppliedPolicy {
         self.stored.spec().expect("only policies are collected")
     }
 
-    pub(crate) fn namespace(&self) -> &str {
-        &self.stored.id().namespace
-    }
-
-    /// The policy's name, as `NAMESPACE/NAME`.
-    pub(crate) fn name(&self) -> String {
-        format!("{}/{}", self.namespace(), self.stored.id().name)
-    }
-
-    /// The name of a rule, as Istio writes it. Access logs have it.
-    pub(crate) fn rule_name(&self, index: usize) -> String {
-        format!("ns[{}]-policy[{}]-rule[{index}]", self.namespace(), self.stored.id().name)
+    pub(crate) fn id(&self) -> &Id {
+        self.stored.id()
     }
 }
 
@@ -116,16 +106,18 @@ pub fn jwks_urls(snapshot: &Snapshot) -> BTreeMap<String, Option<Vec<String>>> {
     urls
 }
 
-/// The rules for a workload of `namespace` with these labels, each with its policy.
+/// The rules for a workload of `namespace` with these labels, each with its policy and its index there.
 pub(crate) fn jwt_rules<'a>(
     snapshot: &'a Snapshot,
     namespace: &'a str,
     labels: &'a BTreeMap<String, String>,
-) -> impl Iterator<Item = (&'a Id, &'a JwtRule)> {
+) -> impl Iterator<Item = (&'a Id, usize, &'a JwtRule)> {
     let policies = snapshot
         .policies::<RequestAuthentication>(namespace)
         .filter(move |(stored, policy)| applies_to(policy.scope(), stored, snapshot, namespace, labels));
-    policies.flat_map(|(stored, policy)| policy.jwt_rules.iter().map(move |rule| (stored.id(), rule)))
+    policies.flat_map(|(stored, policy)| {
+        policy.jwt_rules.iter().enumerate().map(move |(index, rule)| (stored.id(), index, rule))
+    })
 }
 
 #[cfg(test)]

@@ -25,7 +25,6 @@ pub(crate) const SCRIPT_BYTES_MAX: usize = 128 << 10;
 pub(crate) struct AppliedScript<'a> {
     pub(crate) id: &'a Id,
     pub(crate) spec: &'a TrafficExtension,
-    pub(crate) is_by_tenant: bool,
     pub(crate) is_beyond_quota: bool,
 }
 
@@ -74,7 +73,6 @@ pub(crate) fn scripts_of<'a>(
     let applied = found.into_iter().map(|(stored, spec)| AppliedScript {
         id: stored.id(),
         spec,
-        is_by_tenant: is_by_tenant(snapshot, stored),
         is_beyond_quota: beyond.contains(stored.id()),
     });
     applied.collect()

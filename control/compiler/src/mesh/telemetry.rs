@@ -6,7 +6,7 @@ mod settings;
 use std::collections::BTreeMap;
 
 use resources::{
-    ROOT_NAMESPACE,
+    Id, ROOT_NAMESPACE,
     kinds::telemetry::{CustomTag, MetricOverride, Overrides, ProviderRef, Side, Telemetry, Tracing, is_for},
 };
 
@@ -21,6 +21,7 @@ const SAMPLING: f64 = 1.0;
 /// The resources that apply to a workload, the least specific first.
 pub(crate) struct AppliedTelemetry<'a> {
     resources: Vec<&'a Telemetry>,
+    ids: Vec<&'a Id>,
     snapshot: &'a Snapshot,
 }
 
@@ -42,7 +43,7 @@ pub(crate) fn telemetry_of<'a>(
                 && is_in_scope
                 && applies_to(telemetry.scope(), stored, snapshot, namespace, labels)
         });
-        found.next().map(|(_, telemetry)| *telemetry)
+        found.next().map(|&(stored, telemetry)| (stored.id(), telemetry))
     };
     let of_namespace = (namespace != ROOT_NAMESPACE).then(|| oldest(namespace, true)).flatten();
     let scopes = [
@@ -50,7 +51,8 @@ pub(crate) fn telemetry_of<'a>(
         of_namespace,
         oldest(namespace, false).or_else(|| oldest(ROOT_NAMESPACE, false)),
     ];
-    AppliedTelemetry { resources: scopes.into_iter().flatten().collect(), snapshot }
+    let (ids, resources) = scopes.into_iter().flatten().unzip();
+    AppliedTelemetry { resources, ids, snapshot }
 }
 
 /// How requests are traced.
@@ -69,6 +71,11 @@ pub(crate) struct TracingSettings {
 }
 
 impl AppliedTelemetry<'_> {
+    /// The most specific resource for which `has_field` holds.
+    pub(crate) fn narrowest(&self, has_field: fn(&Telemetry) -> bool) -> Option<&Id> {
+        Some(self.ids[self.resources.iter().copied().rposition(has_field)?])
+    }
+
     /// The tracing settings for one side of the proxy. `None` if requests are not traced.
     pub(crate) fn traces(&self, side: Side) -> Option<TracingSettings> {
         let settings = &self.snapshot.mesh_config;

@@ -7,7 +7,7 @@ use resources::{
 
 use crate::{
     compile::CompiledMesh,
-    encode::listeners::east_west::lacks_mtls,
+    compile::east_west::lacks_mtls,
     mesh::{ClustersetService, east_west_gateway},
 };
 

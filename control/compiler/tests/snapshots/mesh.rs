@@ -6,8 +6,7 @@ use std::{
 };
 
 use meshstore_compiler::{
-    CompiledMesh, Conditions, Dependents, EncodedResource, Mesh, Proxy, ResourceType, Snapshot, hardened_for_envoy,
-    validate_affected,
+    CompiledMesh, Conditions, Dependents, EncodedResource, Mesh, Proxy, ResourceType, Snapshot, validate_affected,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -139,9 +138,6 @@ fn compile(compiled: &CompiledMesh, node: &Node) -> Xds {
     let mut all = Xds::new();
     for resource_type in ResourceType::all() {
         for resource in config.resources(resource_type).iter() {
-            let hardened = (proxy.client == meshstore_compiler::Client::Envoy)
-                .then(|| hardened_for_envoy(resource, compiled.trust_domain()));
-            let resource = hardened.as_ref().unwrap_or(resource);
             let label = format!("{} {}", resource_type.short_name(), resource.name);
             let key = [label.as_bytes(), &resource.body.value[..]].concat();
             all.extend(DECODED.lock().entry(key).or_insert_with(|| decode(label, resource)).clone());

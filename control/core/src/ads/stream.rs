@@ -2,10 +2,7 @@
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
-use compiler::{
-    Client, CompiledMesh, NodeType, Proxy, ResourceType, hardened_for_envoy, recording, with_network_ext_authz,
-    with_secrets_from,
-};
+use compiler::{Client, CompiledMesh, NodeType, Proxy, ResourceType, recording};
 use futures_util::{Stream, future::OptionFuture, stream};
 use prost::Message;
 use proto::envoy::config::core::v3::Node;
@@ -181,20 +178,7 @@ impl<F: XdsVariant> Connection<F> {
         self.warming_deadline =
             session.is_warming().then(|| self.warming_deadline.unwrap_or_else(|| Instant::now() + WARMING_TIMEOUT));
         self.entry.update(session.ack_state(proxy.client == Client::Envoy), session.roots());
-        let mut response = response?;
-        if let Some(directory) = &proxy.secrets_dir {
-            for resource in &mut response.resources {
-                *resource = Arc::new(with_secrets_from(directory, resource));
-            }
-        }
-        if proxy.client == Client::Envoy && response.resource_type == ResourceType::Listener {
-            for resource in &mut response.resources {
-                *resource = Arc::new(hardened_for_envoy(resource, self.open.spiffe_id().trust_domain()));
-                if let Some(cluster) = &proxy.agent_cluster {
-                    *resource = Arc::new(with_network_ext_authz(cluster, proxy.node_type, resource));
-                }
-            }
-        }
+        let response = response?;
         let bytes = response.resources.iter().map(|resource| resource.body.value.len()).sum();
         self.config.metrics.pushed(response.resource_type, bytes);
         debug!(revision = %response.revision, resource_type = ?response.resource_type, resources = response.resources.len(), "sent xds resources");

@@ -205,15 +205,6 @@ impl ConfigKind for AuthorizationPolicy {
     }
 }
 
-impl Rule {
-    /// Whether it matches on the address of the original client.
-    pub fn reads_client_address(&self) -> bool {
-        let mut sources = self.from.iter().flatten().filter_map(|from| from.source.as_ref());
-        sources.any(|source| !source.remote_ip_blocks.is_empty() || !source.not_remote_ip_blocks.is_empty())
-            || self.when.iter().any(|when| when.key == "remote.ip")
-    }
-}
-
 /// Whether a policy is evaluated without being enforced.
 pub fn is_dry_run(stored: &StoredResource) -> bool {
     stored.resource.annotations.get(DRY_RUN).and_then(|value| parse_bool(value)) == Some(true)

@@ -1,7 +1,7 @@
 //! `ProxySettings`: what users of Istio write an `EnvoyFilter` for, as plain configuration.
 //!
 //! - It cannot change the message framing headers, or those that carry what a proxy has verified.
-//! - The crate `compiler` merges those of a workload, and compiles them in `encode/listeners/proxy_settings.rs`.
+//! - The crate `compiler` merges those of a workload, in `attach/proxy_settings.rs`.
 
 use std::collections::BTreeMap;
 

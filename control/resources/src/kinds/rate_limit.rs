@@ -211,12 +211,6 @@ impl RateLimit {
         self.by.iter().any(|name| name == "remote.ip") && !self.reads_api_client()
     }
 
-    /// Whether it needs the address of the original client.
-    pub fn reads_client_address(&self) -> bool {
-        self.by.iter().any(|name| name == "remote.ip")
-            || self.rules.iter().any(|rule| rule.rule().reads_client_address())
-    }
-
     /// How it is enforced.
     pub fn enforcement(&self) -> Enforcement {
         Enforcement {

@@ -259,11 +259,7 @@ impl AuthorizedRequest {
         let of_route = self.route.as_ref().map(|route| &route.filters);
         // A new policy on paths cannot know how the endpoint has interpreted the original one.
         if (self.has_original_path || self.head.method == Method::CONNECT)
-            && connection
-                .config
-                .filters
-                .of_route(of_route)
-                .any(|filter| filter.is_rechecked() && filter.reads_path())
+            && connection.config.filters.of_route(of_route).any(|filter| filter.is_rechecked() && filter.reads_path())
         {
             let details = Some("path_not_normalized_before_the_policy".into());
             let denial = LocalReply { details, ..LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied") };

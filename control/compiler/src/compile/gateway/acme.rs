@@ -16,24 +16,12 @@ use resources::{covers, kinds::acme_certificate::AcmeCertificate, more_specific}
 use super::{Gateways, Hosts, encoder::encoded};
 use crate::{
     encode::{
-        filters::{authorization, ext_authz, jwt::JWT_AUTHN},
-        listeners::{
-            gateway_trust::API_HEADERS_FILTER,
-            proxy_settings::BUFFER,
-            rate_limits::{API_PRODUCTS, RATE_LIMITS, discovered_name},
-            scripts::filter_name,
-        },
+        filters::names_of_checks,
         routes::{every_path, plain_route},
         wire::{any, exact_matcher, inline, match_header},
     },
     mesh::scripts::scripts_of,
 };
-
-/// The filters that a challenge skips. It must include every filter that clears the route cache, as JWT and `ext_authz`
-/// do: Envoy keeps the filters disabled when a request gets another route. The buffer is here so that an unauthorized
-/// client cannot fill it.
-const DISABLED_FILTERS: [&str; 7] =
-    [JWT_AUTHN, ext_authz::HTTP, authorization::HTTP, API_HEADERS_FILTER, API_PRODUCTS, RATE_LIMITS, BUFFER];
 
 /// The virtual hosts that have a pending challenge. Each gets the challenge's route, followed by its routes from
 /// `hosts`.
@@ -70,10 +58,10 @@ fn challenge_route(Gateways { compiled, proxy }: Gateways<'_>, key_authorization
     let matched = RouteMatch { path_specifier: Some(path), ..Default::default() };
     let response = DirectResponseAction { status: 200, body: inline(key_authorization.into()), ..Default::default() };
     let disabled = any(&FilterConfig { disabled: true, ..Default::default() });
-    let names = DISABLED_FILTERS.into_iter().map(str::to_owned).chain([discovered_name(&[port])]);
     // A script may deny the request, and may clear the route cache.
     let scripts = scripts_of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
-    let names = names.chain(scripts.iter().map(|script| filter_name(script.id)));
+    let scripts: Vec<_> = scripts.iter().map(|script| crate::translate::source_of(script.id)).collect();
+    let names = names_of_checks(port, &scripts);
     let typed_per_filter_config = names.map(|name| (name, disabled.clone())).collect();
     Route { typed_per_filter_config, ..plain_route("acme-challenge", matched, Action::DirectResponse(response)) }
 }
@@ -120,7 +108,7 @@ mod tests {
         let mut found = Vec::new();
         for host in &table.virtual_hosts {
             for route in &host.routes {
-                for filter in [API_PRODUCTS, "extensions.istio.io/trafficextension/default.a"] {
+                for filter in ["meshstore.api_products", "extensions.istio.io/trafficextension/default.a"] {
                     assert_eq!(route.typed_per_filter_config.contains_key(filter), route.name == "acme-challenge");
                 }
             }

@@ -8,9 +8,9 @@ use resources::{Resolution, covers, kinds::gateway::TlsMode};
 
 use super::{Gateways, PortServers, allowed_host};
 use crate::{
-    encode::{MeshContext, clusters, endpoints::ClusterTarget},
+    encode::{clusters, endpoints::ClusterTarget},
     mesh::{
-        Host, Mesh, TenantAddresses,
+        Host, Mesh, MeshContext, TenantAddresses,
         destination_rules::{Caller, MergedRules, Policy},
     },
 };

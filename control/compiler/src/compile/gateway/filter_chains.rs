@@ -2,14 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use model::{Action, HttpRoute};
-use proto::envoy::config::{
-    core::v3::TransportSocket,
-    listener::v3::{Filter, FilterChain},
-};
+use model::{Action, FilterChain, HttpRoute};
 
 use super::encoder::{EncodedRoutes, Encoder};
-use crate::encode::listeners;
 
 /// 421 Misdirected Request: the connection's SNI selected another server.
 const MISDIRECTED_REQUEST: u32 = 421;
@@ -22,14 +17,15 @@ pub(super) struct FilterChains {
 }
 
 impl FilterChains {
-    pub(super) fn add(&mut self, names: &[&str], socket: Option<TransportSocket>, filters: &[Filter]) {
-        let free = names.iter().filter(|name| self.names.insert((**name).to_owned()));
-        let (any, specific): (Vec<String>, Vec<_>) = free.map(|name| (*name).to_owned()).partition(|name| name == "*");
+    /// Adds a chain for those of `names` that have none yet. The name `*` gets a chain of its own, without a match.
+    pub(super) fn add(&mut self, names: impl IntoIterator<Item = impl Into<String>>, chain: FilterChain) {
+        let free = names.into_iter().map(Into::into).filter(|name| self.names.insert(name.clone()));
+        let (any, specific): (Vec<_>, Vec<_>) = free.partition(|name| name == "*");
         if !any.is_empty() {
-            self.all.push(listeners::chain(Vec::new(), socket.clone(), filters.to_vec()));
+            self.all.push(chain.clone());
         }
         if !specific.is_empty() {
-            self.all.push(listeners::chain(specific, socket, filters.to_vec()));
+            self.all.push(chain.for_names(specific));
         }
     }
 }

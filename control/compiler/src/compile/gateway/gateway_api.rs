@@ -13,15 +13,12 @@ use std::{
     sync::Arc,
 };
 
-use model::{HttpMatch, Routes};
-use proto::envoy::{
-    config::{core::v3::TransportSocket, listener::v3::Filter},
-    extensions::transport_sockets::tls::v3::Secret,
-};
+use model::{ChainAction, FilterChain, HttpMatch, Routes, ServerTls, Source};
+use proto::envoy::extensions::transport_sockets::tls::v3::Secret;
 use resources::{
-    Id, Protocol, covers,
+    Id, covers,
     kinds::{
-        gateway::{ServerTlsSettings, TlsMode},
+        gateway::ServerTlsSettings,
         gateway_api::{AttachmentPoint, ListenerProtocol, Route, Scheme},
     },
     more_specific,
@@ -32,11 +29,15 @@ use super::{
     GatewayPort, Gateways, Hosts, PortServers,
     encoder::{Encoder, Rank, Section, merged_hosts},
     filter_chains::{FilterChains, misdirected},
+    forwarding,
 };
 use crate::{
-    encode::{filters::authorization::Authorization, names, resource::EncodedResource, routes::WeightedClusters, tls},
+    encode::{names, resource::EncodedResource, tls},
     mesh::gateway_api::{Listener, Resolver, gateway_of},
-    translate::gateway_api::{Precedence, Translation},
+    translate::{
+        gateway_api::{Precedence, Translation},
+        server_tls, source_of,
+    },
 };
 
 impl<'a> Gateways<'a> {
@@ -55,6 +56,11 @@ pub(super) fn of(gateways: Gateways<'_>) -> Vec<(&str, Listener<'_>)> {
     // In Kubernetes the addresses are those of the load balancer, which no pod has.
     let binds = if stored.resource.is_from_kubernetes() { [""].into() } else { gateway.binds() };
     binds.into_iter().flat_map(at).collect()
+}
+
+/// The field that declares a listener.
+pub(super) fn source_of_listener(listener: &Listener<'_>) -> Source {
+    source_of(listener.owner).at(format_args!("spec.listeners[{}]", listener.index))
 }
 
 /// Whether a listener can share a port with these servers.
@@ -80,22 +86,21 @@ pub(super) fn translate(resolver: Resolver<'_>, route: Route<'_>, listener: &Lis
 }
 
 /// Where the connections of a listener go, by SNI. The oldest route of a name wins.
-fn clusters_by_name(
+fn chains_by_name(
     port: GatewayPort<'_>,
     listener: &Listener<'_>,
     listeners: &[Listener<'_>],
-) -> BTreeMap<String, WeightedClusters> {
+) -> BTreeMap<String, FilterChain> {
     let resolver = port.gateways.resolver();
     let attached = resolver.routes_of_listener(listener.owner, listener.spec).into_iter();
     let mut names = BTreeMap::new();
     for route in attached.flat_map(|route| translate(resolver, route, listener).tcp) {
         for host in route.hosts.iter().filter(|host| owns_host(listener, listeners, host)) {
-            names
-                .entry(host.clone())
-                .or_insert_with(|| port.gateways.pipeline().encode_tcp(&route.hosts, route.backends.clone()));
+            names.entry(host.clone()).or_insert_with(|| forwarding(route.clone()));
         }
     }
-    names.entry(listener.spec.hostname().to_owned()).or_insert_with(|| vec![(BLACK_HOLE_CLUSTER.to_owned(), 1)]);
+    let unrouted = || FilterChain::new(source_of_listener(listener), ChainAction::to_cluster(BLACK_HOLE_CLUSTER));
+    names.entry(listener.spec.hostname().to_owned()).or_insert_with(unrouted);
     names
 }
 
@@ -127,33 +132,23 @@ pub(super) fn add_routes(port: GatewayPort<'_>, listeners: &[Listener<'_>], enco
     }
 }
 
-/// The filters of the port, if its listener is for TCP.
-pub(super) fn tcp(
-    port: GatewayPort<'_>,
-    listeners: &[Listener<'_>],
-    authorization: &Authorization,
-) -> Option<Vec<Filter>> {
+/// The chain of the port, if its listener is for TCP.
+pub(super) fn tcp_chain(port: GatewayPort<'_>, listeners: &[Listener<'_>]) -> Option<FilterChain> {
     let listener = listeners.iter().find(|listener| listener.protocol == ListenerProtocol::Tcp)?;
-    let (_, clusters) = clusters_by_name(port, listener, listeners).pop_first()?;
-    Some(port.tcp_filters(clusters, authorization))
+    chains_by_name(port, listener, listeners).into_values().next()
 }
 
 /// Adds the filter chains of listeners for HTTPS and TLS.
-pub(super) fn add_chains(
-    port: GatewayPort<'_>,
-    listeners: &[Listener<'_>],
-    authorization: &Authorization,
-    chains: &mut FilterChains,
-) {
+pub(super) fn add_chains(port: GatewayPort<'_>, listeners: &[Listener<'_>], chains: &mut FilterChains) {
     for listener in listeners {
-        let socket = transport_socket(port.gateways, listener);
+        let tls = termination(port.gateways, listener);
         if listener.protocol == ListenerProtocol::Https {
-            let filters = port.http(table_name(port, listener), &Vec::new(), authorization);
-            chains.add(&[listener.spec.hostname()], socket, &filters);
+            let chain = FilterChain::new(source_of_listener(listener), ChainAction::Route(table_name(port, listener)));
+            chains.add([listener.spec.hostname()], FilterChain { tls, ..chain });
             continue;
         }
-        for (name, clusters) in clusters_by_name(port, listener, listeners) {
-            chains.add(&[&name], socket.clone(), &port.tcp_filters(clusters, authorization));
+        for (name, chain) in chains_by_name(port, listener, listeners) {
+            chains.add([name], FilterChain { tls: tls.clone(), ..chain });
         }
     }
 }
@@ -183,10 +178,8 @@ fn table_name(port: GatewayPort<'_>, listener: &Listener<'_>) -> String {
 }
 
 /// `None` if TLS passes through.
-fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<TransportSocket> {
+fn termination(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<ServerTls> {
     let termination = listener.termination.as_ref()?;
-    let mesh = &gateways.compiled.snapshot.mesh_config;
-    let protocol = if listener.protocol == ListenerProtocol::Https { Protocol::Http } else { Protocol::Tcp };
     let settings = ServerTlsSettings {
         mode: termination.mode,
         credential_names: termination.secrets.iter().map(|(id, _)| names::secret(id)).collect(),
@@ -194,10 +187,7 @@ fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<T
         insecure_skip_verify: termination.allow_insecure_fallback,
         ..ServerTlsSettings::default()
     };
-    Some(match settings.mode {
-        TlsMode::IstioMutual => tls::istio_mutual(&settings, gateways.compiled.trust_domain(), protocol, mesh),
-        _ => tls::edge(&settings, protocol, mesh),
-    })
+    Some(server_tls(source_of_listener(listener).at("tls"), &settings, gateways.compiled))
 }
 
 /// The certificates of a listener with their private keys, and the CA certificates that verify its clients.

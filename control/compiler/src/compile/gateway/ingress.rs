@@ -8,26 +8,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ingress_nginx::settings;
-use model::{Destination, Endpoints, Feature};
-use proto::envoy::{
-    config::{
-        cluster::v3::Cluster,
-        listener::v3::{Filter, filter::ConfigType},
-    },
-    extensions::{
-        filters::network::http_connection_manager::v3::{
-            HttpConnectionManager, http_connection_manager::PathWithEscapedSlashesAction,
-        },
-        transport_sockets::tls::v3::Secret,
-    },
-};
+use model::{ChainAction, Destination, Endpoints, Feature, FilterChain, Source};
+use proto::envoy::{config::cluster::v3::Cluster, extensions::transport_sockets::tls::v3::Secret};
 use resources::{
     Id, Kind, Protocol, StoredResource,
     kinds::{
         destination_rule::ClientTlsSettings,
         gateway::{ServerTlsSettings, TlsMode},
         ingress::www_twin,
-        proxy_settings::ProxySettings,
     },
 };
 use xds::SecretSource;
@@ -36,18 +24,12 @@ use super::{
     GatewayPort, Gateways, Hosts,
     encoder::{EncodedRoutes, Encoder, IngressRoutes},
     filter_chains::{FilterChains, misdirected},
+    forwarding,
+    load_balancer::class_source,
 };
 use crate::{
     confine::{Confined, Confinement, quota::may_fall_back},
-    encode::{
-        clusters,
-        filters::authorization::Authorization,
-        names,
-        resource::EncodedResource,
-        routes::WeightedClusters,
-        tls,
-        wire::{boolean, edit},
-    },
+    encode::{clusters, names, resource::EncodedResource, tls},
     mesh::{
         gateway_api::Resolver,
         ingress::{Class, Dialect, HostOwner, IngressHost, backend_secrets, has_certificate},
@@ -56,7 +38,7 @@ use crate::{
     },
     translate::{
         ingress::{Translation, access, default_backend_route, health_route, www_redirect},
-        resource_of,
+        resource_of, server_tls, source_of,
     },
 };
 
@@ -70,8 +52,8 @@ pub(super) struct IngressPort<'a> {
 /// What a gateway does with TLS for a server name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Handshake {
-    /// The clusters that get the connection.
-    Passthrough(WeightedClusters),
+    /// The connection goes to the backend of the host with this name.
+    Passthrough(String),
     /// Without a certificate, the proxy signs one itself. `clients` has their CAs, and whether any other CA is
     /// accepted.
     Terminate { certificate: Option<Id>, clients: Option<(Id, bool)> },
@@ -91,11 +73,6 @@ impl<'a> Gateways<'a> {
     pub(super) fn ingress_class(self) -> Option<Class<'a>> {
         let class = Class::of_proxy(&self.compiled.snapshot, &self.proxy.namespace, &self.proxy.labels);
         class.filter(|class| class.stored.is_some() || class.ingresses().next().is_some())
-    }
-
-    /// The settings that the proxy has from the `ConfigMap` of its class.
-    pub(in crate::compile) fn ingress_proxy_settings(self) -> Option<ProxySettings> {
-        self.ingress_class()?.proxy_settings()
     }
 
     /// The ports of the proxy's class, each with its number.
@@ -158,19 +135,9 @@ impl<'a> IngressPort<'a> {
         Translation { resolver: Resolver::of(port.gateways.compiled), host, port: port.number, has_tls: self.has_tls }
     }
 
-    /// Makes a connection manager read requests as nginx does, if the class says so.
-    pub(super) fn configure(self, filter: &mut Filter) {
-        let (Dialect::Nginx, Some(ConfigType::TypedConfig(config))) = (self.class.dialect, &mut filter.config_type)
-        else {
-            return;
-        };
-        edit(config, |manager: &mut HttpConnectionManager| {
-            manager.normalize_path = boolean(true);
-            manager.merge_slashes = true;
-            manager.set_path_with_escaped_slashes_action(PathWithEscapedSlashesAction::UnescapeAndForward);
-            let trusts_proxy = self.class.settings().value(settings::USE_FORWARDED_HEADERS);
-            manager.xff_num_trusted_hops = manager.xff_num_trusted_hops.max(trusts_proxy.into());
-        });
+    /// The settings of the class, which choose the port's number.
+    pub(super) fn source(self) -> Source {
+        class_source(self.class)
     }
 
     /// The routes of each host.
@@ -234,12 +201,12 @@ impl<'a> IngressPort<'a> {
         port.table(port.https_table("Ingress"), self.routes(port, encoder), |_| false, encoder)
     }
 
-    /// The server names of each kind of handshake.
-    fn handshakes(self, port: GatewayPort<'_>) -> BTreeMap<Handshake, Vec<String>> {
+    /// The server names of each kind of handshake, with the Ingress that has the handshake for the first of them.
+    fn handshakes(self, port: GatewayPort<'_>) -> BTreeMap<Handshake, (Source, Vec<String>)> {
         let snapshot = self.class.snapshot;
         let default = self.class.default_certificate().filter(|secret| has_certificate(snapshot, secret));
         let named = self.named_handshakes(port, default.as_ref());
-        let mut by_handshake = BTreeMap::<_, Vec<_>>::new();
+        let mut by_handshake = BTreeMap::new();
         for (name, NamedHandshake { namespace, own }) in &named {
             let wider = claiming_names(name).chain(["*".to_owned()]).filter(|wider| wider != name);
             let inherited: Vec<_> = wider.filter_map(|wider| named.get(&wider)?.own.as_ref()).collect();
@@ -259,7 +226,9 @@ impl<'a> IngressPort<'a> {
                     _ => default.clone(),
                 };
             }
-            by_handshake.entry(handshake).or_default().push(name.clone());
+            let source =
+                own.as_ref().map_or_else(|| self.source(), |(author, _)| source_of(author.id()).at("spec.tls"));
+            by_handshake.entry(handshake).or_insert((source, Vec::new())).1.push(name.clone());
         }
         by_handshake
     }
@@ -272,9 +241,7 @@ impl<'a> IngressPort<'a> {
             let clients = clients.map(|one| (one.secret, one.certificate.is_unverified));
             let certificate = host.certificate().filter(|_| host.name != "*" || default.is_none());
             let handshake = match (self.translation(port, host).passthrough(), certificate, clients) {
-                (Some(route), ..) => {
-                    Some(Handshake::Passthrough(port.gateways.pipeline().encode_tcp(&route.hosts, route.backends)))
-                }
+                (Some(_), ..) => Some(Handshake::Passthrough(host.name.to_owned())),
                 (None, None, None) => None,
                 (None, certificate, clients) => Some(Handshake::Terminate { certificate, clients }),
             };
@@ -315,13 +282,13 @@ impl<'a> IngressPort<'a> {
     }
 
     /// Adds the filter chains of the port for HTTPS.
-    pub(super) fn add_chains(self, port: GatewayPort<'_>, authorization: &Authorization, chains: &mut FilterChains) {
-        let http = port.http(port.https_table("Ingress"), &Vec::new(), authorization);
-        for (handshake, server_names) in self.handshakes(port) {
-            let server_names: Vec<_> = server_names.iter().map(String::as_str).collect();
+    pub(super) fn add_chains(self, port: GatewayPort<'_>, chains: &mut FilterChains) {
+        for (handshake, (source, server_names)) in self.handshakes(port) {
             match handshake {
-                Handshake::Passthrough(clusters) => {
-                    chains.add(&server_names, None, &port.tcp_filters(clusters, authorization));
+                Handshake::Passthrough(host) => {
+                    if let Some(route) = self.translation(port, &IngressHost::new(self.class, &host)).passthrough() {
+                        chains.add(server_names, forwarding(route));
+                    }
                 }
                 Handshake::Terminate { certificate: None, .. }
                     if !port.gateways.proxy.client.has(Feature::SelfSignedCertificate) => {}
@@ -340,11 +307,9 @@ impl<'a> IngressPort<'a> {
                         settings.ca_cert_credential_name = ca_name(&secret);
                         settings.insecure_skip_verify = accepts_any;
                     }
-                    chains.add(
-                        &server_names,
-                        Some(tls::edge(&settings, Protocol::Http, &self.class.snapshot.mesh_config)),
-                        &http,
-                    );
+                    let tls = Some(server_tls(source.clone(), &settings, port.gateways.compiled));
+                    let chain = FilterChain::new(source, ChainAction::Route(port.https_table("Ingress")));
+                    chains.add(server_names, FilterChain { tls, ..chain });
                 }
             }
         }

@@ -1,47 +1,43 @@
 //! Configures a gateway's TCP listeners for the load balancer in front of them, and decides how far they trust it.
 
-use filters::PublicUrlRules;
 use ingress_nginx::settings::{PROXY_REAL_IP_CIDR, USE_FORWARDED_HEADERS, USE_PROXY_PROTOCOL};
-use proto::envoy::config::listener::v3::Listener;
+use model::{Listener, SettingKind, Source};
 
-use super::Gateways;
+use super::{GatewayPort, Gateways};
 use crate::{
-    encode::{
-        proxy_protocol,
-        wire::{fields, string_value},
-    },
-    mesh::{ingress::Dialect, proxy_settings::AppliedSettings},
+    mesh::ingress::{Class, Dialect},
+    translate::{mesh_config_source, source_of},
 };
 
-impl Gateways<'_> {
-    /// Makes the listeners expect the PROXY protocol, and trust the load balancer, as far as the settings say so. A
-    /// `ProxySettings` overrides the `ConfigMap` of the gateway's `IngressClass`.
-    pub(in crate::compile) fn trust_load_balancer(self, listeners: &mut [Listener], settings: &AppliedSettings<'_>) {
-        let class = self.ingress_class();
-        let has_flag = |key| class.is_some_and(|class| class.settings().value(key));
-        let is_nginx = class.is_some_and(|class| class.dialect == Dialect::Nginx);
-        let expects_header = settings.get(|one| one.connection.as_ref()?.proxy_protocol).unwrap_or_else(|| {
-            has_flag(USE_PROXY_PROTOCOL) || self.compiled.snapshot.mesh_config.expects_proxy_protocol()
-        });
-        let mut rules = Vec::new();
-        if expects_header {
-            listeners.iter_mut().for_each(proxy_protocol::expect);
-            // Source of the default: ingress-nginx's `lua_ingress.lua`.
-            let port =
-                settings.get(|one| one.connection.as_ref()?.proxy_protocol_https_port).or(is_nginx.then_some(443));
-            rules.extend(port.map(|port| (PublicUrlRules::HTTPS_PORT, string_value(&port.to_string()))));
-        }
-        let trusts_host = settings.get(|one| one.connection.as_ref()?.trust_forwarded_host);
-        if trusts_host.unwrap_or_else(|| is_nginx && has_flag(USE_FORWARDED_HEADERS)) {
-            rules.push((PublicUrlRules::FORWARDED_HOST, string_value("true")));
-        }
-        let ranges = class.map(|class| class.settings().value(PROXY_REAL_IP_CIDR)).unwrap_or_default();
-        if is_nginx && !ranges.is_empty() {
-            rules.push((PublicUrlRules::TRUSTED_RANGES, string_value(&ranges.join(","))));
-        }
-        for listener in listeners.iter_mut().filter(|_| !rules.is_empty()) {
-            let metadata = &mut listener.metadata.get_or_insert_default().filter_metadata;
-            metadata.insert(PublicUrlRules::METADATA.to_owned(), fields(rules.clone()));
+impl GatewayPort<'_> {
+    /// Adds the settings of the `MeshConfig`, and then those of the gateway's `IngressClass`. A `ProxySettings` is
+    /// attached later, so it overrides both.
+    pub(super) fn trust_load_balancer(self, listener: &mut Listener) {
+        let Gateways { compiled, proxy } = self.gateways;
+        let mesh = &compiled.snapshot.mesh_config;
+        let hops = proxy.trusted_proxies.unwrap_or_else(|| mesh.trusted_proxies());
+        listener.set(mesh_config_source(), SettingKind::TrustedProxies(hops));
+        listener.set(mesh_config_source(), SettingKind::ProxyProtocol(mesh.expects_proxy_protocol()));
+        let Some(class) = self.gateways.ingress_class() else { return };
+        let (keys, is_nginx) = (class.settings(), class.dialect == Dialect::Nginx);
+        let trusts_headers = keys.value(USE_FORWARDED_HEADERS);
+        let serves_nginx = is_nginx && self.ingress.is_some();
+        let settings = [
+            (keys.value(USE_PROXY_PROTOCOL), SettingKind::ProxyProtocol(true)),
+            // Source: ingress-nginx's `lua_ingress.lua`.
+            (is_nginx, SettingKind::HttpsPort(443)),
+            (is_nginx, SettingKind::TrustForwardedHost(trusts_headers)),
+            (is_nginx, SettingKind::TrustedRanges(keys.value(PROXY_REAL_IP_CIDR))),
+            (serves_nginx && trusts_headers, SettingKind::TrustedProxies(hops.max(1))),
+            (serves_nginx, SettingKind::NginxPaths),
+        ];
+        for (_, kind) in settings.into_iter().filter(|(applies, _)| *applies) {
+            listener.set(class_source(class), kind);
         }
     }
+}
+
+/// The `ConfigMap` of a class. A class without one has only defaults, which no user has written.
+pub(super) fn class_source(class: Class<'_>) -> Source {
+    class.parameters().map(|id| source_of(&id).at("data")).unwrap_or_default()
 }

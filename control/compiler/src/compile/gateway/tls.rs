@@ -7,13 +7,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use model::TcpRoute;
-use proto::envoy::{
-    config::{core::v3::TransportSocket, listener::v3::FilterChain},
-    extensions::transport_sockets::tls::v3::Secret as WireSecret,
-};
+use model::{ChainAction, FilterChain, ServerTls, Source, TcpRoute};
+use proto::envoy::extensions::transport_sockets::tls::v3::Secret as WireSecret;
 use resources::{
-    Id, Protocol, intersection,
+    Id, intersection,
     kinds::gateway::{GatewayProtocol, Server, ServerTlsSettings, TlsMode},
 };
 
@@ -21,9 +18,12 @@ use super::{
     GatewayPort, Gateways, Hosts, PortListeners, PortServers, allowed_host, auto_passthrough,
     encoder::Encoder,
     filter_chains::{FilterChains, misdirected},
-    gateway_api, server_of,
+    forwarding, gateway_api, server_of,
 };
-use crate::encode::{filters::authorization::Authorization, resource::EncodedResource, routes::WeightedClusters, tls};
+use crate::{
+    encode::{resource::EncodedResource, tls},
+    translate::server_tls,
+};
 
 /// A secret with this suffix may hold the CA certificates that verify clients.
 const CA_SUFFIX: &str = "-cacert";
@@ -66,6 +66,18 @@ impl ServerGroup<'_> {
         !self.settings.is_passthrough()
     }
 
+    /// The oldest of the servers.
+    fn source(&self, port: GatewayPort<'_>) -> Source {
+        port.gateways.server_source(self.servers[0].0, self.servers[0].1)
+    }
+
+    /// How the servers terminate TLS. `None` if their certificate is missing.
+    fn tls(&self, port: GatewayPort<'_>) -> Option<ServerTls> {
+        let is_complete =
+            self.settings.mode == TlsMode::IstioMutual || secrets_of(port.gateways, self.settings).is_some();
+        is_complete.then(|| server_tls(self.source(port).at("tls"), self.settings, port.gateways.compiled))
+    }
+
     /// The name of the route table: `https.8443.shop.example.com`.
     fn table(&self, port: GatewayPort<'_>) -> String {
         port.https_table(self.names[0])
@@ -77,47 +89,40 @@ pub(super) fn chains(
     port: GatewayPort<'_>,
     servers: &PortServers<'_>,
     declared: &PortListeners<'_>,
-    authorization: &Authorization,
 ) -> Vec<FilterChain> {
     let (terminating, passthrough_groups): (Vec<_>, Vec<_>) =
         groups(servers).into_iter().partition(ServerGroup::terminates_tls);
     let mut chains = FilterChains::default();
     for group in terminating {
-        let filters = if group.protocol == GatewayProtocol::Https {
-            Some(port.http(group.table(port), &group.servers, authorization))
+        let chain = if group.protocol == GatewayProtocol::Https {
+            Some(FilterChain::new(group.source(port), ChainAction::Route(group.table(port))))
         } else {
-            port.tcp(&group.servers, authorization)
+            port.tcp_chain(&group.servers)
         };
-        if let (Some(filters), Some(socket)) = (filters, transport_socket(port.gateways, &group)) {
-            chains.add(&group.names, Some(socket), &filters);
+        if let (Some(chain), tls @ Some(_)) = (chain, group.tls(port)) {
+            chains.add(group.names, FilterChain { tls, ..chain });
         }
     }
-    for (names, clusters) in passthrough_groups.iter().flat_map(|group| passthrough(port, group)) {
-        let names: Vec<_> = names.iter().map(String::as_str).collect();
-        chains.add(&names, None, &port.tcp_filters(clusters, authorization));
+    for (names, chain) in passthrough_groups.iter().flat_map(|group| passthrough(port, group)) {
+        chains.add(names, chain);
     }
-    gateway_api::add_chains(port, declared, authorization, &mut chains);
+    gateway_api::add_chains(port, declared, &mut chains);
     if let Some(ingress) = port.ingress {
-        ingress.add_chains(port, authorization, &mut chains);
+        ingress.add_chains(port, &mut chains);
     }
     chains.all
 }
 
-/// How the servers terminate TLS. `None` if their certificate is missing.
-fn transport_socket(gateways: Gateways<'_>, group: &ServerGroup<'_>) -> Option<TransportSocket> {
-    let protocol = if group.protocol == GatewayProtocol::Https { Protocol::Http } else { Protocol::Tcp };
-    let mesh = &gateways.compiled.snapshot.mesh_config;
-    if group.settings.mode == TlsMode::IstioMutual {
-        return Some(tls::istio_mutual(group.settings, gateways.compiled.trust_domain(), protocol, mesh));
-    }
-    secrets_of(gateways, group.settings).map(|_| tls::edge(group.settings, protocol, mesh))
-}
-
-/// The server names and weighted clusters of TLS passthrough connections.
-fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<String>, WeightedClusters)> {
+/// The chains for TLS that passes through, each with its server names.
+fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<String>, FilterChain)> {
     if group.settings.mode == TlsMode::AutoPassthrough {
-        let clusters = auto_passthrough::clusters(port.gateways, &group.servers).into_iter();
-        return clusters.map(|cluster| (vec![cluster.name.clone()], vec![(cluster.name, 1)])).collect();
+        let source = group.source(port);
+        let chain =
+            |name: String| (vec![name.clone()], FilterChain::new(source.clone(), ChainAction::to_cluster(name)));
+        return auto_passthrough::clusters(port.gateways, &group.servers)
+            .into_iter()
+            .map(|one| chain(one.name))
+            .collect();
     }
     let gateways: BTreeSet<&Id> = group.servers.iter().map(|(gateway, _)| *gateway).collect();
     let mut found = Vec::new();
@@ -127,13 +132,13 @@ fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<Strin
             let owner = &service.stored.id().namespace;
             let servers = group.servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
             let served: Vec<_> = servers.filter_map(|host| allowed_host(host, &gateway.namespace, owner)).collect();
-            let pipeline = port.gateways.pipeline();
-            let routes = pipeline.tcp_routes(&service, service.hosts.clone().into(), &name, port.number);
-            for TcpRoute { matches, backends, .. } in routes.into_iter().filter(TcpRoute::is_tls) {
-                let names = matches.iter().flat_map(|matched| &matched.server_names);
+            let routes =
+                port.gateways.pipeline().tcp_routes(&service, service.hosts.clone().into(), &name, port.number);
+            for route in routes.into_iter().filter(TcpRoute::is_tls) {
+                let names = route.matches.iter().flat_map(|matched| &matched.server_names);
                 let names = names.flat_map(|name| served.iter().filter_map(|host| intersection(name, host)));
                 let names = names.filter(|name| port.gateways.may_route(gateway, name, owner));
-                found.push((names.map(str::to_owned).collect(), pipeline.encode_tcp(&service.hosts, backends)));
+                found.push((names.map(str::to_owned).collect(), forwarding(route)));
             }
         }
     }

@@ -2,36 +2,48 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use model::{Backend, Destination, Source};
-use proto::envoy::config::{core::v3::TrafficDirection, listener::v3::Listener};
-use resources::{Protocol, kinds::sidecar::EgressListener};
+use model::{Backend, ChainAction, Destination, FilterChain, Listener, ListenerRole, Source};
+use resources::kinds::sidecar::EgressListener;
 use types::names::HTTP_PROXY_ROUTES;
 
 use super::{Router, connections::ConnectionMatch};
 use crate::{
-    encode::{filters::ListenerClass, listeners},
     mesh::{Host, Mesh, namespace_trust::is_from_untrusted_namespace, sidecars::sidecar_of},
     proxy::Proxy,
+    translate::source_of,
 };
 
 /// The outbound listeners of a sidecar. A port of its command line is never replaced.
 pub(in crate::compile) fn listeners(mesh: &Mesh, proxy: &Proxy) -> Vec<Listener> {
     let router = Router::new(mesh, proxy);
-    let http = proxy.http_proxy_port.map(|port| router.http_listener((Ipv4Addr::LOCALHOST, port).into()));
+    let http =
+        proxy.http_proxy_port.map(|port| (Source::default(), (Ipv4Addr::LOCALHOST, port).into(), route_requests()));
     let tcp = proxy.tcp_outbound.iter().map(|outbound| {
         let host = mesh.snapshot.domain.fqdn(&outbound.host, &proxy.namespace);
-        router.tcp_listener((outbound.bind, outbound.port).into(), &host, outbound.service_port)
+        (Source::default(), (outbound.bind, outbound.port).into(), router.forward(&host, outbound.service_port))
     });
-    let sidecar = sidecar_of(&mesh.snapshot, &proxy.namespace, &proxy.labels);
-    let egress = sidecar.into_iter().flat_map(|(_, sidecar)| &sidecar.egress);
-    http.into_iter().chain(tcp).chain(egress.filter_map(|egress| router.egress_listener(egress))).collect()
+    let mut all: Vec<_> = http.into_iter().chain(tcp).collect();
+    if let Some((id, sidecar)) = sidecar_of(&mesh.snapshot, &proxy.namespace, &proxy.labels) {
+        all.extend(sidecar.egress.iter().enumerate().filter_map(|(index, egress)| {
+            let (address, action) = router.egress_listener(egress)?;
+            Some((source_of(id).at(format_args!("spec.egress[{index}]")), address, action))
+        }));
+    }
+    let listener = |(source, address, action): (Source, _, _)| {
+        Listener::new(source.clone(), address, ListenerRole::Outbound, vec![FilterChain::new(source, action)])
+    };
+    all.into_iter().map(listener).collect()
+}
+
+fn route_requests() -> ChainAction {
+    ChainAction::Route(HTTP_PROXY_ROUTES.to_owned())
 }
 
 impl Router<'_> {
-    fn egress_listener(&self, egress: &EgressListener) -> Option<Listener> {
+    fn egress_listener(&self, egress: &EgressListener) -> Option<(SocketAddr, ChainAction)> {
         let address = egress.bind_address().filter(|address| !self.proxy.uses_port(address.port()))?;
         if egress.is_http() {
-            return Some(self.http_listener(address));
+            return Some((address, route_requests()));
         }
         // A connection does not name its host, so the port forwards to the first one that has it.
         let registry = &self.mesh.registry;
@@ -51,19 +63,11 @@ impl Router<'_> {
         let mut imported =
             hosts.into_iter().filter(|host| egress.imports(host.namespace(), &host.name, client_namespace));
         let host = imported.find(|host| host.ports.iter().any(|port| port.number == address.port()))?;
-        Some(self.tcp_listener(address, &host.name, address.port()))
+        Some((address, self.forward(&host.name, address.port())))
     }
 
-    fn http_listener(&self, address: SocketAddr) -> Listener {
-        let stats = listeners::stat_prefix("outbound", address.ip(), address.port(), Protocol::Http);
-        let routes = listeners::Routes::Rds(HTTP_PROXY_ROUTES.to_owned());
-        let class = ListenerClass::Outbound;
-        let filter = listeners::http(&stats, routes, class, Vec::new(), &self.mesh.snapshot);
-        listeners::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
-    }
-
-    /// A listener whose connections go to a port of the host `name`.
-    fn tcp_listener(&self, address: SocketAddr, name: &str, port: u16) -> Listener {
+    /// Forwards connections to a port of the host `name`.
+    fn forward(&self, name: &str, port: u16) -> ChainAction {
         let host = self.mesh.registry.resolve(name, &self.proxy.namespace);
         let (name, addresses) = host.map_or((name, Vec::new()), |host| (&host.name, host.addresses()));
         let routes = self.service(name, port).map(|service| self.connection_routes(&service, name, &addresses, port));
@@ -75,8 +79,6 @@ impl Router<'_> {
         let backends = attached.or(route.map(|route| route.backends));
         let backends =
             backends.unwrap_or_else(|| vec![Backend::new(Destination::new(Source::default(), name, port), 1)]);
-        let stats = listeners::stat_prefix("outbound", address.ip(), address.port(), Protocol::Tcp);
-        let filter = listeners::tcp(&stats, self.pipeline().encode_tcp(&[name.to_owned()], backends));
-        listeners::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
+        ChainAction::Forward { hosts: [name.to_owned()].into(), backends }
     }
 }

@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use proto::{
     envoy::{
         config::{
-            cluster::v3::Cluster,
             common::matcher::v3::{HttpHeadersMatch, MatchPredicate, match_predicate::Rule},
             core::v3::{
                 Http1ProtocolOptions, Http2ProtocolOptions, HttpProtocolOptions as CommonOptions, KeepaliveSettings,
@@ -38,7 +37,7 @@ use super::{
 use crate::{
     encode::{
         endpoints::ClusterTarget,
-        wire::{any, duration, edit, match_header, safe_regex_matcher},
+        wire::{any, duration, match_header, safe_regex_matcher},
     },
     mesh::destination_rules::Policy,
 };
@@ -89,9 +88,9 @@ impl Version {
     }
 }
 
-/// The `typed_extension_protocol_options` of a cluster. Routes may send requests to any port, so a cluster for TCP also
-/// has these options if the policy has HTTP settings.
-pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any> {
+/// The HTTP options of a cluster. Routes may send requests to any port, so a cluster for TCP also has these options if
+/// the policy has HTTP settings.
+pub(super) fn options(version: Version, policy: &Policy) -> Option<HttpProtocolOptions> {
     let tcp = policy.pool.tcp.clone().unwrap_or_default();
     let http = policy.pool.http.clone().unwrap_or_default();
     let common = CommonOptions {
@@ -110,41 +109,36 @@ pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any>
         ..Default::default()
     };
     if version.protocol().is_some_and(|protocol| !protocol.is_http()) && options == HttpProtocolOptions::default() {
-        return HashMap::new();
+        return None;
     }
     options.upstream_protocol_options = Some(protocol_options(version, &http));
-    [(HTTP_OPTIONS.to_owned(), any(&options))].into()
+    Some(options)
 }
 
-/// Gives each client of an Envoy its own connection pool. On a shared HTTP/2 connection, one client's unread uploads
-/// would stall the others, and its cancellations would reset their streams. Our proxy separates them by itself.
-pub(crate) fn isolate_clients(cluster: &mut Cluster) {
-    cluster.connection_pool_per_downstream_connection = true;
-    for options in cluster.typed_extension_protocol_options.values_mut() {
-        edit(options, |options: &mut HttpProtocolOptions| {
-            let common = options.common_http_protocol_options.get_or_insert_default();
-            common.idle_timeout.get_or_insert(duration(ISOLATED_IDLE_TIMEOUT));
-        });
-    }
+/// The `typed_extension_protocol_options` of a cluster.
+pub(super) fn packed(options: Option<&HttpProtocolOptions>) -> HashMap<String, Any> {
+    options.map(|options| (HTTP_OPTIONS.to_owned(), any(options))).into_iter().collect()
+}
+
+/// The options of a cluster that gives each client its own connection pool.
+pub(super) fn isolated(mut options: HttpProtocolOptions) -> HttpProtocolOptions {
+    let common = options.common_http_protocol_options.get_or_insert_default();
+    common.idle_timeout.get_or_insert(duration(ISOLATED_IDLE_TIMEOUT));
+    options
 }
 
 /// With TLS to a wildcard host, takes the SNI and the expected SAN from each request, unless the rule or the
 /// `ServiceEntry` sets them.
-pub(super) fn set_auto_sni(cluster: &mut Cluster, policy: &Policy, entry_names: &[String]) {
-    let tls = policy.tls.as_ref().filter(|tls| matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual));
-    let (Some(tls), Some(options)) = (tls, cluster.typed_extension_protocol_options.get_mut(HTTP_OPTIONS)) else {
-        return;
-    };
-    edit(options, |options: &mut HttpProtocolOptions| {
-        options.upstream_http_protocol_options = Some(UpstreamHttpProtocolOptions {
-            auto_sni: tls.sni.is_empty(),
-            auto_san_validation: tls.sni.is_empty()
-                && tls.subject_alt_names.is_empty()
-                && entry_names.is_empty()
-                && !tls.insecure_skip_verify,
-            ..Default::default()
-        });
-    });
+pub(super) fn auto_sni(policy: &Policy, entry_names: &[String]) -> Option<UpstreamHttpProtocolOptions> {
+    let tls = policy.tls.as_ref().filter(|tls| matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual))?;
+    Some(UpstreamHttpProtocolOptions {
+        auto_sni: tls.sni.is_empty(),
+        auto_san_validation: tls.sni.is_empty()
+            && tls.subject_alt_names.is_empty()
+            && entry_names.is_empty()
+            && !tls.insecure_skip_verify,
+        ..Default::default()
+    })
 }
 
 fn protocol_options(version: Version, pool: &HttpSettings) -> UpstreamProtocolOptions {

@@ -5,14 +5,10 @@
 
 use std::collections::HashMap;
 
-use model::Feature;
+use model::{Backend, Destination, Feature};
 use proto::{
     envoy::{
-        config::listener::v3::{Listener, filter::ConfigType},
-        extensions::filters::network::tcp_proxy::v3::{
-            TcpProxy,
-            tcp_proxy::{ClusterSpecifier, TunnelingConfig},
-        },
+        extensions::filters::network::tcp_proxy::v3::{TcpProxy, tcp_proxy::TunnelingConfig},
         r#type::v3::{
             HashPolicy,
             hash_policy::{PolicySpecifier, SourceIp},
@@ -23,7 +19,7 @@ use proto::{
 
 use super::limits::optional_duration;
 use crate::{
-    encode::wire::{any, edit},
+    encode::wire::any,
     mesh::{
         Mesh,
         destination_rules::{MergedRules, Policy},
@@ -33,43 +29,32 @@ use crate::{
 
 /// The typed metadata of a cluster.
 pub(super) fn metadata(policy: &Policy) -> HashMap<String, Any> {
-    let mut settings = TcpProxy::default();
-    apply(policy, &mut settings);
+    let settings = settings(policy);
     let entry = (settings != TcpProxy::default()).then(|| ("meshstore.tcp_proxy".to_owned(), any(&settings)));
     entry.into_iter().collect()
 }
 
-/// Gives each TCP proxy of an Envoy the settings of its destination. Among weighted destinations the first wins, as in
-/// Istio.
-pub(crate) fn add_to_listeners(listeners: &mut [Listener], mesh: &Mesh, proxy: &Proxy) {
-    if proxy.client.has(Feature::ClusterTcpSettings) {
-        return;
-    }
-    let chains = listeners.iter_mut().flat_map(|one| one.filter_chains.iter_mut().chain(&mut one.default_filter_chain));
-    for filter in chains.flat_map(|chain| &mut chain.filters) {
-        let Some(ConfigType::TypedConfig(config)) = &mut filter.config_type else { continue };
-        edit(config, |tcp: &mut TcpProxy| {
-            if let Some(policy) = policy_of(tcp, mesh, proxy) {
-                apply(&policy, tcp);
-            }
-        });
-    }
+/// The settings that an Envoy needs in the TCP proxy for these backends. Among several, the first wins, as in Istio.
+pub(in crate::encode) fn of_listener(backends: &[Backend], mesh: &Mesh, proxy: &Proxy) -> TcpProxy {
+    let first = backends.iter().find(|backend| backend.weight > 0).and_then(Backend::destination);
+    let first = first.filter(|to| to.is_in_registry() && !proxy.client.has(Feature::ClusterTcpSettings));
+    first.and_then(|destination| policy_of(destination, mesh, proxy)).as_ref().map(settings).unwrap_or_default()
 }
 
-fn policy_of(tcp: &TcpProxy, mesh: &Mesh, proxy: &Proxy) -> Option<Policy> {
-    let cluster = match tcp.cluster_specifier.as_ref()? {
-        ClusterSpecifier::Cluster(name) => name,
-        ClusterSpecifier::WeightedClusters(weighted) => &weighted.clusters.first()?.name,
-    };
-    let ["outbound", number, subset, host] = cluster.split('|').collect::<Vec<_>>()[..] else { return None };
-    let host = mesh.registry.find(host, &proxy.namespace)?;
-    let port = host.ports.iter().find(|port| number.parse() == Ok(port.number))?;
+fn policy_of(destination: &Destination, mesh: &Mesh, proxy: &Proxy) -> Option<Policy> {
+    let host = mesh.registry.find(&destination.host, &proxy.namespace)?;
+    let port = host.ports.iter().find(|port| port.number == destination.port)?;
     let rules = mesh.destination_rules.effective(&host.name, host.namespace(), &mesh.caller(proxy));
     let merged = MergedRules(&rules);
-    Some(merged.policy(host, port, merged.subsets().into_iter().find(|known| known.name == subset)))
+    Some(merged.policy(
+        host,
+        port,
+        merged.subsets().into_iter().find(|known| Some(&*known.name) == destination.subset()),
+    ))
 }
 
-fn apply(policy: &Policy, tcp: &mut TcpProxy) {
+fn settings(policy: &Policy) -> TcpProxy {
+    let mut tcp = TcpProxy::default();
     if let Some(pool) = &policy.pool.tcp {
         tcp.idle_timeout = optional_duration(pool.idle_timeout);
         tcp.max_downstream_connection_duration = optional_duration(pool.max_connection_duration);
@@ -83,4 +68,5 @@ fn apply(policy: &Policy, tcp: &mut TcpProxy) {
         let hostname = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         TunnelingConfig { hostname, ..Default::default() }
     });
+    tcp
 }

@@ -201,7 +201,7 @@ fn settings_without_effect_get_a_warning() {
 #[test]
 fn only_an_envoy_gateway_has_an_http2_pool_for_each_client() {
     let http2 = policy("connectionPool: {http: {h2UpgradePolicy: UPGRADE}}");
-    let envoy = Proxy { client: crate::Client::Envoy, ..gateway() };
+    let envoy = Proxy { client: Client::Envoy, ..gateway() };
     let is_separate =
         |rule: &str, proxy: &Proxy| cluster(&compiled(rule), proxy).connection_pool_per_downstream_connection;
     assert!(is_separate(&http2, &envoy));

@@ -30,7 +30,7 @@ use crate::{
     encode::{
         endpoints::{self, ClusterTarget},
         names::{self, server_name},
-        tls::{self, Credential, SanPolicy},
+        tls::{self, Credential, MeshSecrets, SanPolicy},
         wire::{fields, string_value},
     },
     mesh::{
@@ -128,7 +128,8 @@ fn istio_mutual(destination: &ClusterTarget<'_>, settings: &ClientTlsSettings, p
         SanPolicy::OneOf(with_aliases(identities, destination))
     };
     let sni = if sni.is_empty() { server_name(port, destination.subset_name(), &host.name) } else { sni };
-    tls::upstream(&accept, sni, protocol)
+    let secrets = MeshSecrets { directory: destination.caller.secrets_dir.as_deref(), peer: None };
+    tls::upstream(&accept, sni, protocol, secrets)
 }
 
 /// Adds the same paths in those aliases of our trust domain that an external CA issues for. Source: Istio's

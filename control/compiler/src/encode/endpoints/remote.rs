@@ -40,7 +40,7 @@ use super::{ClusterTarget, SOCKET_MATCH, TLS_MODE};
 use crate::{
     encode::{
         endpoints,
-        tls::{self, SanPolicy},
+        tls::{self, MeshSecrets, SanPolicy},
         wire::{fields, ip_socket, metadata, string_value},
     },
     mesh::{Host, Peer, Snapshot, registered_name},
@@ -121,13 +121,14 @@ pub(crate) fn transports(destination: &ClusterTarget<'_>, protocol: Protocol) ->
         let identities: Vec<_> = import.service_accounts.iter().map(|name| format!("{id_prefix}{name}")).collect();
         let accept =
             if identities.is_empty() { SanPolicy::Prefixes(vec![id_prefix]) } else { SanPolicy::OneOf(identities) };
+        let secrets = MeshSecrets {
+            directory: destination.caller.secrets_dir.as_deref(),
+            peer: Some(peer.trust_domain().as_str()),
+        };
         TransportSocketMatch {
             name: format!("{PEER_KEY}-{}", peer.name()),
             r#match: Some(fields([(PEER_KEY, string_value(peer.name()))])),
-            transport_socket: Some(tls::with_bundle_of(
-                &peer,
-                tls::upstream(&accept, subset.server_name.clone(), protocol),
-            )),
+            transport_socket: Some(tls::upstream(&accept, subset.server_name.clone(), protocol, secrets)),
         }
     };
     serving(destination).into_iter().map(transport).collect()

@@ -1,96 +1,76 @@
-//! Compiles API products, and their clients and keys. All gateways share the result.
+//! Encodes API products as a filter, and their clients and keys as secrets.
 
 use std::{collections::BTreeMap, sync::Arc, time::SystemTime};
 
+use model::{ApiOperation, Source};
 use prost::Message;
 use proto::{
     envoy::extensions::transport_sockets::tls::v3::{GenericSecret, Secret, secret::Type},
     ratelimit::{ApiClientShard, ApiProductsFilter, Client, Credential, Operation, Product},
 };
 use resources::{
-    StoredResource, covers,
+    StoredResource,
     kinds::{
-        api::{ApiClient, ApiKey, ApiOperation, ApiProduct},
-        editor_grant::EditorGrant,
+        api::{ApiClient, ApiKey, ApiProduct},
         rate_limit::Rate,
     },
 };
 use types::names::{API_SHARDS, api_shard};
 
+use super::NamedFilter;
 use crate::{
     encode::{
         resource::EncodedResource,
         wire::{inline, rate},
     },
-    mesh::{Snapshot, namespace_trust::is_by_tenant},
+    mesh::Snapshot,
 };
 
-/// What a gateway needs to authorize API requests.
-#[derive(Debug)]
-pub struct ApiConfig {
-    /// The products of all namespaces.
-    pub filter: ApiProductsFilter,
-    /// The SDS secrets with their clients.
-    pub secrets: Vec<Arc<EncodedResource>>,
+pub(super) const NAME: &str = "meshstore.api_products";
+
+/// The filter with all products of a listener. `None` without any.
+pub(super) fn encode(products: Vec<Product>) -> Option<NamedFilter> {
+    (!products.is_empty()).then(|| NamedFilter::new(NAME, &ApiProductsFilter { products }))
 }
 
-impl ApiConfig {
-    /// The filter for a gateway in `namespace`, where the products of that namespace apply to all routes.
-    pub(crate) fn filter_in(&self, namespace: &str) -> ApiProductsFilter {
-        let mut filter = self.filter.clone();
-        for product in &mut filter.products {
-            product.is_confined &= product.namespace != namespace;
-        }
-        filter
+pub(super) fn product(source: &Source, product: &model::ApiProduct) -> Product {
+    let ((namespace, name), product) = (source.names(), product.clone());
+    let operation = |ApiOperation { name, methods, path, is_anonymous, cost }| Operation {
+        name,
+        methods,
+        path,
+        anonymous: is_anonymous,
+        cost,
+    };
+    Product {
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        hosts: product.hosts,
+        ungranted_hosts: product.ungranted_hosts,
+        operations: product.operations.into_iter().map(operation).collect(),
+        header: product.header,
+        query: product.query,
+        cookie: product.cookie,
+        jwt_claim: product.jwt_claim,
+        limit: product.limit.map(rate),
+        quota: product.quota.map(rate),
+        dry_run: product.is_dry_run,
+        fail_open: product.fails_open,
+        fail_closed: product.fails_closed,
+        is_confined: product.is_confined,
     }
 }
 
-/// Compiles the products of all namespaces.
-pub(crate) fn compile(snapshot: &Snapshot) -> ApiConfig {
-    let products: Vec<_> = snapshot.all::<ApiProduct>().map(|(stored, spec)| product(snapshot, stored, spec)).collect();
-    let mut namespaces: Vec<_> = products.iter().map(|product| &product.namespace).collect();
+/// The SDS secrets with the clients of all namespaces that have a product.
+pub(crate) fn client_secrets(snapshot: &Snapshot) -> Arc<[Arc<EncodedResource>]> {
+    let mut namespaces: Vec<_> = snapshot.all::<ApiProduct>().map(|(stored, _)| &stored.id().namespace).collect();
     namespaces.dedup();
     let secret = |(name, shard): (String, ApiClientShard)| {
         let content = GenericSecret { secret: inline(shard.encode_to_vec()), ..GenericSecret::default() };
         let secret = Secret { name, r#type: Some(Type::GenericSecret(content)) };
         EncodedResource::new(&secret.name, &secret, snapshot.revision)
     };
-    let secrets = namespaces.into_iter().flat_map(|namespace| shards(snapshot, namespace)).map(secret).collect();
-    ApiConfig { filter: ApiProductsFilter { products }, secrets }
-}
-
-fn product(snapshot: &Snapshot, stored: &StoredResource, spec: &ApiProduct) -> Product {
-    let grants = snapshot.all_in::<EditorGrant>(&stored.id().namespace);
-    let grants: Vec<_> = grants.filter_map(|grant| grant.spec::<EditorGrant>()).collect();
-    let is_confined = is_by_tenant(snapshot, stored);
-    let is_administrators = grants.is_empty() && !is_confined;
-    let is_granted =
-        |host: &str| is_administrators || grants.iter().flat_map(|grant| &grant.hostnames).any(|own| covers(own, host));
-    let credentials = spec.all_credentials();
-    let operation = |operation: ApiOperation| Operation {
-        name: operation.display_name(),
-        methods: operation.methods,
-        path: operation.path,
-        anonymous: operation.anonymous,
-        cost: operation.cost.unwrap_or(1).into(),
-    };
-    Product {
-        namespace: stored.id().namespace.clone(),
-        name: stored.id().name.clone(),
-        hosts: spec.hosts.clone(),
-        ungranted_hosts: spec.hosts.iter().filter(|host| !is_granted(host)).cloned().collect(),
-        operations: spec.all_operations().into_iter().map(operation).collect(),
-        header: credentials.header,
-        query: credentials.query,
-        cookie: credentials.cookie,
-        jwt_claim: credentials.jwt_claim,
-        limit: spec.limit.as_ref().and_then(Rate::bucket).map(rate),
-        quota: spec.quota.as_ref().and_then(Rate::bucket).map(rate),
-        dry_run: spec.dry_run,
-        fail_open: spec.fail_open,
-        fail_closed: spec.fail_closed,
-        is_confined,
-    }
+    namespaces.into_iter().flat_map(|namespace| shards(snapshot, namespace)).map(secret).collect()
 }
 
 /// All shards of a namespace, by their names.
@@ -135,21 +115,4 @@ fn shards<'a>(snapshot: &'a Snapshot, namespace: &str) -> impl Iterator<Item = (
         shards[index(&credential.digest)].credentials.push(credential);
     }
     (0..).zip(shards).map(move |(number, shard)| (api_shard(namespace, number), shard))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::mesh;
-
-    #[test]
-    fn an_editors_product_gains_no_host_when_the_last_grant_is_deleted() {
-        let snapshot =
-            mesh("{apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {name: a}, spec: {hosts: [a.test]}}");
-        let (stored, spec) = snapshot.all::<ApiProduct>().next().unwrap();
-        for is_by_editor in [false, true] {
-            let stored = StoredResource { is_by_editor, ..StoredResource::clone(stored) };
-            assert_eq!(product(&snapshot, &stored, spec).ungranted_hosts.len(), usize::from(is_by_editor));
-        }
-    }
 }

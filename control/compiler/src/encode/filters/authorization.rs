@@ -1,269 +1,164 @@
-//! Compiles a workload's authorization policies to Envoy's RBAC filters, for HTTP and for TCP. On HTTP ports the JWT
-//! filter precedes them. Source: Istio's `pilot/pkg/security/authz`.
+//! Encodes authorization policies as Envoy's RBAC filters, for requests and for connections. A dry run becomes their
+//! shadow rules.
 
-mod condition;
-mod path_spellings;
-mod rule;
+use std::collections::HashMap;
 
-use std::collections::{BTreeMap, HashMap};
-
+use model::{AccessAction, AccessPolicy, AccessRule, AddressRange, CallerMatch, Condition, RequestMatch};
 use proto::envoy::{
     config::{
-        listener::v3::Filter,
+        core::v3::CidrRange,
         rbac::v3::{
             Permission, Policy, Principal, Rbac,
             permission::{self, Rule},
             principal::{self, Authenticated, Identifier},
-            rbac,
+            rbac::Action,
         },
+        route::v3::header_matcher::HeaderMatchSpecifier,
     },
-    extensions::filters::{
-        http::rbac::v3::Rbac as HttpRbac,
-        network::{http_connection_manager::v3::HttpFilter, rbac::v3::Rbac as NetworkRbac},
-    },
-    r#type::matcher::v3::{PathMatcher, path_matcher},
-};
-use resources::{
-    Protocol,
-    kinds::{authorization_policy::Action, cluster_peer::ClusterPeer},
+    extensions::filters::{http::rbac::v3::Rbac as HttpRbac, network::rbac::v3::Rbac as NetworkRbac},
+    r#type::matcher::v3::{PathMatcher, StringMatcher, path_matcher},
 };
 
-use super::{
-    ext_authz::{self, CustomRules, Providers},
-    jwt::{self, claim_matcher},
-    network_filter,
-};
-use crate::{
-    encode::{MeshContext, filters, wire::any},
-    mesh::policies::{AppliedPolicy, authorization_policies},
-    proxy::NodeType,
-};
-use condition::{PermissionMatcher, RuleConditions};
+use super::{FilterPlace, Level, NamedFilter, ext_authz, jwt::claim_matcher};
+use crate::encode::wire::{match_header, number, string_match, value_match};
 
-pub(crate) use condition::{Condition, PrincipalMatcher};
-pub(crate) use rule::{Port, rule_conditions};
-
-pub(crate) const HTTP: &str = "envoy.filters.http.rbac";
-pub(crate) const NETWORK: &str = "envoy.filters.network.rbac";
 /// As in Istio, so that its dashboards find the results of dry runs.
 const DRY_RUN_PREFIX: &str = "istio_dry_run_";
-/// The rule that denies TCP on an undeclared port to which a `RequestAuthentication` applies. `mesh tap` shows its
-/// name.
-const UNDECLARED_WITH_JWT: &str = "request-authentication-needs-http-or-a-port-declared-as-tcp";
+/// What precedes the provider in the name of a rule. As in Istio.
+const CUSTOM_PREFIX: &str = "istio-ext-authz-";
+/// The suffix of a rule's name if its provider is unavailable. Source: Istio.
+const DENY_SUFFIX: &str = "-deny-due-to-bad-CUSTOM-action";
 
-/// The policies that apply to a proxy.
-pub(crate) struct Authorization {
-    policies: Vec<AppliedPolicy>,
-    providers: Providers,
-    /// Verifies the JWTs.
-    jwt: Option<HttpFilter>,
-    /// The mesh's trust domain and its aliases.
-    trust_domains: Vec<String>,
-    /// The trust domains of peers and of external CAs, unless they are aliases.
-    federated: Vec<String>,
-}
-
-/// The rules of one action: the enforced ones, and the shadow rules of dry runs.
-struct Rules {
-    name: &'static str,
-    enforced: Option<Rbac>,
-    dry_run: Option<Rbac>,
-}
-
-impl Authorization {
-    /// Collects the policies for a workload of `namespace` with these labels. `authorizer` finds the provider of a
-    /// `CUSTOM` policy by its name.
-    pub(crate) fn of(
-        context: &MeshContext,
-        namespace: &str,
-        labels: &BTreeMap<String, String>,
-        node_type: NodeType,
-        client: model::Client,
-        authorizer: impl Fn(&str) -> Option<model::ExternalAuth>,
-    ) -> Self {
-        let snapshot = &context.snapshot;
-        let policies = authorization_policies(snapshot, namespace, labels);
-        let trust_domains = snapshot.mesh_config.trust_domains(&context.trust_domain);
-        let peers = snapshot.all::<ClusterPeer>().map(|(_, peer)| peer.trust_domain.clone());
-        let peers = peers.chain(snapshot.mesh_config.external_trust_domains(&context.trust_domain));
-        Self {
-            providers: Providers::new(&policies, authorizer, client),
-            policies,
-            jwt: jwt::filter(snapshot, namespace, labels, node_type == NodeType::Gateway),
-            federated: peers.filter(|peer| !trust_domains.contains(peer)).collect(),
-            trust_domains,
+impl Level {
+    /// The name of the RBAC filter, which is also the namespace of its dynamic metadata.
+    pub(super) fn rbac_name(self) -> &'static str {
+        match self {
+            Self::Http => "envoy.filters.http.rbac",
+            Self::Network => "envoy.filters.network.rbac",
         }
     }
 
-    /// The names of the enforced `ALLOW` policies. If there are any, one of them has to allow each request.
-    pub(crate) fn allowing(&self) -> Vec<String> {
-        let enforced = self.policies.iter().filter(|one| one.policy().action == Action::Allow && !one.is_dry_run);
-        enforced.map(AppliedPolicy::name).collect()
-    }
-
-    /// The filters for the requests of an HTTP port. `ports`: the numbers by which a policy may name it. As in Istio,
-    /// providers decide first.
-    pub(crate) fn http(&self, ports: &[u16]) -> Vec<HttpFilter> {
-        let filter = |Rules { name, enforced, dry_run }| {
-            let config = HttpRbac {
-                rules: enforced,
-                shadow_rules_stat_prefix: prefix(name, dry_run.as_ref()),
-                shadow_rules: dry_run,
-                ..HttpRbac::default()
-            };
-            filters::filter(HTTP, any(&config))
-        };
-        let custom_filters = |CustomRules { rules, provider }| {
-            let Some(provider) = provider else { return vec![filter(Rules::denying(rules))] };
-            let shadow = HttpRbac {
-                shadow_rules: Some(rules),
-                shadow_rules_stat_prefix: provider.shadow_prefix.to_owned(),
-                ..HttpRbac::default()
-            };
-            vec![filters::filter(HTTP, any(&shadow)), filters::filter(ext_authz::HTTP, provider.http(HTTP))]
-        };
-        let port = self.port(ports, true);
-        let custom = self.custom_rules(port).into_iter().flat_map(custom_filters);
-        custom.chain(self.jwt.iter().cloned()).chain(self.rules(port).map(filter)).collect()
-    }
-
-    /// The filters for the connections of a TCP port.
-    pub(crate) fn tcp(&self, ports: &[u16], declared: Protocol) -> Vec<Filter> {
-        let filter = |Rules { name, enforced, dry_run }| {
-            let config = NetworkRbac {
-                rules: enforced,
-                shadow_rules_stat_prefix: prefix(name, dry_run.as_ref()),
-                shadow_rules: dry_run,
-                stat_prefix: "tcp.".to_owned(),
-                ..NetworkRbac::default()
-            };
-            network_filter(NETWORK, any(&config))
-        };
-        let custom_filters = |CustomRules { rules, provider }| {
-            let Some(provider) = provider else { return vec![filter(Rules::denying(rules))] };
-            let Some(check) = provider.tcp(NETWORK) else {
-                // On an undeclared port, a caller could evade a provider for HTTP by posing as another protocol.
-                return if declared == Protocol::Unknown && !provider.is_dry_run() {
-                    vec![filter(Rules::denying(rules))]
-                } else {
-                    Vec::new()
-                };
-            };
-            let shadow = NetworkRbac {
-                shadow_rules: Some(rules),
-                shadow_rules_stat_prefix: provider.shadow_prefix.to_owned(),
-                stat_prefix: "tcp.".to_owned(),
-                ..NetworkRbac::default()
-            };
-            vec![network_filter(NETWORK, any(&shadow)), network_filter(ext_authz::NETWORK, any(&check))]
-        };
-        let port = self.port(ports, false);
-        let custom = self.custom_rules(port).into_iter().flat_map(custom_filters);
-        // A caller could evade the JWT filter, and forge its headers, by posing as another protocol.
-        let evades_jwt = declared == Protocol::Unknown && self.jwt.is_some();
-        let deny_tcp = evades_jwt.then(|| deny_connections(UNDECLARED_WITH_JWT));
-        custom.chain(self.rules(port).map(filter)).chain(deny_tcp).collect()
-    }
-
-    pub(crate) fn port<'a>(&'a self, numbers: &'a [u16], is_http: bool) -> Port<'a> {
-        Port { numbers, is_http, trust_domains: &self.trust_domains, federated: &self.federated }
-    }
-
-    fn custom_rules(&self, port: Port<'_>) -> Vec<CustomRules<'_>> {
-        self.providers.custom_rules(&self.policies, |applied| rules_of(applied, port))
-    }
-
-    /// In Istio's order: `AUDIT`, `DENY`, `ALLOW`. So a request is audited even if it is then denied.
-    fn rules(&self, port: Port<'_>) -> impl Iterator<Item = Rules> {
-        let actions = [
-            ("audit_", Action::Audit, rbac::Action::Log),
-            ("deny_", Action::Deny, rbac::Action::Deny),
-            ("allow_", Action::Allow, rbac::Action::Allow),
-        ];
-        actions.into_iter().filter_map(move |(name, action, wire)| {
-            let of_action = |is_dry_run| {
-                let policies = self.policies.iter().filter(|applied| applied.policy().action == action);
-                let mut policies = policies.filter(|applied| applied.is_dry_run == is_dry_run).peekable();
-                // Without a policy there is nothing to enforce. With one that matches nothing, there is.
-                policies.peek()?;
-                let policies: HashMap<_, _> = policies.flat_map(|applied| rules_of(applied, port)).collect();
-                Some(Rbac { action: wire.into(), policies, ..Rbac::default() })
-            };
-            let enforced = of_action(false);
-            let dry_run = of_action(true);
-            (enforced.is_some() || dry_run.is_some()).then_some(Rules { name, enforced, dry_run })
-        })
+    /// An RBAC filter. The shadow rules come with the prefix of their statistics and their dynamic metadata.
+    pub(super) fn rbac(self, rules: Option<Rbac>, shadow: Option<(String, Rbac)>) -> NamedFilter {
+        let (prefix, shadow_rules) = shadow.unzip();
+        let shadow_rules_stat_prefix = prefix.unwrap_or_default();
+        if self == Self::Http {
+            let config = HttpRbac { rules, shadow_rules, shadow_rules_stat_prefix, ..HttpRbac::default() };
+            return NamedFilter::new(self.rbac_name(), &config);
+        }
+        let stat_prefix = "tcp.".to_owned();
+        let config =
+            NetworkRbac { rules, shadow_rules, shadow_rules_stat_prefix, stat_prefix, ..NetworkRbac::default() };
+        NamedFilter::new(self.rbac_name(), &config)
     }
 }
 
-impl Rules {
-    /// `DENY` rules.
-    fn denying(rules: Rbac) -> Self {
-        Self { name: "deny_", enforced: Some(rules), dry_run: None }
+/// The filters for policies that all have the same kind of action.
+pub(super) fn encode(policies: &[&AccessPolicy], place: FilterPlace<'_>) -> Vec<NamedFilter> {
+    let (name, action) = match policies.first().map(|policy| &policy.action) {
+        None => return Vec::new(),
+        Some(AccessAction::Audit) => ("audit", Action::Log),
+        Some(AccessAction::Deny) => ("deny", Action::Deny),
+        Some(AccessAction::Allow) => ("allow", Action::Allow),
+        Some(AccessAction::Custom(_)) => {
+            let groups =
+                policies.chunk_by(|left, right| (left.is_dry_run, &left.action) == (right.is_dry_run, &right.action));
+            return groups.flat_map(|group| of_provider(group, place)).collect();
+        }
+    };
+    let rules = |is_dry_run| {
+        let selected: Vec<_> = policies.iter().copied().filter(|policy| policy.is_dry_run == is_dry_run).collect();
+        // Without a policy there is nothing to enforce. With one that matches nothing, there is.
+        (!selected.is_empty()).then(|| rules(action, named_rules(&selected, "", "")))
+    };
+    vec![place.level.rbac(rules(false), rules(true).map(|shadow| (format!("{DRY_RUN_PREFIX}{name}_"), shadow)))]
+}
+
+/// The filters for the `CUSTOM` policies that name one provider. As in Istio, shadow rules set dynamic metadata for
+/// what they match, and that enables the provider's filter. Without such a filter, the same rules deny.
+fn of_provider(policies: &[&AccessPolicy], place: FilterPlace<'_>) -> Vec<NamedFilter> {
+    let Some(provider) = policies[0].provider() else { return Vec::new() };
+    let prefix = format!("{CUSTOM_PREFIX}{}-", provider.name);
+    let suffix = if provider.service.is_some() { "" } else { DENY_SUFFIX };
+    let rules = rules(Action::Deny, named_rules(policies, &prefix, suffix));
+    match provider.service.as_ref().and_then(|auth| ext_authz::gated(auth, &prefix, policies[0].is_dry_run, place)) {
+        Some((shadow_prefix, check)) => vec![place.level.rbac(None, Some((shadow_prefix.to_owned(), rules))), check],
+        None => vec![place.level.rbac(Some(rules), None)],
     }
 }
 
-/// A filter that denies every connection, by one rule with this name.
-pub(crate) fn deny_connections(name: &str) -> Filter {
-    let principals = vec![principal(Condition::Always(true))];
-    let permissions = vec![permission(Condition::Always(true))];
-    let policies = [(name.to_owned(), Policy { permissions, principals, ..Policy::default() })].into();
-    let rules = Some(Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() });
-    network_filter(NETWORK, any(&NetworkRbac { rules, stat_prefix: "tcp.".to_owned(), ..NetworkRbac::default() }))
+/// The rules of some policies by Istio's names for them, which access logs show.
+fn named_rules(policies: &[&AccessPolicy], prefix: &str, suffix: &str) -> HashMap<String, Policy> {
+    let named = |AccessRule { source, index, caller, request }: &AccessRule| {
+        let (namespace, name) = source.names();
+        (format!("{prefix}ns[{namespace}]-policy[{name}]-rule[{index}]{suffix}"), policy(caller, request))
+    };
+    policies.iter().flat_map(|policy| &policy.rules).map(named).collect()
 }
 
-fn prefix(name: &str, dry_run: Option<&Rbac>) -> String {
-    dry_run.map(|_| format!("{DRY_RUN_PREFIX}{name}")).unwrap_or_default()
+pub(super) fn rules(action: Action, policies: HashMap<String, Policy>) -> Rbac {
+    Rbac { action: action.into(), policies, ..Rbac::default() }
 }
 
-/// The rules of a policy by their names.
-fn rules_of(applied: &AppliedPolicy, port: Port<'_>) -> Vec<(String, Policy)> {
-    let policy = applied.policy();
-    let rules = policy.rules.iter().enumerate().filter_map(|(index, rule)| {
-        let conditions = rule_conditions(rule, applied.namespace(), port, policy.action == Action::Allow)?;
-        Some((applied.rule_name(index), self::policy(conditions)))
-    });
-    rules.collect()
+/// A filter with one `DENY` rule of this name.
+pub(super) fn denying(
+    level: Level,
+    name: &str,
+    caller: &Condition<CallerMatch>,
+    request: &Condition<RequestMatch>,
+) -> NamedFilter {
+    level.rbac(Some(rules(Action::Deny, [(name.to_owned(), policy(caller, request))].into())), None)
 }
 
-pub(crate) fn policy(RuleConditions { caller, request }: RuleConditions) -> Policy {
+pub(super) fn policy(caller: &Condition<CallerMatch>, request: &Condition<RequestMatch>) -> Policy {
     Policy { permissions: vec![permission(request)], principals: vec![principal(caller)], ..Policy::default() }
 }
 
-fn permission(condition: Condition<PermissionMatcher>) -> Permission {
-    let set = |inner: Vec<_>| permission::Set { rules: inner.into_iter().map(permission).collect() };
+fn permission(condition: &Condition<RequestMatch>) -> Permission {
+    let set = |inner: &[_]| permission::Set { rules: inner.iter().map(permission).collect() };
     let rule = match condition {
         Condition::Always(true) => Rule::Any(true),
-        Condition::Always(false) => Rule::NotRule(Box::new(permission(Condition::Always(true)))),
+        Condition::Always(false) => Rule::NotRule(Box::new(permission(&Condition::Always(true)))),
         Condition::All(inner) => Rule::AndRules(set(inner)),
         Condition::Any(inner) => Rule::OrRules(set(inner)),
-        Condition::Not(inner) => Rule::NotRule(Box::new(permission(*inner))),
-        Condition::Match(PermissionMatcher::Header(matcher)) => Rule::Header(matcher),
-        Condition::Match(PermissionMatcher::Path(path)) => {
+        Condition::Not(inner) => Rule::NotRule(Box::new(permission(inner))),
+        Condition::Match(RequestMatch::Header(name, value)) => {
+            let value = string_match(value).map(|one| StringMatcher { ignore_case: name == ":authority", ..one });
+            Rule::Header(match_header(
+                name,
+                value.map_or(HeaderMatchSpecifier::PresentMatch(true), HeaderMatchSpecifier::StringMatch),
+            ))
+        }
+        Condition::Match(RequestMatch::Path { value, ignores_case }) => {
+            let path = StringMatcher { ignore_case: *ignores_case, ..value_match(value) };
             Rule::UrlPath(PathMatcher { rule: Some(path_matcher::Rule::Path(path)) })
         }
-        Condition::Match(PermissionMatcher::DestinationIp(range)) => Rule::DestinationIp(range),
-        Condition::Match(PermissionMatcher::DestinationPort(port)) => Rule::DestinationPort(port.into()),
-        Condition::Match(PermissionMatcher::ServerName(matcher)) => Rule::RequestedServerName(matcher),
+        Condition::Match(RequestMatch::DestinationAddress(range)) => Rule::DestinationIp(cidr(*range)),
+        Condition::Match(RequestMatch::DestinationPort(port)) => Rule::DestinationPort((*port).into()),
+        Condition::Match(RequestMatch::ServerName(name)) => Rule::RequestedServerName(value_match(name)),
     };
     Permission { rule: Some(rule) }
 }
 
-fn principal(condition: Condition<PrincipalMatcher>) -> Principal {
-    let set = |inner: Vec<_>| principal::Set { ids: inner.into_iter().map(principal).collect() };
+fn principal(condition: &Condition<CallerMatch>) -> Principal {
+    let set = |inner: &[_]| principal::Set { ids: inner.iter().map(principal).collect() };
     let identifier = match condition {
         Condition::Always(true) => Identifier::Any(true),
-        Condition::Always(false) => Identifier::NotId(Box::new(principal(Condition::Always(true)))),
+        Condition::Always(false) => Identifier::NotId(Box::new(principal(&Condition::Always(true)))),
         Condition::All(inner) => Identifier::AndIds(set(inner)),
         Condition::Any(inner) => Identifier::OrIds(set(inner)),
-        Condition::Not(inner) => Identifier::NotId(Box::new(principal(*inner))),
-        Condition::Match(PrincipalMatcher::Identity(name)) => {
-            Identifier::Authenticated(Authenticated { principal_name: Some(name) })
+        Condition::Not(inner) => Identifier::NotId(Box::new(principal(inner))),
+        Condition::Match(CallerMatch::Identity(name)) => {
+            Identifier::Authenticated(Authenticated { principal_name: Some(value_match(name)) })
         }
-        Condition::Match(PrincipalMatcher::DirectRemoteIp(range)) => Identifier::DirectRemoteIp(range),
-        Condition::Match(PrincipalMatcher::RemoteIp(range)) => Identifier::RemoteIp(range),
+        Condition::Match(CallerMatch::PeerAddress(range)) => Identifier::DirectRemoteIp(cidr(*range)),
+        Condition::Match(CallerMatch::ClientAddress(range)) => Identifier::RemoteIp(cidr(*range)),
         #[expect(deprecated, reason = "releases of Envoy before `sourced_metadata` do not support its successor")]
-        Condition::Match(PrincipalMatcher::Claim { path, value }) => Identifier::Metadata(claim_matcher(&path, &value)),
+        Condition::Match(CallerMatch::Claim { path, value }) => Identifier::Metadata(claim_matcher(path, value)),
     };
     Principal { identifier: Some(identifier) }
+}
+
+fn cidr((address, prefix_length): AddressRange) -> CidrRange {
+    CidrRange { address_prefix: address.to_string(), prefix_len: number(prefix_length) }
 }

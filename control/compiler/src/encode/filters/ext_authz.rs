@@ -1,24 +1,13 @@
-//! Encodes external authorization as `ext_authz` filters, and limits those to the requests of policies with the action
-//! `CUSTOM`.
-//!
-//! - As in Istio, RBAC shadow rules set dynamic metadata for what they match, and that enables the `ext_authz` filter.
-//! - If the provider is unavailable, or policies name several, everything that their rules match is denied.
-//! - For a dry-run policy the provider is called too, but its decision is not enforced.
-//! - Envoy cannot cache the responses of a provider, so it gets the plain filter.
+//! Encodes external authorization as `ext_authz` filters.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-
-use model::{AuthBody, AuthCache, AuthProtocol, Client, ExternalAuth, Feature, HttpAuth};
+use model::{AuthBody, AuthProtocol, ExternalAuth, Feature, HttpAuth};
 use proto::{
     authz::CachingExtAuthz,
     envoy::{
-        config::{
-            core::v3::{
-                ApiVersion, GrpcService, HeaderValue, HttpUri,
-                grpc_service::{EnvoyGrpc, TargetSpecifier},
-                http_uri::HttpUpstreamType,
-            },
-            rbac::v3::{Policy, Rbac, rbac},
+        config::core::v3::{
+            ApiVersion, GrpcService, HeaderValue, HttpUri,
+            grpc_service::{EnvoyGrpc, TargetSpecifier},
+            http_uri::HttpUpstreamType,
         },
         extensions::filters::{
             http::ext_authz::v3::{
@@ -36,152 +25,57 @@ use proto::{
             v3::HttpStatus,
         },
     },
-    google::protobuf::Any,
 };
 use types::names::EXT_AUTHZ_PREFIX;
 
-use crate::{
-    encode::{
-        names::cluster_of,
-        wire::{any, duration, prefix_matcher},
-    },
-    mesh::policies::AppliedPolicy,
+use super::{FilterPlace, Level, NamedFilter};
+use crate::encode::{
+    names::cluster_of,
+    wire::{any, duration, prefix_matcher},
 };
 
-pub(crate) const HTTP: &str = "envoy.filters.http.ext_authz";
-pub(crate) const NETWORK: &str = "envoy.filters.network.ext_authz";
-/// What precedes the provider in the name of a rule. As in Istio.
-const RULES: &str = "istio-ext-authz-";
-/// The suffix of a rule's name if its provider is unavailable. Source: Istio.
-const DENY_SUFFIX: &str = "-deny-due-to-bad-CUSTOM-action";
+pub(super) const HTTP: &str = "envoy.filters.http.ext_authz";
+pub(super) const NETWORK: &str = "envoy.filters.network.ext_authz";
 /// As [`EXT_AUTHZ_PREFIX`], for dry-run policies.
 const DRY_RUN_SHADOW_PREFIX: &str = "istio_ext_authz_dry_run_";
 
-/// The providers that policies name. `None`: the provider or its service does not exist.
-pub(crate) struct Providers(BTreeMap<String, Option<Provider>>);
-
-/// A provider's `ext_authz` filters, before they are limited to the matching requests.
-struct Provider {
-    http: ExtAuthz,
-    /// `None` for an HTTP provider, which checks only requests.
-    tcp: Option<NetworkExtAuthz>,
-    /// `None` if the proxy does not cache its responses.
-    cache: Option<AuthCache>,
-}
-
-/// The rules of all policies that name one provider.
-pub(crate) struct CustomRules<'a> {
-    pub(crate) rules: Rbac,
-    /// The provider that checks the matching requests. With `None`, those requests are denied.
-    pub(crate) provider: Option<GatedProvider<'a>>,
-}
-
-/// A provider, with the dynamic metadata that enables its filter.
-pub(crate) struct GatedProvider<'a> {
-    provider: &'a Provider,
-    /// Precedes the names of the rules.
-    rules: String,
-    /// The RBAC filter's `shadow_rules_stat_prefix`, which prefixes its key in dynamic metadata.
-    pub(crate) shadow_prefix: &'static str,
-}
-
-impl Providers {
-    /// Resolves the providers that `policies` name. `authorizer` finds a provider by its name.
-    pub(crate) fn new(
-        policies: &[AppliedPolicy],
-        authorizer: impl Fn(&str) -> Option<ExternalAuth>,
-        client: Client,
-    ) -> Self {
-        let find = |name: &str| {
-            authorizer(name).map(|auth| Provider {
-                http: http_filter(&auth),
-                tcp: network_filter(&auth),
-                cache: auth.cache.filter(|_| client.has(Feature::AuthorizationCache)),
-            })
-        };
-        let names = policies.iter().filter_map(|applied| applied.policy().provider.as_ref());
-        Self(names.map(|provider| (provider.name.clone(), find(&provider.name))).collect())
+/// The filter that checks what a shadow rule has matched, if the name of that rule begins with `rule_prefix`. It comes
+/// with the prefix that those shadow rules must have. `None` for connections if the service checks only requests.
+///
+/// For a dry run the service is called too, but its decision is not enforced.
+pub(super) fn gated(
+    auth: &ExternalAuth,
+    rule_prefix: &str,
+    is_dry_run: bool,
+    place: FilterPlace<'_>,
+) -> Option<(&'static str, NamedFilter)> {
+    let shadow_prefix = if is_dry_run { DRY_RUN_SHADOW_PREFIX } else { EXT_AUTHZ_PREFIX };
+    let filter_enabled_metadata = Some(shadow_rule(place.level, shadow_prefix, prefix_matcher(rule_prefix)));
+    if place.level == Level::Network {
+        let config = NetworkExtAuthz { filter_enabled_metadata, shadow_mode: is_dry_run, ..network_filter(auth)? };
+        return Some((shadow_prefix, NamedFilter::new(NETWORK, &config)));
     }
-
-    /// Groups the rules of the `CUSTOM` policies by provider. `rules_of` returns the rules of one policy, each with its
-    /// name.
-    pub(crate) fn custom_rules(
-        &self,
-        policies: &[AppliedPolicy],
-        rules_of: impl Fn(&AppliedPolicy) -> Vec<(String, Policy)>,
-    ) -> Vec<CustomRules<'_>> {
-        let mut groups: BTreeMap<(bool, &str), Vec<&AppliedPolicy>> = BTreeMap::new();
-        for applied in policies {
-            if let Some(provider) = &applied.policy().provider {
-                groups.entry((applied.is_dry_run, &provider.name)).or_default().push(applied);
-            }
-        }
-        let enforced: BTreeSet<_> = groups.keys().filter(|(is_dry_run, _)| !is_dry_run).collect();
-        let has_one_provider = enforced.len() == 1;
-        let custom_rules = groups.iter().filter_map(|((is_dry_run, name), policies)| {
-            let prefix = format!("{RULES}{name}-");
-            let provider = self.0.get(*name)?.as_ref().filter(|_| has_one_provider || *is_dry_run);
-            if provider.is_none() && *is_dry_run {
-                return None;
-            }
-            let suffix = if provider.is_none() { DENY_SUFFIX } else { "" };
-            let rules = policies.iter().flat_map(|applied| rules_of(applied));
-            let policies: HashMap<_, _> =
-                rules.map(|(rule, policy)| (format!("{prefix}{rule}{suffix}"), policy)).collect();
-            let shadow_prefix = if *is_dry_run { DRY_RUN_SHADOW_PREFIX } else { EXT_AUTHZ_PREFIX };
-            Some(CustomRules {
-                rules: Rbac { action: rbac::Action::Deny.into(), policies, ..Rbac::default() },
-                provider: provider.map(|provider| GatedProvider { provider, rules: prefix, shadow_prefix }),
-            })
-        });
-        custom_rules.collect()
-    }
-}
-
-impl GatedProvider<'_> {
-    /// The filter for requests. `rbac_filter`: the name of the filter with the shadow rules.
-    pub(crate) fn http(&self, rbac_filter: &str) -> Any {
-        let plain = any(&ExtAuthz {
-            filter_enabled_metadata: Some(self.condition(rbac_filter)),
-            shadow_mode: self.is_dry_run(),
-            ..self.provider.http.clone()
-        });
-        let Some(cache) = &self.provider.cache else { return plain };
-        let millis = |duration: std::time::Duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
-        any(&CachingExtAuthz {
-            ext_authz: plain.value.into(),
-            ttl_millis: millis(cache.ttl),
-            stale_if_error_millis: millis(cache.stale_if_error),
-            max_uses: cache.uses_max,
-            ignore_path: cache.ignores_path,
-        })
-    }
-
-    /// The filter for connections.
-    pub(crate) fn tcp(&self, rbac_filter: &str) -> Option<NetworkExtAuthz> {
-        Some(NetworkExtAuthz {
-            filter_enabled_metadata: Some(self.condition(rbac_filter)),
-            shadow_mode: self.is_dry_run(),
-            ..self.provider.tcp.clone()?
-        })
-    }
-
-    /// Whether its decisions are only recorded.
-    pub(crate) fn is_dry_run(&self) -> bool {
-        self.shadow_prefix == DRY_RUN_SHADOW_PREFIX
-    }
-
-    fn condition(&self, rbac_filter: &str) -> MetadataMatcher {
-        shadow_rule(rbac_filter, self.shadow_prefix, prefix_matcher(&*self.rules))
-    }
+    let plain = ExtAuthz { filter_enabled_metadata, shadow_mode: is_dry_run, ..http_filter(auth) };
+    let Some(cache) = auth.cache.filter(|_| place.client.has(Feature::AuthorizationCache)) else {
+        return Some((shadow_prefix, NamedFilter::new(HTTP, &plain)));
+    };
+    let millis = |duration: std::time::Duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
+    let caching = CachingExtAuthz {
+        ext_authz: any(&plain).value.into(),
+        ttl_millis: millis(cache.ttl),
+        stale_if_error_millis: millis(cache.stale_if_error),
+        max_uses: cache.uses_max,
+        ignore_path: cache.ignores_path,
+    };
+    Some((shadow_prefix, NamedFilter::new(HTTP, &caching)))
 }
 
 /// Matches the name of the shadow rule that an earlier RBAC filter has found. `stat_prefix` is that of its shadow
 /// rules.
-pub(crate) fn shadow_rule(rbac_filter: &str, stat_prefix: &str, name: StringMatcher) -> MetadataMatcher {
+pub(super) fn shadow_rule(level: Level, stat_prefix: &str, name: StringMatcher) -> MetadataMatcher {
     let key = Segment::Key(format!("{stat_prefix}shadow_effective_policy_id"));
     MetadataMatcher {
-        filter: rbac_filter.to_owned(),
+        filter: level.rbac_name().to_owned(),
         path: vec![PathSegment { segment: Some(key) }],
         value: Some(ValueMatcher { match_pattern: Some(value_matcher::MatchPattern::StringMatch(name)) }),
         invert: false,

@@ -34,7 +34,7 @@ use crate::encode::{
 const INVALID_BACKEND: &str = "InvalidBackend";
 
 /// The names of clusters with their weights.
-pub(crate) type WeightedClusters = Vec<(String, u32)>;
+type WeightedClusters = Vec<(String, u32)>;
 
 pub(super) fn forward(
     clusters: ClusterSpecifier,
@@ -180,7 +180,7 @@ pub(super) fn cluster_specifier(clusters: WeightedClusters) -> ClusterSpecifier 
 
 /// The clusters of the backends of connections. A closed backend gets a cluster that does not exist, whose name has its
 /// revoked host.
-pub(super) fn tcp_clusters(backends: &[Backend]) -> WeightedClusters {
+pub(in crate::encode) fn tcp_clusters(backends: &[Backend]) -> WeightedClusters {
     let cluster = |backend: &Backend| {
         let revoked = || Some(format!("{REVOKED_BACKEND_PREFIX}{}", backend.closed()?.revoked_hosts.first()?));
         backend.destination().map(cluster_of).or_else(revoked).unwrap_or_else(|| INVALID_BACKEND.to_owned())

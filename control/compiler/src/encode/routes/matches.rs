@@ -8,12 +8,12 @@ use proto::envoy::{
         query_parameter_matcher::QueryParameterMatchSpecifier,
         route_match::{ConnectMatcher, PathSpecifier},
     },
-    r#type::matcher::v3::{MetadataMatcher, StringMatcher, string_matcher::MatchPattern},
+    r#type::matcher::v3::MetadataMatcher,
 };
 
 use crate::encode::{
     filters::jwt::claim_matcher,
-    wire::{boolean, match_header, regex, safe_regex_matcher, short_regex},
+    wire::{boolean, match_header, regex, string_match},
 };
 
 /// Envoy's matches, of which one must hold.
@@ -53,7 +53,8 @@ pub(super) fn connect() -> RouteMatch {
 }
 
 fn header(HeaderMatch { name, value, is_inverted, missing_is_empty }: &HeaderMatch) -> HeaderMatcher {
-    let specifier = string(value).map_or(HeaderMatchSpecifier::PresentMatch(true), HeaderMatchSpecifier::StringMatch);
+    let specifier =
+        string_match(value).map_or(HeaderMatchSpecifier::PresentMatch(true), HeaderMatchSpecifier::StringMatch);
     HeaderMatcher {
         invert_match: *is_inverted,
         treat_missing_header_as_empty: (*is_inverted || *missing_is_empty) && *value != StringMatch::Present,
@@ -63,24 +64,10 @@ fn header(HeaderMatch { name, value, is_inverted, missing_is_empty }: &HeaderMat
 
 fn parameter(name: &str, value: &StringMatch) -> QueryParameterMatcher {
     use QueryParameterMatchSpecifier as Specifier;
-    let specifier = string(value).map_or(Specifier::PresentMatch(true), Specifier::StringMatch);
+    let specifier = string_match(value).map_or(Specifier::PresentMatch(true), Specifier::StringMatch);
     QueryParameterMatcher { name: name.to_owned(), query_parameter_match_specifier: Some(specifier) }
 }
 
 fn claim(ClaimMatch { path, value, is_inverted }: &ClaimMatch) -> MetadataMatcher {
-    let path: Vec<_> = path.iter().map(String::as_str).collect();
-    let value = string(value).unwrap_or_else(|| safe_regex_matcher(".*"));
-    MetadataMatcher { invert: *is_inverted, ..claim_matcher(&path, &value) }
-}
-
-/// Encodes a condition on a string. `None` for a presence match.
-pub(super) fn string(matched: &StringMatch) -> Option<StringMatcher> {
-    let pattern = match matched {
-        StringMatch::Present => return None,
-        StringMatch::Exact(text) => MatchPattern::Exact(text.clone()),
-        StringMatch::Prefix(text) => MatchPattern::Prefix(text.clone()),
-        StringMatch::Regex(text) => MatchPattern::SafeRegex(regex(text)),
-        StringMatch::SmallRegex(text) => MatchPattern::SafeRegex(short_regex(text)),
-    };
-    Some(StringMatcher { ignore_case: false, match_pattern: Some(pattern) })
+    MetadataMatcher { invert: *is_inverted, ..claim_matcher(path, value) }
 }

@@ -26,10 +26,10 @@ use proto::{
 };
 use xds::SessionPersistence;
 
-use super::{matches, own_filters};
+use super::own_filters;
 use crate::encode::{
     filters::{CORS, FAULT},
-    wire::{any, boolean, duration},
+    wire::{any, boolean, duration, string_match},
 };
 
 /// A list of policies. The borrowed fields are for the action, which encodes them only if it forwards.
@@ -186,7 +186,7 @@ impl HeaderMutations {
 
 fn cors(cors: &Cors) -> Any {
     any(&CorsPolicy {
-        allow_origin_string_match: cors.origins.iter().filter_map(matches::string).collect(),
+        allow_origin_string_match: cors.origins.iter().filter_map(string_match).collect(),
         allow_methods: cors.methods.join(","),
         allow_headers: cors.headers.join(","),
         expose_headers: cors.exposed_headers.join(","),

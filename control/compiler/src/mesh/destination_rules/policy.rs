@@ -57,7 +57,7 @@ impl<'a> MergedRules<'a> {
             .0
             .iter()
             .any(|stored| stored.spec::<DestinationRule>().is_none_or(|rule| rule.policies().next().is_some()));
-        let mut relevant = Caller::default();
+        let mut relevant = Caller { secrets_dir: caller.secrets_dir.clone(), ..Caller::default() };
         if has_policy || of_mesh.clone().any(|setting| !setting.distribute.is_empty()) {
             let mut names = LOCALITY_LABELS.to_vec();
             for setting in self.rules().flat_map(DestinationRule::localities) {

@@ -26,6 +26,8 @@ pub(crate) struct DeclaredListener<'a> {
 pub(crate) struct Listener<'a> {
     /// The Gateway or `ListenerSet` that declares it.
     pub(crate) owner: &'a Id,
+    /// Its position in `spec.listeners`.
+    pub(crate) index: usize,
     pub(crate) spec: &'a ListenerSpec,
     pub(crate) port: u16,
     pub(crate) protocol: ListenerProtocol,
@@ -134,6 +136,7 @@ impl<'a> Resolver<'a> {
         let invalid = |error| listener.conflict.clone().unwrap_or(ConditionError { reason: "Invalid", ..error });
         Ok(Listener {
             owner: parent.id,
+            index: parent.listeners.element_offset(spec).unwrap_or_default(),
             spec,
             port: u16::try_from(spec.port).map_err(|error| ConditionError::new("Invalid", error.to_string()))?,
             protocol: self.accepted(listener).map_err(invalid)?,

@@ -1,14 +1,11 @@
 //! The authorization services in the `MeshConfig`, which policies with the action `CUSTOM` name.
 
 use model::{AuthBody, AuthCache, AuthProtocol, Destination, ExternalAuth, HttpAuth};
-use resources::{
-    Id, Kind, ROOT_NAMESPACE,
-    kinds::config_map::{ExtAuthzHttpProvider, ExtAuthzProvider},
-};
+use resources::kinds::config_map::{ExtAuthzHttpProvider, ExtAuthzProvider};
 
 use crate::{
     mesh::{Mesh, provider_host},
-    translate::source_of,
+    translate::mesh_config_source,
 };
 
 /// The extension provider with this name. `None` if it is no authorization service, or if the mesh lacks its host or
@@ -20,8 +17,7 @@ pub(crate) fn authorizer(mesh: &Mesh, name: &str) -> Option<ExternalAuth> {
     let service = provider.service();
     let host = provider_host(service.name, &mesh.registry)?;
     let port = host.ports.iter().find(|port| u32::from(port.number) == service.port)?;
-    let mesh_config = source_of(&Id::new(Kind::ConfigMap, ROOT_NAMESPACE, "istio"));
-    let source = mesh_config.at(format_args!("data.mesh.extensionProviders[{index}]"));
+    let source = mesh_config_source().at(format_args!("extensionProviders[{index}]"));
     let destination = Destination::new(source, &host.name, port.number);
     let of_protocol = match provider {
         ExtAuthzProvider::Http(spec) => ExternalAuth {

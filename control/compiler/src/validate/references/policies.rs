@@ -17,7 +17,7 @@ use resources::{
 
 use super::References;
 use crate::{
-    encode::filters::authorization::{Port, rule_conditions},
+    attach::authorization::{Port, access_rule},
     mesh::{
         EndpointSource, Host, Mesh, ResolvedTargetPort, Snapshot,
         gateway_api::BUILT_IN_CLASSES,
@@ -156,7 +156,7 @@ fn applies_to_service(policy: &StoredResource, spec: &AuthorizationPolicy, host:
 fn denies_all(rule: &Rule, policy: &Id, port: u16) -> bool {
     let denies_all = |is_http| {
         let port = Port { numbers: &[port], is_http, trust_domains: &[], federated: &[] };
-        let conditions = rule_conditions(rule, &policy.namespace, port, false);
+        let conditions = access_rule(&crate::translate::source_of(policy), (0, rule), port, false);
         conditions.is_some_and(|both| both.caller.is_always() && both.request.is_always())
     };
     denies_all(false) && !denies_all(true)

@@ -2,8 +2,6 @@
 
 use std::net::IpAddr;
 
-use proto::{envoy::config::core::v3::CidrRange, google::protobuf::UInt32Value};
-
 use super::{Action, AuthorizationPolicy, From, Operation, Rule, Source, To, When, provider};
 use crate::{document::did_you_mean, kinds::check::ResourceCheck};
 
@@ -247,11 +245,11 @@ pub fn header_name(key: &str) -> Option<&str> {
     key.strip_prefix("request.headers[")?.strip_suffix(']').filter(|name| !name.is_empty())
 }
 
-/// An IP address or a CIDR range. `None` if it is neither.
-pub fn cidr(block: &str) -> Option<CidrRange> {
+/// An IP address or a CIDR range, as the address and the length of its prefix. `None` if it is neither.
+pub fn cidr(block: &str) -> Option<(IpAddr, u32)> {
     let (address, length) = block.split_once('/').map_or((block, None), |(address, length)| (address, Some(length)));
     let address: IpAddr = address.parse().ok()?;
     let longest = if address.is_ipv4() { 32 } else { 128 };
     let length = length.map_or(Some(longest), |length| length.parse().ok()).filter(|length| *length <= longest)?;
-    Some(CidrRange { address_prefix: address.to_string(), prefix_len: Some(UInt32Value { value: length }) })
+    Some((address, length))
 }

@@ -135,14 +135,9 @@ fn a_policy_applies_to_the_workloads_that_it_selects() {
     let names = |app: &str| {
         let labels = BTreeMap::from([("app".to_owned(), app.to_owned())]);
         let found = authorization_policies(&mesh, "default", &labels);
-        found.iter().map(|one| (one.rule_name(0), one.is_dry_run)).collect::<Vec<_>>()
+        found.iter().map(|one| (one.id().name.clone(), one.is_dry_run)).collect::<Vec<_>>()
     };
-    let expected = [
-        ("ns[default]-policy[dry-run]-rule[0]", true),
-        ("ns[default]-policy[own]-rule[0]", false),
-        ("ns[default]-policy[spelt]-rule[0]", false),
-        ("ns[istio-system]-policy[mesh]-rule[0]", false),
-    ];
+    let expected = [("dry-run", true), ("own", false), ("spelt", false), ("mesh", false)];
     assert_eq!(names("web"), expected.map(|(name, is_dry_run)| (name.to_owned(), is_dry_run)));
     assert_eq!(names("db"), []);
 }

@@ -1,0 +1,34 @@
+//! Lets an Envoy's agent check the user of a local client, which Envoy does not know, by an `ext_authz` filter.
+
+use proto::{
+    envoy::{
+        config::core::v3::{
+            ApiVersion, GrpcService,
+            grpc_service::{EnvoyGrpc, TargetSpecifier},
+        },
+        extensions::filters::network::ext_authz::v3::ExtAuthz,
+    },
+    google::protobuf::Duration,
+};
+
+use super::{NamedFilter, ext_authz};
+
+/// A connection whose check takes longer is closed.
+const CHECK_TIMEOUT: Duration = Duration { seconds: 10, nanos: 0 };
+
+/// The network filter that lets `cluster` check each connection.
+pub(in crate::encode) fn check_local_user(cluster: &str) -> NamedFilter {
+    let target = EnvoyGrpc { cluster_name: cluster.to_owned(), ..EnvoyGrpc::default() };
+    let service = GrpcService {
+        target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
+        timeout: Some(CHECK_TIMEOUT),
+        ..GrpcService::default()
+    };
+    let config = ExtAuthz {
+        stat_prefix: "agent".to_owned(),
+        transport_api_version: ApiVersion::V3.into(),
+        grpc_service: Some(service),
+        ..ExtAuthz::default()
+    };
+    NamedFilter::new(ext_authz::NETWORK, &config)
+}
