@@ -14,7 +14,8 @@
 mod affected;
 mod api_cache;
 pub(crate) mod east_west;
-pub(crate) mod gateway;
+pub(crate) mod findings;
+mod gateway;
 mod inbound;
 #[cfg(test)]
 mod incremental_tests;
@@ -52,7 +53,7 @@ use crate::{
     },
     erased::Erased,
     mesh::{
-        Changes, Mesh, MeshContext, Peer, Read, ReadSet, Snapshot, complete_proxy,
+        Changes, Mesh, MeshContext, Peer, ReadSet, Snapshot, complete_proxy,
         destination_rules::Caller,
         mutual_tls::PeerAuthentications,
         recording,
@@ -60,6 +61,7 @@ use crate::{
     },
     proxy::{NodeType, Pod, Proxy},
 };
+use findings::Findings;
 use gateway::Gateways;
 use outbound::HostRoutes;
 use proxy_scope::ProxyScope;
@@ -85,7 +87,6 @@ pub struct ProxyConfig {
     pub client: model::Client,
     resources: BTreeMap<ResourceType, Resources>,
     generation: u64,
-    own: Arc<OwnResources>,
     proxy_scope: ProxyScope,
     /// The labels of the proxy, with those that its `WorkloadGroup` adds.
     labels: Arc<BTreeMap<String, String>>,
@@ -97,6 +98,7 @@ pub struct ProxyConfig {
 #[derive(Debug)]
 struct OwnResources {
     resources: BTreeMap<ResourceType, Arc<ResourceMap>>,
+    findings: Findings,
     dependencies: Dependencies,
 }
 
@@ -124,18 +126,16 @@ impl ProxyConfig {
 
     /// The first resources whose traffic fails only because this client cannot enforce them.
     pub fn unenforced(&self) -> Vec<String> {
-        self.reported(|read| if let Read::Unenforced(resource) = read { Some(resource) } else { None })
+        self.reported(|findings| &findings.unenforced)
     }
 
     /// The first resources that this client cannot enforce, and whose traffic passes nevertheless.
     pub fn ignored(&self) -> Vec<String> {
-        self.reported(|read| if let Read::Ignored(resource) = read { Some(resource) } else { None })
+        self.reported(|findings| &findings.ignored)
     }
 
-    fn reported(&self, resource_of: impl Fn(&Read) -> Option<&String>) -> Vec<String> {
-        let is_report = |read: &&Read| matches!(read, Read::Unenforced(_) | Read::Ignored(_));
-        let reports = self.reads().flat_map(|reads| reads.iter().rev().take_while(is_report));
-        let sorted: BTreeSet<_> = reports.filter_map(resource_of).collect();
+    fn reported(&self, resources: impl Fn(&Findings) -> &BTreeSet<String>) -> Vec<String> {
+        let sorted: BTreeSet<_> = self.proxy_scope.findings().flat_map(resources).collect();
         sorted.into_iter().take(REPORTED_MAX).cloned().collect()
     }
 
@@ -264,27 +264,23 @@ impl CompiledMesh {
     /// Compiles the configuration of `proxy`. Resources that did not change are taken from `last`, its last
     /// configuration.
     pub fn for_proxy(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> ProxyConfig {
-        let ((proxy, is_on_demand), properties) = recording(|| {
+        let ((proxy, is_on_demand, retained), properties) = recording(|| {
             let proxy = complete_proxy(&self.snapshot, proxy);
             let is_on_demand = on_demand::is_used(self, &proxy);
-            proxy_scope::retain_clusters(&self.snapshot, &proxy);
-            (proxy, is_on_demand)
+            let retained = proxy_scope::retained_hosts(&self.snapshot, &proxy);
+            (proxy, is_on_demand, retained)
         });
         // Labels are an input that dependency tracking does not see, and a `WorkloadGroup` can change them while the
         // stream stays open. With other labels, no earlier result is known to be current.
         let same_proxy = last
             .filter(|last| *last.labels == proxy.labels && last.pod == proxy.pod && last.uses_vhds == proxy.uses_vhds);
         let labels = same_proxy.map_or_else(|| Arc::new(proxy.labels.clone()), |last| last.labels.clone());
-        let own = match same_proxy.filter(|last| last.own.dependencies.is_current(&self.changes)) {
+        let last_scope = same_proxy.map(|last| &last.proxy_scope);
+        let own = match last_scope.filter(|last| last.own.dependencies.is_current(&self.changes)) {
             Some(last) => last.own.clone(),
             None => self.shared_own(&proxy, last),
         };
-        let proxy_scope = self.proxy_scope(
-            &proxy,
-            is_on_demand,
-            [own.dependencies.reads.clone(), properties],
-            same_proxy.map(|last| &last.proxy_scope),
-        );
+        let proxy_scope = self.proxy_scope(&proxy, is_on_demand, (own.clone(), properties), retained, last_scope);
         let resources = ResourceType::all().map(|resource_type| {
             // This keeps the shared secrets. And empty maps keep their allocations, which sessions compare first.
             let earlier = last.map(|last| last.resources(resource_type).clone()).unwrap_or_default();
@@ -307,7 +303,6 @@ impl CompiledMesh {
             client: proxy.client,
             resources: resources.collect(),
             generation: self.changes.generation(),
-            own,
             proxy_scope,
             labels,
             pod: proxy.pod.clone(),
@@ -323,8 +318,8 @@ impl CompiledMesh {
         replica.labels.remove(types::pod::NODE_LABEL);
         let is_current = |own: &OwnResources| own.dependencies.is_current(&self.changes);
         self.caches.own.get_or_insert_with(replica.clone(), is_current, || {
-            let (resources, dependencies) = self.compile(|| self.own(&replica, last));
-            OwnResources { resources, dependencies }
+            let ((resources, findings), dependencies) = self.compile(|| self.own(&replica, last));
+            OwnResources { resources, findings, dependencies }
         })
     }
 
@@ -335,7 +330,7 @@ impl CompiledMesh {
     }
 
     /// The resources that only the proxies of this workload have.
-    fn own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> BTreeMap<ResourceType, Arc<ResourceMap>> {
+    fn own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> (BTreeMap<ResourceType, Arc<ResourceMap>>, Findings) {
         let own = |resource_type: ResourceType| last.map(|last| &last.resources(resource_type).own);
         let Proxy { namespace, labels, node_type, .. } = proxy;
         let sidecar = sidecar_of(&self.snapshot, namespace, labels)
@@ -363,7 +358,7 @@ impl CompiledMesh {
         secrets.extend(tls::external_cas_secret(&self.snapshot.mesh_config.external_cas(&self.trust_domain)));
         let checks_api_keys = *node_type == NodeType::Gateway && proxy.client.has(Feature::LimitFilters);
         let api_secrets = checks_api_keys.then(|| self.api_clients()).unwrap_or_default();
-        let encoded = pipeline::listeners(listeners, self, proxy);
+        let (encoded, findings) = pipeline::listeners(listeners, self, proxy);
         let (listeners, filters) = (encoded.listeners, Vec::from_iter(encoded.filters.into_values()));
         let clusters = [clusters, encoded.clusters].concat();
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
@@ -371,12 +366,13 @@ impl CompiledMesh {
         let secrets = secrets.iter().map(|secret| EncodedResource::new(&secret.name, secret, self.revision()));
         let secrets = named(secrets.chain(api_secrets.iter().cloned()), own(ResourceType::Secret));
         let filters = self.encode(&filters, |filter| &filter.name, own(ResourceType::ExtensionConfig));
-        BTreeMap::from([
+        let resources = BTreeMap::from([
             (ResourceType::Cluster, clusters),
             (ResourceType::Secret, secrets),
             (ResourceType::ExtensionConfig, filters),
             (ResourceType::Listener, listeners),
-        ])
+        ]);
+        (resources, findings)
     }
 
     fn encode<M: Name>(

@@ -14,6 +14,7 @@ pub(crate) mod listeners;
 pub(crate) mod names;
 pub(crate) mod proxy_protocol;
 pub(crate) mod resource;
+pub(crate) mod route_tables;
 pub(crate) mod routes;
 pub(crate) mod tls;
 mod udp;

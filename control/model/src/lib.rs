@@ -1,5 +1,5 @@
-//! The model of routes and listeners: the compiler's intermediate representation, between the APIs that users write and
-//! xDS.
+//! The model of routes, virtual hosts and listeners: the compiler's intermediate representation, between the APIs that
+//! users write and xDS.
 //!
 //! Owns: the meaning of a route, a listener, a policy and a filter; the table of what each xDS client can enforce.
 //! In:   the front ends for Istio, the Gateway API and Ingress build [`Routes`] and [`Listener`]s.
@@ -23,6 +23,7 @@ mod routes;
 mod selector;
 mod source;
 mod support;
+mod virtual_host;
 
 pub use action::{Action, Backend, Cause, Closed, Redirect, Target};
 pub use destination::{AddressLimits, Destination, Endpoints};
@@ -39,3 +40,4 @@ pub use routes::{Routes, bytes_of};
 pub use selector::RouteSelector;
 pub use source::{Reason, ResourceName, Source};
 pub use support::{Client, Feature};
+pub use virtual_host::{CompiledRoute, CompiledRoutes, Origin, RouteList, RouteTable, VirtualHost};

@@ -94,6 +94,14 @@ pub enum PolicyKind {
     /// any route of the same namespace and host. This policy is separate from the protection that sets the headers,
     /// because they must stay reserved while that protection is broken.
     IdentityHeaders(Vec<String>),
+    /// Exempts the route from all filters of its listener that could deny a request. Only the compiler's own routes
+    /// have this policy, and they forward nothing.
+    SkipListenerChecks {
+        /// The port of the listener.
+        port: u16,
+        /// The resources of the listener's scripts.
+        scripts: Vec<Source>,
+    },
 }
 
 impl Policy {
@@ -132,6 +140,7 @@ impl PolicyKind {
             | Self::Mirror(..)
             | Self::Cors(_)
             | Self::SessionPersistence(_)
+            | Self::SkipListenerChecks { .. }
             | Self::IdentityHeaders(_)
             | Self::KeepPathSpelling
             | Self::RequestBuffering(_)
@@ -167,6 +176,7 @@ impl PolicyKind {
             | Self::BodyLimit(_)
             | Self::RequestBuffering(_)
             | Self::ClientLimits(_)
+            | Self::SkipListenerChecks { .. }
             | Self::IdentityHeaders(_)
             | Self::BasicAuth(_) => None,
         }
@@ -230,6 +240,7 @@ impl PolicyKind {
             | Self::Mirror(..)
             | Self::SessionPersistence(_)
             | Self::RequestBuffering(_)
+            | Self::SkipListenerChecks { .. }
             | Self::IdentityHeaders(_) => return None,
         })
     }

@@ -165,6 +165,13 @@ impl HttpRoute {
         let of_policies = self.all_policies().filter_map(|policy| policy.kind.destination());
         self.backends().iter().filter_map(Backend::destination).chain(of_policies)
     }
+
+    /// As [`Self::destinations`], but none if the route is closed in a way that fails requests before any policy.
+    pub fn called_destinations(&self) -> impl Iterator<Item = &Destination> {
+        let fails_at_once =
+            matches!(self.action, Action::Closed(Closed { cause: Cause::Unenforceable | Cause::Unsupported, .. }));
+        self.destinations().filter(move |_| !fails_at_once)
+    }
 }
 
 impl TcpRoute {

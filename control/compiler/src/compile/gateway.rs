@@ -9,30 +9,24 @@
 
 mod acme;
 mod auto_passthrough;
-mod encoder;
 mod filter_chains;
 mod gateway_api;
 mod ingress;
 mod load_balancer;
+mod table_builder;
 mod tls;
 mod udp;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
 };
 
 use model::{
-    ChainAction, FilterChain, FilterKind, HttpMatch, HttpRoute, Listener, ListenerRole, Source, TcpRoute, Traffic,
+    ChainAction, FilterChain, FilterKind, HttpMatch, HttpRoute, Listener, ListenerRole, RouteTable, Source, TcpRoute,
+    Traffic,
 };
-use proto::envoy::{
-    config::{
-        cluster::v3::Cluster,
-        route::v3::{VirtualHost, virtual_host::TlsRequirementType},
-    },
-    extensions::transport_sockets::tls::v3::Secret,
-};
+use proto::envoy::{config::cluster::v3::Cluster, extensions::transport_sockets::tls::v3::Secret};
 use resources::{
     Id, covers, intersection,
     kinds::{
@@ -44,7 +38,7 @@ use resources::{
 
 use super::{CompiledMesh, pipeline::Pipeline};
 use crate::{
-    encode::{names, resource::EncodedResource, routes::route_table},
+    encode::names,
     mesh::{
         ResolvedTargetPort,
         gateway_api::Listener as DeclaredListener,
@@ -56,19 +50,16 @@ use crate::{
     proxy::Proxy,
     translate::source_of,
 };
-use encoder::{EncodedRoutes, Encoder, Rank, Section, SectionRoutes, merged_hosts};
 use ingress::IngressPort;
+use table_builder::{GatewayTables, Rank, Section, SectionRoutes, TableBuilder, merged_hosts};
 
-pub(super) use encoder::GatewayRoutes;
+pub(super) use table_builder::GatewayRoutes;
 
 /// The servers of one port, those of the oldest gateway first.
 type PortServers<'a> = Vec<(&'a Id, &'a Server)>;
 
 /// The listeners that the Gateway API declares for one port.
 type PortListeners<'a> = Vec<DeclaredListener<'a>>;
-
-/// The routes of each host.
-type Hosts = BTreeMap<String, Vec<EncodedRoutes>>;
 
 /// How a virtual service is visible to a gateway proxy, in the order of precedence. Source: Istio's
 /// `VirtualServicesForGateway`.
@@ -93,12 +84,13 @@ impl<'a> Gateways<'a> {
         self.ports().into_iter().filter_map(|(port, servers, declared)| port.listener(&servers, &declared)).collect()
     }
 
-    /// The route tables, and what their next version can reuse. `earlier` is what the last call returned for reuse.
-    pub(super) fn route_tables(self, earlier: Option<&'a GatewayRoutes>) -> (Vec<Arc<EncodedResource>>, GatewayRoutes) {
-        let encoder = Encoder::new(self, earlier);
-        let ports = self.ports();
-        let tables = ports.iter().flat_map(|(port, servers, declared)| port.route_tables(servers, declared, &encoder));
-        (tables.collect(), encoder.finish())
+    /// The route tables. `earlier` has the routes of their last version.
+    pub(super) fn route_tables(self, earlier: Option<&'a GatewayRoutes>) -> GatewayTables {
+        let builder = TableBuilder::new(self, earlier);
+        for (port, servers, declared) in self.ports() {
+            port.add_tables(&servers, &declared, &builder);
+        }
+        builder.finish()
     }
 
     pub(super) fn pipeline(self) -> Pipeline<'a> {
@@ -304,52 +296,49 @@ impl GatewayPort<'_> {
         servers.iter().find_map(|(gateway, server)| self.tcp_route(gateway, server)).map(forwarding)
     }
 
-    fn route_tables(
-        self,
-        servers: &PortServers<'_>,
-        declared: &PortListeners<'_>,
-        encoder: &Encoder<'_>,
-    ) -> Vec<Arc<EncodedResource>> {
+    fn add_tables(self, servers: &PortServers<'_>, declared: &PortListeners<'_>, builder: &TableBuilder<'_>) {
         if self.has_tls(servers, declared) {
-            return tls::route_tables(self, servers, encoder)
-                .into_iter()
-                .chain(gateway_api::route_tables(self, declared, encoder))
-                .chain(self.ingress.map(|ingress| ingress.https_table(self, encoder)))
-                .collect();
+            tls::add_tables(self, servers, builder);
+            gateway_api::add_tables(self, declared, builder);
+            if let Some(ingress) = self.ingress {
+                builder.add_table(self.https_table("Ingress"), self.port, ingress.routes(self, builder));
+            }
+        } else if !is_tcp(servers, declared) {
+            let mut table = self.hosts(servers, builder);
+            for listener in declared {
+                table.merge(gateway_api::hosts_of(self, listener, declared, builder));
+            }
+            if let Some(ingress) = self.ingress {
+                table.merge(ingress.routes(self, builder));
+            }
+            self.redirect_to_https(&mut table, servers, builder);
+            acme::add_challenges(self, &mut table, |host| {
+                server_of(servers, host).is_some() || declared.iter().any(|one| covers(one.spec.hostname(), host))
+            });
+            builder.add_table(names::gateway_routes(self.bind, self.port), self.port, table);
         }
-        if is_tcp(servers, declared) {
-            return Vec::new();
-        }
-        let mut hosts = self.hosts(servers, encoder);
-        gateway_api::add_routes(self, declared, encoder, &mut hosts);
-        for (host, routes) in self.ingress.iter().flat_map(|ingress| ingress.routes(self, encoder)) {
-            hosts.entry(host).or_default().extend(routes);
-        }
+    }
+
+    /// Makes the hosts of the servers with `httpsRedirect` require HTTPS. A tenant's Gateway redirects no host that
+    /// another namespace owns.
+    fn redirect_to_https(self, table: &mut RouteTable, servers: &PortServers<'_>, builder: &TableBuilder<'_>) {
         let redirecting: Vec<_> = servers.iter().copied().filter(|(_, server)| server.redirects_to_https()).collect();
         let may_redirect = |gateway: &Id, host: &str| self.gateways.other_owner(gateway, host).is_none();
-        let mut redirected = BTreeSet::new();
-        for of_gateway in redirecting.chunk_by(|(left, _), (right, _)| left == right) {
-            let named = of_gateway.iter().flat_map(|(_, server)| server.host_names()).map(str::to_owned);
-            let all = self.hosts(&of_gateway.to_vec(), encoder).into_keys().chain(named);
-            redirected.extend(all.filter(|host| may_redirect(of_gateway[0].0, host)));
-        }
-        for host in &redirected {
-            hosts.entry(host.clone()).or_default();
-        }
-        let redirects = |host: &str| {
+        let is_redirected = |host: &&str| {
             let has_host = |server: &Server| server.host_names().any(|name| covers(name, host));
-            let deciding =
-                || servers.iter().copied().filter(|(id, server)| has_host(server) && may_redirect(id, host)).collect();
-            redirected.contains(host)
-                || !redirecting.is_empty() && server_of(&deciding(), host).is_some_and(Server::redirects_to_https)
+            let deciding = servers.iter().copied().filter(|(id, server)| has_host(server) && may_redirect(id, host));
+            server_of(&deciding.collect(), host).is_some_and(Server::redirects_to_https)
         };
-        let has_host = |host: &str| {
-            server_of(servers, host).is_some() || declared.iter().any(|one| covers(one.spec.hostname(), host))
-        };
-        let challenged = acme::challenged_hosts(self.gateways, self.port, &hosts, has_host, redirects);
-        hosts.extend(challenged.clone());
-        let requires_tls = |host: &str| redirects(host) && !challenged.contains_key(host);
-        vec![self.table(names::gateway_routes(self.bind, self.port), hosts, requires_tls, encoder)]
+        let covered = table.domains().filter(|_| !redirecting.is_empty()).filter(is_redirected);
+        let mut redirected: Vec<_> = covered.map(str::to_owned).collect();
+        for of_gateway in redirecting.chunk_by(|(left, _), (right, _)| left == right) {
+            let routed = self.hosts(&of_gateway.to_vec(), builder);
+            let all = routed.domains().chain(of_gateway.iter().flat_map(|(_, server)| server.host_names()));
+            redirected.extend(all.filter(|host| may_redirect(of_gateway[0].0, host)).map(str::to_owned));
+        }
+        for host in redirected {
+            table.host(&host).requires_https = true;
+        }
     }
 
     /// The name of one of the port's route tables for HTTPS: `https.8443.OWNER`.
@@ -357,46 +346,20 @@ impl GatewayPort<'_> {
         format!("{}.{owner}", names::gateway_routes(self.bind, self.port).replacen("http", "https", 1))
     }
 
-    /// `redirects` says whether a host redirects plaintext requests to HTTPS.
-    fn table(
-        self,
-        name: String,
-        hosts: Hosts,
-        redirects: impl Fn(&str) -> bool,
-        encoder: &Encoder<'_>,
-    ) -> Arc<EncodedResource> {
-        let Gateways { compiled, proxy } = self.gateways;
-        report_products(&compiled.snapshot, proxy, hosts.keys().map(String::as_str));
-        let mut hosts: Vec<_> = hosts.into_iter().collect();
-        hosts.sort_by(|(left, _), (right, _)| more_specific(left, right));
-        let include_request_attempt_count = compiled.snapshot.mesh_config.includes_attempt_count();
-        let virtual_host = |name: &str, domain: String, requires_tls: bool| VirtualHost {
-            name: format!("{name}:{}", self.port),
-            require_tls: if requires_tls { TlsRequirementType::All } else { TlsRequirementType::None }.into(),
-            domains: vec![domain],
-            include_request_attempt_count,
-            ..Default::default()
-        };
-        let blackhole = hosts.is_empty().then(|| (virtual_host("blackhole", "*".to_owned(), false), Vec::new()));
-        let virtual_hosts =
-            hosts.into_iter().map(|(host, routes)| (virtual_host(&host, host.clone(), redirects(&host)), routes));
-        encoder.table(&route_table(name, Vec::new()), virtual_hosts.chain(blackhole))
-    }
-
     /// The routes of all virtual services for these servers.
-    fn hosts(self, servers: &PortServers<'_>, encoder: &Encoder<'_>) -> Hosts {
+    fn hosts(self, servers: &PortServers<'_>, builder: &TableBuilder<'_>) -> RouteTable {
         let gateways: BTreeSet<_> = servers.iter().map(|(gateway, _)| *gateway).collect();
-        let sections: Vec<_> = gateways.into_iter().map(|gateway| self.routes_of(gateway, servers, encoder)).collect();
+        let sections: Vec<_> = gateways.into_iter().map(|gateway| self.routes_of(gateway, servers, builder)).collect();
         merged_hosts(&sections)
     }
 
     /// The routes of the virtual services for those of the servers that belong to `gateway`.
-    fn routes_of(self, gateway: &Id, servers: &PortServers<'_>, encoder: &Encoder<'_>) -> SectionRoutes {
+    fn routes_of(self, gateway: &Id, servers: &PortServers<'_>, builder: &TableBuilder<'_>) -> SectionRoutes {
         let Gateways { compiled, proxy } = self.gateways;
         let name = format!("{}/{}", gateway.namespace, gateway.name);
         let own_servers = servers.iter().filter(|(id, _)| *id == gateway);
         let hosts = own_servers.flat_map(|(_, server)| server.hosts.clone()).collect();
-        encoder.routes_of(gateway, Section::Servers { port: self.number, hosts }, |stored| {
+        builder.routes_of(gateway, Section::Servers { port: self.number, hosts }, |stored| {
             let service = bind_if_exported(&compiled.snapshot, stored, &name, &proxy.namespace)?;
             let hosts =
                 Some(common_hosts(self.gateways, servers, gateway, &service)).filter(|hosts| !hosts.is_empty())?;
@@ -428,21 +391,6 @@ fn address(bind: &str, port: u16) -> SocketAddr {
 /// The chain that forwards all of its connections by this route.
 fn forwarding(TcpRoute { source, hosts, backends, .. }: TcpRoute) -> FilterChain {
     FilterChain::new(source, ChainAction::Forward { hosts, backends })
-}
-
-/// Records the products that a gateway without our filters closes or ignores at these virtual hosts. Its filters have
-/// all products of the mesh, but only these change a response.
-fn report_products<'a>(snapshot: &crate::Snapshot, proxy: &Proxy, hosts: impl Iterator<Item = &'a str>) {
-    if proxy.client.has(model::Feature::LimitFilters) {
-        return;
-    }
-    let hosts: Vec<_> = hosts.collect();
-    for (stored, product) in snapshot.all::<resources::kinds::api::ApiProduct>() {
-        if product.hosts.iter().any(|own| hosts.iter().any(|host| intersection(own, host).is_some())) {
-            let read = if product.dry_run { crate::mesh::Read::Ignored } else { crate::mesh::Read::Unenforced };
-            crate::mesh::record_read(|| read(stored.id().to_string()));
-        }
-    }
 }
 
 /// The hosts of a virtual service that the servers of `gateway` serve and let it use.

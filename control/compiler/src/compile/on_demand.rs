@@ -7,21 +7,28 @@
 //! - Both tables together route a request as the whole table does: the same code compiles them from fewer hosts.
 //! - The work for a revision depends on the hosts of the proxy, not on those of the mesh.
 
-use proto::envoy::config::{cluster::v3::Cluster, core::v3::Metadata, route::v3::RouteConfiguration};
+use std::sync::Arc;
+
+use proto::envoy::config::{cluster::v3::Cluster, core::v3::Metadata};
 use resources::MESH;
-use types::{names::HTTP_PROXY_ROUTES, virtual_ip};
+use types::{Revision, virtual_ip};
 
 use super::{
     CompiledMesh,
-    outbound::{OutboundTable, frontend_routes, http_proxy_routes},
+    findings::Findings,
+    outbound::{frontend_routes, http_proxy_routes},
+    pipeline::Pipeline,
     pod::DestinationPod,
     selection::HostSelection,
 };
 use crate::{
-    encode::wire,
+    encode::{
+        resource::EncodedResource,
+        route_tables::{self, EncodedVirtualHost},
+        wire,
+    },
     mesh::{Mesh, sidecars::SidecarScope},
     proxy::{NodeType, Proxy},
-    translate::istio::default_retry,
 };
 
 /// The key of the route table metadata that lists the domains whose routes come by on-demand xDS.
@@ -56,9 +63,30 @@ pub(super) fn metadata(mesh: &Mesh, proxy: &Proxy, has_all_hosts: bool) -> Optio
     (!has_all_hosts || proxy.pod.is_some()).then(|| wire::metadata([(METADATA, wire::fields([("domains", domains)]))]))
 }
 
-/// The table `http_proxy/NAME`, and the cluster if `name` is the address of a pod. The table is empty if the mesh has
-/// no such host, or only a wildcard for it.
-pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> (RouteConfiguration, Option<Cluster>) {
+/// What a sidecar gets for one name that its workload calls.
+#[derive(Default)]
+pub(super) struct HostTable {
+    pub(super) virtual_hosts: Vec<Arc<EncodedVirtualHost>>,
+    /// Only if the name is the address of a pod.
+    pub(super) pod_cluster: Option<Cluster>,
+    pub(super) findings: Findings,
+}
+
+impl HostTable {
+    /// The RDS resource with this name.
+    pub(super) fn encode(&self, name: String, revision: Revision) -> Arc<EncodedResource> {
+        route_tables::table(route_tables::outbound_settings(name), &self.virtual_hosts, false, revision)
+    }
+
+    /// The hosts of its domains, without their ports.
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &str> {
+        let domains = self.virtual_hosts.iter().flat_map(|host| &host.domains);
+        domains.map(|domain| filters::without_port(domain.trim_end_matches(":*")))
+    }
+}
+
+/// The table `http_proxy/NAME`. It is empty if the mesh has no such host, or only a wildcard for it.
+pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> HostTable {
     let Mesh { snapshot, registry, virtual_services, host_names, workload_addresses, .. } = &compiled.mesh;
     let mut candidates = host_names.candidates(name, &proxy.namespace, &snapshot.domain);
     // No route has the address of a workload. With the clusters of its services, the sidecar finds the instance there.
@@ -72,18 +100,22 @@ pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> 
     let exists = |host: &String| {
         registry.first(host).is_some() || !virtual_services.for_host(host, MESH, &proxy.namespace).is_empty()
     };
-    let mut table = OutboundTable::settings(format!("{HTTP_PROXY_ROUTES}/{name}"));
+    let mut table = HostTable::default();
     if candidates.iter().any(|host| !host.starts_with('*') && exists(host)) {
-        let routes = http_proxy_routes(compiled, proxy, &HostSelection::Only(candidates), None);
-        table.virtual_hosts.extend(routes.decoded().filter(|host| host.domains != ["*"]));
+        let routes;
+        (routes, table.findings) = http_proxy_routes(compiled, proxy, &HostSelection::Only(candidates), None);
+        table.virtual_hosts.extend(routes.virtual_hosts.into_iter().filter(|host| host.domains != ["*"]));
     }
+    let pipeline = Pipeline { mesh: compiled, proxy };
     let mut frontends = frontend_routes(compiled, proxy, name);
     frontends.retain(|new| !table.virtual_hosts.iter().any(|known| known.domains.contains(&new.name)));
-    table.virtual_hosts.append(&mut frontends);
-    let mut domains = table.virtual_hosts.iter().flat_map(|host| &host.domains);
-    let is_claimed = domains.any(|domain| filters::without_port(domain.trim_end_matches(":*")) == name);
-    match (!is_claimed).then(|| DestinationPod::find(compiled, proxy, name)).flatten() {
-        Some(pod) => (pod.table(&default_retry(&snapshot.mesh_config)), Some(pod.cluster())),
-        None => (table, None),
+    table.virtual_hosts.extend(pipeline.virtual_hosts(frontends, None, &mut table.findings));
+    let is_claimed = table.hosts().any(|host| host == name);
+    if !is_claimed && let Some(pod) = DestinationPod::find(compiled, proxy, name) {
+        // The sidecar prefers the cluster of a headless Service to that of the pod.
+        table.findings.refer_to(pod.headless_services());
+        table.virtual_hosts = pipeline.virtual_hosts(pod.virtual_hosts(pipeline), None, &mut table.findings);
+        table.pod_cluster = Some(pod.cluster());
     }
+    table
 }

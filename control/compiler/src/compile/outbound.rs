@@ -30,13 +30,12 @@ use resources::{
 };
 use types::names::{ALLOW_ANY_ROUTE, TCP_ONLY_ROUTE};
 
-use super::{CompiledMesh, pipeline::Pipeline, selection::HostSelection};
+use super::{CompiledMesh, findings::Findings, pipeline::Pipeline, selection::HostSelection};
 use crate::{
     mesh::{
-        Host, Mesh, Port, Read,
+        Host, Mesh, Port,
         gateway_api::Resolver,
         namespace_trust::{is_from_untrusted_namespace, is_tenant_of_other},
-        record_read,
         sidecars::SidecarScope,
         virtual_services::BoundVirtualService,
     },
@@ -46,11 +45,12 @@ use crate::{
         source_of,
     },
 };
-use routes::{block, default_routes, host_regex, only_for, tunnel, tunnels, with_any_port};
+use routes::{block, host_regex, only_for, tunnel, tunnels, with_any_port};
 use table::PartialRouteTable;
 
 pub(super) use frontends::frontend_routes;
 pub(super) use listeners::listeners;
+pub(super) use routes::default_routes;
 pub(super) use table::{HostRoutes, OutboundTable};
 
 /// The port of HTTP requests whose host has none.
@@ -62,7 +62,7 @@ pub(super) fn http_proxy_routes(
     proxy: &Proxy,
     selection: &HostSelection,
     last: Option<&OutboundTable>,
-) -> OutboundTable {
+) -> (OutboundTable, Findings) {
     let mesh: &Mesh = compiled;
     let (router, scope) = compiled.compile(|| Router::new(mesh, proxy));
     let mut hosts = selection.hosts(mesh, &proxy.namespace);
@@ -86,7 +86,8 @@ pub(super) fn http_proxy_routes(
         }
     }
     table.add_unknown_hosts(router.unknown_hosts());
-    OutboundTable::new(compiled, proxy, scope, host_routes, table)
+    let mut findings = Findings { needs_all_hosts: *selection == HostSelection::All, ..Findings::default() };
+    (OutboundTable::new(compiled, proxy, scope, host_routes, table, &mut findings), findings)
 }
 
 /// Adds a 404 route, so that requests which `routes` do not match never fall through to later routes.
@@ -255,8 +256,6 @@ impl<'a> Router<'a> {
 
     /// The part of the table that one host contributes.
     fn host_table(&self, host: &'a Host) -> PartialRouteTable {
-        // No route refers to the clusters of an alias, but our proxy resolves only names that have clusters.
-        record_read(|| Read::Clusters(host.name.clone()));
         let mut table = PartialRouteTable::default();
         let target = self.target(host);
         let addresses = host.addresses();

@@ -2,30 +2,35 @@
 //!
 //! 1. A front end translates a resource to the model.
 //! 2. [`Pipeline::attach`] keeps the matches that apply at the proxy, and adds the policies of `RouteSettings`.
-//! 3. The caller orders the routes, and assigns them to virtual hosts.
-//! 4. [`Pipeline::encode`] closes what the proxy cannot enforce, applies rollouts, confines the routes, and calls the
+//! 3. [`Pipeline::compile`] closes what the proxy cannot enforce, applies rollouts, confines the routes, and calls the
 //!    back end.
+//! 4. The caller orders the routes, and assigns them to virtual hosts. It adds aliases, fallbacks and redirects.
+//! 5. [`Pipeline::virtual_hosts`] confines those, and calls the back end.
 //!
-//! [`listeners`] has the same stages for listeners, from the second one on.
+//! [`listeners`] has the second and the third stage for listeners.
+
+use std::sync::Arc;
 
 use model::{
-    Action, Cause, ChainAction, Destination, Feature, FilterKind, Hosts, HttpMatch, HttpRoute, Listener, Placement,
-    Routes, Source, TcpRoute,
+    Action, Cause, ChainAction, CompiledRoute, CompiledRoutes, Destination, Feature, FilterKind, Hosts, HttpMatch,
+    HttpRoute, Listener, Placement, Routes, Source, TcpRoute, VirtualHost,
 };
-use proto::envoy::config::{listener::v3 as wire, route::v3::Route};
+use proto::envoy::config::listener::v3 as wire;
 use types::names::{CLOSED_OUTBOUND_LISTENER, ClusterName};
 
+use super::findings::Findings;
 use crate::{
     attach::{self, rollouts, route_settings},
     confine::Confinement,
     encode::{
         self,
         listeners::EncodedListeners,
-        names::{self, cluster_of},
+        names,
+        route_tables::EncodedVirtualHost,
         routes::{self, RouteDefaults},
     },
     mesh::{
-        Mesh, MeshContext, Read, gateway_api::Resolver, record_read, scripts::scripts_of,
+        Mesh, MeshContext, gateway_api::Resolver, ingress::Class, scripts::scripts_of,
         virtual_services::BoundVirtualService,
     },
     proxy::{NodeType, Proxy},
@@ -33,7 +38,12 @@ use crate::{
 };
 
 /// Attaches the policies of a proxy to its listeners, closes what it cannot enforce, confines them, and encodes them.
-pub(super) fn listeners(mut listeners: Vec<Listener>, context: &MeshContext, proxy: &Proxy) -> EncodedListeners {
+pub(super) fn listeners(
+    mut listeners: Vec<Listener>,
+    context: &MeshContext,
+    proxy: &Proxy,
+) -> (EncodedListeners, Findings) {
+    let mut findings = Findings::default();
     attach::to_listeners(&mut listeners, context, proxy);
     for listener in &mut listeners {
         for chain in &mut listener.chains {
@@ -41,44 +51,47 @@ pub(super) fn listeners(mut listeners: Vec<Listener>, context: &MeshContext, pro
                 rollouts::apply(backends, context, &proxy.namespace);
             }
         }
-        for skipped in listener.close_unsupported(proxy.client) {
-            report(&skipped, Read::Ignored);
-        }
+        findings.ignored.extend(listener.close_unsupported(proxy.client).iter().filter_map(reported_name));
     }
     let confinement = Confinement::of(context, proxy);
     let mut listeners = confinement.listeners(listeners);
     for filter in listeners.iter().flat_map(|listener| &listener.filters) {
         match (&filter.closed, &*filter.kind) {
-            (Some(closed), _) if closed.cause == Cause::Unsupported => report(filter, Read::Unenforced),
+            (Some(closed), _) if closed.cause == Cause::Unsupported => {
+                findings.unenforced.extend(reported_name(filter));
+            }
             (None, FilterKind::Script(script)) if proxy.node_type == NodeType::Gateway => {
-                called_by(&filter.source, &script.code)
-                    .filter_map(|to| confinement.destination(to))
-                    .for_each(|to| drop(cluster_of(&to)));
+                let called = called_by(&filter.source, &script.code).filter_map(|to| confinement.destination(to));
+                findings.hosts.extend(called.map(|to| to.host.clone()));
             }
             _ => {}
         }
     }
     for closed in listeners.extract_if(.., |listener| !listener.is_supported_by(proxy.client)) {
-        record_read(|| Read::Unenforced(format!("the UDPRoute of listener {}", names::listener(&closed))));
+        findings.unenforced.insert(format!("the UDPRoute of listener {}", names::listener(&closed)));
     }
+    findings.refer_to(registry_hosts(listeners.iter().flat_map(|listener| listener.destinations())));
     let mut encoded = encode::listeners::encode(&listeners, context, proxy);
     // A proxyless gRPC client has no outbound listener in which a script could be closed.
     let scripts = || scripts_of(&context.snapshot, &proxy.namespace, &proxy.labels);
     if !proxy.client.has(Feature::Scripts)
         && let Some(script) = scripts().iter().find(|script| script.applies_outbound())
     {
-        record_read(|| Read::Unenforced(script.id.to_string()));
+        findings.unenforced.insert(script.id.to_string());
         encoded.listeners.push(wire::Listener { name: CLOSED_OUTBOUND_LISTENER.to_owned(), ..Default::default() });
     }
-    encoded
+    (encoded, findings)
 }
 
-fn report(filter: &model::Filter, read: fn(String) -> Read) {
-    if let Some(resource) =
-        filter.source.resource.as_ref().filter(|_| !matches!(*filter.kind, FilterKind::ApiProduct(_)))
-    {
-        record_read(|| read(resource.to_string()));
-    }
+/// The resource of a filter. A gateway has the API products of the whole mesh, so its route tables report only those
+/// with one of their hosts.
+fn reported_name(filter: &model::Filter) -> Option<String> {
+    let resource = filter.source.resource.as_ref().filter(|_| !matches!(*filter.kind, FilterKind::ApiProduct(_)));
+    resource.map(ToString::to_string)
+}
+
+fn registry_hosts<'a>(destinations: impl Iterator<Item = &'a Destination>) -> impl Iterator<Item = &'a String> {
+    destinations.filter(|destination| destination.is_in_registry()).map(|destination| &destination.host)
 }
 
 /// The hosts whose clusters occur literally in a script. The gateway gets them, so that `httpCall` finds them.
@@ -137,27 +150,53 @@ impl<'a> Pipeline<'a> {
         route_settings::apply(routes, Resolver::of(self.mesh), at).filter_map(|route| route.placed(at)).collect()
     }
 
-    pub(super) fn encode(self, routes: impl IntoIterator<Item = HttpRoute>) -> Vec<Route> {
-        let mesh_config = &self.mesh.snapshot.mesh_config;
+    pub(super) fn compile(self, routes: impl IntoIterator<Item = HttpRoute>) -> CompiledRoutes {
+        let Self { mesh, proxy } = self;
+        let mesh_config = &mesh.snapshot.mesh_config;
         let defaults = RouteDefaults {
             retry: istio::default_retry(mesh_config),
             appends_forwarded_host: mesh_config.proxy_headers().x_forwarded_host.is_some_and(|header| header.enabled),
+            // Without VHDS, each change of a route sends the whole table again.
+            is_compact: proxy.node_type == NodeType::Sidecar
+                && !proxy.uses_vhds
+                && !proxy.client.has(Feature::RouteMetadata),
         };
-        let encode = |mut route: HttpRoute| {
-            route.close_unsupported(self.proxy.client);
-            // A sidecar also gets the routes of hosts that its workload never calls.
-            if self.proxy.node_type == NodeType::Gateway
-                && route.closures().any(|closed| closed.cause == Cause::Unsupported)
-                && let Some(resource) = &route.source.resource
-            {
-                record_read(|| Read::Unenforced(resource.to_string()));
-            }
+        let compile = |mut route: HttpRoute| {
+            route.close_unsupported(proxy.client);
+            let is_unsupported = route.closures().any(|closed| closed.cause == Cause::Unsupported);
             if let Action::Forward(backends) = &mut route.action {
-                rollouts::apply(backends, self.mesh, &self.proxy.namespace);
+                rollouts::apply(backends, mesh, &proxy.namespace);
             }
-            routes::encode(&Confinement::of(self.mesh, self.proxy).http(route), &defaults)
+            let route = Confinement::of(mesh, proxy).http(route);
+            Arc::new(CompiledRoute {
+                source: route.source.clone(),
+                called_hosts: registry_hosts(route.called_destinations()).cloned().collect(),
+                is_unsupported,
+                encoded: routes::encode(&route, &defaults),
+            })
         };
-        routes.into_iter().flat_map(encode).collect()
+        routes.into_iter().map(compile).collect()
+    }
+
+    /// Confines and encodes the virtual hosts of one table, and adds to `findings` what their routes need. `vhds_table`
+    /// is the name of that table, if it uses VHDS.
+    pub(super) fn virtual_hosts(
+        self,
+        hosts: Vec<VirtualHost>,
+        vhds_table: Option<&str>,
+        findings: &mut Findings,
+    ) -> Vec<Arc<EncodedVirtualHost>> {
+        let Self { mesh, proxy } = self;
+        let is_gateway = proxy.node_type == NodeType::Gateway;
+        let class = is_gateway.then(|| Class::of_proxy(&mesh.snapshot, &proxy.namespace, &proxy.labels)).flatten();
+        let hosts = Confinement::of(mesh, proxy).virtual_hosts(hosts, class);
+        for route in hosts.iter().flat_map(|host| host.routes()) {
+            findings.refer_to(&route.called_hosts);
+            // A sidecar also gets the routes of hosts that its workload never calls.
+            let unenforced = route.source.resource.iter().filter(|_| is_gateway && route.is_unsupported);
+            findings.unenforced.extend(unenforced.map(ToString::to_string));
+        }
+        hosts.iter().filter_map(|host| EncodedVirtualHost::new(host, vhds_table, &mesh.snapshot)).collect()
     }
 
     fn istio(self, service: &BoundVirtualService<'a>, hosts: Hosts, port: u16) -> istio::Translation<'a> {

@@ -9,31 +9,27 @@
 
 use std::net::Ipv4Addr;
 
-use model::Feature;
-use proto::envoy::config::{
-    cluster::v3::Cluster,
-    route::v3::{RouteConfiguration, VirtualHost},
-};
+use model::{Destination, Feature, VirtualHost};
+use proto::envoy::config::cluster::v3::Cluster;
 use resources::kinds::{
     peer_authentication::MutualTlsMode, sidecar::OutboundTrafficMode, workload_entry::WorkloadEntry,
 };
 use types::{
-    names::{ANY_PORT, HTTP_PROXY_ROUTES, PASSTHROUGH_CLUSTER},
+    names::ANY_PORT,
     pod::{INBOUND_PORT, STATUS_PORT},
     sidecar_protocol::MESH_SNI_PREFIX,
 };
 
+use super::{outbound::default_routes, pipeline::Pipeline};
 use crate::{
     encode::{
         clusters,
         names::outbound_cluster,
-        routes::{route_table, to_pod},
         tls::{self, MeshSecrets, SanPolicy},
     },
     mesh::{
-        Host, MeshContext, Read,
+        Host, MeshContext,
         mutual_tls::{mode, port_level_overrides},
-        record_read,
         scripts::{AppliedScript, scripts_of},
         sidecars::SidecarScope,
     },
@@ -91,29 +87,25 @@ impl<'a> DestinationPod<'a> {
         is_allowed.then(|| Self { context, namespace, entry, address: address.to_owned(), hosts })
     }
 
-    /// The table `http_proxy/ADDRESS`.
-    pub(super) fn table(&self, retry: &model::Retry) -> RouteConfiguration {
+    /// The hosts of the headless Services that select the pod.
+    pub(super) fn headless_services(&self) -> impl Iterator<Item = &String> {
+        self.hosts.iter().filter(|host| host.is_headless()).map(|host| &host.name)
+    }
+
+    /// The virtual hosts of the table `http_proxy/ADDRESS`.
+    pub(super) fn virtual_hosts(&self, pipeline: Pipeline<'_>) -> Vec<VirtualHost> {
         let address = &self.address;
-        // The sidecar prefers the cluster of a headless Service, and gets it by this read.
-        for host in self.hosts.iter().filter(|host| host.is_headless()) {
-            record_read(|| Read::Clusters(host.name.clone()));
-        }
         let policies = self.context.peer_authentications.of(self.namespace);
         let virtual_host = |port: Option<u16>| {
             let is_plain = port == Some(STATUS_PORT)
                 || mode(&policies, &self.entry.labels, port.as_slice()) == MutualTlsMode::Disable;
-            let cluster = if is_plain { PASSTHROUGH_CLUSTER.to_owned() } else { self.cluster_name() };
+            let to = if is_plain { Destination::passthrough() } else { Destination::cluster(self.cluster_name()) };
             let name = port.map_or_else(|| format!("{address}:*"), |port| format!("{address}:{port}"));
-            let routes = to_pod(cluster, retry);
-            VirtualHost { domains: vec![name.clone()], name, routes, ..Default::default() }
+            VirtualHost::new(name.clone(), vec![name], pipeline.compile(default_routes(to)))
         };
         let mut ports = port_level_overrides(&policies, &self.entry.labels);
         ports.insert(STATUS_PORT);
-        let virtual_hosts = ports.into_iter().map(Some).chain([None]).map(virtual_host).collect();
-        RouteConfiguration {
-            ignore_port_in_host_matching: false,
-            ..route_table(format!("{HTTP_PROXY_ROUTES}/{address}"), virtual_hosts)
-        }
+        ports.into_iter().map(Some).chain([None]).map(virtual_host).collect()
     }
 
     /// The cluster for the pod's ports with mutual TLS.

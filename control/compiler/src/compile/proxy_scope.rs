@@ -4,20 +4,21 @@
 //! - It gets the clusters and endpoints of the hosts that its routes and listeners refer to. So, as in Istio, the
 //!   destination of an imported virtual service need not be imported itself.
 
-use std::sync::Arc;
+use std::{ptr, sync::Arc};
 
 use model::Feature;
 use resources::kinds::config_map::namespace_and_host;
 
 use super::{
-    CompiledMesh, ProxyConfig,
+    CompiledMesh, OwnResources, ProxyConfig,
+    findings::Findings,
     selection::HostSelection,
     tables::{RoutePart, RouteTables},
     view::ClusterView,
 };
 use crate::{
     encode::resource::{ResourceMap, named},
-    mesh::{Read, ReadSet, Snapshot, record_read},
+    mesh::{ReadSet, Snapshot},
     proxy::{NodeType, Proxy},
 };
 
@@ -29,14 +30,29 @@ pub(super) struct ProxyScope {
     /// The route tables of all parts.
     pub(super) routes: Arc<ResourceMap>,
     pub(super) view: Arc<ClusterView>,
-    /// What the rest of the proxy's configuration was compiled from.
-    own: [ReadSet; 2],
+    /// The listeners of the proxy, which may refer to clusters too.
+    pub(super) own: Arc<OwnResources>,
+    /// What the properties of the proxy were compiled from.
+    properties: ReadSet,
+    /// See [`retained_hosts`].
+    retained: Vec<String>,
 }
 
 impl ProxyScope {
     /// What the proxy's resources were compiled from.
     pub(super) fn reads(&self) -> impl Iterator<Item = &ReadSet> {
-        referrers(&self.own, &self.tables).chain([&self.view.selected.reads, &self.view.common.reads])
+        let of_tables = self.tables.iter().map(|tables| &tables.dependencies.reads);
+        of_tables.chain([
+            &self.own.dependencies.reads,
+            &self.properties,
+            &self.view.selected.reads,
+            &self.view.common.reads,
+        ])
+    }
+
+    /// The findings of the proxy's route tables and listeners.
+    pub(super) fn findings(&self) -> impl Iterator<Item = &Findings> {
+        findings(&self.own, &self.tables)
     }
 }
 
@@ -44,47 +60,41 @@ impl ProxyConfig {
     /// The hosts that the listeners or routes of this configuration refer to, and that `next` no longer refers to. A
     /// host that a `Sidecar` has stopped importing is not among them.
     pub fn unreferenced_in(&self, next: &Self) -> Vec<String> {
-        let lost = |before: &ReadSet, after: &ReadSet| {
-            if before.fingerprint() == after.fingerprint() {
-                return Vec::new();
-            }
-            let lost = before.iter().filter(|read| !after.contains(read));
-            lost.filter_map(|read| if let Read::Clusters(name) = read { Some(name.clone()) } else { None }).collect()
+        let lost = |before: &Findings, after: &Findings| {
+            if ptr::eq(before, after) { Vec::new() } else { before.hosts.difference(&after.hosts).cloned().collect() }
         };
-        let [before, after] = [self, next].map(|config| &config.proxy_scope.tables[0]);
-        let mut hosts = lost(&before.dependencies.reads, &after.dependencies.reads);
-        hosts.retain(|name| !before.content.outbound.as_ref().is_some_and(|table| table.has_host(name)));
-        hosts.extend(lost(&self.own.dependencies.reads, &next.own.dependencies.reads));
+        let [before, after] = [self, next].map(|config| &config.proxy_scope.tables[0].content);
+        let mut hosts = lost(&before.findings, &after.findings);
+        hosts.retain(|name| !before.outbound.as_ref().is_some_and(|table| table.has_host(name)));
+        hosts.extend(lost(&self.proxy_scope.own.findings, &next.proxy_scope.own.findings));
         hosts
     }
 }
 
-/// The reads of the resources that refer to clusters.
-fn referrers<'a>(own: &'a [ReadSet], tables: &'a [Arc<RouteTables>]) -> impl Iterator<Item = &'a ReadSet> {
-    tables.iter().map(|tables| &tables.dependencies.reads).chain(own)
+fn findings<'a>(own: &'a OwnResources, tables: &'a [Arc<RouteTables>]) -> impl Iterator<Item = &'a Findings> {
+    tables.iter().map(|tables| &tables.content.findings).chain([&own.findings])
 }
 
-/// Records references to the clusters that a proxy may still use after its configuration has stopped referring to them.
-pub(super) fn retain_clusters(snapshot: &Snapshot, proxy: &Proxy) {
+/// The hosts whose clusters a proxy may still use after its configuration has stopped referring to them.
+pub(super) fn retained_hosts(snapshot: &Snapshot, proxy: &Proxy) -> Vec<String> {
     // When a `CUSTOM` policy is deleted, Envoy's draining connections keep calling its provider, for a time that we do
     // not know.
     let providers =
         snapshot.mesh_config.extension_providers.iter().filter(|_| !proxy.client.has(Feature::ConnectionRechecks));
     let authorizers =
         providers.filter_map(|provider| Some(namespace_and_host(provider.authorizer()?.service().name).1));
-    for host in authorizers.chain(proxy.retained_hosts.iter().map(String::as_str)) {
-        record_read(|| Read::Clusters(host.to_owned()));
-    }
+    authorizers.map(str::to_owned).chain(proxy.retained_hosts.iter().cloned()).collect()
 }
 
 impl CompiledMesh {
-    /// Compiles the routes, clusters and endpoints of `proxy`. `own` is what the listeners and the properties of
-    /// `proxy` were compiled from. What did not change is taken from `last`.
+    /// Compiles the routes, clusters and endpoints of `proxy`. What did not change is taken from `last`. The other
+    /// arguments become the fields with their names.
     pub(super) fn proxy_scope(
         &self,
         proxy: &Proxy,
         is_on_demand: bool,
-        own: [ReadSet; 2],
+        (own, properties): (Arc<OwnResources>, ReadSet),
+        retained: Vec<String>,
         last: Option<&ProxyScope>,
     ) -> ProxyScope {
         let subscribed = proxy.on_demand.iter().filter(|_| is_on_demand || proxy.sidecar_pod().is_some());
@@ -106,17 +116,22 @@ impl CompiledMesh {
                 named(tables.iter().flat_map(|one| one.content.routes.values().cloned()), last.map(|last| &last.routes))
             }
         };
+        let found = || findings(&own, &tables);
         let has_same_references = |last: &&ProxyScope| {
-            let before = referrers(&last.own, &last.tables).map(ReadSet::fingerprint);
-            last.tables[0].part == tables[0].part && before.eq(referrers(&own, &tables).map(ReadSet::fingerprint))
+            last.retained == retained
+                && last.tables[0].part == tables[0].part
+                && last.findings().map(ptr::from_ref).eq(found().map(ptr::from_ref))
         };
+        // As in Istio, a gateway has all clusters. So the cluster of a new route is warm already.
+        let needs_all = proxy.node_type == NodeType::Gateway && !is_on_demand || found().any(|one| one.needs_all_hosts);
         let selection = match last.filter(has_same_references) {
             Some(last) => last.view.selection.clone(),
-            // As in Istio. So the cluster of a new route is warm already.
-            None if proxy.node_type == NodeType::Gateway && !is_on_demand => Arc::new(HostSelection::All),
-            None => Arc::new(HostSelection::referenced_by(referrers(&own, &tables))),
+            None if needs_all => Arc::new(HostSelection::All),
+            None => {
+                Arc::new(HostSelection::Only(found().flat_map(|one| &one.hosts).chain(&retained).cloned().collect()))
+            }
         };
         let view = self.view(proxy, &selection, last.map(|last| &last.view));
-        ProxyScope { tables, routes, view, own }
+        ProxyScope { tables, routes, view, own, properties, retained }
     }
 }

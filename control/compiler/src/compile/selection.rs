@@ -21,19 +21,6 @@ pub(super) enum HostSelection {
 }
 
 impl HostSelection {
-    /// The hosts whose clusters some compiled results refer to. `results` has the read set of each result.
-    pub(super) fn referenced_by<'a>(results: impl Iterator<Item = &'a ReadSet>) -> Self {
-        let mut names = BTreeSet::new();
-        for read in results.flat_map(ReadSet::iter) {
-            match read {
-                Read::AnyHost => return Self::All,
-                Read::Clusters(name) => _ = names.insert(name.clone()),
-                _ => {}
-            }
-        }
-        Self::Only(names)
-    }
-
     pub(super) fn contains(&self, name: &str) -> bool {
         match self {
             Self::All => true,

@@ -2,18 +2,22 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use proto::envoy::config::route::v3::RouteConfiguration;
+use proto::envoy::config::{cluster::v3::Cluster, route::v3::RouteConfiguration};
 use types::names::HTTP_PROXY_ROUTES;
 
 use super::{
     CompiledMesh, Dependencies,
+    findings::Findings,
     gateway::{GatewayRoutes, Gateways},
     on_demand,
     outbound::{OutboundTable, http_proxy_routes},
     selection::HostSelection,
 };
 use crate::{
-    encode::resource::{EncodedResource, ResourceMap, named},
+    encode::{
+        resource::{EncodedResource, ResourceMap, named},
+        route_tables,
+    },
     mesh::sidecars::SidecarScope,
     proxy::{NodeType, Proxy},
 };
@@ -42,6 +46,7 @@ pub(super) struct TableContent {
     pub(super) routes: Arc<ResourceMap>,
     /// The VHDS resources of the tables. Empty if the proxy does not use VHDS.
     pub(super) virtual_hosts: Arc<ResourceMap>,
+    pub(super) findings: Findings,
     /// The cluster of a pod's address, which is no host.
     pub(super) pod_cluster: Option<Arc<EncodedResource>>,
     /// Whether the part is a name that matches no host.
@@ -83,21 +88,23 @@ impl CompiledMesh {
         let last_routes = last.map(|last| &last.routes);
         let selection = match (proxy.node_type, part) {
             (NodeType::Gateway, _) => {
-                let (tables, gateway) = Gateways { compiled: self, proxy }.route_tables(last.map(|last| &last.gateway));
-                let virtual_hosts = named(gateway.virtual_hosts(), last.map(|last| &last.virtual_hosts));
+                let tables = Gateways { compiled: self, proxy }.route_tables(last.map(|last| &last.gateway));
                 return TableContent {
-                    routes: named(tables, last_routes),
-                    virtual_hosts,
-                    gateway,
+                    routes: named(tables.tables, last_routes),
+                    virtual_hosts: named(tables.virtual_hosts, last.map(|last| &last.virtual_hosts)),
+                    findings: tables.findings,
+                    gateway: tables.routes,
                     ..TableContent::default()
                 };
             }
             (NodeType::Sidecar, RoutePart::Host(name)) => {
-                let (table, cluster) = on_demand::host_table(self, proxy, name);
+                let table = on_demand::host_table(self, proxy, name);
+                let encode = |cluster: Cluster| EncodedResource::new(&cluster.name, &cluster, self.revision());
                 return TableContent {
                     is_unknown: table.virtual_hosts.is_empty(),
-                    routes: self.encode(&[table], |table| &table.name, last_routes),
-                    pod_cluster: cluster.map(|cluster| EncodedResource::new(&cluster.name, &cluster, self.revision())),
+                    routes: named([table.encode(format!("{HTTP_PROXY_ROUTES}/{name}"), self.revision())], last_routes),
+                    pod_cluster: table.pod_cluster.map(encode),
+                    findings: table.findings,
                     ..TableContent::default()
                 };
             }
@@ -106,15 +113,18 @@ impl CompiledMesh {
                 .candidates(self)
                 .map_or(HostSelection::All, |names| HostSelection::Only(names.map(str::to_owned).collect())),
         };
-        let table = http_proxy_routes(self, proxy, &selection, last.and_then(|last| last.outbound.as_ref()));
+        let (table, findings) =
+            http_proxy_routes(self, proxy, &selection, last.and_then(|last| last.outbound.as_ref()));
         let settings = RouteConfiguration {
             metadata: on_demand::metadata(self, proxy, *part == RoutePart::Full),
-            ..OutboundTable::settings(HTTP_PROXY_ROUTES.to_owned())
+            ..route_tables::outbound_settings(HTTP_PROXY_ROUTES.to_owned())
         };
-        let virtual_hosts = table.virtual_hosts.iter().filter(|_| proxy.uses_vhds).cloned();
+        let virtual_hosts = table.virtual_hosts.iter().filter(|_| proxy.uses_vhds).map(|host| host.resource.clone());
+        let routes = route_tables::table(settings, &table.virtual_hosts, proxy.uses_vhds, self.revision());
         TableContent {
-            routes: named([table.encode(settings, proxy, self.revision())], last_routes),
+            routes: named([routes], last_routes),
             virtual_hosts: named(virtual_hosts, last.map(|last| &last.virtual_hosts)),
+            findings,
             outbound: Some(table),
             ..TableContent::default()
         }

@@ -216,7 +216,7 @@ impl ClusterView {
         let mut new_reads = BTreeSet::new();
         for name in &names {
             let (now, reads) = recording(|| selection.contains(name).then(|| host(caller, name, inputs)).flatten());
-            let is_own = |read: &Read| matches!(read, Read::Host(own) | Read::Workloads(own) | Read::Clusters(own) if own == name);
+            let is_own = |read: &Read| matches!(read, Read::Host(own) | Read::Workloads(own) if own == name);
             new_reads.extend(reads.iter().filter(|read| !is_own(read) && !common.contains(read)).cloned());
             if let Some(before) = hosts.get(name.as_str()) {
                 clusters.extend(before.clusters.iter().map(|old| (old.name.clone(), None)));

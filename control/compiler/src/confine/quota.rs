@@ -19,7 +19,7 @@ use resources::{Id, Kind, StoredResource, covers, kinds::gateway_api::Route};
 use crate::{
     mesh::{
         ByAge, ChangeSet, Mesh, Read, Snapshot,
-        namespace_trust::{has_tenant_settings, is_by_tenant},
+        namespace_trust::has_tenant_settings,
         route_quota::{Excess, Measurement, NamespaceRoutes, RouteCost, RouteQuota},
     },
     translate::{Translator, resource_of, source_of},
@@ -27,7 +27,7 @@ use crate::{
 
 /// An Envoy may try all matches of a host on one request, while the other requests of its worker wait. Each rewrite has
 /// a cache of up to [`types::Substitution::CACHE_BYTES`].
-const QUOTA: RouteCost = RouteCost { bytes: 32 << 20, rewrites: 1_024, matches: 10_000, regex_matches: 256 };
+pub(super) const QUOTA: RouteCost = RouteCost { bytes: 32 << 20, rewrites: 1_024, matches: 10_000, regex_matches: 256 };
 /// Beyond this sum, the further resources of a namespace are not even measured. That bounds the work of the control
 /// plane.
 const MEASURED_BYTES_MAX: usize = 8 * QUOTA.bytes;
@@ -80,22 +80,6 @@ pub(super) fn excess_of(mesh: &Mesh, source: &Source) -> Option<Reason> {
     let message = mesh.route_quota.excess(id)?.message.clone();
     let suggestion = "use fewer routes in this namespace, or ask an administrator".to_owned();
     Some(Reason { source: source_of(id).at("spec"), code: "QuotaExceeded", message, suggestion })
-}
-
-/// Says whose routes a route table may copy from a wildcard into the narrower hosts. `copies` has the bytes that each
-/// resource needs.
-///
-/// Other namespaces decide how many such hosts exist. So these copies have their own quota, and a namespace that
-/// exceeds this quota loses only its copies.
-pub(crate) fn may_fall_back(
-    snapshot: &Snapshot,
-    copies: &[(&StoredResource, usize)],
-) -> impl Fn(&StoredResource) -> bool + use<> {
-    let mut sums = HashMap::<_, usize>::new();
-    for (stored, bytes) in copies.iter().filter(|(stored, _)| is_by_tenant(snapshot, stored)) {
-        *sums.entry(stored.id().namespace.clone()).or_default() += bytes;
-    }
-    move |stored| sums.get(&stored.id().namespace).is_none_or(|bytes| *bytes <= QUOTA.bytes)
 }
 
 impl RouteQuota {

@@ -152,7 +152,7 @@ fn dynamic_forward_proxy() -> NamedFilter {
 ///
 /// They include every filter that clears the route cache, because Envoy keeps the filters disabled when a request gets
 /// another route. They include the buffer, so that an unauthorized client cannot fill it.
-pub(crate) fn names_of_checks(port: u16, scripts: &[Source]) -> impl Iterator<Item = String> {
+pub(super) fn names_of_checks(port: u16, scripts: &[Source]) -> impl Iterator<Item = String> {
     let fixed = [
         jwt::NAME,
         ext_authz::HTTP,

@@ -11,14 +11,13 @@ use crate::mesh::{Port, Read, record_read};
 
 /// The name of an outbound cluster, such as `outbound|9080|v1|reviews.default.svc.cluster.local`.
 ///
-/// The reference is recorded. That way, a proxy gets the cluster even if it does not get the whole mesh.
+/// Whatever names the cluster depends on its host, so this counts as a read of the host.
 pub(crate) fn outbound_cluster(port: u16, subset: &str, host: &str) -> String {
     record_read(|| Read::Host(host.to_owned()));
-    record_read(|| Read::Clusters(host.to_owned()));
     ClusterName::Outbound { port, subset, host }.to_string()
 }
 
-/// The cluster of a destination. The reference is recorded, as by [`outbound_cluster`].
+/// The cluster of a destination.
 pub(crate) fn cluster_of(Destination { source, host, port, endpoints }: &Destination) -> String {
     match endpoints {
         Endpoints::All => outbound_cluster(*port, "", host),

@@ -18,24 +18,18 @@ use model::{
 };
 use proto::envoy::config::{
     core::v3::Metadata,
-    route::v3::{
-        Route, RouteAction, RouteConfiguration, RouteMatch, VirtualHost, route::Action as WireAction,
-        route_match::PathSpecifier,
-    },
+    route::v3::{Route, RouteAction, RouteMatch, route::Action as WireAction, route_match::PathSpecifier},
 };
-use resources::kinds::virtual_service::DIRECT_BODY_BYTES_MAX;
 use types::names::{DEFAULT_ROUTE, DISCOVERY_METADATA, IDENTITY_HEADERS_KEY, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY};
 
-use super::wire::{boolean, fields, metadata, number, string_value};
+use super::wire::{any, fields, metadata, string_value};
 use crate::confine::Confined;
 use policies::{EncodedPolicies, fits_weighted_cluster};
 
 pub(super) use actions::tcp_clusters;
-pub(crate) use matches::every_path;
 
-/// The headers of metadata exchange, which identify the calling workload between proxies. They are removed so that
-/// clients cannot spoof them and applications do not see them.
-const PEER_METADATA: [&str; 2] = ["x-envoy-peer-metadata", "x-envoy-peer-metadata-id"];
+/// The number of the field `routes` of a `VirtualHost`.
+const ROUTES_FIELD: u32 = 3;
 
 /// The settings of the mesh that all routes have.
 pub(crate) struct RouteDefaults {
@@ -43,6 +37,8 @@ pub(crate) struct RouteDefaults {
     pub(crate) retry: Retry,
     /// Whether a rewrite of the host keeps the original in `X-Forwarded-Host`.
     pub(crate) appends_forwarded_host: bool,
+    /// Whether the routes lack what an Envoy sidecar does not read. See [`compact`].
+    pub(crate) is_compact: bool,
 }
 
 /// The requests of a route that one of Envoy's routes can serve.
@@ -65,8 +61,20 @@ enum Outcome<'a> {
     Unavailable(&'static str),
 }
 
-/// Envoy's routes for one route of the model.
-pub(crate) fn encode(route: &Confined<HttpRoute>, defaults: &RouteDefaults) -> Vec<Route> {
+/// Envoy's routes for one route of the model, as elements of the field `routes` of a `VirtualHost`. Protobuf allows the
+/// elements of a repeated field anywhere in a message, so these bytes can be appended to an encoded virtual host.
+pub(crate) fn encode(route: &Confined<HttpRoute>, defaults: &RouteDefaults) -> Box<[u8]> {
+    let mut field = Vec::new();
+    for mut one in wire_routes(route, defaults) {
+        if defaults.is_compact {
+            compact(&mut one);
+        }
+        prost::encoding::bytes::encode(ROUTES_FIELD, &any(&one).value, &mut field);
+    }
+    field.into()
+}
+
+fn wire_routes(route: &HttpRoute, defaults: &RouteDefaults) -> Vec<Route> {
     let mut encoded = Vec::new();
     let shares = shares(route);
     for matched in &route.matches {
@@ -206,7 +214,7 @@ fn source_metadata(route: &HttpRoute) -> Option<Metadata> {
 ///
 /// None of its filters or log formats uses the metadata. Envoy finds a retry predicate by its type, and not by its
 /// name.
-pub(crate) fn compact(route: &mut Route) {
+fn compact(route: &mut Route) {
     route.metadata = None;
     if let Some(WireAction::Route(RouteAction { retry_policy: Some(policy), .. })) = &mut route.action {
         for predicate in &mut policy.retry_host_predicate {
@@ -219,54 +227,18 @@ pub(crate) fn compact(route: &mut Route) {
 ///
 /// The workload may close an idle connection or send a GOAWAY at any time. Istio's retry policy lacks `refused-stream`,
 /// so the streams that race with a GOAWAY get a 503, where a client would have retried them.
-pub(crate) fn to_workload(cluster: String) -> Route {
+pub(super) fn to_workload(cluster: String) -> Route {
     let conditions = ["refused-stream", "reset-before-request"].map(str::to_owned).into();
-    to_cluster(cluster, &Retry { conditions, avoids_tried_endpoints: false, ..Retry::default() })
-}
-
-/// The routes for the requests and the tunnels to the address of a pod, whose cluster belongs to no host.
-pub(crate) fn to_pod(cluster: String, retry: &Retry) -> Vec<Route> {
-    let tunnel = plain_route("tunnel", matches::connect(), actions::tunnel(vec![(cluster.clone(), 1)]));
-    vec![to_cluster(cluster, retry), tunnel]
-}
-
-fn to_cluster(cluster: String, retry: &Retry) -> Route {
+    let retry = Retry { conditions, avoids_tried_endpoints: false, ..Retry::default() };
     let action = RouteAction {
         cluster_specifier: Some(actions::cluster_specifier(vec![(cluster, 1)])),
-        retry_policy: retries::encode(retry),
+        retry_policy: retries::encode(&retry),
         ..actions::with_timeout(std::time::Duration::ZERO)
     };
-    plain_route(DEFAULT_ROUTE, every_path(), WireAction::Route(action))
+    plain_route(DEFAULT_ROUTE, matches::every_path(), WireAction::Route(action))
 }
 
 /// A route without metadata, header mutations and filter settings.
-pub(crate) fn plain_route(name: &str, matched: RouteMatch, action: WireAction) -> Route {
+fn plain_route(name: &str, matched: RouteMatch, action: WireAction) -> Route {
     Route { name: name.to_owned(), r#match: Some(matched), action: Some(action), ..Route::default() }
-}
-
-/// The number of the field `virtual_hosts` of a `RouteConfiguration`.
-pub(crate) const VIRTUAL_HOSTS_FIELD: u32 = 2;
-
-/// A route table. Hosts match without the port of the request, as in Istio.
-pub(crate) fn route_table(name: String, virtual_hosts: Vec<VirtualHost>) -> RouteConfiguration {
-    RouteConfiguration {
-        name,
-        virtual_hosts,
-        ignore_port_in_host_matching: true,
-        request_headers_to_remove: PEER_METADATA.map(str::to_owned).into(),
-        max_direct_response_body_size_bytes: number(DIRECT_BODY_BYTES_MAX),
-        validate_clusters: boolean(false),
-        ..Default::default()
-    }
-}
-
-/// A route table with one route for all hosts.
-pub(crate) fn single_route(name: String, virtual_host: String, route: Route) -> RouteConfiguration {
-    let virtual_hosts = vec![VirtualHost {
-        name: virtual_host,
-        domains: vec!["*".to_owned()],
-        routes: vec![route],
-        ..Default::default()
-    }];
-    route_table(name, virtual_hosts)
 }

@@ -54,8 +54,6 @@ pub(crate) enum Read {
     MoreHostsThan(usize),
     /// Which hosts the resources of a namespace name, or those of all namespaces.
     HostNames(Option<String>),
-    /// A reference to the clusters of a host. It never changes, but decides which clusters a proxy gets.
-    Clusters(String),
     /// A host by its FQDN, with its destination rules and virtual services.
     Host(String),
     /// The workloads of a host. They change far more often than the rest, and only the route of a canary Ingress
@@ -85,11 +83,6 @@ pub(crate) enum Read {
     VirtualIp(String),
     /// The services that select workloads of a namespace by a label.
     Selector { namespace: String, label: String, value: String },
-    /// A resource whose traffic fails, because the client cannot enforce it. Like [`Self::Clusters`], it never changes.
-    /// It is recorded as a read so that it passes through all caches. Only [`Self::Ignored`] sorts after it.
-    Unenforced(String),
-    /// As [`Self::Unenforced`], for a resource whose traffic passes.
-    Ignored(String),
 }
 
 /// The hash of reads is keyed, since proxies choose some of the names.
@@ -117,7 +110,7 @@ impl From<BTreeSet<Read>> for ReadSet {
 
 /// Whether `read` would add nothing to `record`.
 fn is_implied(read: &Read, record: &BTreeSet<Read>) -> bool {
-    matches!(read, Read::Host(_) | Read::Clusters(_)) && record.first() == Some(&Read::AnyHost) || record.contains(read)
+    matches!(read, Read::Host(_)) && record.first() == Some(&Read::AnyHost) || record.contains(read)
 }
 
 /// Records that the running computation reads something.
@@ -170,7 +163,7 @@ impl ReadSet {
         });
     }
 
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &Read> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Read> {
         self.0.reads.iter()
     }
 
@@ -291,7 +284,7 @@ impl<K> Default for ReadSetIndex<K> {
 impl<K: Clone + Ord + Hash> ReadSetIndex<K> {
     /// Adds a computation that is not in the index.
     pub(crate) fn insert(&mut self, key: K, reads: ReadSet) {
-        for read in reads.iter().filter(|read| !matches!(read, Read::Clusters(_))) {
+        for read in reads.iter() {
             self.readers.insert((HASHER.hash_one(read), Some(key.clone())));
         }
         self.reads.insert(key, reads);

@@ -6,73 +6,55 @@
 //!   nothing.
 //! - All other requests are routed or redirected as they are without a challenge.
 
-use proto::envoy::config::route::v3::{
-    DirectResponseAction, FilterConfig, HeaderMatcher, RedirectAction, Route, RouteMatch,
-    header_matcher::HeaderMatchSpecifier, redirect_action::SchemeRewriteSpecifier, route::Action,
-    route_match::PathSpecifier,
+use model::{
+    Action, HeaderMatch, HttpMatch, HttpRoute, PathMatch, Policy, PolicyKind, Redirect, RouteTable, Source, StringMatch,
 };
 use resources::{covers, kinds::acme_certificate::AcmeCertificate, more_specific};
 
-use super::{Gateways, Hosts, encoder::encoded};
-use crate::{
-    encode::{
-        filters::names_of_checks,
-        routes::{every_path, plain_route},
-        wire::{any, exact_matcher, inline, match_header},
-    },
-    mesh::scripts::scripts_of,
-};
+use super::{GatewayPort, Gateways};
+use crate::{mesh::scripts::scripts_of, translate::source_of};
 
-/// The virtual hosts that have a pending challenge. Each gets the challenge's route, followed by its routes from
-/// `hosts`.
-///
-/// `serves` says whether the port serves a host. `redirects` says whether one of `hosts` redirects to HTTPS. Such a
-/// host gets a redirecting route, because Envoy would apply `require_tls` before the challenge's route.
-pub(super) fn challenged_hosts(
-    gateways: Gateways<'_>,
-    port: u16,
-    hosts: &Hosts,
-    serves: impl Fn(&str) -> bool,
-    redirects: impl Fn(&str) -> bool,
-) -> Hosts {
-    let certificates = gateways.compiled.snapshot.all_in::<AcmeCertificate>(&gateways.proxy.namespace);
+/// Adds the route of each pending challenge before the other routes of its host. `serves` says whether the port serves
+/// a host.
+pub(super) fn add_challenges(port: GatewayPort<'_>, table: &mut RouteTable, serves: impl Fn(&str) -> bool) {
+    let Gateways { compiled, proxy } = port.gateways;
+    let certificates = compiled.snapshot.all_in::<AcmeCertificate>(&proxy.namespace);
     let pending = certificates.filter_map(|stored| stored.spec::<AcmeCertificate>()).flat_map(|one| &one.challenges);
-    let mut challenged = Hosts::new();
     for (host, key_authorization) in pending.filter(|(host, _)| serves(host)) {
-        challenged.entry(host.clone()).or_default().push(encoded(&challenge_route(gateways, key_authorization, port)));
-    }
-    for (host, routes) in &mut challenged {
-        let covering = hosts.iter().filter(|(domain, _)| covers(domain, host));
-        if let Some((domain, others)) = covering.min_by(|(left, _), (right, _)| more_specific(left, right)) {
-            routes.extend(redirects(domain).then(|| encoded(&https_redirect())));
-            routes.extend_from_slice(others);
+        let covering = table.domains().filter(|domain| covers(domain, host));
+        if let Some(domain) = covering.min_by(|left, right| more_specific(left, right)).map(str::to_owned) {
+            table.split_off(host, &domain);
         }
+        // A proxy redirects a host that requires HTTPS before it looks at any route, so a route has to redirect
+        // instead.
+        let redirect = std::mem::take(&mut table.host(host).requires_https).then(https_redirect);
+        let routes = [challenge_route(port, key_authorization)].into_iter().chain(redirect);
+        table.prepend(host, port.gateways.pipeline().compile(routes));
     }
-    challenged
 }
 
 /// A key authorization is `TOKEN.THUMBPRINT`.
-fn challenge_route(Gateways { compiled, proxy }: Gateways<'_>, key_authorization: &str, port: u16) -> Route {
+fn challenge_route(GatewayPort { gateways, port, .. }: GatewayPort<'_>, key_authorization: &str) -> HttpRoute {
     let token = key_authorization.split('.').next().unwrap_or_default();
-    let path = PathSpecifier::Path(format!("/.well-known/acme-challenge/{token}"));
-    let matched = RouteMatch { path_specifier: Some(path), ..Default::default() };
-    let response = DirectResponseAction { status: 200, body: inline(key_authorization.into()), ..Default::default() };
-    let disabled = any(&FilterConfig { disabled: true, ..Default::default() });
-    // A script may deny the request, and may clear the route cache.
-    let scripts = scripts_of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
-    let scripts: Vec<_> = scripts.iter().map(|script| crate::translate::source_of(script.id)).collect();
-    let names = names_of_checks(port, &scripts);
-    let typed_per_filter_config = names.map(|name| (name, disabled.clone())).collect();
-    Route { typed_per_filter_config, ..plain_route("acme-challenge", matched, Action::DirectResponse(response)) }
+    let scripts = scripts_of(&gateways.compiled.snapshot, &gateways.proxy.namespace, &gateways.proxy.labels);
+    let scripts = scripts.iter().map(|script| source_of(script.id)).collect();
+    let response = Action::Respond { status: 200, body: Some(key_authorization.as_bytes().into()) };
+    HttpRoute {
+        matches: vec![HttpMatch::of_path(PathMatch::Exact(format!("/.well-known/acme-challenge/{token}")))],
+        policies: vec![Policy::new(Source::default(), PolicyKind::SkipListenerChecks { port, scripts })],
+        ..HttpRoute::new("acme-challenge", response)
+    }
 }
 
-/// Like `require_tls`, it skips the requests for which a load balancer has terminated TLS.
-fn https_redirect() -> Route {
-    let is_https = match_header("x-forwarded-proto", HeaderMatchSpecifier::StringMatch(exact_matcher("https")));
-    let headers = vec![HeaderMatcher { invert_match: true, treat_missing_header_as_empty: true, ..is_https }];
-    let scheme = SchemeRewriteSpecifier::HttpsRedirect(true);
-    let redirect = RedirectAction { scheme_rewrite_specifier: Some(scheme), ..Default::default() };
-    plain_route("https-redirect", RouteMatch { headers, ..every_path() }, Action::Redirect(redirect))
+/// Like a host that requires HTTPS, it skips the requests for which a load balancer has terminated TLS.
+fn https_redirect() -> HttpRoute {
+    let is_https = HeaderMatch::new("x-forwarded-proto", StringMatch::Exact("https".to_owned()));
+    let headers = vec![HeaderMatch { is_inverted: true, ..is_https }];
+    let redirect = Redirect { status: 301, scheme: "https".to_owned(), ..Redirect::default() };
+    HttpRoute {
+        matches: vec![HttpMatch { headers, ..HttpMatch::default() }],
+        ..HttpRoute::new("https-redirect", Action::Redirect(redirect))
+    }
 }
 
 #[cfg(test)]
@@ -102,7 +84,7 @@ mod tests {
             certificate("other", "b.example.com: t.k"),
         ];
         let compiled = CompiledMesh::new(mesh(&text.concat()), &trust_domain(), None);
-        let (tables, _) = Gateways { compiled: &compiled, proxy: &gateway() }.route_tables(None);
+        let tables = Gateways { compiled: &compiled, proxy: &gateway() }.route_tables(None).tables;
         let table: proto::envoy::config::route::v3::RouteConfiguration =
             filters::protobuf::unpack(&tables[0].body).unwrap();
         let mut found = Vec::new();
@@ -123,6 +105,6 @@ mod tests {
         ];
         assert_eq!(found, expected);
         assert_eq!(xds::RouteTable::decode(&tables[0].body, None).unwrap().rejected, []);
-        assert!(https_redirect().r#match.unwrap().headers[0].invert_match);
+        assert!(https_redirect().matches[0].headers[0].is_inverted);
     }
 }

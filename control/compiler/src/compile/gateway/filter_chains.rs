@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 
 use model::{Action, FilterChain, HttpRoute};
 
-use super::encoder::{EncodedRoutes, Encoder};
-
 /// 421 Misdirected Request: the connection's SNI selected another server.
 const MISDIRECTED_REQUEST: u32 = 421;
 
@@ -30,6 +28,7 @@ impl FilterChains {
     }
 }
 
-pub(super) fn misdirected(encoder: &Encoder<'_>) -> EncodedRoutes {
-    encoder.encode([HttpRoute::new("", Action::status(MISDIRECTED_REQUEST))])
+/// The route of a host that is served only on other connections of the port.
+pub(super) fn misdirected() -> HttpRoute {
+    HttpRoute::new("", Action::status(MISDIRECTED_REQUEST))
 }

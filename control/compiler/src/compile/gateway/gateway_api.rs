@@ -10,10 +10,9 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
 };
 
-use model::{ChainAction, FilterChain, HttpMatch, Routes, ServerTls, Source};
+use model::{ChainAction, FilterChain, HttpMatch, RouteTable, Routes, ServerTls, Source};
 use proto::envoy::extensions::transport_sockets::tls::v3::Secret;
 use resources::{
     Id, covers,
@@ -26,13 +25,13 @@ use resources::{
 use types::names::BLACK_HOLE_CLUSTER;
 
 use super::{
-    GatewayPort, Gateways, Hosts, PortServers,
-    encoder::{Encoder, Rank, Section, merged_hosts},
+    GatewayPort, Gateways, PortServers,
     filter_chains::{FilterChains, misdirected},
     forwarding,
+    table_builder::{Rank, Section, TableBuilder, merged_hosts},
 };
 use crate::{
-    encode::{names, resource::EncodedResource, tls},
+    encode::{names, tls},
     mesh::gateway_api::{Listener, Resolver, gateway_of},
     translate::{
         gateway_api::{Precedence, Translation},
@@ -105,31 +104,29 @@ fn chains_by_name(
 }
 
 /// The routes of each host of a listener. `listeners` has all listeners of its port.
-fn hosts_of(
+pub(super) fn hosts_of(
     port: GatewayPort<'_>,
     listener: &Listener<'_>,
     listeners: &[Listener<'_>],
-    encoder: &Encoder<'_>,
-) -> Hosts {
+    builder: &TableBuilder<'_>,
+) -> RouteTable {
     let resolver = port.gateways.resolver();
-    let routes = encoder.routes_of(listener.owner, Section::Listener(listener.spec.clone().into()), |stored| {
+    let routes = builder.routes_of(listener.owner, Section::Listener(listener.spec.clone().into()), |stored| {
         let route = Route::of(stored).filter(|route| resolver.is_attached(*route, listener.owner, listener.spec))?;
         let routes = port.attach(translate(resolver, route, listener).http);
         let rank = |matched: &HttpMatch| Rank::GatewayApi(Reverse(Precedence::of(matched)));
         Some(routes.into_iter().flat_map(|route| route.ranked(rank)).collect())
     });
-    let mut hosts = merged_hosts(std::slice::from_ref(&routes));
-    hosts.retain(|host, _| owns_host(listener, listeners, host));
-    routes.add_fallbacks(&mut hosts, resolver.snapshot);
-    hosts.entry(listener.spec.hostname().to_owned()).or_default();
-    hosts
-}
-
-/// Adds the routes of listeners for plain HTTP.
-pub(super) fn add_routes(port: GatewayPort<'_>, listeners: &[Listener<'_>], encoder: &Encoder<'_>, hosts: &mut Hosts) {
-    for (host, routes) in listeners.iter().flat_map(|listener| hosts_of(port, listener, listeners, encoder)) {
-        hosts.entry(host).or_default().extend(routes);
+    let mut table = merged_hosts(&[routes]);
+    table.retain(|host| owns_host(listener, listeners, host));
+    // `*` sorts before all letters.
+    let mut wildcards: Vec<_> = table.domains().take_while(|host| host.starts_with('*')).map(str::to_owned).collect();
+    wildcards.sort_by(|left, right| more_specific(left, right));
+    for wildcard in &wildcards {
+        table.add_fallback(wildcard, |host| covers(wildcard, host));
     }
+    table.host(listener.spec.hostname());
+    table
 }
 
 /// The chain of the port, if its listener is for TCP.
@@ -153,24 +150,20 @@ pub(super) fn add_chains(port: GatewayPort<'_>, listeners: &[Listener<'_>], chai
     }
 }
 
-/// The route tables of listeners for HTTPS.
-pub(super) fn route_tables(
-    port: GatewayPort<'_>,
-    listeners: &[Listener<'_>],
-    encoder: &Encoder<'_>,
-) -> Vec<Arc<EncodedResource>> {
-    let table = |listener: &Listener<'_>| {
-        let mut hosts = hosts_of(port, listener, listeners, encoder);
+/// Adds the route tables of listeners for HTTPS.
+pub(super) fn add_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>], builder: &TableBuilder<'_>) {
+    let misdirected = builder.compile([misdirected()]);
+    for listener in listeners.iter().filter(|listener| listener.protocol == ListenerProtocol::Https) {
+        let mut table = hosts_of(port, listener, listeners, builder);
         // A TLS listener matters only where its hostname overrides part of this one's.
         let is_relevant = |other: &&Listener<'_>| {
             other.protocol == listener.protocol || covers(listener.spec.hostname(), other.spec.hostname())
         };
         for other in listeners.iter().filter(is_relevant) {
-            hosts.entry(other.spec.hostname().to_owned()).or_insert_with(|| vec![misdirected(encoder)]);
+            table.add_if_absent(other.spec.hostname(), || misdirected.clone());
         }
-        port.table(table_name(port, listener), hosts, |_| false, encoder)
-    };
-    listeners.iter().filter(|listener| listener.protocol == ListenerProtocol::Https).map(table).collect()
+        builder.add_table(table_name(port, listener), port.port, table);
+    }
 }
 
 fn table_name(port: GatewayPort<'_>, listener: &Listener<'_>) -> String {

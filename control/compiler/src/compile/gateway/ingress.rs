@@ -5,13 +5,13 @@
 //! - All hosts share one route table for HTTPS, because browsers reuse a connection for all names of its certificate. A
 //!   route that needs a client certificate checks the SNI itself.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use ingress_nginx::settings;
-use model::{ChainAction, Destination, Endpoints, Feature, FilterChain, Source};
+use model::{ChainAction, Destination, Endpoints, Feature, FilterChain, HttpRoute, RouteTable, Source};
 use proto::envoy::{config::cluster::v3::Cluster, extensions::transport_sockets::tls::v3::Secret};
 use resources::{
-    Id, Kind, Protocol, StoredResource,
+    Id, Protocol, StoredResource,
     kinds::{
         destination_rule::ClientTlsSettings,
         gateway::{ServerTlsSettings, TlsMode},
@@ -21,15 +21,15 @@ use resources::{
 use xds::SecretSource;
 
 use super::{
-    GatewayPort, Gateways, Hosts,
-    encoder::{EncodedRoutes, Encoder, IngressRoutes},
+    GatewayPort, Gateways,
     filter_chains::{FilterChains, misdirected},
     forwarding,
     load_balancer::class_source,
+    table_builder::TableBuilder,
 };
 use crate::{
-    confine::{Confined, Confinement, quota::may_fall_back},
-    encode::{clusters, names, resource::EncodedResource, tls},
+    confine::{Confined, Confinement},
+    encode::{clusters, names, tls},
     mesh::{
         gateway_api::Resolver,
         ingress::{Class, Dialect, HostOwner, IngressHost, backend_secrets, has_certificate},
@@ -38,7 +38,7 @@ use crate::{
     },
     translate::{
         ingress::{Translation, access, default_backend_route, health_route, www_redirect},
-        resource_of, server_tls, source_of,
+        server_tls, source_of,
     },
 };
 
@@ -141,64 +141,40 @@ impl<'a> IngressPort<'a> {
     }
 
     /// The routes of each host.
-    pub(super) fn routes(self, port: GatewayPort<'_>, encoder: &Encoder<'_>) -> Hosts {
+    pub(super) fn routes(self, port: GatewayPort<'_>, builder: &TableBuilder<'_>) -> RouteTable {
         let hosts = self.hosts();
-        let snapshot = self.class.snapshot;
         let routes_of = |host: &IngressHost<'_>| {
-            let passthrough = self.has_tls.then(|| self.translation(port, host).passthrough()).flatten();
-            if let Some(ingress) = passthrough.and_then(|route| resource_of(snapshot, &route.source)) {
-                return IngressRoutes::from([(ingress.clone(), misdirected(encoder))]);
+            if let Some(passthrough) = self.has_tls.then(|| self.translation(port, host).passthrough()).flatten() {
+                return builder.compile([HttpRoute { source: passthrough.source, ..misdirected() }]);
             }
-            encoder.routes_of_host((port.number, self.has_tls, host.name.to_owned()), || {
+            builder.routes_of_host((port.number, self.has_tls, host.name.to_owned()), || {
                 // Both are looked up again, so that the routes record what they depend on.
                 let Gateways { compiled, proxy } = port.gateways;
                 let class = Class::of_proxy(&compiled.snapshot, &proxy.namespace, &proxy.labels).unwrap_or(self.class);
                 port.attach(self.translation(port, &IngressHost::new(class, host.name)).routes())
             })
         };
-        let by_host: BTreeMap<_, _> = hosts.iter().map(|host| (host.name, routes_of(host))).collect();
-        let mut table: Hosts =
-            by_host.iter().map(|(host, routes)| ((*host).to_owned(), select(routes, |_| true))).collect();
+        let mut table = RouteTable::default();
+        for host in &hosts {
+            table.append(host.name, routes_of(host));
+        }
         for host in &hosts {
             for (author, alias) in aliases(host) {
-                let may_rename = |ingress: &StoredResource| !is_confined_in(snapshot, author, &ingress.id().namespace);
-                table.entry(alias).or_insert_with(|| select(&by_host[host.name], may_rename));
+                table.add_alias(&alias, host.name, &source_of(author.id()).at("metadata.annotations"));
             }
             if let Some((_, twin)) = twin(host) {
-                table.entry(twin).or_insert_with(|| vec![encoder.encode([www_redirect(host.name)])]);
+                table.add_if_absent(&twin, || builder.compile([www_redirect(host.name)]));
             }
         }
-        if let Some(of_any_host) = by_host.get("*") {
-            self.add_fallback(&mut table, of_any_host);
-        }
+        // In nginx, only a name that is too deep for a wildcard gets to the rules without a host.
+        table.add_fallback("*", |host| host.starts_with("*.") || self.class.dialect != Dialect::Nginx);
         if self.class.dialect == Dialect::Nginx {
-            table.entry("*".to_owned()).or_default().insert(0, encoder.encode([health_route()]));
+            table.prepend("*", builder.compile([health_route()]));
         }
         if let Some(route) = default_backend_route(Resolver::of(port.gateways.compiled), self.class) {
-            let last = encoder.encode([route]);
-            for routes in table.values_mut() {
-                routes.push(last.clone());
-            }
+            table.append_to_all(&builder.compile([route]));
         }
         table
-    }
-
-    /// Adds the rules without a host to the hosts that their Ingresses may use, because a proxy searches only one
-    /// virtual host. In nginx, only a name that is too deep for a wildcard gets to those rules.
-    fn add_fallback(self, table: &mut Hosts, of_any_host: &IngressRoutes) {
-        let falls_back = |host: &str| host.starts_with("*.") || host != "*" && self.class.dialect != Dialect::Nginx;
-        let count = table.keys().filter(|host| falls_back(host)).count();
-        let copies: Vec<_> = of_any_host.iter().map(|(ingress, routes)| (&**ingress, count * routes.len())).collect();
-        let is_within_quota = may_fall_back(self.class.snapshot, &copies);
-        for (host, routes) in table.iter_mut().filter(|(host, _)| falls_back(host)) {
-            let owner = HostOwner::of(self.class, host);
-            routes.extend(select(of_any_host, |ingress| owner.admits(ingress) && is_within_quota(ingress)));
-        }
-    }
-
-    /// The route table of the port for HTTPS.
-    pub(super) fn https_table(self, port: GatewayPort<'_>, encoder: &Encoder<'_>) -> Arc<EncodedResource> {
-        port.table(port.https_table("Ingress"), self.routes(port, encoder), |_| false, encoder)
     }
 
     /// The server names of each kind of handshake, with the Ingress that has the handshake for the first of them.
@@ -337,12 +313,6 @@ impl<'a> IngressPort<'a> {
 /// It differs from the name of any certificate.
 fn ca_name(secret: &Id) -> String {
     format!("Ingress/{}", names::secret(secret))
-}
-
-/// The routes of some Ingresses. The routes of the class always stay, because they may block a client or a path.
-fn select(routes: &IngressRoutes, is_selected: impl Fn(&StoredResource) -> bool) -> Vec<EncodedRoutes> {
-    let is_kept = |author: &StoredResource| author.id().kind == Kind::ConfigMap || is_selected(author);
-    routes.iter().filter(|(author, _)| is_kept(author)).map(|(_, routes)| routes.clone()).collect()
 }
 
 /// The further names of a host, each with its author. They get the routes of all Ingresses over which that author has

@@ -5,9 +5,9 @@
 //! - A server whose certificate is missing in the proxy's namespace is omitted. The others of the port serve.
 //! - A host whose server requires client certificates cannot be reached over a connection to another server.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
-use model::{ChainAction, FilterChain, ServerTls, Source, TcpRoute};
+use model::{ChainAction, FilterChain, RouteTable, ServerTls, Source, TcpRoute};
 use proto::envoy::extensions::transport_sockets::tls::v3::Secret as WireSecret;
 use resources::{
     Id, intersection,
@@ -15,15 +15,12 @@ use resources::{
 };
 
 use super::{
-    GatewayPort, Gateways, Hosts, PortListeners, PortServers, allowed_host, auto_passthrough,
-    encoder::Encoder,
+    GatewayPort, Gateways, PortListeners, PortServers, allowed_host, auto_passthrough,
     filter_chains::{FilterChains, misdirected},
     forwarding, gateway_api, server_of,
+    table_builder::TableBuilder,
 };
-use crate::{
-    encode::{resource::EncodedResource, tls},
-    translate::server_tls,
-};
+use crate::{encode::tls, translate::server_tls};
 
 /// A secret with this suffix may hold the CA certificates that verify clients.
 const CA_SUFFIX: &str = "-cacert";
@@ -145,37 +142,33 @@ fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<Strin
     found
 }
 
-/// The route tables of the servers that terminate TLS for HTTP.
-pub(super) fn route_tables(
-    port: GatewayPort<'_>,
-    servers: &PortServers<'_>,
-    encoder: &Encoder<'_>,
-) -> Vec<Arc<EncodedResource>> {
-    let groups = groups(servers).into_iter();
-    let table = |group: ServerGroup<'_>| {
-        let mut hosts = port.hosts(&group.servers, encoder);
-        reject_hosts_with_client_auth(&mut hosts, &group, servers, encoder);
-        port.table(group.table(port), hosts, |_| false, encoder)
-    };
-    groups.filter(|group| group.terminates_tls() && group.protocol == GatewayProtocol::Https).map(table).collect()
+/// Adds the route tables of the servers that terminate TLS for HTTP.
+pub(super) fn add_tables(port: GatewayPort<'_>, servers: &PortServers<'_>, builder: &TableBuilder<'_>) {
+    for group in
+        groups(servers).iter().filter(|group| group.terminates_tls() && group.protocol == GatewayProtocol::Https)
+    {
+        let mut table = port.hosts(&group.servers, builder);
+        reject_hosts_with_client_auth(&mut table, group, servers, builder);
+        builder.add_table(group.table(port), port.port, table);
+    }
 }
 
 /// Rejects requests to hosts for which another server requires a client certificate, since this connection has none.
 fn reject_hosts_with_client_auth(
-    hosts: &mut Hosts,
+    table: &mut RouteTable,
     group: &ServerGroup<'_>,
     servers: &PortServers<'_>,
-    encoder: &Encoder<'_>,
+    builder: &TableBuilder<'_>,
 ) {
     let has_client_auth = |server: &Server| server.needs_client_certificate() && server.tls() != Some(group.settings);
     for host in servers.iter().filter(|(_, server)| has_client_auth(server)).flat_map(|(_, server)| server.host_names())
     {
-        hosts.entry(host.to_owned()).or_default();
+        table.host(host);
     }
-    for (host, routes) in hosts.iter_mut() {
-        if server_of(servers, host).is_some_and(has_client_auth) {
-            *routes = vec![misdirected(encoder)];
-        }
+    let rejected = table.domains().filter(|host| server_of(servers, host).is_some_and(has_client_auth));
+    for host in rejected.map(str::to_owned).collect::<Vec<_>>() {
+        table.host(&host).lists.clear();
+        table.append(&host, builder.compile([misdirected()]));
     }
 }
 

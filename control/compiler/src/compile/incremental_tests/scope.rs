@@ -15,7 +15,10 @@ pub(super) fn assert_exact(compiled: &CompiledMesh, proxy: &Proxy, config: &Prox
     let proxy = &*complete_proxy(&compiled.snapshot, proxy);
     let scope = SidecarScope::of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
     let Some(candidates) = scope.candidates(compiled).filter(|_| proxy.node_type == NodeType::Sidecar) else { return };
-    let table = |selection| http_proxy_routes(compiled, proxy, &selection, None).decoded().collect::<Vec<_>>();
+    let table = |selection| {
+        let (table, _) = http_proxy_routes(compiled, proxy, &selection, None);
+        Vec::from_iter(table.virtual_hosts.iter().map(|host| host.resource.body.clone()))
+    };
     assert_eq!(table(HostSelection::Only(candidates.map(str::to_owned).collect())), table(HostSelection::All));
 
     let referring = contents(config).into_iter().filter(|((kind, _), _)| kind.stage() == Stage::Referring);
@@ -93,7 +96,7 @@ fn equal_resources_are_shared_across_namespaces() {
     let [first, replica, other] = [("1", "y"), ("2", "y"), ("3", "z")].map(|(id, namespace)| {
         compiled.for_proxy(&Proxy { id: id.to_owned(), uses_vhds: true, ..sidecar_in(namespace) }, None)
     });
-    assert!(Arc::ptr_eq(&first.own, &replica.own));
+    assert!(Arc::ptr_eq(&first.proxy_scope.own, &replica.proxy_scope.own));
     for (resource_type, name) in [
         (ResourceType::Cluster, "outbound|80||a.x.svc.cluster.local"),
         (ResourceType::Endpoints, "outbound|80||a.x.svc.cluster.local"),

@@ -7,8 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use model::Destination;
-use proto::envoy::config::route::v3::VirtualHost;
+use model::{Destination, VirtualHost};
 use resources::{
     Id,
     kinds::{
@@ -71,9 +70,9 @@ pub(in crate::compile) fn frontend_routes(compiled: &CompiledMesh, proxy: &Proxy
             } else {
                 continue;
             };
-            let routes = sidecar.pipeline().encode(routes);
+            let routes = sidecar.pipeline().compile(routes);
             let name = format!("{address}:{number}");
-            virtual_hosts.push(VirtualHost { domains: vec![name.clone()], name, routes, ..Default::default() });
+            virtual_hosts.push(VirtualHost::new(name.clone(), vec![name], routes));
         }
     }
     virtual_hosts

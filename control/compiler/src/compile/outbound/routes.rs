@@ -6,7 +6,7 @@ use types::names::{BLOCK_ALL_ROUTE, DEFAULT_ROUTE};
 use super::connections::{ConnectionMatch, ConnectionRoute};
 
 /// The routes that send all requests and all tunnels to one destination.
-pub(super) fn default_routes(destination: Destination) -> [HttpRoute; 2] {
+pub(in crate::compile) fn default_routes(destination: Destination) -> [HttpRoute; 2] {
     [HttpRoute::new(DEFAULT_ROUTE, Action::forward(destination.clone())), tunnel(vec![Backend::new(destination, 1)])]
 }
 

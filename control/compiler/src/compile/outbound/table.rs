@@ -11,26 +11,17 @@ use std::{
     sync::Arc,
 };
 
-use model::{Feature, HttpRoute, StringMatch};
-use prost::{Message, encoding};
-use proto::envoy::config::route::v3::{RouteConfiguration, Vhds, VirtualHost};
+use model::{HttpRoute, StringMatch, VirtualHost};
 use resources::Subnet;
-use types::{
-    Revision,
-    names::{HTTP_PROXY_ROUTES, OTHER_PORTS_HOST},
-};
+use types::names::{HTTP_PROXY_ROUTES, OTHER_PORTS_HOST};
 
 use super::{
     HTTP_PORT, or_not_found,
     routes::{block, only_for},
 };
 use crate::{
-    compile::{CompiledMesh, Dependencies, pipeline::Pipeline},
-    encode::{
-        resource::EncodedResource,
-        routes::{VIRTUAL_HOSTS_FIELD, compact, route_table},
-        wire,
-    },
+    compile::{CompiledMesh, Dependencies, findings::Findings, pipeline::Pipeline},
+    encode::route_tables::EncodedVirtualHost,
     mesh::Changes,
     proxy::Proxy,
 };
@@ -87,61 +78,24 @@ impl PartialRouteTable {
     }
 
     /// Takes the virtual hosts, and encodes them.
-    fn encode(&mut self, compiled: &CompiledMesh, proxy: &Proxy) -> Vec<EncodedVirtualHost> {
-        let include_request_attempt_count = compiled.snapshot.mesh_config.includes_attempt_count();
-        let encode = |(name, domains, routes)| {
-            let routes = Pipeline { mesh: compiled, proxy }.encode(routes);
-            let host = VirtualHost { name, domains, routes, include_request_attempt_count, ..Default::default() };
-            EncodedVirtualHost::new(host, proxy, compiled.revision())
-        };
-        let mut encoded = Vec::with_capacity(self.virtual_hosts.len());
-        encoded.extend(std::mem::take(&mut self.virtual_hosts).into_iter().filter_map(encode));
-        encoded
+    fn encode(&mut self, pipeline: Pipeline<'_>, findings: &mut Findings) -> Vec<Arc<EncodedVirtualHost>> {
+        let hosts = std::mem::take(&mut self.virtual_hosts).into_iter();
+        let hosts = hosts.map(|(name, domains, routes)| VirtualHost::new(name, domains, pipeline.compile(routes)));
+        pipeline.virtual_hosts(hosts.collect(), vhds_table(pipeline.proxy), findings)
     }
 }
 
-#[derive(Debug)]
-struct EncodedVirtualHost {
-    domains: Vec<String>,
-    resource: Arc<EncodedResource>,
-}
-
-impl EncodedVirtualHost {
-    /// `None` if it has no domain.
-    fn new(mut host: VirtualHost, proxy: &Proxy, revision: Revision) -> Option<Self> {
-        let domain = host.domains.first()?;
-        if proxy.uses_vhds {
-            // VHDS needs unique names, which start with that of the table.
-            host.name = format!("{HTTP_PROXY_ROUTES}/{domain}");
-        } else if !proxy.client.has(Feature::RouteMetadata) {
-            // Each change of a route sends the whole table again.
-            host.routes.iter_mut().for_each(compact);
-        }
-        Some(Self { resource: EncodedResource::new(&host.name, &host, revision), domains: host.domains })
-    }
-
-    /// The resource with those of its domains that are not `taken` yet.
-    fn claim<'a>(
-        &'a self,
-        taken: &mut HashSet<&'a str>,
-        proxy: &Proxy,
-        revision: Revision,
-    ) -> Option<Arc<EncodedResource>> {
-        let free: Vec<_> = self.domains.iter().filter(|domain| taken.insert(domain)).collect();
-        if free.len() == self.domains.len() {
-            return Some(self.resource.clone());
-        }
-        let host = VirtualHost::decode(&*self.resource.body.value).ok()?;
-        let host = VirtualHost { domains: free.into_iter().cloned().collect(), ..host };
-        Some(Self::new(host, proxy, revision)?.resource)
-    }
+fn vhds_table(proxy: &Proxy) -> Option<&'static str> {
+    proxy.uses_vhds.then_some(HTTP_PROXY_ROUTES)
 }
 
 /// What one host contributes to a route table.
 #[derive(Debug)]
 pub(in crate::compile) struct HostRoutes {
     name: String,
-    virtual_hosts: Vec<EncodedVirtualHost>,
+    virtual_hosts: Vec<Arc<EncodedVirtualHost>>,
+    /// The hosts whose clusters its routes need.
+    called_hosts: Box<[String]>,
     rest: PartialRouteTable,
     dependencies: Dependencies,
 }
@@ -155,16 +109,18 @@ impl HostRoutes {
         name: &str,
         table: impl FnOnce() -> PartialRouteTable,
     ) -> Arc<Self> {
+        let mut findings = Findings::default();
         let ((virtual_hosts, rest), dependencies) = compiled.compile(|| {
             let mut table = table();
-            (table.encode(compiled, proxy), table)
+            (table.encode(Pipeline { mesh: compiled, proxy }, &mut findings), table)
         });
-        let new = Self { name: name.to_owned(), virtual_hosts, rest, dependencies };
+        let called_hosts = findings.hosts.into_iter().filter(|host| host != name).collect();
+        let new = Self { name: name.to_owned(), virtual_hosts, called_hosts, rest, dependencies };
         let mut hasher = DefaultHasher::new();
         new.bodies().for_each(|body| body.hash(&mut hasher));
         let key = (new.dependencies.reads.fingerprint(), hasher.finish());
         let known = compiled.caches.host_routes.get(&key).filter(|known| {
-            (&known.name, &known.rest) == (&new.name, &new.rest)
+            (&known.name, &known.called_hosts, &known.rest) == (&new.name, &new.called_hosts, &new.rest)
                 && known.bodies().eq(new.bodies())
                 && known.dependencies.is_current(&compiled.changes)
         });
@@ -179,7 +135,7 @@ impl HostRoutes {
 /// The virtual hosts of a sidecar's route table.
 #[derive(Debug)]
 pub(in crate::compile) struct OutboundTable {
-    pub(in crate::compile) virtual_hosts: Vec<Arc<EncodedResource>>,
+    pub(in crate::compile) virtual_hosts: Vec<Arc<EncodedVirtualHost>>,
     /// Ordered by name.
     hosts: Vec<Arc<HostRoutes>>,
     /// The dependencies of the `Sidecar`. They are no part of each host's, which would then differ between namespaces.
@@ -193,11 +149,24 @@ impl OutboundTable {
         scope: Dependencies,
         hosts: Vec<Arc<HostRoutes>>,
         mut rest: PartialRouteTable,
+        findings: &mut Findings,
     ) -> Self {
-        let rest = rest.encode(compiled, proxy);
+        for host in &hosts {
+            // No route refers to the clusters of an alias, but our proxy resolves only names that have clusters.
+            findings.refer_to(host.called_hosts.iter().chain([&host.name]));
+        }
+        let rest = rest.encode(Pipeline { mesh: compiled, proxy }, findings);
         let all = hosts.iter().flat_map(|host| &host.virtual_hosts).chain(&rest);
         let mut taken = HashSet::with_capacity(all.clone().map(|host| host.domains.len()).sum());
-        let virtual_hosts = all.filter_map(|host| host.claim(&mut taken, proxy, compiled.revision())).collect();
+        let mut virtual_hosts = Vec::new();
+        for host in all {
+            let free: Vec<_> = host.domains.iter().filter(|domain| taken.insert(*domain)).collect();
+            virtual_hosts.extend(if free.len() == host.domains.len() {
+                Some(host.clone())
+            } else {
+                host.with_domains(free.into_iter().cloned().collect(), vhds_table(proxy), compiled.revision())
+            });
+        }
         Self { virtual_hosts, hosts, scope }
     }
 
@@ -216,36 +185,5 @@ impl OutboundTable {
             host.dependencies.reads.record_read();
             host.clone()
         })
-    }
-
-    /// The settings of a table with this name.
-    pub(in crate::compile) fn settings(name: String) -> RouteConfiguration {
-        // The port of a request selects the port of the service.
-        RouteConfiguration { ignore_port_in_host_matching: false, ..route_table(name, Vec::new()) }
-    }
-
-    /// The RDS resource: `settings` with the virtual hosts, or with a reference to VHDS.
-    pub(in crate::compile) fn encode(
-        &self,
-        mut settings: RouteConfiguration,
-        proxy: &Proxy,
-        revision: Revision,
-    ) -> Arc<EncodedResource> {
-        if proxy.uses_vhds {
-            settings.vhds.get_or_insert_with(Vhds::default).config_source = Some(wire::from_ads());
-            return EncodedResource::new(&settings.name, &settings, revision);
-        }
-        // Protobuf allows the elements of a repeated field anywhere in a message, so encoded ones can be appended.
-        let mut body = wire::any(&settings);
-        let hosts = self.virtual_hosts.iter().map(|host| &host.body.value);
-        body.value
-            .reserve_exact(hosts.clone().map(|host| encoding::bytes::encoded_len(VIRTUAL_HOSTS_FIELD, host)).sum());
-        hosts.for_each(|host| encoding::bytes::encode(VIRTUAL_HOSTS_FIELD, host, &mut body.value));
-        EncodedResource::of_body(&settings.name, body, revision)
-    }
-
-    /// The virtual hosts, decoded. Only for small tables.
-    pub(in crate::compile) fn decoded(&self) -> impl Iterator<Item = VirtualHost> {
-        self.virtual_hosts.iter().filter_map(|host| VirtualHost::decode(&*host.body.value).ok())
     }
 }

@@ -2,7 +2,9 @@ use std::net::SocketAddr;
 
 use filters::ConnectionInfo;
 use prost::{Message, Name};
-use proto::envoy::config::{endpoint::v3::ClusterLoadAssignment, listener::v3::Listener};
+use proto::envoy::config::{
+    endpoint::v3::ClusterLoadAssignment, listener::v3::Listener, route::v3::RouteConfiguration,
+};
 use xds::{InspectedConnection, ListenerConfig, TransportProtocol};
 
 use super::*;

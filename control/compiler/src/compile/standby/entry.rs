@@ -6,7 +6,6 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use filters::without_port;
 use prost::Message;
 use proto::mesh::{StandbyContent, StandbyEntry};
 use resources::{SourceText, StoredResource, parse};
@@ -20,7 +19,7 @@ use crate::{
         view,
     },
     encode::{resource::EncodedResource, wire},
-    mesh::{Read, Snapshot, record_read, recording},
+    mesh::{Read, Snapshot, record_read},
     proxy::{Pod, Proxy},
 };
 
@@ -96,24 +95,18 @@ impl Entry {
 
 /// What on-demand xDS sends for `name`, and the hosts of the table's domains.
 fn content(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> (StandbyContent, BTreeSet<String>) {
-    let ((mut table, pod_cluster), reads) = recording(|| host_table(compiled, proxy, name));
-    // The sidecar names the table after the name that its workload has called.
-    table.name.clear();
-    let references = reads.iter().filter_map(|read| match read {
-        Read::Clusters(host) if host != name => Some(host.clone()),
-        _ => None,
-    });
+    let table = host_table(compiled, proxy, name);
     record_read(|| Read::Workloads(name.to_owned()));
     let host = view::host(&compiled.caller(proxy), name, compiled);
     let bodies =
         |resources: &[Arc<EncodedResource>]| resources.iter().map(|one| one.body.value.clone().into()).collect();
     let mut content = StandbyContent {
-        table: wire::any(&table).value.into(),
-        references: references.collect(),
+        // The sidecar names the table after the name that its workload has called.
+        table: table.encode(String::new(), compiled.revision()).body.value.clone().into(),
+        references: table.findings.hosts.iter().filter(|host| *host != name).cloned().collect(),
         clusters: host.as_ref().map(|host| bodies(&host.clusters)).unwrap_or_default(),
         endpoints: host.as_ref().map(|host| bodies(&host.endpoints)).unwrap_or_default(),
     };
-    content.clusters.extend(pod_cluster.map(|cluster| wire::any(&cluster).value.into()));
-    let domains = table.virtual_hosts.iter().flat_map(|host| &host.domains);
-    (content, domains.map(|domain| without_port(domain.trim_end_matches(":*")).to_owned()).collect())
+    content.clusters.extend(table.pod_cluster.iter().map(|cluster| wire::any(cluster).value.into()));
+    (content, table.hosts().map(str::to_owned).collect())
 }

@@ -29,7 +29,8 @@ use super::{ListenerEncoder, discovered, proxy_headers};
 use crate::encode::{
     filters::{self, Level, NamedFilter, envoy_hardening, gateway_trust, rate_limits},
     names::inbound_cluster,
-    routes::{single_route, to_workload},
+    route_tables::single_route,
+    routes::to_workload,
     wire::{boolean, duration, from_ads},
 };
 

@@ -40,16 +40,8 @@ pub(super) fn encode(matched: &HttpMatch) -> impl Iterator<Item = RouteMatch> {
 }
 
 /// Matches all requests except CONNECT.
-pub(crate) fn every_path() -> RouteMatch {
+pub(super) fn every_path() -> RouteMatch {
     RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..RouteMatch::default() }
-}
-
-/// Matches all CONNECT requests.
-pub(super) fn connect() -> RouteMatch {
-    RouteMatch {
-        path_specifier: Some(PathSpecifier::ConnectMatcher(ConnectMatcher::default())),
-        ..RouteMatch::default()
-    }
 }
 
 fn header(HeaderMatch { name, value, is_inverted, missing_is_empty }: &HeaderMatch) -> HeaderMatcher {

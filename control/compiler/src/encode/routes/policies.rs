@@ -9,8 +9,11 @@ use model::{
 };
 use proto::{
     envoy::{
-        config::core::v3::{
-            HeaderValue, HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction,
+        config::{
+            core::v3::{
+                HeaderValue, HeaderValueOption, RuntimeFractionalPercent, header_value_option::HeaderAppendAction,
+            },
+            route::v3::FilterConfig,
         },
         extensions::filters::{
             common::fault::v3::{FaultDelay, fault_delay::FaultDelaySecifier},
@@ -28,7 +31,7 @@ use xds::SessionPersistence;
 
 use super::own_filters;
 use crate::encode::{
-    filters::{CORS, FAULT},
+    filters::{CORS, FAULT, names_of_checks},
     wire::{any, boolean, duration, string_match},
 };
 
@@ -130,6 +133,10 @@ impl<'a> EncodedPolicies<'a> {
             PolicyKind::BasicAuth(auth) => {
                 let model::BasicAuth { realm, htpasswd, exempt_ranges } = auth.clone();
                 own.basic_auth = Some(wire::BasicAuth { realm, htpasswd, exempt_ranges });
+            }
+            PolicyKind::SkipListenerChecks { port, scripts } => {
+                let disabled = any(&FilterConfig { disabled: true, ..FilterConfig::default() });
+                self.filter_config.extend(names_of_checks(*port, scripts).map(|name| (name, disabled.clone())));
             }
             PolicyKind::Login(login) => own.login = Some(own_filters::login(login)),
             PolicyKind::ExternalAuth(auth) => own.external_auth.push(own_filters::external_auth(auth)),
