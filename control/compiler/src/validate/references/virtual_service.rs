@@ -9,6 +9,7 @@ use resources::{
         gateway::{Gateway, gateway_id},
         virtual_service::VirtualService,
     },
+    visible,
 };
 
 use super::{References, destination};
@@ -149,8 +150,15 @@ impl Checker<'_> {
 
 /// Finds hosts that sidecars route by another virtual service: an older one, or that of an alias's target.
 fn check_sidecar_hosts(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
+    // Two virtual services compete only for the sidecars of a namespace that both are exported to.
     let competes = |other: &StoredResource| {
-        other.id().namespace == id.namespace && other.spec().is_some_and(VirtualService::is_for_sidecars)
+        let Some(theirs) = other.spec::<VirtualService>().filter(|_| other.id().namespace == id.namespace) else {
+            return false;
+        };
+        let lists = [&service.export_to, &theirs.export_to];
+        let mut namespaces = lists.into_iter().flatten().chain([&id.namespace]);
+        theirs.is_for_sidecars()
+            && namespaces.any(|client| lists.iter().all(|export_to| visible(export_to, &id.namespace, client)))
     };
     for (index, host) in service.hosts.iter().enumerate() {
         let host = mesh.snapshot.domain.fqdn(host, &id.namespace);

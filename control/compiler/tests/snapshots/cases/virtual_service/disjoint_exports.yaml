@@ -1,4 +1,4 @@
-# The pinned behaviour is wrong: the newer VirtualService is reported as not accepted, although it is in effect.
+# Two VirtualServices for one host do not conflict if no namespace gets both.
 # The proxies in the namespace default get only the VirtualService that is exported to them.
 apiVersion: networking.istio.io/v1
 kind: VirtualService
