@@ -7,6 +7,9 @@
 //! - A request whose filters all continue needs no future.
 //! - Rate limits take their tokens after the last filter, so that a request which a policy denies costs none. They take
 //!   them earlier if a filter checks credentials, because they have to count wrong guesses.
+//! - Any script may check credentials. So the limits that need no verified identity take their tokens before the first
+//!   script. They return those tokens if another filter than a script stops the request before the limit would have
+//!   counted it.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -15,7 +18,7 @@ use types::rate::Charge;
 
 use crate::{
     ApiProducts, ClientLimits, Decision, ExtAuthzCheck, FilterRequest, HttpFilter, HttpFilters, LocalReply,
-    PasswordCheck, RateLimits, RouteFilters, Sanitizer,
+    PasswordCheck, RateLimits, RouteFilters, Sanitizer, is_preflight,
 };
 
 /// A request with its filters.
@@ -67,6 +70,9 @@ pub trait Effects {
     /// Takes the tokens of these charges. It fails if a limit denies the request.
     fn take_tokens(&mut self, charges: Vec<Charge>) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
+    /// Returns the tokens that [`Self::take_tokens`] has taken for these charges.
+    fn return_tokens(&mut self, charges: &[Charge]);
+
     /// Counts the request among those of its client. Returns whether the client is within the limits.
     fn admit_client(&mut self, limits: &ClientLimits) -> impl Future<Output = bool> + Send;
 
@@ -106,9 +112,17 @@ impl FilterRun {
     /// # Errors
     /// As [`run_filters`].
     pub async fn finish<E: Effects>(self, effects: &mut E) -> Result<(), E::Error> {
+        let mut tokens = Tokens::default();
+        let result = self.enforce(effects, &mut tokens).await;
+        if let Some(unused) = tokens.prepaid.filter(|prepaid| !prepaid.is_empty()) {
+            effects.return_tokens(&unused);
+        }
+        result
+    }
+
+    async fn enforce<E: Effects>(self, effects: &mut E, tokens: &mut Tokens) -> Result<(), E::Error> {
         let mut position = self.position;
         let mut pending = Some(self.decision);
-        let mut charges = Vec::new();
         while let Some(decision) = pending.take().or_else(|| next_decision(effects, &mut position)) {
             match decision {
                 // `next_decision` has removed the headers.
@@ -124,28 +138,34 @@ impl FilterRun {
                 // Unlike in Envoy, a request without a route is checked too. A later filter may find one, such as a
                 // route for JWT claims.
                 Decision::ExtAuthz(check) => {
-                    take_tokens(effects, &mut charges).await?;
+                    tokens.take(effects).await?;
                     pending = Some(effects.call_authorizer(&check).await?);
                 }
-                Decision::Script(script) => effects.run_script(&script).await?,
+                Decision::Script(script) => {
+                    if let Err(denial) = tokens.prepay(effects).await {
+                        return Err(preflight_response(effects, position).map_or(denial, Into::into));
+                    }
+                    // A request that the script stops keeps its cost.
+                    effects.run_script(&script).await.inspect_err(|_| tokens.prepaid = None)?;
+                }
                 Decision::Password(check) => {
-                    take_tokens(effects, &mut charges).await?;
+                    tokens.take(effects).await?;
                     let challenge = check.challenge();
                     if !effects.verify_password(check).await {
                         pending = Some(Decision::LocalReply(challenge));
                     }
                 }
                 Decision::ApiProducts(products) => match effects.authorize_api_client(&products) {
-                    Ok(of_product) => charges.extend(of_product),
+                    Ok(of_product) => tokens.due.extend(of_product),
                     Err(reply) => {
-                        take_tokens(effects, &mut charges).await?;
+                        tokens.take(effects).await?;
                         pending = Some(Decision::LocalReply(*reply));
                     }
                 },
                 Decision::RateLimits(limits) => {
                     // These charges come before those of API products, so that a request beyond a rate limit takes no
                     // lease of a quota.
-                    charges.splice(..0, effects.charges(&limits));
+                    tokens.due.splice(..0, effects.charges(&limits));
                 }
                 Decision::ClientLimits(limits) => {
                     if !effects.admit_client(&limits).await {
@@ -155,7 +175,7 @@ impl FilterRun {
                 Decision::ClearRouteCache => effects.route_again()?,
             }
         }
-        take_tokens(effects, &mut charges).await
+        tokens.take(effects).await
     }
 }
 
@@ -188,6 +208,51 @@ fn source_of_last_filter(effects: &mut impl Effects, position: usize) -> Option<
     route.own.as_ref()?.source_at(index).or(route_source).map(str::to_owned)
 }
 
-async fn take_tokens<E: Effects>(effects: &mut E, charges: &mut Vec<Charge>) -> Result<(), E::Error> {
-    if charges.is_empty() { Ok(()) } else { effects.take_tokens(mem::take(charges)).await }
+/// Passes a request that a limit has denied before a script to the remaining filters, without enforcing their
+/// decisions. So the denial gets its CORS headers, and a preflight request gets the response of its CORS policy.
+fn preflight_response(effects: &mut impl Effects, mut position: usize) -> Option<Box<LocalReply>> {
+    let mut decisions = std::iter::from_fn(|| next_decision(effects, &mut position));
+    let reply =
+        decisions.find_map(|decision| if let Decision::LocalReply(reply) = decision { Some(reply) } else { None });
+    reply.filter(|reply| reply.denial.is_none() && is_preflight(effects.context().request.head)).map(Box::new)
+}
+
+/// The tokens of one request.
+#[derive(Default)]
+struct Tokens {
+    /// The charges of the filters that the request has passed, which are not taken yet.
+    due: Vec<Charge>,
+    /// The charges that were taken before the first script, and whose own turn has not come. `None` until that script.
+    prepaid: Option<Vec<Charge>>,
+}
+
+impl Tokens {
+    /// Takes the tokens of the limits that need no verified identity, unless an earlier script has caused that.
+    async fn prepay<E: Effects>(&mut self, effects: &mut E) -> Result<(), E::Error> {
+        if self.prepaid.is_some() {
+            return Ok(());
+        }
+        let limits: Vec<_> = {
+            let FilterContext { listener, route, .. } = effects.context();
+            listener.of_route(route).filter_map(HttpFilter::rate_limits).map(RateLimits::without_identity).collect()
+        };
+        let charges: Vec<_> = limits.iter().flat_map(|limits| effects.charges(limits)).collect();
+        if !charges.is_empty() {
+            effects.take_tokens(charges.clone()).await?;
+        }
+        self.prepaid = Some(charges);
+        Ok(())
+    }
+
+    /// Takes the tokens that are due. A script may have changed a charge since it was prepaid. The new charge is then
+    /// taken, and the old one is returned at the end.
+    async fn take<E: Effects>(&mut self, effects: &mut E) -> Result<(), E::Error> {
+        let is_prepaid = |charge: &Charge| self.prepaid.iter().flatten().any(|prepaid| prepaid == charge);
+        let (paid, unpaid): (Vec<_>, Vec<_>) = mem::take(&mut self.due).into_iter().partition(is_prepaid);
+        if !unpaid.is_empty() {
+            effects.take_tokens(unpaid).await?;
+        }
+        self.prepaid.iter_mut().for_each(|prepaid| prepaid.retain(|charge| !paid.contains(charge)));
+        Ok(())
+    }
 }

@@ -117,6 +117,11 @@ pub trait HttpFilter: Debug + Send + Sync {
         None
     }
 
+    /// Its rate limits. Some of them take their tokens before a script that precedes the filter.
+    fn rate_limits(&self) -> Option<&crate::RateLimits> {
+        None
+    }
+
     /// The ports whose outbound requests its script gets. Empty for all ports.
     fn called_ports(&self) -> &[u16] {
         &[]
@@ -206,11 +211,11 @@ impl ExtAuthzCheck {
     }
 }
 
-/// A listener's filters.
-#[derive(Debug)]
+/// A listener's filters. A clone shares them.
+#[derive(Clone, Debug)]
 pub struct HttpFilters {
     /// In order, with the names by which routes refer to them.
-    filters: Vec<(String, Arc<dyn HttpFilter>)>,
+    filters: Arc<[(String, Arc<dyn HttpFilter>)]>,
     /// Whether the router, which is the last filter, adds its `x-envoy-` headers.
     pub envoy_headers: bool,
     /// Whether any of the filters is a script.
@@ -250,7 +255,12 @@ impl HttpFilters {
         }
         let has_scripts = filters.iter().any(|(_, filter)| filter.script().is_some());
         let has_compressors = filters.iter().any(|(_, filter)| filter.compressor().is_some());
-        Ok(Self { filters, envoy_headers: !router.suppress_envoy_headers, has_scripts, has_compressors })
+        Ok(Self {
+            filters: filters.into(),
+            envoy_headers: !router.suppress_envoy_headers,
+            has_scripts,
+            has_compressors,
+        })
     }
 
     /// The filters that a request passes. `route`: the overrides of its route.

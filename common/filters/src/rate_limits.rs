@@ -120,7 +120,11 @@ pub(crate) fn rate(wire: &wire::Rate) -> Result<Rate, XdsError> {
 
 /// The limits of one filter chain. Clones share them.
 #[derive(Clone, Debug)]
-pub struct RateLimits(Arc<[Limit]>);
+pub struct RateLimits {
+    all: Arc<[Arc<Limit>]>,
+    /// See [`Self::without_identity`].
+    without_identity: Arc<[Arc<Limit>]>,
+}
 
 #[derive(Debug)]
 struct Limit {
@@ -139,15 +143,22 @@ impl RateLimits {
         let RateLimitFilter { limits } = unpack(config)?;
         let compile = |limit: wire::Limit| {
             let id = limit.id.clone();
-            Limit::compile(limit).within(|| format!("rate limit {id:?}"))
+            Limit::compile(limit).map(Arc::new).within(|| format!("rate limit {id:?}"))
         };
-        limits.into_iter().map(compile).collect::<Result<_, _>>().map(Self)
+        let all: Arc<[_]> = limits.into_iter().map(compile).collect::<Result<_, _>>()?;
+        Ok(Self { without_identity: all.iter().filter(|limit| !limit.needs_identity()).cloned().collect(), all })
+    }
+
+    /// The limits that can count a request before any filter has verified who sends it.
+    #[must_use]
+    pub(crate) fn without_identity(&self) -> Self {
+        Self { all: self.without_identity.clone(), ..self.clone() }
     }
 
     /// What a request with the route of this name costs.
     pub fn of_request(&self, request: &FilterRequest<'_>, route: &str) -> Vec<Charge> {
         let input = RbacInput { connection: request.connection, request: Some((request.view(), request.client())) };
-        self.0.iter().filter_map(|limit| limit.charge(input, request.head.extensions.get(), route)).collect()
+        self.all.iter().filter_map(|limit| limit.charge(input, request.head.extensions.get(), route)).collect()
     }
 
     /// The IDs of the limits whose rule or bucket for a replayed request depends on an attribute that was not recorded.
@@ -170,16 +181,16 @@ impl RateLimits {
                 || limit.cost(input).is_some()
                     && (!limit.by.iter().all(is_recorded) || !is_route_known && !limit.routes.is_empty())
         };
-        self.0.iter().filter(is_unknown).map(|limit| &limit.id).collect()
+        self.all.iter().map(Arc::as_ref).filter(is_unknown).map(|limit| &limit.id).collect()
     }
 
     /// What a new connection costs.
     pub(crate) fn of_connection(&self, connection: &ConnectionInfo) -> Vec<Charge> {
-        self.0.iter().filter_map(|limit| limit.charge(RbacInput { connection, request: None }, None, "")).collect()
+        self.all.iter().filter_map(|limit| limit.charge(RbacInput { connection, request: None }, None, "")).collect()
     }
 
     pub(crate) fn reads_path(&self) -> bool {
-        self.0.iter().any(|limit| limit.rules.reads_path())
+        self.all.iter().any(|limit| limit.rules.reads_path())
     }
 }
 
@@ -201,6 +212,15 @@ impl Limit {
             routes: wire.routes,
             by: wire.by.iter().map(attribute).collect::<Result<_, _>>()?,
         })
+    }
+
+    /// Whether the limit reads a claim, an API client or a header. A header counts as an identity, because a script may
+    /// set it from credentials. Until then, any client could name another's bucket in that header.
+    fn needs_identity(&self) -> bool {
+        let is_identity = |attribute: &LimitAttribute| {
+            matches!(attribute, LimitAttribute::ApiClient | LimitAttribute::Header(_) | LimitAttribute::Claim(_))
+        };
+        self.by.iter().any(is_identity) || self.rules.reads_headers_or_claims()
     }
 
     /// The cost of the first rule that matches. If that depends on how the server interprets the path, the highest.

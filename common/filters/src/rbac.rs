@@ -158,6 +158,16 @@ impl Rules {
         self.conditions().any(Condition::reads_path)
     }
 
+    /// Whether a policy tests a claim, or a header other than the host, the method and the path.
+    pub(crate) fn reads_headers_or_claims(&self) -> bool {
+        self.conditions().any(|condition| {
+            condition.has_leaf(&|leaf| match leaf {
+                Condition::Header(matcher) => matcher.header().is_some(),
+                other => matches!(other, Condition::Claim(_)),
+            })
+        })
+    }
+
     /// Whether the match of a policy depends on an attribute that was not recorded, or on an ambiguous path.
     pub(crate) fn is_indeterminate(&self, input: RbacInput<'_>, recorded: RecordedAttributes) -> bool {
         let matches = |policy: &Policy| policy.decide(input, recorded);
@@ -386,12 +396,18 @@ impl Condition {
     }
 
     fn reads_path(&self) -> bool {
-        match self {
-            Self::All(inner) | Self::Any(inner) => inner.iter().any(Self::reads_path),
-            Self::Not(inner) => inner.reads_path(),
+        self.has_leaf(&|leaf| match leaf {
             Self::Header(matcher) => matcher.reads_path(),
-            Self::Path(_) => true,
-            _ => false,
+            other => matches!(other, Self::Path(_)),
+        })
+    }
+
+    /// Whether one of the conditions that it combines passes the test.
+    fn has_leaf(&self, test: &dyn Fn(&Self) -> bool) -> bool {
+        match self {
+            Self::All(inner) | Self::Any(inner) => inner.iter().any(|one| one.has_leaf(test)),
+            Self::Not(inner) => inner.has_leaf(test),
+            leaf => test(leaf),
         }
     }
 

@@ -139,6 +139,16 @@ impl RateLimitDecision {
     }
 }
 
+/// Tokens that a request has taken, and that [`Limiter::refund`] can return.
+#[derive(Clone, Debug)]
+pub struct Receipt {
+    /// What was taken.
+    pub charge: Charge,
+    /// The share of the proxy's own bucket. `None` if the tokens were leased.
+    share: Option<Share>,
+    refill: Instant,
+}
+
 /// The buckets and leases of all limits.
 #[derive(Debug)]
 pub struct Limiter {
@@ -157,6 +167,11 @@ impl Limiter {
     /// Takes the tokens of all charges, or of none. It waits for the control plane only if a global bucket has no lease
     /// left.
     pub async fn charge(&self, charges: &[Charge]) -> RateLimitDecision {
+        self.charge_with_receipts(charges).await.0
+    }
+
+    /// As [`Self::charge`]. An allowed request also gets a receipt for each bucket that it has taken tokens from.
+    pub async fn charge_with_receipts(&self, charges: &[Charge]) -> (RateLimitDecision, Vec<Receipt>) {
         let mut charges: Vec<_> = charges.iter().collect();
         self.leases.sort(&mut charges);
         let mut decision = RateLimitDecision::default();
@@ -175,7 +190,7 @@ impl Limiter {
             }
             let (denial, status) = match outcome {
                 Outcome::Taken(status) => {
-                    taken.push((charge, share, began + status.reset));
+                    taken.push(Receipt { charge: charge.clone(), share, refill: began + status.reset });
                     let is_fewest = decision.bucket_status.is_none_or(|other| status.remaining < other.remaining);
                     if is_fewest && !enforcement.is_dry_run {
                         decision.bucket_status = Some(status);
@@ -194,17 +209,25 @@ impl Limiter {
             }
             decision.dry_run = Some(denial);
         }
-        for (charge, share, refill) in taken {
-            match (&decision.denial, share) {
-                (None, Some(_)) if charge.enforcement.is_global => self.leases.owe(charge, refill),
-                (None, _) => {}
-                // A token from before a refill must not be added to the new ones.
-                (Some(_), _) if Instant::now() >= refill => {}
-                (Some(_), Some(share)) => self.refund_local(charge, share),
-                (Some(_), None) => self.leases.refund(charge),
-            }
+        if decision.denial.is_some() {
+            taken.drain(..).for_each(|receipt| self.refund(&receipt));
         }
-        decision
+        for Receipt { charge, refill, .. } in
+            taken.iter().filter(|one| one.share.is_some() && one.charge.enforcement.is_global)
+        {
+            self.leases.owe(charge, *refill);
+        }
+        (decision, taken)
+    }
+
+    /// Returns the tokens of a receipt. What the proxy owes for the time without a control plane stays owed.
+    pub fn refund(&self, Receipt { charge, share, refill }: &Receipt) {
+        match share {
+            // A token from before a refill must not be added to the new ones.
+            _ if Instant::now() >= *refill => {}
+            Some(share) => self.refund_local(charge, *share),
+            None => self.leases.refund(charge),
+        }
     }
 
     /// Leases tokens by `call` as requests need them. Never returns.

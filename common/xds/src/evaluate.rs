@@ -183,6 +183,10 @@ impl Effects for Evaluation<'_> {
         ready(Ok(()))
     }
 
+    fn return_tokens(&mut self, charges: &[Charge]) {
+        self.result.charges.retain(|taken| !charges.contains(taken));
+    }
+
     fn admit_client(&mut self, limits: &ClientLimits) -> impl Future<Output = bool> + Send {
         if self.is_replayed() {
             self.result.is_indeterminate = true;

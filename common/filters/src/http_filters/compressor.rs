@@ -212,7 +212,7 @@ mod tests {
             (String::new(), compressor)
         };
         HttpFilters {
-            filters: vec![filter(Br), filter(Gz)],
+            filters: [filter(Br), filter(Gz)].into(),
             envoy_headers: false,
             has_scripts: false,
             has_compressors: true,

@@ -28,6 +28,10 @@ impl HttpFilter for RateLimits {
         Decision::RateLimits(self.clone())
     }
 
+    fn rate_limits(&self) -> Option<&RateLimits> {
+        Some(self)
+    }
+
     fn reads_path(&self) -> bool {
         self.reads_path()
     }

@@ -384,6 +384,8 @@ impl Effects for Recheck<'_> {
         ready(Ok(()))
     }
 
+    fn return_tokens(&mut self, _charges: &[Charge]) {}
+
     fn admit_client(&mut self, _limits: &ClientLimits) -> impl Future<Output = bool> + Send {
         ready(true)
     }

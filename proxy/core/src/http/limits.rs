@@ -2,7 +2,7 @@
 
 use filters::{DenialReason, DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc, source_of_limit};
 use http::StatusCode;
-use limiter::{Denial, RateLimitDecision};
+use limiter::{Denial, RateLimitDecision, Receipt};
 use message::{Headers, RequestHead};
 use types::rate::Charge;
 
@@ -12,12 +12,25 @@ use crate::worker::ProxyShared;
 /// The status of a request whose client has not waited for the response. Source: nginx.
 pub(super) const CLIENT_CLOSED: u16 = 499;
 
-/// Takes the tokens. The request gets the [`RateLimitDecision`] as an extension.
+/// Takes the tokens. The request gets the [`RateLimitDecision`] as an extension. If `is_refundable`, it also keeps
+/// the receipts for [`refund`].
 ///
 /// # Errors
 /// [`Failure::Filter`] if a limit denies the request.
-pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut RequestHead) -> Result<(), Failure> {
-    let decision = shared.limiter.charge(charges).await;
+pub(super) async fn charge(
+    shared: &ProxyShared,
+    charges: &[Charge],
+    is_refundable: bool,
+    head: &mut RequestHead,
+) -> Result<(), Failure> {
+    let (mut decision, receipts) = shared.limiter.charge_with_receipts(charges).await;
+    if let Some(earlier) = head.extensions.get::<RateLimitDecision>().filter(|_| decision.denial.is_none()) {
+        let statuses = earlier.bucket_status.into_iter().chain(decision.bucket_status);
+        decision.bucket_status = statuses.min_by_key(|status| status.remaining);
+    }
+    if is_refundable {
+        head.extensions.get_or_insert_default::<Vec<Receipt>>().extend(receipts);
+    }
     if let Some(denial) = &decision.dry_run {
         head.extensions.insert(DryRun(denial.details()));
     }
@@ -38,6 +51,15 @@ pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut 
     });
     head.extensions.insert(decision);
     reply.map_or(Ok(()), |reply| Err(Failure::Filter(Box::new(reply))))
+}
+
+/// Returns the tokens of these charges. The response then has the headers of a bucket only if another limit denies it.
+pub(super) fn refund(shared: &ProxyShared, charges: &[Charge], head: &mut RequestHead) {
+    let receipts = head.extensions.get::<Vec<Receipt>>().into_iter().flatten();
+    receipts.filter(|receipt| charges.contains(&receipt.charge)).for_each(|receipt| shared.limiter.refund(receipt));
+    if head.extensions.get::<RateLimitDecision>().is_some_and(|decision| decision.denial.is_none()) {
+        head.extensions.remove::<RateLimitDecision>();
+    }
 }
 
 /// Adds the `RateLimit-…` headers, unless an upstream proxy or application reports a lower remaining quota.

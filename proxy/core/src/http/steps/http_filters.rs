@@ -107,7 +107,12 @@ impl Effects for Exchange {
     }
 
     async fn take_tokens(&mut self, charges: Vec<Charge>) -> Result<(), Failure> {
-        Box::pin(limits::charge(&self.connection.shared, &charges, &mut self.head)).await
+        let is_refundable = self.connection.config.filters.has_scripts;
+        Box::pin(limits::charge(&self.connection.shared, &charges, is_refundable, &mut self.head)).await
+    }
+
+    fn return_tokens(&mut self, charges: &[Charge]) {
+        limits::refund(&self.connection.shared, charges, &mut self.head);
     }
 
     async fn admit_client(&mut self, limits: &ClientLimits) -> bool {

@@ -212,3 +212,47 @@ async fn a_script_moves_no_request_past_a_mesh_wide_script_that_has_read_its_tar
         );
     }
 }
+
+/// A limit of two requests an hour, with a bucket for each value of the attributes `by`.
+fn two_requests(by: &[&str]) -> Any {
+    let principals = vec![Principal { identifier: Some(Identifier::Any(true)) }];
+    let all =
+        Policy { permissions: vec![Permission { rule: Some(Rule::Any(true)) }], principals, ..Default::default() };
+    let limit = proto::ratelimit::Limit {
+        id: "ratelimit/shop/logins".to_owned(),
+        rate: Some(proto::ratelimit::Rate { requests: 2, per: "hour".to_owned(), burst: 0 }),
+        rules: pack(&Rules { policies: [("0".to_owned(), all)].into(), ..Default::default() }).value.into(),
+        costs: vec![1],
+        by: by.iter().map(|name| (*name).to_owned()).collect(),
+        ..Default::default()
+    };
+    pack(&proto::ratelimit::RateLimitFilter { limits: vec![limit] })
+}
+
+#[tokio::test]
+async fn a_limit_counts_the_requests_that_a_script_denies() {
+    const PREFLIGHT: &str = "OPTIONS /right HTTP/1.1\norigin: http://b\naccess-control-request-method: PUT";
+    let check = "if h:headers():get(':path') == '/wrong' then h:respond({[':status'] = '401'}, '') end";
+    let [right, wrong, denied] = ["right", "wrong", "denied"].map(|path| format!("GET /{path} HTTP/1.1"));
+    for (by, requests) in [
+        (&[][..], [(&*wrong, Some(401)), (&wrong, Some(401)), (&wrong, Some(429)), (&right, Some(429))]),
+        (&["remote.ip"], [(&right, None), (&wrong, Some(401)), (&right, Some(429)), (PREFLIGHT, Some(200))]),
+        (&[], [(&denied, Some(403)), (PREFLIGHT, Some(200)), (&right, None), (&right, None)]),
+        // The script might set this header, so the limit has to follow it.
+        (&["request.headers[x-user]"], [(&wrong, Some(401)), (&right, None), (&right, None), (&right, Some(429))]),
+    ] {
+        let cors = proto::envoy::extensions::filters::http::cors::v3::CorsPolicy {
+            allow_origin_string_match: vec![StringMatcher {
+                match_pattern: Some(MatchPattern::Prefix("http".to_owned())),
+                ignore_case: false,
+            }],
+            ..Default::default()
+        };
+        let filters = vec![script("login", "request", check), deny("/denied"), pack(&cors), two_requests(by)];
+        let shared = inbound(Vec::new()).shared;
+        for (head, status) in requests {
+            let connection = HttpConnection { shared: shared.clone(), ..inbound(filters.clone()) };
+            assert_eq!(pass_all(&mut exchange(connection, &format!("{head}\nhost: a"))).await, status, "{by:?} {head}");
+        }
+    }
+}
