@@ -9,7 +9,7 @@ pub fn without_port(authority: &str) -> &str {
 }
 
 /// An authority without its port and a trailing dot. Envoy routes by the host, whatever follows the colon.
-pub(crate) fn bare_host(authority: &str) -> &str {
+pub fn bare_host(authority: &str) -> &str {
     let end = if authority.starts_with('[') { authority.find(']').map(|at| at + 1) } else { authority.find(':') };
     authority[..end.unwrap_or(authority.len())].trim_end_matches('.')
 }

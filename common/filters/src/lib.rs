@@ -49,7 +49,7 @@ pub use api_clients::{ApiClientShard, ApiClients, Credential};
 pub use api_products::{
     AnonymousRequests, ApiProducts, CredentialExpiry, PathTemplate, PresentedKeys, TemplateError, anonymous_requests,
 };
-pub use authority::without_port;
+pub use authority::{bare_host, without_port};
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use claims::ClaimMatch;
 pub use client_certificate::ClientCertificate;

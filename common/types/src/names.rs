@@ -11,6 +11,12 @@ pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 53);
 /// The entry in `client_features` of an xDS node by which the built-in proxy says that it can get virtual hosts by
 /// VHDS.
 pub const VHDS_FEATURE: &str = "meshstore.vhds";
+/// The entry in `client_features` by which the built-in proxy says that it can get the filters of a TLS port once, and
+/// each server name of that port as a resource of its own.
+pub const SERVER_NAMES_FEATURE: &str = "meshstore.server_names";
+/// The `transport_protocol` of a filter chain that has only the filters for the server names of its listener. No
+/// connection matches it, and a proxy without [`SERVER_NAMES_FEATURE`] rejects it.
+pub const TEMPLATE_CHAIN: &str = "meshstore.template";
 /// Policies of this namespace apply to the whole mesh.
 pub const ROOT_NAMESPACE: &str = "istio-system";
 /// The route configuration of the outbound HTTP proxy.

@@ -42,7 +42,7 @@ pub use cluster::{
 pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
 pub use evaluate::{FilterChainResult, evaluate_connection, evaluate_request};
 pub use listener::{
-    Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, TcpConfig, TerminalFilter,
+    Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, ServerName, TcpConfig, TerminalFilter,
     TransportProtocol,
 };
 pub use metrics::{Labels, Metric, MetricOverrides};

@@ -1,5 +1,7 @@
 //! Listeners: where the proxy accepts connections, and what happens to each connection.
 
+mod server_name;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -45,7 +47,7 @@ use proto::{
     },
     google::protobuf::Any,
 };
-use types::names::{DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY};
+use types::names::{DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY, TEMPLATE_CHAIN};
 
 use super::{
     Action, LogConfig, MetricOverrides, Tracing, access_log,
@@ -53,6 +55,8 @@ use super::{
     route::{Route, RouteTable},
     tls_context::{self, DownstreamTls},
 };
+
+pub use server_name::ServerName;
 
 /// One listener.
 #[derive(Clone, Debug)]
@@ -79,6 +83,8 @@ pub struct ListenerConfig {
     gateways: BTreeSet<String>,
     chains: Vec<Arc<FilterChain>>,
     default_chain: Option<Arc<FilterChain>>,
+    /// The filters for the chains that [`Self::with_server_names`] adds.
+    templates: Vec<Arc<FilterChain>>,
     /// See [`Self::for_port`]. `None` is the key for the ports that no chain names. Empty if no chain names a port.
     by_port: BTreeMap<Option<u32>, Self>,
 }
@@ -97,7 +103,7 @@ pub struct FilterChain {
 }
 
 /// The connections that a chain is for. By default, all.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ChainMatch {
     protocol: Option<TransportProtocol>,
     /// Server names (SNI) in lower case: `shop.example` or `*.example`. Empty matches all connections.
@@ -137,7 +143,7 @@ pub enum TerminalFilter {
 }
 
 /// An HTTP connection manager.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct HttpConfig {
     /// Where its route table comes from.
     pub routes: Routes,
@@ -178,7 +184,7 @@ pub struct HttpConfig {
 }
 
 /// Where the route table comes from.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Routes {
     /// By RDS, under this name.
     Rds(Arc<str>),
@@ -198,7 +204,7 @@ pub enum Codec {
 }
 
 /// A TCP proxy.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct TcpConfig {
     /// Clusters with cumulative weights; the last sum is not 0.
     weighted_clusters: Vec<(u64, Arc<str>)>,
@@ -238,8 +244,13 @@ impl ListenerConfig {
             Some(Address::SocketAddress(address)) => mem::take(&mut address.protocol) == i32::from(Protocol::Udp),
             _ => false,
         };
+        let is_template = |chain: &mut WireChain| {
+            chain.filter_chain_match.take_if(|matches| matches.transport_protocol == TEMPLATE_CHAIN).is_some()
+        };
+        let templates = wire.filter_chains.extract_if(.., is_template).map(chain).collect::<Result<_, _>>()?;
         let mut listener = Self {
             is_udp,
+            templates,
             name: mem::take(&mut wire.name).into(),
             address: socket_address(wire.address.take())?,
             direction,
@@ -260,7 +271,7 @@ impl ListenerConfig {
         wire.stat_prefix.clear();
         wire.per_connection_buffer_limit_bytes = None;
         reject_unread_fields(&wire)?;
-        if listener.chains.is_empty() && listener.default_chain.is_none() {
+        if listener.chains.is_empty() && listener.default_chain.is_none() && !listener.has_templates() {
             return Err(XdsError::Missing("filter_chains"));
         }
         let mut ports: BTreeSet<_> = listener.chains.iter().map(|chain| chain.destination_port).collect();
@@ -674,23 +685,28 @@ fn escaped_slashes(wire: &mut HttpConnectionManager) -> Result<EscapedSlashes, X
     }
 }
 
-impl TcpConfig {
-    fn compile(mut wire: TcpProxy, direction: Direction) -> Result<Self, XdsError> {
-        let mut weighted_clusters: Vec<(u64, Arc<str>)> = Vec::new();
-        match wire.cluster_specifier.take().ok_or(XdsError::Missing("cluster_specifier"))? {
-            ClusterSpecifier::Cluster(name) => weighted_clusters.push((1, name.into())),
-            ClusterSpecifier::WeightedClusters(weighted) => {
-                for cluster in weighted.clusters {
-                    let sum = weighted_clusters.last().map_or(0, |(sum, _)| *sum) + u64::from(cluster.weight);
-                    weighted_clusters.push((sum, cluster.name.into()));
-                }
+/// Takes the clusters of a TCP proxy, with their cumulative weights.
+fn weighted_clusters(wire: &mut TcpProxy) -> Result<Vec<(u64, Arc<str>)>, XdsError> {
+    let mut weighted_clusters: Vec<(u64, Arc<str>)> = Vec::new();
+    match wire.cluster_specifier.take().ok_or(XdsError::Missing("cluster_specifier"))? {
+        ClusterSpecifier::Cluster(name) => weighted_clusters.push((1, name.into())),
+        ClusterSpecifier::WeightedClusters(weighted) => {
+            for cluster in weighted.clusters {
+                let sum = weighted_clusters.last().map_or(0, |(sum, _)| *sum) + u64::from(cluster.weight);
+                weighted_clusters.push((sum, cluster.name.into()));
             }
         }
-        if weighted_clusters.last().is_none_or(|(sum, _)| *sum == 0) {
-            return Err(XdsError::invalid("weighted_clusters", "weights sum to 0"));
-        }
+    }
+    if weighted_clusters.last().is_none_or(|(sum, _)| *sum == 0) {
+        return Err(XdsError::invalid("weighted_clusters", "weights sum to 0"));
+    }
+    Ok(weighted_clusters)
+}
+
+impl TcpConfig {
+    fn compile(mut wire: TcpProxy, direction: Direction) -> Result<Self, XdsError> {
         let config = Self {
-            weighted_clusters,
+            weighted_clusters: weighted_clusters(&mut wire)?,
             idle_timeout: optional_duration("idle_timeout", wire.idle_timeout.take())?,
             direction,
             logs: access_log::compile(mem::take(&mut wire.access_log))?,

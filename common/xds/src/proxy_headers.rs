@@ -14,7 +14,7 @@ use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
 };
 
 /// The headers that the proxy adds.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ProxyHeaders {
     /// What happens to `x-forwarded-client-cert`.
     pub client_cert: ClientCertHeader,
@@ -27,7 +27,7 @@ pub struct ProxyHeaders {
 }
 
 /// What happens to `x-forwarded-client-cert`, which lists the certificates of the clients on a request's path.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ClientCertHeader {
     mode: ForwardClientCertDetails,
     /// The parts of a certificate that the header has in addition to its hash.

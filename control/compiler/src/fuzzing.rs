@@ -151,6 +151,7 @@ pub fn proxy(node_type: NodeType) -> Proxy {
         secrets_dir: None,
         retained_hosts: [].into(),
         uses_vhds: false,
+        shares_filters: false,
         agent_cluster: None,
     }
 }

@@ -266,6 +266,7 @@ impl From<ProxyProperties> for Proxy {
             secrets_dir: None,
             retained_hosts: [].into(),
             uses_vhds: false,
+            shares_filters: false,
             agent_cluster: None,
         }
     }

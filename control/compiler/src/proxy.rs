@@ -15,7 +15,7 @@ use proto::{
     google::protobuf::{Struct, Value, value::Kind},
 };
 
-use types::names::{HTTP_PROXY_ROUTES, VHDS_FEATURE};
+use types::names::{HTTP_PROXY_ROUTES, SERVER_NAMES_FEATURE, VHDS_FEATURE};
 
 /// Maximum number of inbound or outbound listeners that a proxy may declare.
 const LISTENERS_MAX: usize = 256;
@@ -66,6 +66,9 @@ pub struct Proxy {
     /// Whether it gets its virtual hosts one by one, by VHDS: an Envoy sidecar or a built-in gateway. That needs delta
     /// xDS.
     pub uses_vhds: bool,
+    /// Whether it gets the filters of a TLS port once, and each server name separately: a built-in gateway from release
+    /// 0.5 on.
+    pub(crate) shares_filters: bool,
     /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
     pub(crate) trusted_proxies: Option<u32>,
     /// The directory from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap
@@ -124,6 +127,7 @@ impl Proxy {
             client: Client::BuiltIn,
             has_filter_chain: false,
             uses_vhds: false,
+            shares_filters: false,
             trusted_proxies: None,
             secrets_dir: None,
             agent_cluster: None,
@@ -201,6 +205,8 @@ impl Proxy {
                 NodeType::Sidecar => envoy_version(node) >= Some(VHDS_SINCE),
                 NodeType::Gateway => node.client_features.iter().any(|feature| feature == VHDS_FEATURE),
             },
+            shares_filters: client == Client::BuiltIn
+                && node.client_features.iter().any(|feature| feature == SERVER_NAMES_FEATURE),
             trusted_proxies: trusted_proxies(metadata),
             agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),

@@ -27,6 +27,9 @@ pub struct Listener {
     pub inspection: Option<Inspection>,
     /// The filter chains. A connection gets the one that matches most specifically, and of several the first.
     pub chains: Vec<FilterChain>,
+    /// Whether the proxy gets the filters once, and each server name of the chains as a resource of its own. Otherwise
+    /// each chain gets a copy of the filters. Only chains that match by nothing but the SNI can share them.
+    pub shares_filters: bool,
     /// The filters, in the order of their [`FilterType`](types::FilterType). [`Self::add_filter`] keeps that order.
     pub filters: Vec<Filter>,
     /// The settings. Access logs add up. For the other kinds, the last setting wins.
@@ -109,7 +112,17 @@ impl Listener {
     /// A TCP listener without filters and settings.
     pub fn new(source: Source, address: SocketAddr, role: ListenerRole, chains: Vec<FilterChain>) -> Self {
         let (filters, settings) = (Vec::new(), Vec::new());
-        Self { source, address, role, is_udp: false, inspection: None, chains, filters, settings }
+        Self {
+            source,
+            address,
+            role,
+            is_udp: false,
+            inspection: None,
+            chains,
+            shares_filters: false,
+            filters,
+            settings,
+        }
     }
 
     /// A listener for TLS that chooses among its chains by the SNI. A client has 15 seconds to send that.

@@ -25,7 +25,7 @@ pub fn node(config: &Config, address: IpAddr) -> Node {
         metadata: Some(to_struct(&metadata(config, address))),
         user_agent_name: if config.proxyless.is_some() { "meshstore-grpc-agent" } else { "meshstore-proxy" }.to_owned(),
         user_agent_version_type: Some(UserAgentVersionType::UserAgentVersion(env!("CARGO_PKG_VERSION").to_owned())),
-        client_features: vec![types::names::VHDS_FEATURE.to_owned()],
+        client_features: [types::names::VHDS_FEATURE, types::names::SERVER_NAMES_FEATURE].map(str::to_owned).into(),
         ..Node::default()
     }
 }

@@ -58,13 +58,15 @@ const BIND_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::f
 /// How long the requests of a removed listener may take to finish.
 const REMOVAL_GRACE: Duration = Duration::from_millis(500);
 
+type TlsServers = HashMap<DownstreamTls, Arc<TlsServer>>;
+
 /// One version of a listener's configuration, ready for use.
 #[derive(Clone)]
 pub(crate) struct ListenerGeneration {
     pub(crate) config: Arc<ListenerConfig>,
     /// Cancelled when the next version replaces this one.
     replaced: CancellationToken,
-    tls: Arc<HashMap<DownstreamTls, TlsServer>>,
+    tls: Arc<TlsServers>,
     access_secrets: Vec<SecretContent>,
     /// It stays if only routes have changed, so that they cause no new verification of every JWT.
     policy_version: u64,
@@ -73,24 +75,21 @@ pub(crate) struct ListenerGeneration {
 }
 
 impl ListenerGeneration {
-    fn new(config: Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Self {
-        let contexts = config.tls_contexts().map(|context| (context.clone(), TlsServer::new(context, shared)));
-        let tls = Arc::new(contexts.collect::<HashMap<_, _>>());
-        Self::with_tls(config, tls, shared)
-    }
-
-    fn with_tls(
-        config: Arc<ListenerConfig>,
-        tls: Arc<HashMap<DownstreamTls, TlsServer>>,
-        shared: &ProxyShared,
-    ) -> Self {
+    /// A TLS context that the `earlier` version has keeps its server, with its sessions and with the last valid content
+    /// of its files.
+    fn new(config: Arc<ListenerConfig>, earlier: &TlsServers, shared: &Arc<ProxyShared>) -> Self {
+        let mut tls = TlsServers::new();
+        for context in config.tls_contexts() {
+            let server = || earlier.get(context).cloned().unwrap_or_else(|| Arc::new(TlsServer::new(context, shared)));
+            tls.entry(context.clone()).or_insert_with(server);
+        }
+        let tls = Arc::new(tls);
         let access_secrets = access_secrets(&config, &tls, shared);
         let routing_version = shared.snapshot.load().routing_version;
         Self { tls, replaced: CancellationToken::new(), access_secrets, config, policy_version: 0, routing_version }
     }
 
-    /// The next version, if anything has changed. If only secrets have, it keeps the last valid content of the TLS
-    /// files.
+    /// The next version, if anything has changed.
     fn successor(&self, config: &Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Option<Self> {
         if self.is_current(config, shared) {
             let routing_version = shared.snapshot.load().routing_version;
@@ -101,12 +100,7 @@ impl ListenerGeneration {
                 ..self.clone()
             });
         }
-        let next = if Arc::ptr_eq(&self.config, config) {
-            Self::with_tls(config.clone(), self.tls.clone(), shared)
-        } else {
-            Self::new(config.clone(), shared)
-        };
-        Some(Self { policy_version: self.policy_version + 1, ..next })
+        Some(Self { policy_version: self.policy_version + 1, ..Self::new(config.clone(), &self.tls, shared) })
     }
 
     /// Whether `config` and the current secrets allow the same connections.
@@ -124,11 +118,7 @@ impl ListenerGeneration {
 }
 
 /// The secrets that authenticate a listener's clients, in a stable order: CAs with their CRLs, and API keys.
-fn access_secrets(
-    config: &ListenerConfig,
-    tls: &HashMap<DownstreamTls, TlsServer>,
-    shared: &ProxyShared,
-) -> Vec<SecretContent> {
+fn access_secrets(config: &ListenerConfig, tls: &TlsServers, shared: &ProxyShared) -> Vec<SecretContent> {
     let snapshot = shared.snapshot.load();
     let secrets = BTreeSet::from_iter(config.secret_names()).into_iter().filter_map(|name| snapshot.secrets.get(&name));
     secrets
@@ -316,7 +306,11 @@ impl Listeners {
         let listener = OpenListener {
             sockets_name: hot_restart_name(config),
             address: config.address,
-            current: Arc::new(ArcSwap::from_pointee(ListenerGeneration::new(config.clone(), &self.shared))),
+            current: Arc::new(ArcSwap::from_pointee(ListenerGeneration::new(
+                config.clone(),
+                &TlsServers::new(),
+                &self.shared,
+            ))),
             stop_accepting: self.hot_restart.replaced.child_token(),
             stop: CancellationToken::new(),
             outlives_drain,

@@ -15,6 +15,7 @@ mod joint_update;
 mod on_demand;
 mod resource_type;
 mod revocation;
+mod server_names;
 mod service_index;
 mod virtual_hosts;
 
@@ -37,6 +38,7 @@ use xds::{ClusterConfig, Discovery, EndpointConfig, ListenerConfig, RouteTable, 
 use self::{
     joint_update::RetiredTables,
     on_demand::{LoadedHosts, SubscribedHosts},
+    server_names::ListenerParts,
     virtual_hosts::VirtualHosts,
 };
 use crate::upstream::{Cluster, ClusterBuilder};
@@ -102,6 +104,7 @@ pub(crate) struct SnapshotBuilder {
     routes: Accepted<RouteTable>,
     virtual_hosts: VirtualHosts,
     listeners: Accepted<ListenerConfig>,
+    listener_parts: ListenerParts,
     secrets: HashMap<Arc<str>, SecretContent>,
     pub(crate) hosts: SubscribedHosts,
     /// The type URLs for which a new stream has yet to respond, or has announced a response.
@@ -136,6 +139,7 @@ impl SnapshotBuilder {
             routes: BTreeMap::new(),
             virtual_hosts: VirtualHosts::default(),
             listeners: BTreeMap::new(),
+            listener_parts: ListenerParts::default(),
             secrets: HashMap::new(),
             hosts: SubscribedHosts::default(),
             awaited_types: HashSet::new(),
@@ -182,13 +186,6 @@ impl SnapshotBuilder {
         let wire: ClusterLoadAssignment = unpack(any)?;
         same_name(name, &wire.cluster_name)?;
         self.endpoints.insert(name.into(), Arc::new(endpoints(wire)?));
-        Ok(())
-    }
-
-    fn accept_listener(&mut self, name: &str, any: &Any, now: Instant) -> Result<(), ResourceError> {
-        let config = ListenerConfig::compile(unpack(any)?)?;
-        same_name(name, &config.name)?;
-        self.listeners.insert(config.name.clone(), (Arc::new(config), now + self.warming));
         Ok(())
     }
 
@@ -252,6 +249,7 @@ impl SnapshotBuilder {
     /// Builds the next active snapshot.
     pub(crate) fn build(&mut self, now: Instant) -> BuiltSnapshot {
         self.assemble_tables(now);
+        self.assemble_listeners(now);
         let mut rebuild_at: Option<Instant> = None;
         let mut may_wait = |deadline: Instant| {
             if deadline > now {

@@ -18,7 +18,8 @@ use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
     rustls::{
-        ClientConfig, RootCertStore,
+        ClientConfig, HandshakeKind, NamedGroup, RootCertStore,
+        client::{ClientSessionStore, Resumption, Tls12ClientSessionValue, Tls13ClientSessionValue},
         pki_types::{CertificateDer, PrivateKeyDer, ServerName},
     },
 };
@@ -187,6 +188,86 @@ async fn the_sni_selects_the_certificate() {
     }
     for (name, stream) in &mut open {
         assert_eq!(status(stream, "shop.example.com").await, Some(200), "{name}");
+    }
+}
+
+/// Offers the session of any host to every host.
+#[derive(Debug, Default)]
+struct AnySession(parking_lot::Mutex<Vec<Tls13ClientSessionValue>>);
+
+impl ClientSessionStore for AnySession {
+    fn set_kx_hint(&self, _: ServerName<'static>, _: NamedGroup) {}
+
+    fn kx_hint(&self, _: &ServerName<'_>) -> Option<NamedGroup> {
+        None
+    }
+
+    fn set_tls12_session(&self, _: ServerName<'static>, _: Tls12ClientSessionValue) {}
+
+    fn tls12_session(&self, _: &ServerName<'_>) -> Option<Tls12ClientSessionValue> {
+        None
+    }
+
+    fn remove_tls12_session(&self, _: &ServerName<'static>) {}
+
+    fn insert_tls13_ticket(&self, _: ServerName<'static>, ticket: Tls13ClientSessionValue) {
+        self.0.lock().push(ticket);
+    }
+
+    fn take_tls13_ticket(&self, _: &ServerName<'_>) -> Option<Tls13ClientSessionValue> {
+        self.0.lock().pop()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hosts_of_a_port_share_neither_connections_nor_sessions_nor_changes() {
+    let mut mesh = Mesh::start(&["ours"]).await;
+    let address = free_port();
+    let [common, shop] = ["*.example.com", "shop.example.com"].map(Certificate::of_server);
+    let secrets = [common.secret("common", None), shop.secret("shop", Some(&client().0)), ROUTES.to_owned()];
+    mesh.apply_text("secrets.yaml", &secrets.join("\n---\n")).await;
+    let gateway = |servers: &[(&str, &str, &str)]| {
+        let server = |(host, mode, secret): &(&str, &str, &str)| {
+            json!({
+                "port": { "number": address.port(), "name": host, "protocol": "HTTPS" },
+                "bind": "127.0.0.1",
+                "hosts": [format!("{host}.example.com")],
+                "tls": { "mode": mode, "credentialName": secret },
+            })
+        };
+        let spec = json!({ "servers": Vec::from_iter(servers.iter().map(server)) });
+        json!({ "apiVersion": "networking.istio.io/v1", "kind": "Gateway", "metadata": { "name": "ours" }, "spec": spec })
+            .to_string()
+    };
+    let [a, b] = ["a", "b"].map(|host| (host, "SIMPLE", "common"));
+    mesh.apply_text("gateway.yaml", &gateway(&[a, b])).await;
+    start_proxy(&mut mesh, "gateway", "ours", None, &[]).await;
+
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates([common.der.clone(), shop.der.clone()]);
+    let config = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions().unwrap();
+    let mut config = config.with_root_certificates(roots).with_no_client_auth();
+    config.resumption = Resumption::store(Arc::new(AnySession::default()));
+    let connector = TlsConnector::from(Arc::new(config));
+    // The connection after its first response, and whether it has resumed a session.
+    let call = async |host: &str| {
+        let name = format!("{host}.example.com");
+        let socket = TcpStream::connect(address).await.ok()?;
+        let mut stream = connector.connect(ServerName::try_from(name.clone()).unwrap(), socket).await.ok()?;
+        status(&mut stream, &name).await.filter(|status| *status == 200)?;
+        let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
+        Some((stream, is_resumed))
+    };
+    let (mut open, _) = eventually("the first host", || call("a")).await;
+    assert!(call("a").await.unwrap().1);
+    assert!(!call("b").await.unwrap().1, "b has the same certificate as a, but not its sessions");
+    assert_eq!(status(&mut open, "shop.example.com").await, Some(404));
+
+    for (mode, is_served) in [("SIMPLE", true), ("MUTUAL", false)] {
+        mesh.apply_text("gateway.yaml", &gateway(&[a, b, ("shop", mode, "shop")])).await;
+        eventually(mode, || async { (call("shop").await.is_some() == is_served).then_some(()) }).await;
+        assert_eq!(status(&mut open, "a.example.com").await, Some(200), "{mode}");
+        assert_eq!(status(&mut open, "shop.example.com").await, Some(421), "{mode}");
     }
 }
 

@@ -274,7 +274,8 @@ impl GatewayPort<'_> {
         let address = address(self.bind, self.port);
         let mut listener = if self.has_tls(servers, declared) {
             let chains = Some(tls::chains(self, servers, declared)).filter(|chains| !chains.is_empty())?;
-            Listener::by_server_name(source, address, ListenerRole::Gateway, chains)
+            let shares_filters = self.gateways.proxy.shares_filters;
+            Listener { shares_filters, ..Listener::by_server_name(source, address, ListenerRole::Gateway, chains) }
         } else {
             let chain = if is_tcp(servers, declared) {
                 self.tcp_chain(servers).or_else(|| gateway_api::tcp_chain(self, declared))?

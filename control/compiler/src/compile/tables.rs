@@ -64,6 +64,7 @@ pub(super) struct RouteKey {
     is_pod: bool,
     loads_addresses: bool,
     uses_vhds: bool,
+    shares_filters: bool,
     client: model::Client,
     namespace: String,
     /// For a sidecar, only the labels that some rule matches on.
@@ -142,6 +143,7 @@ impl CompiledMesh {
             is_pod: proxy.pod.is_some(),
             loads_addresses: on_demand::loads_addresses(proxy),
             uses_vhds: proxy.uses_vhds,
+            shares_filters: proxy.shares_filters,
             client: proxy.client,
             namespace: proxy.namespace.clone(),
             labels,

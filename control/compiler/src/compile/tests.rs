@@ -3,6 +3,7 @@
 mod clusterset;
 mod istio_gateways;
 mod istio_parity;
+mod server_names;
 mod store_service;
 
 use std::net::Ipv4Addr;

@@ -63,7 +63,8 @@ impl<'a> Confinement<'a> {
         let mut open = Vec::new();
         let mut bytes = 0;
         for listener in &mut *listeners {
-            let copies = listener.chains.iter().filter(|chain| chain.carries(Traffic::Requests)).count();
+            let for_requests = listener.chains.iter().filter(|chain| chain.carries(Traffic::Requests));
+            let copies = if listener.shares_filters { 1 } else { for_requests.count() };
             for filter in &mut listener.filters {
                 let FilterKind::Script(script) = &*filter.kind else { continue };
                 let Some(stored) = self.any_tenant(&filter.source) else { continue };

@@ -1,11 +1,12 @@
 //! Encodes the listeners of the [`model`].
 //!
-//! Each filter chain of xDS gets its own copy of the listener's filters. The ports of a pod become one listener, as
-//! Istio's `virtualInbound` is.
+//! Each filter chain of xDS gets its own copy of the listener's filters, unless the listener has [`server_names`]. The
+//! ports of a pod become one listener, as Istio's `virtualInbound` is.
 
 mod connection_manager;
 mod discovered;
 mod proxy_headers;
+mod server_names;
 mod settings;
 mod telemetry;
 
@@ -40,6 +41,9 @@ use crate::{confine::Confined, mesh::MeshContext, proxy::Proxy};
 use connection_manager::HttpFilters;
 use settings::Settings;
 
+const TCP_PROXY: &str = "envoy.filters.network.tcp_proxy";
+const CONNECTION_MANAGER: &str = "envoy.filters.network.http_connection_manager";
+
 /// The listeners of one proxy, with the resources that only they need.
 #[derive(Default)]
 pub(crate) struct EncodedListeners {
@@ -59,6 +63,7 @@ pub(crate) fn encode(listeners: &[Confined<Listener>], context: &MeshContext, pr
     for listener in listeners {
         let encoder = ListenerEncoder { listener, settings: Settings::of(listener), context, proxy };
         let wire = encoder.listener(&encoder.http_filters(&mut encoded.filters));
+        encoded.listeners.extend(listener.shares_filters.then(|| encoder.server_names()).into_iter().flatten());
         let for_udp = listener.destinations().filter(|_| listener.is_udp);
         encoded.clusters.extend(for_udp.filter_map(|destination| udp::cluster(destination, context, proxy)));
         if has_catch_all && listener.is_inbound() {
@@ -124,7 +129,9 @@ impl ListenerEncoder<'_> {
             let all = self.guards(chain, filters).chain(filters.iter().cloned()).chain([terminal]);
             self.chain(chain, all)
         };
-        wire::Listener { filter_chains: listener.chains.iter().map(chain).collect(), ..without_chains }
+        let filter_chains =
+            if listener.shares_filters { self.templates(chain) } else { listener.chains.iter().map(chain).collect() };
+        wire::Listener { filter_chains, ..without_chains }
     }
 
     fn address(&self) -> Address {
@@ -204,22 +211,13 @@ impl ListenerEncoder<'_> {
     }
 
     fn tcp_proxy(&self, backends: &[Backend]) -> NamedFilter {
-        let mut clusters = tcp_clusters(backends);
-        let specifier = if clusters.len() == 1 {
-            tcp_proxy::ClusterSpecifier::Cluster(clusters.remove(0).0)
-        } else {
-            let weight =
-                |(name, weight)| tcp_proxy::weighted_cluster::ClusterWeight { name, weight, metadata_match: None };
-            let clusters = clusters.into_iter().map(weight).collect();
-            tcp_proxy::ClusterSpecifier::WeightedClusters(tcp_proxy::WeightedCluster { clusters })
-        };
         let config = TcpProxy {
             stat_prefix: self.stat_prefix("tcp"),
-            cluster_specifier: Some(specifier),
+            cluster_specifier: Some(cluster_specifier(backends)),
             access_log: self.access_logs(Traffic::Tcp),
             ..clusters::tcp::of_listener(backends, self.context, self.proxy)
         };
-        NamedFilter::new("envoy.filters.network.tcp_proxy", &config)
+        NamedFilter::new(TCP_PROXY, &config)
     }
 
     /// Envoy has no filter chains for UDP. This filter forwards all datagrams to the listener's only backend.
@@ -235,5 +233,16 @@ impl ListenerEncoder<'_> {
             ..Default::default()
         };
         listener_filter("envoy.filters.udp_listener.udp_proxy", any(&config))
+    }
+}
+
+fn cluster_specifier(backends: &[Backend]) -> tcp_proxy::ClusterSpecifier {
+    let mut clusters = tcp_clusters(backends);
+    if clusters.len() == 1 {
+        tcp_proxy::ClusterSpecifier::Cluster(clusters.remove(0).0)
+    } else {
+        let weight = |(name, weight)| tcp_proxy::weighted_cluster::ClusterWeight { name, weight, metadata_match: None };
+        let clusters = clusters.into_iter().map(weight).collect();
+        tcp_proxy::ClusterSpecifier::WeightedClusters(tcp_proxy::WeightedCluster { clusters })
     }
 }

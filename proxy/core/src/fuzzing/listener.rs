@@ -102,6 +102,7 @@ impl TestListener {
             worker: 0,
             account: net::Account::default(),
             client_address: Role::of(&config).client_address,
+            listener: Arc::new(listener),
             config,
             policy_version: 0,
             peer_ip: info.peer_address.ip().to_string(),

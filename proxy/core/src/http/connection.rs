@@ -20,7 +20,7 @@ use net::Activity;
 use parking_lot::Mutex;
 use telemetry::TagsId;
 use tokio_util::sync::CancellationToken;
-use xds::HttpConfig;
+use xds::{HttpConfig, ListenerConfig};
 
 use crate::{downstream::Downstream, upstream::PinnedConnections, worker::ProxyShared};
 
@@ -64,6 +64,8 @@ impl ConnectionVersions {
 pub(crate) struct HttpConnection {
     pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
+    pub(crate) listener: Arc<ListenerConfig>,
+    /// The settings of the connection's filter chain.
     pub(crate) config: Arc<HttpConfig>,
     /// Finds the address of the original client, as the listener's role does it.
     pub(crate) client_address: fn(&Self, &Headers) -> Option<IpAddr>,

@@ -39,7 +39,7 @@ pub(crate) static RESOURCE_TYPES: [ResourceType; 6] = [
         type_url: "type.googleapis.com/envoy.config.listener.v3.Listener",
         names: None,
         accept: SnapshotBuilder::accept_listener,
-        remove: |builder, name| drop(builder.listeners.remove(name)),
+        remove: SnapshotBuilder::remove_listener,
     },
     ResourceType {
         type_url: "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use model::{ChainAction, FilterChain, RouteTable, ServerTls, Source, TcpRoute};
 use proto::envoy::extensions::transport_sockets::tls::v3::Secret as WireSecret;
 use resources::{
-    Id, intersection,
+    Id, covers, intersection,
     kinds::gateway::{GatewayProtocol, Server, ServerTlsSettings, TlsMode},
 };
 
@@ -148,13 +148,14 @@ pub(super) fn add_tables(port: GatewayPort<'_>, servers: &PortServers<'_>, build
         groups(servers).iter().filter(|group| group.terminates_tls() && group.protocol == GatewayProtocol::Https)
     {
         let mut table = port.hosts(&group.servers, builder);
-        reject_hosts_with_client_auth(&mut table, group, servers, builder);
+        reject_hosts_with_client_auth(port, &mut table, group, servers, builder);
         builder.add_table(group.table(port), port.port, table);
     }
 }
 
 /// Rejects requests to hosts for which another server requires a client certificate, since this connection has none.
 fn reject_hosts_with_client_auth(
+    port: GatewayPort<'_>,
     table: &mut RouteTable,
     group: &ServerGroup<'_>,
     servers: &PortServers<'_>,
@@ -163,7 +164,10 @@ fn reject_hosts_with_client_auth(
     let has_client_auth = |server: &Server| server.needs_client_certificate() && server.tls() != Some(group.settings);
     for host in servers.iter().filter(|(_, server)| has_client_auth(server)).flat_map(|(_, server)| server.host_names())
     {
-        table.host(host);
+        // A proxy that shares its filters responds with 421 by itself, unless a wildcard has routes for the host.
+        if !port.gateways.proxy.shares_filters || table.domains().any(|domain| covers(domain, host)) {
+            table.host(host);
+        }
     }
     let rejected = table.domains().filter(|host| server_of(servers, host).is_some_and(has_client_auth));
     for host in rejected.map(str::to_owned).collect::<Vec<_>>() {

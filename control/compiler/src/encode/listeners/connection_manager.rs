@@ -25,7 +25,7 @@ use proto::{
 use resources::kinds::config_map::Normalization;
 use types::{FilterType, sidecar_protocol::WORKLOAD_CLOSED_HEADER};
 
-use super::{ListenerEncoder, discovered, proxy_headers};
+use super::{CONNECTION_MANAGER, ListenerEncoder, discovered, proxy_headers};
 use crate::encode::{
     filters::{self, Level, NamedFilter, envoy_hardening, gateway_trust, rate_limits},
     names::inbound_cluster,
@@ -135,10 +135,10 @@ impl ListenerEncoder<'_> {
         self.set_path_normalization(&mut manager);
         self.set_client_address(&mut manager);
         self.set_connection_duration(&mut manager, chain);
-        NamedFilter::new("envoy.filters.network.http_connection_manager", &manager)
+        NamedFilter::new(CONNECTION_MANAGER, &manager)
     }
 
-    fn routes(&self, chain: &FilterChain) -> RouteSpecifier {
+    pub(super) fn routes(&self, chain: &FilterChain) -> RouteSpecifier {
         match (&chain.action, &self.listener.role) {
             (ChainAction::Route(name), _) => {
                 RouteSpecifier::Rds(Rds { config_source: Some(from_ads()), route_config_name: name.clone() })

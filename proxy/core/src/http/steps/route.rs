@@ -131,6 +131,16 @@ fn service_of_missing(snapshot: &Snapshot, cluster: &str, called: Option<&Destin
 /// Responds to a request that is not forwarded: it has no route, or its route redirects or has a direct response.
 pub(in crate::http) fn respond_locally(exchange: &mut Exchange) -> Flow<'_> {
     let Exchange { connection, head, routed: Some(Routed { route, .. }), .. } = exchange else {
+        let Exchange { connection, head, .. } = exchange;
+        let authority = head.headers.get_str(HOST).unwrap_or_default();
+        // A client that has reused the connection of another host then opens a new one (RFC 9110, section 15.5.20).
+        if connection.listener.is_misdirected(authority, &connection.config.routes) {
+            return Flow::Respond(Ok(direct_reply(
+                StatusCode::MISDIRECTED_REQUEST,
+                Bytes::new(),
+                is_grpc(&head.headers),
+            )));
+        }
         return Failure::NoRoute.into();
     };
     Flow::Respond(match &route.action {

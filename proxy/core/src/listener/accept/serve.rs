@@ -168,6 +168,7 @@ impl ActiveConnection<'_> {
             tags: config.metrics.as_ref().map(|metrics| shared.telemetry.tags(metrics, None)).unwrap_or_default(),
             shared,
             worker: self.listener.worker,
+            listener: self.generation.config.clone(),
             config: config.clone(),
             client_address: http::Role::of(config).client_address,
             policy_version: self.generation.policy_version,
