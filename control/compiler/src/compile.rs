@@ -19,6 +19,7 @@ mod gateway;
 mod inbound;
 #[cfg(test)]
 mod incremental_tests;
+mod loadable;
 mod on_demand;
 mod outbound;
 mod pipeline;
@@ -70,6 +71,7 @@ use view::{ClusterView, HostCache};
 use weak_map::WeakMap;
 
 pub use affected::AffectedProxies;
+pub use loadable::load_error;
 pub use resource_type::{ResourceType, Stage};
 pub use standby::StandbyConfig;
 

@@ -9,10 +9,10 @@
 //! - The cost of each step is proportional to the change, not to the mesh.
 //!
 //! The modules are stages, and each uses only those before it. `mesh` indexes the resources. `translate` turns the
-//! routes of each API into the crate `model`, `attach` changes that model, and `confine` limits it to the authority of
-//! its authors. `encode` writes Envoy's messages, and `compile` assembles and caches them for each proxy. `validate`
-//! and `quota` check a change. `describe`, `analyze`, `lookup` and `prune` serve the queries of the dashboard and the
-//! command line.
+//! routes of each API into the crate `model`, `attach` adds policies and filters to that model, and `confine` limits it
+//! to the authority of its authors. `encode` writes Envoy's messages, and `compile` assembles and caches them for each
+//! proxy. `validate` and `quota` check a change. `describe`, `analyze`, `lookup` and `prune` serve the queries of the
+//! dashboard and the command line.
 
 mod analyze;
 mod attach;
@@ -36,7 +36,9 @@ mod validate;
 mod wire;
 
 pub use analyze::{Level, LiveMesh, Message, analyze, declared_resources, summarize};
-pub use compile::{AffectedProxies, CompiledMesh, ProxyConfig, ResourceType, Stage, StandbyConfig, east_west::exports};
+pub use compile::{
+    AffectedProxies, CompiledMesh, ProxyConfig, ResourceType, Stage, StandbyConfig, east_west::exports, load_error,
+};
 pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
     ResourceFault, RolloutDescription, ServiceDescription, SplitDescription,
@@ -64,7 +66,7 @@ pub use model::{Client, Feature};
 pub use proxy::{NodeType, Pod, Proxy};
 pub use prune::{Deletions, Pruner};
 pub use selection::{has_labels, is_namespaced};
-pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};
+pub use validate::{Conditions, Dependents, ValidationResult, validate_affected, validate_alone};
 pub use wire::{diagnostic, resource_diff, resource_name, sources, warnings};
 
 /// Constructors of Envoy's messages, for code that derives resources from compiled ones.

@@ -3,7 +3,8 @@
 //! - Each changed resource is checked by itself. Then all references are checked that the change can affect.
 //! - A change is rejected only for the errors and conflicts that it causes. A missing reference is reported, and
 //!   rejects nothing: Helm, Argo CD and Flux apply and delete resources in any order.
-//! - A valid configuration compiles to resources that Envoy accepts.
+//! - A valid configuration compiles to resources that Envoy accepts. For the built-in proxy, its own decoder checks
+//!   that.
 
 mod conditions;
 mod dependents;
@@ -26,6 +27,7 @@ use resources::{Diagnostic, FieldError, Id, Origin, ParsedResource};
 use types::TrustDomain;
 
 use crate::{
+    compile::load_error,
     mesh::{Mesh, Snapshot, ingress::reads_config_map},
     translate::Translator,
 };
@@ -74,6 +76,15 @@ pub fn validate_affected(
     run_checks(changed, [before, after], &base.affected(after), &base.trust_domain)
 }
 
+/// The errors and the warnings of a resource by itself: those of its fields, and whether a proxy can load it.
+pub fn validate_alone(parsed: &ParsedResource) -> [Vec<Diagnostic>; 2] {
+    let [mut errors, warnings] = parsed.validate();
+    if errors.is_empty() {
+        errors.extend(load_error(&parsed.resource).map(|error| parsed.origin.locate(error)));
+    }
+    [errors, warnings]
+}
+
 fn run_checks(
     changed: &[ParsedResource],
     [before, after]: [&Mesh; 2],
@@ -114,7 +125,7 @@ fn run_checks(
             .collect(),
     };
     for parsed in changed {
-        let [errors, mut warnings] = parsed.validate();
+        let [errors, mut warnings] = validate_alone(parsed);
         // A ConfigMap alone does not show that an Ingress or its class reads it.
         let is_read = || reads_config_map(&after.snapshot, &parsed.resource.id);
         warnings.retain(|warning| warning.code != Some(resources::Code::NoEffect) || !is_read());

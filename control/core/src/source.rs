@@ -195,9 +195,13 @@ fn put(snapshot: &mut Snapshot, kv: &KeyValue, cipher: &Cipher) {
         skews.insert(member.to_owned(), SchemaSkew::to(&String::from_utf8_lossy(&kv.value)));
         return skews.retain(|_, skew| *skew != SchemaSkew::default());
     }
-    let Some(record) = cipher.read(kv) else {
+    let Some(mut record) = cipher.read(kv) else {
         return warn!(key = %String::from_utf8_lossy(&kv.key), "ignoring a key in the configuration that is not the key of a resource");
     };
+    // An earlier release may have accepted it. A proxy would reject its whole listener or virtual host.
+    if let Some(error) = record.content.as_ref().ok().and_then(compiler::load_error) {
+        record.refuse(&error);
+    }
     if let Err(error) = &record.content {
         error!(resource = %record.key, revision = %kv.mod_revision, %error, "cannot read a stored resource, failing closed");
     }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::{LeaseId, Revision};
 
+use crate::FieldError;
 use crate::kinds::{
     Claims, Id, KEY_PREFIX, Kind, Resource, SECURITY, StoredResource, UnreadableResource, config_map, redact_document,
 };
@@ -226,6 +227,14 @@ impl Record {
         let raw_json = if is_shown { serde_json::from_slice(bytes).unwrap_or_default() } else { Value::Null };
         let created = status.created.and_then(Revision::new).unwrap_or(version.created);
         Self { key, version: Version { created, ..version }, status, content, raw_json }
+    }
+
+    /// Makes a readable resource unreadable, because no proxy can load it. Its substitute is then enforced.
+    pub fn refuse(&mut self, FieldError { field, message, .. }: &FieldError) {
+        let reason = UnreadableResource::Unloadable(format!("{field}: {message}"));
+        if let Ok(resource) = std::mem::replace(&mut self.content, Err(reason)) {
+            self.raw_json = resource.redacted_document();
+        }
     }
 
     /// The resource with its revisions, if it can be decoded.

@@ -37,3 +37,28 @@ async fn publishes_each_revision_and_keeps_unreadable_resources() {
     let again = client.txn(txn).await.expect("stored").revision;
     assert_eq!(reach(again).await.snapshot.iter().count(), 15);
 }
+
+#[tokio::test]
+async fn a_stored_resource_that_no_proxy_can_load_denies_what_it_selects() {
+    let store = Store::new();
+    let rules = format!("[{{from: [{{source: {{namespaces: ['{}']}}}}]}}]", ".".repeat(1_500));
+    let scope = "selector: {matchLabels: {app: a}}";
+    let text = format!(
+        "{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: a}}, \
+          spec: {{{scope}, rules: {rules}}}}}\n---\n\
+         {{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {{name: a}}, \
+          spec: {{{scope}, requests: 1, per: hour, rules: {rules}}}}}"
+    );
+    for parsed in read(&text) {
+        store.client().put(Put::new(parsed.resource.id.key(), parsed.resource.to_json())).await.expect("stored");
+    }
+    let source = store.source();
+    let mut compiled = source.publish.subscribe();
+    tokio::spawn(source.watch());
+    let loaded = timeout(TIMEOUT, compiled.wait_for(Option::is_some)).await.expect("in time").expect("alive").clone();
+    let snapshot = &loaded.expect("there").snapshot;
+    assert_eq!(snapshot.unreadable().len(), 2);
+    let enforced: Vec<_> = snapshot.iter().map(|stored| stored.resource.redacted_document()["spec"].clone()).collect();
+    let denial = serde_json::json!({"selector": {"matchLabels": {"app": "a"}}, "action": "DENY", "rules": [{}]});
+    assert_eq!(enforced, [denial.clone(), denial]);
+}

@@ -180,7 +180,7 @@ pub(super) fn parse(kind: Kind, object: &Value) -> ParsedObject {
     }
     match parsed {
         Some(parsed) if errors.is_empty() => {
-            let [errors, warnings] = parsed.validate();
+            let [errors, warnings] = compiler::validate_alone(&parsed);
             ParsedObject { resource: Some(parsed.resource), errors, warnings }
         }
         parsed => {

@@ -208,6 +208,14 @@ impl FilterKind {
         }
     }
 
+    /// As [`Self::rules`]. `None` for a kind without rules.
+    pub fn rules_mut(&mut self) -> Option<&mut Vec<AccessRule>> {
+        match self {
+            Self::Authorization(AccessPolicy { rules, .. }) | Self::RateLimit(RateLimit { rules, .. }) => Some(rules),
+            _ => None,
+        }
+    }
+
     /// Whether the filter denies nothing while it cannot be enforced. An API product that may fail open still needs a
     /// key.
     pub(super) fn may_be_skipped(&self) -> bool {

@@ -97,8 +97,7 @@ message! {
 
 message! {
     /// Properties of the client. Every field that is set must match, and within a field any one value. Principals,
-    /// namespaces and trust domains may be exact, `PREFIX*`, `*SUFFIX`, or `*` for any non-empty value. A namespace, a
-    /// trust domain or a service account has at most 320 bytes.
+    /// namespaces and trust domains may be exact, `PREFIX*`, `*SUFFIX`, or `*` for any non-empty value.
     Source {
         /// Peer identities from mTLS: SPIFFE IDs without `spiffe://`, such as `cluster.local/ns/default/sa/web`.
         principals: Vec<String>,
@@ -161,7 +160,7 @@ message! {
         /// Methods that must not match.
         not_methods: Vec<String>,
         /// Normalized paths without the query; for gRPC `/PACKAGE.SERVICE/METHOD`. In a template, `{*}` matches one
-        /// segment and `{**}` any number. A template has at most 320 bytes.
+        /// segment and `{**}` any number.
         paths: Vec<String>,
         /// Paths that must not match.
         not_paths: Vec<String>,

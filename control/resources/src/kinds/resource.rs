@@ -59,6 +59,9 @@ pub enum UnreadableResource {
     /// A policy that this release would reject, and so cannot enforce as it is meant.
     #[error("it is not valid: {0}")]
     Invalid(String),
+    /// A proxy would reject what it compiles to.
+    #[error("{0}")]
+    Unloadable(String),
 }
 
 message! {

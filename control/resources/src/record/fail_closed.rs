@@ -30,6 +30,7 @@ impl Record {
         }
         // A ProxySettings may remove headers that the workload trusts, or limit request bodies.
         let is_policy = is_policy || known.as_ref().is_some_and(|id| id.kind == Kind::ProxySettings);
+        let is_policy = is_policy || self.is_unloadable_limit();
         let backend = json!([{"name": UNRESOLVABLE, "port": 1}]);
         let unresolvable_route = json!([{"route": [{"destination": {"host": UNRESOLVABLE}}]}]);
         let (kind, scope, spec): (_, &[&str], _) = match known.as_ref().map(|id| id.kind) {
@@ -113,6 +114,13 @@ impl Record {
         found.or_else(|| {
             if is_policy || kind == Kind::Service { self.deny_namespace() } else { self.with_spec(kind, &spec) }
         })
+    }
+
+    /// Whether it is a `RateLimit` that no proxy can load, and that must not be skipped.
+    fn is_unloadable_limit(&self) -> bool {
+        matches!(self.content, Err(UnreadableResource::Unloadable(_)))
+            && self.key.id().is_some_and(|id| id.kind == Kind::RateLimit)
+            && ["dryRun", "failOpen"].iter().all(|field| self.raw_json["spec"][field] != true)
     }
 
     /// A `TrafficExtension` without code, which fails its requests. Unlike a DENY policy, it also covers outbound

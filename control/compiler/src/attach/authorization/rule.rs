@@ -326,7 +326,7 @@ mod tests {
     use resources::{Id, Kind};
 
     use super::*;
-    use crate::{ResourceType, fuzzing, testing, translate::source_of};
+    use crate::translate::source_of;
 
     /// Whether a client with this identity matches. Its address and its JWT always match.
     fn matches(condition: &Condition<CallerMatch>, id: &str) -> bool {
@@ -386,34 +386,6 @@ mod tests {
             let matched =
                 domains.iter().filter(|domain| matches(&caller, &format!("spiffe://{domain}/ns/shop/sa/cart")));
             assert_eq!(matched.cloned().collect::<Vec<_>>().join(" "), expected, "allows: {action}, {rule}");
-        }
-    }
-
-    #[test]
-    fn a_proxy_accepts_the_longest_values_that_validation_accepts() {
-        // Each filler is the character that grows most in the regular expression.
-        for (rule, start, filler) in [
-            ("from: [{source: {namespaces: ['VALUE']}}]", "", "*"),
-            ("from: [{source: {trustDomains: ['VALUE']}}]", "*", "."),
-            ("from: [{source: {serviceAccounts: ['VALUE']}}]", "", "."),
-            ("when: [{key: source.namespace, values: ['VALUE']}]", "", "*"),
-            ("to: [{operation: {paths: ['VALUE']}}]", "/{*}/", " "),
-        ] {
-            let policy = |bytes: usize| {
-                let rule = rule.replace("VALUE", &format!("{start}{}", filler.repeat(bytes - start.len())));
-                testing::istio("AuthorizationPolicy", "long", &format!("action: DENY, rules: [{{{rule}}}]"))
-                    .replace("networking.istio.io", "security.istio.io")
-            };
-            let errors = testing::errors(&testing::mesh(""), &policy(321));
-            let messages: Vec<_> = errors.iter().map(|error| &error.message).collect();
-            assert_eq!(messages, ["the value has 321 bytes: use at most 320"], "{rule}");
-
-            let compiled = fuzzing::documents(&policy(320)).into_iter().filter_map(|one| one.resource);
-            let listeners: Vec<_> = compiled.filter(|any| any.type_url == ResourceType::Listener.type_url()).collect();
-            assert!(listeners.iter().any(|any| String::from_utf8_lossy(&any.value).contains("policy[long]")), "{rule}");
-            for listener in &listeners {
-                xds::ListenerConfig::compile(filters::protobuf::unpack(listener).unwrap()).expect(rule);
-            }
         }
     }
 }

@@ -21,13 +21,6 @@ const KEYS: [&str; 12] = [
     "source.trustDomain",
 ];
 
-/// The longest namespace, trust domain, service account or path template of a rule, in bytes.
-///
-/// The compiler turns these values into regular expressions, which can be about five times as long. A proxy rejects the
-/// whole listener if one expression exceeds the 2,048 bytes that [`types::full_match_regex`] accepts. The limit leaves
-/// room for the longest `NAMESPACE/NAME` of Kubernetes, which has 317 bytes.
-const PATTERN_BYTES_MAX: usize = 320;
-
 pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut ResourceCheck) {
     policy.scope().validate(check);
     if policy.action == Action::Deny && policy.rules.is_empty() {
@@ -83,7 +76,7 @@ fn source(source: &Source, field: &str, check: &mut ResourceCheck) {
     let users =
         [("requestPrincipals", &source.request_principals), ("notRequestPrincipals", &source.not_request_principals)];
     each(check, field, &users, text);
-    each(check, field, &[("namespaces", &source.namespaces), ("notNamespaces", &source.not_namespaces)], pattern);
+    each(check, field, &[("namespaces", &source.namespaces), ("notNamespaces", &source.not_namespaces)], text);
     for (name, service_accounts) in
         [("serviceAccounts", &source.service_accounts), ("notServiceAccounts", &source.not_service_accounts)]
     {
@@ -120,7 +113,7 @@ fn when(when: &When, field: &str, check: &mut ResourceCheck) {
     let test: fn(&str) -> Result<(), ValueError> = match key {
         "source.ip" | "remote.ip" | "destination.ip" => ip_block,
         "destination.port" => port,
-        "source.namespace" => pattern,
+        "source.namespace" => text,
         "source.serviceAccount" => service_account,
         "source.trustDomain" => trust_domain,
         _ => text,
@@ -163,8 +156,6 @@ fn each(
 enum ValueError {
     #[error("an empty string matches nothing: use \"*\" for any")]
     Empty,
-    #[error("the value has {0} bytes: use at most {PATTERN_BYTES_MAX}")]
-    TooLong(usize),
     #[error("{0:?} is not an IP address or a CIDR range such as 10.0.0.0/8")]
     Cidr(String),
     #[error("{0:?} is not a port: use 0 to 65535")]
@@ -183,11 +174,6 @@ fn text(value: &str) -> Result<(), ValueError> {
     if value.is_empty() { Err(ValueError::Empty) } else { Ok(()) }
 }
 
-/// A value that the compiler turns into a regular expression.
-fn pattern(value: &str) -> Result<(), ValueError> {
-    if value.len() > PATTERN_BYTES_MAX { Err(ValueError::TooLong(value.len())) } else { text(value) }
-}
-
 fn ip_block(value: &str) -> Result<(), ValueError> {
     cidr(value).map(drop).ok_or_else(|| ValueError::Cidr(value.to_owned()))
 }
@@ -197,7 +183,7 @@ fn port(value: &str) -> Result<(), ValueError> {
 }
 
 fn trust_domain(value: &str) -> Result<(), ValueError> {
-    pattern(value)?;
+    text(value)?;
     let name = value.strip_prefix('*').or_else(|| value.strip_suffix('*')).unwrap_or(value);
     if name.contains(['*', '/']) {
         return Err(ValueError::TrustDomain(value.to_owned()));
@@ -210,7 +196,7 @@ fn service_account(value: &str) -> Result<(), ValueError> {
     if parts.len() > 2 || parts.iter().any(|part| part.is_empty() || part.contains('*')) {
         return Err(ValueError::ServiceAccount(value.to_owned()));
     }
-    pattern(value)
+    text(value)
 }
 
 /// A string, or a template whose operators are whole segments, `{**}` only as the last one.
@@ -218,7 +204,7 @@ fn path(value: &str) -> Result<(), ValueError> {
     if !value.contains(['{', '}']) {
         return text(value);
     }
-    pattern(value)?;
+    text(value)?;
     let mut after_any = false;
     for segment in value.split('/') {
         let is_operator = matches!(segment, "{*}" | "{**}");

@@ -1,0 +1,203 @@
+//! Checks that a proxy can load what a resource compiles to.
+//!
+//! A proxy has limits of its own, such as the size of a regular expression, and the compiler generates some expressions
+//! from other values. Validation does not repeat those limits. It compiles the resource, and gives the result to the
+//! proxy's own decoder.
+//!
+//! The resource is compiled alone, for probe proxies that it applies to. So the result does not depend on the rest of
+//! the mesh, and is the same when the resource is applied, synced from Kubernetes, or read from the store.
+
+use std::{net::Ipv4Addr, sync::Arc};
+
+use filters::protobuf::{XdsError, unpack};
+use model::{AccessRule, ChainAction, Filter, FilterChain, Listener, ListenerRole, Source, VirtualHost};
+use resources::{FieldError, Id, Kind, Resource, Spec, StoredResource};
+use serde_json::{Value, json};
+use types::{Revision, TrustDomain, names::ANY_PORT};
+use xds::{ClusterConfig, ListenerConfig, RouteTable};
+
+use super::{CompiledMesh, ResourceType, findings::Findings, pipeline::Pipeline};
+use crate::{
+    attach,
+    confine::Confinement,
+    encode::{self, route_tables},
+    mesh::Snapshot,
+    proxy::{NodeType, Proxy},
+    translate::{Translator, is_from, server_tls, source_of},
+};
+
+/// A decoder's error may quote a whole expression.
+const REASON_BYTES_MAX: usize = 300;
+/// The fields by which a resource applies to some proxies only.
+const SCOPE: [&str; 5] = ["selector", "targetRef", "targetRefs", "workloadSelector", "exportTo"];
+
+/// The part of a resource that cannot be loaded, and the decoder's reason.
+type Rejection = (Source, XdsError);
+
+/// Why the built-in proxy would reject what a resource compiles to. The resource must have passed its own validation.
+pub fn load_error(resource: &Resource) -> Option<FieldError> {
+    let check: fn(&Probe) -> Result<(), Rejection> = match resource.id.kind {
+        Kind::AuthorizationPolicy
+        | Kind::RequestAuthentication
+        | Kind::RateLimit
+        | Kind::ApiProduct
+        | Kind::ProxySettings
+        | Kind::Telemetry
+        | Kind::TrafficExtension => Probe::filters,
+        Kind::VirtualService | Kind::HttpRoute | Kind::GrpcRoute | Kind::Ingress => Probe::routes,
+        Kind::ServiceEntry | Kind::DestinationRule => Probe::clusters,
+        _ if matches!(resource.spec, Spec::Gateway(_)) => Probe::servers,
+        _ => return None,
+    };
+    let (source, error) = check(&Probe::new(resource)?).err()?;
+    let field = if is_from(&source, &resource.id) && !source.field.is_empty() { &source.field } else { "spec" };
+    let mut reason = error.to_string();
+    reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+    let message = format!("a proxy cannot load what this compiles to: {reason}");
+    Some(FieldError::new(&resource.id, field, message, "use shorter or simpler values"))
+}
+
+/// A mesh with one resource, which applies to all proxies of its namespace.
+struct Probe {
+    mesh: CompiledMesh,
+    stored: Arc<StoredResource>,
+}
+
+impl Probe {
+    fn new(resource: &Resource) -> Option<Self> {
+        let mut document: Value = serde_json::from_str(&resource.to_json()).ok()?;
+        document["spec"].as_object_mut()?.retain(|field, _| !SCOPE.contains(&field.as_str()));
+        let stored = |id: &Id, document: &Value| {
+            let resource = Resource::from_json(id, document.to_string().as_bytes()).ok()?;
+            Some(Arc::new(StoredResource::new(resource, Revision::FIRST, Revision::FIRST)))
+        };
+        let mut snapshot = Snapshot::empty(Revision::FIRST);
+        if let Spec::DestinationRule(rule) = &resource.spec {
+            // A rule has an effect only on a host that exists.
+            let host = snapshot.domain.fqdn(&rule.host, &resource.id.namespace).replace('*', "probe");
+            let spec = json!({"hosts": [host], "ports": [{"number": 80, "name": "http", "protocol": "HTTP"}], "resolution": "STATIC"});
+            let id = Id::new(Kind::ServiceEntry, &resource.id.namespace, "probe");
+            snapshot
+                .put(stored(&id, &json!({"metadata": {"name": id.name, "namespace": id.namespace}, "spec": spec}))?);
+        }
+        let stored = stored(&resource.id, &document)?;
+        snapshot.put(stored.clone());
+        Some(Self { mesh: CompiledMesh::new(snapshot, &TrustDomain::parse("cluster.local").ok()?, None), stored })
+    }
+
+    fn proxy(&self, node_type: NodeType) -> Proxy {
+        Proxy { node_type, namespace: self.stored.id().namespace.clone(), ..Proxy::anonymous_sidecar() }
+    }
+
+    /// Loads the resource's filters at a sidecar and at a gateway.
+    fn filters(&self) -> Result<(), Rejection> {
+        // The listener for all ports of a pod keeps the rules of every port.
+        let inbound = ListenerRole::Inbound { app_port: ANY_PORT, service: String::new() };
+        for (node_type, role) in [(NodeType::Sidecar, inbound), (NodeType::Gateway, ListenerRole::Gateway)] {
+            let proxy = self.proxy(node_type);
+            let chains = [ChainAction::Workload, ChainAction::to_cluster("probe")];
+            let mut listener = listener(role, chains.map(|action| FilterChain::new(Source::default(), action)).into());
+            attach::to_listeners(std::slice::from_mut(&mut listener), &self.mesh, &proxy);
+            let Err(error) = self.load(listener.clone(), &proxy) else { continue };
+            let filters = std::mem::take(&mut listener.filters);
+            for (source, part) in filters.into_iter().flat_map(parts) {
+                self.load(Listener { filters: vec![part], ..listener.clone() }, &proxy)
+                    .map_err(|error| (source, error))?;
+            }
+            return Err((Source::default(), error));
+        }
+        Ok(())
+    }
+
+    /// Loads the TLS settings of each server of a Gateway.
+    fn servers(&self) -> Result<(), Rejection> {
+        let Spec::Gateway(gateway) = &self.stored.resource.spec else { return Ok(()) };
+        for (index, server) in gateway.servers.iter().enumerate() {
+            let Some(settings) = server.tls().filter(|settings| !settings.is_passthrough()) else { continue };
+            let source = source_of(self.stored.id()).at(format_args!("spec.servers[{index}].tls"));
+            let tls = Some(server_tls(source.clone(), settings, &self.mesh));
+            let chain = FilterChain { tls, ..FilterChain::new(source.clone(), ChainAction::Workload) };
+            let loaded = self.load(listener(ListenerRole::Gateway, vec![chain]), &self.proxy(NodeType::Gateway));
+            loaded.map_err(|error| (source, error))?;
+        }
+        Ok(())
+    }
+
+    fn load(&self, listener: Listener, proxy: &Proxy) -> Result<(), XdsError> {
+        let confined = Confinement::of(&self.mesh, proxy).listeners(vec![listener]);
+        let encoded = encode::listeners::encode(&confined, &self.mesh, proxy);
+        encoded.listeners.into_iter().try_for_each(|wire| ListenerConfig::compile(wire).map(drop))
+    }
+
+    /// Loads each HTTP route of the resource.
+    fn routes(&self) -> Result<(), Rejection> {
+        let pipeline = Pipeline { mesh: &self.mesh, proxy: &self.proxy(NodeType::Gateway) };
+        for route in Translator::new(&self.mesh).routes_of(&self.stored).http {
+            let source = route.source.clone();
+            let host = VirtualHost::new("probe".to_owned(), vec!["*".to_owned()], pipeline.compile([route]));
+            let hosts = pipeline.virtual_hosts(vec![host], None, &mut Findings::default());
+            let table = route_tables::table(route_tables::settings("probe".to_owned()), &hosts, false, Revision::FIRST);
+            load_table(&table.body).map_err(|error| (source, error))?;
+        }
+        Ok(())
+    }
+
+    /// Loads the clusters and the routes that a sidecar gets for the resource's hosts.
+    fn clusters(&self) -> Result<(), Rejection> {
+        let config = self.mesh.for_proxy(&self.proxy(NodeType::Sidecar), None);
+        let of_type = |resource_type| config.resources(resource_type).iter().map(|resource| &resource.body);
+        let clusters = of_type(ResourceType::Cluster).map(|body| ClusterConfig::compile(unpack(body)?).map(drop));
+        let mut all = clusters.chain(of_type(ResourceType::Route).map(load_table));
+        all.try_for_each(|loaded| loaded.map_err(|error| (Source::default(), error)))
+    }
+}
+
+fn listener(role: ListenerRole, chains: Vec<FilterChain>) -> Listener {
+    Listener::new(Source::default(), (Ipv4Addr::UNSPECIFIED, 80).into(), role, chains)
+}
+
+fn load_table(body: &proto::google::protobuf::Any) -> Result<(), XdsError> {
+    RouteTable::decode(body, None)?.rejected.pop().map_or(Ok(()), Err)
+}
+
+/// The filter once for each of its rules, with only that rule and with its source. A filter without rules is one part.
+fn parts(mut filter: Filter) -> Vec<(Source, Filter)> {
+    let rules = Arc::make_mut(&mut filter.kind).rules_mut().map(std::mem::take).unwrap_or_default();
+    if rules.is_empty() {
+        return vec![(filter.source.clone(), filter)];
+    }
+    let with_rule = |rule: AccessRule| {
+        let (source, mut part) = (rule.source.clone(), filter.clone());
+        Arc::make_mut(&mut part.kind).rules_mut().into_iter().for_each(|rules| rules.push(rule.clone()));
+        (source, part)
+    };
+    rules.into_iter().map(with_rule).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{errors, istio, mesh};
+
+    fn policy(rule: &str) -> String {
+        let spec = format!("selector: {{matchLabels: {{app: a}}}}, action: DENY, rules: [{{}}, {{{rule}}}]");
+        istio("AuthorizationPolicy", "long", &spec).replace("networking.istio.io", "security.istio.io")
+    }
+
+    #[test]
+    fn a_value_is_rejected_exactly_if_its_expression_is_too_large_for_the_proxy() {
+        for (rule, start, filler) in [
+            ("from: [{source: {namespaces: ['VALUE']}}]", "", "."),
+            ("from: [{source: {trustDomains: ['VALUE']}}]", "*", "."),
+            ("from: [{source: {serviceAccounts: ['VALUE']}}]", "", "."),
+            ("when: [{key: source.namespace, values: ['VALUE']}]", "", "."),
+            ("to: [{operation: {ports: ['1'], paths: ['VALUE']}}]", "/{*}/", "."),
+        ] {
+            let errors =
+                |bytes| errors(&mesh(""), &policy(&rule.replace("VALUE", &format!("{start}{}", filler.repeat(bytes)))));
+            assert_eq!(errors(500), [], "{rule}");
+            let [error] = &errors(1_500)[..] else { panic!("{rule}") };
+            assert_eq!(error.field, "spec.rules[1]");
+            assert!(error.message.starts_with("a proxy cannot load") && error.line > 0, "{error:?}");
+        }
+    }
+}
