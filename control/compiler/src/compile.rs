@@ -87,6 +87,8 @@ pub struct ProxyConfig {
     pub revision: Revision,
     /// The kind of xDS client that the configuration is for.
     pub client: model::Client,
+    /// Whether a listener may consist of several LDS resources. The changes of a revision then have to arrive together.
+    pub has_listener_parts: bool,
     resources: BTreeMap<ResourceType, Resources>,
     generation: u64,
     proxy_scope: ProxyScope,
@@ -303,6 +305,7 @@ impl CompiledMesh {
         ProxyConfig {
             revision: self.revision(),
             client: proxy.client,
+            has_listener_parts: proxy.shares_filters,
             resources: resources.collect(),
             generation: self.changes.generation(),
             proxy_scope,

@@ -68,7 +68,7 @@ pub struct Proxy {
     pub uses_vhds: bool,
     /// Whether it gets the filters of a TLS port once, and each server name separately: a built-in gateway from release
     /// 0.5 on.
-    pub(crate) shares_filters: bool,
+    pub shares_filters: bool,
     /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
     pub(crate) trusted_proxies: Option<u32>,
     /// The directory from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap
@@ -205,7 +205,7 @@ impl Proxy {
                 NodeType::Sidecar => envoy_version(node) >= Some(VHDS_SINCE),
                 NodeType::Gateway => node.client_features.iter().any(|feature| feature == VHDS_FEATURE),
             },
-            shares_filters: client == Client::BuiltIn
+            shares_filters: (client, node_type) == (Client::BuiltIn, NodeType::Gateway)
                 && node.client_features.iter().any(|feature| feature == SERVER_NAMES_FEATURE),
             trusted_proxies: trusted_proxies(metadata),
             agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),

@@ -235,13 +235,13 @@ async fn the_hosts_of_a_port_share_neither_connections_nor_sessions_nor_changes(
                 "tls": { "mode": mode, "credentialName": secret },
             })
         };
-        let spec = json!({ "servers": Vec::from_iter(servers.iter().map(server)) });
+        let spec = json!({ "selector": { "gateway": "ours" }, "servers": Vec::from_iter(servers.iter().map(server)) });
         json!({ "apiVersion": "networking.istio.io/v1", "kind": "Gateway", "metadata": { "name": "ours" }, "spec": spec })
             .to_string()
     };
     let [a, b] = ["a", "b"].map(|host| (host, "SIMPLE", "common"));
     mesh.apply_text("gateway.yaml", &gateway(&[a, b])).await;
-    start_proxy(&mut mesh, "gateway", "ours", None, &[]).await;
+    start_proxy(&mut mesh, "gateway", "ours", None, &["--labels=istio=gateway,gateway=ours".to_owned()]).await;
 
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates([common.der.clone(), shop.der.clone()]);

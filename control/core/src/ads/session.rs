@@ -321,7 +321,10 @@ impl Session {
         }
         let mut changed = subscription.changed(resources);
         let mut missing = if protocol == Protocol::Delta { subscription.missing(resources) } else { Vec::new() };
-        let is_atomic = resource_type == ResourceType::VirtualHost;
+        // A proxy assembles these resources to a table or a listener. With only some changes of a revision, it would
+        // serve a removed host under the filters that no longer protect that host.
+        let is_atomic = resource_type == ResourceType::VirtualHost
+            || resource_type == ResourceType::Listener && config.has_listener_parts;
         if is_atomic {
             missing.extend(subscription.take_stale(resources));
         }

@@ -557,3 +557,25 @@ fn endpoints_that_keep_a_slow_client_busy_do_not_starve_its_routes() {
     let sent: Vec<_> = std::iter::from_fn(|| fixture.session.next()).map(|response| response.resource_type).collect();
     assert_eq!(sent, [ResourceType::Endpoints, ResourceType::Route]);
 }
+
+#[test]
+fn the_server_names_of_a_revision_change_in_one_response() {
+    let serving = |host: &str| {
+        let tls = "{mode: SIMPLE, serverCertificate: /a.crt, privateKey: /a.key}";
+        istio(
+            "Gateway",
+            "web",
+            &format!("servers: [{{port: {{number: 443, protocol: HTTPS}}, hosts: [{host}], tls: {tls}}}]"),
+        )
+    };
+    let mut fixture = Fixture::new(Protocol::Delta);
+    fixture.proxy = gateway();
+    fixture.proxy.shares_filters = true;
+    fixture.session = Session::new(Protocol::Delta, Arc::new(fixture.compiled.for_proxy(&fixture.proxy, None)));
+    fixture.apply(&serving("old.test"));
+    fixture.subscribe(ResourceType::Listener, &[]);
+    fixture.ack_all();
+    fixture.apply(&serving("new.test"));
+    let [added, removed] = ["new", "old"].map(|host| vec![format!("0.0.0.0_443/{host}.test")]);
+    assert_eq!(fixture.ack_all(), [(ResourceType::Listener, added, removed)]);
+}
