@@ -3,7 +3,8 @@
 //! - Servers of a port with the same settings share a filter chain and a route table. So a browser may coalesce
 //!   connections for all hosts of a certificate.
 //! - A server whose certificate is missing in the proxy's namespace is omitted. The others of the port serve.
-//! - A host whose server requires client certificates cannot be reached over a connection to another server.
+//! - A host whose server requires client certificates, TLS 1.3 or certain cipher suites cannot be reached over a
+//!   connection to a server without those settings.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use model::{ChainAction, FilterChain, RouteTable, ServerTls, Source, TcpRoute};
 use proto::envoy::extensions::transport_sockets::tls::v3::Secret as WireSecret;
 use resources::{
     Id, covers, intersection,
-    kinds::gateway::{GatewayProtocol, Server, ServerTlsSettings, TlsMode},
+    kinds::gateway::{GatewayProtocol, Server, ServerTlsSettings, TlsMode, TlsProtocol},
 };
 
 use super::{
@@ -148,28 +149,34 @@ pub(super) fn add_tables(port: GatewayPort<'_>, servers: &PortServers<'_>, build
         groups(servers).iter().filter(|group| group.terminates_tls() && group.protocol == GatewayProtocol::Https)
     {
         let mut table = port.hosts(&group.servers, builder);
-        reject_hosts_with_client_auth(port, &mut table, group, servers, builder);
+        reject_stricter_hosts(port, &mut table, group, servers, builder);
         builder.add_table(group.table(port), port.port, table);
     }
 }
 
-/// Rejects requests to hosts for which another server requires a client certificate, since this connection has none.
-fn reject_hosts_with_client_auth(
+/// Rejects requests to the hosts whose own server demands more of a handshake than this group does.
+fn reject_stricter_hosts(
     port: GatewayPort<'_>,
     table: &mut RouteTable,
     group: &ServerGroup<'_>,
     servers: &PortServers<'_>,
     builder: &TableBuilder<'_>,
 ) {
-    let has_client_auth = |server: &Server| server.needs_client_certificate() && server.tls() != Some(group.settings);
-    for host in servers.iter().filter(|(_, server)| has_client_auth(server)).flat_map(|(_, server)| server.host_names())
-    {
+    let own = group.settings;
+    let is_stricter = |server: &Server| {
+        server.tls().filter(|other| *other != own).is_some_and(|other| {
+            server.needs_client_certificate()
+                || other.min_protocol_version == TlsProtocol::V1_3 && own.min_protocol_version != TlsProtocol::V1_3
+                || !other.cipher_suites.is_empty() && other.cipher_suites != own.cipher_suites
+        })
+    };
+    for host in servers.iter().filter(|(_, server)| is_stricter(server)).flat_map(|(_, server)| server.host_names()) {
         // A proxy that shares its filters responds with 421 by itself, unless a wildcard has routes for the host.
         if !port.gateways.proxy.shares_filters || table.domains().any(|domain| covers(domain, host)) {
             table.host(host);
         }
     }
-    let rejected = table.domains().filter(|host| server_of(servers, host).is_some_and(has_client_auth));
+    let rejected = table.domains().filter(|host| server_of(servers, host).is_some_and(is_stricter));
     for host in rejected.map(str::to_owned).collect::<Vec<_>>() {
         table.host(&host).lists.clear();
         table.append(&host, builder.compile([misdirected()]));
