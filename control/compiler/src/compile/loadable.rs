@@ -6,11 +6,14 @@
 //!
 //! The resource is compiled alone, for probe proxies that it applies to. So the result does not depend on the rest of
 //! the mesh, and is the same when the resource is applied, synced from Kubernetes, or read from the store.
+//!
+//! Any tenant can write a resource, and all other changes wait while it is checked. So the probe of a resource with
+//! long lists leaves out most of their short elements, which cannot reach a limit of the proxy.
 
-use std::{net::Ipv4Addr, sync::Arc};
+use std::{collections::HashMap, net::Ipv4Addr, sync::Arc};
 
 use filters::protobuf::{XdsError, unpack};
-use model::{AccessRule, ChainAction, Filter, FilterChain, Listener, ListenerRole, Source, VirtualHost};
+use model::{AccessRule, ChainAction, Filter, FilterChain, Listener, ListenerRole, Routes, Source, VirtualHost};
 use resources::{FieldError, Id, Kind, Resource, Spec, StoredResource};
 use serde_json::{Value, json};
 use types::{Revision, TrustDomain, names::ANY_PORT};
@@ -28,8 +31,18 @@ use crate::{
 
 /// A decoder's error may quote a whole expression.
 const REASON_BYTES_MAX: usize = 300;
+/// A probe has this many elements of lists, whatever their size. Lists multiply, as the hosts and the ports of a
+/// `ServiceEntry` do.
+const ELEMENTS_MAX: usize = 32;
+/// A probe has every element with a string of this length. A generated expression has at most six bytes for each byte
+/// of its value, so a shorter string stays well within the proxy's 2,048.
+const LONG_STRING_BYTES: usize = 256;
+/// The most bytes of routes in a probe. Each match has a copy of the policies of its route.
+const ROUTE_BYTES_MAX: usize = 4 << 20;
 /// The fields by which a resource applies to some proxies only.
 const SCOPE: [&str; 5] = ["selector", "targetRef", "targetRefs", "workloadSelector", "exportTo"];
+/// The annotations that may keep a resource from proxies. A dry run is left out if its provider is missing.
+const SCOPE_ANNOTATIONS: [&str; 2] = ["istio.io/dry-run", "kubernetes.io/ingress.class"];
 
 /// The part of a resource that cannot be loaded, and the decoder's reason.
 type Rejection = (Source, XdsError);
@@ -49,8 +62,9 @@ pub fn load_error(resource: &Resource) -> Option<FieldError> {
         _ if matches!(resource.spec, Spec::Gateway(_)) => Probe::servers,
         _ => return None,
     };
-    let (source, error) = check(&Probe::new(resource)?).err()?;
-    let field = if is_from(&source, &resource.id) && !source.field.is_empty() { &source.field } else { "spec" };
+    let probe = Probe::new(resource)?;
+    let (source, error) = check(&probe).err()?;
+    let field = probe.original_element(&source).unwrap_or_else(|| "spec".to_owned());
     let mut reason = error.to_string();
     reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
     let message = format!("a proxy cannot load what this compiles to: {reason}");
@@ -61,12 +75,17 @@ pub fn load_error(resource: &Resource) -> Option<FieldError> {
 struct Probe {
     mesh: CompiledMesh,
     stored: Arc<StoredResource>,
+    /// For each field of `spec`, the original indexes of the elements that the probe has.
+    indexes: HashMap<String, Vec<usize>>,
 }
 
 impl Probe {
     fn new(resource: &Resource) -> Option<Self> {
         let mut document: Value = serde_json::from_str(&resource.to_json()).ok()?;
-        document["spec"].as_object_mut()?.retain(|field, _| !SCOPE.contains(&field.as_str()));
+        let spec = document["spec"].as_object_mut()?;
+        spec.retain(|field, _| !SCOPE.contains(&field.as_str()));
+        let mut allowance = ELEMENTS_MAX;
+        let indexes = spec.iter_mut().map(|(field, value)| (field.clone(), thin_out(value, &mut allowance))).collect();
         let stored = |id: &Id, document: &Value| {
             let resource = Resource::from_json(id, document.to_string().as_bytes()).ok()?;
             Some(Arc::new(StoredResource::new(resource, Revision::FIRST, Revision::FIRST)))
@@ -80,9 +99,30 @@ impl Probe {
             snapshot
                 .put(stored(&id, &json!({"metadata": {"name": id.name, "namespace": id.namespace}, "spec": spec}))?);
         }
+        if resource.id.kind == Kind::Ingress {
+            // An Ingress has routes only in a class that the mesh serves. This dialect honours the most annotations.
+            let class = json!({"metadata": {"name": "probe"}, "spec": {"controller": "meshstore.io/ingress-nginx"}});
+            snapshot.put(stored(&Id::new(Kind::IngressClass, "", "probe"), &class)?);
+            document["spec"]["ingressClassName"] = "probe".into();
+        }
+        if let Some(annotations) = document["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
+            annotations.retain(|name, _| !SCOPE_ANNOTATIONS.contains(&name.as_str()));
+        }
         let stored = stored(&resource.id, &document)?;
         snapshot.put(stored.clone());
-        Some(Self { mesh: CompiledMesh::new(snapshot, &TrustDomain::parse("cluster.local").ok()?, None), stored })
+        Some(Self {
+            mesh: CompiledMesh::new(snapshot, &TrustDomain::parse("cluster.local").ok()?, None),
+            stored,
+            indexes,
+        })
+    }
+
+    /// The element of the original resource that has the field `source` of the probe, such as `spec.rules[7]`.
+    fn original_element(&self, source: &Source) -> Option<String> {
+        let field = source.field.strip_prefix("spec.").filter(|_| is_from(source, self.stored.id()))?;
+        let (list, rest) = field.split_once('[')?;
+        let index: usize = rest.split_once(']')?.0.parse().ok()?;
+        Some(format!("spec.{list}[{}]", self.indexes.get(list)?.get(index)?))
     }
 
     fn proxy(&self, node_type: NodeType) -> Proxy {
@@ -132,7 +172,9 @@ impl Probe {
     /// Loads each HTTP route of the resource.
     fn routes(&self) -> Result<(), Rejection> {
         let pipeline = Pipeline { mesh: &self.mesh, proxy: &self.proxy(NodeType::Gateway) };
-        for route in Translator::new(&self.mesh).routes_of(&self.stored).http {
+        let mut routes = Routes::with_limit(ROUTE_BYTES_MAX);
+        Translator::new(&self.mesh).add_routes(&self.stored, &mut routes);
+        for route in routes.http {
             let source = route.source.clone();
             let host = VirtualHost::new("probe".to_owned(), vec!["*".to_owned()], pipeline.compile([route]));
             let hosts = pipeline.virtual_hosts(vec![host], None, &mut Findings::default());
@@ -149,6 +191,35 @@ impl Probe {
         let clusters = of_type(ResourceType::Cluster).map(|body| ClusterConfig::compile(unpack(body)?).map(drop));
         let mut all = clusters.chain(of_type(ResourceType::Route).map(load_table));
         all.try_for_each(|loaded| loaded.map_err(|error| (Source::default(), error)))
+    }
+}
+
+/// Removes the short elements of all lists in `value`, once `allowance` elements are kept. A list keeps its first
+/// element in any case. If `value` is a list itself, returns the indexes of the elements that it has kept.
+fn thin_out(value: &mut Value, allowance: &mut usize) -> Vec<usize> {
+    let mut kept = Vec::new();
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(|inner| drop(thin_out(inner, allowance))),
+        Value::Array(elements) => {
+            for (index, mut element) in std::mem::take(elements).into_iter().enumerate() {
+                if index == 0 || *allowance > 0 || has_long_string(&element) {
+                    *allowance = allowance.saturating_sub(1);
+                    thin_out(&mut element, allowance);
+                    elements.push(element);
+                    kept.push(index);
+                }
+            }
+        }
+        _ => {}
+    }
+    kept
+}
+
+fn has_long_string(value: &Value) -> bool {
+    match value {
+        Value::Object(fields) => fields.values().any(has_long_string),
+        Value::Array(elements) => elements.iter().any(has_long_string),
+        other => other.as_str().is_some_and(|text| text.len() >= LONG_STRING_BYTES),
     }
 }
 
@@ -176,7 +247,8 @@ fn parts(mut filter: Filter) -> Vec<(Source, Filter)> {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{errors, istio, mesh};
+    use super::*;
+    use crate::testing::{errors, istio, mesh, read};
 
     fn policy(rule: &str) -> String {
         let spec = format!("selector: {{matchLabels: {{app: a}}}}, action: DENY, rules: [{{}}, {{{rule}}}]");
@@ -199,5 +271,33 @@ mod tests {
             assert_eq!(error.field, "spec.rules[1]");
             assert!(error.message.starts_with("a proxy cannot load") && error.line > 0, "{error:?}");
         }
+    }
+
+    #[test]
+    fn a_probe_has_all_long_values_and_few_short_ones() {
+        let rule = |namespace: String| format!("from: [{{source: {{namespaces: [a, '{namespace}']}}}}]");
+        let rules: Vec<_> = (0..500).map(|number| number.to_string()).chain([".".repeat(1_500)]).map(rule).collect();
+        let resource = &read(&policy(&rules.join("}, {")))[0].resource;
+        assert!(Probe::new(resource).unwrap().indexes["rules"].len() < ELEMENTS_MAX);
+        assert_eq!(load_error(resource).unwrap().field, "spec.rules[501]");
+    }
+
+    #[test]
+    fn a_short_value_loads_however_much_it_grows() {
+        for filler in ["*", ".", " "].map(|one| one.repeat(LONG_STRING_BYTES)) {
+            let rule = format!(
+                "from: [{{source: {{namespaces: ['{filler}']}}}}], to: [{{operation: {{paths: ['/{{*}}/{}']}}}}]",
+                filler.replace('*', "a")
+            );
+            assert_eq!(errors(&mesh(""), &policy(&rule)), []);
+        }
+    }
+
+    #[test]
+    fn a_dry_run_is_checked_without_its_provider() {
+        let text = policy(&format!("to: [{{operation: {{paths: ['/{{*}}/{}']}}}}]", ".".repeat(1_500)))
+            .replace("action: DENY", "action: CUSTOM, provider: {name: a}")
+            .replace("name: long", "name: long, annotations: {istio.io/dry-run: 'true'}");
+        assert!(load_error(&read(&text)[0].resource).is_some());
     }
 }
