@@ -7,9 +7,9 @@
 //! - A request whose filters all continue needs no future.
 //! - Rate limits take their tokens after the last filter, so that a request which a policy denies costs none. They take
 //!   them earlier if a filter checks credentials, because they have to count wrong guesses.
-//! - Any script may check credentials. So the limits that need no verified identity take their tokens before the first
-//!   script. They return those tokens if another filter than a script stops the request before the limit would have
-//!   counted it.
+//! - Any script may check credentials. So the limits that need no verified identity reserve their tokens before the
+//!   first script. Those tokens are spent if a script denies the request, or when the limit would have taken them in
+//!   any case. Otherwise they go back to their buckets.
 
 use std::{mem, sync::Arc, time::Duration};
 
@@ -70,8 +70,15 @@ pub trait Effects {
     /// Takes the tokens of these charges. It fails if a limit denies the request.
     fn take_tokens(&mut self, charges: Vec<Charge>) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Returns the tokens that [`Self::take_tokens`] has taken for these charges.
-    fn return_tokens(&mut self, charges: &[Charge]);
+    /// Whether the request keeps its route, whatever claims and headers the remaining filters give it.
+    fn is_route_known(&mut self) -> bool;
+
+    /// As [`Self::take_tokens`], but the tokens go back when the filters end, unless they are spent. A script that
+    /// denies the request spends all of them.
+    fn reserve_tokens(&mut self, charges: &[Charge]) -> impl Future<Output = Result<(), Self::Error>> + Send;
+
+    /// Spends the tokens that are reserved for these charges.
+    fn spend_tokens(&mut self, charges: Vec<Charge>);
 
     /// Counts the request among those of its client. Returns whether the client is within the limits.
     fn admit_client(&mut self, limits: &ClientLimits) -> impl Future<Output = bool> + Send;
@@ -113,14 +120,6 @@ impl FilterRun {
     /// As [`run_filters`].
     pub async fn finish<E: Effects>(self, effects: &mut E) -> Result<(), E::Error> {
         let mut tokens = Tokens::default();
-        let result = self.enforce(effects, &mut tokens).await;
-        if let Some(unused) = tokens.prepaid.filter(|prepaid| !prepaid.is_empty()) {
-            effects.return_tokens(&unused);
-        }
-        result
-    }
-
-    async fn enforce<E: Effects>(self, effects: &mut E, tokens: &mut Tokens) -> Result<(), E::Error> {
         let mut position = self.position;
         let mut pending = Some(self.decision);
         while let Some(decision) = pending.take().or_else(|| next_decision(effects, &mut position)) {
@@ -142,11 +141,10 @@ impl FilterRun {
                     pending = Some(effects.call_authorizer(&check).await?);
                 }
                 Decision::Script(script) => {
-                    if let Err(denial) = tokens.prepay(effects).await {
+                    if let Err(denial) = tokens.reserve(effects).await {
                         return Err(preflight_response(effects, position).map_or(denial, Into::into));
                     }
-                    // A request that the script stops keeps its cost.
-                    effects.run_script(&script).await.inspect_err(|_| tokens.prepaid = None)?;
+                    effects.run_script(&script).await?;
                 }
                 Decision::Password(check) => {
                     tokens.take(effects).await?;
@@ -222,37 +220,37 @@ fn preflight_response(effects: &mut impl Effects, mut position: usize) -> Option
 struct Tokens {
     /// The charges of the filters that the request has passed, which are not taken yet.
     due: Vec<Charge>,
-    /// The charges that were taken before the first script, and whose own turn has not come. `None` until that script.
-    prepaid: Option<Vec<Charge>>,
+    /// The charges whose tokens were reserved before the first script. `None` until that script.
+    reserved: Option<Vec<Charge>>,
 }
 
 impl Tokens {
-    /// Takes the tokens of the limits that need no verified identity, unless an earlier script has caused that.
-    async fn prepay<E: Effects>(&mut self, effects: &mut E) -> Result<(), E::Error> {
-        if self.prepaid.is_some() {
+    /// Reserves the tokens of the limits that need no verified identity, unless an earlier script has caused that.
+    async fn reserve<E: Effects>(&mut self, effects: &mut E) -> Result<(), E::Error> {
+        if self.reserved.is_some() {
             return Ok(());
         }
-        let limits: Vec<_> = {
+        let all: Vec<_> = {
             let FilterContext { listener, route, .. } = effects.context();
-            listener.of_route(route).filter_map(HttpFilter::rate_limits).map(RateLimits::without_identity).collect()
+            listener.of_route(route).filter_map(HttpFilter::rate_limits).cloned().collect()
         };
-        let charges: Vec<_> = limits.iter().flat_map(|limits| effects.charges(limits)).collect();
-        if !charges.is_empty() {
-            effects.take_tokens(charges.clone()).await?;
+        let charges = self.reserved.insert(Vec::new());
+        for limits in all {
+            let early = limits.without_identity(effects.is_route_known());
+            charges.extend(effects.charges(&early));
         }
-        self.prepaid = Some(charges);
-        Ok(())
+        if charges.is_empty() { Ok(()) } else { effects.reserve_tokens(charges).await }
     }
 
-    /// Takes the tokens that are due. A script may have changed a charge since it was prepaid. The new charge is then
-    /// taken, and the old one is returned at the end.
+    /// Takes the tokens that are due. A script may have changed a charge since its tokens were reserved. The new charge
+    /// is then taken, and the old one is never spent.
     async fn take<E: Effects>(&mut self, effects: &mut E) -> Result<(), E::Error> {
-        let is_prepaid = |charge: &Charge| self.prepaid.iter().flatten().any(|prepaid| prepaid == charge);
-        let (paid, unpaid): (Vec<_>, Vec<_>) = mem::take(&mut self.due).into_iter().partition(is_prepaid);
-        if !unpaid.is_empty() {
-            effects.take_tokens(unpaid).await?;
+        let is_reserved = |charge: &Charge| self.reserved.iter().flatten().any(|reserved| reserved == charge);
+        let (reserved, others): (Vec<_>, Vec<_>) = mem::take(&mut self.due).into_iter().partition(is_reserved);
+        if !others.is_empty() {
+            effects.take_tokens(others).await?;
         }
-        self.prepaid.iter_mut().for_each(|prepaid| prepaid.retain(|charge| !paid.contains(charge)));
+        effects.spend_tokens(reserved);
         Ok(())
     }
 }

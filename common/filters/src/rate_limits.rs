@@ -120,11 +120,7 @@ pub(crate) fn rate(wire: &wire::Rate) -> Result<Rate, XdsError> {
 
 /// The limits of one filter chain. Clones share them.
 #[derive(Clone, Debug)]
-pub struct RateLimits {
-    all: Arc<[Arc<Limit>]>,
-    /// See [`Self::without_identity`].
-    without_identity: Arc<[Arc<Limit>]>,
-}
+pub struct RateLimits(Arc<[Arc<Limit>]>);
 
 #[derive(Debug)]
 struct Limit {
@@ -145,20 +141,21 @@ impl RateLimits {
             let id = limit.id.clone();
             Limit::compile(limit).map(Arc::new).within(|| format!("rate limit {id:?}"))
         };
-        let all: Arc<[_]> = limits.into_iter().map(compile).collect::<Result<_, _>>()?;
-        Ok(Self { without_identity: all.iter().filter(|limit| !limit.needs_identity()).cloned().collect(), all })
+        limits.into_iter().map(compile).collect::<Result<_, _>>().map(Self)
     }
 
-    /// The limits that can count a request before any filter has verified who sends it.
-    #[must_use]
-    pub(crate) fn without_identity(&self) -> Self {
-        Self { all: self.without_identity.clone(), ..self.clone() }
+    /// The limits that can count a request before any filter has verified who sends it. `is_route_known` says whether
+    /// the request keeps its route whoever that is.
+    pub(crate) fn without_identity(&self, is_route_known: bool) -> Self {
+        let reads_route = |limit: &Limit| !limit.routes.is_empty() || limit.by.contains(&LimitAttribute::Route);
+        let known = self.0.iter().filter(|limit| !limit.needs_identity() && (!reads_route(limit) || is_route_known));
+        Self(known.cloned().collect())
     }
 
     /// What a request with the route of this name costs.
     pub fn of_request(&self, request: &FilterRequest<'_>, route: &str) -> Vec<Charge> {
         let input = RbacInput { connection: request.connection, request: Some((request.view(), request.client())) };
-        self.all.iter().filter_map(|limit| limit.charge(input, request.head.extensions.get(), route)).collect()
+        self.0.iter().filter_map(|limit| limit.charge(input, request.head.extensions.get(), route)).collect()
     }
 
     /// The IDs of the limits whose rule or bucket for a replayed request depends on an attribute that was not recorded.
@@ -181,16 +178,16 @@ impl RateLimits {
                 || limit.cost(input).is_some()
                     && (!limit.by.iter().all(is_recorded) || !is_route_known && !limit.routes.is_empty())
         };
-        self.all.iter().map(Arc::as_ref).filter(is_unknown).map(|limit| &limit.id).collect()
+        self.0.iter().map(Arc::as_ref).filter(is_unknown).map(|limit| &limit.id).collect()
     }
 
     /// What a new connection costs.
     pub(crate) fn of_connection(&self, connection: &ConnectionInfo) -> Vec<Charge> {
-        self.all.iter().filter_map(|limit| limit.charge(RbacInput { connection, request: None }, None, "")).collect()
+        self.0.iter().filter_map(|limit| limit.charge(RbacInput { connection, request: None }, None, "")).collect()
     }
 
     pub(crate) fn reads_path(&self) -> bool {
-        self.all.iter().any(|limit| limit.rules.reads_path())
+        self.0.iter().any(|limit| limit.rules.reads_path())
     }
 }
 

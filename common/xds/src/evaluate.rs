@@ -183,8 +183,17 @@ impl Effects for Evaluation<'_> {
         ready(Ok(()))
     }
 
-    fn return_tokens(&mut self, charges: &[Charge]) {
-        self.result.charges.retain(|taken| !charges.contains(taken));
+    /// No script runs here, so it makes no difference when a limit counts.
+    fn is_route_known(&mut self) -> bool {
+        false
+    }
+
+    fn reserve_tokens(&mut self, _charges: &[Charge]) -> impl Future<Output = Result<(), Self::Error>> + Send {
+        ready(Ok(()))
+    }
+
+    fn spend_tokens(&mut self, charges: Vec<Charge>) {
+        self.result.charges.extend(charges);
     }
 
     fn admit_client(&mut self, limits: &ClientLimits) -> impl Future<Output = bool> + Send {

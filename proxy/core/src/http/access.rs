@@ -384,7 +384,15 @@ impl Effects for Recheck<'_> {
         ready(Ok(()))
     }
 
-    fn return_tokens(&mut self, _charges: &[Charge]) {}
+    fn is_route_known(&mut self) -> bool {
+        true
+    }
+
+    fn reserve_tokens(&mut self, _charges: &[Charge]) -> impl Future<Output = Result<(), Failure>> + Send {
+        ready(Ok(()))
+    }
+
+    fn spend_tokens(&mut self, _charges: Vec<Charge>) {}
 
     fn admit_client(&mut self, _limits: &ClientLimits) -> impl Future<Output = bool> + Send {
         ready(true)

@@ -94,6 +94,8 @@ pub(super) struct ScriptState {
     pub(super) reserved: ScriptReservation,
     /// A mesh-wide script that has let the request pass after reading its target.
     pub(super) guard: Option<Arc<Script>>,
+    /// Only while the request passes its filters.
+    pub(super) tokens: Option<super::limits::ReservedTokens>,
 }
 
 /// The route of a request, and the cluster that was chosen among those of the route.

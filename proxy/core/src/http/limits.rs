@@ -1,5 +1,7 @@
 //! Charges a request to its rate limits, and maps its result to a status for the usage of its API client.
 
+use std::sync::Arc;
+
 use filters::{DenialReason, DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc, source_of_limit};
 use http::StatusCode;
 use limiter::{Denial, RateLimitDecision, Receipt};
@@ -12,24 +14,19 @@ use crate::worker::ProxyShared;
 /// The status of a request whose client has not waited for the response. Source: nginx.
 pub(super) const CLIENT_CLOSED: u16 = 499;
 
-/// Takes the tokens. The request gets the [`RateLimitDecision`] as an extension. If `is_refundable`, it also keeps
-/// the receipts for [`refund`].
+/// Takes the tokens. The request gets the [`RateLimitDecision`] as an extension.
 ///
 /// # Errors
 /// [`Failure::Filter`] if a limit denies the request.
 pub(super) async fn charge(
     shared: &ProxyShared,
     charges: &[Charge],
-    is_refundable: bool,
     head: &mut RequestHead,
-) -> Result<(), Failure> {
+) -> Result<Vec<Receipt>, Failure> {
     let (mut decision, receipts) = shared.limiter.charge_with_receipts(charges).await;
     if let Some(earlier) = head.extensions.get::<RateLimitDecision>().filter(|_| decision.denial.is_none()) {
         let statuses = earlier.bucket_status.into_iter().chain(decision.bucket_status);
         decision.bucket_status = statuses.min_by_key(|status| status.remaining);
-    }
-    if is_refundable {
-        head.extensions.get_or_insert_default::<Vec<Receipt>>().extend(receipts);
     }
     if let Some(denial) = &decision.dry_run {
         head.extensions.insert(DryRun(denial.details()));
@@ -50,13 +47,25 @@ pub(super) async fn charge(
         }
     });
     head.extensions.insert(decision);
-    reply.map_or(Ok(()), |reply| Err(Failure::Filter(Box::new(reply))))
+    reply.map_or(Ok(receipts), |reply| Err(Failure::Filter(Box::new(reply))))
 }
 
-/// Returns the tokens of these charges. The response then has the headers of a bucket only if another limit denies it.
-pub(super) fn refund(shared: &ProxyShared, charges: &[Charge], head: &mut RequestHead) {
-    let receipts = head.extensions.get::<Vec<Receipt>>().into_iter().flatten();
-    receipts.filter(|receipt| charges.contains(&receipt.charge)).for_each(|receipt| shared.limiter.refund(receipt));
+/// Tokens that a request has taken before a script. They go back to their buckets when this is dropped, which also
+/// happens if the client disconnects.
+pub(super) struct ReservedTokens {
+    pub(super) shared: Arc<ProxyShared>,
+    /// Those that are not spent.
+    pub(super) receipts: Vec<Receipt>,
+}
+
+impl Drop for ReservedTokens {
+    fn drop(&mut self) {
+        self.receipts.iter().for_each(|receipt| self.shared.limiter.refund(receipt));
+    }
+}
+
+/// Keeps a response from reporting a bucket that has got its tokens back. A denial by a limit keeps its headers.
+pub(super) fn forget_buckets(head: &mut RequestHead) {
     if head.extensions.get::<RateLimitDecision>().is_some_and(|decision| decision.denial.is_none()) {
         head.extensions.remove::<RateLimitDecision>();
     }

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use filters::{
     ApiProducts, ClientLimits, Decision, EXPANDED_BYTES_MAX, Effects, ExtAuthzCheck, FilterContext, FilterRequest,
-    FilterRun, GrpcWebCall, HeaderMutation, HttpFilter, LocalReply, PasswordCheck, RateLimits, ResponseFlags,
-    apply_response_mutations,
+    FilterRun, GrpcWebCall, HeaderMutation, HttpFilter, LocalReply, PasswordCheck, RateLimits, RecordedAttributes,
+    ResponseFlags, apply_response_mutations,
 };
 use lua::Script;
 use message::known::SERVER;
@@ -47,6 +47,10 @@ pub(in crate::http) fn run(exchange: &mut Exchange) -> Flow<'_> {
         None => conclude(exchange, Ok(())).into(),
         Some(begun) => Flow::Wait(Box::pin(async move {
             let mut result = begun.finish(exchange).await;
+            let reserved = exchange.scripts.as_mut().and_then(|scripts| scripts.tokens.take());
+            if reserved.is_some_and(|reserved| !reserved.receipts.is_empty()) {
+                limits::forget_buckets(&mut exchange.head);
+            }
             if scripts::needs_authorization(exchange, result.as_ref().err()) {
                 result = Box::pin(scripts::authorize_move(exchange)).await.and(result);
             }
@@ -107,12 +111,27 @@ impl Effects for Exchange {
     }
 
     async fn take_tokens(&mut self, charges: Vec<Charge>) -> Result<(), Failure> {
-        let is_refundable = self.connection.config.filters.has_scripts;
-        Box::pin(limits::charge(&self.connection.shared, &charges, is_refundable, &mut self.head)).await
+        Box::pin(limits::charge(&self.connection.shared, &charges, &mut self.head)).await.map(drop)
     }
 
-    fn return_tokens(&mut self, charges: &[Charge]) {
-        limits::refund(&self.connection.shared, charges, &mut self.head);
+    fn is_route_known(&mut self) -> bool {
+        let Self { connection, head, snapshot, .. } = self;
+        let request = filters::RequestView::new(head, &connection.downstream.info);
+        let table = snapshot.route_table(&connection.config.routes, request.authority);
+        table.is_some_and(|table| !table.is_indeterminate(request.authority, &request, RecordedAttributes::RequestLine))
+    }
+
+    async fn reserve_tokens(&mut self, charges: &[Charge]) -> Result<(), Failure> {
+        let shared = self.connection.shared.clone();
+        let receipts = Box::pin(limits::charge(&shared, charges, &mut self.head)).await?;
+        self.scripts.get_or_insert_default().tokens = Some(limits::ReservedTokens { shared, receipts });
+        Ok(())
+    }
+
+    fn spend_tokens(&mut self, charges: Vec<Charge>) {
+        if let Some(tokens) = self.scripts.as_mut().and_then(|scripts| scripts.tokens.as_mut()) {
+            tokens.receipts.retain(|receipt| !charges.contains(&receipt.charge));
+        }
     }
 
     async fn admit_client(&mut self, limits: &ClientLimits) -> bool {

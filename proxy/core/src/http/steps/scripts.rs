@@ -135,6 +135,7 @@ pub(super) async fn on_request(exchange: &mut Exchange, script: &Arc<Script>) ->
         exchange.scripts.get_or_insert_default().check_move(script, &outcome)?;
         let Outcome { edits, body, reply, .. } = outcome;
         if let Some(reply) = reply {
+            spend_reserved_tokens(exchange);
             return Err(local_reply(exchange, script, reply));
         }
         if let Some(body) = body {
@@ -142,8 +143,19 @@ pub(super) async fn on_request(exchange: &mut Exchange, script: &Arc<Script>) ->
         }
         Ok(edits)
     });
+    if matches!(edits, Err(Stop::Script(_))) {
+        spend_reserved_tokens(exchange);
+    }
     let edits = edits.map_err(|stop| stop.report(&exchange.connection.shared, script))?;
     if edits.is_empty() { Ok(()) } else { edit_request(exchange, script, edits).await }
+}
+
+/// A script that responds or fails may have rejected a guess, so the request counts in its rate limits. A body that
+/// does not arrive tells the client nothing, and costs no token.
+fn spend_reserved_tokens(exchange: &mut Exchange) {
+    if let Some(tokens) = exchange.scripts.as_mut().and_then(|scripts| scripts.tokens.as_mut()) {
+        tokens.receipts.clear();
+    }
 }
 
 /// The result of `respond`.

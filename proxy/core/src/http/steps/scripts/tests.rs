@@ -214,7 +214,7 @@ async fn a_script_moves_no_request_past_a_mesh_wide_script_that_has_read_its_tar
 }
 
 /// A limit of two requests an hour, with a bucket for each value of the attributes `by`.
-fn two_requests(by: &[&str]) -> Any {
+fn two_requests(by: &[&str], routes: &[&str]) -> Any {
     let principals = vec![Principal { identifier: Some(Identifier::Any(true)) }];
     let all =
         Policy { permissions: vec![Permission { rule: Some(Rule::Any(true)) }], principals, ..Default::default() };
@@ -223,6 +223,7 @@ fn two_requests(by: &[&str]) -> Any {
         rate: Some(proto::ratelimit::Rate { requests: 2, per: "hour".to_owned(), burst: 0 }),
         rules: pack(&Rules { policies: [("0".to_owned(), all)].into(), ..Default::default() }).value.into(),
         costs: vec![1],
+        routes: routes.iter().map(|name| (*name).to_owned()).collect(),
         by: by.iter().map(|name| (*name).to_owned()).collect(),
         ..Default::default()
     };
@@ -248,11 +249,45 @@ async fn a_limit_counts_the_requests_that_a_script_denies() {
             }],
             ..Default::default()
         };
-        let filters = vec![script("login", "request", check), deny("/denied"), pack(&cors), two_requests(by)];
+        let filters = vec![script("login", "request", check), deny("/denied"), pack(&cors), two_requests(by, &[])];
         let shared = inbound(Vec::new()).shared;
         for (head, status) in requests {
             let connection = HttpConnection { shared: shared.clone(), ..inbound(filters.clone()) };
             assert_eq!(pass_all(&mut exchange(connection, &format!("{head}\nhost: a"))).await, status, "{by:?} {head}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_request_that_ends_before_its_script_decides_costs_no_token() {
+    let shared = inbound(Vec::new()).shared;
+    let reads_body = script("login", "request", "h:body()");
+    let connection =
+        || HttpConnection { shared: shared.clone(), ..inbound(vec![reads_body.clone(), two_requests(&[], &[])]) };
+    for _ in 0..3 {
+        let mut request = exchange(connection(), GET);
+        let limits = request.connection.config.filters.of_route(None).find_map(HttpFilter::rate_limits).cloned();
+        let charges = request.charges(&limits.unwrap());
+        request.reserve_tokens(&charges).await.unwrap();
+    }
+    assert_eq!(pass_all(&mut exchange(connection(), GET)).await, None);
+}
+
+#[tokio::test]
+async fn a_limit_of_a_route_follows_the_scripts_if_they_could_choose_another_route() {
+    use proto::envoy::config::route::v3::HeaderMatcher;
+    let denies = script("login", "request", "h:respond({[':status'] = '401'}, '')");
+    for (headers, last) in
+        [(vec![], 429), (vec![HeaderMatcher { name: "x-plan".to_owned(), ..Default::default() }], 401)]
+    {
+        let shared = inbound(Vec::new()).shared;
+        for status in [401, 401, last] {
+            let filters = vec![denies.clone(), two_requests(&[], &["free"])];
+            let mut listener = TestListener { filters, ..TestListener::gateway() };
+            listener.route.name = "free".to_owned();
+            listener.route.r#match.as_mut().unwrap().headers.clone_from(&headers);
+            let connection = HttpConnection { shared: shared.clone(), ..listener.connection() };
+            assert_eq!(pass_all(&mut exchange(connection, &format!("{GET}\nx-plan: free"))).await, Some(status));
         }
     }
 }
