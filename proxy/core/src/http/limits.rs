@@ -56,17 +56,43 @@ pub(super) struct ReservedTokens {
     pub(super) shared: Arc<ProxyShared>,
     /// Those that are not spent.
     pub(super) receipts: Vec<Receipt>,
+    /// The decision of [`Self::take_again`], if that has denied the request.
+    pub(super) denial: Option<RateLimitDecision>,
+}
+
+impl ReservedTokens {
+    /// Gives the tokens back, and returns what they were taken for.
+    pub(super) fn release(&mut self) -> Vec<Charge> {
+        let receipts = self.receipts.drain(..).inspect(|receipt| self.shared.limiter.refund(receipt));
+        receipts.map(|receipt| receipt.charge).collect()
+    }
+
+    /// Reserves the tokens that were released.
+    ///
+    /// # Errors
+    /// As [`charge`].
+    pub(super) async fn take_again(&mut self, charges: &[Charge]) -> Result<(), Failure> {
+        // The running script has borrowed the request's own head.
+        let mut head = RequestHead::default();
+        let taken = charge(&self.shared, charges, &mut head).await;
+        self.denial = head.extensions.remove().filter(|_| taken.is_err());
+        taken.map(|receipts| self.receipts = receipts)
+    }
 }
 
 impl Drop for ReservedTokens {
     fn drop(&mut self) {
-        self.receipts.iter().for_each(|receipt| self.shared.limiter.refund(receipt));
+        self.release();
     }
 }
 
-/// Keeps a response from reporting a bucket that has got its tokens back. A denial by a limit keeps its headers.
-pub(super) fn forget_buckets(head: &mut RequestHead) {
-    if head.extensions.get::<RateLimitDecision>().is_some_and(|decision| decision.denial.is_none()) {
+/// Ends a reservation. The response does not report a bucket that gets its tokens back, but it does report a denial.
+pub(super) fn end_reservation(mut reserved: ReservedTokens, head: &mut RequestHead) {
+    if let Some(denied) = reserved.denial.take() {
+        head.extensions.insert(denied);
+    }
+    let is_allowed = head.extensions.get::<RateLimitDecision>().is_some_and(|decision| decision.denial.is_none());
+    if is_allowed && !reserved.receipts.is_empty() {
         head.extensions.remove::<RateLimitDecision>();
     }
 }

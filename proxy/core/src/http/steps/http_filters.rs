@@ -47,9 +47,8 @@ pub(in crate::http) fn run(exchange: &mut Exchange) -> Flow<'_> {
         None => conclude(exchange, Ok(())).into(),
         Some(begun) => Flow::Wait(Box::pin(async move {
             let mut result = begun.finish(exchange).await;
-            let reserved = exchange.scripts.as_mut().and_then(|scripts| scripts.tokens.take());
-            if reserved.is_some_and(|reserved| !reserved.receipts.is_empty()) {
-                limits::forget_buckets(&mut exchange.head);
+            if let Some(reserved) = exchange.scripts.as_mut().and_then(|scripts| scripts.tokens.take()) {
+                limits::end_reservation(reserved, &mut exchange.head);
             }
             if scripts::needs_authorization(exchange, result.as_ref().err()) {
                 result = Box::pin(scripts::authorize_move(exchange)).await.and(result);
@@ -124,7 +123,7 @@ impl Effects for Exchange {
     async fn reserve_tokens(&mut self, charges: &[Charge]) -> Result<(), Failure> {
         let shared = self.connection.shared.clone();
         let receipts = Box::pin(limits::charge(&shared, charges, &mut self.head)).await?;
-        self.scripts.get_or_insert_default().tokens = Some(limits::ReservedTokens { shared, receipts });
+        self.scripts.get_or_insert_default().tokens = Some(limits::ReservedTokens { shared, receipts, denial: None });
         Ok(())
     }
 

@@ -101,7 +101,7 @@ fn source(script: &Script) -> String {
 async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mut Response>) -> Result<Outcome, Stop> {
     let Exchange { connection, head: request, body, interim, hops, scripts, .. } = exchange;
     let RequestView { scheme, authority, claims, .. } = RequestView::new(request, &connection.downstream.info);
-    let ScriptState { called, metadata, reserved, .. } = &mut **scripts.get_or_insert_default();
+    let ScriptState { called, metadata, reserved, tokens, .. } = &mut **scripts.get_or_insert_default();
     if called.is_empty() {
         connection.called_authority(authority).clone_into(called);
     }
@@ -122,7 +122,8 @@ async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mu
         (None, _) => (Head::Request { head: request, scheme }, None),
     };
     let hops = hops.unwrap_or_default();
-    let mut host = ScriptHost { connection, body, hops, reserved: ScriptReservation::default() };
+    let mut host =
+        ScriptHost { connection, body, hops, tokens: tokens.as_mut(), reserved: ScriptReservation::default() };
     let sandbox = connection.shared.scripts.sandbox(connection.worker, &connection.shared.limits);
     let outcome = sandbox.run(script, head, stream, metadata, &mut host).await;
     reserved.resize(&connection.account, metadata.bytes());

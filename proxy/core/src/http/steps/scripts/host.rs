@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::{Stop, call};
 use crate::{
     body::{BodyError, StreamingBody},
-    http::{connection::HttpConnection, failure::Failure, response_body::ResponseBody},
+    http::{connection::HttpConnection, failure::Failure, limits::ReservedTokens, response_body::ResponseBody},
     overload::ScriptReservation,
     upstream::InterimResponses,
 };
@@ -60,6 +60,8 @@ pub(super) struct ScriptHost<'a> {
     pub(super) body: Option<MessageBody<'a>>,
     /// The hop count of the request.
     pub(super) hops: u8,
+    /// The tokens of rate limits that the request holds.
+    pub(super) tokens: Option<&'a mut ReservedTokens>,
     pub(super) reserved: ScriptReservation,
 }
 
@@ -77,7 +79,13 @@ impl Host for ScriptHost<'_> {
     async fn read_body(&mut self) -> Result<Option<Bytes>, Stop> {
         match &mut self.body {
             Some(MessageBody::Request(upload, interim)) => {
-                Box::pin(read_request(self.connection, upload, interim)).await.map(Some)
+                // A client that stalls its upload must not keep tokens from other clients.
+                let charges = self.tokens.as_mut().map(|tokens| tokens.release()).unwrap_or_default();
+                let body = Box::pin(read_request(self.connection, upload, interim)).await?;
+                if let Some(tokens) = &mut self.tokens {
+                    Box::pin(tokens.take_again(&charges)).await.map_err(Stop::Other)?;
+                }
+                Ok(Some(body))
             }
             Some(MessageBody::Response(body)) => Box::pin(read_response(self.connection, body)).await,
             None => Ok(None),

@@ -291,3 +291,16 @@ async fn a_limit_of_a_route_follows_the_scripts_if_they_could_choose_another_rou
         }
     }
 }
+
+#[tokio::test]
+async fn a_request_that_a_script_denies_by_its_body_is_counted_once() {
+    let shared = inbound(Vec::new()).shared;
+    let denies = script("login", "request", "h:body() h:respond({[':status'] = '401'}, '')");
+    for status in [401, 401, 429] {
+        let connection =
+            HttpConnection { shared: shared.clone(), ..inbound(vec![denies.clone(), two_requests(&[], &[])]) };
+        let mut request = exchange(connection, GET);
+        request.body = RequestBody::Streaming(upload(b"guess", 1).into());
+        assert_eq!(pass_all(&mut request).await, Some(status));
+    }
+}
