@@ -7,13 +7,15 @@
 //! The resource is compiled alone, for probe proxies that it applies to. So the result does not depend on the rest of
 //! the mesh, and is the same when the resource is applied, synced from Kubernetes, or read from the store.
 //!
-//! Any tenant can write a resource, and all other changes wait while it is checked. So the probe of a resource with
-//! long lists leaves out most of their short elements, which cannot reach a limit of the proxy.
+//! Any tenant can write a resource, and all other changes wait while it is checked. So a probe has only a part of a
+//! long list, and only the longest of the regular expressions that were generated from a policy's rules.
 
-use std::{collections::HashMap, net::Ipv4Addr, sync::Arc};
+use std::{cmp::Reverse, collections::HashMap, net::Ipv4Addr, sync::Arc};
 
 use filters::protobuf::{XdsError, unpack};
-use model::{AccessRule, ChainAction, Filter, FilterChain, Listener, ListenerRole, Routes, Source, VirtualHost};
+use model::{
+    AccessRule, ChainAction, Filter, FilterChain, Listener, ListenerRole, Routes, Source, StringMatch, VirtualHost,
+};
 use resources::{FieldError, Id, Kind, Resource, Spec, StoredResource};
 use serde_json::{Value, json};
 use types::{Revision, TrustDomain, names::ANY_PORT};
@@ -34,9 +36,11 @@ const REASON_BYTES_MAX: usize = 300;
 /// A probe has this many elements of lists, whatever their size. Lists multiply, as the hosts and the ports of a
 /// `ServiceEntry` do.
 const ELEMENTS_MAX: usize = 32;
-/// A probe has every element with a string of this length. A generated expression has at most six bytes for each byte
-/// of its value, so a shorter string stays well within the proxy's 2,048.
+/// The probe of a policy with rules has every element with a string of this length. A generated expression has at most
+/// six bytes for each byte of its value, so a shorter string stays well within the proxy's 2,048.
 const LONG_STRING_BYTES: usize = 256;
+/// The generated expressions that a probe keeps. Compiling one may take milliseconds.
+const EXPRESSIONS_MAX: usize = 4;
 /// The most bytes of routes in a probe. Each match has a copy of the policies of its route.
 const ROUTE_BYTES_MAX: usize = 4 << 20;
 /// The fields by which a resource applies to some proxies only.
@@ -84,8 +88,10 @@ impl Probe {
         let mut document: Value = serde_json::from_str(&resource.to_json()).ok()?;
         let spec = document["spec"].as_object_mut()?;
         spec.retain(|field, _| !SCOPE.contains(&field.as_str()));
+        let has_rules = matches!(resource.id.kind, Kind::AuthorizationPolicy | Kind::RateLimit);
         let mut allowance = ELEMENTS_MAX;
-        let indexes = spec.iter_mut().map(|(field, value)| (field.clone(), thin_out(value, &mut allowance))).collect();
+        let indexes =
+            spec.iter_mut().map(|(field, value)| (field.clone(), thin_out(value, has_rules, &mut allowance))).collect();
         let stored = |id: &Id, document: &Value| {
             let resource = Resource::from_json(id, document.to_string().as_bytes()).ok()?;
             Some(Arc::new(StoredResource::new(resource, Revision::FIRST, Revision::FIRST)))
@@ -138,6 +144,7 @@ impl Probe {
             let chains = [ChainAction::Workload, ChainAction::to_cluster("probe")];
             let mut listener = listener(role, chains.map(|action| FilterChain::new(Source::default(), action)).into());
             attach::to_listeners(std::slice::from_mut(&mut listener), &self.mesh, &proxy);
+            listener.filters.iter_mut().for_each(keep_longest_expressions);
             let Err(error) = self.load(listener.clone(), &proxy) else { continue };
             let filters = std::mem::take(&mut listener.filters);
             for (source, part) in filters.into_iter().flat_map(parts) {
@@ -194,17 +201,18 @@ impl Probe {
     }
 }
 
-/// Removes the short elements of all lists in `value`, once `allowance` elements are kept. A list keeps its first
-/// element in any case. If `value` is a list itself, returns the indexes of the elements that it has kept.
-fn thin_out(value: &mut Value, allowance: &mut usize) -> Vec<usize> {
+/// Removes the elements of all lists in `value`, once `allowance` elements are kept. A list keeps its first element in
+/// any case, and with `keeps_long` those with a long string. If `value` is a list, returns the indexes that it has
+/// kept.
+fn thin_out(value: &mut Value, keeps_long: bool, allowance: &mut usize) -> Vec<usize> {
     let mut kept = Vec::new();
     match value {
-        Value::Object(fields) => fields.values_mut().for_each(|inner| drop(thin_out(inner, allowance))),
+        Value::Object(fields) => fields.values_mut().for_each(|inner| drop(thin_out(inner, keeps_long, allowance))),
         Value::Array(elements) => {
             for (index, mut element) in std::mem::take(elements).into_iter().enumerate() {
-                if index == 0 || *allowance > 0 || has_long_string(&element) {
+                if index == 0 || *allowance > 0 || keeps_long && has_long_string(&element) {
                     *allowance = allowance.saturating_sub(1);
-                    thin_out(&mut element, allowance);
+                    thin_out(&mut element, keeps_long, allowance);
                     elements.push(element);
                     kept.push(index);
                 }
@@ -221,6 +229,16 @@ fn has_long_string(value: &Value) -> bool {
         Value::Array(elements) => elements.iter().any(has_long_string),
         other => other.as_str().is_some_and(|text| text.len() >= LONG_STRING_BYTES),
     }
+}
+
+/// Replaces all other regular expressions of a filter's rules by a match that costs nothing to load.
+fn keep_longest_expressions(filter: &mut Filter) {
+    let rules = Arc::make_mut(&mut filter.kind).rules_mut().into_iter().flatten();
+    let with_length = |one: &mut StringMatch| if let StringMatch::Regex(text) = one { Some(text.len()) } else { None };
+    let mut all: Vec<_> =
+        rules.flat_map(AccessRule::strings_mut).filter_map(|one| Some((Reverse(with_length(one)?), one))).collect();
+    all.sort_by_key(|(length, _)| *length);
+    all.into_iter().skip(EXPRESSIONS_MAX).for_each(|(_, one)| *one = StringMatch::Exact("probe".to_owned()));
 }
 
 fn listener(role: ListenerRole, chains: Vec<FilterChain>) -> Listener {
@@ -280,6 +298,14 @@ mod tests {
         let resource = &read(&policy(&rules.join("}, {")))[0].resource;
         assert!(Probe::new(resource).unwrap().indexes["rules"].len() < ELEMENTS_MAX);
         assert_eq!(load_error(resource).unwrap().field, "spec.rules[501]");
+    }
+
+    #[test]
+    fn the_longest_expression_is_found_among_many_of_longer_values() {
+        let mut values: Vec<_> = (0..100).map(|number| format!("{}{number}", "a".repeat(1_600))).collect();
+        values.push(".".repeat(1_500));
+        let text = policy(&format!("from: [{{source: {{namespaces: {values:?}}}}}]"));
+        assert!(load_error(&read(&text)[0].resource).is_some());
     }
 
     #[test]
