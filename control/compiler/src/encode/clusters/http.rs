@@ -1,5 +1,7 @@
 //! A cluster's upstream HTTP protocol options.
 
+use std::collections::BTreeSet;
+
 use std::collections::HashMap;
 
 use proto::{
@@ -170,7 +172,8 @@ fn errors(statuses: &[u32]) -> Option<OutlierDetection> {
     if statuses.is_empty() {
         return None;
     }
-    let statuses: Vec<_> = statuses.iter().map(u32::to_string).collect();
+    // Without duplicates, the expression has at most 500 codes, which a proxy can load.
+    let statuses: Vec<_> = BTreeSet::from_iter(statuses).into_iter().map(u32::to_string).collect();
     let status = match_header(":status", HeaderMatchSpecifier::StringMatch(safe_regex_matcher(&statuses.join("|"))));
     let rule = Rule::HttpResponseHeadersMatch(HttpHeadersMatch { headers: vec![status] });
     Some(OutlierDetection { error_matcher: Some(MatchPredicate { rule: Some(rule) }) })
