@@ -362,9 +362,9 @@ impl CompiledMesh {
         secrets.extend(Peer::all(&self.snapshot).iter().filter(|peer| peer.is_trusted()).map(tls::peer_bundle_secret));
         secrets.extend(tls::external_cas_secret(&self.snapshot.mesh_config.external_cas(&self.trust_domain)));
         let checks_api_keys = *node_type == NodeType::Gateway && proxy.client.has(Feature::LimitFilters);
-        let api_secrets = checks_api_keys.then(|| self.api_clients()).unwrap_or_default();
+        let api_secrets = if checks_api_keys { self.api_clients() } else { Arc::default() };
         let (encoded, findings) = pipeline::listeners(listeners, self, proxy);
-        let (listeners, filters) = (encoded.listeners, Vec::from_iter(encoded.filters.into_values()));
+        let (listeners, filters) = (encoded.listeners, encoded.filters.into_values().collect::<Vec<_>>());
         let clusters = [clusters, encoded.clusters].concat();
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
         let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));

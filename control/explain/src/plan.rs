@@ -107,7 +107,7 @@ fn api_differs(before: &CompiledMesh, after: &CompiledMesh) -> bool {
             .all::<ApiProduct>()
             .map(|(stored, spec)| {
                 let grants = mesh.snapshot.all_in::<EditorGrant>(&stored.id().namespace);
-                (stored.id(), spec, Vec::from_iter(grants.map(|grant| grant.spec::<EditorGrant>())))
+                (stored.id(), spec, grants.map(|grant| grant.spec::<EditorGrant>()).collect::<Vec<_>>())
             })
             .collect::<Vec<_>>()
     });

@@ -235,7 +235,8 @@ async fn the_hosts_of_a_port_share_neither_connections_nor_sessions_nor_changes(
                 "tls": { "mode": mode, "credentialName": secret },
             })
         };
-        let spec = json!({ "selector": { "gateway": "ours" }, "servers": Vec::from_iter(servers.iter().map(server)) });
+        let spec =
+            json!({ "selector": { "gateway": "ours" }, "servers": servers.iter().map(server).collect::<Vec<_>>() });
         json!({ "apiVersion": "networking.istio.io/v1", "kind": "Gateway", "metadata": { "name": "ours" }, "spec": spec })
             .to_string()
     };

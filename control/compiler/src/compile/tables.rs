@@ -59,6 +59,7 @@ pub(super) struct TableContent {
 
 /// The properties of a proxy that its route tables depend on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::struct_excessive_bools, reason = "the properties are independent of each other")]
 pub(super) struct RouteKey {
     node_type: NodeType,
     is_pod: bool,

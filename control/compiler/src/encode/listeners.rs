@@ -61,9 +61,9 @@ pub(crate) fn encode(listeners: &[Confined<Listener>], context: &MeshContext, pr
     let is_catch_all = |listener: &Listener| matches!(listener.role, ListenerRole::Inbound { app_port: ANY_PORT, .. });
     let has_catch_all = listeners.iter().any(|listener| is_catch_all(listener));
     for listener in listeners {
-        let encoder = ListenerEncoder { listener, settings: Settings::of(listener), context, proxy };
-        let wire = encoder.listener(&encoder.http_filters(&mut encoded.filters));
-        encoded.listeners.extend(listener.shares_filters.then(|| encoder.server_names()).into_iter().flatten());
+        let back_end = ListenerEncoder { listener, settings: Settings::of(listener), context, proxy };
+        let wire = back_end.listener(&back_end.http_filters(&mut encoded.filters));
+        encoded.listeners.extend(listener.shares_filters.then(|| back_end.server_names()).into_iter().flatten());
         let for_udp = listener.destinations().filter(|_| listener.is_udp);
         encoded.clusters.extend(for_udp.filter_map(|destination| udp::cluster(destination, context, proxy)));
         if has_catch_all && listener.is_inbound() {

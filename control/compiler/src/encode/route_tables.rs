@@ -76,7 +76,9 @@ impl EncodedVirtualHost {
         let mut value = head.encode_to_vec();
         let head_bytes = value.len();
         value.reserve_exact(rest.iter().map(|part| part.len()).sum());
-        rest.iter().for_each(|part| value.extend_from_slice(part));
+        for part in rest {
+            value.extend_from_slice(part);
+        }
         let resource = EncodedResource::of_body(&head.name, Any { type_url: VirtualHost::type_url(), value }, revision);
         Some(Arc::new(Self { domains: head.domains, head_bytes, resource }))
     }
@@ -89,7 +91,7 @@ pub(crate) fn table(
     uses_vhds: bool,
     revision: Revision,
 ) -> Arc<EncodedResource> {
-    settings.vhds = uses_vhds.then(|| Vhds { config_source: Some(from_ads()), ..Vhds::default() });
+    settings.vhds = uses_vhds.then(|| Vhds { config_source: Some(from_ads()) });
     let mut body = any(&settings);
     let hosts = hosts.iter().filter(|_| !uses_vhds).map(|host| &host.resource.body.value);
     body.value.reserve_exact(hosts.clone().map(|host| encoding::bytes::encoded_len(VIRTUAL_HOSTS_FIELD, host)).sum());

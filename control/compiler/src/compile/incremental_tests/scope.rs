@@ -17,7 +17,7 @@ pub(super) fn assert_exact(compiled: &CompiledMesh, proxy: &Proxy, config: &Prox
     let Some(candidates) = scope.candidates(compiled).filter(|_| proxy.node_type == NodeType::Sidecar) else { return };
     let table = |selection| {
         let (table, _) = http_proxy_routes(compiled, proxy, &selection, None);
-        Vec::from_iter(table.virtual_hosts.iter().map(|host| host.resource.body.clone()))
+        table.virtual_hosts.iter().map(|host| host.resource.body.clone()).collect::<Vec<_>>()
     };
     assert_eq!(table(HostSelection::Only(candidates.map(str::to_owned).collect())), table(HostSelection::All));
 

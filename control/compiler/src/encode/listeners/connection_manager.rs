@@ -76,7 +76,7 @@ impl ListenerEncoder<'_> {
         let router = Router { suppress_envoy_headers, ..Default::default() };
         // Any tenant can write an API product, so the two parts that depend on products come by ECDS.
         let ports = self.listener.policy_ports().filter(|_| self.proxy.has_filter_chain);
-        let parts = [
+        let sections = [
             (ports.as_ref().map(|_| gateway_trust::API_HEADERS_FILTER.to_owned()), before(FilterType::Compression)),
             (None, before(FilterType::AddressLimit)),
             (ports.as_deref().map(rate_limits::discovered_name), before(FilterType::DynamicForwardProxy)),
@@ -85,7 +85,7 @@ impl ListenerEncoder<'_> {
         ];
         let inline = |NamedFilter { name, config }| filters::filter(&name, config);
         let mut encoded = Vec::from_iter(needs_upper_case.then(envoy_hardening::deny_lower_case_methods).map(inline));
-        for (resource_name, part) in parts {
+        for (resource_name, part) in sections {
             if let Some(name) = resource_name {
                 encoded.push(discovered::filter(&name));
                 discovered.insert(name.clone(), discovered::content(name, part));

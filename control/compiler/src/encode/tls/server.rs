@@ -99,7 +99,7 @@ fn edge(certificates: &[ServerCertificate], clients: Option<&ClientValidation>, 
     for certificate in certificates {
         match certificate {
             ServerCertificate::Secret(name) => {
-                common.tls_certificate_sds_secret_configs.push(by_ads(certificate_name(name)))
+                common.tls_certificate_sds_secret_configs.push(by_ads(certificate_name(name)));
             }
             ServerCertificate::Files { chain, key } => common.tls_certificates.push(TlsCertificate {
                 certificate_chain: file_source(chain),

@@ -113,7 +113,6 @@ fn when(when: &When, field: &str, check: &mut ResourceCheck) {
     let test: fn(&str) -> Result<(), ValueError> = match key {
         "source.ip" | "remote.ip" | "destination.ip" => ip_block,
         "destination.port" => port,
-        "source.namespace" => text,
         "source.serviceAccount" => service_account,
         "source.trustDomain" => trust_domain,
         _ => text,
