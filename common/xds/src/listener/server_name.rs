@@ -105,11 +105,13 @@ impl ListenerConfig {
     }
 
     /// Whether a request for `authority` belongs on another connection than one with these `routes`. That is so if the
-    /// host as an SNI would select a chain with other routes.
+    /// host as an SNI would select a chain with other routes. The chain for all other names does not count, so that
+    /// an unknown host gets status 404.
     pub fn is_misdirected(&self, authority: &str, routes: &Routes) -> bool {
         let server_name = Some(bare_host(authority).to_ascii_lowercase());
         let hello = InspectedConnection { protocol: TransportProtocol::Tls, server_name, ..Default::default() };
         let has_same_routes = |chain: &FilterChain| matches!((chain.http().map(|http| &http.routes), routes), (Some(Routes::Rds(own)), Routes::Rds(other)) if own == other);
-        self.has_templates() && self.chain(&hello).is_some_and(|chain| !has_same_routes(chain))
+        self.has_templates()
+            && self.chain(&hello).is_some_and(|chain| !chain.matches.server_names.is_empty() && !has_same_routes(chain))
     }
 }

@@ -156,9 +156,11 @@ pub(super) fn add_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>], buil
     for listener in listeners.iter().filter(|listener| listener.protocol == ListenerProtocol::Https) {
         let mut table = hosts_of(port, listener, listeners, builder);
         // A listener that overrides a part of this one's hostname takes those requests from its routes. The other HTTPS
-        // listeners get no route here in any case, and a proxy that shares its filters responds with 421 by itself.
+        // listeners get no route here in any case. For those with a hostname, a proxy that shares its filters responds
+        // with 421 by itself.
         let is_relevant = |other: &&Listener<'_>| {
-            other.protocol == listener.protocol && !port.gateways.proxy.shares_filters
+            let is_implied = port.gateways.proxy.shares_filters && other.spec.hostname() != "*";
+            other.protocol == listener.protocol && !is_implied
                 || covers(listener.spec.hostname(), other.spec.hostname())
         };
         for other in listeners.iter().filter(is_relevant) {

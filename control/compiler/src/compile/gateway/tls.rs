@@ -172,7 +172,7 @@ fn reject_stricter_hosts(
     };
     for host in servers.iter().filter(|(_, server)| is_stricter(server)).flat_map(|(_, server)| server.host_names()) {
         // A proxy that shares its filters responds with 421 by itself, unless a wildcard has routes for the host.
-        if !port.gateways.proxy.shares_filters || table.domains().any(|domain| covers(domain, host)) {
+        if !port.gateways.proxy.shares_filters || host == "*" || table.domains().any(|domain| covers(domain, host)) {
             table.host(host);
         }
     }
