@@ -22,8 +22,18 @@ use crate::Finding;
 pub use condition::{Modifier, has_alternatives, inverted, path_match};
 pub(crate) use headers::format_of;
 pub use headers::{Headers, SERVER_NAME, set_header};
+pub use reader::TRANSLATED;
 pub(crate) use reader::{Context, blocked_clients, read};
 pub use reply::{Reply, is_url};
+
+/// Those of the [`TRANSLATED`] directives that the text of a snippet has, in any block.
+pub fn translated_directives(text: &str) -> impl Iterator<Item = &'static str> + use<> {
+    fn has(directives: &[syntax::Directive], name: &str) -> bool {
+        directives.iter().any(|one| one.words.first().is_some_and(|first| first == name) || has(&one.block, name))
+    }
+    let directives = syntax::parse(text).unwrap_or_default();
+    TRANSLATED.into_iter().filter(move |name| has(&directives, name))
+}
 
 /// What a snippet, or one block of it, does.
 #[derive(Clone, Debug, Default)]
