@@ -31,7 +31,7 @@ pub use host::{
 pub use kinds::{
     CREATED_ANNOTATION, CipherError, Claim, Claims, Creation, FieldError, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Kind,
     KindFilter, Memo, Metadata, Resource, ResourceCheck, Spec, StoredResource, Typed, UID_ANNOTATION,
-    UnreadableResource, is_dns_label,
+    UnreadableResource, Withheld, WithheldField, is_dns_label,
 };
 pub use parse::{Documents, Origin, ParsedResource, SourceText, parse};
 pub use record::{Author, Key, Owner, Record, Status, Version};

@@ -1,6 +1,10 @@
 //! A resource of any kind, its name, and the JSON under which the store keeps it.
 
-use std::{any::Any, collections::BTreeMap, sync::OnceLock};
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Map, Value as Json};
@@ -254,8 +258,10 @@ impl Resource {
 /// A resource as the store holds it.
 #[derive(Clone, Debug)]
 pub struct StoredResource {
-    /// Its content.
+    /// Its content. In a snapshot, it lacks the fields that are `withheld`.
     pub resource: Resource,
+    /// Set if a tenant has written fields that the proxies of other namespaces must not get.
+    pub withheld: Option<Arc<Withheld>>,
     /// The revision that created it. Updates keep it, so it shows which of two resources is older.
     pub created: Revision,
     /// The revision that last changed it.
@@ -271,6 +277,30 @@ pub struct StoredResource {
     pub claims: Claims,
     /// What a later stage has parsed from `resource`. Do not change `resource` once this is filled.
     pub memo: Memo,
+}
+
+/// The fields of a tenant's resource that some proxies must not get.
+#[derive(Clone, Debug)]
+pub struct Withheld {
+    /// The resource with all its fields.
+    pub written: Resource,
+    /// The version for the proxies of the resource's own namespace.
+    pub own: Arc<StoredResource>,
+    /// The fields that the proxies of other namespaces do not get.
+    pub fields: Vec<WithheldField>,
+}
+
+/// One field of [`Withheld`].
+#[derive(Clone, Debug)]
+pub struct WithheldField {
+    /// Such as `spec.subsets[1].trafficPolicy.tunnel`.
+    pub path: String,
+    /// Whether the proxies of the resource's own namespace get the field.
+    pub reaches_own_proxies: bool,
+    /// Whether a proxy that lacks the field must close what the resource configures.
+    pub is_protection: bool,
+    /// Which values would be allowed, and why others are not.
+    pub explanation: String,
 }
 
 /// Keeps a value that is computed from one version of a resource alone, for as long as that version exists. So the
@@ -298,6 +328,7 @@ impl StoredResource {
     pub fn new(resource: Resource, created: Revision, modified: Revision) -> Self {
         Self {
             resource,
+            withheld: None,
             created,
             modified,
             domain: ClusterDomain::default(),
@@ -305,6 +336,24 @@ impl StoredResource {
             is_by_workload: false,
             claims: Claims::new(),
             memo: Memo::default(),
+        }
+    }
+
+    /// The version for the proxies of `namespace`. Only the resource's own proxies can get more than `self`.
+    pub fn seen_by<'a>(self: &'a Arc<Self>, namespace: &str) -> &'a Arc<Self> {
+        self.own_version(namespace).unwrap_or(self)
+    }
+
+    /// As [`Self::seen_by`], but `None` in place of `self`.
+    pub fn own_version(&self, namespace: &str) -> Option<&Arc<Self>> {
+        self.withheld.as_ref().filter(|_| self.resource.id.namespace == namespace).map(|withheld| &withheld.own)
+    }
+
+    /// Sets the cluster domain of all its versions.
+    pub fn set_domain(&mut self, domain: &ClusterDomain) {
+        self.domain = domain.clone();
+        if let Some(withheld) = &mut self.withheld {
+            Arc::make_mut(&mut Arc::make_mut(withheld).own).set_domain(domain);
         }
     }
 

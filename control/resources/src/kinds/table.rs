@@ -55,6 +55,18 @@ macro_rules! kinds {
                 match self { $(Self::$kind => $kind::IS_ENCRYPTED_AT_REST,)* }
             }
 
+            /// Whether its fields are at the top level of a document, and not in `spec`.
+            pub fn has_no_spec(self) -> bool {
+                match self { $(Self::$kind => $kind::HAS_NO_SPEC,)* }
+            }
+
+            /// The inverse of [`Spec::to_value`]. The result is neither normalized nor validated.
+            pub fn spec_from_value(self, value: &serde_json::Value) -> serde_json::Result<Spec> {
+                // The way through text reuses the code that reads the store, which keeps the binary small.
+                let json = value.to_string();
+                match self { $(Self::$kind => serde_json::from_slice(json.as_bytes()).map(Spec::$kind),)* }
+            }
+
             /// Decodes a document that a user wrote.
             pub(crate) fn decode(
                 self,
@@ -72,11 +84,6 @@ macro_rules! kinds {
 
         #[cfg(test)]
         impl Kind {
-            /// See [`ConfigKind::HAS_NO_SPEC`].
-            fn has_no_spec(self) -> bool {
-                match self { $(Self::$kind => $kind::HAS_NO_SPEC,)* }
-            }
-
             /// The fields of `spec`.
             fn fields(self) -> $crate::document::reflection::Type {
                 match self { $(Self::$kind => <$kind as $crate::document::reflection::Reflect>::reflect(),)* }
@@ -97,6 +104,12 @@ macro_rules! kinds {
             /// See [`ConfigKind::redact_secrets`].
             pub(crate) fn redact_secrets(&mut self) {
                 match self { $(Self::$kind(spec) => spec.redact_secrets(),)* }
+            }
+
+            /// The fields that are set, as a JSON object.
+            pub fn to_value(&self) -> serde_json::Value {
+                let json = match self { $(Self::$kind(spec) => serde_json::to_string(spec),)* };
+                json.and_then(|json| serde_json::from_str(&json)).expect("a spec has only what JSON can express")
             }
 
             /// The canonical JSON of a resource with this spec.
