@@ -9,7 +9,7 @@ mod ingress;
 mod lints;
 mod unenforced;
 
-use std::{collections::BTreeSet, fmt::Display, sync::Arc};
+use std::{collections::BTreeSet, fmt::Display};
 
 use proto::mesh;
 use resources::{
@@ -150,11 +150,7 @@ impl AnalysisInput {
             match Resource::from_redacted(&id, &found.json) {
                 Ok((resource, is_redacted)) => {
                     let created = revision(found.create_revision);
-                    self.snapshot.put(Arc::new(StoredResource::new(
-                        resource.clone(),
-                        created,
-                        revision(found.mod_revision),
-                    )));
+                    self.snapshot.replace(StoredResource::new(resource.clone(), created, revision(found.mod_revision)));
                     if !replaced.contains(&name) && !kind.is_system_managed() {
                         self.incomplete.extend(is_redacted.then_some(name));
                         self.resources.push(resource.into());
@@ -184,7 +180,7 @@ impl AnalysisInput {
         }
         for ParsedResource { resource, .. } in &parsed {
             let created = self.snapshot.get(&resource.id).map_or(revision, |stored| stored.created);
-            self.snapshot.put(Arc::new(StoredResource::new(resource.clone(), created, revision)));
+            self.snapshot.replace(StoredResource::new(resource.clone(), created, revision));
         }
         self.resources.extend(parsed);
     }

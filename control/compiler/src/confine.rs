@@ -13,12 +13,15 @@
 //! The [ownership of hosts](crate::mesh::ownership) applies earlier, where routes are bound to hosts. A route on
 //! another namespace's host must be absent, because even a closed route would take the owner's requests.
 
+mod admission;
 mod client_address;
+mod clusters;
 mod cookie_domain;
 mod destinations;
-pub(crate) mod identity;
+mod fields;
 mod listeners;
 pub(crate) mod quota;
+mod servers;
 mod violations;
 mod virtual_hosts;
 
@@ -34,7 +37,10 @@ use crate::{
 };
 use destinations::Call;
 
-pub(crate) use violations::{closures, violations};
+pub use admission::refusals;
+pub(crate) use clusters::confine_host;
+pub(crate) use servers::servers;
+pub(crate) use violations::{closures, may_be_closed, violations};
 
 /// The reason of a host that belongs to another namespace.
 const HOST_NOT_PERMITTED: &str = "HostNotPermitted";
@@ -64,7 +70,7 @@ impl<'a> Confinement<'a> {
 
     /// `refused` gets the reason for each destination that the route may not call.
     fn confine_route(self, route: &mut HttpRoute, refused: &mut Vec<Reason>) {
-        if let Some(reason) = route.rules.iter().find_map(|rule| quota::excess_of(self.mesh, &rule.source)) {
+        if let Some(reason) = route.rules.iter().find_map(|rule| self.closure(&rule.source)) {
             return route.close(Cause::Unenforceable, reason);
         }
         let call = Call {
@@ -95,7 +101,7 @@ impl<'a> Confinement<'a> {
             if let Target::Destination(destination) = &mut backend.target {
                 result = result
                     .and(self.confine_destination(destination, call).inspect_err(|reason| refused.push(reason.clone())))
-                    .and(quota::excess_of(self.mesh, &destination.source).map_or(Ok(()), Err));
+                    .and(self.closure(&destination.source).map_or(Ok(()), Err));
             }
             if let Err(reason) = result {
                 backend.close(Cause::Unenforceable, reason);
@@ -132,6 +138,12 @@ impl<'a> Confinement<'a> {
             login.is_untrusted = self.tenant(&policy.source).is_some();
         }
         self.confine_destination(kind.destination_mut().expect("both methods know the same kinds"), call)
+    }
+
+    /// Why all that `source` configures is closed: its resource exceeds the quota, or the table withholds a protection.
+    fn closure(self, source: &Source) -> Option<Reason> {
+        let stored = resource_of(&self.mesh.snapshot, source)?;
+        quota::excess_of(self.mesh, source).or_else(|| fields::closure(stored, source, self.namespace))
     }
 
     /// The resource of a source, if a tenant of another namespace than the proxy's has written it.

@@ -5,7 +5,7 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
-    sync::{Arc, LazyLock},
+    sync::LazyLock,
 };
 
 use proto::envoy::service::discovery::v3::Resource;
@@ -61,7 +61,7 @@ pub fn documents(text: &str) -> Vec<Resource> {
         let resource = resources::Resource::from_json(&one.resource.id, json.as_bytes()).expect("stored JSON parses");
         assert_eq!(resource.to_json(), json);
         after.revision = after.revision.next();
-        after.put(Arc::new(StoredResource::new(resource, after.revision, after.revision)));
+        after.replace(StoredResource::new(resource, after.revision, after.revision));
     }
     if !errors.is_empty() || !validate(&parsed, &BASE_MESH, &after, &trust_domain()).errors.is_empty() {
         return Vec::new();
@@ -98,7 +98,7 @@ pub fn mesh(text: &str, changes: usize) -> Snapshot {
     assert_eq!(errors, []);
     let mut mesh = Snapshot::empty(Revision::FIRST);
     for one in parsed {
-        mesh.put(Arc::new(StoredResource::new(one.resource, mesh.revision, mesh.revision)));
+        mesh.replace(StoredResource::new(one.resource, mesh.revision, mesh.revision));
     }
     (0..changes).for_each(|_| mesh.revision = mesh.revision.next());
     mesh
@@ -110,7 +110,7 @@ pub fn mesh(text: &str, changes: usize) -> Snapshot {
 /// If its JSON does not parse.
 pub fn store(mesh: &mut Snapshot, resource: &resources::Resource) {
     let read = resources::Resource::from_json(&resource.id, resource.to_json().as_bytes()).expect("it parses");
-    mesh.put(Arc::new(StoredResource::new(read, mesh.revision, mesh.revision)));
+    mesh.replace(StoredResource::new(read, mesh.revision, mesh.revision));
 }
 
 /// The trust domain `cluster.local`.

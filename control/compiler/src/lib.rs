@@ -11,7 +11,7 @@
 //! The modules are stages, and each uses only those before it. `mesh` indexes the resources. `translate` turns the
 //! routes of each API into the crate `model`, `attach` adds policies and filters to that model, and `confine` limits it
 //! to the authority of its authors. `encode` writes Envoy's messages, and `compile` assembles and caches them for each
-//! proxy. `validate` and `quota` check a change. `describe`, `analyze`, `lookup` and `prune` serve the queries of the
+//! proxy. `validate` and `refusals` check a change. `describe`, `analyze`, `lookup` and `prune` serve the queries of the
 //! dashboard and the command line.
 
 mod analyze;
@@ -27,7 +27,6 @@ mod lookup;
 mod mesh;
 mod proxy;
 mod prune;
-pub mod quota;
 mod selection;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -39,6 +38,7 @@ pub use analyze::{Level, LiveMesh, Message, analyze, declared_resources, summari
 pub use compile::{
     AffectedProxies, CompiledMesh, ProxyConfig, ResourceType, Stage, StandbyConfig, east_west::exports, load_error,
 };
+pub use confine::refusals;
 pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
     ResourceFault, RolloutDescription, ServiceDescription, SplitDescription,

@@ -2,7 +2,7 @@
 
 pub mod variants;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use resources::{Diagnostic, Id, ParsedResource, SourceText, StoredResource, kinds::gateway_api::GATEWAY_LABEL, parse};
 use types::{Revision, TrustDomain};
@@ -45,7 +45,7 @@ pub fn with(before: &Snapshot, text: &str) -> Snapshot {
     for parsed in read(text) {
         after.revision = after.revision.next();
         let created = before.get(&parsed.resource.id).map_or(after.revision, |stored| stored.created);
-        after.put(Arc::new(StoredResource::new(parsed.resource, created, after.revision)));
+        after.replace(StoredResource::new(parsed.resource, created, after.revision));
     }
     after
 }

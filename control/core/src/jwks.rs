@@ -19,7 +19,7 @@ use std::{
 };
 
 use client::{Client, ClientError, Comparison, Op};
-use compiler::{CompiledMesh, Snapshot, jwks_urls};
+use compiler::{CompiledMesh, Mesh, jwks_urls};
 use futures_util::{StreamExt, stream};
 use resources::kinds::{jwks_name, request_authentication::JwksError};
 use tasks::Backoff;
@@ -60,7 +60,7 @@ pub(crate) fn url_of_key(key: &[u8]) -> Option<&str> {
 /// Keeps the JWKS of all issuers in the store up to date.
 pub(crate) async fn watch(client: Client, compiled: watch::Receiver<Option<Arc<CompiledMesh>>>, limits: Limits) {
     let needed = || async {
-        while snapshot_with_issuers(&compiled).is_none() {
+        while mesh_with_issuers(&compiled).is_none() {
             sleep(INTERVAL).await;
         }
     };
@@ -69,9 +69,9 @@ pub(crate) async fn watch(client: Client, compiled: watch::Receiver<Option<Arc<C
 }
 
 /// The configuration, if it names an issuer or has a stored JWKS.
-fn snapshot_with_issuers(compiled: &watch::Receiver<Option<Arc<CompiledMesh>>>) -> Option<Snapshot> {
-    let snapshot = compiled.borrow().as_ref()?.snapshot.clone();
-    (snapshot.jwks.keys().next().is_some() || !jwks_urls(&snapshot).is_empty()).then_some(snapshot)
+fn mesh_with_issuers(compiled: &watch::Receiver<Option<Arc<CompiledMesh>>>) -> Option<Mesh> {
+    let mesh = Mesh::clone(compiled.borrow().as_ref()?);
+    (mesh.snapshot.jwks.keys().next().is_some() || !jwks_urls(&mesh).is_empty()).then_some(mesh)
 }
 
 /// Fetches, stores and removes key sets until there are no issuers.
@@ -84,8 +84,9 @@ async fn refresh(
     let fetcher = &Fetcher::new(limits);
     let first_backoff = Backoff::new(RETRY, limits.jwks_refresh_interval);
     let mut known: BTreeMap<String, FetchSchedule> = BTreeMap::new();
-    while let Some(snapshot) = snapshot_with_issuers(compiled) {
-        let urls = jwks_urls(&snapshot);
+    while let Some(mesh) = mesh_with_issuers(compiled) {
+        let urls = jwks_urls(&mesh);
+        let snapshot = mesh.snapshot;
         known.retain(|url, _| urls.contains_key(url));
         let names: BTreeSet<_> = urls.keys().map(|url| jwks_name(url)).collect();
         let unused: Vec<_> = snapshot.jwks.keys().filter(|name| !names.contains(*name)).collect();

@@ -17,7 +17,7 @@ use crate::{
 const NEEDS_HTTP: &str = "traffic-extension-needs-http-or-a-port-declared-as-tcp";
 
 pub(super) fn attach(listeners: &mut [Listener], context: &MeshContext, proxy: &Proxy) {
-    for script in scripts_of(&context.snapshot, &proxy.namespace, &proxy.labels) {
+    for script in scripts_of(context, &proxy.namespace, &proxy.labels) {
         let (source, code) = (source_of(script.id), Arc::<str>::from(script.spec.code()));
         let phase = match script.spec.phase {
             ExecutionPhase::Authn => FilterType::AuthnScript,

@@ -33,6 +33,7 @@ use resources::{
 use types::names::PEERING_SNI;
 
 use crate::{
+    confine::confine_host,
     encode::{
         clusters,
         endpoints::{
@@ -130,7 +131,9 @@ pub(crate) fn lacks_mtls(context: &MeshContext, host: &Host) -> bool {
 
 fn targets<'a>(context: &MeshContext, host: &'a Host, port: &'a Port) -> Vec<Target<'a>> {
     let with_mtls = with_mtls(context, host, port);
-    let rules = context.destination_rules.of(&host.name, host.namespace(), host.namespace());
+    let mut rules = context.destination_rules.of(&host.name, host.namespace(), host.namespace());
+    // The gateway passes TLS through, so only the quota of subsets matters.
+    confine_host(context, host, &mut rules, host.namespace());
     let merged = MergedRules(&rules);
     let subsets = merged.subsets().into_iter().map(|subset| {
         let workloads = with_mtls.iter().filter(|(workload, _)| selects(&subset.labels, &workload.labels));

@@ -38,6 +38,7 @@ use resources::{
 
 use super::{CompiledMesh, pipeline::Pipeline};
 use crate::{
+    confine,
     encode::names,
     mesh::{
         ResolvedTargetPort,
@@ -159,7 +160,8 @@ impl<'a> Gateways<'a> {
 
     /// The field that declares a server of one of Istio's Gateways.
     fn server_source(self, gateway: &Id, server: &Server) -> Source {
-        let spec = self.compiled.snapshot.peek(gateway).and_then(|stored| stored.spec::<Gateway>());
+        let spec =
+            self.compiled.snapshot.peek(gateway).and_then(|one| one.seen_by(&self.proxy.namespace).spec::<Gateway>());
         let index = spec.and_then(|spec| spec.servers.element_offset(server)).unwrap_or_default();
         source_of(gateway).at(format_args!("spec.servers[{index}]"))
     }
@@ -170,11 +172,9 @@ impl<'a> Gateways<'a> {
         self.other_owner(gateway, host).is_none_or(|owner| owner.admits(host, namespace))
     }
 
-    /// Whether a server takes nothing from other namespaces. A listener with its own address would get all connections
-    /// of its port.
+    /// Whether a server takes no host from other namespaces.
     fn may_serve(self, gateway: &Id, server: &Server) -> bool {
-        (server.bind.is_empty() || !self.is_confined(gateway))
-            && server.host_names().all(|host| self.may_route(gateway, host, &gateway.namespace))
+        server.host_names().all(|host| self.may_route(gateway, host, &gateway.namespace))
     }
 
     /// The servers and listeners by address and TCP port.
@@ -182,8 +182,9 @@ impl<'a> Gateways<'a> {
         let mut ports = BTreeMap::new();
         let snapshot = &self.compiled.snapshot;
         let gateways = snapshot.oldest_first::<Gateway>().into_iter();
-        for (stored, gateway) in gateways.filter(|(stored, gateway)| serves(snapshot, self.proxy, stored, gateway)) {
-            for server in gateway.servers.iter().filter(|server| self.may_serve(stored.id(), server)) {
+        for (stored, _) in gateways.filter(|(stored, gateway)| serves(snapshot, self.proxy, stored, gateway)) {
+            let permitted = confine::servers(self.compiled, stored, self.proxy).into_iter();
+            for server in permitted.filter(|server| self.may_serve(stored.id(), server)) {
                 let Some((number, port)) = self.port_numbers(server) else { continue };
                 let new = GatewayPort { gateways: self, bind: &server.bind, port, number, ingress: None };
                 let (_, servers, _) = ports.entry((new.bind, port)).or_insert((new, PortServers::new(), Vec::new()));

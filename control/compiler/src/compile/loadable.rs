@@ -94,7 +94,7 @@ impl Probe {
             spec.iter_mut().map(|(field, value)| (field.clone(), thin_out(value, has_rules, &mut allowance))).collect();
         let stored = |id: &Id, document: &Value| {
             let resource = Resource::from_json(id, document.to_string().as_bytes()).ok()?;
-            Some(Arc::new(StoredResource::new(resource, Revision::FIRST, Revision::FIRST)))
+            Some(StoredResource::new(resource, Revision::FIRST, Revision::FIRST))
         };
         let mut snapshot = Snapshot::empty(Revision::FIRST);
         if let Spec::DestinationRule(rule) = &resource.spec {
@@ -102,20 +102,22 @@ impl Probe {
             let host = snapshot.domain.fqdn(&rule.host, &resource.id.namespace).replace('*', "probe");
             let spec = json!({"hosts": [host], "ports": [{"number": 80, "name": "http", "protocol": "HTTP"}], "resolution": "STATIC"});
             let id = Id::new(Kind::ServiceEntry, &resource.id.namespace, "probe");
-            snapshot
-                .put(stored(&id, &json!({"metadata": {"name": id.name, "namespace": id.namespace}, "spec": spec}))?);
+            snapshot.replace(stored(
+                &id,
+                &json!({"metadata": {"name": id.name, "namespace": id.namespace}, "spec": spec}),
+            )?);
         }
         if resource.id.kind == Kind::Ingress {
             // An Ingress has routes only in a class that the mesh serves. This dialect honours the most annotations.
             let class = json!({"metadata": {"name": "probe"}, "spec": {"controller": "meshstore.io/ingress-nginx"}});
-            snapshot.put(stored(&Id::new(Kind::IngressClass, "", "probe"), &class)?);
+            snapshot.replace(stored(&Id::new(Kind::IngressClass, "", "probe"), &class)?);
             document["spec"]["ingressClassName"] = "probe".into();
         }
         if let Some(annotations) = document["metadata"].get_mut("annotations").and_then(Value::as_object_mut) {
             annotations.retain(|name, _| !SCOPE_ANNOTATIONS.contains(&name.as_str()));
         }
-        let stored = stored(&resource.id, &document)?;
-        snapshot.put(stored.clone());
+        snapshot.replace(stored(&resource.id, &document)?);
+        let stored = snapshot.peek(&resource.id)?.clone();
         Some(Self {
             mesh: CompiledMesh::new(snapshot, &TrustDomain::parse("cluster.local").ok()?, None),
             stored,

@@ -73,7 +73,7 @@ pub(super) fn listeners(
     findings.refer_to(registry_hosts(listeners.iter().flat_map(|listener| listener.destinations())));
     let mut encoded = encode::listeners::encode(&listeners, context, proxy);
     // A proxyless gRPC client has no outbound listener in which a script could be closed.
-    let scripts = || scripts_of(&context.snapshot, &proxy.namespace, &proxy.labels);
+    let scripts = || scripts_of(context, &proxy.namespace, &proxy.labels);
     if !proxy.client.has(Feature::Scripts)
         && let Some(script) = scripts().iter().find(|script| script.applies_outbound())
     {

@@ -43,7 +43,7 @@ pub(super) fn with_ports(context: &MeshContext, proxy: &Proxy) -> Proxy {
     let mut ports = port_level_overrides(&context.peer_authentications.of(&proxy.namespace), &proxy.labels);
     let hosts = context.registry.serving(&proxy.namespace, &proxy.labels);
     ports.extend(hosts.iter().flat_map(|host| &host.ports).filter_map(|port| port.in_pod(pod)));
-    ports.extend(scripts_of(&context.snapshot, &proxy.namespace, &proxy.labels).iter().flat_map(AppliedScript::ports));
+    ports.extend(scripts_of(context, &proxy.namespace, &proxy.labels).iter().flat_map(AppliedScript::ports));
     ports.retain(|port| ![ANY_PORT, INBOUND_PORT].contains(port));
     let inbound = |(port, app_port)| Inbound {
         name: String::new(),

@@ -21,7 +21,7 @@ use resources::{
 
 use super::{CompiledMesh, Dependencies, selection::HostSelection};
 use crate::{
-    confine::identity::{directs_identity, misuse_of_identity},
+    confine::confine_host,
     encode::{
         clusters,
         endpoints::{self, ClusterTarget, remote::imports, versions::RolloutVersion},
@@ -31,9 +31,7 @@ use crate::{
         Changes, Host, Mesh, OrderedMap, Read, ReadSet, TenantAddresses,
         destination_rules::{Caller, MergedRules},
         ingress::apply_backend_settings,
-        named_instances,
-        namespace_trust::is_confined_in,
-        recording,
+        named_instances, recording,
         rollouts::state_of_host,
         store_service,
     },
@@ -145,7 +143,8 @@ impl CachedHosts {
 pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option<Arc<CompiledHost>> {
     let Mesh { snapshot, registry, destination_rules, .. } = &inputs.mesh;
     let host = registry.find(name, &caller.namespace)?;
-    let rules = destination_rules.effective(&host.name, host.namespace(), caller);
+    let mut rules = destination_rules.effective(&host.name, host.namespace(), caller);
+    let is_permitted = confine_host(inputs, host, &mut rules, &caller.namespace);
     // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
     let mut relevant = MergedRules(&rules).relevant(host, caller, &snapshot.mesh_config);
     let has_undeclared_port = || host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
@@ -156,9 +155,7 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option
     if needs_own_pools || relevant.has_address_limits || !caller.client.has(Feature::Instances) && has_instances() {
         relevant.client = caller.client;
     }
-    if tls_sources(host, &rules).any(directs_identity) {
-        relevant.namespace.clone_from(&caller.namespace);
-    }
+    relevant.is_refused = !is_permitted;
     // A Gateway may present a certificate of its own to a backend with TLS.
     let has_policy = || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);
     if let Some(gateway) = caller.labels.get(GATEWAY_LABEL).filter(|_| has_policy()) {
@@ -270,11 +267,6 @@ impl ClusterView {
     }
 }
 
-/// The resources that may have TLS settings for a host.
-fn tls_sources<'a>(host: &'a Host, rules: &'a [Arc<StoredResource>]) -> impl Iterator<Item = &'a StoredResource> {
-    rules.iter().chain([&host.stored]).map(Arc::as_ref)
-}
-
 fn compile_host(
     host: &Host,
     rules: [Vec<Arc<StoredResource>>; 3],
@@ -314,9 +306,6 @@ fn compile(
     let merged = MergedRules(destination_rules);
     let rollout = state_of_host(snapshot, host);
     let tenant_addresses = caller.has_address_limits.then(|| TenantAddresses::new(&inputs.mesh, host));
-    let is_refused = tls_sources(host, destination_rules).any(|stored| {
-        is_confined_in(snapshot, stored, &caller.namespace) && misuse_of_identity(snapshot, stored).is_some()
-    });
     let mut parts = vec![(None, None)];
     parts.extend(merged.subsets().into_iter().map(|subset| (Some(subset), None)));
     parts.extend(rollout.iter().flat_map(RolloutVersion::both).map(|version| (None, Some(version))));
@@ -325,7 +314,6 @@ fn compile(
     for port in &host.ports {
         for (subset, version) in parts.iter().copied() {
             let mut policy = merged.policy(host, port, subset);
-            policy.is_refused = is_refused;
             let port = &mut port.clone();
             if host.is_store() {
                 policy = store_service::policy(trust_domain);

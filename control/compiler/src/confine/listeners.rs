@@ -9,10 +9,7 @@ use model::{ApiProduct, Cause, ChainAction, Feature, Filter, FilterKind, Listene
 use resources::{StoredResource, covers, kinds::editor_grant::EditorGrant};
 
 use super::{Call, Confined, Confinement};
-use crate::{
-    mesh::{namespace_trust::is_by_tenant, scripts::beyond_quota},
-    translate::resource_of,
-};
+use crate::{mesh::namespace_trust::is_by_tenant, translate::resource_of};
 
 /// The most bytes of tenants' scripts in all filter chains of a proxy. A tenant also chooses the number of chains.
 const COPIED_BYTES_MAX: usize = 4 << 20;
@@ -33,6 +30,9 @@ impl<'a> Confinement<'a> {
     }
 
     fn confine_filter(self, filter: &mut Filter) {
+        if let Some(reason) = self.closure(&filter.source) {
+            filter.close(Cause::Unenforceable, &reason.message);
+        }
         if filter.kind.destination().is_some()
             && let Some(destination) = Arc::make_mut(&mut filter.kind).destination_mut()
             && let Err(reason) = self.confine_destination(destination, Call::default())
@@ -57,9 +57,8 @@ impl<'a> Confinement<'a> {
         }
     }
 
-    /// Closes the scripts of tenants that the proxy has no sandbox or no room for.
+    /// Closes the scripts of tenants for which the proxy has no sandbox, or that exceed its limit.
     fn confine_scripts(self, listeners: &mut [Listener]) {
-        let beyond = beyond_quota(&self.mesh.snapshot, self.namespace);
         let mut open = Vec::new();
         let mut bytes = 0;
         for listener in &mut *listeners {
@@ -67,11 +66,11 @@ impl<'a> Confinement<'a> {
             let copies = if listener.shares_filters { 1 } else { for_requests.count() };
             for filter in &mut listener.filters {
                 let FilterKind::Script(script) = &*filter.kind else { continue };
-                let Some(stored) = self.any_tenant(&filter.source) else { continue };
+                if filter.closed.is_some() || self.any_tenant(&filter.source).is_none() {
+                    continue;
+                }
                 if !self.client.has(Feature::ScriptSandbox) {
                     filter.close(Cause::Unsupported, "this proxy has no sandbox for the script");
-                } else if beyond.contains(stored.id()) {
-                    filter.close(Cause::Unenforceable, "the script exceeds the quota of its namespace");
                 } else {
                     bytes += copies * script.code.len();
                     open.push(filter);

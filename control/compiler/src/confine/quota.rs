@@ -1,5 +1,5 @@
-//! The quota on the routes that tenants write in one namespace. The resources get their share in the order of their
-//! age.
+//! The quota on what tenants write in one namespace. The resources get their share in the order of their age. This
+//! module has the limits of routes, and [`usage`] those of all other kinds.
 //!
 //! - A resource beyond the quota is closed. So its requests do not fall through to a route without its protections.
 //! - Closed routes have a second quota of the same size. A resource beyond that is dropped. If it has a protection, the
@@ -7,6 +7,7 @@
 //! - A resource is measured again only if something has changed that its translation has read.
 
 mod measure;
+pub(super) mod usage;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -19,7 +20,8 @@ use resources::{Id, Kind, StoredResource, covers, kinds::gateway_api::Route};
 use crate::{
     mesh::{
         ByAge, ChangeSet, Mesh, Read, Snapshot,
-        namespace_trust::has_tenant_settings,
+        namespace_trust::{has_tenant_settings, is_by_tenant},
+        recording,
         route_quota::{Excess, Measurement, NamespaceRoutes, RouteCost, RouteQuota},
     },
     translate::{Translator, resource_of, source_of},
@@ -50,11 +52,7 @@ impl Mesh {
         for id in &stale {
             let versions = [earlier, Some(&mesh)].map(|mesh| {
                 let snapshot = &mesh?.snapshot;
-                snapshot
-                    .peek(id)
-                    .filter(|stored| has_routes(stored) && has_tenant_settings(snapshot, stored))
-                    .cloned()
-                    .map(ByAge)
+                snapshot.peek(id).filter(|stored| is_measured(snapshot, stored)).cloned().map(ByAge)
             });
             if versions != [None, None] {
                 by_namespace.entry(&id.namespace).or_default().push(versions);
@@ -64,7 +62,12 @@ impl Mesh {
         by_namespace.retain(|namespace, stale| Arc::make_mut(&mut quota).update(namespace, stale, &translator));
         drop(translator);
         for namespace in by_namespace.into_keys() {
-            Arc::make_mut(&mut mesh.changes).change(Read::RouteQuota(namespace.clone()));
+            let changes = Arc::make_mut(&mut mesh.changes);
+            changes.change(Read::RouteQuota(namespace.clone()));
+            let versions = earlier.map(|earlier| &earlier.route_quota).into_iter().chain([&quota]);
+            let excesses =
+                versions.filter_map(|quota| quota.namespaces.get(namespace)).flat_map(|one| one.excesses.values());
+            excesses.flat_map(|excess| &excess.hosts).for_each(|host| changes.change_hosts(host));
         }
         Self { route_quota: quota, ..mesh }
     }
@@ -74,11 +77,17 @@ pub(crate) fn has_routes(stored: &StoredResource) -> bool {
     matches!(stored.id().kind, Kind::VirtualService | Kind::Ingress) || Route::of(stored).is_some()
 }
 
-/// Why the quota closes the routes of the resource that has `source`.
+/// Whether a resource counts in the quota of its namespace.
+pub(super) fn is_measured(snapshot: &Snapshot, stored: &StoredResource) -> bool {
+    has_routes(stored) && has_tenant_settings(snapshot, stored)
+        || usage::has_usage(stored) && is_by_tenant(snapshot, stored)
+}
+
+/// Why the quota closes the resource that has `source`.
 pub(super) fn excess_of(mesh: &Mesh, source: &Source) -> Option<Reason> {
     let id = resource_of(&mesh.snapshot, source)?.id();
     let message = mesh.route_quota.excess(id)?.message.clone();
-    let suggestion = "use fewer routes in this namespace, or ask an administrator".to_owned();
+    let suggestion = "use less in this namespace, or ask an administrator".to_owned();
     Some(Reason { source: source_of(id).at("spec"), code: "QuotaExceeded", message, suggestion })
 }
 
@@ -122,11 +131,16 @@ impl RouteQuota {
         let mut measured_bytes = 0;
         let earlier = resources.clone();
         let measurements = earlier.iter().map(|(key @ ByAge(stored), known)| {
-            if measured_bytes > MEASURED_BYTES_MAX {
+            if measured_bytes > MEASURED_BYTES_MAX && has_routes(stored) {
                 return (stored.id(), Arc::new(measure::unbounded(stored)));
             }
             let measurement = known.clone().unwrap_or_else(|| {
-                let new = Arc::new(measure::measure(translator, stored.id(), &mut regexes));
+                let new = Arc::new(if has_routes(stored) {
+                    measure::measure(translator, stored.id(), &mut regexes)
+                } else {
+                    let (usage, reads) = recording(|| usage::usage(translator.mesh, stored));
+                    Measurement { usage: Some(usage), reads, ..Measurement::default() }
+                });
                 self.readers.extend(new.reads.iter().map(|read| ((read.clone(), Some(stored.id().clone())), ())));
                 resources.insert(key.clone(), Some(new.clone()));
                 new
@@ -150,22 +164,27 @@ fn allocate(resources: &[(&Id, Arc<Measurement>)]) -> BTreeMap<Id, Excess> {
     let (mut served, mut closed) = (Account::default(), Account::default());
     let mut excesses = BTreeMap::new();
     let mut unprotected = BTreeMap::new();
+    let mut of_others = usage::Account::default();
     for (id, measurement) in resources {
+        if let Some(usage) = &measurement.usage {
+            excesses.extend(of_others.charge(usage).err().map(|excess| ((*id).clone(), excess)));
+            continue;
+        }
         let Err(limit) = served.charge(measurement.served, &measurement.hosts) else { continue };
         let is_dropped = closed.charge(measurement.closed, &measurement.hosts).is_err();
         if is_dropped && measurement.protects {
             unprotected.extend(measurement.hosts.iter().map(|host| (host.as_str(), *id)));
         }
         let message = format!("these routes are not served, because their namespace would exceed its quota of {limit}");
-        excesses.insert((*id).clone(), Excess { message, is_dropped });
+        excesses.insert((*id).clone(), Excess { message, is_dropped, hosts: Vec::new() });
     }
-    for (id, measurement) in resources.iter().filter(|_| !unprotected.is_empty()) {
+    for (id, measurement) in resources.iter().filter(|(_, one)| one.usage.is_none() && !unprotected.is_empty()) {
         let overlapping =
             |host: &String| if host == "*" { unprotected.values().next() } else { unprotected.get(&**host) };
         if let Some(dropped) = measurement.hosts.iter().find_map(overlapping).or(unprotected.get("*")) {
             let message =
                 format!("these routes are closed, because {dropped} exceeds the quota, and may protect their requests");
-            excesses.entry((*id).clone()).or_insert(Excess { message, is_dropped: false });
+            excesses.entry((*id).clone()).or_insert(Excess { message, is_dropped: false, hosts: Vec::new() });
         }
     }
     excesses

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use model::{Action, Backend, Cause, Client, Placement, Reason, Routes};
 use resources::{
-    MESH, Spec, StoredResource,
+    Kind, MESH, Spec, StoredResource,
     kinds::{
         gateway::{Gateway, gateway_id},
         gateway_api::{AttachmentPoint, ListenerSet, Route},
@@ -14,14 +14,20 @@ use resources::{
     visible,
 };
 
-use super::{Call, Confinement, HOST_NOT_PERMITTED, identity::misuse_of_identity, quota};
+use super::{
+    Call, Confinement, HOST_NOT_PERMITTED,
+    clusters::{accepted_identities, misused_identity},
+    fields, quota,
+    servers::closed_ports,
+};
 use crate::{
     attach::route_settings,
     mesh::{
         Mesh,
         gateway_api::{NOT_PERMITTED, Resolver},
         ingress::{Class, HostOwner},
-        namespace_trust::{has_tenant_settings, is_by_tenant},
+        istio_gateways::serving_namespaces,
+        namespace_trust::is_by_tenant,
         ownership::GatewayOwner,
     },
     proxy::NodeType,
@@ -31,16 +37,20 @@ use crate::{
 /// Stands for the namespaces that a resource does not name.
 const OTHER_NAMESPACE: &str = "";
 
-/// What a tenant's resource may not do: its excess of the quota, the hosts of other namespaces, and the forbidden
-/// destinations.
+/// What a tenant's resource may not do: its withheld fields, its excess of the quota, the hosts and ports of other
+/// namespaces, and the forbidden destinations.
 pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
     let mesh = translator.mesh;
     let mut found = Vec::new();
     if is_by_tenant(&mesh.snapshot, stored) {
+        let is_shared = || configures_other_namespaces(mesh, stored);
+        let namespace = if stored.withheld.is_some() && is_shared() { OTHER_NAMESPACE } else { &stored.id().namespace };
+        found.extend(fields::withheld(stored, namespace));
         found.extend(foreign_hosts(translator, stored));
-        found.extend(misuse_of_identity(&mesh.snapshot, stored).filter(|_| configures_other_callers(mesh, stored)));
+        found.extend(stored.spec().into_iter().flat_map(|gateway| closed_ports(mesh, stored, gateway)));
+        found.extend(misused_identity(&mesh.snapshot, stored).filter(|_| is_shared()));
     }
-    if !quota::has_routes(stored) || !has_tenant_settings(&mesh.snapshot, stored) {
+    if !quota::is_measured(&mesh.snapshot, stored) {
         return found;
     }
     found.extend(quota::excess_of(mesh, &source_of(stored.id())));
@@ -57,6 +67,7 @@ pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredReso
 /// Why routes of a resource serve nothing at the built-in proxy. This covers administrators and tenants alike.
 pub(crate) fn closures<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
     let mut found = violations(translator, stored);
+    found.retain(|reason| reason.code != fields::FIELD_IGNORED);
     for proxy in proxies(translator.mesh, stored) {
         let routes = confined_routes(translator, stored, proxy, &mut Vec::new());
         let of_routes = routes
@@ -73,8 +84,17 @@ pub(crate) fn closures<'a>(translator: &Translator<'a>, stored: &'a StoredResour
     distinct(found)
 }
 
-/// Whether the proxies of other namespaces get a `ServiceEntry` or a `DestinationRule`.
-fn configures_other_callers(mesh: &Mesh, stored: &StoredResource) -> bool {
+/// Whether [`closures`] can have a result for a resource. This is much cheaper.
+pub(crate) fn may_be_closed(mesh: &Mesh, stored: &StoredResource) -> bool {
+    quota::has_routes(stored)
+        || quota::is_measured(&mesh.snapshot, stored)
+        || stored.withheld.is_some()
+        || stored.id().kind == Kind::Gateway
+        || !accepted_identities(stored).is_empty()
+}
+
+/// Whether the proxies of other namespaces get a resource.
+fn configures_other_namespaces(mesh: &Mesh, stored: &StoredResource) -> bool {
     let own = stored.id().namespace.as_str();
     let is_exported = |export_to: &Vec<String>| {
         let of_mesh_config = mesh.snapshot.export_to_of_mesh_config(stored, export_to);
@@ -85,10 +105,15 @@ fn configures_other_callers(mesh: &Mesh, stored: &StoredResource) -> bool {
         Spec::ServiceEntry(entry) => is_exported(&entry.export_to),
         Spec::DestinationRule(rule) => {
             let hosts = mesh.registry.named(&stored.fqdn(&rule.host));
-            let has_own_host = rule.host.starts_with('*') || hosts.iter().any(|host| host.namespace() == own);
+            // An editor's rule has a host of the editor, also while its Service does not exist yet.
+            let has_own_host =
+                stored.is_by_editor || rule.host.starts_with('*') || hosts.iter().any(|host| host.namespace() == own);
             has_own_host && rule.selector().is_none() && is_exported(&rule.export_to)
         }
-        _ => false,
+        Spec::Gateway(gateway) => {
+            !has_gateway_proxy(mesh, own) || serving_namespaces(mesh, stored, gateway).iter().any(|other| other != own)
+        }
+        _ => proxies(mesh, stored).iter().any(|(namespace, _)| *namespace != own),
     }
 }
 
@@ -191,21 +216,12 @@ fn has_gateway_proxy(mesh: &Mesh, namespace: &str) -> bool {
     mesh.gateway_service_accounts.namespaces().any(|known| known == namespace)
 }
 
-/// The hosts that a tenant's resource does not get at shared gateways, and the servers that it does not get for their
-/// `bind`.
+/// The hosts that a tenant's resource does not get at shared gateways.
 fn foreign_hosts<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
     let (mesh, own) = (translator.mesh, &stored.id().namespace);
-    let reason = |field: &str, message, suggestion| Reason {
-        code: HOST_NOT_PERMITTED,
-        suggestion,
-        ..Reason::new(source_of(stored.id()).at(field), message)
-    };
     let foreign = |field: &str, host: &str, suggestion| {
-        reason(
-            field,
-            format!("the host {host:?} belongs to another namespace, so this has no effect on it"),
-            suggestion,
-        )
+        let message = format!("the host {host:?} belongs to another namespace, so this has no effect on it");
+        Reason { code: HOST_NOT_PERMITTED, suggestion, ..Reason::new(source_of(stored.id()).at(field), message) }
     };
     let at_gateway = |field: &str, gateway: &StoredResource, host: &str| {
         let namespace = &gateway.id().namespace;
@@ -238,10 +254,6 @@ fn foreign_hosts<'a>(translator: &Translator<'a>, stored: &'a StoredResource) ->
             for (index, server) in gateway.servers.iter().enumerate() {
                 let field = format!("spec.servers[{index}]");
                 found.extend(server.host_names().filter_map(|host| at_gateway(&field, stored, host)));
-                if !server.bind.is_empty() && !has_gateway_proxy(mesh, own) {
-                    let message = "the gateways of other namespaces skip a server with its own address".to_owned();
-                    found.push(reason(&field, message, "remove bind".to_owned()));
-                }
             }
         }
         Spec::VirtualService(service) => {

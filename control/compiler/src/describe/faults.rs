@@ -10,7 +10,7 @@ use types::Revision;
 use super::MeshDescription;
 use crate::{
     CompiledMesh, Conditions,
-    confine::{identity::directs_identity, quota::has_routes},
+    confine::may_be_closed,
     mesh::{StaleResults, recording},
 };
 
@@ -63,7 +63,7 @@ impl FaultCache {
         let conditions = Conditions::new(compiled);
         for stored in compiled.snapshot.iter() {
             let id = stored.id();
-            let may_have_fault = has_routes(stored) || directs_identity(stored) || PROTECTIONS.contains(&id.kind);
+            let may_have_fault = may_be_closed(compiled, stored) || PROTECTIONS.contains(&id.kind);
             if may_have_fault && !self.checked.contains_key(id) {
                 let (fault, reads) = recording(|| fault_of(&conditions, id));
                 self.checked.insert(id.clone(), fault);
@@ -75,8 +75,8 @@ impl FaultCache {
 }
 
 fn fault_of(conditions: &Conditions<'_>, id: &Id) -> Option<ResourceFault> {
-    if PROTECTIONS.contains(&id.kind) {
-        return conditions.lacks_all_targets(id).then_some(ResourceFault::NoTarget);
+    if conditions.lacks_all_targets(id) {
+        return Some(ResourceFault::NoTarget);
     }
     let closures = conditions.closures_of(id);
     let causes: Vec<_> =

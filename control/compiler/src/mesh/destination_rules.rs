@@ -63,7 +63,9 @@ impl DestinationRules {
                 for label in stored.spec::<Service>().into_iter().flat_map(|one| one.kube_proxy.topology.labels()) {
                     self.labels.count((*label).to_owned(), if is_added { 1 } else { -1 });
                 }
-                let Some(rule) = stored.spec::<DestinationRule>() else { continue };
+                // The rule's own proxies get all that other proxies get.
+                let own = stored.seen_by(&stored.id().namespace);
+                let Some(rule) = own.spec::<DestinationRule>() else { continue };
                 self.rules.update(&rule.host, stored, is_added, history);
                 self.count_labels(rule, is_added);
                 if rule.client_certificates().next().is_some() {
@@ -97,6 +99,7 @@ impl DestinationRules {
             labels: matched_on.chain(Locality::of_labels(&proxy.labels).labels()).collect(),
             is_gateway: proxy.node_type == NodeType::Gateway,
             has_address_limits: false,
+            is_refused: false,
             client: proxy.client,
             secrets_dir: proxy.secrets_dir.clone(),
             gets_keys: proxy.node_type == NodeType::Gateway && self.with_certificates.keys().next().is_some(),
@@ -147,7 +150,8 @@ impl DestinationRules {
                 && selector(stored)
                     .map_or(proxy.node_type == NodeType::Gateway, |wanted| selects(wanted, &proxy.labels))
         });
-        rules.filter_map(|stored| stored.spec()).flat_map(DestinationRule::client_certificates).collect()
+        let rules = rules.filter_map(|stored| stored.seen_by(&proxy.namespace).spec());
+        rules.flat_map(DestinationRule::client_certificates).collect()
     }
 }
 
@@ -177,10 +181,11 @@ impl RulesByHost {
         let applies = |stored: &StoredResource| is_visible(stored, client) && applies(stored);
         // What the root namespace exports is a default for the mesh. It comes last for the gateways there, too.
         let is_own = |stored: &StoredResource| client != ROOT_NAMESPACE || !is_visible(stored, owner);
-        self.within(client, host, |stored| applies(stored) && is_own(stored))
+        let rules = self
+            .within(client, host, |stored| applies(stored) && is_own(stored))
             .or_else(|| self.within(owner, host, applies))
-            .or_else(|| self.within(ROOT_NAMESPACE, host, applies))
-            .unwrap_or_default()
+            .or_else(|| self.within(ROOT_NAMESPACE, host, applies));
+        rules.iter().flatten().map(|stored| stored.seen_by(client).clone()).collect()
     }
 
     fn within(

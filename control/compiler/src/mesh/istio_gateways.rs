@@ -55,7 +55,7 @@ fn trusts_pods_of(snapshot: &Snapshot, gateway: &StoredResource, namespace: &str
 }
 
 /// The registered gateways with the labels of a Gateway's selector.
-fn selected_proxies(mesh: &Mesh, gateway: &Gateway) -> Vec<Proxy> {
+pub(crate) fn selected_proxies(mesh: &Mesh, gateway: &Gateway) -> Vec<Proxy> {
     let mut selected = Vec::new();
     for namespace in mesh.gateway_service_accounts.namespaces().collect::<BTreeSet<_>>() {
         for stored in mesh.snapshot.all_in::<WorkloadEntry>(namespace) {

@@ -16,7 +16,7 @@ use resources::{
     selects,
 };
 
-use super::{Snapshot, gateway_api::gateway_of};
+use super::{Mesh, Snapshot, gateway_api::gateway_of};
 
 /// Whether `policy` applies to a workload of `namespace` with these labels.
 pub(crate) fn applies_to(
@@ -86,13 +86,14 @@ pub(crate) fn authorization_policies(
     found.map(|(stored, _)| AppliedPolicy { stored: stored.clone(), is_dry_run: is_dry_run(stored) }).collect()
 }
 
-/// The URLs of all JWKS that have to be fetched.
+/// The URLs of all JWKS that have to be fetched. A policy that exceeds the quota of its namespace has none.
 ///
 /// Each has the patterns of the hosts that may have a private address, or `None` if all may. Only the URLs that no one
 /// but editors has written have such a list.
-pub fn jwks_urls(snapshot: &Snapshot) -> BTreeMap<String, Option<Vec<String>>> {
+pub fn jwks_urls(Mesh { snapshot, route_quota, .. }: &Mesh) -> BTreeMap<String, Option<Vec<String>>> {
     let mut urls = BTreeMap::new();
-    for (stored, policy) in snapshot.all::<RequestAuthentication>() {
+    let policies = snapshot.all::<RequestAuthentication>();
+    for (stored, policy) in policies.filter(|(stored, _)| route_quota.excess(stored.id()).is_none()) {
         for url in policy.jwt_rules.iter().filter_map(JwtRule::jwks_url) {
             let private_hosts = urls.entry(url).or_insert(Some(Vec::new()));
             if !stored.is_by_editor {

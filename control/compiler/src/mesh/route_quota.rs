@@ -41,6 +41,46 @@ pub(crate) struct Measurement {
     /// The compiled size of each regular expression. `None` if it has no small DFA.
     pub(crate) regexes: HashMap<String, Option<usize>>,
     pub(crate) reads: ReadSet,
+    /// Set for a resource without routes.
+    pub(crate) usage: Option<Usage>,
+}
+
+/// What a resource without routes costs.
+#[derive(Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) is_by_editor: bool,
+    pub(crate) amounts: Vec<(Unit, usize)>,
+    /// The hosts or wildcards whose clusters the resource configures.
+    pub(crate) hosts: Vec<String>,
+    /// What a destination rule adds to the other rules for its host.
+    pub(crate) rules: Option<HostRules>,
+    /// A URL that several resources name counts once.
+    pub(crate) jwks_urls: Vec<String>,
+}
+
+/// The dimensions of the quota for resources without routes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Unit {
+    Clusters,
+    HashEntries,
+    Bytes,
+    SettingsBytes,
+    HeaderOperations,
+    Scripts,
+    ScriptBytes,
+    JwksUrls,
+}
+
+/// One or more destination rules for the same host or wildcard.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HostRules {
+    /// The ports of all hosts that they cover.
+    pub(crate) ports: usize,
+    pub(crate) subsets: usize,
+    /// The size of their JSON and their CA certificates.
+    pub(crate) bytes: usize,
+    /// The entries of their largest hash table.
+    pub(crate) hash_entries: usize,
 }
 
 /// The dimensions of the quota.
@@ -56,18 +96,26 @@ pub(crate) struct RouteCost {
     pub(crate) regex_matches: usize,
 }
 
-/// Why the routes of a resource are not served.
+/// Why a resource is not served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Excess {
     pub(crate) message: String,
     /// Whether the routes are left out. Otherwise they are closed.
     pub(crate) is_dropped: bool,
+    /// The [hosts](Usage::hosts) of a resource without routes.
+    pub(crate) hosts: Vec<String>,
 }
 
 impl RouteQuota {
     /// How a resource exceeds the quota. `None` if the resource is within the quota, or if no tenant has written it.
     pub(crate) fn excess(&self, id: &Id) -> Option<&Excess> {
         record_read(|| Read::RouteQuota(id.namespace.clone()));
+        self.excess_of_host(id)
+    }
+
+    /// As [`Self::excess`], but records no read. It is for a caller that has read a host which the resource configures,
+    /// because a change of the excess counts as a change of those hosts.
+    pub(crate) fn excess_of_host(&self, id: &Id) -> Option<&Excess> {
         self.namespaces.get(&id.namespace)?.excesses.get(id)
     }
 

@@ -1,25 +1,16 @@
-//! Finds the Lua scripts that apply to a proxy, and keeps those of tenants within their quota.
+//! Finds the Lua scripts that apply to a proxy.
 //!
 //! - A tenant's script applies only to the proxies of its own namespace.
 //! - A script beyond the quota still applies, so that its requests fail instead of passing unchecked.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use resources::{
-    Id, StoredResource,
+    Id,
     kinds::{telemetry::WorkloadMode, traffic_extension::TrafficExtension},
 };
 
-use super::{
-    Snapshot,
-    namespace_trust::{is_by_tenant, is_confined_in},
-    policies::applies_to,
-};
-
-/// Maximum number of scripts that the tenants of one namespace have.
-pub(crate) const SCRIPTS_MAX: usize = 16;
-/// Maximum size of the code of those scripts.
-pub(crate) const SCRIPT_BYTES_MAX: usize = 128 << 10;
+use super::{Mesh, namespace_trust::is_confined_in, policies::applies_to};
 
 /// A `TrafficExtension` that selects a proxy.
 pub(crate) struct AppliedScript<'a> {
@@ -59,7 +50,7 @@ impl AppliedScript<'_> {
 
 /// The scripts for a workload of `namespace` with these labels, in the order in which they get a request.
 pub(crate) fn scripts_of<'a>(
-    snapshot: &'a Snapshot,
+    Mesh { snapshot, route_quota, .. }: &'a Mesh,
     namespace: &str,
     labels: &BTreeMap<String, String>,
 ) -> Vec<AppliedScript<'a>> {
@@ -69,24 +60,10 @@ pub(crate) fn scripts_of<'a>(
         .filter(|(stored, spec)| applies_to(spec.scope(), stored, snapshot, namespace, labels))
         .collect();
     found.sort_by_key(|&(stored, spec)| (spec.order(), stored.age()));
-    let beyond = beyond_quota(snapshot, namespace);
     let applied = found.into_iter().map(|(stored, spec)| AppliedScript {
         id: stored.id(),
         spec,
-        is_beyond_quota: beyond.contains(stored.id()),
+        is_beyond_quota: route_quota.excess(stored.id()).is_some(),
     });
     applied.collect()
-}
-
-/// The scripts of tenants that exceed the quota of `namespace`. The oldest scripts get the quota.
-pub(crate) fn beyond_quota<'a>(snapshot: &'a Snapshot, namespace: &str) -> BTreeSet<&'a Id> {
-    let all = snapshot.all_in::<TrafficExtension>(namespace).map(|stored| &**stored);
-    let mut of_tenants: Vec<&StoredResource> = all.filter(|stored| is_by_tenant(snapshot, stored)).collect();
-    of_tenants.sort_by_key(|&stored| stored.age());
-    let mut bytes = 0;
-    let beyond = of_tenants.into_iter().enumerate().skip_while(|(index, stored)| {
-        bytes += stored.spec::<TrafficExtension>().map_or(0, |spec| spec.code().len());
-        *index < SCRIPTS_MAX && bytes <= SCRIPT_BYTES_MAX
-    });
-    beyond.map(|(_, stored)| stored.id()).collect()
 }

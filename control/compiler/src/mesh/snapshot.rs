@@ -1,4 +1,6 @@
 //! The stored configuration at one revision.
+//!
+//! The public methods that change a snapshot are in `confine/fields.rs`, because they apply the table for tenants.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -77,15 +79,12 @@ impl Snapshot {
         }
     }
 
-    /// Adds or replaces what the store holds under a key. An unreadable resource fails closed: see
-    /// [`Record::substitute`].
-    pub fn load(&mut self, record: Record) {
-        let Err(unreadable) = &record.content else {
-            return record.into_stored().into_iter().for_each(|stored| self.replace(stored));
-        };
+    /// Puts the fail-closed substitute of a record that cannot be decoded in place of its resource.
+    pub(crate) fn put_unreadable(&mut self, record: Record) {
+        let Err(unreadable) = &record.content else { return };
         let reason = unreadable.to_string();
         let modified = record.version.modified;
-        self.delete(&record.key);
+        self.take(&record.key);
         // Of resources that conflict, the oldest wins.
         let substitute =
             record.substitute().map(|resource| Arc::new(StoredResource::new(resource, Revision::FIRST, modified)));
@@ -100,19 +99,19 @@ impl Snapshot {
         }
     }
 
-    /// Adds a resource, in place of a readable or unreadable one with its name.
-    pub fn replace(&mut self, stored: StoredResource) {
+    /// The second half of [`Self::replace`], for a resource that has been confined.
+    pub(crate) fn put_readable(&mut self, stored: StoredResource) {
         if !self.unreadable.is_empty() {
             self.remove_unreadable(&stored.id().into());
         }
         self.put(Arc::new(stored));
     }
 
-    /// Removes a readable or unreadable resource.
-    pub fn delete(&mut self, key: &Key) {
+    /// The second half of [`Self::delete`].
+    pub(crate) fn take(&mut self, key: &Key) {
         self.remove_unreadable(key);
         if let Some(id) = key.id() {
-            self.remove(&id);
+            self.take_readable(&id);
         }
     }
 
@@ -120,7 +119,7 @@ impl Snapshot {
         if self.unreadable.contains_key(key)
             && let Some(UnreadableEntry { substitute: Some(id), .. }) = Arc::make_mut(&mut self.unreadable).remove(key)
         {
-            self.remove(&id);
+            self.take_readable(&id);
         }
     }
 
@@ -159,7 +158,7 @@ impl Snapshot {
     }
 
     /// Adds or replaces a resource.
-    pub(crate) fn put(&mut self, mut stored: Arc<StoredResource>) {
+    fn put(&mut self, mut stored: Arc<StoredResource>) {
         if let Some(mesh_config) = config_map::mesh_config(&stored.resource) {
             self.set_mesh_config(mesh_config);
         }
@@ -168,15 +167,14 @@ impl Snapshot {
             self.set_kubernetes_domain(domain.and_then(|domain| ClusterDomain::parse(domain).ok()).unwrap_or_default());
         }
         if stored.domain != self.domain {
-            Arc::make_mut(&mut stored).domain = self.domain.clone();
+            Arc::make_mut(&mut stored).set_domain(&self.domain);
         }
         let of_kind = self.kinds.entry(stored.id().kind).or_default();
         self.attachments.replace(of_kind.get(stored.id()), Some(&stored));
         Arc::make_mut(of_kind).insert(stored.id().clone(), stored);
     }
 
-    /// Removes a resource, if it exists.
-    pub fn remove(&mut self, id: &Id) {
+    fn take_readable(&mut self, id: &Id) {
         if config_map::is_mesh_config(id) {
             self.set_mesh_config(MeshConfig::default());
         }
@@ -191,7 +189,7 @@ impl Snapshot {
         if domain != self.kubernetes_domain {
             self.kubernetes_domain = domain;
             // The Namespace is about to be replaced, and would set its old domain again.
-            self.remove(&Id::new(Kind::Namespace, "", KUBE_SYSTEM));
+            self.take_readable(&Id::new(Kind::Namespace, "", KUBE_SYSTEM));
             self.set_mesh_config(MeshConfig::clone(&self.mesh_config));
         }
     }

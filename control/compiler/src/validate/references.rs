@@ -152,7 +152,6 @@ fn check_kind(kind: Kind, mesh: &Mesh, trust_domain: &TrustDomain, references: &
         Kind::AcmeIssuer => acme::check_hosts(&mesh.snapshot, references),
         Kind::ApiClient => api::check_jwts(&mesh.snapshot, references),
         Kind::AuthorizationPolicy => policies::check_providers(mesh, references),
-        Kind::TrafficExtension => policies::check_script_quota(&mesh.snapshot, references),
         Kind::ConfigMap => mesh_config::check(mesh, trust_domain, references),
         Kind::Telemetry => telemetry::check(mesh, references),
         Kind::TelemetryBackend => telemetry::check_backends(mesh, references),

@@ -6,14 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use compiler::{
-    Mesh,
-    quota::{self, jwks_urls},
-};
+use compiler::Mesh;
 use parking_lot::Mutex;
 use resources::{
-    Diagnostic, FieldError, Kind, StoredResource,
-    kinds::editor_grant::{EditorGrant, EditorScope},
+    Diagnostic, FieldError, Kind, StoredResource, Typed,
+    kinds::{
+        editor_grant::{EditorGrant, EditorScope},
+        request_authentication::{JwtRule, RequestAuthentication},
+    },
 };
 use tokio::{sync::Semaphore, task::spawn_blocking};
 use tonic::Status;
@@ -89,7 +89,9 @@ pub(super) fn chargeable_bytes(author: &SpiffeId, changes: &[Change]) -> usize {
 impl MeshApi {
     /// Maximum number of bytes that the control plane stores when it fetches the JWKS that these changes add.
     pub(super) async fn new_jwks_bytes(&self, changes: &[Change]) -> Result<usize, Status> {
-        let mut urls: BTreeSet<_> = changes.iter().filter_map(Change::resource).flat_map(jwks_urls).collect();
+        let policies = changes.iter().filter_map(|change| RequestAuthentication::of(&change.resource()?.spec));
+        let rules = policies.flat_map(|policy| &policy.jwt_rules);
+        let mut urls: BTreeSet<_> = rules.filter_map(JwtRule::jwks_url).collect();
         if !urls.is_empty() {
             let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
             urls.retain(|url| !compiled.snapshot.jwks.contains_key(&resources::kinds::jwks_name(url)));
@@ -119,7 +121,7 @@ impl MeshApi {
         }
         let scope = EditorScope::new(grants.iter().copied(), &compiled.snapshot.domain);
         let errors: Vec<_> = changes.iter().flat_map(|change| change.scope_errors(&scope)).collect();
-        if !errors.is_empty() || !changes.iter().any(has_cost) {
+        if !errors.is_empty() {
             return Ok(errors);
         }
         let mut namespaces: Vec<_> = grants.iter().map(|(namespace, _)| (*namespace).to_owned()).collect();
@@ -130,14 +132,9 @@ impl MeshApi {
     }
 }
 
-/// Other changes always pass, so that an editor beyond its quota can still write a policy.
-fn has_cost(change: &Change) -> bool {
-    change.resource().is_some_and(quota::has_cost)
-}
-
 /// What the changes of an editor with these namespaces may not do, given the rest of the mesh.
 fn refusals(before: &Mesh, namespaces: &[String], changes: &[Change]) -> Vec<Diagnostic> {
-    let Some(last) = changes.iter().rfind(|change| has_cost(change)) else { return Vec::new() };
+    let Some(last) = changes.iter().rfind(|change| change.resource().is_some()) else { return Vec::new() };
     let mut after = before.snapshot.clone();
     let revision = after.revision.next();
     for change in changes {
@@ -157,11 +154,11 @@ fn refusals(before: &Mesh, namespaces: &[String], changes: &[Change]) -> Vec<Dia
             (None, None) => {}
         }
     }
-    let written: Vec<_> = changes.iter().filter(|change| has_cost(change)).filter_map(Change::id).collect();
+    let written: Vec<_> = changes.iter().filter(|change| change.resource().is_some()).filter_map(Change::id).collect();
     let by_id: BTreeMap<_, _> = changes.iter().filter_map(|change| Some((change.id()?, change))).collect();
     let diagnostic = |FieldError { id, field, message, suggestion, .. }| match by_id.get(&id) {
         Some(change) => change.diagnostic(&field, message, suggestion),
         None => last.diagnostic("spec", format!("{id}: {message}"), suggestion),
     };
-    quota::refusals(before, after, namespaces, &written).into_iter().map(diagnostic).collect()
+    compiler::refusals(before, after, namespaces, &written).into_iter().map(diagnostic).collect()
 }

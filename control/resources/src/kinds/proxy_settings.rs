@@ -160,13 +160,6 @@ impl ProxySettings {
         let operations = self.headers.iter().flat_map(|headers| headers.request.iter().chain(&headers.response));
         operations.map(HeaderOperations::count).sum()
     }
-
-    /// Whether a header value reads several headers. A sequence of such operations can grow a message exponentially.
-    pub(super) fn joins_headers(&self) -> bool {
-        let operations = self.headers.iter().flat_map(|headers| headers.request.iter().chain(&headers.response));
-        let mut values = operations.flat_map(HeaderOperations::maps).flat_map(|(_, map)| map.values());
-        values.any(|value| value.matches("%REQ(").chain(value.matches("%RESP(")).count() > 1)
-    }
 }
 
 impl ConfigKind for ProxySettings {

@@ -14,12 +14,14 @@ use super::NEEDS_HTTP;
 use crate::{
     compile::{CompiledMesh, ProxyConfig, ResourceType},
     encode::wire::{fields, string_value},
-    mesh::{Snapshot, scripts::SCRIPTS_MAX},
+    mesh::Snapshot,
     proxy::{OnDemandState, Pod, Proxy},
     testing::{gateway, istio, mesh, read, script, sidecar, trust_domain},
 };
 
 const CODE: &str = "own_code()";
+
+const SCRIPTS_MAX: usize = 16;
 
 fn servers(count: usize) -> String {
     let server = |index| format!("{{port: {{number: {}, protocol: HTTP}}, hosts: ['*']}}", 80 + index);
@@ -134,8 +136,8 @@ fn an_envoy_with_another_user_agent_has_no_sandbox() {
 fn scripts_beyond_a_bound_fail_their_requests() {
     let large = "f() ".repeat(15_000);
     for (count, code, ports, last, reason) in [
-        (2 * SCRIPTS_MAX, CODE, 1, SCRIPTS_MAX, "exceeds the quota"),
-        (4, large.as_str(), 1, 2, "exceeds the quota"),
+        (2 * SCRIPTS_MAX, CODE, 1, SCRIPTS_MAX, "exceed its quota"),
+        (4, large.as_str(), 1, 2, "exceed its quota"),
         (2, large.as_str(), 40, 0, "too large"),
     ] {
         let scripts: String = (0..count).map(|index| script(&format!("s{index}"), "", code)).collect();

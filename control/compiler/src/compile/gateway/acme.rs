@@ -36,7 +36,7 @@ pub(super) fn add_challenges(port: GatewayPort<'_>, table: &mut RouteTable, serv
 /// A key authorization is `TOKEN.THUMBPRINT`.
 fn challenge_route(GatewayPort { gateways, port, .. }: GatewayPort<'_>, key_authorization: &str) -> HttpRoute {
     let token = key_authorization.split('.').next().unwrap_or_default();
-    let scripts = scripts_of(&gateways.compiled.snapshot, &gateways.proxy.namespace, &gateways.proxy.labels);
+    let scripts = scripts_of(gateways.compiled, &gateways.proxy.namespace, &gateways.proxy.labels);
     let scripts = scripts.iter().map(|script| source_of(script.id)).collect();
     let response = Action::Respond { status: 200, body: Some(key_authorization.as_bytes().into()) };
     HttpRoute {

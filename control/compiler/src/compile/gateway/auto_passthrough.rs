@@ -8,6 +8,7 @@ use resources::{Resolution, covers, kinds::gateway::TlsMode};
 
 use super::{Gateways, PortServers, allowed_host};
 use crate::{
+    confine::confine_host,
     encode::{clusters, endpoints::ClusterTarget},
     mesh::{
         Host, Mesh, MeshContext, TenantAddresses,
@@ -38,7 +39,9 @@ pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec
 
 fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
     let MeshContext { mesh: Mesh { snapshot, destination_rules, .. }, trust_domain, .. } = &**gateways.compiled;
-    let rules = destination_rules.of(&host.name, host.namespace(), &gateways.proxy.namespace);
+    let mut rules = destination_rules.of(&host.name, host.namespace(), &gateways.proxy.namespace);
+    // The gateway passes TLS through, so only the quota of subsets matters.
+    confine_host(gateways.compiled, host, &mut rules, &gateways.proxy.namespace);
     let subsets: Vec<_> = MergedRules(&rules).subsets().into_iter().map(Some).chain([None]).collect();
     let caller = &Caller::default();
     let peer_authentications = &gateways.compiled.peer_authentications.of(host.namespace());

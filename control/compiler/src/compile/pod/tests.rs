@@ -174,13 +174,13 @@ fn only_a_trusted_namespace_can_hijack_the_traffic_of_another() {
 fn a_gateway_of_another_namespace_does_not_configure_a_managed_gateway() {
     let gateway = synced(
         "Gateway",
-        "selector: {app: db}, servers: [{port: {number: 81, name: a, protocol: HTTP}, hosts: ['*']}]",
+        "selector: {app: db}, servers: [{port: {number: 80, name: a, protocol: HTTP}, hosts: ['*']}]",
     );
     let compiled = CompiledMesh::new(mesh(&gateway), &trust_domain(), None);
     for is_managed in [false, true] {
         let mut proxy = Proxy { node_type: crate::NodeType::Gateway, ..sidecar("db") };
         proxy.labels.extend(is_managed.then(|| (types::pod::MANAGED_LABEL.to_owned(), "true".to_owned())));
-        let listener = get::<Listener>(&compiled.for_proxy(&proxy, None), ResourceType::Listener, "0.0.0.0_81");
+        let listener = get::<Listener>(&compiled.for_proxy(&proxy, None), ResourceType::Listener, "0.0.0.0_80");
         assert_eq!(listener.is_none(), is_managed);
     }
 }

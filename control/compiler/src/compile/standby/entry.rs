@@ -40,7 +40,7 @@ pub(super) static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let text = SAMPLE.replace("UID", types::pod::UID_LABEL);
     let mut snapshot = Snapshot::empty(Revision::FIRST);
     for parsed in parse(&[SourceText { name: String::new(), text }], "default").0 {
-        snapshot.put(Arc::new(StoredResource::new(parsed.resource, Revision::FIRST, Revision::FIRST)));
+        snapshot.replace(StoredResource::new(parsed.resource, Revision::FIRST, Revision::FIRST));
     }
     let trust_domain = TrustDomain::parse("cluster.local").expect("a valid name");
     let compiled = CompiledMesh::new(snapshot, &trust_domain, None);

@@ -247,7 +247,7 @@ fn copies<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Copies
 
 /// The ports of all hosts that a pattern covers. It is at least 1, because a sidecar also routes a host that the
 /// registry lacks.
-fn ports(mesh: &Mesh, pattern: &str, namespace: &str) -> usize {
+pub(super) fn ports(mesh: &Mesh, pattern: &str, namespace: &str) -> usize {
     let ports = if pattern.starts_with('*') {
         mesh.registry
             .visible_to(namespace)

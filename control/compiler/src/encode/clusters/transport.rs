@@ -45,7 +45,7 @@ const NO_IDENTITY: &str = "spiffe://mesh.invalid/ns/none/sa/none";
 
 /// Sets mutual TLS for endpoints that support it, unless a destination rule or a `BackendTLSPolicy` says otherwise.
 pub(super) fn set(cluster: &mut Cluster, destination: &ClusterTarget<'_>, version: Version) {
-    if destination.policy.is_refused {
+    if destination.caller.is_refused {
         *cluster = without_endpoints(cluster);
         return;
     }

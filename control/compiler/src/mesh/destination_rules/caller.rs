@@ -16,6 +16,8 @@ pub(crate) struct Caller {
     /// Whether the proxy must check the addresses of a host. This field is set only when the caller is reduced for that
     /// host.
     pub(crate) has_address_limits: bool,
+    /// Whether the confinement refuses the proxy all endpoints of a host. This field, too, is set only for that host.
+    pub(crate) is_refused: bool,
     /// The kind of xDS client. Envoy cannot distinguish the instances behind an east-west gateway, and does not isolate
     /// the clients of a shared connection.
     pub(crate) client: model::Client,

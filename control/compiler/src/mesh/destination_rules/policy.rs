@@ -36,8 +36,6 @@ pub(crate) struct Policy {
     pub(crate) proxy_protocol: Option<ProxyProtocol>,
     pub(crate) retry_budget: Option<RetryBudget>,
     pub(crate) health_check: Option<HealthCheck>,
-    /// Whether a tenant's TLS settings would misuse the caller's identity. The cluster then has no endpoints.
-    pub(crate) is_refused: bool,
 }
 
 /// All destination rules and health checks that apply to one client for one host, merged.

@@ -54,7 +54,7 @@ pub(super) fn bind<'a>(
     gateway: &str,
     client_namespace: &str,
 ) -> Option<BoundVirtualService<'a>> {
-    let spec = stored.spec::<VirtualService>()?;
+    let spec = stored.own_version(client_namespace).map_or(stored, |own| own).spec::<VirtualService>()?;
     let owner = &stored.id().namespace;
     let is_bound = if spec.gateways.is_empty() {
         gateway == MESH

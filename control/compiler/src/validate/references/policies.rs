@@ -1,9 +1,6 @@
 //! Checks what security policies refer to: their targets, and the providers of external authorization.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{
     Id, Kind, ROOT_NAMESPACE, StoredResource, did_you_mean,
@@ -11,7 +8,6 @@ use resources::{
         authorization_policy::{Action, AuthorizationPolicy, Rule, is_dry_run},
         gateway_api::KubernetesGateway,
         policy_scope::Scope,
-        traffic_extension::TrafficExtension,
     },
 };
 
@@ -23,7 +19,6 @@ use crate::{
         gateway_api::BUILT_IN_CLASSES,
         mutual_tls::{is_default, namespace_wide},
         policies::{applies_to, service_selector},
-        scripts::{SCRIPT_BYTES_MAX, SCRIPTS_MAX, beyond_quota},
     },
 };
 
@@ -55,16 +50,6 @@ pub(super) fn check_providers(mesh: &Mesh, references: &mut References) {
             );
             references.warn(stored.id(), field, message, "use one provider for a workload");
         }
-    }
-}
-
-/// Reports the scripts whose requests fail because their namespace has exceeded its quota.
-pub(super) fn check_script_quota(snapshot: &Snapshot, references: &mut References) {
-    let namespaces: BTreeSet<_> = snapshot.all::<TrafficExtension>().map(|(one, _)| &one.id().namespace).collect();
-    let quota = format!("{SCRIPTS_MAX} scripts with {SCRIPT_BYTES_MAX} bytes");
-    for id in namespaces.into_iter().flat_map(|namespace| beyond_quota(snapshot, namespace)) {
-        let message = format!("the namespace exceeds its quota of {quota}, so the requests of this script fail");
-        references.unresolved(None, id, "spec.lua", message, "use fewer or shorter scripts");
     }
 }
 

@@ -1,10 +1,10 @@
-//! What an editor may write, so that it cannot hijack traffic, Secrets, identities or telemetry of another namespace.
+//! Which objects an editor may write, and which hosts they may claim.
+//!
+//! On Kubernetes, RBAC and the API server decide these things for a tenant. All other rules for tenants are in the
+//! compiler's `confine/`, which judges editors and the tenants of Kubernetes alike.
 //!
 //! - A resource is *namespace-local* if it is exported only to the editor's namespaces. It may then name any host.
-//! - Any other resource may claim only the editor's hosts. The compiler confines the destinations of routes, as for any
-//!   tenant.
-//! - A workload may register any routable address. Only TLS keeps the proxies of other namespaces from sending requests
-//!   to whatever is there.
+//! - Any other resource may claim only the editor's hosts.
 //! - A new kind does not compile until [`administrators_only`] classifies it.
 
 use std::collections::BTreeSet;
@@ -18,24 +18,14 @@ use crate::{
         FieldError, Id, Kind, Resource, Spec, StoredResource,
         acme_issuer::acme_hosts,
         check::ResourceCheck,
-        destination_rule::{ClientTlsMode, ClientTlsSettings, DestinationRule},
         gateway_api::{AttachmentPoint, BackendValidation, Route},
-        ingress::{Ingress, NGINX_PREFIX},
-        peer_authentication::MutualTlsMode,
-        proxy_settings::ProxySettings,
-        service_entry::ServiceEntry,
-        sidecar::Sidecar,
-        telemetry::Telemetry,
+        ingress::Ingress,
         virtual_service::VirtualService,
     },
 };
 
 const MAKE_NAMESPACE_LOCAL: &str = "set exportTo: [\".\"], or ask an administrator";
 const ASK_ADMINISTRATOR: &str = "ask an administrator";
-/// Enough to use each capture group of a rewrite once.
-const REFERENCES_MAX: usize = 9;
-/// Maximum regex steps of a rewrite per byte of a path. Enough for a pattern of 100 characters with five groups.
-const SUBMATCH_STEPS_MAX: usize = 512;
 
 /// The namespaces and hosts of one editor.
 #[derive(Debug)]
@@ -88,9 +78,6 @@ impl EditorScope {
             return vec![error];
         }
         let mut check = ResourceCheck::new(&resource.id);
-        if let Spec::VirtualService(service) = &resource.spec {
-            regex_rewrites(service, &mut check);
-        }
         match &resource.spec {
             Spec::Service(service) if service.external_name().is_some() => {
                 check.error(
@@ -102,26 +89,15 @@ impl EditorScope {
             Spec::Service(service) if service.cluster_ips().next().is_some() => {
                 check.error("spec.clusterIP", "an editor cannot claim an IP address for the whole mesh", "remove it");
             }
-            Spec::ServiceEntry(entry) => self.service_entry(entry, &mut check),
+            Spec::ServiceEntry(entry) if !self.is_namespace_local(&entry.export_to) => {
+                let message = "an editor's ServiceEntry would decide where other namespaces connect";
+                check.error("spec.exportTo", message, MAKE_NAMESPACE_LOCAL);
+            }
             Spec::VirtualService(service) if !self.is_namespace_local(&service.export_to) => {
                 self.virtual_service(service, &mut check);
             }
-            Spec::DestinationRule(rule) if names_file(rule) => {
-                let message = "an editor cannot make a proxy read a file of its host";
-                check.error("spec.trafficPolicy", message, "name a Secret in credentialName");
-            }
             Spec::DestinationRule(rule) if !self.is_namespace_local(&rule.export_to) && rule.selector().is_none() => {
-                self.destination_rule(rule, &mut check);
-            }
-            Spec::PeerAuthentication(policy)
-                if policy
-                    .mtls
-                    .iter()
-                    .chain(policy.port_level_mtls.values())
-                    .any(|mtls| mtls.mode == MutualTlsMode::Disable) =>
-            {
-                let message = "an editor cannot make the callers of other namespaces send plaintext";
-                check.error("spec", message, "use PERMISSIVE, or ask an administrator");
+                self.host("spec.host", &rule.host, MAKE_NAMESPACE_LOCAL, &mut check);
             }
             Spec::ApiProduct(product) => {
                 for (index, host) in product.hosts.iter().enumerate() {
@@ -138,25 +114,6 @@ impl EditorScope {
                     ASK_ADMINISTRATOR,
                 );
             }
-            Spec::Sidecar(sidecar) if sidecar.ingress.iter().any(|listener| listener.endpoint().is_some()) => {
-                check.error(
-                    "spec.ingress",
-                    "an editor cannot expose a port of a host by defaultEndpoint",
-                    ASK_ADMINISTRATOR,
-                );
-            }
-            Spec::Sidecar(sidecar) if opens_port(sidecar) => {
-                let message = "an editor cannot make a sidecar open a port of its host";
-                check.error(
-                    "spec",
-                    message,
-                    "leave out captureMode: NONE, HTTP_PROXY and bind, or ask an administrator",
-                );
-            }
-            Spec::Telemetry(telemetry) if reads_environment(telemetry) => {
-                check.error("spec.tracing", "an editor cannot read the environment of proxies", "use a literal");
-            }
-            Spec::ProxySettings(settings) => proxy_settings(settings, &mut check),
             Spec::Objective(objective) => self.host("spec.service", &objective.service, ASK_ADMINISTRATOR, &mut check),
             Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) | Spec::UdpRoute(_) => {
                 let stored = StoredResource::new(resource.clone(), Revision::FIRST, Revision::FIRST);
@@ -199,21 +156,6 @@ impl EditorScope {
         }
     }
 
-    fn service_entry(&self, entry: &ServiceEntry, check: &mut ResourceCheck) {
-        if !self.is_namespace_local(&entry.export_to) {
-            let message = "an editor's ServiceEntry would decide where other namespaces connect";
-            check.error("spec.exportTo", message, MAKE_NAMESPACE_LOCAL);
-        }
-        let is_local = |host: &str| {
-            let ip = host.parse::<std::net::IpAddr>().map(|ip| ip.to_canonical());
-            host.ends_with("localhost") || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
-        };
-        if entry.hosts.iter().chain(entry.endpoints.iter().map(|endpoint| &endpoint.address)).any(|host| is_local(host))
-        {
-            check.error("spec", "an editor cannot let workloads reach the loopback of their hosts", ASK_ADMINISTRATOR);
-        }
-    }
-
     fn virtual_service(&self, service: &VirtualService, check: &mut ResourceCheck) {
         for (index, host) in service.hosts.iter().enumerate() {
             self.host(&format!("spec.hosts[{index}]"), host, MAKE_NAMESPACE_LOCAL, check);
@@ -243,27 +185,6 @@ impl EditorScope {
                 self.host("spec.rules", &fully_qualified(&host), ASK_ADMINISTRATOR, check);
             }
         }
-        let annotation = format!("{NGINX_PREFIX}backend-protocol");
-        if resource.annotations.get(&annotation).is_some_and(|protocol| protocol.trim().ends_with(['s', 'S'])) {
-            let message = "an editor cannot make a shared gateway accept any certificate";
-            check.error(format_args!("metadata.annotations.{annotation}"), message, "use a BackendTLSPolicy");
-        }
-    }
-
-    fn destination_rule(&self, rule: &DestinationRule, check: &mut ResourceCheck) {
-        self.host("spec.host", &rule.host, MAKE_NAMESPACE_LOCAL, check);
-        // Secrets and files are those of the caller. Other SANs let it present its certificate to another workload.
-        let is_plain = |tls: &ClientTlsSettings| {
-            tls.mode != ClientTlsMode::Disable
-                && *tls == ClientTlsSettings { mode: tls.mode, ..ClientTlsSettings::default() }
-        };
-        for policy in rule.policies() {
-            let mut settings = policy.port_level_settings.iter().map(|port| &port.tls).chain([&policy.tls]).flatten();
-            if policy.tunnel.is_some() || !settings.all(|tls| is_plain(tls)) {
-                let message = "for callers of other namespaces, an editor can set only a mode of tls other than DISABLE, and no tunnel";
-                check.error("spec.trafficPolicy", message, MAKE_NAMESPACE_LOCAL);
-            }
-        }
     }
 
     /// With the name and the CA of another server, callers would accept that server at a workload's address.
@@ -271,9 +192,6 @@ impl EditorScope {
         let sans = &validation.subject_alt_names;
         for host in sans.iter().flat_map(|name| &name.hostname).chain([&validation.hostname]) {
             self.host("spec.validation", &fully_qualified(host), "use a DestinationRule with exportTo: [\".\"]", check);
-        }
-        if sans.iter().any(|name| name.uri.is_some()) {
-            check.error("spec.validation.subjectAltNames", "an editor cannot name a URI", ASK_ADMINISTRATOR);
         }
     }
 
@@ -294,56 +212,6 @@ impl EditorScope {
 /// In the Gateway API, unlike in Istio's kinds, a name without a dot is no Service.
 fn fully_qualified(host: &str) -> String {
     if host.contains('.') { host.to_owned() } else { format!("{host}.") }
-}
-
-/// Whether the rule names a key, certificate or CRL by its path. A proxy may be able to read the keys of its host and
-/// of an administrator.
-fn names_file(rule: &DestinationRule) -> bool {
-    rule.policies().any(|policy| {
-        let mut settings = policy.port_level_settings.iter().map(|port| &port.tls).chain([&policy.tls]).flatten();
-        settings.any(|tls| {
-            let paths = [&tls.private_key, &tls.client_certificate, &tls.ca_certificates, &tls.ca_crl];
-            paths.iter().any(|path| !path.is_empty())
-        })
-    })
-}
-
-/// Envoy replaces all matches without a limit: each search may read the rest of the path, and each reference copy all
-/// of it.
-fn regex_rewrites(service: &VirtualService, check: &mut ResourceCheck) {
-    for (index, route) in service.http.iter().enumerate() {
-        let Some(regex) = route.rewrite.as_ref().and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()) else {
-            continue;
-        };
-        let field = format!("spec.http[{index}].rewrite.uriRegexRewrite");
-        if !types::is_anchored_regex(&regex.r#match) {
-            let message =
-                "an editor's pattern must match at most once, since replacing many matches can stall a shared proxy";
-            check.error(format_args!("{field}.match"), message, r"write a valid pattern with ^ before each alternative, and without both (?i) and a class such as [\W_]");
-        }
-        if types::submatch_steps(&regex.r#match) > SUBMATCH_STEPS_MAX {
-            let message = "an editor's pattern is limited, since finding its groups can stall a shared proxy";
-            check.error(format_args!("{field}.match"), message, "shorten it, or use fewer capture groups");
-        }
-        if regex.rewrite.matches('\\').count() > REFERENCES_MAX {
-            let message = format!("an editor's rewrite can have at most {REFERENCES_MAX} references to groups");
-            check.error(format_args!("{field}.rewrite"), message, ASK_ADMINISTRATOR);
-        }
-    }
-}
-
-/// The environment of a proxy can hold its secrets.
-fn reads_environment(telemetry: &Telemetry) -> bool {
-    let mut tags = telemetry.tracing.iter().flat_map(|tracing| tracing.custom_tags.values());
-    tags.any(|tag| {
-        tag.environment.is_some() || tag.formatter.iter().any(|format| format.value.contains("%ENVIRONMENT("))
-    })
-}
-
-/// Other users of a host, or other hosts, could use such a port, and another process may need it.
-fn opens_port(sidecar: &Sidecar) -> bool {
-    sidecar.egress.iter().any(|listener| listener.bind_address().is_some())
-        || sidecar.ingress.iter().any(|listener| listener.bind_address().is_some())
 }
 
 /// Why only administrators may change resources of this kind.
@@ -397,16 +265,5 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         Kind::ClusterPeer | Kind::ServiceExport | Kind::ServiceImport | Kind::PeerState => {
             Some("it decides what other clusters may call")
         }
-    }
-}
-
-fn proxy_settings(settings: &ProxySettings, check: &mut ResourceCheck) {
-    if settings.joins_headers() {
-        check.error("spec.headers", "an editor cannot join several headers in one value", ASK_ADMINISTRATOR);
-    }
-    let connection = settings.connection.as_ref();
-    if connection.is_some_and(|one| one.proxy_protocol.is_some() || one.num_trusted_proxies.is_some()) {
-        let message = "an editor cannot set proxyProtocol or numTrustedProxies, which let clients spoof their address";
-        check.error("spec.connection", message, ASK_ADMINISTRATOR);
     }
 }

@@ -10,9 +10,8 @@ fn rejected_fields(kind: &str, spec: &str) -> Vec<String> {
         "Service" => "v1",
         "Ingress" => "networking.k8s.io/v1",
         "BackendTLSPolicy" | "HTTPRoute" | "TCPRoute" | "ListenerSet" => "gateway.networking.k8s.io/v1",
-        "AuthorizationPolicy" | "PeerAuthentication" => "security.istio.io/v1",
-        "Telemetry" => "telemetry.istio.io/v1",
-        "Objective" | "ProxySettings" | "EditorGrant" | "HealthCheck" | "TelemetryBackend" => "meshstore.io/v1",
+        "AuthorizationPolicy" => "security.istio.io/v1",
+        "Objective" | "EditorGrant" | "HealthCheck" | "TelemetryBackend" => "meshstore.io/v1",
         _ => "networking.istio.io/v1",
     };
     let text = format!("{{apiVersion: {group}, kind: {kind}, metadata: {{name: a}}, spec: {spec}}}");
@@ -57,10 +56,6 @@ fn an_editor_hijacks_nothing_of_another_namespace() {
         ("istio-system/AuthorizationPolicy", "{}", "metadata.namespace"),
         ("EditorGrant", "{}", "kind"),
         ("BackendTLSPolicy", "{validation: {hostname: vault.corp}}", "spec.validation"),
-        ("PeerAuthentication", "{mtls: {mode: DISABLE}}", "spec"),
-        ("DestinationRule", "{host: web, trafficPolicy: {tls: {mode: DISABLE}}}", "spec.trafficPolicy"),
-        ("ProxySettings", "{connection: {proxyProtocol: true}}", "spec.connection"),
-        ("ProxySettings", "{connection: {numTrustedProxies: 1}}", "spec.connection"),
         ("TelemetryBackend", "{}", "kind"),
         ("HealthCheck", "{host: web, tcp: {}}", "kind"),
         ("Gateway", "{selector: {istio: ingressgateway}}", "kind"),
@@ -69,32 +64,12 @@ fn an_editor_hijacks_nothing_of_another_namespace() {
         ("Service", "{type: ExternalName, externalName: pay.bank.svc.cluster.local}", "spec.type"),
         ("ServiceEntry", "{hosts: [bank.example.com]}", "spec.exportTo"),
         ("ServiceEntry", "{hosts: [bank.example.com], exportTo: [., bank]}", "spec.exportTo"),
-        ("ServiceEntry", "{hosts: [a.example.com], exportTo: [.], endpoints: [{address: 127.0.0.1}]}", "spec"),
         ("VirtualService", "{hosts: [pay.bank.svc.cluster.local]}", "spec.hosts[0]"),
         ("VirtualService", "{hosts: ['*.svc.cluster.local']}", "spec.hosts[0]"),
         ("VirtualService", "{hosts: [web.workshop.svc.cluster.local]}", "spec.hosts[0]"),
         ("VirtualService", "{hosts: ['*'], gateways: [edge/public]}", "spec.hosts[0]"),
         ("VirtualService", "{hosts: [a.shop.example.com], gateways: [edge/public], tcp: [{}]}", "spec.tcp"),
         ("DestinationRule", "{host: pay.bank.svc.cluster.local}", "spec.host"),
-        (
-            "DestinationRule",
-            "{host: web, trafficPolicy: {tls: {mode: MUTUAL, credentialName: key}}}",
-            "spec.trafficPolicy",
-        ),
-        (
-            "DestinationRule",
-            "{host: web, exportTo: [.], trafficPolicy: {tls: {mode: MUTUAL, clientCertificate: /a, privateKey: /b}}}",
-            "spec.trafficPolicy",
-        ),
-        ("Sidecar", "{ingress: [{defaultEndpoint: '127.0.0.1:2379'}]}", "spec.ingress"),
-        ("Sidecar", "{egress: [{port: {number: 9, protocol: HTTP_PROXY}, bind: 0.0.0.0, hosts: ['*/*']}]}", "spec"),
-        (
-            "DestinationRule",
-            "{host: web, exportTo: [.], trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /dev/zero}}}",
-            "spec.trafficPolicy",
-        ),
-        ("Telemetry", "{tracing: [{customTags: {x: {environment: {name: KEY}}}}]}", "spec.tracing"),
-        ("Telemetry", "{tracing: [{customTags: {x: {formatter: {value: '%ENVIRONMENT(KEY)%'}}}}]}", "spec.tracing"),
         ("ListenerSet", "{parentRef: {name: public, namespace: edge}}", "spec.parentRef"),
         ("TCPRoute", "{parentRefs: [{name: public, namespace: edge}]}", "spec.hostnames"),
         (
@@ -119,21 +94,4 @@ fn a_grant_warns_if_its_namespace_is_a_top_level_domain() {
         let documents = Documents::parse(&[SourceText { name: "a.yaml".into(), text }], namespace);
         assert_eq!(documents.parsed[0].validate().map(|found| found.len()), [0, expected], "{namespace}");
     }
-}
-
-#[test]
-fn an_editors_rewrite_matches_at_most_once() {
-    let rejected = |pattern: &str, rewrite: &str| {
-        let rewrite = format!("{{uriRegexRewrite: {{match: '{pattern}', rewrite: '{rewrite}'}}}}");
-        rejected_fields("VirtualService", &format!("{{hosts: [web], exportTo: [.], http: [{{rewrite: {rewrite}}}]}}"))
-    };
-    for pattern in ["^/a/(.*)", "^/a|^/b", r"(?i)\A/(a|b)"] {
-        assert_eq!(rejected(pattern, "/"), [""; 0], "{pattern}");
-    }
-    for pattern in
-        [&format!("^/(?:{})*$", "(a?)".repeat(20)), "^(a?){300}", "a*b|(a)", "^a*b|a", "(?m)^a", "(^a)?", "a$"]
-    {
-        assert_eq!(rejected(pattern, "/"), ["spec.http[0].rewrite.uriRegexRewrite.match"], "{pattern}");
-    }
-    assert_eq!(rejected("^(.*)", &r"\1".repeat(10)), ["spec.http[0].rewrite.uriRegexRewrite.rewrite"]);
 }

@@ -1,0 +1,61 @@
+//! Confines the servers of a tenant's Istio Gateway at the proxies of other namespaces.
+
+use std::sync::Arc;
+
+use model::{Reason, Source};
+use resources::{
+    StoredResource,
+    kinds::gateway::{Gateway, Server},
+};
+
+use super::fields;
+use crate::{
+    mesh::{
+        Mesh,
+        istio_gateways::{selected_proxies, serves},
+        namespace_trust::{TRUSTED_LABEL, is_confined_in},
+    },
+    proxy::Proxy,
+    translate::source_of,
+};
+
+/// A gateway exists to serve these ports, so it needs no Service for them.
+const WEB_PORTS: [u32; 2] = [80, 443];
+
+/// The servers of a Gateway that a proxy may open.
+///
+/// A withheld protection closes all servers. Otherwise a server for `*` could get the requests of a closed one, without
+/// asking for its client certificate.
+pub(crate) fn servers<'a>(mesh: &Mesh, stored: &'a Arc<StoredResource>, proxy: &Proxy) -> Vec<&'a Server> {
+    let is_open = fields::closure(stored, &Source::default(), &proxy.namespace).is_none();
+    let gateway = stored.seen_by(&proxy.namespace).spec::<Gateway>().filter(|_| is_open);
+    let servers = gateway.into_iter().flat_map(|gateway| &gateway.servers);
+    servers.filter(|server| may_listen(mesh, stored, server, proxy)).collect()
+}
+
+/// The servers that some registered proxy does not open for their ports.
+pub(super) fn closed_ports(mesh: &Mesh, stored: &StoredResource, gateway: &Gateway) -> Vec<Reason> {
+    let mut proxies = selected_proxies(mesh, gateway);
+    proxies.retain(|proxy| serves(&mesh.snapshot, proxy, stored, gateway));
+    let servers = gateway.servers.iter().enumerate();
+    let closed = servers.filter(|(_, server)| proxies.iter().any(|proxy| !may_listen(mesh, stored, server, proxy)));
+    let reason = |(index, _)| {
+        let message = format!(
+            "the gateway of another namespace skips this server, because no Service of that gateway has its port; an \
+             administrator can add the port to the Service, or give this namespace the label {TRUSTED_LABEL}=true"
+        );
+        let source = source_of(stored.id()).at(format_args!("spec.servers[{index}].port"));
+        Reason { code: fields::FIELD_NOT_PERMITTED, ..Reason::new(source, message) }
+    };
+    closed.map(reason).collect()
+}
+
+/// A tenant opens no port of another namespace's proxy. It may use those that the proxy's owner has exposed.
+fn may_listen(mesh: &Mesh, stored: &StoredResource, server: &Server, proxy: &Proxy) -> bool {
+    let number = server.port.as_ref().map_or(0, |port| port.number);
+    let is_exposed = || {
+        let services = mesh.registry.serving(&proxy.namespace, &proxy.labels);
+        services.iter().flat_map(|host| &host.ports).any(|port| u32::from(port.number) == number)
+    };
+    !is_confined_in(&mesh.snapshot, stored, &proxy.namespace) || WEB_PORTS.contains(&number) || is_exposed()
+}
