@@ -58,7 +58,7 @@ impl<'a> Translator<'a> {
     /// As [`Self::routes_of`], until `routes` is full.
     pub(crate) fn add_routes(&self, stored: &'a StoredResource, routes: &mut Routes) {
         let resolver = Resolver::of(self.mesh);
-        if let Spec::VirtualService(service) = &stored.resource.spec {
+        if let Spec::VirtualService(service) = &stored.own().resource.spec {
             let hosts = service.hosts.iter().map(|host| stored.fqdn(host)).collect();
             let translation = istio::Translation { resolver, id: stored.id(), service, hosts, port: 0 };
             translation.add_http(routes);

@@ -19,7 +19,7 @@ use std::{
 };
 
 use client::{Client, ClientError, Comparison, Op};
-use compiler::{CompiledMesh, Mesh, jwks_urls};
+use compiler::{CompiledMesh, Mesh, Snapshot, jwks_urls};
 use futures_util::{StreamExt, stream};
 use resources::kinds::{jwks_name, request_authentication::JwksError};
 use tasks::Backoff;

@@ -57,7 +57,7 @@ impl<'a> DescribedService<'a> {
     /// What a resource does to the service's requests, in one sentence. `None` if the resource has no effect on them.
     /// `routes` are the resource's [served](routes::served) routes.
     pub(super) fn effect_of(&self, stored: &Arc<StoredResource>, routes: &Routes) -> Option<String> {
-        match &stored.resource.spec {
+        match &stored.own().resource.spec {
             Spec::Service(_) | Spec::ServiceEntry(_) | Spec::ServiceImport(_) => self.declaration(stored),
             Spec::ServiceExport(export) => self.export(stored, export),
             Spec::HealthCheck(_) => self.health_check(stored),

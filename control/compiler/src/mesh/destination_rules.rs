@@ -63,9 +63,7 @@ impl DestinationRules {
                 for label in stored.spec::<Service>().into_iter().flat_map(|one| one.kube_proxy.topology.labels()) {
                     self.labels.count((*label).to_owned(), if is_added { 1 } else { -1 });
                 }
-                // The rule's own proxies get all that other proxies get.
-                let own = stored.seen_by(&stored.id().namespace);
-                let Some(rule) = own.spec::<DestinationRule>() else { continue };
+                let Some(rule) = stored.own().spec::<DestinationRule>() else { continue };
                 self.rules.update(&rule.host, stored, is_added, history);
                 self.count_labels(rule, is_added);
                 if rule.client_certificates().next().is_some() {

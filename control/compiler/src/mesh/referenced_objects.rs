@@ -132,7 +132,7 @@ fn certificates(listeners: &[ListenerSpec]) -> impl Iterator<Item = &ObjectRef> 
 /// The Secrets that a resource of Istio's kinds names.
 fn credential_names(stored: &StoredResource) -> Vec<&str> {
     let mut names = Vec::new();
-    match &stored.resource.spec {
+    match &stored.own().resource.spec {
         Spec::Gateway(gateway) => {
             for server in &gateway.servers {
                 let Some(tls) = server.tls() else { continue };

@@ -77,7 +77,7 @@ fn check_resource<'a>(stored: &'a Arc<StoredResource>, translator: &Translator<'
             violations(translator, stored).into_iter().map(|reason| (reason.code, field_error(stored.id(), reason))),
         );
     }
-    match &stored.resource.spec {
+    match &stored.own().resource.spec {
         Spec::ServiceEntry(entry) => services::check_service_entry(entry, stored, mesh, references),
         Spec::EndpointSlice(_) | Spec::Endpoints(_) => services::check_endpoints(stored, &mesh.snapshot, references),
         Spec::InstanceName(_) => services::check_instance_name(stored, &mesh.snapshot, references),

@@ -339,14 +339,15 @@ impl StoredResource {
         }
     }
 
-    /// The version for the proxies of `namespace`. Only the resource's own proxies can get more than `self`.
-    pub fn seen_by<'a>(self: &'a Arc<Self>, namespace: &str) -> &'a Arc<Self> {
-        self.own_version(namespace).unwrap_or(self)
+    /// The version for the proxies of its own namespace. It has all that any proxy gets.
+    pub fn own(&self) -> &Self {
+        self.withheld.as_ref().map_or(self, |withheld| &withheld.own)
     }
 
-    /// As [`Self::seen_by`], but `None` in place of `self`.
-    pub fn own_version(&self, namespace: &str) -> Option<&Arc<Self>> {
-        self.withheld.as_ref().filter(|_| self.resource.id.namespace == namespace).map(|withheld| &withheld.own)
+    /// The version for the proxies of `namespace`.
+    pub fn seen_by<'a>(self: &'a Arc<Self>, namespace: &str) -> &'a Arc<Self> {
+        let withheld = self.withheld.as_ref().filter(|_| self.resource.id.namespace == namespace);
+        withheld.map_or(self, |withheld| &withheld.own)
     }
 
     /// Sets the cluster domain of all its versions.

@@ -342,7 +342,7 @@ const INGRESS: &[Row] = &[
 pub(super) const ANNOTATIONS: &[Row] = &[
     shared("meshstore.io/uid meshstore.io/generation meshstore.io/creation-timestamp meshstore.io/created-by"),
     shared("meshstore.io/shared-with meshstore.io/export-to-peers meshstore.io/merge meshstore.io/default-policy"),
-    shared("meshstore.io/advertised-addresses meshstore.io/cluster-name meshstore.io/servers"),
+    shared("meshstore.io/advertised-addresses meshstore.io/cluster-name meshstore.io/servers meshstore.io/acme-issuer"),
     shared("networking.istio.io/exportTo kubernetes.io/ingress.class"),
 ];
 

@@ -1,6 +1,6 @@
 mod documentation;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
 use proto::envoy::config::cluster::v3::Cluster;
 use resources::UID_ANNOTATION;
@@ -125,6 +125,34 @@ fn each_honoured_annotation_and_directive_has_a_row() {
     let listed: BTreeSet<_> = NGINX_ANNOTATIONS.iter().flat_map(|row| row.fields.split(' ')).collect();
     assert_eq!(listed, ingress_nginx::settings::honoured_annotations().collect());
     assert_eq!(table::DIRECTIVES.split(' ').collect::<BTreeSet<_>>(), ingress_nginx::snippet::TRANSLATED.into());
+}
+
+#[test]
+fn each_annotation_that_the_sources_name_has_a_row() {
+    /// These are on kinds that no tenant can write, or that configure only their own proxies.
+    const OF_OTHER_KINDS: &str = "meshstore.io/controller meshstore.io/publish-status meshstore.io/hosts \
+        meshstore.io/gateway-namespace meshstore.io/cluster-domain ingressclass.kubernetes.io/is-default-class";
+    let listed: Vec<_> = ANNOTATIONS.iter().map(|row| row.fields).chain([OF_OTHER_KINDS]).collect();
+    let listed: BTreeSet<_> = listed.iter().flat_map(|names| names.split(' ')).collect();
+    let mut paths = ["src", "../resources/src"].map(|path| Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).to_vec();
+    let mut found = 0;
+    while let Some(path) = paths.pop() {
+        paths.extend(path.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path()));
+        for line in std::fs::read_to_string(&path).unwrap_or_default().lines() {
+            let Some((_, value)) = line.split_once(concat!("_ANNOTATION", ": &str = \"")) else { continue };
+            found += 1;
+            assert!(listed.contains(value.trim_end_matches("\";")), "give this a row in ANNOTATIONS: {line}");
+        }
+    }
+    assert!(found > 10);
+}
+
+#[test]
+fn the_secret_of_a_withheld_field_is_still_synced_for_its_own_proxies() {
+    let rule = traffic_policy("tls: {mode: SIMPLE, credentialName: ca}")
+        .replace("host: web,", "host: web, workloadSelector: {matchLabels: {app: a}},");
+    let missing = crate::missing_secrets(&Mesh::new(mesh(&rule), None), &Id::new(Kind::DestinationRule, "shop", "a"));
+    assert_eq!(missing, [Id::new(Kind::Secret, "shop", "ca")].into());
 }
 
 #[test]

@@ -70,7 +70,7 @@ pub(super) fn has_usage(stored: &StoredResource) -> bool {
 
 /// What a resource costs a proxy that gets everything. That is a proxy of the resource's own namespace.
 pub(super) fn usage(mesh: &Mesh, stored: &StoredResource) -> Usage {
-    let stored = stored.own_version(&stored.id().namespace).map_or(stored, |own| own);
+    let stored = stored.own();
     let mut usage = Usage { is_by_editor: stored.is_by_editor, ..Usage::default() };
     if stored.is_by_editor {
         usage.amounts.push((Unit::Clusters, declared_ports(&stored.resource.spec)));

@@ -54,8 +54,8 @@ pub(super) fn bind<'a>(
     gateway: &str,
     client_namespace: &str,
 ) -> Option<BoundVirtualService<'a>> {
-    let spec = stored.own_version(client_namespace).map_or(stored, |own| own).spec::<VirtualService>()?;
     let owner = &stored.id().namespace;
+    let spec = if owner == client_namespace { stored.own() } else { stored }.spec::<VirtualService>()?;
     let is_bound = if spec.gateways.is_empty() {
         gateway == MESH
     } else {

@@ -12,7 +12,9 @@ use crate::mesh::{Mesh, Snapshot, istio_gateways::selects_only_untrusted_pods, n
 
 /// Checks that no two servers of one proxy conflict.
 pub(super) fn check(mesh: &Mesh, references: &mut References) {
-    let gateways = mesh.snapshot.oldest_first::<Gateway>();
+    let gateways = mesh.snapshot.oldest_first::<Gateway>().into_iter();
+    let gateways: Vec<(_, &Gateway)> =
+        gateways.filter_map(|(stored, _)| Some((stored, stored.own().spec()?))).collect();
     for (at, (stored, gateway)) in gateways.iter().enumerate() {
         let older = gateways[..at].iter().filter(|(_, other)| may_share_proxy(gateway, other));
         let older: Vec<_> =
