@@ -67,6 +67,11 @@ pub const LOGIN_HEADERS: [&str; 4] =
     ["x-forwarded-user", "x-forwarded-email", "x-forwarded-preferred-username", "x-forwarded-groups"];
 /// Ends the `system_version_info` of an LDS response if a VHDS response with more changes of the same revision follows.
 pub const VIRTUAL_HOSTS_FOLLOW: &str = "+vhds";
+/// The entry in `client_features` by which the built-in proxy says that it can get a large delta response in parts.
+pub const RESPONSE_PARTS_FEATURE: &str = "meshstore.response_parts";
+/// The `system_version_info` of each part of a response but the last. Only the last part has the version and the nonce.
+/// If a part begins with the resource that the previous part ends with, it has the next bytes of that resource.
+pub const PARTS_FOLLOW: &str = "+parts";
 /// The SDS secret with the roots of the mesh and the revocation lists.
 pub const ROOTS_SECRET: &str = "ROOTCA";
 /// The metadata of xDS clusters and endpoints that only our proxy reads: what its DNS records and instance addresses

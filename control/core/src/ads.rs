@@ -8,6 +8,8 @@
 //!   role that an administrator has bound to it: see [`crate::bindings`].
 //! - The memory and the request rate of each proxy are limited.
 //! - A change wakes only the streams that it affects: see [`crate::registry`].
+//! - The built-in proxy gets a large response in parts, which it applies together. So the number of namespaces does not
+//!   limit an update. Other clients get each response as one message.
 //! - A slow proxy does not delay others. When it is ready, it gets the newest revision.
 
 mod proxyless;

@@ -546,7 +546,8 @@ types::limits! {
         pub script_memory_bytes_max: usize = 16 << 20,
         /// Maximum size of a body that a script reads. A longer request gets status 413, and a longer response 500.
         pub script_body_bytes_max: usize = 1 << 20,
-        /// Maximum size of one xDS message.
+        /// Maximum size of one xDS message. The control plane sends a larger update in parts of about 2 MiB. Together,
+        /// those parts may take this limit or half of `memory-bytes`, whichever is more.
         pub xds_message_bytes_max: usize = 64 << 20,
         /// Warming: a resource waits this long for the resources that it refers to, then applies without them.
         pub warming_timeout: Duration = Duration::from_secs(15),

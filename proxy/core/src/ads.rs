@@ -9,11 +9,13 @@
 //! - While routes or listeners wait for the first DNS lookup of a cluster, the ACK of the last such response waits too.
 //!   The control plane cannot see that lookup, and would report the change as live. A further response with routes or
 //!   listeners releases the waiting ACK, so the earlier change can then count as live too soon.
+//! - A response that arrives in [`parts`] is applied and acknowledged once, after its last part.
 //! - A resource that arrives again unchanged changes nothing; connections stay open.
 //! - Without the control plane, the last accepted configuration stays active, also after a restart. A host that is not
 //!   loaded yet then comes from the [`standby`] configuration.
 
 mod disk;
+mod parts;
 mod resources;
 mod session;
 mod standby;

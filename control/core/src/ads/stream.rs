@@ -1,6 +1,6 @@
 //! One xDS stream: connects the session's state machine with the transport.
 
-use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
+use std::{collections::VecDeque, iter, pin::Pin, sync::Arc, time::Duration};
 
 use compiler::{Client, CompiledMesh, NodeType, Proxy, ResourceType, recording};
 use futures_util::{Stream, future::OptionFuture, stream};
@@ -14,14 +14,17 @@ use tokio::{
 };
 use tonic::{Status, Streaming};
 use tracing::{debug, info, warn};
-use types::{RateLimiter, SpiffeId, names::service_of_host};
+use types::{
+    RateLimiter, SpiffeId,
+    names::{RESPONSE_PARTS_FEATURE, service_of_host},
+};
 
 use super::{
     Config,
     proxyless::ProxylessStream,
     retention::RetainedHosts,
     session::{ResourceNames, Session},
-    wire::XdsVariant,
+    wire::{Messages, XdsVariant},
 };
 use crate::{
     bindings::{certificate_of, check_claims, pod_of},
@@ -34,6 +37,8 @@ use crate::{
 
 /// Maximum number of unsent responses to requests for unsupported types. After that, the stream is closed.
 const UNSUPPORTED_MAX: usize = 64;
+/// The size of one part of a large response. A stream encodes only the part that it sends, and the next one.
+const PART_BYTES: usize = 2 << 20;
 /// The longest reason of a rejection that is kept, in characters.
 const REASON_LENGTH_MAX: usize = 1024;
 /// The longest ID of an xDS node. It consists of DNS names and an address.
@@ -91,6 +96,8 @@ pub(super) fn responses<F: XdsVariant>(
         certificate: None,
         warming_deadline: None,
         retention: RetainedHosts::default(),
+        part_bytes: usize::MAX,
+        unsent: Box::new(iter::empty()),
         unsupported: VecDeque::new(),
         unsupported_count: 0,
     };
@@ -121,6 +128,10 @@ struct Connection<F: XdsVariant> {
     /// Set while the session waits for new clusters. Further ones do not extend it.
     warming_deadline: Option<Instant>,
     retention: RetainedHosts,
+    /// Unlimited, unless the node says that it can join the parts of a response.
+    part_bytes: usize,
+    /// The remaining parts of the last response. No other message may come between them.
+    unsent: Messages<F::Response>,
     /// Responses to requests for unsupported types.
     unsupported: VecDeque<F::Response>,
     unsupported_count: u64,
@@ -170,7 +181,7 @@ impl<F: XdsVariant> Connection<F> {
     }
 
     fn ready(&mut self) -> Option<F::Response> {
-        if let Some(response) = self.unsupported.pop_front() {
+        if let Some(response) = self.unsent.next().or_else(|| self.unsupported.pop_front()) {
             return Some(response);
         }
         let (proxy, session) = self.state.as_mut()?;
@@ -182,7 +193,8 @@ impl<F: XdsVariant> Connection<F> {
         let bytes = response.resources.iter().map(|resource| resource.body.value.len()).sum();
         self.config.metrics.pushed(response.resource_type, bytes);
         debug!(revision = %response.revision, resource_type = ?response.resource_type, resources = response.resources.len(), "sent xds resources");
-        Some(F::encode(response))
+        self.unsent = F::encode(response, self.part_bytes);
+        self.unsent.next()
     }
 
     async fn request(&mut self, request: F::Request) -> Result<(), Status> {
@@ -303,6 +315,9 @@ impl<F: XdsVariant> Connection<F> {
         }
         check_name(&proxy)?;
         proxy.uses_vhds &= F::PROTOCOL == Protocol::Delta;
+        if node.client_features.iter().any(|feature| feature == RESPONSE_PARTS_FEATURE) {
+            self.part_bytes = PART_BYTES;
+        }
         self.open.set_retained_bytes(port_bytes(&proxy))?;
         self.certificate = certificate_of(self.config.ca_log.as_ref(), &self.open).await?;
         let compiled = self.first_configuration().await?;

@@ -7,11 +7,12 @@ use std::{
 };
 
 use agent::{ServerConnection, node};
-use futures_util::stream;
-use prost::Name;
+use futures_util::{StreamExt, stream};
+use prost::{Message, Name};
 use proto::{
     envoy::{
         config::{
+            cluster::v3::Cluster,
             core::v3::Node,
             listener::v3::Listener,
             route::v3::{RouteConfiguration, VirtualHost},
@@ -26,9 +27,12 @@ use proto::{
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
-use types::names::VIRTUAL_HOSTS_FOLLOW;
+use types::names::{RESPONSE_PARTS_FEATURE, VIRTUAL_HOSTS_FOLLOW};
 
-use super::{Client, NamedResource};
+use super::{
+    Client, NamedResource,
+    parts::{REQUEST_BYTES_MAX, ResponseParts, UpdateTooLarge, split_request},
+};
 use crate::snapshot::{RESOURCE_TYPES, ResourceType, WILDCARD, host_of_table};
 
 /// Requests that wait to be sent. If the control plane does not read this many, the stream is closed.
@@ -37,10 +41,6 @@ const REQUESTS_QUEUE: usize = 64;
 const INVALID_ARGUMENT: i32 = 3;
 /// Longest error message of a NACK, bytes.
 const REASON_BYTES_MAX: usize = 4_096;
-
-/// A gateway with more bytes in the names of its virtual hosts does not list them when it reconnects. The control plane
-/// accepts requests of 4 MiB.
-const LISTED_HOSTS_BYTES_MAX: usize = 1 << 20;
 
 /// Why a stream closed. The next attempt may succeed.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +53,8 @@ pub(crate) enum SessionError {
     Closed,
     #[error("the control plane does not read the proxy's requests")]
     QueueFull,
+    #[error(transparent)]
+    UpdateTooLarge(#[from] UpdateTooLarge),
 }
 
 /// What an open stream reacts to.
@@ -72,7 +74,8 @@ pub(super) async fn run(
 ) -> Result<(), SessionError> {
     let mut api = AggregatedDiscoveryServiceClient::new(connection.channel.clone())
         .max_decoding_message_size(client.shared.limits.xds_message_bytes_max);
-    let node = node(&client.config, client.config.advertise_address(connection.address));
+    let mut node = node(&client.config, client.config.advertise_address(connection.address));
+    node.client_features.push(RESPONSE_PARTS_FEATURE.to_owned());
     let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
     let mut session = Session {
         requests,
@@ -80,10 +83,11 @@ pub(super) async fn run(
         subscribed: HashMap::new(),
         awaits_hosts: false,
         delayed_ack: None,
-        unlisted_hosts: HashMap::new(),
+        unlisted: HashMap::new(),
     };
     session.open(client)?;
-    let outgoing = stream::poll_fn(move |cx| queue.poll_recv(cx));
+    let outgoing =
+        stream::poll_fn(move |cx| queue.poll_recv(cx)).flat_map(|request| stream::iter(split_request(request)));
     let opened = unless_lost(connection, api.delta_aggregated_resources(outgoing));
     let Some(opened) = client.apply_while(opened, stop).await else { return Ok(()) };
     let mut responses = opened?.into_inner();
@@ -91,6 +95,7 @@ pub(super) async fn run(
     tracing::info!("xDS stream open");
     let shared = client.shared.clone();
     let mut awaits_dns = client.awaits_dns.subscribe();
+    let mut parts = ResponseParts::default();
     loop {
         let next = async {
             tokio::select! {
@@ -100,7 +105,11 @@ pub(super) async fn run(
             }
         };
         match client.apply_while(next, stop).await {
-            Some(Event::Response(response)) => session.acknowledge(client, response?.ok_or(SessionError::Closed)?)?,
+            Some(Event::Response(response)) => {
+                if let Some(whole) = parts.add(response?.ok_or(SessionError::Closed)?, &shared.limits)? {
+                    session.acknowledge(client, whole)?;
+                }
+            }
             Some(Event::Resolved) => session.send_delayed_ack()?,
             Some(Event::HostsAwaited) => session.subscribe_to_hosts(client)?,
             None => return Ok(()),
@@ -129,9 +138,9 @@ struct Session {
     /// The ACK of the last routes or listeners, while a cluster waits for DNS. Only one ACK is delayed, because the
     /// control plane stops sending updates to a proxy that owes several.
     delayed_ack: Option<DeltaDiscoveryRequest>,
-    /// The virtual hosts from before this stream that the control plane was not told of. Its first VHDS response has
-    /// all current virtual hosts, so the others among these are removed then.
-    unlisted_hosts: HashMap<String, String>,
+    /// By type URL, the resources from before this stream that were too many to list in a request. The control plane
+    /// sends all current resources of such a type again, but cannot know which others to remove.
+    unlisted: HashMap<String, HashMap<String, String>>,
 }
 
 impl Session {
@@ -176,11 +185,19 @@ impl Session {
 
     fn send(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), SessionError> {
         request.node = self.node.take();
+        // Only the first request of a type may list versions, so several requests cannot share them.
+        if request.encoded_len() > REQUEST_BYTES_MAX {
+            let versions = std::mem::take(&mut request.initial_resource_versions);
+            // The control plane itself reports a missing resource that the proxy subscribes to by name.
+            if request.resource_names_subscribe.iter().all(|name| name == WILDCARD) {
+                self.unlisted.insert(request.type_url.clone(), versions);
+            }
+        }
         self.requests.try_send(request).map_err(|_| SessionError::QueueFull)
     }
 
     /// Applies a response, and acknowledges or rejects it.
-    fn acknowledge(&mut self, client: &mut Client, mut response: DeltaDiscoveryResponse) -> Result<(), SessionError> {
+    fn acknowledge(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionError> {
         let type_url = response.type_url.clone();
         let nonce = response.nonce.clone();
         let names_clusters = has_routes(&type_url) || type_url == Listener::type_url();
@@ -191,13 +208,7 @@ impl Session {
             self.awaits_hosts = false;
             client.shared.awaited_hosts.got_response();
         }
-        if type_url == VirtualHost::type_url() {
-            let mut stale = std::mem::take(&mut self.unlisted_hosts);
-            for resource in &response.resources {
-                stale.remove(&resource.name);
-            }
-            response.removed_resources.extend(stale.into_keys());
-        }
+        self.remove_unlisted(client, &response);
         if type_url == Listener::type_url() {
             client
                 .builder
@@ -226,6 +237,26 @@ impl Session {
             return Ok(());
         }
         self.send(ack)
+    }
+
+    /// Removes the unlisted resources that no longer exist. The first response with listeners or virtual hosts has all
+    /// current ones. Clusters take several responses, which all precede the listeners.
+    fn remove_unlisted(&mut self, client: &mut Client, response: &DeltaDiscoveryResponse) {
+        if let Some(unlisted) = self.unlisted.get_mut(&response.type_url) {
+            for resource in &response.resources {
+                unlisted.remove(&resource.name);
+            }
+        }
+        let complete = match &response.type_url {
+            url if *url == Listener::type_url() => vec![Listener::type_url(), Cluster::type_url()],
+            url if *url == VirtualHost::type_url() => vec![VirtualHost::type_url()],
+            _ => return,
+        };
+        for resource_type in complete.iter().filter_map(|url| ResourceType::find(url)) {
+            for name in self.unlisted.remove(resource_type.type_url).unwrap_or_default().keys() {
+                client.remove(resource_type, name);
+            }
+        }
     }
 
     fn send_delayed_ack(&mut self) -> Result<(), SessionError> {
@@ -264,9 +295,6 @@ impl Session {
         }
         let mut versions = if first { client.resources.versions(resource_type) } else { HashMap::new() };
         versions.retain(|name, _| subscribed.contains(WILDCARD) || subscribed.contains(name.as_str()));
-        if subscribed.contains(WILDCARD) && versions.keys().map(String::len).sum::<usize>() > LISTED_HOSTS_BYTES_MAX {
-            self.unlisted_hosts = std::mem::take(&mut versions);
-        }
         self.send(DeltaDiscoveryRequest {
             type_url: resource_type.type_url.to_owned(),
             resource_names_subscribe: add,

@@ -69,6 +69,31 @@ async fn the_last_configuration_outlives_the_control_plane_and_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_subscribes_and_reconnects_with_more_names_than_one_request_holds() {
+    let mut fixture = Fixture::start(vec![route_to("a")]).await;
+    let (state, port, admin) = (fixture.mesh.state.clone(), fixture.port, fixture.proxy.admin);
+    // Together they exceed the 4 MiB that the control plane accepts.
+    let long_names: Vec<_> = (0..5).map(|number| number.to_string().repeat(1 << 20)).collect();
+    for name in long_names.iter().map(String::as_str).chain(["deleted"]) {
+        state.put(name, &cluster(name));
+        state.put(name, &assignment(name, &[fixture.b.address]));
+    }
+    state.put("routes", &table("routes", vec![route_to(&long_names[4])]));
+    let app = async || get(local(port), "/", &[]).await.unwrap().app().to_owned();
+    eventually("the last cluster has its endpoints", async || app().await == "b").await;
+    let has_deleted = async || get(admin, "/config_dump", &[]).await.unwrap().body.contains("deleted");
+    assert!(has_deleted().await);
+
+    fixture.mesh.kill();
+    state.delete::<Cluster>("deleted");
+    state.put("routes", &table("routes", vec![route_to("a")]));
+    fixture.mesh.resume();
+    eventually("the change is active", async || app().await == "a").await;
+    eventually("the deleted cluster is removed", async || !has_deleted().await).await;
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn virtual_hosts_arrive_one_by_one_and_outlive_a_restart() {
     let mut fixture = Fixture::start(vec![route_to("a")]).await;
     let (state, port) = (fixture.mesh.state.clone(), fixture.port);
