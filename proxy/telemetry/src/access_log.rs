@@ -108,7 +108,7 @@ impl<'a> AccessLine<'a> {
 pub(crate) struct LogFiles {
     /// The default log, from the command line.
     default_log: Option<Writer>,
-    /// The log files that the configuration names. `None`: the file cannot be opened.
+    /// The log files that the configuration names. `None`: the thread cannot be started.
     named: Mutex<HashMap<Arc<str>, Option<Writer>>>,
     files_max: usize,
     queue: usize,
@@ -129,19 +129,25 @@ impl LogFiles {
         };
         files.default_log = match &config.access_log {
             None => None,
-            Some(AccessLogTarget::Stdout) => Some(files.start(Box::new(io::stdout()))?),
-            Some(AccessLogTarget::File(path)) => Some(files.start(Box::new(append_to(path)?))?),
+            Some(AccessLogTarget::Stdout) => Some(files.start(|| Some(Box::new(io::stdout())))?),
+            Some(AccessLogTarget::File(path)) => {
+                let file = append_to(path)?;
+                Some(files.start(|| Some(Box::new(file)))?)
+            }
         };
         Ok(files)
     }
 
-    fn start(&self, output: Box<dyn Write + Send>) -> io::Result<Writer> {
+    /// Starts a writer, whose thread calls `open`. Without an output, its lines count as dropped.
+    fn start(&self, open: impl FnOnce() -> Option<Box<dyn Write>> + Send + 'static) -> io::Result<Writer> {
         let (lines, received) = sync_channel(self.queue);
         let stop = CancellationToken::new();
         let thread = thread::Builder::new().name("access-log".to_owned());
-        self.supervisor
-            .group(stop.clone())
-            .spawn_thread("access-log", thread, move || write_lines(&received, output))?;
+        let dropped = self.dropped.clone();
+        self.supervisor.group(stop.clone()).spawn_thread("access-log", thread, move || match open() {
+            Some(output) => write_lines(&received, output),
+            None => received.iter().for_each(|_| dropped.add()),
+        })?;
         Ok(Writer { _stop: stop.drop_guard(), lines, dropped: self.dropped.clone() })
     }
 
@@ -173,14 +179,18 @@ impl LogFiles {
         }
     }
 
-    fn open_named(&self, path: &str) -> Option<Writer> {
-        let opened = match path {
-            "/dev/stdout" => Ok(Box::new(io::stdout()) as Box<dyn Write + Send>),
-            "/dev/stderr" => Ok(Box::new(io::stderr()) as _),
-            path => append_to(Path::new(path)).map(|file| Box::new(file) as _),
+    /// The file is opened on the writer's thread, because that can block forever, as with a FIFO without a reader.
+    fn open_named(&self, path: &Arc<str>) -> Option<Writer> {
+        let warn = |path: &str, error: &io::Error| {
+            tracing::warn!(path, %error, "cannot open an access log: its lines are lost");
         };
-        let writer = opened.and_then(|output| self.start(output));
-        writer.inspect_err(|error| tracing::warn!(path, %error, "cannot open an access log: its lines are lost")).ok()
+        let owned = path.clone();
+        let writer = self.start(move || match &*owned {
+            "/dev/stdout" => Some(Box::new(io::stdout())),
+            "/dev/stderr" => Some(Box::new(io::stderr())),
+            path => Some(Box::new(append_to(Path::new(path)).inspect_err(|error| warn(path, error)).ok()?)),
+        });
+        writer.inspect_err(|error| warn(path, error)).ok()
     }
 
     pub(crate) fn dropped(&self) -> u64 {
@@ -209,7 +219,7 @@ impl Writer {
 }
 
 /// Writes lines as they arrive, and flushes whenever the queue is empty.
-fn write_lines(lines: &Receiver<Vec<u8>>, output: Box<dyn Write + Send>) {
+fn write_lines(lines: &Receiver<Vec<u8>>, output: Box<dyn Write>) {
     let mut output = BufWriter::new(output);
     while let Ok(line) = lines.recv() {
         let mut result = output.write_all(&line);
@@ -219,5 +229,24 @@ fn write_lines(lines: &Receiver<Vec<u8>>, output: Box<dyn Write + Send>) {
         if let Err(error) = result.and_then(|()| output.flush()) {
             tracing::warn!(%error, "cannot write to the access log");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs::File, io::Read, process::Command};
+
+    use super::*;
+
+    #[test]
+    fn a_fifo_without_a_reader_does_not_block_a_request() {
+        let directory = tempfile::tempdir().unwrap();
+        let fifo = directory.path().join("log");
+        assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+        let files = LogFiles::open(&Config::default()).unwrap();
+        files.write(&fifo.to_str().unwrap().into(), b"line".into());
+        let mut line = [0; 4];
+        File::open(&fifo).unwrap().read_exact(&mut line).unwrap();
+        assert_eq!(&line, b"line");
     }
 }
