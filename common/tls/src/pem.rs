@@ -139,10 +139,11 @@ fn encode(label: &str, bytes: &[u8]) -> String {
     text
 }
 
-/// Reads a file of certificates, keys or CRLs.
+/// Reads a file of certificates, keys or CRLs that a command line names. That may be a pipe, so this can block forever.
+/// A proxy must not call it for a path from xDS.
 ///
 /// # Errors
-/// It cannot be read, or has more than 16 MiB: the configuration may name any path, such as `/dev/zero`.
+/// It cannot be read, or has more than 16 MiB.
 pub fn read_pem_file(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     const BYTES_MAX: u64 = 16 << 20;
     let mut content = Vec::new();

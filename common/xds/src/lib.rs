@@ -52,5 +52,5 @@ pub use route::{Route, RouteTable};
 pub use secret::{EXTERNAL_CAS_SECRET, MeshRoots, Secret, SecretContent};
 pub use session::SessionPersistence;
 pub use standby::{StandbyCompressor, StandbyEntries};
-pub use tls_context::{DownstreamTls, TlsOrigination, Transport};
+pub use tls_context::{DownstreamTls, SYSTEM_ROOTS, TlsOrigination, Transport};
 pub use tracing::{SpanTarget, Tracing};

@@ -32,7 +32,7 @@ use super::{EdgeTls, secret::federated_domain};
 
 const OWN_CERTIFICATE: &str = "default";
 /// The file in which Envoy finds the CA certificates that its host trusts.
-const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+pub const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// The upstream transport socket.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

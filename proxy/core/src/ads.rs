@@ -10,6 +10,7 @@
 //!   The control plane cannot see that lookup, and would report the change as live. A further response with routes or
 //!   listeners releases the waiting ACK, so the earlier change can then count as live too soon.
 //! - A response that arrives in [`parts`] is applied and acknowledged once, after its last part.
+//! - Applying a change reads no file, because a read can block forever: see [`crate::tls_files`].
 //! - A resource that arrives again unchanged changes nothing; connections stay open.
 //! - Without the control plane, the last accepted configuration stays active, also after a restart. A host that is not
 //!   loaded yet then comes from the [`standby`] configuration.

@@ -58,6 +58,7 @@ mod saved_usage;
 mod scripts;
 mod snapshot;
 mod tcp;
+mod tls_files;
 mod upstream;
 mod websocket;
 mod worker;

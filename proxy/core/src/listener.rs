@@ -45,6 +45,7 @@ use xds::{DownstreamTls, ListenerConfig, SecretContent};
 use self::{rejections::RejectionReporter, tls_acceptor::TlsServer};
 use crate::{
     capture::ApplicationState,
+    tls_files,
     upstream::{SLOW_KEEPALIVE, keep_alive},
     worker::{ProxyShared, Workers},
 };
@@ -124,7 +125,7 @@ fn access_secrets(config: &ListenerConfig, tls: &TlsServers, shared: &ProxyShare
     secrets
         .filter(|secret| matches!(secret, SecretContent::CaCertificates(_) | SecretContent::ApiClients(_)))
         .cloned()
-        .chain(tls.values().filter_map(|server| server.ca_files()?.content()))
+        .chain(tls.values().filter_map(|server| server.ca_files()?.last_content()))
         .collect()
 }
 
@@ -274,7 +275,8 @@ impl Listeners {
             std::future::pending::<()>().await;
         }
         loop {
-            tokio::time::sleep(current_secret::CHECK_INTERVAL).await;
+            // One round starts a check of the files, and the next round sees its result.
+            tokio::time::sleep(tls_files::CHECK_INTERVAL / 2).await;
             if watched.iter().any(|one| !one.is_current(&one.config, &self.shared)) {
                 return;
             }

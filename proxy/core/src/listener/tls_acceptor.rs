@@ -25,7 +25,7 @@ use types::sidecar_protocol::MULTIPLEXED_HTTP1_ALPN;
 use xds::{ClientValidation, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
-use crate::{instance_check, reauthentication, worker::ProxyShared};
+use crate::{instance_check, reauthentication, tls_files::TlsFiles, worker::ProxyShared};
 
 /// The server side of one TLS context.
 pub(super) struct TlsServer {
@@ -36,6 +36,8 @@ pub(super) struct TlsServer {
     sessions: SessionCache<ServerConfig>,
     /// Only if it validates the certificates of clients outside the mesh.
     clients: Option<Arc<EdgeClientVerifier>>,
+    /// The files of its certificates and of its clients' CAs.
+    files: Vec<Arc<TlsFiles<SecretContent>>>,
 }
 
 impl TlsServer {
@@ -66,20 +68,27 @@ impl TlsServer {
                 }
                 let internal =
                     [reauthentication::ALPN, peer_metadata::ALPN].map(|one| config(ClientAuth::Required, &[one]));
-                Self { config: config(auth, &alpn), internal: internal.into(), sessions, clients }
+                Self { config: config(auth, &alpn), internal: internal.into(), sessions, clients, files: Vec::new() }
             }
-            DownstreamTls::Edge(edge) => Self {
-                config: Arc::new(edge_config(edge, clients.clone(), shared)),
-                internal: Vec::new(),
-                sessions,
-                clients,
-            },
+            DownstreamTls::Edge(edge) => {
+                let certificates: Vec<_> =
+                    edge.certificates.iter().map(|source| CurrentSecret::new(source, shared)).collect();
+                let secrets = certificates.iter().chain(clients.as_ref().map(|clients| &clients.ca_certificates));
+                let files = secrets.filter_map(CurrentSecret::files).cloned().collect();
+                let config = Arc::new(edge_config(edge, certificates, clients.clone()));
+                Self { config, internal: Vec::new(), sessions, clients, files }
+            }
         }
     }
 
     /// Performs the handshake. Internal protocols have configurations of their own: a server with any ALPN protocol
     /// rejects the clients that offer only others.
     pub(super) async fn accept(&self, stream: TcpStream, shared: &ProxyShared) -> io::Result<TlsStream<ReadAhead>> {
+        // The callbacks of rustls cannot wait for a file. They fail the handshake if they lack its content.
+        for files in &self.files {
+            // Boxed, so that the future of every connection does not grow by it.
+            let _logged = Box::pin(files.content()).await;
+        }
         let mut stream = ReadAhead::new(stream);
         stream.ignores_reset_on_write = true;
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
@@ -99,9 +108,8 @@ impl TlsServer {
     }
 
     /// The CAs and CRLs of clients outside the mesh, if they are in files.
-    pub(super) fn ca_files(&self) -> Option<&CurrentSecret> {
-        let secret = &self.clients.as_ref()?.ca_certificates;
-        matches!(secret, CurrentSecret::Files(..)).then_some(secret)
+    pub(super) fn ca_files(&self) -> Option<&Arc<TlsFiles<SecretContent>>> {
+        self.clients.as_ref()?.ca_certificates.files()
     }
 
     /// Whether the current CAs and CRLs accept what a client outside the mesh has presented at the time of `handshake`.
@@ -113,7 +121,11 @@ impl TlsServer {
     }
 }
 
-fn edge_config(context: &EdgeTls, clients: Option<Arc<EdgeClientVerifier>>, shared: &Arc<ProxyShared>) -> ServerConfig {
+fn edge_config(
+    context: &EdgeTls,
+    certificates: Vec<CurrentSecret>,
+    clients: Option<Arc<EdgeClientVerifier>>,
+) -> ServerConfig {
     let builder = ServerConfig::builder_with_provider(context.parameters.provider())
         .with_protocol_versions(&context.parameters.versions())
         .expect("the parameters leave a curve, and a cipher suite of each version");
@@ -121,8 +133,7 @@ fn edge_config(context: &EdgeTls, clients: Option<Arc<EdgeClientVerifier>>, shar
         None => builder.with_no_client_auth(),
         Some(verifier) => builder.with_client_cert_verifier(verifier),
     };
-    let certificates = context.certificates.iter().map(|source| CurrentSecret::new(source, shared));
-    let mut config = builder.with_cert_resolver(Arc::new(CertificateResolver(certificates.collect())));
+    let mut config = builder.with_cert_resolver(Arc::new(CertificateResolver(certificates)));
     config.alpn_protocols.clone_from(&context.alpn);
     if context.clients.is_some() {
         // A resumed session would not be checked against the current CAs.

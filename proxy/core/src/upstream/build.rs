@@ -24,7 +24,7 @@ use super::{
     CircuitBreakers, ClientAddresses, ConnectFailure, Endpoint, LoadBalancer,
     balancer::{LbEndpoint, LoadBalancerContext},
     connect::Connected,
-    connector::{ConnectionSettings, Connector},
+    connector::{ConnectionSettings, Connector, ConnectorTls},
     health_check::{EndpointHealthChecker, HealthChanges},
     outlier::{RequestResult, may_eject},
     tls_origination,
@@ -304,20 +304,17 @@ impl ClusterBuilder {
 
     fn new_connector(&self, settings: ConnectionSettings, is_inbound: bool) -> Connector {
         let tls = match &settings.transport {
-            Transport::Plain => Ok(None),
-            Transport::Origination(context) => tls_origination::connector(context, &self.certificates)
-                .map(Some)
-                .map_err(Arc::new)
-                .inspect_err(|error| {
-                    tracing::warn!(%error, "cannot set up TLS origination for an external service");
-                }),
+            Transport::Plain => ConnectorTls::Plain,
+            Transport::Origination(context) => {
+                ConnectorTls::Origination(Arc::new(tls_origination::client(context, &self.certificates)))
+            }
             Transport::Tls(context) => {
                 let alpn: Vec<&[u8]> = context.alpn.iter().map(Vec::as_slice).collect();
                 let client = tls::client_config(&self.credentials, context.peers.expect(), &alpn);
                 let name = context.sni.clone().and_then(|sni| ServerName::try_from(sni).ok());
                 // The peer is verified by its SPIFFE ID, not by this name. An IP address is not sent as SNI.
                 let name = name.unwrap_or_else(|| ServerName::from(IpAddr::from([127, 0, 0, 1])));
-                Ok(Some((TlsConnector::from(client), name)))
+                ConnectorTls::Mesh((TlsConnector::from(client), name))
             }
         };
         let network = if is_inbound { self.app.clone() } else { WorkloadNetwork::default() };

@@ -19,7 +19,7 @@ use xds::{Keepalive, Protocol, Transport};
 
 use super::{
     ClientAddresses, Endpoint,
-    connector::{CertificateExpiry, Connector, HttpVersion},
+    connector::{CertificateExpiry, Connector, ConnectorTls, HttpVersion},
     failure::ConnectFailure,
     outlier::{REFUSED_BACKOFF, TIMEOUT_BACKOFF},
     proxy_protocol,
@@ -99,15 +99,17 @@ impl Endpoint {
             }
             error.into()
         })?;
-        let tls = self.connector.tls.as_ref();
-        let Some((connector, name)) =
-            tls.map_err(|reason| ConnectFailure::Tls(io::Error::other(reason.to_string())))?
-        else {
-            return Ok(Connected { io: Io::Plain(tcp), peer: None, certificates: None });
+        let (connector, name) = match &self.connector.tls {
+            ConnectorTls::Plain => return Ok(Connected { io: Io::Plain(tcp), peer: None, certificates: None }),
+            ConnectorTls::Mesh(client) => client.clone(),
+            // Boxed, so that the future of every connection does not grow by it.
+            ConnectorTls::Origination(files) => {
+                Box::pin(files.content()).await.map_err(|reason| ConnectFailure::Tls(io::Error::other(reason)))?
+            }
         };
         let credentials = &self.connector.credentials;
         let own = credentials.svid();
-        let mut offered = self.connector.alpn(connector, http);
+        let mut offered = self.connector.alpn(&connector, http);
         let settings = &self.connector.settings;
         let metadata = self.own_metadata().filter(|_| settings.is_proxy);
         let is_mesh_tcp = offered.is_empty() && metadata.is_some();
@@ -122,8 +124,8 @@ impl Endpoint {
         }
         let offered = [self.connector.istio_alpn(http), offered].concat();
         let resuming = is_mesh_tcp.then(|| self.tls_sessions.client_config(connector.config(), credentials).into());
-        let connector = resuming.as_ref().unwrap_or(connector).with_alpn(offered);
-        let mut tls = connector.connect(name.clone(), ReadAhead::new(tcp)).await.map_err(ConnectFailure::Tls)?;
+        let connector = resuming.as_ref().unwrap_or(&connector).with_alpn(offered);
+        let mut tls = connector.connect(name, ReadAhead::new(tcp)).await.map_err(ConnectFailure::Tls)?;
         if let Transport::Origination(_) = self.connector.settings.transport {
             return Ok(Connected {
                 io: Io::Tls(Box::new(Revocable::new(TlsSocket::new(tls), None))),
@@ -179,7 +181,7 @@ impl Connector {
     /// TLS. Istio's sidecars always need them. Ours need them only without the usual SNI. Source:
     /// `pilot/pkg/networking/core/filterchain_options.go` of Istio.
     fn istio_alpn(&self, http: Option<HttpVersion>) -> Vec<Vec<u8>> {
-        let (Transport::Tls(_), Ok(Some((_, name)))) = (&self.settings.transport, &self.tls) else { return Vec::new() };
+        let ConnectorTls::Mesh((_, name)) = &self.tls else { return Vec::new() };
         // The configured SNI does not count, because one with a wildcard or a long subset is never sent.
         if name.to_str().starts_with(MESH_SNI_PREFIX) && !self.credentials.has_external() {
             return Vec::new();
@@ -242,7 +244,7 @@ impl Connector {
         http: Option<HttpVersion>,
         client: Option<ClientAddresses>,
     ) -> io::Result<TlsStream<TcpStream>> {
-        let Ok(Some((connector, name))) = &self.tls else { return Err(io::ErrorKind::Unsupported.into()) };
+        let ConnectorTls::Mesh((connector, name)) = &self.tls else { return Err(io::ErrorKind::Unsupported.into()) };
         let tcp = self.dial(address, false, client).await?;
         let offered =
             [self.istio_alpn(http), self.alpn(connector, http), vec![reauthentication::ALPN.to_vec()]].concat();

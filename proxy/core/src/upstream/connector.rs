@@ -10,24 +10,30 @@ use agent::{OriginalAddresses, WorkloadNetwork};
 use codecs::http2::{WindowBudget, Windows};
 use net::AddressFilter;
 use tls::Credentials;
-use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{Keepalive, Protocol, ProxyProtocol, Transport};
 
-use super::{ClientAddresses, tls_origination::TlsOriginationError};
-use crate::{overload::UpstreamBudget, reauthentication::ROTATION_INTERVAL};
+use super::{ClientAddresses, tls_origination::TlsClient};
+use crate::{overload::UpstreamBudget, reauthentication::ROTATION_INTERVAL, tls_files::TlsFiles};
 
 /// Opens connections to an endpoint. Endpoints of a cluster share it.
 #[derive(Clone)]
 pub(crate) struct Connector {
     pub(crate) settings: ConnectionSettings,
-    /// `Err`: why no connection can be made, such as a missing file.
-    pub(crate) tls: Result<Option<(TlsConnector, ServerName<'static>)>, Arc<TlsOriginationError>>,
+    pub(super) tls: ConnectorTls,
     /// Closes connections to endpoints whose certificates are revoked.
     pub(crate) credentials: Credentials,
     /// The network namespace of the endpoints. Only the workload's own ports may be in another one.
     pub(crate) network: WorkloadNetwork,
     pub(crate) window_budget: WindowBudget,
     pub(crate) upstream_budget: Arc<UpstreamBudget>,
+}
+
+/// How a [`Connector`] secures its connections.
+#[derive(Clone)]
+pub(super) enum ConnectorTls {
+    Plain,
+    Mesh(TlsClient),
+    Origination(Arc<TlsFiles<TlsClient>>),
 }
 
 /// The settings that a [`Connector`] is built from.

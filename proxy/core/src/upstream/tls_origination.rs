@@ -1,6 +1,6 @@
 //! TLS origination: the TLS client for servers outside the mesh.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
 use tls::web::ServerVerification;
@@ -9,11 +9,16 @@ use tokio_rustls::{
     rustls::{
         SignatureScheme,
         client::ResolvesClientCert,
-        pki_types::{InvalidDnsNameError, ServerName},
-        sign::CertifiedKey,
+        pki_types::ServerName,
+        sign::{CertifiedKey, SingleCertAndKey},
     },
 };
-use xds::{SecretContent, TlsOrigination};
+use xds::{SYSTEM_ROOTS, SecretContent, TlsOrigination};
+
+use crate::tls_files::{LoadError, TlsFiles, read};
+
+/// A TLS client and its SNI.
+pub(super) type TlsClient = (TlsConnector, ServerName<'static>);
 
 /// The certificates of the accepted secrets. Each handshake reads them, so a renewed one needs no new cluster. Clones
 /// share them.
@@ -49,38 +54,43 @@ impl ResolvesClientCert for SecretCertResolver {
     }
 }
 
-/// Why a cluster's TLS settings allow no connection.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum TlsOriginationError {
-    #[error(transparent)]
-    Credentials(#[from] tls::CredentialsError),
-    #[error("invalid SNI: {0}")]
-    ServerName(#[from] InvalidDnsNameError),
+/// The client of a TLS context. It is built again when one of the context's files changes.
+pub(super) fn client(context: &TlsOrigination, certificates: &ClientCertificates) -> TlsFiles<TlsClient> {
+    let context = context.clone();
+    let certificates = certificates.clone();
+    TlsFiles::new(paths(&context), move || load(&context, &certificates))
 }
 
-/// The client and its SNI, or why there is none. Files are read now.
-pub(super) fn connector(
-    context: &TlsOrigination,
-    certificates: &ClientCertificates,
-) -> Result<(TlsConnector, ServerName<'static>), TlsOriginationError> {
-    let identity = context.identity.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
+fn paths(context: &TlsOrigination) -> Vec<PathBuf> {
+    // Without `..`, so that a new field cannot be overlooked here.
+    let TlsOrigination { verification, identity, crls, sni: _, names: _, secret: _, alpn: _ } = context.clone();
+    let roots = match verification {
+        ServerVerification::File(path) => Some(path),
+        ServerVerification::System => Some(SYSTEM_ROOTS.into()),
+        ServerVerification::Pem { .. } | ServerVerification::Insecure => None,
+    };
+    roots.into_iter().chain(crls).chain(identity.into_iter().flat_map(<[PathBuf; 2]>::from)).collect()
+}
+
+fn load(context: &TlsOrigination, certificates: &ClientCertificates) -> Result<TlsClient, LoadError> {
+    let verification = match &context.verification {
+        ServerVerification::File(roots) => ServerVerification::Pem {
+            ca_certificates: read(roots)?.to_vec(),
+            crls: context.crls.as_deref().map(read).transpose()?.unwrap_or_default().to_vec(),
+        },
+        other => other.clone(),
+    };
     let alpn: Vec<&[u8]> = context.alpn.iter().map(Vec::as_slice).collect();
-    let config = tls::web::client_config_for(&context.names, &verification(context)?, identity, &alpn);
-    let mut config = config?;
+    let mut config = tls::web::client_config_for(&context.names, &verification, None, &alpn)?;
+    let resolver = &mut Arc::make_mut(&mut config).client_auth_cert_resolver;
     if let Some(name) = &context.secret {
-        Arc::make_mut(&mut config).client_auth_cert_resolver =
-            Arc::new(SecretCertResolver(certificates.clone(), name.clone()));
+        *resolver = Arc::new(SecretCertResolver(certificates.clone(), name.clone()));
+    } else if let Some((chain, key)) = &context.identity
+        && let SecretContent::Certificate(identity) = SecretContent::certificate_of_pem(&read(chain)?, &read(key)?)?
+    {
+        *resolver = Arc::new(SingleCertAndKey::from(identity));
     }
     let name = context.sni.clone().or_else(|| context.names.first().cloned()).unwrap_or_default();
-    let name = ServerName::try_from(name)?;
+    let name = ServerName::try_from(name).map_err(|error| format!("invalid SNI: {error}"))?;
     Ok((TlsConnector::from(config), name))
-}
-
-fn verification(context: &TlsOrigination) -> Result<ServerVerification, TlsOriginationError> {
-    Ok(match (&context.verification, &context.crls) {
-        (ServerVerification::File(roots), Some(crl_file)) => {
-            ServerVerification::Pem { ca_certificates: tls::read_pem_file(roots)?, crls: tls::read_pem_file(crl_file)? }
-        }
-        (verification, _) => verification.clone(),
-    })
 }

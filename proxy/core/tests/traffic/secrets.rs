@@ -143,3 +143,27 @@ async fn a_client_loses_its_connection_when_its_ca_is_removed_from_a_file() {
     receive(&mut of_kept, "ping").await.unwrap();
     fixture.proxy.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_keeps_its_connection_when_its_ca_moves_to_another_file() {
+    let fixture = Fixture::start(vec![route_to("a")]).await;
+    let state = &fixture.mesh.state;
+    let port = free_port();
+    let [server, kept, removed] = [certificate(), certificate(), certificate()];
+    let trust = |name: &str, pem: String| {
+        let file = fixture.dir.path().join(name);
+        std::fs::write(&file, pem).unwrap();
+        state.put("https", &https_listener("https", port, "routes", "shop", file.to_str()));
+    };
+    state.put("shop", &secret("shop", &server.cert.pem(), &server.signing_key.serialize_pem()));
+    trust("old.pem", kept.cert.pem() + &removed.cert.pem());
+    eventually("the listener is active", async || presents(port, &server).await).await;
+    let mut of_kept = open_as(&kept, &server, port).await;
+    let mut of_removed = open_as(&removed, &server, port).await;
+    // A long file, so that the connections get the new listener before the proxy has read it.
+    trust("new.pem", kept.cert.pem().repeat(1_000));
+    read_until_closed(&mut of_removed).await;
+    of_kept.write_all(REQUEST).await.unwrap();
+    receive(&mut of_kept, "ping").await.unwrap();
+    fixture.proxy.stop().await;
+}

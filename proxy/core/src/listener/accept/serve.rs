@@ -33,6 +33,7 @@ use crate::{
         ConnectAttempt,
         request_line::{TcpClient, client_starts_http},
     },
+    tls_files::SLOW_CHECK,
 };
 
 /// Keeps one connection under the current configuration of its listener.
@@ -226,6 +227,7 @@ impl ActiveConnection<'_> {
             // Only routes have changed, so no certificate is verified again.
             self.config().chain(&self.inspected).ok_or(CloseReason::NoChain)?.clone()
         } else {
+            self.await_ca_files().await;
             let chain = self.matching_chain()?;
             self.run_network_filters(&chain).await?;
             chain
@@ -244,6 +246,15 @@ impl ActiveConnection<'_> {
             (None, None) => {}
         }
         self.check_route().await
+    }
+
+    /// Waits briefly for the files with the CAs of the connection's chain. A changed TLS context has not read them yet,
+    /// and would reject a client that they still trust.
+    async fn await_ca_files(&mut self) {
+        let context = self.config().chain(&self.inspected).and_then(|chain| chain.tls.as_ref());
+        if let Some(files) = context.and_then(|context| self.generation.tls.get(context)?.ca_files()) {
+            let _checked_next = timeout(SLOW_CHECK, files.content()).await;
+        }
     }
 
     /// Fails if the current routes have revoked the access of an outbound TCP connection.
