@@ -1,6 +1,6 @@
 //! On-demand xDS: in a large mesh, a sidecar has only the hosts that its workload calls.
 
-mod setup;
+pub(crate) mod setup;
 
 use futures_util::future::join_all;
 use harness::{Mesh, eventually};

@@ -50,6 +50,7 @@ mod memory;
 mod observe;
 mod plan;
 mod pod_rules;
+mod proxy_updates;
 mod rate_limits;
 mod rollouts;
 mod run;

@@ -76,7 +76,7 @@ pub(crate) async fn backend(text: &'static str) -> SocketAddr {
 /// The sidecar of the service account `caller`.
 pub(crate) struct Sidecar {
     pub(crate) process: Process,
-    outbound: SocketAddr,
+    pub(crate) outbound: SocketAddr,
     pub(crate) admin: SocketAddr,
 }
 
