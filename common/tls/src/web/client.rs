@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use parking_lot::Mutex;
 use rustls::{
     CertificateError::{NotValidForName, NotValidForNameContext},
     ClientConfig, Error, RootCertStore,
@@ -97,16 +98,25 @@ fn trusted(
 }
 
 /// Verifies against the system trust store. Unparsable certificates are skipped, unless all are.
+///
+/// All callers share one verifier while the store stays the same. A tenant chooses how many clusters of a proxy need
+/// it, and each copy would take about 100 KiB.
 fn system() -> Result<Arc<WebPkiServerVerifier>, CredentialsError> {
+    static LAST: Mutex<Option<(Vec<CertificateDer<'static>>, Arc<WebPkiServerVerifier>)>> = Mutex::new(None);
     let found = rustls_native_certs::load_native_certs();
+    let mut last = LAST.lock();
+    if let Some((_, verifier)) = last.as_ref().filter(|(certificates, _)| *certificates == found.certs) {
+        return Ok(verifier.clone());
+    }
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
+    roots.add_parsable_certificates(found.certs.clone());
     if roots.is_empty() {
         let why = found.errors.first().map_or_else(|| "none is installed".to_owned(), ToString::to_string);
         return Err(CredentialsError::Root(format!("this machine has no usable CA certificates: {why}")));
     }
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
-    verifier.map_err(|error| CredentialsError::Root(error.to_string()))
+    let verifier = verifier.map_err(|error| CredentialsError::Root(error.to_string()))?;
+    Ok(last.insert((found.certs, verifier)).1.clone())
 }
 
 /// Checks that a certificate has one of the expected SANs.
