@@ -120,11 +120,13 @@ impl Format {
         const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
         let mut budget = EXPANDED_BYTES_MAX;
         let mut url = String::new();
+        let mut is_in_query = false;
         for part in &self.0 {
             let text = Self(vec![part.clone()]).text_within(record, "", &mut budget);
-            if matches!(part, FormatSegment::Operator(..)) && url.contains('?') {
+            if matches!(part, FormatSegment::Operator(..)) && is_in_query {
                 url.extend(utf8_percent_encode(&text, ESCAPED));
             } else {
+                is_in_query |= text.contains('?');
                 url.push_str(&text);
             }
         }
