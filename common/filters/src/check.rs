@@ -133,7 +133,7 @@ pub fn check_expression(text: &str) -> Result<(), CheckError> {
             format!("use {}", FUNCTIONS.join(", ")),
         ));
     }
-    Expression::compile(text)?;
+    types::Regex::without_compiling(|| Expression::compile(text)).0?;
     Ok(())
 }
 

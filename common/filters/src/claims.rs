@@ -57,20 +57,17 @@ impl ClaimMatch {
 
     /// The most steps that [`Self::matches`] takes.
     pub fn steps(&self, claims: Option<&Claims>) -> usize {
-        let of_value = |value: &Value| VALUE_STEPS + value.as_str().map_or(0, str::len);
-        match claims.and_then(|Claims(claims)| find(claims, &self.path)) {
-            Some(Value::Array(values)) => values.iter().map(of_value).sum(),
-            claim => claim.map_or(0, of_value),
-        }
+        claims.and_then(|Claims(claims)| find(claims, &self.path)).map_or(0, |claim| self.value.steps(claim))
     }
 
-    /// As [`Self::matches`], but `None` if the provider has withheld the claim, so that its value is unknown.
+    /// As [`Self::matches`], but `None` if the provider has withheld the claim, so that its value is unknown. Also
+    /// `None` if the match could take too long.
     pub(crate) fn decide(&self, claims: Option<&Claims>) -> Option<bool> {
         let is_withheld = claims.zip(self.path.first()).is_some_and(|(Claims(claims), name)| {
             let is_listed = |name: &str| claims[WITHHELD_CLAIMS].get(name).is_some();
             find(claims, &self.path).is_none_or(Value::is_null) && (is_listed(name) || is_listed(ANY_CLAIM))
         });
-        (!is_withheld).then(|| self.matches(claims))
+        (!is_withheld && self.steps(claims) <= types::Regex::MATCH_STEPS_MAX).then(|| self.matches(claims))
     }
 
     /// Without a JWT, no claim matches.
@@ -96,6 +93,14 @@ impl ValueMatcher {
             _ => Err(XdsError::Unsupported(
                 "a metadata matcher other than string_match, list_match and or_match".to_owned(),
             )),
+        }
+    }
+
+    fn steps(&self, claim: &Value) -> usize {
+        match self {
+            Self::String(matcher) => VALUE_STEPS + matcher.steps(claim.as_str().map_or(0, str::len)),
+            Self::Element(value) => claim.as_array().into_iter().flatten().map(|claim| value.steps(claim)).sum(),
+            Self::Any(values) => values.iter().map(|value| value.steps(claim)).sum(),
         }
     }
 

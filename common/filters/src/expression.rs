@@ -4,6 +4,7 @@
 //! - Parsing and evaluation are recursive, so the depth of an expression is bounded before either.
 
 use std::{
+    cell::RefCell,
     collections::HashMap,
     hash::{Hash, Hasher},
     net::SocketAddr,
@@ -14,10 +15,11 @@ use std::{
 use cel::{
     Context, Env, ExecutionError, IdedExpr, ParseErrors, Program, Value,
     common::ast::{CallExpr, EntryExpr, Expr, IdedEntryExpr, LiteralValue, operators},
+    extractors::This,
     objects::Key,
 };
 use message::Headers;
-use regex::RegexBuilder;
+use types::{Regex, RegexUse};
 
 use super::{Direction, HttpInfo, ResponseFlags, StreamInfo, protobuf::XdsError};
 
@@ -28,8 +30,6 @@ const DEPTH_MAX: u16 = 32;
 /// The parser limits nesting, but not the length of a chain such as `1+1+…`. This many operators take less than 1 MiB
 /// of its stack.
 const OPERATORS_MAX: usize = 512;
-/// The largest compiled pattern of `matches`. The interpreter compiles the pattern in each evaluation.
-const PATTERN_BYTES_MAX: usize = 256 << 10;
 
 /// A root and its attributes in a record.
 type Root = (&'static str, fn(&StreamInfo) -> Attributes);
@@ -56,6 +56,8 @@ type Attributes = HashMap<Key, Value>;
 pub struct Expression {
     source: String,
     program: Arc<Program>,
+    /// The patterns of its calls of `matches`.
+    patterns: Arc<[Regex]>,
     /// The indexes in [`ROOTS`] that it uses.
     roots: Vec<usize>,
     /// Limits the warning about a failed evaluation to one.
@@ -79,7 +81,9 @@ impl Hash for Expression {
 impl Expression {
     /// Parses the text of a CEL expression.
     pub fn compile(source: &str) -> Result<Self, XdsError> {
-        check_syntax(source).map_err(|reason| XdsError::invalid("expression", reason))?;
+        let patterns = check_syntax(source).map_err(|reason| XdsError::invalid("expression", reason))?;
+        let patterns = patterns.iter().map(|pattern| Regex::compile(pattern.as_str(), RegexUse::Search));
+        let patterns = patterns.collect::<Result<_, _>>().map_err(|error| XdsError::invalid("expression", error))?;
         let program = ENVIRONMENT
             .compile(source)
             .map_err(|error| XdsError::invalid("expression", format!("{source:?}: {error}")))?;
@@ -88,7 +92,13 @@ impl Expression {
         let used = program.references();
         let roots = used.variables().into_iter().map(|name| position(name).ok_or_else(|| unknown(name)));
         let roots = roots.collect::<Result<_, _>>()?;
-        Ok(Self { source: source.to_owned(), program: Arc::new(program), roots, warning: Arc::new(Once::new()) })
+        Ok(Self {
+            source: source.to_owned(),
+            program: Arc::new(program),
+            patterns,
+            roots,
+            warning: Arc::new(Once::new()),
+        })
     }
 
     /// Whether an access log with this filter gets an entry.
@@ -128,6 +138,15 @@ impl Expression {
         for (name, attributes) in self.roots.iter().map(|position| ROOTS[*position]) {
             context.add_variable_from_value(name, Value::from(attributes(record)));
         }
+        if !self.patterns.is_empty() {
+            let patterns = self.patterns.clone();
+            let matches = move |This(text): This<Arc<String>>, pattern: Arc<String>| {
+                let pattern = patterns.iter().find(|known| known.as_str() == *pattern);
+                let found = pattern.and_then(|pattern| pattern.is_match(text.as_bytes()));
+                found.ok_or_else(|| ExecutionError::function_error("matches", "the text is too long for the pattern"))
+            };
+            context.add_function("matches", matches).expect("`cel` is built without its own `matches`");
+        }
         context
     }
 }
@@ -151,8 +170,8 @@ fn holds(condition: &IdedExpr, context: &Context<'_, '_>) -> Option<bool> {
     })
 }
 
-/// Checks the syntax, the depth and the patterns of an expression, with a bounded stack.
-pub(crate) fn check_syntax(source: &str) -> Result<(), String> {
+/// Checks the syntax, the depth and the patterns of an expression, with a bounded stack. Returns the patterns.
+pub(crate) fn check_syntax(source: &str) -> Result<Vec<Regex>, String> {
     // Those in string literals count too: skipping them would take a second lexer that agrees with the parser's.
     let operators = source.bytes().filter(|byte| b"+-*/%<>=!?.[".contains(byte)).count() + source.matches("in").count();
     if operators > OPERATORS_MAX {
@@ -160,25 +179,23 @@ pub(crate) fn check_syntax(source: &str) -> Result<(), String> {
     }
     let parser = ENVIRONMENT.parser().max_recursion_depth(DEPTH_MAX);
     let tree = parser.parse(source).map_err(|errors| syntax_error(source, &errors))?;
-    if !is_within(&tree, DEPTH_MAX, |_| true) {
+    if !is_within(&tree, DEPTH_MAX, &|_| true) {
         return Err(format!("the expression is nested more than {DEPTH_MAX} levels deep: simplify it"));
     }
-    if !is_within(&tree, DEPTH_MAX, has_bounded_cost) {
-        let kib = PATTERN_BYTES_MAX >> 10;
-        return Err(format!("matches needs a string literal with a valid pattern that compiles to at most {kib} KiB"));
+    let patterns = RefCell::new(Vec::new());
+    let accepts = |call: &CallExpr| {
+        call.func_name != "matches" || literal_pattern(call).map(|one| patterns.borrow_mut().push(one)).is_some()
+    };
+    if !is_within(&tree, DEPTH_MAX, &accepts) {
+        return Err("matches needs a string literal with a valid RE2 expression".to_owned());
     }
-    Ok(())
+    Ok(patterns.into_inner())
 }
 
 /// A pattern has to be a literal, because a client could otherwise choose it, and with it the cost of its request.
-fn has_bounded_cost(call: &CallExpr) -> bool {
-    if call.func_name != "matches" {
-        return true;
-    }
-    let Some(Expr::Literal(LiteralValue::String(pattern))) = call.args.last().map(|last| &last.expr) else {
-        return false;
-    };
-    RegexBuilder::new(pattern.inner()).size_limit(PATTERN_BYTES_MAX).build().is_ok()
+fn literal_pattern(call: &CallExpr) -> Option<Regex> {
+    let Expr::Literal(LiteralValue::String(pattern)) = &call.args.last()?.expr else { return None };
+    Regex::parse(pattern.inner(), RegexUse::Search).ok()
 }
 
 /// The message for the first of `errors`.
@@ -188,7 +205,7 @@ pub(crate) fn syntax_error(source: &str, errors: &ParseErrors) -> String {
 }
 
 /// Whether a syntax tree has at most `depth` levels, and only calls that `accepts` allows.
-fn is_within(tree: &IdedExpr, depth: u16, accepts: fn(&CallExpr) -> bool) -> bool {
+fn is_within(tree: &IdedExpr, depth: u16, accepts: &dyn Fn(&CallExpr) -> bool) -> bool {
     let Some(below) = depth.checked_sub(1) else { return false };
     let fits = |child: &IdedExpr| is_within(child, below, accepts);
     let entry_fits = |entry: &IdedEntryExpr| match &entry.expr {
@@ -340,6 +357,7 @@ mod tests {
             ("'x-other' in request.headers", false),
             ("request.url_path.startsWith('/v1/') && request.query == 'b=c'", true),
             ("destination.port == 4000 && xds.listener_direction == 1", true),
+            (r"request.path.matches('^/v\\d/') && !matches(request.path, '^a')", true),
             ("request.path", false),
         ] {
             assert_eq!(Expression::compile(source).expect(source).matches(&record()), expected, "{source}");

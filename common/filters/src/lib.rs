@@ -70,7 +70,7 @@ pub use http_filters::{
     GrpcWebCall, HeaderMutation, HttpFilter, HttpFilters, LoggedIn, Login, MatchedRules, OwnFilters, PasswordCheck,
     RequestAge, RequestBodyLimit, RouteFilters, ValuesBeforeScripts, WebEncoding, is_preflight,
 };
-pub use matcher::{Fraction, HeaderMatch, MATCH_STEPS_MAX, PathMatch, QueryMatch, RequestView, StringMatcher};
+pub use matcher::{Fraction, HeaderMatch, PathMatch, QueryMatch, RequestView, StringMatcher};
 pub use mutation::Mutations;
 pub use network_filters::{ConnectionDecision, FilterState, NetworkFilter, compile_network_filter};
 pub use normalize::{EscapedSlashes, Malformed, OriginalPath, PathRules, RequestRules, URI_BYTES_MAX, normalize};

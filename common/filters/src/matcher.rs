@@ -2,6 +2,8 @@
 //!
 //! - A matcher is compiled once, when its resource arrives.
 //! - Regular expressions match the whole string. Their syntax is RE2's.
+//! - A regular expression that could take more than [`Regex::MATCH_STEPS_MAX`] steps does not run, and does not match.
+//!   A caller that must fail closed asks for the steps first.
 //! - A header with several values matches if one of them does. Values are never joined.
 
 use std::sync::Arc;
@@ -24,9 +26,11 @@ use proto::envoy::{
         v3::FractionalPercent,
     },
 };
-use regex::bytes::Regex;
 use serde_json::Value;
-use types::names::{HOST_WITHOUT_PORT, PATH_WITHOUT_QUERY};
+use types::{
+    Regex, RegexUse,
+    names::{HOST_WITHOUT_PORT, PATH_WITHOUT_QUERY},
+};
 
 use super::{
     AmbiguousPath, ConnectionInfo, RecordedAttributes,
@@ -34,9 +38,6 @@ use super::{
     without_port,
 };
 
-/// The most steps of finding one request's route, and of rewriting its path: a few milliseconds. A step reads about one
-/// byte. Without a bound, the routes of one namespace could stall a gateway that others share.
-pub const MATCH_STEPS_MAX: usize = 2 << 20;
 /// The steps of visiting a header's value, or a claim.
 pub(crate) const VALUE_STEPS: usize = 8;
 
@@ -140,11 +141,17 @@ impl StringMatcher {
     }
 
     /// The most steps that a string of this length takes.
-    fn steps(&self, bytes: usize) -> usize {
+    pub(crate) fn steps(&self, bytes: usize) -> usize {
         match &self.pattern {
             Pattern::Exact(text) | Pattern::Prefix(text) | Pattern::Suffix(text) => bytes.min(text.len()),
-            Pattern::Contains(_) | Pattern::Regex(_) => bytes,
+            Pattern::Contains(_) => bytes,
+            Pattern::Regex(regex) => regex.steps(bytes),
         }
+    }
+
+    /// As [`Self::matches`]. `None` if that could take too long.
+    pub(crate) fn decide(&self, text: &[u8]) -> Option<bool> {
+        (self.steps(text.len()) <= Regex::MATCH_STEPS_MAX).then(|| self.matches(text))
     }
 
     /// Whether the pattern accepts `text`, which need not be UTF-8.
@@ -170,15 +177,14 @@ impl StringMatcher {
             Pattern::Contains(part) => {
                 part.is_empty() || text.windows(part.len()).any(|window| same(window, part.as_bytes()))
             }
-            // A dot matches no invalid byte, so one such byte in a header would evade an expression such as `.*bot.*`.
-            Pattern::Regex(regex) => regex.is_match(String::from_utf8_lossy(text).as_bytes()),
+            Pattern::Regex(regex) => regex.is_match(text) == Some(true),
         }
     }
 }
 
 /// Compiles a regular expression that must match the whole string.
 pub(crate) fn full_match_regex(matcher: &RegexMatcher) -> Result<Regex, XdsError> {
-    types::full_match_regex(&matcher.regex).map_err(|error| XdsError::invalid("regex", error))
+    Regex::compile(&matcher.regex, RegexUse::FullMatch).map_err(|error| XdsError::invalid("regex", error))
 }
 
 /// Matches a header or pseudo-header.
@@ -253,7 +259,7 @@ impl HeaderMatch {
         matches!(self.of, Source::PathWithoutQuery)
     }
 
-    /// As [`Self::matches`]. `None` if it tests an unrecorded attribute.
+    /// As [`Self::matches`]. `None` if it tests an unrecorded attribute, or could take too long.
     pub fn decide(&self, request: &RequestView<'_>, recorded: RecordedAttributes) -> Option<bool> {
         let needed = match self.of {
             Source::Scheme => RecordedAttributes::Connection,
@@ -263,7 +269,7 @@ impl HeaderMatch {
             // `:path` includes the query.
             Source::Path | Source::Header(_) => RecordedAttributes::All,
         };
-        (recorded >= needed).then(|| self.matches(request))
+        (recorded >= needed && self.steps(request) <= Regex::MATCH_STEPS_MAX).then(|| self.matches(request))
     }
 
     /// Whether one of the header's values passes the test. An inverted matcher negates that.
@@ -292,7 +298,11 @@ impl HeaderMatch {
             Source::Scheme => of_value(request.scheme.len()),
             Source::Authority | Source::HostWithoutPort => of_value(request.authority.len()),
             Source::PathWithoutQuery => of_value(request.path.len()),
-            Source::Path => request.path.len() + request.query.map_or(0, str::len),
+            Source::Path => {
+                // The path and the query are copied into one string.
+                let bytes = request.path.len() + request.query.map_or(0, |query| 1 + query.len());
+                bytes.max(of_value(bytes))
+            }
             Source::Header(name) => {
                 let values = request.headers.get_all(name).map(|value| of_value(value.len()));
                 request.headers.lookup_cost() + values.sum::<usize>()
@@ -354,6 +364,14 @@ impl QueryMatch {
         let name = std::mem::take(&mut matcher.name).into();
         reject_unread_fields(&matcher)?;
         Ok(Self { name, string_match })
+    }
+
+    /// The most steps that [`Self::matches`] takes.
+    #[inline]
+    pub fn steps(&self, query: Option<&str>) -> usize {
+        let query = query.unwrap_or_default();
+        let of_value = |matcher: &StringMatcher| Some(matcher.steps(crate::query::parameter(query, &self.name)?.len()));
+        query.len().max(self.string_match.as_ref().and_then(of_value).unwrap_or_default())
     }
 
     /// Whether `query`, which has no `?`, has the parameter with a matching value.
@@ -459,7 +477,7 @@ impl PathMatch {
                 starts(prefix) && matches!(path.as_bytes().get(prefix.len()), None | Some(b'/'))
             }
             Self::Exact(exact) => same(path.as_bytes(), exact.as_bytes()),
-            Self::Regex(regex) => regex.is_match(path.as_bytes()),
+            Self::Regex(regex) => regex.is_match(path.as_bytes()) == Some(true),
             Self::Connect => true,
         }
     }
@@ -467,7 +485,7 @@ impl PathMatch {
     /// The steps that [`Self::matches`] takes at most. Comparisons are negligible.
     #[inline]
     pub fn steps(&self, path: &str) -> usize {
-        if let Self::Regex(_) = self { path.len() } else { 0 }
+        if let Self::Regex(regex) = self { regex.steps(path.len()) } else { 0 }
     }
 
     /// The length of the part of a matching path that a prefix rewrite replaces.
@@ -576,7 +594,7 @@ mod tests {
 
     #[test]
     fn an_invalid_byte_evades_no_regex() {
-        let pattern = Pattern::Regex(types::full_match_regex(".*bot.*").unwrap());
+        let pattern = Pattern::Regex(full_match_regex(&regex(".*bot.*")).unwrap());
         assert!(StringMatcher { pattern, ignore_case: false }.matches(b"bot\xff"));
     }
 }

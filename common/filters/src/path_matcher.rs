@@ -4,6 +4,7 @@ use proto::envoy::r#type::matcher::v3::{
     RegexMatcher, StringMatcher as WireStringMatcher,
     string_matcher::MatchPattern::{Contains, Exact, Prefix, SafeRegex, Suffix},
 };
+use types::Regex;
 
 use crate::{
     ambiguous_path::{AmbiguousPath, Interpretations, RESERVED, decode},
@@ -28,9 +29,13 @@ impl PathMatcher {
     }
 
     /// `None` if the match depends on how the server interprets the path. `%2F` within a wildcard is a match, as in
-    /// Istio.
+    /// Istio. Also `None` if the match could take too long.
     pub(crate) fn matches(&self, path: &str, ambiguous: Option<&AmbiguousPath>) -> Option<bool> {
-        let is_literal_match = self.literal.matches(path.as_bytes());
+        // No interpretation is longer than the path.
+        if self.upper_case.iter().chain(&self.decoded).any(|form| form.steps(path.len()) > Regex::MATCH_STEPS_MAX) {
+            return None;
+        }
+        let is_literal_match = self.literal.decide(path.as_bytes())?;
         let Some(ambiguous) = ambiguous else {
             let may_match = self.decoded.as_ref().is_some_and(|decoded| decoded.matches(path.as_bytes()));
             return (is_literal_match || !may_match).then_some(is_literal_match);
@@ -81,6 +86,12 @@ mod tests {
         });
         let matcher = PathMatcher::compile(&WireStringMatcher { match_pattern, ignore_case: false }).expect("valid");
         matcher.matches(path, AmbiguousPath::of(path).as_ref())
+    }
+
+    #[test]
+    fn a_match_that_could_take_too_long_is_undecided() {
+        let lengths = [100, 12_000].map(|length| matches("/[ab]*a[ab]{1000}.+", &format!("/{}", "a".repeat(length))));
+        assert_eq!(lengths, [Some(false), None]);
     }
 
     #[test]

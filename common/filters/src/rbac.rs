@@ -412,6 +412,7 @@ impl Condition {
     }
 
     /// Whether it matches. `None` if that depends on an unrecorded attribute, a withheld claim, or an ambiguous path.
+    /// Also `None` if a regular expression could take too long.
     fn decide(&self, input: RbacInput<'_>, recorded: RecordedAttributes) -> Option<bool> {
         let RbacInput { connection, request } = input;
         if recorded < self.needs(connection) {
@@ -435,14 +436,13 @@ impl Condition {
             Self::DestinationIp(net) => within(net, connection.local_address),
             Self::DestinationPort(port) => connection.local_address.port() == *port,
             Self::ServerName(matcher) => {
-                matcher.matches(connection.server_name.as_deref().unwrap_or_default().as_bytes())
+                matcher.decide(connection.server_name.as_deref().unwrap_or_default().as_bytes())?
             }
             Self::Claim(matcher) => matcher.decide(request.and_then(|(request, _)| request.claims))?,
             Self::Identity(matcher) => {
                 let external = connection.certificate.iter().flat_map(|certificate| certificate.principals.iter());
-                let mut principals =
-                    connection.peer_identity.as_deref().into_iter().chain(external.map(String::as_str));
-                principals.any(|name| matcher.as_ref().is_none_or(|matcher| matcher.matches(name.as_bytes())))
+                let principals = connection.peer_identity.as_deref().into_iter().chain(external.map(String::as_str));
+                any_of(principals.map(|name| matcher.as_ref().map_or(Some(true), |one| one.decide(name.as_bytes()))))?
             }
         })
     }

@@ -55,8 +55,6 @@ pub use network::{host_of_ip, host_prefix, ip_of_host, on_demand_range, parse_ra
 pub use printable::printable;
 pub use rate_limiter::RateLimiter;
 #[cfg(feature = "full")]
-pub use re2::{
-    RegexError, Substitution, SubstitutionError, full_match_regex, is_anchored_regex, regex_bytes, submatch_steps,
-};
+pub use re2::{Regex, RegexCost, RegexError, RegexUse, Substitution};
 pub use release::Release;
 pub use revision::{LeaseId, Revision};

@@ -1,41 +1,50 @@
 //! Regular expressions of Envoy and Istio, which are written for the RE2 library.
 //!
-//! - The control plane and the proxy use the same functions. So both accept and reject the same expressions.
+//! - [`Regex`] is the only way to compile an expression of a configuration. `clippy.toml` forbids the others.
 //! - An expression means what it means in RE2, or it is rejected: `\d`, `\w`, `\s` and `\b` match ASCII only, and what
 //!   only the `regex` crate understands is an error.
-//! - One search takes linear time, and the compiled size is limited.
+//! - Parsing takes linear time, and decides whether an expression is valid. Compiling can take much longer, so the
+//!   control plane does it only after it has charged the namespace.
+//! - Equal expressions share one parsed and one compiled form, as long as any of them exists.
+//! - A match takes at most [`Regex::MATCH_STEPS_MAX`] steps.
 
 mod literals;
+mod translation;
 
-use std::borrow::Cow;
+use std::{
+    borrow::Cow,
+    cell::RefCell,
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
+};
 
-use regex::bytes::{Regex, RegexBuilder};
 use regex_automata::{
-    dfa::{StartKind, dense},
-    nfa::thompson,
+    Anchored, Input,
+    dfa::{Automaton, StartKind, dense},
+    nfa::thompson::{self, NFA, WhichCaptures},
     util::syntax,
 };
-use regex_syntax::ast::{
-    AssertionKind, Ast, ClassPerl, ClassPerlKind, ClassSet, ClassSetItem, ClassUnicodeKind, Flag, Flags, FlagsItemKind,
-    GroupKind, HexLiteralKind, Literal, LiteralKind, RepetitionKind, RepetitionRange, Span, parse::Parser,
-};
 
-/// Longest expression, bytes. Istio's limit is 1,024; generated expressions are a little longer.
-const TEXT_BYTES_MAX: usize = 2_048;
-/// Largest compiled expression, bytes.
-const PROGRAM_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of repetitions of one subexpression, with those of the groups around it. Source: RE2's `kMaxRepeat`.
-const REPEATS_MAX: u32 = 1_000;
-/// A replacement can reference the capture groups up to this one. Later ones do not capture, since each takes memory in
-/// every NFA state.
-const GROUPS_MAX: u32 = 9;
-/// The lazy DFA of a substitution, bytes.
+use translation::{GROUPS_MAX, NFA_BYTES_MAX, Translation, translate};
+
+/// The largest *small* DFA.
+const DFA_BYTES_MAX: usize = 2 << 20;
+/// The limits for the sets of NFA states in each attempt to build a DFA, bytes. The builder visits these sets once for
+/// each class of bytes, so the limit bounds its work.
+const DETERMINIZE_BYTES: [usize; 4] = [4 << 10, 16 << 10, 64 << 10, 256 << 10];
+/// The lazy DFA of a substitution, bytes for each thread.
 const SUBSTITUTION_DFA_BYTES: usize = 32 << 10;
-/// The scripts in `\p{…}` that are supported in addition to the general categories.
-const SCRIPTS: &[&str] =
-    &["Arabic", "Cyrillic", "Devanagari", "Greek", "Han", "Hangul", "Hebrew", "Hiragana", "Katakana", "Latin", "Thai"];
 
-/// Why a regular expression is rejected.
+/// All expressions that exist.
+static INTERNED: Mutex<BTreeMap<(RegexUse, String), Weak<Shared>>> = Mutex::new(BTreeMap::new());
+
+thread_local! {
+    /// What [`Regex::without_compiling`] collects, while it runs.
+    static DEFERRED: RefCell<Option<Vec<Regex>>> = const { RefCell::new(None) };
+}
+
+/// Why a regular expression, or the text that replaces its matches, is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct RegexError(String);
@@ -44,102 +53,249 @@ fn error(text: impl Into<String>) -> RegexError {
     RegexError(text.into())
 }
 
-/// Compiles an expression that must match the whole text.
-pub fn full_match_regex(expression: &str) -> Result<Regex, RegexError> {
-    build(&mut RegexBuilder::new(&translate(expression)?.anchored()))
+/// What an expression is compiled for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum RegexUse {
+    /// It must match the whole text, as in Envoy's matchers.
+    FullMatch,
+    /// It may match any part of the text.
+    Search,
+    /// It is the pattern of a [`Substitution`].
+    Rewrite,
 }
 
-/// An upper bound of the memory of [`full_match_regex`] with all states of its DFA, bytes. 0 if the expression is
-/// invalid.
-///
-/// `None` if the DFA is too large, as that of `[ab]*a[ab]{20}`. Such an expression takes about a hundred times longer
-/// per byte. Also `None` if it ignores case and has a large Unicode class: compiling that folds up to a million
-/// characters, one by one.
-pub fn regex_bytes(expression: &str) -> Option<usize> {
-    let Ok(translation) = translate(expression) else { return Some(0) };
-    if translation.is_slow_to_compile() {
-        return None;
+/// A valid expression. A clone is cheap.
+#[derive(Clone)]
+pub struct Regex(Arc<Shared>);
+
+struct Shared {
+    key: (RegexUse, String),
+    translation: Translation,
+    cost: OnceLock<RegexCost>,
+    engine: OnceLock<Result<Engine, RegexError>>,
+}
+
+enum Engine {
+    /// Takes one step for each byte, and needs no memory to search.
+    Dfa(Box<dense::DFA<Vec<u32>>>),
+    /// May have to visit each state of its NFA for each byte.
+    Nfa(regex::bytes::Regex),
+}
+
+/// What it takes to compile an expression to a DFA.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RegexCost {
+    /// An upper bound of the work, also of an attempt that fails. A step takes up to about ten nanoseconds.
+    pub steps: usize,
+    /// The size of the NFA and the DFA. `None` if the DFA is not small, as that of `[ab]*a[ab]{20}`. Also `None` if the
+    /// expression ignores case and has a large class, such as `(?i)[\W_]`.
+    pub bytes: Option<usize>,
+}
+
+impl Regex {
+    /// The most steps of one match, and of finding or rewriting one request's route: some milliseconds. A step reads
+    /// about one byte. Without a bound, the routes of one namespace could stall a gateway that others share.
+    pub const MATCH_STEPS_MAX: usize = 2 << 20;
+
+    /// Checks an expression without compiling it. Use this to validate a configuration.
+    pub fn parse(expression: &str, usage: RegexUse) -> Result<Self, RegexError> {
+        let key = (usage, expression.to_owned());
+        let interned = || INTERNED.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = interned().get(&key).and_then(Weak::upgrade) {
+            return Ok(Self(known));
+        }
+        let translation = translate(expression)?;
+        let shared = Arc::new(Shared { key: key.clone(), translation, cost: OnceLock::new(), engine: OnceLock::new() });
+        interned().insert(key, Arc::downgrade(&shared));
+        Ok(Self(shared))
     }
-    let fits = |bytes: &usize| {
-        let limits = dense::Config::new().dfa_size_limit(Some(2 * bytes)).determinize_size_limit(Some(bytes / 4));
-        dense::Builder::new()
-            .configure(limits.start_kind(StartKind::Anchored))
-            .syntax(syntax::Config::new().utf8(false))
-            .thompson(thompson::Config::new().utf8(false).nfa_size_limit(Some(*bytes)))
-            .build(&translation.anchored())
-            .is_ok()
-    };
-    [PROGRAM_BYTES_MAX / 64, PROGRAM_BYTES_MAX / 8, PROGRAM_BYTES_MAX].into_iter().find(fits)
-}
 
-/// Whether every match of an expression begins at the start of the text, so that there is at most one.
-///
-/// `false` if it is invalid, or ignores case and has a large Unicode class.
-pub fn is_anchored_regex(expression: &str) -> bool {
-    let Ok(translation) = translate(expression) else { return false };
-    if translation.is_slow_to_compile() {
-        return false;
+    /// Parses an expression and compiles it now, so that no request waits for that.
+    pub fn compile(expression: &str, usage: RegexUse) -> Result<Self, RegexError> {
+        let regex = Self::parse(expression, usage)?;
+        if DEFERRED.with_borrow_mut(|deferred| deferred.as_mut().map(|all| all.push(regex.clone()))).is_none() {
+            regex.engine().as_ref().map_err(Clone::clone)?;
+        }
+        Ok(regex)
     }
-    let parsed = regex_syntax::ParserBuilder::new().utf8(false).build().parse(&translation.text);
-    parsed.is_ok_and(|hir| hir.properties().look_set_prefix().contains(regex_syntax::hir::Look::Start))
+
+    /// Runs `load`, in which [`Self::compile`] only parses. Also returns each expression that it would have compiled.
+    ///
+    /// The control plane runs the proxy's decoder in this way. It then knows all expressions of a resource, whichever
+    /// fields have them.
+    pub fn without_compiling<T>(load: impl FnOnce() -> T) -> (T, Vec<Self>) {
+        /// Ends the mode also after a panic.
+        struct Restore(Option<Vec<Regex>>);
+
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                DEFERRED.set(self.0.take());
+            }
+        }
+
+        let _restore = Restore(DEFERRED.replace(Some(Vec::new())));
+        (load(), DEFERRED.take().unwrap_or_default())
+    }
+
+    /// The expression as it was written.
+    pub fn as_str(&self) -> &str {
+        &self.0.key.1
+    }
+
+    /// What the expression was parsed for.
+    pub fn usage(&self) -> RegexUse {
+        self.0.key.0
+    }
+
+    /// Builds the DFA to measure it, unless that was done before. It takes at most 70 million steps.
+    pub fn cost(&self) -> RegexCost {
+        *self.0.cost.get_or_init(|| {
+            let Some(nfa) = self.nfa() else { return RegexCost { steps: NFA_BYTES_MAX, bytes: None } };
+            let mut cost = RegexCost::default();
+            for limit in DETERMINIZE_BYTES {
+                cost.steps = nfa.memory_usage() + limit * nfa.byte_classes().alphabet_len();
+                cost.bytes = determinize(&nfa, limit).map(|dfa| nfa.memory_usage() + dfa.memory_usage());
+                if cost.bytes.is_some() {
+                    break;
+                }
+            }
+            cost
+        })
+    }
+
+    /// Whether every match begins at the start of the text, so that there is at most one. `false` if the expression
+    /// ignores case and has a large class.
+    pub fn is_anchored(&self) -> bool {
+        let translation = &self.0.translation;
+        let hir = || regex_syntax::ParserBuilder::new().utf8(false).build().parse(&translation.text);
+        !translation.is_slow_to_compile()
+            && hir().is_ok_and(|hir| hir.properties().look_set_prefix().contains(regex_syntax::hir::Look::Start))
+    }
+
+    /// The number of capture groups that a replacement can reference, without the whole match.
+    pub fn groups(&self) -> usize {
+        self.0.translation.groups.min(GROUPS_MAX as usize)
+    }
+
+    /// The most steps for each byte that RE2 takes to find the capture groups of a match.
+    pub fn submatch_steps(&self) -> usize {
+        // Each state of the NFA carries the positions of all groups.
+        self.0.translation.size * self.0.translation.groups.max(1)
+    }
+
+    /// The most steps that one search takes in a text of this length.
+    #[inline]
+    pub fn steps(&self, bytes: usize) -> usize {
+        if let Ok(Engine::Dfa(_)) = self.engine() { bytes } else { bytes.saturating_mul(self.0.translation.size) }
+    }
+
+    /// Whether the expression matches `text`, which need not be UTF-8. `None` if that could take more than
+    /// [`Self::MATCH_STEPS_MAX`] steps.
+    pub fn is_match(&self, text: &[u8]) -> Option<bool> {
+        if self.steps(text.len()) > Self::MATCH_STEPS_MAX {
+            return None;
+        }
+        // A dot matches no invalid byte, so one such byte in a header would evade an expression such as `.*bot.*`.
+        let text = String::from_utf8_lossy(text);
+        let input = Input::new(&*text).anchored(Anchored::Yes).earliest(true);
+        match self.engine().as_ref().ok()? {
+            Engine::Dfa(dfa) => Some(dfa.try_search_fwd(&input).ok()?.is_some()),
+            Engine::Nfa(nfa) => Some(nfa.is_match(text.as_bytes())),
+        }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "this type is the way to compile an expression")]
+    fn engine(&self) -> &Result<Engine, RegexError> {
+        self.0.engine.get_or_init(|| {
+            let (pattern, cache_bytes) = if self.usage() == RegexUse::Rewrite {
+                (self.0.translation.text.clone(), SUBSTITUTION_DFA_BYTES)
+            } else if let Some(dfa) = self.nfa().and_then(|nfa| determinize(&nfa, *DETERMINIZE_BYTES.last()?)) {
+                return Ok(Engine::Dfa(Box::new(dfa)));
+            } else {
+                (self.anchored(), DFA_BYTES_MAX)
+            };
+            // Parsing has limited an estimate of the size. This limit is far above what that estimate can miss.
+            let mut builder = regex::bytes::RegexBuilder::new(&pattern);
+            let built = builder.size_limit(32 * NFA_BYTES_MAX).dfa_size_limit(cache_bytes).build();
+            built.map(Engine::Nfa).map_err(|failure| error(failure.to_string()))
+        })
+    }
+
+    /// A pattern whose matches begin at the start of the text.
+    fn anchored(&self) -> String {
+        let text = &self.0.translation.text;
+        if self.usage() == RegexUse::Search { format!("^(?s-u:.)*?(?:{text})") } else { format!("^(?:{text})$") }
+    }
+
+    /// `None` if the NFA is too large for a small DFA, or slow to build.
+    #[expect(clippy::disallowed_methods, reason = "this type is the way to compile an expression")]
+    fn nfa(&self) -> Option<NFA> {
+        if self.0.translation.is_slow_to_compile() {
+            return None;
+        }
+        let config = thompson::Config::new().utf8(false).which_captures(WhichCaptures::None);
+        let mut compiler = thompson::Compiler::new();
+        compiler.syntax(syntax::Config::new().utf8(false)).configure(config.nfa_size_limit(Some(NFA_BYTES_MAX)));
+        compiler.build(&self.anchored()).ok()
+    }
 }
 
-/// The most steps for each byte that RE2 takes to find the capture groups of a match. 0 if the expression is invalid.
-pub fn submatch_steps(expression: &str) -> usize {
-    // Each state of the NFA carries the positions of all groups.
-    translate(expression).map_or(0, |translation| translation.size * translation.groups.max(1))
+#[expect(clippy::disallowed_methods, reason = "`Regex` is the way to compile an expression")]
+fn determinize(nfa: &NFA, bytes_max: usize) -> Option<dense::DFA<Vec<u32>>> {
+    let limits = dense::Config::new().dfa_size_limit(Some(DFA_BYTES_MAX)).determinize_size_limit(Some(bytes_max));
+    dense::Builder::new().configure(limits.start_kind(StartKind::Anchored).accelerate(false)).build_from_nfa(nfa).ok()
+}
+
+impl fmt::Debug for Regex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.key.fmt(f)
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        let mut interned = INTERNED.lock().unwrap_or_else(PoisonError::into_inner);
+        // Another thread may have parsed the same expression again.
+        if interned.get(&self.key).is_some_and(|known| known.strong_count() == 0) {
+            interned.remove(&self.key);
+        }
+    }
 }
 
 /// Replaces every match of an expression in a string.
 #[derive(Clone, Debug)]
 pub struct Substitution {
     pattern: Regex,
-    /// The most steps that a search takes for one byte.
-    steps_per_byte: usize,
     replacement: String,
-}
-
-/// Which part of a [`Substitution`] is invalid.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SubstitutionError {
-    /// The regular expression.
-    #[error("{0}")]
-    Pattern(RegexError),
-    /// The text that replaces its matches.
-    #[error("{0}")]
-    Replacement(RegexError),
 }
 
 impl Substitution {
     /// An upper bound of what searches keep in memory in addition to the compiled expression, bytes for each thread.
     pub const CACHE_BYTES: usize = 256 << 10;
 
-    /// Compiles an expression, and RE2's replacement text, in which `\1` is the first group.
-    pub fn new(expression: &str, replacement: &str) -> Result<Self, SubstitutionError> {
-        let translation = translate(expression).map_err(SubstitutionError::Pattern)?;
-        let pattern = build(RegexBuilder::new(&translation.text).dfa_size_limit(SUBSTITUTION_DFA_BYTES))
-            .map_err(SubstitutionError::Pattern)?;
-        let replacement = convert_replacement(&pattern, replacement).map_err(SubstitutionError::Replacement)?;
-        Ok(Self { pattern, steps_per_byte: translation.size, replacement })
+    /// Checks RE2's replacement text, in which `\1` is the first group. `pattern` must be for [`RegexUse::Rewrite`].
+    pub fn new(pattern: Regex, replacement: &str) -> Result<Self, RegexError> {
+        Ok(Self { replacement: convert_replacement(&pattern, replacement)?, pattern })
     }
 
     /// The text with all matches replaced. `None` if that could take more than `steps_max` steps, or add more than
     /// `bytes_max` bytes.
     pub fn apply<'a>(&self, text: &'a [u8], steps_max: usize, bytes_max: usize) -> Option<Cow<'a, [u8]>> {
+        let Ok(Engine::Nfa(pattern)) = self.pattern.engine() else { return None };
         // Each search may read the whole rest, so all of them take quadratic time: `.*[^a]|a` in `aaa…`.
-        let search = |start: usize| (text.len() - start).saturating_mul(self.steps_per_byte);
+        let search = |start: usize| self.pattern.steps(text.len() - start);
         let references = self.replacement.matches('$').count();
         let mut steps_left = steps_max.checked_sub(search(0))?;
         let mut bytes_left = bytes_max;
-        for found in self.pattern.find_iter(text) {
+        for found in pattern.find_iter(text) {
             steps_left = steps_left.checked_sub(search(found.end()))?;
             bytes_left = bytes_left.checked_sub(self.replacement.len() + references * found.len())?;
         }
-        Some(self.pattern.replace_all(text, self.replacement.as_bytes()))
+        Some(pattern.replace_all(text, self.replacement.as_bytes()))
     }
 }
 
-/// Converts RE2's replacement text for [`Regex::replace_all`].
+/// Converts RE2's replacement text for the `regex` crate.
 fn convert_replacement(regex: &Regex, text: &str) -> Result<String, RegexError> {
     let mut converted = String::with_capacity(text.len());
     let mut chars = text.chars();
@@ -148,7 +304,7 @@ fn convert_replacement(regex: &Regex, text: &str) -> Result<String, RegexError> 
             '$' => converted.push_str("$$"),
             '\\' => match chars.next() {
                 Some('\\') => converted.push('\\'),
-                Some(digit) if digit.to_digit(10).is_some_and(|group| (group as usize) < regex.captures_len()) => {
+                Some(digit) if digit.to_digit(10).is_some_and(|group| group as usize <= regex.groups()) => {
                     converted.extend(["${", digit.to_string().as_str(), "}"]);
                 }
                 Some(digit @ '0'..='9') => return Err(error(format!("the expression has no group \\{digit}"))),
@@ -160,340 +316,5 @@ fn convert_replacement(regex: &Regex, text: &str) -> Result<String, RegexError> 
     Ok(converted)
 }
 
-fn build(builder: &mut RegexBuilder) -> Result<Regex, RegexError> {
-    builder.size_limit(PROGRAM_BYTES_MAX).build().map_err(|failure| match failure {
-        regex::Error::CompiledTooBig(_) => error("it is too large: use fewer or smaller repetitions"),
-        other => error(last_line(&other.to_string())),
-    })
-}
-
-/// The reason in the `regex` crate's message. The lines before it show the expression.
-fn last_line(message: &str) -> String {
-    message.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
-}
-
-/// Checks an expression and writes it in the `regex` crate's form.
-fn translate(expression: &str) -> Result<Translation, RegexError> {
-    if expression.is_empty() || expression.len() > TEXT_BYTES_MAX {
-        return Err(error(format!("it must have 1 to {TEXT_BYTES_MAX} bytes")));
-    }
-    let expression = literals::escape_literals(expression);
-    let ast = Parser::new().parse(&expression).map_err(|failure| error(last_line(&failure.to_string())))?;
-    let mut translation =
-        Translation { text: String::with_capacity(expression.len()), expression, ..Translation::default() };
-    translation.node(&ast, 1)?;
-    translation.text.push_str(&translation.expression[translation.copied..]);
-    Ok(translation)
-}
-
-/// Copies an expression and replaces some parts, in the order of the text.
-#[derive(Default)]
-struct Translation {
-    expression: String,
-    text: String,
-    /// The number of bytes of `expression` that are in `text`.
-    copied: usize,
-    /// The number of nodes of the syntax tree, each as often as it is repeated. The NFA grows with it.
-    size: usize,
-    /// The number of capture groups.
-    groups: usize,
-    /// Whether any subexpression has the flag `i`.
-    ignores_case: bool,
-    /// Whether a class has more than 256 characters before it is negated.
-    has_large_class: bool,
-}
-
-impl Translation {
-    fn is_slow_to_compile(&self) -> bool {
-        self.ignores_case && self.has_large_class
-    }
-
-    fn anchored(&self) -> String {
-        format!("^(?:{})$", self.text)
-    }
-
-    fn replace(&mut self, span: &Span, by: &str) {
-        self.text.push_str(&self.expression[self.copied..span.start.offset]);
-        self.text.push_str(by);
-        self.copied = span.end.offset;
-    }
-
-    /// `repeats` is how often the groups around the node repeat it.
-    fn node(&mut self, ast: &Ast, repeats: u32) -> Result<(), RegexError> {
-        self.size += repeats as usize;
-        match ast {
-            Ast::Empty(_) | Ast::Dot(_) => Ok(()),
-            Ast::Flags(set) => self.flags(&set.flags),
-            Ast::Literal(one) => literal(one),
-            Ast::Assertion(assertion) => match assertion.kind {
-                AssertionKind::WordBoundary => {
-                    self.replace(&assertion.span, r"(?-u:\b)");
-                    Ok(())
-                }
-                AssertionKind::NotWordBoundary => {
-                    self.replace(&assertion.span, r"(?-u:\B)");
-                    Ok(())
-                }
-                AssertionKind::StartLine
-                | AssertionKind::EndLine
-                | AssertionKind::StartText
-                | AssertionKind::EndText => Ok(()),
-                _ => Err(error(r"of the word boundaries, only \b and \B are supported")),
-            },
-            Ast::ClassUnicode(class) => {
-                self.has_large_class = true;
-                unicode(&class.kind)
-            }
-            Ast::ClassPerl(class) => {
-                self.perl(class);
-                Ok(())
-            }
-            Ast::ClassBracketed(class) => self.set(&class.kind),
-            Ast::Repetition(repetition) => {
-                if matches!(*repetition.ast, Ast::Repetition(_)) {
-                    return Err(error("a repetition cannot be repeated without a group"));
-                }
-                let times = match &repetition.op.kind {
-                    RepetitionKind::Range(RepetitionRange::Exactly(times) | RepetitionRange::AtLeast(times)) => *times,
-                    RepetitionKind::Range(RepetitionRange::Bounded(_, most)) => *most,
-                    _ => 1,
-                };
-                let repeats = repeats.saturating_mul(times.max(1));
-                if repeats > REPEATS_MAX {
-                    return Err(error(format!("it repeats a subexpression more than {REPEATS_MAX} times")));
-                }
-                self.node(&repetition.ast, repeats)
-            }
-            Ast::Group(group) => {
-                let is_word = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-                match &group.kind {
-                    GroupKind::NonCapturing(set) => self.flags(set)?,
-                    // Older versions of RE2 lack the form without P.
-                    GroupKind::CaptureName { starts_with_p, name } if !starts_with_p || !is_word(&name.name) => {
-                        return Err(error("a named group must be written as (?P<NAME>…), with letters, digits and _"));
-                    }
-                    GroupKind::CaptureName { .. } | GroupKind::CaptureIndex(_) => self.groups += 1,
-                }
-                if group.capture_index().is_some_and(|index| index > GROUPS_MAX) {
-                    self.replace(&Span::new(group.span.start, group.ast.span().start), "(?:");
-                }
-                self.node(&group.ast, repeats)
-            }
-            Ast::Alternation(parts) => parts.asts.iter().try_for_each(|part| self.node(part, repeats)),
-            Ast::Concat(parts) => parts.asts.iter().try_for_each(|part| self.node(part, repeats)),
-        }
-    }
-
-    /// The inside of a bracketed class.
-    fn set(&mut self, set: &ClassSet) -> Result<(), RegexError> {
-        match set {
-            ClassSet::Item(item) => self.item(item),
-            ClassSet::BinaryOp(_) => Err(error("operations on character classes (&&, --, ~~) are not supported")),
-        }
-    }
-
-    fn item(&mut self, item: &ClassSetItem) -> Result<(), RegexError> {
-        self.has_large_class |= match item {
-            ClassSetItem::Ascii(class) => class.negated,
-            ClassSetItem::Perl(class) => class.negated,
-            ClassSetItem::Range(range) => u32::from(range.end.c).abs_diff(range.start.c.into()) > 0xff,
-            ClassSetItem::Unicode(_) => true,
-            _ => false,
-        };
-        match item {
-            ClassSetItem::Empty(_) | ClassSetItem::Ascii(_) => Ok(()),
-            ClassSetItem::Literal(one) => literal(one),
-            ClassSetItem::Range(range) => literal(&range.start).and_then(|()| literal(&range.end)),
-            ClassSetItem::Unicode(class) => unicode(&class.kind),
-            ClassSetItem::Perl(class) => {
-                self.perl(class);
-                Ok(())
-            }
-            ClassSetItem::Bracketed(_) => Err(error("unknown name of a class in [:…:]")),
-            ClassSetItem::Union(union) => union.items.iter().try_for_each(|item| self.item(item)),
-        }
-    }
-
-    fn perl(&mut self, class: &ClassPerl) {
-        let ascii = match (&class.kind, class.negated) {
-            (ClassPerlKind::Digit, false) => "[0-9]",
-            (ClassPerlKind::Digit, true) => "[^0-9]",
-            (ClassPerlKind::Space, false) => r"[\t\n\f\r ]",
-            (ClassPerlKind::Space, true) => r"[^\t\n\f\r ]",
-            (ClassPerlKind::Word, false) => "[0-9A-Za-z_]",
-            (ClassPerlKind::Word, true) => "[^0-9A-Za-z_]",
-        };
-        self.replace(&class.span, ascii);
-    }
-
-    fn flags(&mut self, flags: &Flags) -> Result<(), RegexError> {
-        self.ignores_case |= flags.flag_state(Flag::CaseInsensitive) == Some(true);
-        let known = |flag: &Flag| {
-            matches!(flag, Flag::CaseInsensitive | Flag::MultiLine | Flag::DotMatchesNewLine | Flag::SwapGreed)
-        };
-        let all_known = flags.items.iter().all(|item| match &item.kind {
-            FlagsItemKind::Negation => true,
-            FlagsItemKind::Flag(flag) => known(flag),
-        });
-        if all_known { Ok(()) } else { Err(error("of the flags, only i, m, s and U are supported")) }
-    }
-}
-
-fn literal(literal: &Literal) -> Result<(), RegexError> {
-    match &literal.kind {
-        LiteralKind::HexFixed(kind) | LiteralKind::HexBrace(kind) if *kind != HexLiteralKind::X => {
-            Err(error(r"a character must be written as \x{…}, not with \u"))
-        }
-        // Envoy runs RE2 in Latin-1 mode, and rejects the whole resource.
-        LiteralKind::HexBrace(_) if u8::try_from(literal.c).is_err() => {
-            Err(error(r"Envoy supports no escape above \x{FF}: write the character itself"))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// A general category such as `L` or `Lu`, or the name of a script.
-fn unicode(kind: &ClassUnicodeKind) -> Result<(), RegexError> {
-    match kind {
-        ClassUnicodeKind::OneLetter('L' | 'M' | 'N' | 'P' | 'S' | 'Z' | 'C') => Ok(()),
-        ClassUnicodeKind::Named(name) if SCRIPTS.contains(&name.as_str()) || is_category(name) => Ok(()),
-        _ => Err(error(r"\p supports general categories such as \p{Lu}, and common scripts such as \p{Greek}")),
-    }
-}
-
-fn is_category(name: &str) -> bool {
-    const CATEGORIES: [&str; 31] = [
-        "L", "Ll", "Lm", "Lo", "Lt", "Lu", "M", "Mc", "Me", "Mn", "N", "Nd", "Nl", "No", "P", "Pc", "Pd", "Pe", "Pf",
-        "Pi", "Po", "Ps", "S", "Sc", "Sk", "Sm", "So", "Z", "Zl", "Zp", "Zs",
-    ];
-    CATEGORIES.contains(&name)
-}
-
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    #[test]
-    fn expressions_match_as_in_re2() {
-        for (expression, text, expected) in [
-            ("/a|/b", "/b", true),
-            ("/a|/b", "/bc", false),
-            (r"/v\d+", "/v12", true),
-            (r"/v\d+", "/v\u{0663}", false),
-            (r"[\w-]+", "a_b-9", true),
-            (r"[\w-]+", "é", false),
-            (r"[^\w]", "é", true),
-            (r".*\bid\b.*", "an id!", true),
-            ("(?i)/ABC.*", "/abcd", true),
-            (r"\x41\.", "A.", true),
-            ("é{2}", "éé", true),
-            ("[]-][-a]{0,10}?", "-a-", true),
-            ("[[:digit:]]a", "7a", true),
-            (r"/files/[\w-.]+", "/files/a-b.c", true),
-            (r"[\d-z]", "a", false),
-            (r"[\pL-9]+", "a-9", true),
-            (r"[\x41-\x43-z]+", "B-z", true),
-            ("[a-c-e]", "d", false),
-            ("[--/]", ".", true),
-            ("[^]-a]", "_", false),
-            ("[a&&b~~]+", "a&b~", true),
-            ("[a[b]]", "[]", true),
-            ("/orders/{id}/.*", "/orders/{id}/1", true),
-            ("a{1, 2}b{01}c{,2}d{", "a{1, 2}b{01}c{,2}d{", true),
-            ("a{0}b{1,}c{1,2}", "bbc", true),
-            (r"\Q/a.b[\E+", "/a.b[[", true),
-            (r"\Q.*", "ab", false),
-            (r"\<a\>\101\x{41}", "<a>AA", true),
-        ] {
-            let regex = full_match_regex(expression).unwrap_or_else(|error| panic!("{expression}: {error}"));
-            assert_eq!(regex.is_match(text.as_bytes()), expected, "{expression} {text}");
-        }
-    }
-
-    #[test]
-    fn syntax_that_re2_lacks_is_rejected() {
-        let long = "a".repeat(3_000);
-        for expression in [
-            "",
-            "(",
-            "a**",
-            "(?=a)",
-            r"(a)\1",
-            r"\u0041",
-            r"\u{41}",
-            r"\x{100}",
-            r"[a-\x{D7FF}]",
-            "(?x)a # b",
-            "(?P<a.b>x)",
-            "(?P<a[0]>x)",
-            "(?<a>x)",
-            "[--+]",
-            "[a",
-            r"[a-\d]",
-            "[[:alfa:]]",
-            r"a\",
-            "a{1001}",
-            &long,
-            "((a{100}){100}){100}",
-            r"\p{Alphabetic}",
-            r"\w{1000}\pL{1000}",
-        ] {
-            assert!(full_match_regex(expression).is_err(), "{expression}");
-        }
-    }
-
-    #[test]
-    fn replacements_reference_capture_groups_with_a_backslash() {
-        for (text, expected) in [
-            (r"/\2/\1", Some("/a/v1")),
-            (r"/$1\\", Some(r"/$1\")),
-            (r"\0?", Some("/v1/a?")),
-            (r"\3", None),
-            (r"\x", None),
-            (r"a\", None),
-        ] {
-            let substitution = Substitution::new("/(v[0-9])/(.*)", text).ok();
-            let replaced = substitution.and_then(|substitution| substitution.apply(b"/v1/a", 1000, 1000));
-            assert_eq!(replaced.as_deref(), expected.map(str::as_bytes), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_substitution_is_bounded_in_time_and_size() {
-        let path = "a".repeat(30_000);
-        for (pattern, replacement, is_replaced) in [
-            ("^a(.*)", r"b\1".to_owned(), true),
-            ("a$", "b".repeat(8000), true),
-            (".*[^a]|a", "b".to_owned(), false),
-            ("(.*){500}", "b".to_owned(), false),
-            (".+", r"\0".repeat(100), false),
-        ] {
-            let substitution = Substitution::new(pattern, &replacement).expect("valid");
-            assert_eq!(substitution.apply(path.as_bytes(), 1 << 20, 1 << 18).is_some(), is_replaced, "{pattern}");
-        }
-    }
-
-    #[test]
-    fn only_the_groups_that_a_replacement_can_name_capture() {
-        let regex = full_match_regex(&format!("{}(?P<last>b|(c))()", "(a)".repeat(9))).expect("valid");
-        assert_eq!(regex.captures_len(), 10);
-        assert!(regex.is_match(b"aaaaaaaaac"));
-    }
-
-    #[test]
-    fn the_size_of_an_expression_includes_its_dfa() {
-        assert_eq!(regex_bytes(r"/api/v[0-9]+/users/[^/]+/orders(/.*)?"), Some(16 << 10));
-        assert_eq!(regex_bytes(r"(?i).*\b(android|iphone|ipad)\b.*").map(|bytes| bytes <= 128 << 10), Some(true));
-        assert_eq!(regex_bytes("/files/[^/]{1,255}"), Some(1 << 20));
-        assert_eq!(regex_bytes("[ab]*a[ab]{20}c"), None);
-    }
-
-    proptest! {
-        #[test]
-        fn arbitrary_text_never_panics(text in r"([a-zé0-9:/.*+?|(){}\[\]^$\\-]|\\[dwsbpxuQE]){0,24}") {
-            prop_assert_eq!(full_match_regex(&text).is_ok(), Substitution::new(&text, "").is_ok());
-        }
-    }
-}
+mod tests;

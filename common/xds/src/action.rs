@@ -4,7 +4,7 @@ use std::{borrow::Cow, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use filters::{
-    EXPANDED_BYTES_MAX, MATCH_STEPS_MAX, Malformed, Mutations, PathMatch,
+    EXPANDED_BYTES_MAX, Malformed, Mutations, PathMatch,
     protobuf::{XdsError, duration, enabled, inline, number, reject_unread_fields, status_code, take_all},
     without_port,
 };
@@ -21,7 +21,7 @@ use proto::envoy::{
     r#type::matcher::v3::RegexMatchAndSubstitute,
 };
 use types::{
-    Substitution,
+    Regex, RegexUse, Substitution,
     names::{ClusterName, VERSION_SUBSET_PREFIX},
 };
 
@@ -220,7 +220,7 @@ impl PathRewrite {
         Ok(match self {
             Self::Prefix { by, to } => Cow::Owned(format!("{to}{}", &path[by.matched_length(path).min(path.len())..])),
             Self::Regex(substitution) => match substitution
-                .apply(path.as_bytes(), MATCH_STEPS_MAX, EXPANDED_BYTES_MAX)
+                .apply(path.as_bytes(), Regex::MATCH_STEPS_MAX, EXPANDED_BYTES_MAX)
                 .ok_or(Malformed::TooLong)?
             {
                 Cow::Borrowed(_) => Cow::Borrowed(path),
@@ -386,7 +386,8 @@ fn path_rewrite(
 
 fn regex_rewrite(wire: RegexMatchAndSubstitute) -> Result<PathRewrite, XdsError> {
     let pattern = wire.pattern.ok_or(XdsError::Missing("pattern"))?;
-    let substitution = Substitution::new(&pattern.regex, &wire.substitution);
+    let substitution = Regex::compile(&pattern.regex, RegexUse::Rewrite)
+        .and_then(|pattern| Substitution::new(pattern, &wire.substitution));
     substitution.map(PathRewrite::Regex).map_err(|error| XdsError::invalid("regex_rewrite", error))
 }
 

@@ -16,8 +16,8 @@ use std::{
 
 use bytes::Bytes;
 use filters::{
-    AmbiguousPath, ClaimMatch, Fraction, HeaderMatch, MATCH_STEPS_MAX, Mutations, OwnFilters, PathMatch, QueryMatch,
-    RecordedAttributes, RequestView, RouteFilters, Sanitizer, StringMatcher, all_of,
+    AmbiguousPath, ClaimMatch, Fraction, HeaderMatch, Mutations, OwnFilters, PathMatch, QueryMatch, RecordedAttributes,
+    RequestView, RouteFilters, Sanitizer, StringMatcher, all_of,
     protobuf::{
         ErrorContext, XdsError, check_type, flag, metadata_strings, number, reject_unread_fields, take_all, undecodable,
     },
@@ -36,8 +36,11 @@ use proto::envoy::config::{
     },
 };
 use proto::google::protobuf::Any;
-use types::names::{
-    ALLOW_ANY_ROUTE, DISCOVERY_METADATA, IDENTITY_HEADERS_KEY, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY, route_label,
+use types::{
+    Regex,
+    names::{
+        ALLOW_ANY_ROUTE, DISCOVERY_METADATA, IDENTITY_HEADERS_KEY, REVOKED_BACKENDS_KEY, ROUTE_INDEX_KEY, route_label,
+    },
 };
 
 use super::{
@@ -50,7 +53,7 @@ use crate::SessionPersistence;
 /// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
 const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
 
-/// The route of a request that exceeds [`MATCH_STEPS_MAX`].
+/// The route of a request that exceeds [`Regex::MATCH_STEPS_MAX`].
 static TOO_EXPENSIVE: LazyLock<Arc<Route>> = LazyLock::new(|| {
     let body =
         "the URL or a header is too long for the number of regular expressions and query matches in this host's routes";
@@ -274,7 +277,7 @@ impl RouteTable {
                 return Some(&AMBIGUOUS);
             }
             // A later route must not get a request that this one might have matched.
-            if steps > MATCH_STEPS_MAX {
+            if steps > Regex::MATCH_STEPS_MAX {
                 return Some(&TOO_EXPENSIVE);
             }
         }
@@ -663,12 +666,12 @@ impl RouteMatch {
         all_of(headers.chain([path, (!has_others).then_some(true)]))
     }
 
-    /// Adds its work to `steps`. False also if that exceeds [`MATCH_STEPS_MAX`]. With `ambiguous`, any interpretation
-    /// of the path may match.
+    /// Adds its work to `steps`. False also if that exceeds [`Regex::MATCH_STEPS_MAX`]. With `ambiguous`, any
+    /// interpretation of the path may match.
     fn matches(&self, request: &RequestView<'_>, ambiguous: Option<&AmbiguousPath>, steps: &mut usize) -> bool {
         let mut within_budget = |more: usize| {
             *steps += more;
-            *steps <= MATCH_STEPS_MAX
+            *steps <= Regex::MATCH_STEPS_MAX
         };
         let mut matches_path = |path: &str| {
             let mut further = self.further_paths.iter();
@@ -683,10 +686,7 @@ impl RouteMatch {
             && (matches_path(request.path) || ambiguous.is_some_and(|ambiguous| ambiguous.may_match(matches_path)))
             && (!self.grpc_only || filters::is_grpc(request.headers))
             && self.headers.iter().all(|header| within_budget(header.steps(request)) && header.matches(request))
-            && self
-                .query
-                .iter()
-                .all(|query| within_budget(request.query.map_or(0, str::len)) && query.matches(request.query))
+            && self.query.iter().all(|query| within_budget(query.steps(request.query)) && query.matches(request.query))
             && self
                 .claims
                 .iter()
@@ -802,6 +802,46 @@ mod tests {
                 let headers = [("x", &long)].into_iter().collect();
                 let request =
                     RequestView { path: &long, query: Some(&long), ..view(&http::Method::GET, "a", &headers) };
+                assert_eq!(Arc::ptr_eq(table.route(&request).expect("a route"), &TOO_EXPENSIVE), is_rejected);
+            }
+        }
+    }
+
+    #[test]
+    fn an_expression_without_a_small_dfa_is_charged_for_each_state() {
+        use proto::envoy::{
+            config::route::v3::{
+                HeaderMatcher, QueryParameterMatcher, header_matcher::HeaderMatchSpecifier,
+                query_parameter_matcher::QueryParameterMatchSpecifier,
+            },
+            r#type::matcher::v3::{RegexMatcher, StringMatcher, string_matcher::MatchPattern},
+        };
+        let regex = RegexMatcher { regex: "/[ab]*a[ab]{1000}c".to_owned(), ..Default::default() };
+        let text = StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex.clone())), ignore_case: false };
+        let any = WireMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() };
+        let of_header = |name: &str| {
+            let header_match_specifier = Some(HeaderMatchSpecifier::StringMatch(text.clone()));
+            let header = HeaderMatcher { name: name.to_owned(), header_match_specifier, ..Default::default() };
+            WireMatch { headers: vec![header], ..any.clone() }
+        };
+        let query_parameter_match_specifier = Some(QueryParameterMatchSpecifier::StringMatch(text.clone()));
+        let parameter = QueryParameterMatcher { name: "x".to_owned(), query_parameter_match_specifier };
+        for costly in [
+            WireMatch { path_specifier: Some(PathSpecifier::SafeRegex(regex)), ..Default::default() },
+            of_header("x"),
+            of_header(":path"),
+            WireMatch { query_parameters: vec![parameter], ..any.clone() },
+        ] {
+            let mut wire = table(&["*"]);
+            let routes = &mut wire.virtual_hosts[0].routes;
+            routes.insert(0, WireRoute { r#match: Some(costly), ..routes[0].clone() });
+            let table = RouteTable::compile(wire, None).expect("valid");
+            for (length, is_rejected) in [(200, false), (12_000, true)] {
+                let path = format!("/{}", "a".repeat(length));
+                let query = format!("x={path}");
+                let headers = [("x", &path)].into_iter().collect();
+                let request =
+                    RequestView { path: &path, query: Some(&query), ..view(&http::Method::GET, "a", &headers) };
                 assert_eq!(Arc::ptr_eq(table.route(&request).expect("a route"), &TOO_EXPENSIVE), is_rejected);
             }
         }

@@ -70,6 +70,7 @@ impl<'a> Confinement<'a> {
 
     /// `refused` gets the reason for each destination that the route may not call.
     fn confine_route(self, route: &mut HttpRoute, refused: &mut Vec<Reason>) {
+        self.close_if_costly(route);
         if let Some(reason) = route.rules.iter().find_map(|rule| self.closure(&rule.source)) {
             return route.close(Cause::Unenforceable, reason);
         }

@@ -25,6 +25,7 @@ use crate::mesh::{
 };
 
 pub(crate) use common::{basic_auth, with_return_url};
+pub(crate) use ingress::literal_prefix;
 pub(crate) use tls::server_tls;
 
 /// Translates single resources of one configuration, independently of any proxy.

@@ -10,6 +10,7 @@ use resources::{
         gateway::TlsProtocol,
     },
 };
+use types::{Regex, RegexUse};
 
 use crate::{
     AuthUrlTemplate, BackendProtocol, NextUpstream, Reference, Satisfy, VerifyClient,
@@ -40,7 +41,8 @@ pub(crate) const DNS_NAME: Syntax<String> = Syntax(Value("a DNS name"), |text| t
 pub(crate) const OWN_SERVICE: Syntax<String> =
     Syntax(Value("the name of a Service"), |text| text_if(text, is_dns_label(text)));
 pub(crate) const REGEX: Syntax<String> = Syntax(Value("an RE2 expression"), |text| {
-    text_if(text, types::full_match_regex(&format!(".*(?:{text}).*")).is_ok() && regex::Regex::new(text).is_ok())
+    // The text is also checked alone, because `a)|(b` would be valid within the group.
+    text_if(text, [text, &format!(".*(?:{text}).*")].iter().all(|one| Regex::parse(one, RegexUse::FullMatch).is_ok()))
 });
 /// The value is a format with Envoy's command operators.
 pub(crate) const TEMPLATE: Syntax<String> =

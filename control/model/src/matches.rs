@@ -168,6 +168,17 @@ impl HttpMatch {
         of_path.into_iter().chain(self.values().filter_map(StringMatch::regex))
     }
 
+    /// Removes the conditions, other than that on the path, whose values `is_removed` chooses. The match then accepts
+    /// more requests.
+    pub fn remove_conditions(&mut self, is_removed: impl Fn(&StringMatch) -> bool) {
+        for pseudo_header in [&mut self.scheme, &mut self.method, &mut self.authority] {
+            pseudo_header.take_if(|value| is_removed(value));
+        }
+        self.headers.retain(|header| !is_removed(&header.value));
+        self.query.retain(|_, value| !is_removed(value));
+        self.claims.retain(|claim| !is_removed(&claim.value));
+    }
+
     fn values(&self) -> impl Iterator<Item = &StringMatch> {
         let pseudo_headers = [&self.scheme, &self.method, &self.authority].into_iter().flatten();
         let headers = self.headers.iter().map(|header| &header.value);

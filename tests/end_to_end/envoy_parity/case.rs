@@ -216,6 +216,7 @@ fn pair(text: &str, word: &str) -> (String, String) {
     (name.to_owned(), value.to_owned())
 }
 
+#[expect(clippy::disallowed_methods, reason = "the expression is a constant")]
 fn ports() -> Regex {
     Regex::new(r"\{port:(\d+)\}").unwrap()
 }

@@ -146,6 +146,7 @@ async fn promtool_accepts_the_rules_and_their_tests() {
 fn the_rules_use_only_metrics_that_exist() {
     let rules = include_str!("../../../deploy/prometheus/rules.yaml");
     let reference = std::fs::read_to_string(repository().join("docs/reference/metrics.md")).unwrap();
+    #[expect(clippy::disallowed_methods, reason = "the expression is a constant")]
     let metric = Regex::new(r"\b(meshstore|etcd|istio|pilot|galley|grpc|process)_\w+").unwrap();
     let names: Vec<_> = metric.find_iter(rules).map(|name| name.as_str()).collect();
     assert!(names.contains(&"meshstore_problem"), "{names:?}");

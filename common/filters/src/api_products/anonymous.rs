@@ -72,12 +72,12 @@ mod tests {
     #[test]
     fn only_plain_paths_match() {
         let found = anonymous_requests(&[operation("/docs/{id}/**", true)]);
-        let regex = types::full_match_regex(&found[0].path).unwrap();
+        let regex = types::Regex::compile(&found[0].path, types::RegexUse::FullMatch).unwrap();
         for path in ["/docs/a", "/docs/a/b.html", "/docs/a/"] {
-            assert!(regex.is_match(path.as_ref()), "{path}");
+            assert_eq!(regex.is_match(path.as_ref()), Some(true), "{path}");
         }
         for path in ["/docs/", "/DOCS/a", "/docs/../v1", "/docs/a/%2e%2e", "/docs//a", "/docs/a;b"] {
-            assert!(!regex.is_match(path.as_ref()), "{path}");
+            assert_eq!(regex.is_match(path.as_ref()), Some(false), "{path}");
         }
     }
 }

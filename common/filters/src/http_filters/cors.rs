@@ -131,7 +131,8 @@ impl HttpFilter for Policy {
 impl Policy {
     /// As in Envoy, a matcher that accepts the text `*` allows every origin.
     fn allows(&self, origin: &[u8]) -> bool {
-        let is_valid = origin.len() <= ORIGIN_BYTES_MAX;
+        let steps = || self.origins.iter().map(|allowed| allowed.steps(origin.len())).sum::<usize>();
+        let is_valid = origin.len() <= ORIGIN_BYTES_MAX && steps() <= types::Regex::MATCH_STEPS_MAX;
         self.origins.iter().any(|allowed| (is_valid && allowed.matches(origin)) || allowed.matches(b"*"))
     }
 

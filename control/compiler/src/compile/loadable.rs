@@ -8,25 +8,28 @@
 //! the mesh, and is the same when the resource is applied, synced from Kubernetes, or read from the store.
 //!
 //! Any tenant can write a resource, and all other changes wait while it is checked. So a probe has only a part of a
-//! long list, and only the longest of the regular expressions that were generated from a policy's rules.
+//! long list, and its regular expressions are only parsed.
+//!
+//! The quota of a namespace measures each route in the same way, so [`Mesh::new`] is here.
 
-use std::{cmp::Reverse, collections::HashMap, net::Ipv4Addr, sync::Arc};
+use std::{collections::HashMap, net::Ipv4Addr, sync::Arc};
 
 use filters::protobuf::{XdsError, unpack};
 use model::{
-    AccessRule, ChainAction, Filter, FilterChain, Listener, ListenerRole, Routes, Source, StringMatch, VirtualHost,
+    AccessRule, ChainAction, Filter, FilterChain, HttpRoute, Listener, ListenerRole, Retry, Routes, Source, VirtualHost,
 };
+use prost::Message;
 use resources::{FieldError, Id, Kind, Resource, Spec, StoredResource};
 use serde_json::{Value, json};
-use types::{Revision, TrustDomain, names::ANY_PORT};
+use types::{Regex, Revision, TrustDomain, names::ANY_PORT};
 use xds::{ClusterConfig, ListenerConfig, RouteTable};
 
 use super::{CompiledMesh, ResourceType, findings::Findings, pipeline::Pipeline};
 use crate::{
     attach,
-    confine::Confinement,
-    encode::{self, route_tables},
-    mesh::Snapshot,
+    confine::{Confined, Confinement},
+    encode::{self, route_tables, routes::RouteDefaults},
+    mesh::{Mesh, Snapshot, namespace_trust::TRUSTED_LABEL},
     proxy::{NodeType, Proxy},
     translate::{Translator, is_from, server_tls, source_of},
 };
@@ -39,8 +42,6 @@ const ELEMENTS_MAX: usize = 32;
 /// The probe of a policy with rules has every element with a string of this length. A generated expression has at most
 /// six bytes for each byte of its value, so a shorter string stays well within the proxy's 2,048.
 const LONG_STRING_BYTES: usize = 256;
-/// The generated expressions that a probe keeps. Compiling one may take milliseconds.
-const EXPRESSIONS_MAX: usize = 4;
 /// The most bytes of routes in a probe. Each match has a copy of the policies of its route.
 const ROUTE_BYTES_MAX: usize = 4 << 20;
 /// The fields by which a resource applies to some proxies only.
@@ -50,6 +51,23 @@ const SCOPE_ANNOTATIONS: [&str; 2] = ["istio.io/dry-run", "kubernetes.io/ingress
 
 /// The part of a resource that cannot be loaded, and the decoder's reason.
 type Rejection = (Source, XdsError);
+
+impl Mesh {
+    /// Indexes a snapshot. The cost depends on what differs from `earlier`.
+    pub fn new(snapshot: Snapshot, earlier: Option<&Self>) -> Self {
+        Self::with_quota(snapshot, earlier, load_route)
+    }
+}
+
+/// The encoded size of a route, and the regular expressions that the proxy's decoder finds in it. A decoder that
+/// rejects the route compiles none of its further expressions either.
+fn load_route(route: &Confined<HttpRoute>) -> (usize, Vec<Regex>) {
+    let defaults = RouteDefaults { retry: Retry::default(), appends_forwarded_host: true, is_compact: false };
+    let virtual_host = encode::routes::encode(route, &defaults);
+    let settings = route_tables::settings(String::new()).encode_to_vec();
+    let (_table, regexes) = Regex::without_compiling(|| RouteTable::of_parts(&settings, &[&virtual_host], None));
+    (virtual_host.len(), regexes)
+}
 
 /// Why the built-in proxy would reject what a resource compiles to. The resource must have passed its own validation.
 pub fn load_error(resource: &Resource) -> Option<FieldError> {
@@ -67,7 +85,7 @@ pub fn load_error(resource: &Resource) -> Option<FieldError> {
         _ => return None,
     };
     let probe = Probe::new(resource)?;
-    let (source, error) = check(&probe).err()?;
+    let (source, error) = Regex::without_compiling(|| check(&probe)).0.err()?;
     let field = probe.original_element(&source).unwrap_or_else(|| "spec".to_owned());
     let mut reason = error.to_string();
     reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
@@ -97,6 +115,9 @@ impl Probe {
             Some(StoredResource::new(resource, Revision::FIRST, Revision::FIRST))
         };
         let mut snapshot = Snapshot::empty(Revision::FIRST);
+        // The probe is not confined, because the quota would compile its regular expressions.
+        let namespace = json!({"metadata": {"name": resource.id.namespace, "labels": {TRUSTED_LABEL: "true"}}});
+        snapshot.replace(stored(&Id::new(Kind::Namespace, "", &resource.id.namespace), &namespace)?);
         if let Spec::DestinationRule(rule) = &resource.spec {
             // A rule has an effect only on a host that exists.
             let host = snapshot.domain.fqdn(&rule.host, &resource.id.namespace).replace('*', "probe");
@@ -146,7 +167,6 @@ impl Probe {
             let chains = [ChainAction::Workload, ChainAction::to_cluster("probe")];
             let mut listener = listener(role, chains.map(|action| FilterChain::new(Source::default(), action)).into());
             attach::to_listeners(std::slice::from_mut(&mut listener), &self.mesh, &proxy);
-            listener.filters.iter_mut().for_each(keep_longest_expressions);
             let Err(error) = self.load(listener.clone(), &proxy) else { continue };
             let filters = std::mem::take(&mut listener.filters);
             for (source, part) in filters.into_iter().flat_map(parts) {
@@ -231,16 +251,6 @@ fn has_long_string(value: &Value) -> bool {
         Value::Array(elements) => elements.iter().any(has_long_string),
         other => other.as_str().is_some_and(|text| text.len() >= LONG_STRING_BYTES),
     }
-}
-
-/// Replaces all other regular expressions of a filter's rules by a match that costs nothing to load.
-fn keep_longest_expressions(filter: &mut Filter) {
-    let rules = Arc::make_mut(&mut filter.kind).rules_mut().into_iter().flatten();
-    let with_length = |one: &mut StringMatch| if let StringMatch::Regex(text) = one { Some(text.len()) } else { None };
-    let mut all: Vec<_> =
-        rules.flat_map(AccessRule::strings_mut).filter_map(|one| Some((Reverse(with_length(one)?), one))).collect();
-    all.sort_by_key(|(length, _)| *length);
-    all.into_iter().skip(EXPRESSIONS_MAX).for_each(|(_, one)| *one = StringMatch::Exact("probe".to_owned()));
 }
 
 fn listener(role: ListenerRole, chains: Vec<FilterChain>) -> Listener {

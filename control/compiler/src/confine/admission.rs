@@ -1,6 +1,6 @@
 //! The admission of an editor's change. It rejects whatever the confinement would close or leave out.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use resources::{FieldError, Id, Kind, kinds::route_settings::RouteSettings};
 
@@ -9,7 +9,7 @@ use super::{
     violations,
 };
 use crate::{
-    mesh::{ByAge, Mesh, Snapshot},
+    mesh::{Mesh, Snapshot},
     translate::{Translator, field_error},
 };
 
@@ -34,23 +34,16 @@ pub fn refusals(before: &Mesh, after: Snapshot, namespaces: &[String], written: 
     let accounts = namespaces.iter().filter_map(|name| after.route_quota.namespaces.get(name));
     let beyond = accounts.flat_map(|account| account.excesses.keys());
     affected.extend(beyond.filter(|id| before.route_quota.excess(id).is_none()).cloned());
+    let costly = |mesh: &Mesh| -> BTreeSet<Id> {
+        let routes = namespaces.iter().filter_map(|name| mesh.route_quota.costly(name)).flat_map(|all| all.values());
+        routes.flat_map(BTreeMap::values).cloned().collect()
+    };
+    affected.extend(&costly(after) - &costly(before));
     let translator = Translator::new(after);
     let stored = affected.iter().filter_map(|id| after.snapshot.get(id));
-    let errors = stored
-        .flat_map(|stored| violations(&translator, stored).into_iter().map(|reason| field_error(stored.id(), reason)));
-    errors.chain(affected.iter().filter_map(|id| complex_regex(after, id))).collect()
-}
-
-/// A regular expression without a small DFA takes long for each byte, and proxies do not account for that.
-fn complex_regex(mesh: &Mesh, id: &Id) -> Option<FieldError> {
-    let account = mesh.route_quota.namespaces.get(&id.namespace)?;
-    let measurement = account.resources.get(&ByAge(mesh.snapshot.get(id)?.clone()))?.as_ref()?;
-    let (regex, _) = measurement.regexes.iter().filter(|(_, bytes)| bytes.is_none()).min()?;
-    let message = format!(
-        "the regular expression {regex:?} is too costly for an editor's route: its DFA has too many states, or it ignores case \
-         and has a large class such as [\\W_]"
-    );
-    Some(FieldError::new(id, "spec", message, "simplify it, or ask an administrator"))
+    stored
+        .flat_map(|stored| violations(&translator, stored).into_iter().map(|reason| field_error(stored.id(), reason)))
+        .collect()
 }
 
 /// The quota is allocated with the service registry. That index must not be built for millions of ports.
@@ -156,8 +149,8 @@ mod tests {
             (vec![service(1), hashing("ringHash: {minimumRingSize: 8000000}")], "hashing"),
             (vec![service(1), hashing("maglev: {}"), subsets("r0", 100)], "hashing"),
             (vec![service(100), hashing("maglev: {}")], "hashing"),
-            (vec![matches(40, ".{200}")], "regular expressions"),
-            (vec![service(100), matches(1, ".{200}")], "regular expressions"),
+            (vec![matches(150, ".{200}")], "regular expressions"),
+            (vec![service(150), matches(1, ".{200}")], "regular expressions"),
             (vec![large_body(1000)], "bytes of routes"),
             (vec![service(800), large_rule], "traffic policies"),
             ((0..9).map(issuer).collect(), "JWKS URLs"),
@@ -204,7 +197,7 @@ mod tests {
             (kind, format!("{{hosts: [web], http: [{}]}}", list(entries, entry)))
         };
         assert_eq!(excess(&[delegate.clone(), root(1)]), None);
-        assert!(excess(&[delegate, root(100)]).is_some());
+        assert!(excess(&[delegate, root(150)]).is_some());
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! - A resource is measured again only if something has changed that its translation has read.
 
 mod measure;
+pub(super) mod regexes;
 pub(super) mod usage;
 
 use std::{
@@ -26,6 +27,8 @@ use crate::{
     },
     translate::{Translator, resource_of, source_of},
 };
+use measure::RouteLoader;
+use regexes::RegexBudget;
 
 /// An Envoy may try all matches of a host on one request, while the other requests of its worker wait. Each rewrite has
 /// a cache of up to [`types::Substitution::CACHE_BYTES`].
@@ -35,8 +38,8 @@ pub(super) const QUOTA: RouteCost = RouteCost { bytes: 32 << 20, rewrites: 1_024
 const MEASURED_BYTES_MAX: usize = 8 * QUOTA.bytes;
 
 impl Mesh {
-    /// Indexes a snapshot. The cost depends on what differs from `earlier`.
-    pub fn new(snapshot: Snapshot, earlier: Option<&Self>) -> Self {
+    /// As [`Self::new`]. This stage knows nothing of xDS, so `load` measures the routes for it.
+    pub(crate) fn with_quota(snapshot: Snapshot, earlier: Option<&Self>, load: RouteLoader) -> Self {
         let mut mesh = Self::without_quota(snapshot, earlier);
         let mut quota = earlier.map(|earlier| earlier.route_quota.clone()).unwrap_or_default();
         let stale = match earlier.and_then(|earlier| mesh.changes.since(&earlier.changes)) {
@@ -59,7 +62,7 @@ impl Mesh {
             }
         }
         let translator = Translator::new(&mesh);
-        by_namespace.retain(|namespace, stale| Arc::make_mut(&mut quota).update(namespace, stale, &translator));
+        by_namespace.retain(|namespace, stale| Arc::make_mut(&mut quota).update(namespace, stale, &translator, load));
         drop(translator);
         for namespace in by_namespace.into_keys() {
             let changes = Arc::make_mut(&mut mesh.changes);
@@ -110,15 +113,19 @@ impl RouteQuota {
         affected
     }
 
-    /// Replaces each stale resource of a namespace by its new version. Returns whether the excesses have changed.
-    fn update(&mut self, namespace: &str, stale: &[[Option<ByAge>; 2]], translator: &Translator<'_>) -> bool {
-        let NamespaceRoutes { mut resources, excesses } = self.namespaces.get(namespace).cloned().unwrap_or_default();
-        // Compiling is the slow part of a measurement, and most regular expressions stay the same.
-        let mut regexes = HashMap::new();
+    /// Replaces each stale resource of a namespace by its new version. Returns whether a verdict has changed.
+    fn update(
+        &mut self,
+        namespace: &str,
+        stale: &[[Option<ByAge>; 2]],
+        translator: &Translator<'_>,
+        load: RouteLoader,
+    ) -> bool {
+        let NamespaceRoutes { mut resources, excesses, costly } =
+            self.namespaces.get(namespace).cloned().unwrap_or_default();
         for [old, new] in stale {
             if let Some(old) = old {
                 if let Some(Some(measurement)) = resources.get(old) {
-                    regexes.extend(measurement.regexes.clone());
                     measurement
                         .reads
                         .iter()
@@ -136,7 +143,7 @@ impl RouteQuota {
             }
             let measurement = known.clone().unwrap_or_else(|| {
                 let new = Arc::new(if has_routes(stored) {
-                    measure::measure(translator, stored.id(), &mut regexes)
+                    measure::measure(translator, stored.id(), load)
                 } else {
                     let (usage, reads) = recording(|| usage::usage(translator.mesh, stored));
                     Measurement { usage: Some(usage), reads, ..Measurement::default() }
@@ -148,19 +155,24 @@ impl RouteQuota {
             measured_bytes += measurement.served.bytes.min(QUOTA.bytes);
             (stored.id(), measurement)
         });
-        let now = Arc::new(allocate(&measurements.collect::<Vec<_>>()));
-        let has_changed = now != excesses;
+        let measurements: Vec<_> = measurements.collect();
+        let mut regexes = RegexBudget::new(&translator.mesh.snapshot);
+        let now = Arc::new(allocate(&measurements, &mut regexes));
+        let has_changed = now != excesses || regexes.costly != *costly;
         if resources.len() == 0 {
             self.namespaces.remove(namespace);
         } else {
-            self.namespaces.insert(namespace.to_owned(), NamespaceRoutes { resources, excesses: now });
+            self.namespaces.insert(
+                namespace.to_owned(),
+                NamespaceRoutes { resources, excesses: now, costly: Arc::new(regexes.costly) },
+            );
         }
         has_changed
     }
 }
 
 /// Gives the resources of a namespace their shares, in this order. Returns the resources that get none.
-fn allocate(resources: &[(&Id, Arc<Measurement>)]) -> BTreeMap<Id, Excess> {
+fn allocate<'a>(resources: &'a [(&Id, Arc<Measurement>)], regexes: &mut RegexBudget<'a>) -> BTreeMap<Id, Excess> {
     let (mut served, mut closed) = (Account::default(), Account::default());
     let mut excesses = BTreeMap::new();
     let mut unprotected = BTreeMap::new();
@@ -170,8 +182,9 @@ fn allocate(resources: &[(&Id, Arc<Measurement>)]) -> BTreeMap<Id, Excess> {
             excesses.extend(of_others.charge(usage).err().map(|excess| ((*id).clone(), excess)));
             continue;
         }
-        let Err(limit) = served.charge(measurement.served, &measurement.hosts) else { continue };
-        let is_dropped = closed.charge(measurement.closed, &measurement.hosts).is_err();
+        let [if_served, if_closed] = regexes.charge(id, measurement);
+        let Err(limit) = served.charge(if_served, &measurement.hosts) else { continue };
+        let is_dropped = closed.charge(if_closed, &measurement.hosts).is_err();
         if is_dropped && measurement.protects {
             unprotected.extend(measurement.hosts.iter().map(|host| (host.as_str(), *id)));
         }

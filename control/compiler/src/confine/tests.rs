@@ -101,6 +101,41 @@ fn the_newest_routes_lose_their_share_and_no_protection_is_dropped_beside_a_serv
 }
 
 #[test]
+fn a_costly_expression_of_kubernetes_is_reported_and_stays_at_its_own_proxies() {
+    let before = mesh(&of_tenant("Service", "web", "ports: [{port: 80}]"));
+    for (scope, is_reported) in [("", true), ("exportTo: [.],", false)] {
+        let rule = "{match: [{uri: {regex: '/[ab]*a[ab]{20}'}}], route: [{destination: {host: web}}]}";
+        let text = of_tenant("VirtualService", "a", &format!("{scope} hosts: [web], http: [{rule}]"));
+        let costly = warnings(&before, &text).into_iter().find(|warning| warning.message.contains("too costly"));
+        assert_eq!(costly.map(|warning| warning.field).as_deref(), is_reported.then_some("spec.http[0]"));
+        let compiled = CompiledMesh::new(with(&before, &text), &trust_domain(), None);
+        let has_expression = |namespace: &str| {
+            let config = compiled.for_proxy(&Proxy { namespace: namespace.to_owned(), ..sidecar("a") }, None);
+            let mut tables = config.resources(ResourceType::Route).iter();
+            tables.any(|table| String::from_utf8_lossy(&table.body.value).contains("[ab]{20}"))
+        };
+        assert_eq!(["shop", "other"].map(has_expression), [true, false]);
+    }
+}
+
+#[test]
+fn a_namespace_without_steps_gets_no_further_expression_compiled() {
+    let route = |name, regexes: Vec<String>| {
+        let matches: Vec<_> = regexes.iter().map(|regex| format!("{{uri: {{regex: '{regex}'}}}}")).collect();
+        let rule = format!("{{match: [{}], directResponse: {{status: 200}}}}", matches.join(", "));
+        of_tenant("VirtualService", name, &format!("hosts: [{name}.test], http: [{rule}]"))
+    };
+    // Each of these is refused at once, and costs a million steps.
+    let hog = |count| route("a", (0..count).map(|number| format!(r"(?i)[\W_]{number}")).collect());
+    let is_closed = |mesh: &Mesh| mesh.route_quota.costly("shop").unwrap().keys().any(|route| route.names().1 == "b");
+    let mut now = Mesh::new(mesh(""), None);
+    for (change, expected) in [(hog(256) + &route("b", vec!["/b".to_owned()]), true), (hog(255), false)] {
+        now = Mesh::new(with(&now.snapshot, &change), Some(&now));
+        assert_eq!([&now, &Mesh::new(now.snapshot.clone(), None)].map(is_closed), [expected; 2]);
+    }
+}
+
+#[test]
 fn only_its_own_proxies_let_a_tenant_direct_their_identity() {
     let before = mesh(&of_tenant("Service", "web", "ports: [{port: 80}]"));
     let accepts = |namespace| format!("subjectAltNames: ['spiffe://cluster.local/ns/{namespace}/sa/web']");

@@ -53,6 +53,8 @@ pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredReso
     if !quota::is_measured(&mesh.snapshot, stored) {
         return found;
     }
+    let is_shared = || proxies(mesh, stored).iter().any(|(namespace, _)| *namespace != stored.id().namespace);
+    found.extend(quota::regexes::costly_regex(mesh, stored).filter(|_| stored.is_by_editor || is_shared()));
     found.extend(quota::excess_of(mesh, &source_of(stored.id())));
     for (namespace, node_type) in
         proxies(mesh, stored).into_iter().filter(|(namespace, _)| *namespace != stored.id().namespace)

@@ -6,7 +6,9 @@ use std::{
     sync::Arc,
 };
 
+use model::Source;
 use resources::Id;
+use types::{Regex, RegexUse};
 
 use super::{ByAge, OrderedMap, Read, ReadSet, record_read};
 
@@ -26,7 +28,12 @@ pub(crate) struct NamespaceRoutes {
     /// are far beyond the quota.
     pub(crate) resources: OrderedMap<ByAge, Option<Arc<Measurement>>>,
     pub(crate) excesses: Arc<BTreeMap<Id, Excess>>,
+    pub(crate) costly: Arc<CostlyRegexes>,
 }
+
+/// For the source of each route, its regular expressions that are too costly for a shared proxy. Each has the tenant's
+/// resource that it counts for.
+pub(crate) type CostlyRegexes = HashMap<Source, BTreeMap<String, Id>>;
 
 /// What the routes of one resource cost.
 #[derive(Debug, Default)]
@@ -38,8 +45,8 @@ pub(crate) struct Measurement {
     pub(crate) hosts: Vec<String>,
     /// Whether any route may keep a request from a backend.
     pub(crate) protects: bool,
-    /// The compiled size of each regular expression. `None` if it has no small DFA.
-    pub(crate) regexes: HashMap<String, Option<usize>>,
+    /// The regular expressions of the routes. They are only parsed, so `served` and `closed` lack their compiled size.
+    pub(crate) regexes: BTreeMap<(RegexUse, String), RegexCopies>,
     pub(crate) reads: ReadSet,
     /// Set for a resource without routes.
     pub(crate) usage: Option<Usage>,
@@ -83,10 +90,22 @@ pub(crate) struct HostRules {
     pub(crate) hash_entries: usize,
 }
 
+/// Where the routes of one resource have a regular expression.
+#[derive(Debug)]
+pub(crate) struct RegexCopies {
+    pub(crate) regex: Regex,
+    /// The copies in the served routes.
+    pub(crate) served: usize,
+    /// The copies in the closed routes.
+    pub(crate) closed: usize,
+    /// The sources of the routes.
+    pub(crate) routes: Vec<Arc<Source>>,
+}
+
 /// The dimensions of the quota.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RouteCost {
-    /// The size of all copies of the routes, with their compiled regular expressions.
+    /// The encoded size of all copies of the routes, with their compiled regular expressions.
     pub(crate) bytes: usize,
     /// The rewrites by a regular expression, in all copies.
     pub(crate) rewrites: usize,
@@ -117,6 +136,12 @@ impl RouteQuota {
     /// because a change of the excess counts as a change of those hosts.
     pub(crate) fn excess_of_host(&self, id: &Id) -> Option<&Excess> {
         self.namespaces.get(&id.namespace)?.excesses.get(id)
+    }
+
+    /// The regular expressions that are too costly in the routes of a namespace's tenants.
+    pub(crate) fn costly(&self, namespace: &str) -> Option<&CostlyRegexes> {
+        record_read(|| Read::RouteQuota(namespace.to_owned()));
+        Some(&self.namespaces.get(namespace)?.costly)
     }
 
     /// Whether a front end must not even translate the resource.

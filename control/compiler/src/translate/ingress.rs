@@ -50,6 +50,9 @@ pub(super) fn add_routes(resolver: Resolver<'_>, hosts: &[Arc<MergedHost<'_>>], 
         if let Some(author) = merged.host.ingresses.iter().find(|one| one.stored.id() == ingress) {
             translation.add_server_snippet(*author, &merged.locations, routes);
         }
+        if let Some((_, route)) = translation.app_root().filter(|(author, _)| author.stored.id() == ingress) {
+            routes.add_http(route);
+        }
         for location in merged.locations_of(ingress).filter(|location| translation.is_within_quota(location.ingress)) {
             if routes.is_full() {
                 return;
@@ -195,6 +198,19 @@ pub(super) fn route_name(ingress: &Id, service: &str) -> String {
     format!("{}.{}.{service}", ingress.namespace, ingress.name)
 }
 
+/// A text with which each match of `regex` begins, apart from its case. The expression need not be valid.
+pub(crate) fn literal_prefix(regex: &str) -> &str {
+    // `Location::regex` puts a path into a group. If the inner text is invalid alone, the group ends within it.
+    let of_location = regex.strip_prefix("^(?i)(?:").and_then(|rest| rest.strip_suffix(").*"));
+    let regex =
+        of_location.filter(|path| types::Regex::parse(path, types::RegexUse::FullMatch).is_ok()).unwrap_or(regex);
+    let regex = regex.trim_start_matches("(?i)").trim_start_matches('^');
+    let end = regex.find(|c: char| !c.is_ascii_alphanumeric() && !"/-_".contains(c)).unwrap_or(regex.len());
+    let end = if has_alternatives(regex) { 0 } else { end };
+    let is_optional = regex[end..].trim_start_matches(r"\Q\E").starts_with(['?', '*', '{']);
+    &regex[..end.saturating_sub(is_optional.into()).min(256)]
+}
+
 fn path(location: &Location<'_>) -> PathMatch {
     let path = model::escape_path(location.path).to_string();
     match location.kind {
@@ -205,11 +221,6 @@ fn path(location: &Location<'_>) -> PathMatch {
         PathKind::Regex if access::check_regex(location).is_ok() => PathMatch::Regex(location.regex()),
         // The route is closed. It matches at least what the expression would, so that no open route gets those
         // requests.
-        PathKind::Regex => {
-            let end = path.find(|c: char| !c.is_ascii_alphanumeric() && !"/-_".contains(c)).unwrap_or(path.len());
-            let end = if has_alternatives(&path) { 0 } else { end };
-            let is_optional = path[end..].starts_with(['?', '*', '{']);
-            PathMatch::Regex(format!("(?i){}.*", &path[..end.saturating_sub(is_optional.into()).min(256)]))
-        }
+        PathKind::Regex => PathMatch::Regex(format!("(?i){}.*", literal_prefix(&path))),
     }
 }

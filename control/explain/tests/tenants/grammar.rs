@@ -60,9 +60,15 @@ fn append(rule: &str, choices: &mut std::slice::Iter<'_, u8>, text: &mut String)
 
 /// Expansions of a template that together have each alternative in each place, but not each combination.
 pub(crate) fn each_choice(template: &str) -> Vec<String> {
+    each_choice_except(template, &[])
+}
+
+/// As [`each_choice`], but the rules in `fixed` have only their first alternative.
+pub(crate) fn each_choice_except(template: &str, fixed: &[&str]) -> Vec<String> {
     let Some((literal, rule, rest)) = first_reference(template) else { return vec![template.to_owned()] };
-    let heads: Vec<_> = alternatives(rule).iter().flat_map(|one| each_choice(one)).collect();
-    let tails = each_choice(rest);
+    let chosen = alternatives(rule).iter().take(if fixed.contains(&rule) { 1 } else { usize::MAX });
+    let heads: Vec<_> = chosen.flat_map(|one| each_choice_except(one, fixed)).collect();
+    let tails = each_choice_except(rest, fixed);
     let pairs = heads.iter().cycle().zip(tails.iter().cycle()).take(heads.len().max(tails.len()));
     pairs.map(|(head, tail)| format!("{literal}{head}{tail}")).collect()
 }

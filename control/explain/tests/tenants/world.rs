@@ -72,6 +72,13 @@ impl Entry {
         snapshot
     }
 
+    /// The mesh with the documents of a tenant of Kubernetes, and without those of the victim.
+    pub(crate) fn with_tenant(self, tenant: &str) -> Snapshot {
+        let mut snapshot = self.mesh("");
+        apply(&mut snapshot, tenant, Author::Kubernetes);
+        snapshot
+    }
+
     fn expand(self, rule: &str, choices: &[u8]) -> String {
         expand(&format!("{}.{rule}", self.api), choices)
     }

@@ -3,8 +3,10 @@
 use std::sync::LazyLock;
 
 use model::{HeaderMatch, StringMatch};
-use regex::Regex;
-use types::names::{HOST_WITHOUT_PORT, PATH_WITHOUT_QUERY};
+use types::{
+    Regex, RegexUse,
+    names::{HOST_WITHOUT_PORT, PATH_WITHOUT_QUERY},
+};
 
 use super::headers::header_of;
 
@@ -43,9 +45,7 @@ impl Condition {
         let search = |pattern: &str| {
             let whole = format!("^.*?(?{}:{}).*", if ignores_case { "i" } else { "" }, for_subject(subject, pattern));
             // The pattern is also checked alone, because `a)|(b` would be valid within the group.
-            // The first test also refuses an expression that is slow to compile.
-            let is_valid = types::is_anchored_regex(&whole)
-                && [pattern, &whole].iter().all(|text| types::full_match_regex(text).is_ok());
+            let is_valid = [pattern, &whole].iter().all(|text| Regex::parse(text, RegexUse::FullMatch).is_ok());
             is_valid.then(|| test(subject, StringMatch::Regex(whole)))
         };
         // RE2 has no lookaround. Each match of the pattern contains a match of what precedes the lookaround.
@@ -143,8 +143,9 @@ fn subject(variable: &str) -> Option<String> {
 
 /// In PCRE, `$` also matches before a final newline. Only a path can have one, and the proxy sees it escaped.
 fn for_subject(subject: &str, pattern: &str) -> String {
-    static END: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(r"([^\\\[])(\$(?:[)|]|$))").expect("the expression is valid"));
+    #[expect(clippy::disallowed_methods, reason = "the expression is a constant")]
+    static END: LazyLock<regex::Regex> =
+        LazyLock::new(|| regex::Regex::new(r"([^\\\[])(\$(?:[)|]|$))").expect("the expression is valid"));
     let pattern = escaped(subject, pattern);
     if subject == PATH_WITHOUT_QUERY { END.replace_all(&pattern, "$1(?i:%0a)?$2").into_owned() } else { pattern }
 }

@@ -90,7 +90,7 @@ pub(crate) fn blocked_clients(header: &str, entries: &str) -> Arc<Snippet> {
             (None, None) => format!("(?i:^{}$)", regex::escape(&entry)),
         };
         // A client chooses this header freely. So an entry guards too little to close all sites for it.
-        if let Err(error) = types::full_match_regex(&pattern) {
+        if let Err(error) = types::Regex::parse(&pattern, types::RegexUse::FullMatch) {
             snippet.warnings.insert(format!("the entry {entry:.64} has no effect, because RE2 rejects it: {error}"));
             continue;
         }

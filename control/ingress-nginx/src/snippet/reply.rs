@@ -76,7 +76,7 @@ impl Reply {
             }
         }
         let substitution = substitution(&path.replace("$uri", "$0"))?;
-        types::Substitution::new(pattern, &substitution).ok()?;
+        types::Substitution::new(types::Regex::parse(pattern, types::RegexUse::Rewrite).ok()?, &substitution).ok()?;
         redirect.path = Some(PathRewrite::Regex { pattern: pattern.to_owned(), substitution });
         Some(Self { action: Action::Redirect(redirect), location: None })
     }

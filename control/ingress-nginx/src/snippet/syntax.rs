@@ -10,6 +10,7 @@ const DIRECTIVES_MAX: usize = 1_024;
 const DEPTH_MAX: usize = 16;
 
 /// A comment, a quoted word, a delimiter, or a plain word. A plain word may contain `${variable}`.
+#[expect(clippy::disallowed_methods, reason = "the expression is a constant")]
 static TOKEN: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r#"(?s)#[^\n]*|"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[;{}]|(?:\$\{\w+\}|\\.|[^\s;{}])+"#)
         .expect("the expression is valid")

@@ -104,7 +104,10 @@ fn validate(value: &Value, path: &str, schema: &Value, root: &Value) -> Result<(
     if let Some(allowed) = schema.get("enum").filter(|allowed| !items(allowed).contains(value)) {
         return Err(format!("{path} is {value}, but must be one of {allowed}"));
     }
-    let matches = |pattern: &&str| regex::Regex::new(pattern).is_ok_and(|pattern| pattern.is_match(text(value)));
+    let matches = |pattern: &&str| {
+        let pattern = types::Regex::compile(pattern, types::RegexUse::Search);
+        pattern.is_ok_and(|pattern| pattern.is_match(text(value).as_bytes()) == Some(true))
+    };
     if let Some(pattern) = schema["pattern"].as_str().filter(|pattern| !matches(pattern)) {
         return Err(format!("{path} is {value}, but must match {pattern}"));
     }

@@ -143,32 +143,7 @@ impl AccessPolicy {
     }
 }
 
-impl AccessRule {
-    /// All of its conditions on strings.
-    pub fn strings_mut(&mut self) -> impl Iterator<Item = &mut StringMatch> {
-        let of_caller = self.caller.matches_mut().into_iter().filter_map(|one| match one {
-            CallerMatch::Identity(value) | CallerMatch::Claim { value, .. } => Some(value),
-            CallerMatch::PeerAddress(_) | CallerMatch::ClientAddress(_) => None,
-        });
-        of_caller.chain(self.request.matches_mut().into_iter().filter_map(|one| match one {
-            RequestMatch::Header(_, value) | RequestMatch::Path { value, .. } | RequestMatch::ServerName(value) => {
-                Some(value)
-            }
-            RequestMatch::DestinationAddress(_) | RequestMatch::DestinationPort(_) => None,
-        }))
-    }
-}
-
 impl<T> Condition<T> {
-    fn matches_mut(&mut self) -> Vec<&mut T> {
-        match self {
-            Self::Always(_) => Vec::new(),
-            Self::All(inner) | Self::Any(inner) => inner.iter_mut().flat_map(Self::matches_mut).collect(),
-            Self::Not(inner) => inner.matches_mut(),
-            Self::Match(one) => vec![one],
-        }
-    }
-
     /// The conjunction of `conditions`. It always holds for an empty list.
     pub fn all(conditions: Vec<Self>) -> Self {
         match <[Self; 1]>::try_from(conditions) {

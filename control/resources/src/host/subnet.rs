@@ -80,8 +80,10 @@ mod tests {
             ("128.0.0.0/1", "200.1.1.1", true),
             ("2001:db8:0::1", "[2001:db8::1]", true),
         ] {
-            let regex = types::full_match_regex(&subnet.parse::<Subnet>().expect("valid").regex()).expect("valid");
-            assert_eq!(regex.is_match(host.as_ref()), expected, "{subnet} {host}");
+            let regex =
+                types::Regex::compile(&subnet.parse::<Subnet>().expect("valid").regex(), types::RegexUse::FullMatch)
+                    .expect("valid");
+            assert_eq!(regex.is_match(host.as_ref()), Some(expected), "{subnet} {host}");
         }
         assert_eq!("2001:db8::/32".parse::<Subnet>(), Err(SubnetError::Ipv6Range));
         assert_eq!("10.0.0.0/33".parse::<Subnet>(), Err(SubnetError::Malformed));

@@ -7,7 +7,7 @@ use std::{
 };
 
 use types::{
-    Namespace, Substitution, SubstitutionError, is_dns_name, is_dns_subdomain,
+    Namespace, Regex, RegexUse, Substitution, is_dns_name, is_dns_subdomain,
     names::{API_HEADERS, fold_header_name},
 };
 
@@ -211,19 +211,19 @@ impl ResourceCheck {
     pub(crate) fn regex(&mut self, field: impl Display, regex: &str) {
         if regex.is_empty() || regex.len() > REGEX_BYTES_MAX {
             self.error(field, format!("a regular expression must have 1 to {REGEX_BYTES_MAX} bytes"), "");
-        } else if let Err(error) = types::full_match_regex(regex) {
+        } else if let Err(error) = Regex::parse(regex, RegexUse::FullMatch) {
             self.error(field, format!("{regex:?} is not a valid RE2 expression: {error}"), "");
         }
     }
 
     /// A regular expression and the text that replaces what it matches.
     pub(crate) fn regex_rewrite(&mut self, field: &str, regex: &str, replacement: &str) {
-        match Substitution::new(regex, replacement) {
-            Err(SubstitutionError::Pattern(_)) => self.regex(format_args!("{field}.match"), regex),
-            Err(SubstitutionError::Replacement(error)) => {
+        match Regex::parse(regex, RegexUse::Rewrite).map(|pattern| Substitution::new(pattern, replacement)) {
+            Err(_) => self.regex(format_args!("{field}.match"), regex),
+            Ok(Err(error)) => {
                 self.error(format_args!("{field}.rewrite"), format!("{replacement:?} is not valid: {error}"), "");
             }
-            Ok(_) => {}
+            Ok(Ok(_)) => {}
         }
     }
 

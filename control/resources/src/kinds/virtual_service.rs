@@ -23,8 +23,8 @@ pub use claims::{is_claim, path};
 pub use cors::{CorsPolicy, UnmatchedPreflights};
 pub use delegate::Delegate;
 pub use mirror::HttpMirror;
+pub use validate::DIRECT_BODY_BYTES_MAX;
 pub(crate) use validate::retries;
-pub use validate::{DIRECT_BODY_BYTES_MAX, case_insensitive};
 
 message! {
     /// Routes traffic for some hosts: matching, traffic splitting, timeouts, retries, fault injection and mirroring.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use http::{HeaderValue, StatusCode, header::LOCATION};
 use proto::route as wire;
-use regex::Regex;
+use types::{Regex, RegexUse};
 
 use super::{Decision, FilterRequest, HttpFilter};
 use crate::{ClientCertificate, DenialReason, LocalReply, Sanitizer, protobuf::XdsError, without_port};
@@ -21,14 +21,16 @@ pub(super) const HEADERS: [&str; 4] = [VERIFY, SUBJECT, ISSUER, CERTIFICATE];
 
 #[derive(Debug)]
 struct CertificateCheck {
-    subject: Regex,
+    /// `None` accepts every subject.
+    subject: Option<Regex>,
     /// The response to a client without an acceptable certificate.
     missing: LocalReply,
     settings: wire::ClientCertificate,
 }
 
 pub(super) fn compile(settings: wire::ClientCertificate) -> Result<Arc<dyn HttpFilter>, XdsError> {
-    let subject = Regex::new(&settings.subject).map_err(|error| XdsError::invalid("subject", error))?;
+    let subject = (!settings.subject.is_empty()).then(|| Regex::compile(&settings.subject, RegexUse::Search));
+    let subject = subject.transpose().map_err(|error| XdsError::invalid("subject", error))?;
     let mut missing = LocalReply::new(StatusCode::BAD_REQUEST, "this host needs a valid client certificate");
     if !settings.error_page.is_empty() {
         missing.status = StatusCode::FOUND;
@@ -79,7 +81,8 @@ impl CertificateCheck {
         if certificate.map_or(self.settings.is_required, is_too_deep) {
             return Err(self.missing.clone().into());
         }
-        if !self.subject.is_match(&certificate.map(ClientCertificate::subject).unwrap_or_default()) {
+        let subject = || certificate.map(ClientCertificate::subject).unwrap_or_default();
+        if self.subject.as_ref().is_some_and(|pattern| pattern.is_match(subject().as_bytes()) != Some(true)) {
             return Err(LocalReply::new(StatusCode::FORBIDDEN, "client certificate unauthorized").into());
         }
         Ok(())

@@ -339,7 +339,10 @@ mod tests {
                 StringMatch::Exact(exact) => id == exact,
                 StringMatch::Prefix(prefix) => id.starts_with(prefix),
                 StringMatch::Suffix(suffix) => id.ends_with(suffix),
-                other => regex::Regex::new(&format!("^{}$", other.regex().unwrap())).unwrap().is_match(id),
+                other => types::Regex::compile(other.regex().unwrap(), types::RegexUse::FullMatch)
+                    .unwrap()
+                    .is_match(id.as_bytes())
+                    .unwrap(),
             },
             Condition::Match(_) => true,
         }

@@ -460,9 +460,8 @@ fn is_bounded_rewrite(rewrite: &Value) -> bool {
     const REFERENCES_MAX: usize = 9;
     /// The steps for each byte of a path. They are enough for a pattern of 100 characters with five groups.
     const SUBMATCH_STEPS_MAX: usize = 512;
-    let pattern = text(&rewrite["match"]);
-    types::is_anchored_regex(pattern)
-        && types::submatch_steps(pattern) <= SUBMATCH_STEPS_MAX
+    let pattern = types::Regex::parse(text(&rewrite["match"]), types::RegexUse::Rewrite);
+    pattern.is_ok_and(|pattern| pattern.submatch_steps() <= SUBMATCH_STEPS_MAX && pattern.is_anchored())
         && text(&rewrite["rewrite"]).matches('\\').count() <= REFERENCES_MAX
 }
 

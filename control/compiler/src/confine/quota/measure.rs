@@ -1,9 +1,13 @@
-//! Measures the model of a resource's routes. The front end stops at the quota, and so does the compilation of regular
-//! expressions.
+//! Measures the routes of a resource as a proxy gets them. The front end stops at the quota, and so does the encoding.
+//! No regular expression is compiled here.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+};
 
-use model::{Action, Hosts, HttpRoute, PathRewrite, Placement, PolicyKind, Redirect, Routes, StringMatch, bytes_of};
+use model::{Action, Backend, Cause, Hosts, HttpMatch, HttpRoute, PathRewrite, Placement, Reason, Routes, Source};
 use resources::{
     Id, MESH, Spec, StoredResource, covers, intersection,
     kinds::{
@@ -12,41 +16,36 @@ use resources::{
         virtual_service::VirtualService,
     },
 };
+use types::{Regex, RegexUse};
 
 use super::QUOTA;
 use crate::{
     attach::route_settings,
+    confine::Confined,
     mesh::{
         Mesh,
         gateway_api::Resolver,
         namespace_trust::is_by_tenant,
         recording,
-        route_quota::{Measurement, RouteCost},
+        route_quota::{Measurement, RegexCopies, RouteCost},
     },
     translate::{Translator, istio},
 };
 
-/// The largest compiled regular expression, and the cache of its lazy DFA.
-const COMPLEX_REGEX_BYTES: usize = 3 << 20;
-/// About what a closed route has besides its match and its name.
-const CLOSED_ROUTE_BYTES: usize = 256;
+/// Returns the size of a route in xDS, and each regular expression that a proxy compiles when it loads that route.
+pub(crate) type RouteLoader = fn(&Confined<HttpRoute>) -> (usize, Vec<Regex>);
 
-/// Measures the routes of a resource. `regexes` has the sizes that are known, and gets the new ones.
+/// Measures the routes of a resource.
 ///
 /// The routes of a delegate count for its root if a tenant has written that root. Otherwise they count for the
 /// delegate.
-pub(super) fn measure(
-    translator: &Translator<'_>,
-    id: &Id,
-    regexes: &mut HashMap<String, Option<usize>>,
-) -> Measurement {
+pub(super) fn measure(translator: &Translator<'_>, id: &Id, load: RouteLoader) -> Measurement {
     let mesh = translator.mesh;
     let Some(stored) = mesh.snapshot.peek(id) else { return Measurement::default() };
     let mut meter = Meter {
         mesh,
-        regexes,
-        built_bytes: 0,
-        compiled_bytes: 0,
+        load,
+        loaded_bytes: 0,
         result: Measurement { hosts: hosts_of(stored), ..Measurement::default() },
     };
     let (completed, reads) = recording(|| {
@@ -85,11 +84,9 @@ pub(super) fn unbounded(stored: &StoredResource) -> Measurement {
 
 struct Meter<'a> {
     mesh: &'a Mesh,
-    regexes: &'a mut HashMap<String, Option<usize>>,
-    /// The size of one copy of all policies so far.
-    built_bytes: usize,
-    /// The size of the distinct regular expressions so far.
-    compiled_bytes: usize,
+    load: RouteLoader,
+    /// The size of all that was encoded so far.
+    loaded_bytes: usize,
     result: Measurement,
 }
 
@@ -120,60 +117,70 @@ impl Meter<'_> {
         self.result.closed.add(of_connections, copies);
         let at = Placement { gateway: "", port: 0, namespace: &stored.id().namespace, labels: &BTreeMap::new() };
         for route in route_settings::apply(routes.http, Resolver::of(self.mesh), at) {
-            self.built_bytes += bytes_of(&route.policies);
-            if self.built_bytes > QUOTA.bytes {
-                return None;
-            }
             // In the Gateway API, a backend gets its own copy of the route once its Service is deleted. That must close
             // no other route.
             let shares = if Route::of(stored).is_some() { route.backends().len().max(1) } else { 1 };
-            self.add_route(&route, shares, copies);
+            self.add_route(route, shares, copies)?;
         }
         Some(())
     }
 
     /// `shares` is the number of xDS routes that each match needs for the backends.
-    fn add_route(&mut self, route: &HttpRoute, shares: usize, copies: Copies) {
+    ///
+    /// xDS has a copy of the policies for each match, and may have one for each backend. That product could take
+    /// gigabytes. So each backend is encoded with one match, and each match with the closed route.
+    fn add_route(&mut self, mut route: HttpRoute, shares: usize, copies: Copies) -> Option<()> {
         let forwards = matches!(route.action, Action::Forward(_)) && route.closures().next().is_none();
         self.result.protects |= !forwards || route.all_policies().any(|policy| policy.kind.restricts_access());
-        let mut settings =
-            RouteCost { bytes: bytes_of(&route.policies) + bytes_of(&route.action) / shares, ..RouteCost::default() };
-        for policy in route.all_policies() {
-            settings.bytes += match &*policy.kind {
-                PolicyKind::PathRewrite(PathRewrite::Regex { pattern, .. }) => {
-                    settings.rewrites += 1;
-                    self.regex_bytes(pattern)
-                }
-                PolicyKind::PathRewrite(PathRewrite::Full(_)) => self.regex_bytes(PathRewrite::WHOLE_PATH),
-                PolicyKind::Cors(cors) => {
-                    cors.origins.iter().filter_map(StringMatch::regex).map(|regex| self.regex_bytes(regex)).sum()
-                }
-                _ => 0,
-            };
+        let source = Arc::new(route.source.clone());
+        let matches = mem::replace(&mut route.matches, vec![HttpMatch::default()]);
+        let alone = |backend: &Backend| Action::Forward(vec![Backend { weight: 1, ..backend.clone() }]);
+        let mut actions: Vec<_> = route.backends().iter().map(alone).collect();
+        actions.extend(actions.is_empty().then(|| route.action.clone()));
+        let mut closed = Confined(route.clone());
+        closed.0.close(Cause::Unenforceable, Reason::default());
+        let mut xds_routes = 0;
+        for matched in matches {
+            let alternatives = matched.path.alternatives();
+            xds_routes += alternatives;
+            let own = RouteCost { matches: 1, regex_matches: matched.regexes().count(), ..RouteCost::default() };
+            closed.0.matches = vec![matched];
+            let encoded = self.load(&closed, &source, copies.times(shares).total, copies.total)?;
+            self.result.closed.add(encoded, copies);
+            self.result.closed.add(own, copies.times(alternatives));
+            self.result.served.add(encoded, copies.times(actions.len()));
+            self.result.served.add(own, copies.times(alternatives * shares));
         }
-        if let Action::Redirect(Redirect { path: Some(PathRewrite::Regex { pattern, .. }), .. }) = &route.action {
-            settings.rewrites += 1;
-            settings.bytes += self.regex_bytes(pattern);
+        let mut served = Confined(route);
+        for action in actions {
+            served.0.action = action;
+            let encoded = self.load(&served, &source, copies.times(xds_routes).total, 0)?;
+            self.result.served.add(encoded, copies.times(xds_routes));
         }
-        for matched in &route.matches {
-            let regex_bytes: usize = matched.regexes().map(|regex| self.regex_bytes(regex)).sum();
-            let bytes = bytes_of(&(matched, &route.name, &route.source)) + regex_bytes;
-            let own = RouteCost { bytes, rewrites: 0, matches: 1, regex_matches: matched.regexes().count() };
-            let copies = copies.times(matched.path.alternatives());
-            self.result.closed.add(RouteCost { bytes: bytes + CLOSED_ROUTE_BYTES, ..own }, copies);
-            self.result.served.add(own, copies.times(shares));
-            self.result.served.add(settings, copies.times(shares));
-        }
+        Some(())
     }
 
-    /// Once the compiled expressions alone fill the quota, each further one counts as the largest, and is not compiled.
-    fn regex_bytes(&mut self, regex: &str) -> usize {
-        if !self.result.regexes.contains_key(regex) && self.compiled_bytes <= QUOTA.bytes {
-            let bytes = *self.regexes.entry(regex.to_owned()).or_insert_with(|| types::regex_bytes(regex));
-            self.compiled_bytes += bytes.unwrap_or(COMPLEX_REGEX_BYTES);
-            self.result.regexes.insert(regex.to_owned(), bytes);
+    /// The bytes and the rewrites of one copy of a route. Notes that the `served` and the `closed` copies have its
+    /// regular expressions. `None` once the encoded routes alone exceed the quota.
+    fn load(
+        &mut self,
+        route: &Confined<HttpRoute>,
+        source: &Arc<Source>,
+        served: usize,
+        closed: usize,
+    ) -> Option<RouteCost> {
+        let (bytes, regexes) = (self.load)(route);
+        let mut rewrites = 0;
+        for regex in regexes {
+            rewrites += usize::from(regex.usage() == RegexUse::Rewrite && regex.as_str() != PathRewrite::WHOLE_PATH);
+            let entry = self.result.regexes.entry((regex.usage(), regex.as_str().to_owned()));
+            let copies = entry.or_insert(RegexCopies { regex, served: 0, closed: 0, routes: Vec::new() });
+            copies.served = copies.served.saturating_add(served);
+            copies.closed = copies.closed.saturating_add(closed);
+            copies.routes.extend((copies.routes.last() != Some(source)).then(|| source.clone()));
         }
-        self.result.regexes.get(regex).copied().flatten().unwrap_or(COMPLEX_REGEX_BYTES)
+        self.loaded_bytes += bytes;
+        (self.loaded_bytes <= QUOTA.bytes).then_some(RouteCost { bytes, rewrites, ..RouteCost::default() })
     }
 }
 

@@ -182,7 +182,8 @@ fn without_prefixes(prefixes: &[&str]) -> String {
 mod tests {
     #[test]
     fn only_workloads_of_the_trust_domain_match() {
-        let workloads = types::full_match_regex(&super::workloads_of("spiffe://a.b/")).unwrap();
+        let workloads =
+            types::Regex::compile(&super::workloads_of("spiffe://a.b/"), types::RegexUse::FullMatch).unwrap();
         for (id, expected) in [
             ("a.b/ns/default/sa/meshstore-hosts", true),
             ("a.b/ns/meshstore-host/sa/x", true),
@@ -192,7 +193,7 @@ mod tests {
             ("a.b/ns/meshstore-system/sa/admin", false),
             ("axb/ns/default/sa/x", false),
         ] {
-            assert_eq!(workloads.is_match(format!("spiffe://{id}").as_ref()), expected, "{id}");
+            assert_eq!(workloads.is_match(format!("spiffe://{id}").as_ref()), Some(expected), "{id}");
         }
     }
 }

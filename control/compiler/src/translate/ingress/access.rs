@@ -10,7 +10,10 @@ use model::{
     HttpAuth, Policy, PolicyKind, Reason, Source, Subrequest,
 };
 use resources::Id;
-use types::rate::{Period, Rate};
+use types::{
+    Regex, RegexUse,
+    rate::{Period, Rate},
+};
 
 use super::{ACME_CHALLENGES, Translation, nginx};
 use crate::{
@@ -23,7 +26,7 @@ use crate::{
 pub(super) fn check_regex(location: &Location<'_>) -> Result<(), Finding> {
     let mut expressions =
         [location.path.to_owned(), location.regex()].into_iter().filter(|_| location.kind == PathKind::Regex);
-    let Some(error) = expressions.find_map(|expression| types::full_match_regex(&expression).err()) else {
+    let Some(error) = expressions.find_map(|expression| Regex::parse(&expression, RegexUse::FullMatch).err()) else {
         return Ok(());
     };
     let message = format!("the paths of this host are regular expressions, and this one is not valid in RE2: {error}");

@@ -23,7 +23,7 @@ use crate::{
 /// For nginx, 0 tries are as many as there are endpoints.
 const TRIES_MAX: u32 = 10;
 
-impl Translation<'_> {
+impl<'a> Translation<'a> {
     pub(super) fn nginx_routes(self, locations: &[Location<'_>]) -> Vec<HttpRoute> {
         let Some(oldest) = self.host.ingresses.first().copied() else { return Vec::new() };
         let not_found =
@@ -45,12 +45,10 @@ impl Translation<'_> {
         if agree {
             routes.extend(self.redirect_to_https(oldest, not_found.clone()));
         }
-        if let Some(ingress) = self.host.first_with(settings::APP_ROOT) {
-            let root = PathMatch::Exact("/".to_owned());
-            let route = self.host_route(self.source(ingress, settings::APP_ROOT), root, Action::status(302));
-            routes.extend(self.redirect_to_https(ingress, route.clone()).filter(|_| !agree));
-            let path = ingress.annotations.value(settings::APP_ROOT);
-            routes.push(self.with_location(route, format!("%REQ(:scheme)%://%REQ(:authority)%{path}")));
+        if let Some((ingress, route)) = self.app_root() {
+            let plain = HttpRoute { policies: Vec::new(), ..route.clone() };
+            routes.extend(self.redirect_to_https(ingress, plain).filter(|_| !agree));
+            routes.push(route);
         }
         for location in locations {
             if !agree {
@@ -61,6 +59,17 @@ impl Translation<'_> {
         // The rules without a host get only the requests for hosts that no Ingress names.
         routes.extend(self.host.name.starts_with("*.").then_some(not_found));
         routes
+    }
+
+    /// The redirect of `/` to the host's `app-root`, with its author. It has no rule by which the quota could close it,
+    /// so an Ingress beyond the quota loses it.
+    pub(super) fn app_root(self) -> Option<(ServedIngress<'a>, HttpRoute)> {
+        let ingress = self.host.first_with(settings::APP_ROOT)?;
+        let root = PathMatch::Exact("/".to_owned());
+        let route = self.host_route(self.source(ingress, settings::APP_ROOT), root, Action::status(302));
+        let url = || format!("%REQ(:scheme)%://%REQ(:authority)%{}", ingress.annotations.value(settings::APP_ROOT));
+        let excess = self.resolver.mesh.route_quota.excess(ingress.stored.id());
+        excess.is_none().then(|| (ingress, self.with_location(route, url())))
     }
 
     /// Makes a fixed response a redirect to a whole URL. The URL is a format, which a [`Redirect`] cannot express.
@@ -268,11 +277,8 @@ pub(crate) fn health_route() -> HttpRoute {
 fn rewrite_target(location: &Location<'_>) -> Option<String> {
     let target = location.ingress.annotations.get(settings::REWRITE_TARGET);
     let target = target.filter(|target| *target != location.path && !location.path.starts_with(ACME_CHALLENGES))?;
-    let is_missing = |group: &u8| {
-        target.contains(&format!("${group}"))
-            && types::Substitution::new(&location.regex(), &format!("\\{group}")).is_err()
-    };
-    Some((1..=9).filter(is_missing).fold(target.clone(), |text, group| text.replace(&format!("${group}"), "")))
+    let groups = types::Regex::parse(&location.regex(), types::RegexUse::Rewrite).map_or(0, |regex| regex.groups());
+    Some((groups + 1..=9).fold(target.clone(), |text, group| text.replace(&format!("${group}"), "")))
 }
 
 /// A `rewrite-target` that is a path replaces the whole path.

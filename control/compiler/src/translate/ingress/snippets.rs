@@ -16,7 +16,10 @@ use model::{
 };
 
 use super::{Translation, access::check_regex, client_rules};
-use crate::mesh::ingress::{Location, PathKind, ServedIngress};
+use crate::{
+    mesh::ingress::{Location, PathKind, ServedIngress},
+    translate::source_of,
+};
 
 /// nginx takes the type of a body from the extension of the path. ingress-nginx makes HTML the default.
 const CONTENT_TYPES: [(&str, &str); 3] = [(".txt", "text/plain"), (".json", "application/json"), (".xml", "text/xml")];
@@ -29,7 +32,15 @@ impl Translation<'_> {
         let snippet = Snippet::joined(keys.into_iter().filter_map(|key| self.host.class.settings().get(key)));
         let base = LazyCell::new(|| self.base_of_host(self.class_source(), "", locations));
         let inherited = &self.host.shared("").snippet_headers;
-        server_cases(&snippet, locations).map(|case| self.route_of(&case, &base, inherited)).collect()
+        // A block names the expression of each path that takes precedence. The class's routes are not confined, so they
+        // must not have a tenant's costly one.
+        let is_cheap = |location: &&Location<'_>| {
+            let id = location.ingress.stored.id();
+            let costly = self.resolver.mesh.route_quota.costly(&id.namespace);
+            costly.is_none_or(|costly| !costly.contains_key(&source_of(id).at(&location.field)))
+        };
+        let rivals: Vec<_> = locations.iter().filter(is_cheap).cloned().collect();
+        server_cases(&snippet, &rivals).map(|case| self.route_of(&case, &base, inherited)).collect()
     }
 
     /// Adds the routes of the `server-snippet` of an Ingress, if that snippet applies to the whole host.

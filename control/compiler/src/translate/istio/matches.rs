@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use model::{ClaimMatch, HeaderMatch, HttpMatch, MatchScope, PathMatch, StringMatch, TcpMatch};
-use resources::kinds::virtual_service::{self as api, HttpMatchRequest, L4Match, TlsMatch, case_insensitive};
+use resources::kinds::virtual_service::{self as api, HttpMatchRequest, L4Match, TlsMatch};
 
 use crate::mesh::virtual_services::gateway_name;
 
@@ -11,7 +11,7 @@ pub(super) fn http(spec: &HttpMatchRequest, namespace: &str) -> HttpMatch {
     let path = match spec.uri.as_ref().map(string) {
         Some(StringMatch::Exact(path)) => PathMatch::Exact(path),
         Some(StringMatch::Prefix(prefix)) => PathMatch::Prefix(prefix),
-        Some(StringMatch::Regex(regex)) if spec.ignore_uri_case => PathMatch::Regex(case_insensitive(&regex)),
+        Some(StringMatch::Regex(regex)) if spec.ignore_uri_case => PathMatch::Regex(format!("(?i){regex}")),
         Some(StringMatch::Regex(regex)) => PathMatch::Regex(regex),
         _ => PathMatch::Any,
     };

@@ -249,15 +249,6 @@ fn http_match(check: &mut ResourceCheck, field: &str, matched: &HttpMatchRequest
             check.string_match(format_args!("{field}.{name}"), part, false);
         }
     }
-    // The expression is larger if it ignores case.
-    if let Some(regex) = matched.uri.as_ref().and_then(|uri| uri.regex.as_ref())
-        && matched.ignore_uri_case
-        && types::full_match_regex(regex).is_ok()
-        && let Err(error) = types::full_match_regex(&case_insensitive(regex))
-    {
-        let message = format!("{regex:?} is not valid together with ignoreUriCase: {error}");
-        check.error(format_args!("{field}.uri.regex"), message, "");
-    }
     let maps = [("headers", &matched.headers), ("withoutHeaders", &matched.without_headers)];
     for (name, map) in maps {
         for header in map.keys() {
@@ -469,11 +460,6 @@ fn tcp_destinations(check: &mut ResourceCheck, field: &str, route: &[TcpDestinat
     for (index, to) in route.iter().enumerate() {
         check_destination(check, &format!("{field}.route[{index}].destination"), to.destination.as_ref());
     }
-}
-
-/// The case-insensitive form of a regular expression.
-pub fn case_insensitive(regex: &str) -> String {
-    format!("(?i){regex}")
 }
 
 #[cfg(test)]
