@@ -8,7 +8,7 @@ use resources::{Diagnostic, Id, ParsedResource, SourceText, StoredResource, kind
 use types::{Revision, TrustDomain};
 
 use crate::{
-    mesh::Snapshot,
+    mesh::{ByAge, Mesh, Snapshot},
     proxy::{NodeType, Proxy},
     validate::{ValidationResult, validate},
 };
@@ -85,6 +85,21 @@ pub fn without(before: &Snapshot, ids: &[Id]) -> ValidationResult {
 pub(crate) fn certificate(host: &str) -> (String, String) {
     let certified = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
     (certified.cert.pem(), certified.signing_key.serialize_pem())
+}
+
+/// The bytes that the quota has charged for the routes of a namespace, served or closed. Compiles all their regular
+/// expressions.
+pub fn charged_bytes(mesh: &Mesh, namespace: &str) -> usize {
+    let Some(routes) = mesh.route_quota.namespaces.get(namespace) else { return 0 };
+    let charges = routes.resources.iter().filter_map(|(ByAge(stored), measurement)| {
+        let (measurement, excess) = (measurement.as_ref()?, routes.excesses.get(stored.id()));
+        let regexes = measurement.regexes.values().map(|copies| {
+            copies.regex.cost().bytes.unwrap_or_default() * if excess.is_none() { copies.served } else { copies.closed }
+        });
+        let own = if excess.is_none() { measurement.served } else { measurement.closed };
+        excess.is_none_or(|excess| !excess.is_dropped).then(|| own.bytes + regexes.sum::<usize>())
+    });
+    charges.sum()
 }
 
 /// A `Secret` with a certificate for a host name.

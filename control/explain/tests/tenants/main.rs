@@ -9,6 +9,7 @@
 //! - Only the built-in proxy is compiled, and always from scratch.
 
 mod confinement;
+mod cost;
 mod costly_regexes;
 mod coverage;
 mod failing_closed;
