@@ -85,7 +85,7 @@ enum Engine {
 /// What it takes to compile an expression to a DFA.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RegexCost {
-    /// An upper bound of the work, also of an attempt that fails. A step takes up to about ten nanoseconds.
+    /// An upper bound of the work, also of an attempt that fails. A step takes 2 to 30 nanoseconds.
     pub steps: usize,
     /// The size of the NFA and the DFA. `None` if the DFA is not small, as that of `[ab]*a[ab]{20}`. Also `None` if the
     /// expression ignores case and has a large class, such as `(?i)[\W_]`.
