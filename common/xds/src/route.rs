@@ -341,6 +341,11 @@ impl RouteTable {
         logins
     }
 
+    /// Whether any route for this authority requires a login.
+    pub fn has_login(&self, authority: &str) -> bool {
+        self.virtual_host(authority).and_then(|host| host.routes.first()).is_some_and(|(_, route)| route.host_has_login)
+    }
+
     fn virtual_host(&self, authority: &str) -> Option<&Arc<VirtualHost>> {
         let host = if self.ignore_port { without_port(authority) } else { authority };
         Some(&self.virtual_hosts[self.hosts.find(host)?])

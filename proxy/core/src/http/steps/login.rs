@@ -18,10 +18,11 @@ use xds::Route;
 use crate::{
     http::{
         connection::HttpConnection,
-        exchange::{Exchange, Flow},
+        exchange::{Exchange, Flow, Routed},
         failure::Failure,
     },
     login::{Browser, CALLBACK_PATH, LOGOUT_PATH},
+    snapshot::Snapshot,
 };
 
 const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
@@ -59,7 +60,8 @@ pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
             return Flow::Wait(Box::pin(serve_own_path(connection, head, logins)));
         }
     }
-    let Some(routed) = routed.as_ref().filter(|routed| routed.route.host_has_login) else { return Flow::Continue };
+    let has_login = |routed: &&Routed| routed.route.host_has_login || has_login_on_another_port(snapshot, head);
+    let Some(routed) = routed.as_ref().filter(has_login) else { return Flow::Continue };
     match routed.route.filters.login() {
         // A preflight request has no cookies. A CORS policy may respond to it, and otherwise the route's filter denies
         // it.
@@ -69,6 +71,14 @@ pub(in crate::http) fn authenticate(exchange: &mut Exchange) -> Flow<'_> {
             Flow::Continue
         }
     }
+}
+
+/// Whether the request has the cookie of a login that another route table has for its host. A browser sends a host's
+/// cookies to all its ports. The cookie of an unknown login passes, because a later gateway may have that login.
+fn has_login_on_another_port(snapshot: &Snapshot, head: &RequestHead) -> bool {
+    let mut pairs = head.headers.get_all(COOKIE).flat_map(|header| header.split(|byte| *byte == b';'));
+    let host = || head.headers.get_str(HOST).unwrap_or_default();
+    pairs.any(Cookies::is_own) && snapshot.routes.values().any(|table| table.has_login(host()))
 }
 
 /// Denies a request that a filter has moved from a route with a login to a route without one. The owner of the first
@@ -204,7 +214,48 @@ fn failure(error: &LoginError, login: Option<&Arc<Login>>) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use proto::{
+        envoy::config::route::v3::{self as wire, route::Action, route_match::PathSpecifier},
+        route::RouteFilters,
+    };
+
     use super::{super::testing::*, *};
+
+    /// A table with one route for all requests of the host `a`.
+    fn table(login: Option<proto::route::Login>) -> Arc<xds::RouteTable> {
+        let filters = pack(&RouteFilters { login, ..Default::default() });
+        let route = wire::Route {
+            r#match: Some(wire::RouteMatch {
+                path_specifier: Some(PathSpecifier::Prefix("/".into())),
+                ..Default::default()
+            }),
+            action: Some(Action::DirectResponse(wire::DirectResponseAction { status: 204, ..Default::default() })),
+            typed_per_filter_config: [(filters::OwnFilters::NAME.to_owned(), filters)].into(),
+            ..Default::default()
+        };
+        let host = wire::VirtualHost { domains: vec!["a".into()], routes: vec![route], ..Default::default() };
+        let table = wire::RouteConfiguration {
+            virtual_hosts: vec![host],
+            ignore_port_in_host_matching: true,
+            ..Default::default()
+        };
+        Arc::new(xds::RouteTable::compile(table, None).unwrap())
+    }
+
+    #[tokio::test]
+    async fn the_cookie_of_a_host_reaches_no_backend_on_another_port() {
+        for (login, expected) in
+            [(Some(proto::route::Login::default()), "b=1"), (None, "b=1; __Host-meshstore-login-c-0=2")]
+        {
+            let head = "GET / HTTP/1.1\nhost: a:8443\ncookie: b=1; __Host-meshstore-login-c-0=2";
+            let mut request = exchange(TestListener::gateway().connection(), head);
+            let mut snapshot = Snapshot::default();
+            snapshot.routes.insert("https.443".into(), table(login));
+            request.snapshot = Arc::new(snapshot);
+            pass(&mut request, &[super::super::route::find, authenticate]).await;
+            assert_eq!(request.head.headers.get_str(COOKIE), Some(expected));
+        }
+    }
 
     #[tokio::test]
     async fn only_the_login_sees_the_cookie_of_a_domain() {
