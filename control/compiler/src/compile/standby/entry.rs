@@ -8,7 +8,7 @@ use std::{
 
 use prost::Message;
 use proto::mesh::{StandbyContent, StandbyEntry};
-use resources::{SourceText, StoredResource, parse};
+use resources::{MESH, SourceText, StoredResource, parse};
 use types::{Revision, TrustDomain, virtual_ip};
 use xds::StandbyCompressor;
 
@@ -19,7 +19,7 @@ use crate::{
         view,
     },
     encode::{resource::EncodedResource, wire},
-    mesh::{Read, Snapshot, record_read},
+    mesh::{Mesh, Read, Snapshot, record_read},
     proxy::{Pod, Proxy},
 };
 
@@ -75,7 +75,7 @@ impl Entry {
         // An entry without routes says that the name is outside the mesh, and the call passes through. That must never
         // happen to a Service or to a workload with a sidecar.
         let is_in_mesh = !workloads.is_empty() || compiled.snapshot.domain.namespace_of(name).is_some();
-        if aliases.is_empty() && content.clusters.is_empty() && is_in_mesh {
+        if aliases.is_empty() && content.clusters.is_empty() && is_in_mesh || is_hidden(compiled, proxy, name) {
             return None;
         }
         aliases.extend(loads_addresses(proxy).then(|| virtual_ip::of(name).to_string()));
@@ -91,6 +91,14 @@ impl Entry {
     pub(super) fn bytes(&self) -> usize {
         self.wire.encoded_len()
     }
+}
+
+/// Whether `name` is a host that no resource exports to the sidecar. Its entry would reveal that name.
+fn is_hidden(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> bool {
+    let Mesh { registry, virtual_services, .. } = &compiled.mesh;
+    (registry.first(name).is_some() || !virtual_services.of_host(name).is_empty())
+        && registry.find(name, &proxy.namespace).is_none()
+        && virtual_services.for_host(name, MESH, &proxy.namespace).is_empty()
 }
 
 /// What on-demand xDS sends for `name`, and the hosts of the table's domains.
