@@ -18,7 +18,7 @@ use message::{
     Header, Headers, RequestHead,
     known::{self, KnownHeader, KnownHeaders, VARY},
 };
-use types::names::{API_HEADERS, fold_header_name};
+use types::names::{API_HEADERS, CLIENT_IDENTITY_HEADERS, fold_header_name};
 
 use crate::{matcher::StringMatcher, vary};
 
@@ -44,15 +44,6 @@ const HANDLED: [KnownHeader; 19] = [
     known::X_FORWARDED_PROTO,
     known::X_REQUEST_ID,
     known::HOPS,
-];
-
-/// The headers by which a proxy names its client. A sidecar's policies trust the `x-forwarded-for` of a gateway.
-const PEER_IDENTITY: [KnownHeader; 5] = [
-    known::X_ENVOY_PEER_METADATA,
-    known::X_ENVOY_PEER_METADATA_ID,
-    known::X_FORWARDED_CLIENT_CERT,
-    known::X_FORWARDED_FOR,
-    known::X_ENVOY_EXTERNAL_ADDRESS,
 ];
 
 const ENVOY_PREFIX: &str = "x-envoy-";
@@ -212,7 +203,7 @@ impl Sanitizer {
         let header = Header { name: name.as_str().as_bytes(), value: &[], known };
         let passes =
             |rules: &Self| matches!(rules.treatment(header, false), Treatment::Forward | Treatment::KeepInHead);
-        let at_edge = Self { is_edge_proxy: true, has_api_products: true, ..Self::default() };
+        let at_edge = Self { is_edge_proxy: true, ..Self::default() };
         target == Target::Response
             || (!is_peer_identity(name) && passes(&at_edge) && (target == Target::Call || passes(self)))
     }
@@ -256,7 +247,7 @@ impl Sanitizer {
 
 /// Whether a proxy names its client in this header, or in an alias of it.
 pub(crate) fn is_peer_identity(name: &HeaderName) -> bool {
-    PEER_IDENTITY.iter().any(|own| folds_to(name.as_str().as_bytes(), own.name()))
+    CLIENT_IDENTITY_HEADERS.iter().any(|own| folds_to(name.as_str().as_bytes(), own))
 }
 
 /// Whether [`fold_header_name`] gives `folded` for this name. It allocates nothing, and most names differ in their

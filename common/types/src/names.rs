@@ -224,6 +224,20 @@ impl<'a> ClusterName<'a> {
 pub const API_SHARDS: u8 = 16;
 /// The headers that name the API client of a request and its product.
 pub const API_HEADERS: [&str; 2] = ["x-api-client", "x-api-product"];
+/// The headers of metadata exchange, which identify the calling workload between proxies.
+pub const PEER_METADATA_HEADERS: [&str; 2] = ["x-envoy-peer-metadata", "x-envoy-peer-metadata-id"];
+/// The request headers in which a proxy names its client, as [folded names](fold_header_name). Sidecars and
+/// applications trust them from a gateway. So neither a script nor a route's authorization service can write them,
+/// and a tenant cannot change them for another namespace.
+pub const CLIENT_IDENTITY_HEADERS: [&str; 7] = [
+    "x-forwarded-client-cert",
+    "x-forwarded-for",
+    "x-envoy-external-address",
+    PEER_METADATA_HEADERS[0],
+    PEER_METADATA_HEADERS[1],
+    API_HEADERS[0],
+    API_HEADERS[1],
+];
 /// The names of the secrets with clients begin with this.
 pub const API_SHARD_PREFIX: &str = "api-clients:";
 

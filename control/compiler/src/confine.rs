@@ -14,7 +14,7 @@
 //! another namespace's host must be absent, because even a closed route would take the owner's requests.
 
 mod admission;
-mod client_address;
+mod client_identity;
 mod clusters;
 mod cookie_domain;
 mod destinations;
@@ -85,7 +85,7 @@ impl<'a> Confinement<'a> {
         if let Err(reason) = self.confine_policies(&mut route.policies, call, refused) {
             route.close(Cause::Unenforceable, reason);
         }
-        if let Some(reason) = self.forged_client_address(route) {
+        if let Some(reason) = self.forged_client_identity(route) {
             refused.push(reason.clone());
             route.close(Cause::Unenforceable, reason);
         }

@@ -10,7 +10,7 @@ use proto::{
     google::protobuf::Any,
 };
 use resources::kinds::virtual_service::DIRECT_BODY_BYTES_MAX;
-use types::Revision;
+use types::{Revision, names::PEER_METADATA_HEADERS};
 
 use super::{
     resource::EncodedResource,
@@ -20,10 +20,6 @@ use crate::{confine::Confined, mesh::Snapshot};
 
 /// The number of the field `virtual_hosts` of a `RouteConfiguration`.
 const VIRTUAL_HOSTS_FIELD: u32 = 2;
-
-/// The headers of metadata exchange, which identify the calling workload between proxies. They are removed so that
-/// clients cannot spoof them and applications do not see them.
-const PEER_METADATA: [&str; 2] = ["x-envoy-peer-metadata", "x-envoy-peer-metadata-id"];
 
 /// A virtual host, as a VHDS resource or as a part of a table.
 #[derive(Debug)]
@@ -104,7 +100,8 @@ pub(crate) fn settings(name: String) -> RouteConfiguration {
     RouteConfiguration {
         name,
         ignore_port_in_host_matching: true,
-        request_headers_to_remove: PEER_METADATA.map(str::to_owned).into(),
+        // Clients must not spoof these headers, and applications must not see them.
+        request_headers_to_remove: PEER_METADATA_HEADERS.map(str::to_owned).into(),
         max_direct_response_body_size_bytes: number(DIRECT_BODY_BYTES_MAX),
         validate_clusters: boolean(false),
         ..Default::default()
