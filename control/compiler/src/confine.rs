@@ -21,6 +21,7 @@ mod destinations;
 mod fields;
 mod listeners;
 pub(crate) mod quota;
+mod secrets;
 mod servers;
 mod violations;
 mod virtual_hosts;
@@ -70,6 +71,11 @@ impl<'a> Confinement<'a> {
 
     /// `refused` gets the reason for each destination that the route may not call.
     fn confine_route(self, route: &mut HttpRoute, refused: &mut Vec<Reason>) {
+        if let Some(reason) = self.withheld_secret(route) {
+            refused.push(reason.clone());
+            route.policies.retain(|policy| policy.kind.secret().is_none());
+            route.close(Cause::Unenforceable, reason);
+        }
         self.close_if_costly(route);
         if let Some(reason) = route.rules.iter().find_map(|rule| self.closure(&rule.source)) {
             return route.close(Cause::Unenforceable, reason);

@@ -193,6 +193,40 @@ impl PolicyKind {
         }
     }
 
+    /// The Secret of which the policy holds some bytes. CA certificates do not count, because they are public.
+    pub fn secret(&self) -> Option<&Source> {
+        match self {
+            Self::BasicAuth(auth) => Some(&auth.secret),
+            Self::Login(login) => Some(&login.secret),
+            // There is no wildcard, because confinement has to know each new kind that holds a Secret.
+            Self::RequestHeaders(_)
+            | Self::ResponseHeaders(_)
+            | Self::StatusHeaders { .. }
+            | Self::DefaultResponseHeader(..)
+            | Self::HostRewrite(_)
+            | Self::PathRewrite(_)
+            | Self::KeepPathSpelling
+            | Self::LocationRewrite { .. }
+            | Self::Timeout(_)
+            | Self::IdleTimeout(_)
+            | Self::Retry(_)
+            | Self::Fault(_)
+            | Self::Mirror(..)
+            | Self::ErrorPages(_)
+            | Self::Cors(_)
+            | Self::SessionPersistence(_)
+            | Self::ForwardedHeaders(_)
+            | Self::ClientCertificate(_)
+            | Self::SourceRanges(_)
+            | Self::BodyLimit(_)
+            | Self::RequestBuffering(_)
+            | Self::ClientLimits(_)
+            | Self::ExternalAuth(_)
+            | Self::IdentityHeaders(_)
+            | Self::SkipListenerChecks { .. } => None,
+        }
+    }
+
     /// The authority that the policy gives to the backend's request.
     pub fn rewritten_host(&self) -> Option<&String> {
         match self {
@@ -251,7 +285,7 @@ impl PolicyKind {
         match (self, other) {
             (Self::BasicAuth(own), Self::BasicAuth(other)) => own.htpasswd != other.htpasswd,
             (Self::Login(own), Self::Login(other)) => {
-                **own != Login { provider: own.provider.clone(), ..Login::clone(other) }
+                **own != Login { provider: own.provider.clone(), secret: own.secret.clone(), ..Login::clone(other) }
             }
             _ => false,
         }

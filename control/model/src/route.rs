@@ -86,6 +86,11 @@ impl HttpRoute {
         matches.map(move |matched| (rank(&matched), Self { matches: vec![matched], ..self.clone() }))
     }
 
+    /// The part of a resource that has attached the route to its hosts. For a delegate, that is the delegating rule.
+    pub fn root(&self) -> &Source {
+        self.rules.first().map_or(&self.source, |rule| &rule.source)
+    }
+
     /// The name in logs of the requests of one match.
     pub fn name_of(&self, matched: &HttpMatch) -> String {
         if matched.name.is_empty() { self.name.clone() } else { format!("{}.{}", self.name, matched.name) }
@@ -193,7 +198,12 @@ mod tests {
     use crate::BasicAuth;
 
     fn password(htpasswd: &str) -> Policy {
-        let auth = BasicAuth { realm: String::new(), htpasswd: htpasswd.to_owned(), exempt_ranges: Vec::new() };
+        let auth = BasicAuth {
+            realm: String::new(),
+            secret: Source::default(),
+            htpasswd: htpasswd.to_owned(),
+            exempt_ranges: Vec::new(),
+        };
         Policy::new(Source::default().at(htpasswd), PolicyKind::BasicAuth(auth))
     }
 

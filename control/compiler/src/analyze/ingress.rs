@@ -10,7 +10,7 @@ use super::field_error;
 use crate::{
     mesh::{
         Mesh,
-        gateway_api::permit,
+        gateway_api::{how_to_grant, permit},
         ingress::{Class, Dialect, IngressHost},
         namespace_trust::{is_by_tenant, is_trusted_name},
     },
@@ -98,7 +98,7 @@ fn needed_grants<'a>(stored: &'a StoredResource, translator: &Translator<'a>) ->
     let ungranted = service.and_then(|service| {
         let error = permit(snapshot, id, &service).err()?;
         let message = format!("on Kubernetes, requests will get status 503, because {}", error.message);
-        let suggestion = ingress.how_to_grant(&service);
+        let suggestion = how_to_grant(id, &service);
         Some(field_error(Code::IngressDiffers, id, settings::AUTH_URL.field(), &message, &suggestion))
     });
     translator

@@ -21,7 +21,7 @@ use resources::{
 use types::names::LOGIN_HEADERS;
 
 use crate::{
-    mesh::{Snapshot, gateway_api::Resolver, namespace_trust::has_untrusted_gateways},
+    mesh::{Snapshot, gateway_api::Resolver},
     translate::{
         basic_auth,
         gateway_api::{external_auth, session_persistence},
@@ -135,9 +135,6 @@ impl Settings<'_> {
         if at.gateway == MESH {
             return Ok(policies);
         }
-        if spec.secret_names().next().is_some() && !self.may_share_secrets(resolver.snapshot, at) {
-            return Err(Reason::new(source, "a gateway in an untrusted namespace does not get the Secret"));
-        }
         let mut add = |field, kind| policies.push(Policy::new(source.at(field), kind));
         if let Some(bytes) = spec.max_request_body_bytes {
             add("maxRequestBodyBytes", PolicyKind::BodyLimit(BodyLimit::new(bytes)));
@@ -175,13 +172,6 @@ impl Settings<'_> {
         }
     }
 
-    /// Istio's Gateway selects proxies by their labels, which any user of Kubernetes can give to a pod.
-    fn may_share_secrets(self, snapshot: &Snapshot, Placement { gateway, namespace, .. }: Placement<'_>) -> bool {
-        self.stored.id().namespace == namespace
-            || gateway.split('/').next() == Some(namespace)
-            || !has_untrusted_gateways(snapshot, namespace)
-    }
-
     fn login(self, snapshot: &Snapshot, spec: &OidcClient) -> Result<Login, Reason> {
         let id = Id::new(Kind::Secret, &self.stored.id().namespace, &spec.secret_name);
         let secret = snapshot.secret(&id.namespace, &id.name);
@@ -202,6 +192,7 @@ impl Settings<'_> {
             },
             issuer: client.issuer,
             client_id: client.client_id,
+            secret: source_of(&id),
             client_secret: client.client_secret,
             scopes: client.scopes,
             authorization_parameters: client.authorization_parameters,

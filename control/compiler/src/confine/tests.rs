@@ -30,7 +30,10 @@ apiVersion: gateway.networking.k8s.io/v1
 kind: ReferenceGrant
 metadata: {name: shop, namespace: bank}
 spec: {from: [{group: networking.istio.io, kind: VirtualService, namespace: shop}], to: [{group: '', kind: Service}]}";
-    let before = with(&mesh(bank), &of_tenant("Service", "web", "ports: [{port: 80}]"));
+    let of_delegate = grant
+        .replace("name: shop", "name: part")
+        .replace("'', kind: Service", "networking.istio.io, kind: VirtualService");
+    let before = with(&with(&mesh(bank), &of_delegate), &of_tenant("Service", "web", "ports: [{port: 80}]"));
     let pay = "{destination: {host: pay.bank.svc.cluster.local}}";
     for (routes, field) in [
         (format!("http: [{{route: [{pay}]}}]"), "spec.http[0].route[0].destination"),

@@ -29,6 +29,7 @@ use crate::{
         istio_gateways::serving_namespaces,
         namespace_trust::is_by_tenant,
         ownership::GatewayOwner,
+        virtual_services::permit_delegation,
     },
     proxy::NodeType,
     translate::{Translator, source_of},
@@ -56,9 +57,11 @@ pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredReso
     let is_shared = || proxies(mesh, stored).iter().any(|(namespace, _)| *namespace != stored.id().namespace);
     found.extend(quota::regexes::costly_regex(mesh, stored).filter(|_| stored.is_by_editor || is_shared()));
     found.extend(quota::excess_of(mesh, &source_of(stored.id())));
-    for (namespace, node_type) in
-        proxies(mesh, stored).into_iter().filter(|(namespace, _)| *namespace != stored.id().namespace)
-    {
+    // Only a delegation brings the configuration of another namespace to a tenant's own proxies.
+    let delegates =
+        stored.spec::<VirtualService>().is_some_and(|service| service.http.iter().any(|rule| rule.delegate.is_some()));
+    let all = proxies(mesh, stored).into_iter();
+    for (namespace, node_type) in all.filter(|(namespace, _)| delegates || *namespace != stored.id().namespace) {
         let routes = confined_routes(translator, stored, (namespace, node_type), &mut found);
         // The Gateway API demands some grants of all authors, so its front end has refused those destinations already.
         found.extend(routes.unresolved.into_iter().filter(|reason| reason.code == NOT_PERMITTED));
@@ -155,6 +158,7 @@ fn proxies<'a>(mesh: &'a Mesh, stored: &'a StoredResource) -> BTreeSet<(&'a str,
     match &stored.resource.spec {
         Spec::VirtualService(service) if service.is_delegate() => {
             let roots = snapshot.attached(stored.id()).into_iter();
+            let roots = roots.filter(|root| permit_delegation(snapshot, root.id(), stored.id()).is_ok());
             roots.filter_map(|root| Some(proxies_of_service(mesh, root, root.spec()?))).flatten().collect()
         }
         Spec::VirtualService(service) => proxies_of_service(mesh, stored, service),

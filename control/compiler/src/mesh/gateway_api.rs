@@ -73,6 +73,20 @@ pub(crate) fn permit(snapshot: &Snapshot, referrer: &Id, target: &Id) -> Result<
     Err(ConditionError::new(NOT_PERMITTED, message))
 }
 
+/// A suggestion with the whole `ReferenceGrant` that lets `referrer` refer to a resource.
+pub(crate) fn how_to_grant(referrer: &Id, Id { kind, namespace, name }: &Id) -> String {
+    let from = &referrer.namespace;
+    let [from_kind, to_kind] = [referrer.kind, *kind].map(|kind| {
+        let group = if kind.group().is_empty() { "''" } else { kind.group() };
+        format!("group: {group}, kind: {}", kind.name())
+    });
+    format!(
+        "apply {{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, \
+         metadata: {{name: {name}-for-{from}, namespace: {namespace}}}, \
+         spec: {{from: [{{{from_kind}, namespace: {from}}}], to: [{{{to_kind}, name: {name}}}]}}}}"
+    )
+}
+
 /// The resource `id`. If it is missing, the error has `reason`.
 fn existing<'a>(
     snapshot: &'a Snapshot,

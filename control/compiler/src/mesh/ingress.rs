@@ -26,7 +26,10 @@ use resources::{
     },
 };
 
-use super::{Snapshot, gateway_api::permit};
+use super::{
+    Snapshot,
+    gateway_api::{how_to_grant, permit},
+};
 
 pub(crate) use backend::{apply_backend_settings, backend_secrets};
 pub(crate) use cache::{IngressCache, MergedHost};
@@ -97,20 +100,8 @@ impl<'a> ServedIngress<'a> {
         let id = self.annotations.get(annotation)?.id(self.namespace());
         Some(match permit(snapshot, self.stored.id(), &id) {
             Ok(()) => Ok(id),
-            Err(error) => Err(Finding::closing(annotation.field(), error.message, self.how_to_grant(&id))),
+            Err(error) => Err(Finding::closing(annotation.field(), error.message, how_to_grant(self.stored.id(), &id))),
         })
-    }
-
-    /// A suggestion with the whole `ReferenceGrant` that lets the Ingress refer to a resource of the core group.
-    pub(crate) fn how_to_grant(self, Id { kind, namespace, name }: &Id) -> String {
-        let from = self.namespace();
-        let kind = kind.name();
-        format!(
-            "apply {{apiVersion: gateway.networking.k8s.io/v1beta1, kind: ReferenceGrant, \
-             metadata: {{name: {name}-for-{from}, namespace: {namespace}}}, \
-             spec: {{from: [{{group: networking.k8s.io, kind: Ingress, namespace: {from}}}], \
-             to: [{{group: '', kind: {kind}, name: {name}}}]}}}}"
-        )
     }
 
     /// Whether a `RouteSettings` with authentication targets the Ingress.

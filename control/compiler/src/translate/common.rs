@@ -4,6 +4,7 @@ use filters::Htpasswd;
 use model::{BasicAuth, Reason, Source, StringMatch};
 use resources::{Id, kinds::secret::Secret};
 
+use super::source_of;
 use crate::mesh::Snapshot;
 
 /// Basic authentication by the htpasswd file in a Secret, which the field `source` names.
@@ -12,7 +13,7 @@ pub(crate) fn basic_auth(snapshot: &Snapshot, secret: &Id, realm: &str, source: 
     let found = snapshot.secret(&secret.namespace, &secret.name).and_then(Secret::htpasswd);
     let htpasswd = found.ok_or_else(|| error(format!("there is no {secret} with the key \"auth\"")))?;
     Htpasswd::parse(&htpasswd).map_err(|why| error(format!("{secret} is invalid: {why}")))?;
-    Ok(BasicAuth { realm: realm.to_owned(), htpasswd, exempt_ranges: Vec::new() })
+    Ok(BasicAuth { realm: realm.to_owned(), secret: source_of(secret), htpasswd, exempt_ranges: Vec::new() })
 }
 
 /// Adds a query parameter with the request's URL to the format of a sign-in URL, unless it has that parameter.

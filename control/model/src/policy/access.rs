@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, num::NonZeroU64};
 
 use types::rate::Rate;
 
-use crate::Destination;
+use crate::{Destination, Source};
 
 /// How the proxy sets `X-Real-IP` and the `X-Forwarded-` headers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -91,6 +91,8 @@ pub struct ClientLimits {
 pub struct BasicAuth {
     /// The name that a browser may show in its dialog.
     pub realm: String,
+    /// The Secret that has the password file.
+    pub secret: Source,
     /// Lines of `USER:HASH`.
     #[debug(skip)]
     pub htpasswd: String,
@@ -107,6 +109,8 @@ pub struct Login {
     pub provider: Destination,
     /// The ID of the client at the provider.
     pub client_id: String,
+    /// The Secret that has the client secret and the cookie secret.
+    pub secret: Source,
     /// The client's secret at the provider. A public client has an empty secret.
     #[debug(skip)]
     pub client_secret: String,

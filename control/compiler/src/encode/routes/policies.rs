@@ -131,7 +131,7 @@ impl<'a> EncodedPolicies<'a> {
             PolicyKind::RequestBuffering(is_on) => own.buffers_request = *is_on,
             PolicyKind::ClientLimits(limits) => own.client_limits = Some(own_filters::limits(limits)),
             PolicyKind::BasicAuth(auth) => {
-                let model::BasicAuth { realm, htpasswd, exempt_ranges } = auth.clone();
+                let model::BasicAuth { realm, htpasswd, exempt_ranges, .. } = auth.clone();
                 own.basic_auth = Some(wire::BasicAuth { realm, htpasswd, exempt_ranges });
             }
             PolicyKind::SkipListenerChecks { port, scripts } => {

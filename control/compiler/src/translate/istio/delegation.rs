@@ -13,7 +13,13 @@ use resources::{
 };
 
 use super::{Entry, Translation, matches, or_any};
-use crate::mesh::virtual_services::gateway_name;
+use crate::{
+    mesh::{
+        gateway_api::{NOT_PERMITTED, how_to_grant},
+        virtual_services::{gateway_name, permit_delegation},
+    },
+    translate::unresolved,
+};
 
 impl Translation<'_> {
     /// Adds the routes of the virtual service `id`, to which `root` delegates. As in Istio, a route that cannot be
@@ -21,11 +27,21 @@ impl Translation<'_> {
     ///
     /// The requests of a skipped route must not fall through to a later route that lacks their protection. So if the
     /// delegation has one, a closed route takes the remaining requests of `root`.
+    ///
+    /// Without its grant, `root` is closed, and the delegate is not read. Even a closed route with the delegate's
+    /// matches would reveal those to the tenant's proxies.
     pub(super) fn add_delegated(&self, root: &Entry<'_>, id: &Id, routes: &mut Routes) {
         let known = routes.unresolved.len();
-        self.merge_delegate(root, id, routes);
+        match permit_delegation(self.resolver.snapshot, self.id, id) {
+            Ok(()) => self.merge_delegate(root, id, routes),
+            Err(error) => {
+                let suggestion = how_to_grant(self.id, id);
+                routes.unresolved.push(Reason { suggestion, ..unresolved(root.source.at("delegate"), error) });
+            }
+        }
         let is_protected = || self.is_protected(self.id, &root.spec.name) || self.is_protected(id, "");
-        if let Some(reason) = routes.unresolved.get(known).filter(|_| is_protected()).cloned() {
+        let closes = |reason: &&Reason| reason.code == NOT_PERMITTED || is_protected();
+        if let Some(reason) = routes.unresolved.get(known).filter(closes).cloned() {
             let mut route = self.route(None, root, root.matches());
             route.close(Cause::Unenforceable, reason);
             routes.add_http(route);

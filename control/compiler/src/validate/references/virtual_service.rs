@@ -14,7 +14,7 @@ use resources::{
 
 use super::{References, destination};
 use crate::{
-    mesh::{Mesh, Port, virtual_services::gateway_name},
+    mesh::{Mesh, Port, gateway_api::NOT_PERMITTED, virtual_services::gateway_name},
     translate::is_from,
 };
 
@@ -53,7 +53,10 @@ impl Checker<'_> {
             route.backends.iter().filter_map(Backend::destination).for_each(|to| self.destination(to, &ports));
         }
         // A delegation without effect is no error, because different teams apply the root and the delegate.
-        for Reason { source, message, suggestion, .. } in &routes.unresolved {
+        // The confinement reports a delegation that lacks its grant.
+        for Reason { source, message, suggestion, .. } in
+            routes.unresolved.iter().filter(|one| one.code != NOT_PERMITTED)
+        {
             if is_from(source, id) {
                 self.references.unresolved(None, id, &source.field, message, suggestion);
             } else if let Some(delegate) = &source.resource {
