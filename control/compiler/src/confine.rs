@@ -10,8 +10,8 @@
 //! - Editors and the users of untrusted Kubernetes namespaces are treated alike. Administrators are not confined.
 //! - The proxies of a tenant's own namespace call whatever that tenant names.
 //!
-//! The [ownership of hosts](crate::mesh::ownership) applies earlier, where routes are bound to hosts. A route on
-//! another namespace's host must be absent, because even a closed route would take the owner's requests.
+//! The [owners of hosts](HostOwners) confine each whole route table and each TLS port of a gateway. They remove a route
+//! on another namespace's host, because even a closed route would take the owner's requests.
 
 mod admission;
 mod client_identity;
@@ -19,7 +19,9 @@ mod clusters;
 mod cookie_domain;
 mod destinations;
 mod fields;
+mod host_owners;
 mod listeners;
+mod owned_hosts;
 pub(crate) mod quota;
 mod secrets;
 mod servers;
@@ -40,6 +42,7 @@ use destinations::Call;
 
 pub use admission::refusals;
 pub(crate) use clusters::confine_host;
+pub(crate) use host_owners::HostOwners;
 pub(crate) use servers::servers;
 pub(crate) use violations::{closures, may_be_closed, violations};
 

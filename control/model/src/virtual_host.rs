@@ -47,6 +47,8 @@ pub enum Origin {
 pub struct CompiledRoute {
     /// The rule, path or annotation that the route was translated from.
     pub source: Source,
+    /// The resource of its [root](crate::HttpRoute::root), without a field.
+    pub root: Source,
     /// The hosts of the service registry whose clusters the route needs.
     pub called_hosts: Box<[String]>,
     /// Whether some of its requests fail only because this kind of proxy cannot enforce a policy.
@@ -118,6 +120,11 @@ impl RouteTable {
     /// Removes the virtual hosts whose domains fail the test.
     pub fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
         self.0.retain(|domain, _| is_kept(domain));
+    }
+
+    /// As [`Self::retain`], but the test sees each whole virtual host, and may change it.
+    pub fn retain_mut(&mut self, mut is_kept: impl FnMut(&mut VirtualHost) -> bool) {
+        self.0.retain(|_, host| is_kept(host));
     }
 
     /// Makes `alias` another name for the domain `of`, as the field `author` asks. A domain that exists stays as it is.

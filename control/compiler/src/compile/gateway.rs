@@ -303,7 +303,7 @@ impl GatewayPort<'_> {
             tls::add_tables(self, servers, builder);
             gateway_api::add_tables(self, declared, builder);
             if let Some(ingress) = self.ingress {
-                builder.add_table(self.https_table("Ingress"), self.port, ingress.routes(self, builder));
+                builder.add_table(self.https_table("Ingress"), self.port, ingress.routes(self, builder), |_| false);
             }
         } else if !is_tcp(servers, declared) {
             let mut table = self.hosts(servers, builder);
@@ -317,7 +317,7 @@ impl GatewayPort<'_> {
             acme::add_challenges(self, &mut table, |host| {
                 server_of(servers, host).is_some() || declared.iter().any(|one| covers(one.spec.hostname(), host))
             });
-            builder.add_table(names::gateway_routes(self.bind, self.port), self.port, table);
+            builder.add_table(names::gateway_routes(self.bind, self.port), self.port, table, |_| false);
         }
     }
 
@@ -363,8 +363,7 @@ impl GatewayPort<'_> {
         let hosts = own_servers.flat_map(|(_, server)| server.hosts.clone()).collect();
         builder.routes_of(gateway, Section::Servers { port: self.number, hosts }, |stored| {
             let service = bind_if_exported(&compiled.snapshot, stored, &name, &proxy.namespace)?;
-            let hosts =
-                Some(common_hosts(self.gateways, servers, gateway, &service)).filter(|hosts| !hosts.is_empty())?;
+            let hosts = Some(common_hosts(servers, gateway, &service)).filter(|hosts| !hosts.is_empty())?;
             let scope = self.gateways.export_scope(&service);
             let rank = |matched: &HttpMatch| Rank::VirtualService { is_catch_all: matched.is_catch_all(), scope };
             let hosts = hosts.into_iter().map(str::to_owned).collect();
@@ -376,8 +375,8 @@ impl GatewayPort<'_> {
     fn tcp_route(self, gateway: &Id, server: &Server) -> Option<TcpRoute> {
         let name = format!("{}/{}", gateway.namespace, gateway.name);
         self.gateways.virtual_services(&name).iter().find_map(|service| {
-            let hosts = Some(common_hosts(self.gateways, &vec![(gateway, server)], gateway, service))
-                .filter(|hosts| !hosts.is_empty())?;
+            let hosts =
+                Some(common_hosts(&vec![(gateway, server)], gateway, service)).filter(|hosts| !hosts.is_empty())?;
             let hosts = hosts.into_iter().map(str::to_owned).collect();
             let routes = self.gateways.pipeline().tcp_routes(service, hosts, &name, self.number);
             routes.into_iter().find(|route| !route.is_tls())
@@ -397,15 +396,13 @@ fn forwarding(TcpRoute { source, hosts, backends, .. }: TcpRoute) -> FilterChain
 
 /// The hosts of a virtual service that the servers of `gateway` serve and let it use.
 fn common_hosts<'a>(
-    gateways: Gateways<'_>,
     servers: &PortServers<'a>,
     gateway: &Id,
     service: &'a BoundVirtualService<'_>,
 ) -> BTreeSet<&'a str> {
     let served = servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
     let served = served.filter_map(|host| allowed_host(host, &gateway.namespace, &service.stored.id().namespace));
-    let common = served.flat_map(|served| service.hosts.iter().filter_map(move |host| intersection(host, served)));
-    common.filter(|host| gateways.may_route(gateway, host, &service.stored.id().namespace)).collect()
+    served.flat_map(|served| service.hosts.iter().filter_map(move |host| intersection(host, served))).collect()
 }
 
 fn is_tcp(servers: &PortServers<'_>, declared: &PortListeners<'_>) -> bool {

@@ -21,7 +21,7 @@ use types::names::{CLOSED_OUTBOUND_LISTENER, ClusterName};
 use super::findings::Findings;
 use crate::{
     attach::{self, rollouts, route_settings},
-    confine::Confinement,
+    confine::{Confinement, HostOwners},
     encode::{
         self,
         listeners::EncodedListeners,
@@ -29,10 +29,7 @@ use crate::{
         route_tables::EncodedVirtualHost,
         routes::{self, RouteDefaults},
     },
-    mesh::{
-        Mesh, MeshContext, gateway_api::Resolver, ingress::Class, scripts::scripts_of,
-        virtual_services::BoundVirtualService,
-    },
+    mesh::{Mesh, MeshContext, gateway_api::Resolver, scripts::scripts_of, virtual_services::BoundVirtualService},
     proxy::{NodeType, Proxy},
     translate::istio,
 };
@@ -44,6 +41,10 @@ pub(super) fn listeners(
     proxy: &Proxy,
 ) -> (EncodedListeners, Findings) {
     let mut findings = Findings::default();
+    if proxy.node_type == NodeType::Gateway {
+        let owners = HostOwners::of(context, proxy);
+        listeners.iter_mut().for_each(|listener| owners.confine_chains(listener));
+    }
     attach::to_listeners(&mut listeners, context, proxy);
     for listener in &mut listeners {
         for chain in &mut listener.chains {
@@ -170,6 +171,7 @@ impl<'a> Pipeline<'a> {
             let route = Confinement::of(mesh, proxy).http(route);
             Arc::new(CompiledRoute {
                 source: route.source.clone(),
+                root: Source { resource: route.root().resource.clone(), field: String::new() },
                 called_hosts: registry_hosts(route.called_destinations()).cloned().collect(),
                 is_unsupported,
                 encoded: routes::encode(&route, &defaults),
@@ -188,8 +190,7 @@ impl<'a> Pipeline<'a> {
     ) -> Vec<Arc<EncodedVirtualHost>> {
         let Self { mesh, proxy } = self;
         let is_gateway = proxy.node_type == NodeType::Gateway;
-        let class = is_gateway.then(|| Class::of_proxy(&mesh.snapshot, &proxy.namespace, &proxy.labels)).flatten();
-        let hosts = Confinement::of(mesh, proxy).virtual_hosts(hosts, class);
+        let hosts = Confinement::of(mesh, proxy).virtual_hosts(hosts);
         for route in hosts.iter().flat_map(|host| host.routes()) {
             findings.refer_to(&route.called_hosts);
             // A sidecar also gets the routes of hosts that its workload never calls.

@@ -31,7 +31,7 @@ impl Confinement<'_> {
             let author = self.tenant(&policy.source).filter(|_| !login.cookie_domain.is_empty())?;
             let namespace = &author.id().namespace;
             let wildcard = format!("*.{}", login.cookie_domain);
-            let root = route.rules.first().and_then(|rule| resource_of(&self.mesh.snapshot, &rule.source));
+            let root = resource_of(&self.mesh.snapshot, route.root());
             if root.is_some_and(|root| owns(self.mesh, root, namespace, &wildcard)) {
                 return None;
             }
@@ -46,7 +46,7 @@ impl Confinement<'_> {
 }
 
 /// Whether `namespace` owns the wildcard at each gateway that the resource `routes` names.
-fn owns(mesh: &Mesh, routes: &StoredResource, namespace: &str, wildcard: &str) -> bool {
+pub(super) fn owns(mesh: &Mesh, routes: &StoredResource, namespace: &str, wildcard: &str) -> bool {
     let snapshot = &mesh.snapshot;
     match &routes.resource.spec {
         Spec::Ingress(_) => Class::of_ingress(snapshot, routes)

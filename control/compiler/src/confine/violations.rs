@@ -1,7 +1,10 @@
 //! Tells an author what the confinement does to a resource. It runs the same pass as the compiler, for each kind of
 //! proxy that gets the resource.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet, HashSet},
+};
 
 use model::{Action, Backend, Cause, Client, Placement, Reason, Routes};
 use resources::{
@@ -15,7 +18,7 @@ use resources::{
 };
 
 use super::{
-    Call, Confinement, HOST_NOT_PERMITTED,
+    Call, Confinement, HOST_NOT_PERMITTED, HostOwners,
     clusters::{accepted_identities, misused_identity},
     fields, quota,
     servers::closed_ports,
@@ -25,7 +28,7 @@ use crate::{
     mesh::{
         Mesh,
         gateway_api::{NOT_PERMITTED, Resolver},
-        ingress::{Class, HostOwner},
+        ingress::{Class, HostOwner, Location},
         istio_gateways::serving_namespaces,
         namespace_trust::is_by_tenant,
         ownership::GatewayOwner,
@@ -48,6 +51,7 @@ pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredReso
         let namespace = if stored.withheld.is_some() && is_shared() { OTHER_NAMESPACE } else { &stored.id().namespace };
         found.extend(fields::withheld(stored, namespace));
         found.extend(foreign_hosts(translator, stored));
+        found.extend(names_below_logins(translator, stored));
         found.extend(stored.spec().into_iter().flat_map(|gateway| closed_ports(mesh, stored, gateway)));
         found.extend(misused_identity(&mesh.snapshot, stored).filter(|_| is_shared()));
     }
@@ -229,11 +233,9 @@ fn foreign_hosts<'a>(translator: &Translator<'a>, stored: &'a StoredResource) ->
         let message = format!("the host {host:?} belongs to another namespace, so this has no effect on it");
         Reason { code: HOST_NOT_PERMITTED, suggestion, ..Reason::new(source_of(stored.id()).at(field), message) }
     };
-    let at_gateway = |field: &str, gateway: &StoredResource, host: &str| {
-        let namespace = &gateway.id().namespace;
-        let spec = gateway.spec::<Gateway>().filter(|_| is_by_tenant(&mesh.snapshot, gateway))?;
+    let at_gateway = |field: &str, spec: &Gateway, host: &str| {
         let owner = GatewayOwner::of(&mesh.snapshot, host, |_, other| other.shares_proxies_with(spec))?;
-        (owner.id.namespace != *namespace && !owner.admits(host, own) && !has_gateway_proxy(mesh, namespace))
+        (!owner.admits(host, own) && !has_gateway_proxy(mesh, own))
             .then(|| foreign(field, host, format!("ask its owner to add {own}/{host} to the hosts of its Gateway")))
     };
     let mut found = Vec::new();
@@ -259,17 +261,46 @@ fn foreign_hosts<'a>(translator: &Translator<'a>, stored: &'a StoredResource) ->
         Spec::Gateway(gateway) => {
             for (index, server) in gateway.servers.iter().enumerate() {
                 let field = format!("spec.servers[{index}]");
-                found.extend(server.host_names().filter_map(|host| at_gateway(&field, stored, host)));
-            }
-        }
-        Spec::VirtualService(service) => {
-            for gateway in service.gateways.iter().filter_map(|name| mesh.snapshot.get(&gateway_id(name, own))) {
-                found.extend(
-                    service.hosts.iter().filter_map(|host| at_gateway("spec.hosts", gateway, &stored.fqdn(host))),
-                );
+                found.extend(server.host_names().filter_map(|host| at_gateway(&field, gateway, host)));
             }
         }
         _ => {}
+    }
+    for owners in HostOwners::at_parents(mesh, stored).iter().filter(|_| stored.id().kind != Kind::Ingress) {
+        let field = if stored.id().kind == Kind::VirtualService { "spec.hosts" } else { "spec.hostnames" };
+        for host in owners.hosts_of(stored).iter().filter(|host| !owners.admits(stored, host)) {
+            found.push(foreign(field, host, format!("ask the owner to share it with the namespace {own}")));
+        }
+    }
+    found
+}
+
+/// The server names whose connections a tenant's resource does not get, because of another namespace's login.
+fn names_below_logins<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
+    let mut found = Vec::new();
+    for owners in HostOwners::at_parents(translator.mesh, stored).iter().filter(|owners| owners.is_confined(stored)) {
+        let names = match &stored.resource.spec {
+            Spec::VirtualService(service) => {
+                service.tls.iter().flat_map(|rule| &rule.r#match).flat_map(|one| one.sni_hosts.clone()).collect()
+            }
+            Spec::Ingress(_) => {
+                let is_own = |location: Location<'_>| location.ingress.stored.id() == stored.id();
+                let hosts = translator.ingress_hosts(stored).into_iter();
+                let passed = hosts.filter(|merged| merged.host.passthrough().is_some_and(is_own));
+                passed.map(|merged| merged.host.name.to_owned()).collect()
+            }
+            _ if stored.id().kind == Kind::TlsRoute => owners.hosts_of(stored),
+            _ => Vec::new(),
+        };
+        let scopes = LazyCell::new(|| owners.cookie_scopes());
+        for name in names.iter().filter(|name| owners.leaks_cookie(&scopes, stored, name)) {
+            let message = format!(
+                "this gets no connection for {name:?}, to which browsers send the cookie of another namespace's login"
+            );
+            let suggestion = "use an HTTP route instead of TLS passthrough, or a host in another domain".to_owned();
+            let source = source_of(stored.id()).at("spec");
+            found.push(Reason { code: HOST_NOT_PERMITTED, suggestion, ..Reason::new(source, message) });
+        }
     }
     found
 }

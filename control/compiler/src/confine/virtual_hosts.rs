@@ -4,34 +4,26 @@
 //!
 //! - The author of an alias must have authority over the route. Otherwise a tenant could serve the backend of another
 //!   namespace under a name that the policies of that namespace do not cover.
-//! - The owner of a host must admit the Ingress that the host falls back to.
 //! - Other namespaces decide how many hosts fall back to a route. So those copies have a quota of their own, and a
 //!   namespace that exceeds it loses only its copies.
 
-use std::{cell::OnceCell, collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc};
 
 use model::{CompiledRoute, Origin, RouteList, VirtualHost};
 use resources::{Kind, StoredResource};
 
 use super::{Confined, Confinement, quota::QUOTA};
 use crate::{
-    mesh::{
-        ingress::{Class, HostOwner},
-        namespace_trust::{is_by_tenant, is_confined_in},
-    },
+    mesh::namespace_trust::{is_by_tenant, is_confined_in},
     translate::resource_of,
 };
 
 /// The resource of each route of a list.
-type Authors<'a> = Vec<Option<&'a StoredResource>>;
+pub(super) type Authors<'a> = Vec<Option<&'a StoredResource>>;
 
 impl<'a> Confinement<'a> {
-    /// Confines the virtual hosts of one table. `class` is the class of the Ingresses that the proxy serves.
-    pub(crate) fn virtual_hosts(
-        self,
-        mut hosts: Vec<VirtualHost>,
-        class: Option<Class<'_>>,
-    ) -> Vec<Confined<VirtualHost>> {
+    /// Confines the virtual hosts of one table.
+    pub(crate) fn virtual_hosts(self, mut hosts: Vec<VirtualHost>) -> Vec<Confined<VirtualHost>> {
         let snapshot = &self.mesh.snapshot;
         // Many hosts share one list of fallbacks, so its resources are looked up once.
         let mut authors = HashMap::<_, Authors<'a>>::new();
@@ -45,12 +37,7 @@ impl<'a> Confinement<'a> {
                 }
             }
         }
-        for VirtualHost { domains, lists, .. } in &mut hosts {
-            let owner = OnceCell::new();
-            let is_admitted = |author: &StoredResource| {
-                let owner = || owner.get_or_init(|| Some(HostOwner::of(class?, domains.first()?))).as_ref();
-                author.id().kind != Kind::Ingress || owner().is_some_and(|owner| owner.admits(author))
-            };
+        for VirtualHost { lists, .. } in &mut hosts {
             for list in lists {
                 let authors = || &authors[&Arc::as_ptr(&list.routes)];
                 match &list.origin {
@@ -63,7 +50,6 @@ impl<'a> Confinement<'a> {
                     }
                     Origin::Fallback => retain(list, authors(), |author| {
                         copied_bytes.get(&*author.id().namespace).is_none_or(|bytes| *bytes <= QUOTA.bytes)
-                            && is_admitted(author)
                     }),
                 }
             }
@@ -79,7 +65,8 @@ impl<'a> Confinement<'a> {
     }
 }
 
-fn retain(list: &mut RouteList, authors: &Authors<'_>, is_kept: impl Fn(&StoredResource) -> bool) {
+/// Keeps the routes whose authors pass the test, and those without an author.
+pub(super) fn retain(list: &mut RouteList, authors: &Authors<'_>, is_kept: impl Fn(&StoredResource) -> bool) {
     if !authors.iter().flatten().all(|author| is_kept(author)) {
         let kept = list.routes.iter().zip(authors).filter(|(_, author)| author.is_none_or(&is_kept));
         list.routes = kept.map(|(route, _)| route.clone()).collect();

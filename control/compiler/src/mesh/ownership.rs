@@ -13,7 +13,7 @@ use resources::{
     kinds::gateway::{Gateway, allowed_host},
 };
 
-use super::{Snapshot, parents::host_key};
+use super::{Snapshot, namespace_trust::is_confined_in, parents::host_key};
 
 /// The names that claim a host: the host itself, and each wildcard above it.
 pub(crate) fn claiming_names(host: &str) -> impl Iterator<Item = String> {
@@ -87,6 +87,34 @@ impl<'a> GatewayOwner<'a> {
         let competes = |stored: &StoredResource| stored.spec().is_some_and(|spec| competes(stored, spec));
         let stored = oldest_claim(snapshot, Kind::Gateway, host, competes)?;
         Some(Self { id: stored.id(), spec: stored.spec()? })
+    }
+
+    /// The most specific entries of `hosts` that cover the host, each after the namespace of its Gateway. A Gateway
+    /// counts if its author has authority over the owner, or over the proxies in `proxy_namespace`.
+    pub(crate) fn entries(
+        self,
+        snapshot: &'a Snapshot,
+        host: &str,
+        proxy_namespace: &str,
+        competes: impl Fn(&StoredResource, &Gateway) -> bool,
+    ) -> Vec<(&'a str, &'a str)> {
+        let mut entries = Vec::new();
+        for name in claiming_names(host) {
+            for stored in snapshot.attached(&host_key(Kind::Gateway, &name)) {
+                let namespace = stored.id().namespace.as_str();
+                let counts = namespace == proxy_namespace || !is_confined_in(snapshot, stored, &self.id.namespace);
+                let spec = stored.spec::<Gateway>().filter(|spec| counts && competes(stored, spec));
+                let all = spec.into_iter().flat_map(|spec| &spec.servers).flat_map(|server| &server.hosts);
+                let has_name = |entry: &&String| {
+                    entry.strip_suffix(&name).is_some_and(|rest| rest.is_empty() || rest.ends_with('/'))
+                };
+                entries.extend(all.filter(has_name).map(|entry| (namespace, entry.as_str())));
+            }
+            if !entries.is_empty() {
+                break;
+            }
+        }
+        entries
     }
 
     /// Whether the Gateway is in `namespace`, or the `hosts` of its servers give the host to that namespace by name.

@@ -166,7 +166,7 @@ pub(super) fn add_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>], buil
         for other in listeners.iter().filter(is_relevant) {
             table.add_if_absent(other.spec.hostname(), || misdirected.clone());
         }
-        builder.add_table(table_name(port, listener), port.port, table);
+        builder.add_table(table_name(port, listener), port.port, table, |_| false);
     }
 }
 

@@ -17,9 +17,10 @@ use resources::{
     more_specific,
 };
 
-use super::{ExportScope, Gateways};
+use super::{ExportScope, Gateways, filter_chains::misdirected};
 use crate::{
     compile::{Dependencies, findings::Findings},
+    confine::HostOwners,
     encode::{resource::EncodedResource, route_tables},
     mesh::{Attached, ByAge, Changes, OrderedMap, Read, ReadSet, record_read, recording},
     translate::gateway_api::Precedence,
@@ -99,6 +100,7 @@ pub(in crate::compile) struct GatewayTables {
 /// Builds one version of the route tables of a gateway.
 pub(super) struct TableBuilder<'a> {
     gateways: Gateways<'a>,
+    owners: HostOwners<'a>,
     earlier: Option<&'a GatewayRoutes>,
     built: RefCell<GatewayTables>,
 }
@@ -106,7 +108,7 @@ pub(super) struct TableBuilder<'a> {
 impl<'a> TableBuilder<'a> {
     /// `earlier` has the routes of the last version of the same proxy's tables.
     pub(super) fn new(gateways: Gateways<'a>, earlier: Option<&'a GatewayRoutes>) -> Self {
-        Self { gateways, earlier, built: RefCell::default() }
+        Self { gateways, owners: HostOwners::of(gateways.compiled, gateways.proxy), earlier, built: RefCell::default() }
     }
 
     pub(super) fn finish(self) -> GatewayTables {
@@ -156,9 +158,19 @@ impl<'a> TableBuilder<'a> {
         self.gateways.pipeline().compile(routes)
     }
 
-    /// Adds a table of the listener at `port`.
-    pub(super) fn add_table(&self, name: String, port: u16, table: RouteTable) {
+    /// Adds a table of the listener at `port`. `is_misdirected` says whether another filter chain of the port serves a
+    /// host for which the table has no virtual host.
+    pub(super) fn add_table(
+        &self,
+        name: String,
+        port: u16,
+        mut table: RouteTable,
+        is_misdirected: impl Fn(&str) -> bool,
+    ) {
         let Gateways { compiled, proxy } = self.gateways;
+        for host in self.owners.confine_table(&mut table).iter().filter(|host| is_misdirected(host)) {
+            table.append(host, self.compile([misdirected()]));
+        }
         let built = &mut *self.built.borrow_mut();
         self.report_products(&table, &mut built.findings);
         let mut hosts = table.into_hosts();

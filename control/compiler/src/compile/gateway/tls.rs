@@ -21,7 +21,7 @@ use super::{
     forwarding, gateway_api, server_of,
     table_builder::TableBuilder,
 };
-use crate::{encode::tls, translate::server_tls};
+use crate::{confine::HostOwners, encode::tls, translate::server_tls};
 
 /// A secret with this suffix may hold the CA certificates that verify clients.
 const CA_SUFFIX: &str = "-cacert";
@@ -101,7 +101,8 @@ pub(super) fn chains(
             chains.add(group.names, FilterChain { tls, ..chain });
         }
     }
-    for (names, chain) in passthrough_groups.iter().flat_map(|group| passthrough(port, group)) {
+    let owners = HostOwners::of(port.gateways.compiled, port.gateways.proxy);
+    for (names, chain) in passthrough_groups.iter().flat_map(|group| passthrough(port, group, &owners)) {
         chains.add(names, chain);
     }
     gateway_api::add_chains(port, declared, &mut chains);
@@ -112,7 +113,11 @@ pub(super) fn chains(
 }
 
 /// The chains for TLS that passes through, each with its server names.
-fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<String>, FilterChain)> {
+fn passthrough(
+    port: GatewayPort<'_>,
+    group: &ServerGroup<'_>,
+    owners: &HostOwners<'_>,
+) -> Vec<(Vec<String>, FilterChain)> {
     if group.settings.mode == TlsMode::AutoPassthrough {
         let source = group.source(port);
         let chain =
@@ -135,7 +140,8 @@ fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<Strin
             for route in routes.into_iter().filter(TcpRoute::is_tls) {
                 let names = route.matches.iter().flat_map(|matched| &matched.server_names);
                 let names = names.flat_map(|name| served.iter().filter_map(|host| intersection(name, host)));
-                let names = names.filter(|name| port.gateways.may_route(gateway, name, owner));
+                // The first chain of a name displaces all later ones, so the confinement could not restore the owner's.
+                let names = names.filter(|name| owners.admits(service.stored, name));
                 found.push((names.map(str::to_owned).collect(), forwarding(route)));
             }
         }
@@ -150,7 +156,9 @@ pub(super) fn add_tables(port: GatewayPort<'_>, servers: &PortServers<'_>, build
     {
         let mut table = port.hosts(&group.servers, builder);
         reject_stricter_hosts(port, &mut table, group, servers, builder);
-        builder.add_table(group.table(port), port.port, table);
+        let is_of_other_group =
+            |host: &str| server_of(servers, host).is_some_and(|server| server.tls() != Some(group.settings));
+        builder.add_table(group.table(port), port.port, table, is_of_other_group);
     }
 }
 

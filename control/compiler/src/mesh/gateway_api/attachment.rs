@@ -48,9 +48,13 @@ impl<'a> Resolver<'a> {
     }
 
     fn allows(self, owner: &Id, listener: &ListenerSpec, route: Route<'_>) -> bool {
+        listener.route_kinds().contains(&route.id.kind) && self.is_open_to(owner, listener, &route.id.namespace)
+    }
+
+    /// Whether the `allowedRoutes` of a listener of `owner` have a namespace.
+    pub(crate) fn is_open_to(self, owner: &Id, listener: &ListenerSpec, namespace: &str) -> bool {
         let namespaces = &listener.allowed_routes.namespaces;
-        listener.route_kinds().contains(&route.id.kind)
-            && allows_namespace(namespaces, FromNamespaces::Same, &owner.namespace, &route.id.namespace, self.snapshot)
+        allows_namespace(namespaces, FromNamespaces::Same, &owner.namespace, namespace, self.snapshot)
     }
 
     /// Checks that some listener or port of a parent accepts the route.

@@ -18,6 +18,8 @@ pub(crate) struct HostOwner<'a> {
     class: Class<'a>,
     /// The namespace that owns the host. `None` if the host is open to all namespaces.
     pub(crate) namespace: Option<&'a str>,
+    /// Whether the class names the owner.
+    pub(crate) is_assigned: bool,
     /// The owner's oldest Ingress for the host.
     ingress: Option<&'a Id>,
     shared_with: Vec<&'a str>,
@@ -37,7 +39,8 @@ impl<'a> HostOwner<'a> {
         });
         shared_with.extend(oldest.into_iter().flat_map(|stored| list(stored, SHARED_ANNOTATION)));
         let ingress = oldest.map(StoredResource::id);
-        Self { class, namespace: assigned.or(ingress.map(|id| id.namespace.as_str())), ingress, shared_with }
+        let namespace = assigned.or(ingress.map(|id| id.namespace.as_str()));
+        Self { class, namespace, is_assigned: assigned.is_some(), ingress, shared_with }
     }
 
     /// Whether the tenants of a namespace may add paths to the host.
@@ -67,6 +70,13 @@ impl<'a> HostOwner<'a> {
             }
             None => of_class,
         }
+    }
+}
+
+impl<'a> Class<'a> {
+    /// The hosts and wildcards that the class assigns to namespaces.
+    pub(crate) fn assigned_hosts(self) -> impl Iterator<Item = &'a str> {
+        assignments(self).filter_map(|entry| Some(entry.split_once('/')?.1))
     }
 }
 

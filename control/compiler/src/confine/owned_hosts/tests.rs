@@ -1,0 +1,136 @@
+//! Which virtual hosts and filter chains protect a host. `control/explain/tests/tenants/` tests what requests get.
+
+use filters::protobuf::unpack;
+use prost::Message;
+use proto::envoy::config::{
+    listener::v3::Listener,
+    route::v3::{RouteConfiguration, route::Action},
+};
+
+use crate::{
+    CompiledMesh, Proxy, ProxyConfig, ResourceType, Snapshot,
+    testing::{gateway, istio, mesh, secret, trust_domain, warnings, with},
+};
+
+/// A resource that a user of the namespace has written in Kubernetes.
+fn of_tenant(kind: &str, name: &str, spec: &str) -> String {
+    istio(kind, name, spec).replacen("}, spec:", ", annotations: {meshstore.io/uid: u}}, spec:", 1)
+}
+
+/// A virtual service of a tenant that responds with this status.
+fn responding(name: &str, gateway: &str, host: &str, status: u32) -> String {
+    let spec = format!("gateways: [{gateway}], hosts: ['{host}'], http: [{{directResponse: {{status: {status}}}}}]");
+    of_tenant("VirtualService", name, &spec)
+}
+
+fn compile(snapshot: Snapshot) -> ProxyConfig {
+    // A proxy with the label of the Gateway API serves no Gateway of a tenant.
+    let proxy = Proxy { labels: [].into(), ..gateway() };
+    CompiledMesh::new(snapshot, &trust_domain(), None).for_proxy(&proxy, None)
+}
+
+/// Each domain of a table with the statuses of its routes.
+fn table(config: &ProxyConfig, name: &str) -> Vec<String> {
+    let table: RouteConfiguration = unpack(&config.resources(ResourceType::Route).get(name).unwrap().body).unwrap();
+    let describe = |host: proto::envoy::config::route::v3::VirtualHost| {
+        let statuses = host.routes.iter().map(|route| match &route.action {
+            Some(Action::DirectResponse(response)) => response.status,
+            _ => 0,
+        });
+        format!("{} {:?}", host.domains[0], statuses.collect::<Vec<_>>())
+    };
+    table.virtual_hosts.into_iter().map(describe).collect()
+}
+
+/// Each server name of the port 443, with whether its connections go to a Service.
+fn server_names(config: &ProxyConfig) -> Vec<(String, bool)> {
+    let resource = config.resources(ResourceType::Listener).get("0.0.0.0_443").unwrap();
+    let mut names = Vec::new();
+    for chain in unpack::<Listener>(&resource.body).unwrap().filter_chains {
+        let is_forwarded = String::from_utf8_lossy(&chain.encode_to_vec()).contains("outbound|");
+        let own = chain.filter_chain_match.unwrap_or_default().server_names;
+        names.extend(
+            if own.is_empty() { vec!["*".to_owned()] } else { own }.into_iter().map(|name| (name, is_forwarded)),
+        );
+    }
+    names.sort();
+    names
+}
+
+#[test]
+fn a_tenants_wildcard_gets_no_owned_host_on_any_port() {
+    let https = "port: {name: a, number: 443, protocol: HTTPS}, tls: {mode: SIMPLE, credentialName: site";
+    let of_bank = format!("servers: [{{{https}}}, hosts: [./bank.test]}}]");
+    let of_shop = format!(
+        "servers: [{{{https}, maxProtocolVersion: TLSV1_3}}, hosts: [./shop.test, '*']}}, \
+         {{port: {{name: b, number: 80, protocol: HTTP}}, hosts: ['*']}}]"
+    );
+    let text = [
+        secret("site", "*.test"),
+        of_tenant("Gateway", "bank/a", &of_bank),
+        responding("bank/a", "a", "bank.test", 200),
+        of_tenant("Gateway", "shop/a", &of_shop),
+        responding("shop/a", "a", "*", 201),
+    ];
+    let config = compile(mesh(&text.concat()));
+    assert_eq!(table(&config, "https.443.shop.test"), ["bank.test [421]", "shop.test [201]", "* [201]"]);
+    assert_eq!(table(&config, "http.80"), ["bank.test []", "* [201]"]);
+    assert_eq!(table(&config, "https.443.bank.test"), ["bank.test [200]"]);
+}
+
+#[test]
+fn a_host_keeps_the_routes_that_its_most_specific_entries_admit() {
+    let servers = "servers: [{port: {name: a, number: 80, protocol: HTTP}, hosts: ['*']}, \
+                   {port: {name: b, number: 81, protocol: HTTP}, \
+                   hosts: ['bank/*.bank.test', shop/shop.bank.test, open.test]}]";
+    let before = mesh(&(istio("Gateway", "edge", servers) + &responding("bank/a", "default/edge", "*.bank.test", 200)));
+    let wildcard = with(&mesh(&istio("Gateway", "edge", servers)), &responding("shop/a", "default/edge", "*", 201));
+    assert_eq!(table(&compile(wildcard), "http.80"), ["shop.bank.test [201]", "*.bank.test []", "* [201]"]);
+
+    // An empty virtual host would take the requests from the owner's wildcard.
+    let exact = responding("shop/a", "default/edge", "a.bank.test", 201);
+    assert_eq!(table(&compile(with(&before, &exact)), "http.80"), ["shop.bank.test []", "*.bank.test [200]"]);
+    assert!(warnings(&before, &exact).iter().any(|one| one.message.contains("belongs to another namespace")));
+}
+
+#[test]
+fn the_owner_of_a_host_may_delegate_to_another_tenant() {
+    let root = "gateways: [edge], hosts: [a.test], http: [{delegate: {name: a, namespace: shop}}]";
+    let text = [
+        istio("Gateway", "edge", "servers: [{port: {number: 80, protocol: HTTP}, hosts: [./a.test]}]"),
+        istio("VirtualService", "a", root),
+        of_tenant("VirtualService", "shop/a", "http: [{directResponse: {status: 201}}]"),
+    ];
+    assert_eq!(table(&compile(mesh(&text.concat())), "http.80"), ["a.test [201]"]);
+}
+
+#[test]
+fn a_tenant_passes_no_tls_through_for_an_owned_host_or_below_a_login_with_authority() {
+    let login = |domain: &str| {
+        let oidc = format!("issuer: 'https://login.test', clientId: a, secretName: a, cookieDomain: {domain}");
+        let spec = format!("targetRefs: [{{kind: VirtualService, name: a}}], oidc: {{{oidc}}}");
+        of_tenant("RouteSettings", "bank/a", &spec).replace("networking.istio.io", "meshstore.io")
+    };
+    let servers = "servers: [{port: {name: a, number: 443, protocol: TLS}, tls: {mode: PASSTHROUGH}, hosts: ['*']}, \
+                   {port: {name: b, number: 80, protocol: HTTP}, \
+                   hosts: ['bank/*.corp.test', shop/shop.corp.test, shop/a.own.test]}]";
+    let claimed = "servers: [{port: {number: 80, protocol: HTTP}, hosts: ['./*.own.test']}]";
+    let routes = responding("bank/a", "default/edge, a", "wiki.corp.test", 200);
+    let before = mesh(&[istio("Gateway", "edge", servers), of_tenant("Gateway", "bank/a", claimed), routes].concat());
+    let passthrough = of_tenant(
+        "VirtualService",
+        "shop/a",
+        "gateways: [default/edge], hosts: ['*.test'], \
+         tls: [{match: [{sniHosts: ['*.test', shop.corp.test]}], \
+         route: [{destination: {host: web, port: {number: 443}}}]}]",
+    );
+    // The bank has only claimed `*.own.test`, so its login there takes nothing from the older host of the shop.
+    for (domain, is_passed) in [("own.test", true), ("corp.test", false)] {
+        let before = with(&before, &login(domain));
+        let names = server_names(&compile(with(&before, &passthrough)));
+        let passed: Vec<_> = names.iter().filter(|(_, is_forwarded)| *is_forwarded).map(|(name, _)| name).collect();
+        assert_eq!(passed, &["*.test", "a.own.test", "shop.corp.test"][..2 + usize::from(is_passed)], "{names:?}");
+        assert!(names.contains(&("*.corp.test".to_owned(), false)));
+        assert_eq!(warnings(&before, &passthrough).iter().any(|one| one.message.contains("cookie")), !is_passed);
+    }
+}
