@@ -70,6 +70,9 @@ fn check_requests(proxy: &mut SharedProxy, entry: Entry, witnesses: &mut Witness
         for path in ["/admin", "/admin/", "/other"] {
             let outcome = proxy.request(host, path);
             check_login(&outcome, entry)?;
+            // The grammar gives this value only to the headers in which a proxy names its client.
+            let forges = || format!("{:?}", outcome.route).contains("forged");
+            prop_assert!(!outcome.clusters().any(|name| name.ends_with(GRANTED)) || !forges(), "{} forges", host);
             for name in outcome.clusters().filter(|_| !outcome.is_routed_by("bank")) {
                 prop_assert!(
                     !name.ends_with(OF_BANK) || name.ends_with(GRANTED),

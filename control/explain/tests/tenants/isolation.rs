@@ -1,10 +1,12 @@
 //! Isolation: the newer resources of a tenant change no outcome on a host that another namespace owns and does not
 //! share. On any other host, they change no request that the other namespace's route serves.
+//!
+//! On no port does the tenant get a request or a connection for an owned host, or a connection below a login.
 
 use std::collections::HashMap;
 
 use compiler::Snapshot;
-use proptest::{prop_assert, prop_assert_eq};
+use proptest::{prop_assert, prop_assert_eq, test_runner::TestCaseResult};
 
 use crate::{
     proxy::{Outcome, SharedProxy},
@@ -76,6 +78,30 @@ fn a_tenant_changes_no_request_of_another_namespace() {
                 prop_assert!(is_same, "the tenant changes the cluster {} of GET {}{}", name, host, path);
             }
         }
-        Ok(())
+        check_all_ports(&mut proxy, case.entry)
     });
+}
+
+/// A browser may reuse the connection of the tenant's host for the bank's host, if the certificate has both names.
+fn check_all_ports(proxy: &mut SharedProxy, entry: Entry) -> TestCaseResult {
+    let has_class = matches!(entry.api, "nginx" | "standard");
+    let owned = ["bank.test", "a.wild.test"].into_iter().chain(has_class.then_some("assigned.test"));
+    for port in [80, 443, 8080, 8443].into_iter().filter(|_| !entry.is_sidecar()) {
+        for host in owned.clone() {
+            for (server_name, path) in [(host, "/admin"), (host, "/other"), ("other.test", "/admin")] {
+                let outcome = proxy.request_at(port, server_name, host, path);
+                let is_taken = outcome.is_routed_by("evil") || server_name == host && is_passed_through(&outcome);
+                prop_assert!(!is_taken, "the tenant gets {}:{}{} by the SNI {}", host, port, path, server_name);
+            }
+        }
+        // The bank has a login for this domain in the other APIs.
+        let outcome = proxy.request_at(port, "evil.corp.test", "evil.corp.test", "/");
+        prop_assert!(entry.api == "gateway-api" || !is_passed_through(&outcome), "port {} leaks the cookie", port);
+    }
+    Ok(())
+}
+
+/// Whether the connection goes to a backend. The bank has no routes for connections, so that is the tenant's.
+fn is_passed_through(outcome: &Outcome) -> bool {
+    outcome.route.is_none() && outcome.backends.iter().any(|name| name.starts_with("outbound|"))
 }

@@ -10,6 +10,7 @@ use proto::{
     envoy::config::route::v3::{Route, RouteConfiguration},
     google::protobuf::Any,
 };
+use types::names::UDP_LISTENER_SUFFIX;
 use xds::{
     Action, DownstreamTls, HttpConfig, InspectedConnection, ListenerConfig, RouteTable, Routes, TerminalFilter,
     TransportProtocol,
@@ -48,27 +49,26 @@ impl Outcome {
     }
 }
 
-/// A proxy with the listener of one port. It panics if it has to reject its xDS, because that would affect all tenants.
+/// A proxy with its listeners. It panics if it has to reject its xDS, because that would affect all tenants.
 pub(crate) struct SharedProxy {
     pub(crate) config: ProxyConfig,
     port: u16,
-    listener: ListenerConfig,
+    listeners: Vec<ListenerConfig>,
     tables: HashMap<Arc<str>, Table>,
 }
 
 impl SharedProxy {
     pub(crate) fn new(entry: Entry, snapshot: Snapshot) -> Self {
         let config = CompiledMesh::new(snapshot, &trust_domain(), None).for_proxy(&entry.proxy(), None);
-        let suffix = format!("_{}", entry.port);
-        let mut listeners: Vec<_> = config
+        let listeners: Vec<_> = config
             .resources(ResourceType::Listener)
             .iter()
-            .filter(|one| entry.is_sidecar() || one.name.ends_with(&suffix))
+            .filter(|one| !one.name.ends_with(UDP_LISTENER_SUFFIX))
             .map(|one| ListenerConfig::compile(unpack(&one.body).expect("a listener")).expect("a valid listener"))
-            .filter(|one| one.address.port() == entry.port)
             .collect();
-        assert_eq!(listeners.len(), 1, "the port must have exactly one listener");
-        Self { config, port: entry.port, listener: listeners.remove(0), tables: HashMap::new() }
+        let of_port = listeners.iter().filter(|one| one.address.port() == entry.port);
+        assert_eq!(of_port.count(), 1, "the port must have exactly one listener");
+        Self { config, port: entry.port, listeners, tables: HashMap::new() }
     }
 
     /// The xDS of a cluster and of its endpoints.
@@ -79,21 +79,24 @@ impl SharedProxy {
 
     /// Evaluates a GET without credentials.
     pub(crate) fn request(&mut self, host: &str, path: &str) -> Outcome {
-        let has_tls = self.port == 443;
+        self.request_at(self.port, host, host, path)
+    }
+
+    /// As [`Self::request`], at any port. On a port for TLS, the connection has the SNI `server_name`.
+    pub(crate) fn request_at(&mut self, port: u16, server_name: &str, host: &str, path: &str) -> Outcome {
+        let has_tls = [443, 8443].contains(&port);
         let inspected = InspectedConnection {
             protocol: if has_tls { TransportProtocol::Tls } else { TransportProtocol::Raw },
-            server_name: has_tls.then(|| host.to_owned()),
+            server_name: has_tls.then(|| server_name.to_owned()),
             application_protocols: vec!["http/1.1".to_owned()],
         };
         let connection = ConnectionInfo {
             tls: has_tls,
             server_name: inspected.server_name.as_deref().map(Into::into),
-            ..ConnectionInfo::plaintext(
-                (Ipv4Addr::new(198, 51, 100, 1), 1).into(),
-                (Ipv4Addr::LOCALHOST, self.port).into(),
-            )
+            ..ConnectionInfo::plaintext((Ipv4Addr::new(198, 51, 100, 1), 1).into(), (Ipv4Addr::LOCALHOST, port).into())
         };
-        let Some(chain) = self.listener.chain(&inspected).cloned() else { return Outcome::default() };
+        let listener = self.listeners.iter().find(|one| one.address.port() == port);
+        let Some(chain) = listener.and_then(|one| one.chain(&inspected)).cloned() else { return Outcome::default() };
         if xds::evaluate_connection(&chain, &connection, RecordedAttributes::All).reply.is_some() {
             return Outcome::default();
         }

@@ -60,10 +60,12 @@ impl Entry {
     pub(crate) fn mesh(self, bank: &str) -> Snapshot {
         static CLUSTER: LazyLock<Snapshot> = LazyLock::new(|| {
             let mut snapshot = Snapshot::empty(Revision::FIRST);
-            let certificate =
-                testing::secret("tls", "evil.test").replace("{name: tls}", "{name: tls, namespace: evil}");
             apply(&mut snapshot, &expand("cluster", &[]), Author::Kubernetes);
-            apply(&mut snapshot, &certificate, Author::Kubernetes);
+            for namespace in ["edge", "bank", "evil"] {
+                let metadata = format!("{{name: tls, namespace: {namespace}}}");
+                let certificate = testing::secret("tls", "evil.test").replace("{name: tls}", &metadata);
+                apply(&mut snapshot, &certificate, Author::Kubernetes);
+            }
             snapshot
         });
         let mut snapshot = Snapshot::clone(&CLUSTER);
