@@ -25,9 +25,7 @@ use super::{
     host_owners::{HostOwners, widest_first},
     virtual_hosts::{Authors, retain},
 };
-use crate::mesh::{
-    Snapshot, namespace_trust::is_by_tenant, ownership::claiming_names, virtual_services::permit_delegation,
-};
+use crate::mesh::{Snapshot, gateway_api::permit_delegation, namespace_trust::is_by_tenant, ownership::claiming_names};
 
 /// The tenant of each route, by the address of its list. The list is kept, so that no other list gets that address.
 type Tenants<'a> = HashMap<usize, (CompiledRoutes, Authors<'a>)>;

@@ -27,12 +27,11 @@ use crate::{
     attach::route_settings,
     mesh::{
         Mesh,
-        gateway_api::{NOT_PERMITTED, Resolver},
+        gateway_api::{NOT_PERMITTED, Resolver, permit_delegation},
         ingress::{Class, HostOwner, Location},
         istio_gateways::serving_namespaces,
         namespace_trust::is_by_tenant,
         ownership::GatewayOwner,
-        virtual_services::permit_delegation,
     },
     proxy::NodeType,
     translate::{Translator, source_of},

@@ -16,7 +16,7 @@ use resources::{
     },
 };
 
-use super::{Host, Mesh, ServiceRegistry, Snapshot, visibility};
+use super::{Host, Mesh, ServiceRegistry, Snapshot, namespace_trust::is_by_tenant, visibility};
 
 pub(crate) use attachment::NO_BACKEND;
 pub(crate) use backend_tls::{
@@ -71,6 +71,13 @@ pub(crate) fn permit(snapshot: &Snapshot, referrer: &Id, target: &Id) -> Result<
     }
     let message = format!("no ReferenceGrant in namespace {} lets {referrer} refer to {target}", target.namespace);
     Err(ConditionError::new(NOT_PERMITTED, message))
+}
+
+/// Checks that `root` may delegate to `delegate`. A tenant needs a `ReferenceGrant` for the delegate of another
+/// namespace. `exportTo` is no consent, because its default is all namespaces.
+pub(crate) fn permit_delegation(snapshot: &Snapshot, root: &Id, delegate: &Id) -> Result<(), ConditionError> {
+    let is_trusted = snapshot.peek(root).is_some_and(|root| !is_by_tenant(snapshot, root));
+    if is_trusted { Ok(()) } else { permit(snapshot, root, delegate) }
 }
 
 /// A suggestion with the whole `ReferenceGrant` that lets `referrer` refer to a resource.

@@ -9,7 +9,7 @@ use resources::{MESH, StoredResource, covers, kinds::virtual_service::VirtualSer
 use super::{ChangedResource, Changes, OrderedMap, Read, record_read};
 use bound::bind;
 
-pub(crate) use bound::{BoundVirtualService, bind_if_exported, bound_to, gateway_name, permit_delegation};
+pub(crate) use bound::{BoundVirtualService, bind_if_exported, bound_to, gateway_name};
 
 /// The virtual services of a snapshot.
 #[derive(Clone, Debug, Default)]

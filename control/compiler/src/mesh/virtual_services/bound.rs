@@ -1,12 +1,12 @@
 //! Finds the virtual services that apply to a proxy.
 
 use resources::{
-    Id, MESH, StoredResource,
-    kinds::{gateway::gateway_id, gateway_api::ConditionError, virtual_service::VirtualService},
+    MESH, StoredResource,
+    kinds::{gateway::gateway_id, virtual_service::VirtualService},
     visible,
 };
 
-use crate::mesh::{Snapshot, gateway_api::permit, namespace_trust::is_by_tenant};
+use crate::mesh::Snapshot;
 
 /// A virtual service that is bound to a gateway, or to the sidecars.
 pub(crate) struct BoundVirtualService<'a> {
@@ -76,11 +76,4 @@ pub(crate) fn gateway_name(name: &str, owner: &str) -> String {
     }
     let id = gateway_id(name, owner);
     format!("{}/{}", id.namespace, id.name)
-}
-
-/// Checks that `root` may delegate to `delegate`. A tenant needs a `ReferenceGrant` for the delegate of another
-/// namespace. `exportTo` is no consent, because its default is all namespaces.
-pub(crate) fn permit_delegation(snapshot: &Snapshot, root: &Id, delegate: &Id) -> Result<(), ConditionError> {
-    let is_trusted = snapshot.peek(root).is_some_and(|root| !is_by_tenant(snapshot, root));
-    if is_trusted { Ok(()) } else { permit(snapshot, root, delegate) }
 }

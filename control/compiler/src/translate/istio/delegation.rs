@@ -15,8 +15,8 @@ use resources::{
 use super::{Entry, Translation, matches, or_any};
 use crate::{
     mesh::{
-        gateway_api::{NOT_PERMITTED, how_to_grant},
-        virtual_services::{gateway_name, permit_delegation},
+        gateway_api::{NOT_PERMITTED, how_to_grant, permit_delegation},
+        virtual_services::gateway_name,
     },
     translate::unresolved,
 };
