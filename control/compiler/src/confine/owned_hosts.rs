@@ -48,7 +48,7 @@ impl<'a> HostOwners<'a> {
         let mut tenants = Tenants::new();
         let mut wildcards = HashMap::new();
         table.retain_mut(|host| {
-            let is_changed = self.confine_host(host, &mut tenants);
+            let is_changed = self.confine_host(host, false, &mut tenants);
             let has_own_routes =
                 host.lists.iter().any(|list| list.origin != Origin::Fallback && !list.routes.is_empty());
             let is_kept = !is_changed || has_own_routes || host.requires_https;
@@ -67,11 +67,14 @@ impl<'a> HostOwners<'a> {
             let covering = || covering_names(name).find_map(|wider| wildcards.get(&wider));
             let Some(Some(wildcard)) = (!table.contains(name)).then(covering).flatten() else { continue };
             let mut host = VirtualHost { domains: vec![name.clone()], ..wildcard.clone() };
+            // The copies count in the quota of fallbacks.
             for list in host.lists.iter_mut().filter(|list| list.origin == Origin::Own) {
                 list.origin = Origin::Fallback;
             }
             // Below a wildcard that was added, a name needs a virtual host to keep the routes that it admits.
-            if self.confine_host(&mut host, &mut tenants) || claiming_names(name).any(|wider| added.contains(&wider)) {
+            if self.confine_host(&mut host, true, &mut tenants)
+                || claiming_names(name).any(|wider| added.contains(&wider))
+            {
                 *table.host(name) = host;
                 added.insert(name.clone());
             }
@@ -80,11 +83,13 @@ impl<'a> HostOwners<'a> {
     }
 
     /// Removes the routes that the owners of a virtual host do not admit. Returns whether there were any.
-    fn confine_host(&self, VirtualHost { domains, lists, .. }: &mut VirtualHost, tenants: &mut Tenants<'a>) -> bool {
+    /// `is_copy`: the virtual host is a copy of a wildcard's, so not even an alias in it names the host.
+    fn confine_host(&self, host: &mut VirtualHost, is_copy: bool, tenants: &mut Tenants<'a>) -> bool {
+        let VirtualHost { domains, lists, .. } = host;
         let owners = LazyCell::new(|| self.owners(&domains[0]));
         let mut is_changed = false;
         for list in lists {
-            let is_named = list.origin != Origin::Fallback;
+            let is_named = !is_copy && list.origin != Origin::Fallback;
             // The Ingresses of a host are merged, so they have been admitted before.
             let is_kept =
                 |one: &StoredResource| is_named && one.id().kind == Kind::Ingress || owners.admit(one, is_named);

@@ -6,6 +6,7 @@ use proto::envoy::config::{
     listener::v3::Listener,
     route::v3::{RouteConfiguration, route::Action},
 };
+use resources::kinds::ingress::CLASS_LABEL;
 
 use crate::{
     CompiledMesh, Proxy, ProxyConfig, ResourceType, Snapshot,
@@ -133,4 +134,29 @@ fn a_tenant_passes_no_tls_through_for_an_owned_host_or_below_a_login_with_author
         assert!(names.contains(&("*.corp.test".to_owned(), false)));
         assert_eq!(warnings(&before, &passthrough).iter().any(|one| one.message.contains("cookie")), !is_passed);
     }
+}
+
+#[test]
+fn a_wildcard_alias_gets_no_host_that_the_class_has_assigned() {
+    let text = "
+apiVersion: networking.k8s.io/v1
+kind: IngressClass
+metadata: {name: nginx, annotations: {meshstore.io/hosts: bank/bank.test}}
+spec: {controller: meshstore.io/ingress-nginx}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: a
+  namespace: shop
+  annotations: {meshstore.io/uid: u, nginx.ingress.kubernetes.io/server-alias: '*.test'}
+spec:
+  ingressClassName: nginx
+  rules:
+  - host: shop.example
+    http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}";
+    let proxy = Proxy { labels: [(CLASS_LABEL.to_owned(), "nginx".to_owned())].into(), ..gateway() };
+    let config = CompiledMesh::new(mesh(text), &trust_domain(), None).for_proxy(&proxy, None);
+    let hosts = table(&config, "http.80");
+    assert!(hosts.contains(&"bank.test []".to_owned()), "{hosts:?}");
 }
