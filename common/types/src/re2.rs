@@ -183,10 +183,15 @@ impl Regex {
         self.0.translation.size * self.0.translation.groups.max(1)
     }
 
-    /// The most steps that one search takes in a text of this length.
+    /// What one search in a text of this length counts in a request's budget. That exceeds [`Self::MATCH_STEPS_MAX`] if
+    /// the search alone could.
+    ///
+    /// Otherwise it is one step for each byte, also without a complete DFA. No tenant's expression is such a one at a
+    /// shared proxy, and an administrator's long list of user agents must not use up the budget of ordinary requests.
     #[inline]
     pub fn steps(&self, bytes: usize) -> usize {
-        if let Ok(Engine::Dfa(_)) = self.engine() { bytes } else { bytes.saturating_mul(self.0.translation.size) }
+        let worst = bytes.saturating_mul(self.0.translation.size);
+        if worst <= Self::MATCH_STEPS_MAX || matches!(self.engine(), Ok(Engine::Dfa(_))) { bytes } else { worst }
     }
 
     /// Whether the expression matches `text`, which need not be UTF-8. `None` if that could take more than
@@ -283,7 +288,7 @@ impl Substitution {
     pub fn apply<'a>(&self, text: &'a [u8], steps_max: usize, bytes_max: usize) -> Option<Cow<'a, [u8]>> {
         let Ok(Engine::Nfa(pattern)) = self.pattern.engine() else { return None };
         // Each search may read the whole rest, so all of them take quadratic time: `.*[^a]|a` in `aaa…`.
-        let search = |start: usize| self.pattern.steps(text.len() - start);
+        let search = |start: usize| (text.len() - start).saturating_mul(self.pattern.0.translation.size);
         let references = self.replacement.matches('$').count();
         let mut steps_left = steps_max.checked_sub(search(0))?;
         let mut bytes_left = bytes_max;

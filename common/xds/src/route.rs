@@ -813,7 +813,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expression_without_a_small_dfa_is_charged_for_each_state() {
+    fn an_expression_without_a_small_dfa_rejects_a_text_that_could_take_too_long() {
         use proto::envoy::{
             config::route::v3::{
                 HeaderMatcher, QueryParameterMatcher, header_matcher::HeaderMatchSpecifier,

@@ -11,8 +11,8 @@
 //! The modules are stages, and each uses only those before it. `mesh` indexes the resources. `translate` turns the
 //! routes of each API into the crate `model`, `attach` adds policies and filters to that model, and `confine` limits it
 //! to the authority of its authors. `encode` writes Envoy's messages, and `compile` assembles and caches them for each
-//! proxy. `validate` and `refusals` check a change. `describe`, `analyze`, `lookup` and `prune` serve the queries of the
-//! dashboard and the command line.
+//! proxy. `validate` and `refusals` check a change. `describe`, `analyze`, `lookup` and `prune` serve the queries of
+//! the dashboard and the command line.
 
 mod analyze;
 mod attach;

@@ -133,11 +133,13 @@ fn the_cost_of_an_expression_is_that_of_its_dfa() {
 }
 
 #[test]
-fn a_match_without_a_small_dfa_is_charged_for_each_state() {
+fn a_match_without_a_small_dfa_is_bounded() {
     let path = format!("/{}", "a".repeat(12_000));
     let costly = full_match_regex(&format!("/[ab]*a{}", "[ab]{1000}".repeat(8))).unwrap();
     assert_eq!([path.as_bytes(), b"/a"].map(|text| costly.is_match(text)), [None, Some(false)]);
     assert_eq!(full_match_regex("/[ab]*a[ab]{4}").unwrap().steps(path.len()), path.len());
+    // Several lists without a DFA must fit into the budget of one ordinary request.
+    assert_eq!(full_match_regex("/[ab]*a[ab]{1000}").unwrap().steps(500), 500);
 }
 
 #[test]
