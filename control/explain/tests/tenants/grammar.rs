@@ -7,12 +7,13 @@ use std::{collections::HashMap, sync::LazyLock};
 
 use proptest::{arbitrary::any, collection::vec, strategy::Strategy};
 
-const FILES: [&str; 5] = [
+const FILES: [&str; 6] = [
     include_str!("data/kinds.txt"),
     include_str!("data/world.txt"),
     include_str!("data/tenant.txt"),
     include_str!("data/protected.txt"),
     include_str!("data/secrets.txt"),
+    include_str!("data/limits.txt"),
 ];
 /// The most decisions between alternatives in one text.
 const CHOICES_MAX: usize = 48;

@@ -16,6 +16,7 @@ mod failing_closed;
 mod grammar;
 mod isolation;
 mod proxy;
+mod same_verdict;
 mod search;
 mod secrets;
 mod world;
