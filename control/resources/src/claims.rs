@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    Claim, Creation, Resource, Spec, StoredResource,
+    Claim, Creation, MESH, Resource, Spec, StoredResource,
     kinds::{
         gateway::Server,
         ingress::{NGINX_PREFIX, named_class, www_twin},
@@ -16,12 +16,16 @@ use crate::{
 };
 
 impl Resource {
-    /// The hosts of an Ingress with their aliases, of one of Istio's Gateways, or of a `ServiceEntry`. Other kinds
-    /// claim none.
+    /// The hosts of an Ingress with their aliases, of one of Istio's Gateways, of a `VirtualService` for a gateway, or
+    /// of a `ServiceEntry`. Other kinds claim none.
     pub fn claimed_hosts(&self) -> BTreeSet<String> {
         match &self.spec {
             Spec::ServiceEntry(entry) => entry.hosts.iter().cloned().collect(),
             Spec::Gateway(gateway) => gateway.servers.iter().flat_map(Server::host_names).map(str::to_owned).collect(),
+            // A name without a dot is that of a Service.
+            Spec::VirtualService(service) if service.gateways.iter().any(|name| name != MESH) => {
+                service.hosts.iter().filter(|host| host.contains('.')).cloned().collect()
+            }
             Spec::Ingress(ingress) => {
                 let annotation =
                     |name| self.annotations.get(&format!("{NGINX_PREFIX}{name}")).map_or("", |text| text.trim());
@@ -43,6 +47,10 @@ impl Resource {
                 old.export_to == new.export_to || old.export_to == ["*"]
             }
             (Spec::Gateway(old), Spec::Gateway(new)) => selects(&old.selector, &new.selector),
+            (Spec::VirtualService(old), Spec::VirtualService(new)) => {
+                old.export_to == new.export_to
+                    && old.gateways.iter().any(|name| name != MESH && new.gateways.contains(name))
+            }
             _ => named_class(self) == named_class(next),
         }
     }

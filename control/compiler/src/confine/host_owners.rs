@@ -14,6 +14,7 @@ use resources::{
     kinds::{
         gateway::{Gateway, allowed_host, gateway_id},
         gateway_api::{ListenerSpec, Route},
+        virtual_service::VirtualService,
     },
     more_specific,
 };
@@ -52,6 +53,7 @@ pub(crate) struct HostOwners<'a> {
 /// The owner of one host in each API.
 pub(super) struct Owners<'a> {
     all: &'a HostOwners<'a>,
+    host: String,
     /// The owning Gateway, and the entries of `hosts` that share the host. Each follows the namespace of its Gateway.
     istio: Option<(&'a Id, Vec<(&'a str, &'a str)>)>,
     ingress: Option<HostOwner<'a>>,
@@ -128,6 +130,7 @@ impl<'a> HostOwners<'a> {
         let listeners = claiming_names(host).find_map(|name| self.listeners.get(&*name));
         Owners {
             all: self,
+            host: host.to_owned(),
             istio: istio.map(|owner| (owner.id, owner.entries(snapshot, host, self.namespace, &self.serves))),
             ingress: self.class.map(|class| HostOwner::of(class, host)).filter(|owner| owner.namespace.is_some()),
             listeners: listeners.map(Vec::as_slice).unwrap_or_default(),
@@ -186,6 +189,7 @@ impl Owners<'_> {
         let istio = self.istio.as_ref().map(|(owner, entries)| {
             owner.namespace == *namespace
                 || entries.iter().any(|(gateway, entry)| allowed_host(entry, gateway, namespace).is_some())
+                || is_named && self.predates(tenant, owner)
         });
         let ingress = self.ingress.as_ref().map(|owner| owner.admits_namespace(namespace));
         let gateway_api = self.listeners.first().map(|(owner, _)| {
@@ -194,6 +198,21 @@ impl Owners<'_> {
         });
         let all = [istio, ingress, gateway_api];
         of_api(*kind, all).unwrap_or(is_named || !all.contains(&Some(false)))
+    }
+
+    /// Whether a virtual service had the host at an administrator's Gateway before a tenant's Gateway claimed it. Many
+    /// meshes have one server for `*`, and a later claim must not remove the routes below that server.
+    fn predates(&self, route: &StoredResource, owner: &Id) -> bool {
+        let Self { all, host, .. } = self;
+        let snapshot = &all.mesh.snapshot;
+        let Some(owner) = snapshot.peek(owner).filter(|owner| all.is_confined(owner)) else { return false };
+        let names = route.spec::<VirtualService>().into_iter().flat_map(|service| &service.gateways);
+        let mut gateways = names.filter_map(|name| snapshot.get(&gateway_id(name, &route.id().namespace)));
+        let claimed = owner.resource.claimed_hosts();
+        let of_owner = claiming_names(host).filter(|name| claimed.contains(name)).map(|name| owner.claim(&name)).min();
+        route.resource.claimed_hosts().contains(host)
+            && of_owner.is_some_and(|of_owner| route.claim(host) < of_owner)
+            && gateways.any(|one| !all.is_confined(one) && one.spec().is_some_and(|spec| (all.serves)(one, spec)))
     }
 
     /// Whether the gateway's administrator has chosen the owner in the API of this kind of route. Otherwise a tenant

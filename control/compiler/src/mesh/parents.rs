@@ -31,7 +31,7 @@ pub(super) fn parents(stored: &StoredResource) -> Vec<Id> {
         service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace));
     // A root attaches to its delegates, so that a delegate finds its roots.
     let delegates = service.http.iter().filter_map(|entry| Some(entry.delegate.as_ref()?.id(stored.id())));
-    gateways.chain(delegates).collect()
+    gateways.chain(delegates).chain(claims()).collect()
 }
 
 /// The resources that `stored` attaches to.

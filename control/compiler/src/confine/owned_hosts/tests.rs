@@ -95,6 +95,16 @@ fn a_host_keeps_the_routes_that_its_most_specific_entries_admit() {
 }
 
 #[test]
+fn a_tenants_gateway_takes_a_host_only_from_newer_routes_below_a_server_for_all_hosts() {
+    let server = |host| format!("servers: [{{port: {{number: 80, protocol: HTTP}}, hosts: ['{host}']}}]");
+    let edge = istio("Gateway", "edge", &server("*"));
+    let claim = of_tenant("Gateway", "shop/a", &server("./bank.test"));
+    let route = responding("bank/a", "default/edge", "bank.test", 200);
+    assert_eq!(table(&compile(mesh(&[&*edge, &route, &claim].concat())), "http.80"), ["bank.test [200]"]);
+    assert_eq!(table(&compile(mesh(&[&*edge, &claim, &route].concat())), "http.80"), [""; 0]);
+}
+
+#[test]
 fn the_owner_of_a_host_may_delegate_to_another_tenant() {
     let root = "gateways: [edge], hosts: [a.test], http: [{delegate: {name: a, namespace: shop}}]";
     let text = [
