@@ -32,7 +32,7 @@ pub fn translated_directives(text: &str) -> impl Iterator<Item = &'static str> +
         directives.iter().any(|one| one.words.first().is_some_and(|first| first == name) || has(&one.block, name))
     }
     let directives = syntax::parse(text).unwrap_or_default();
-    TRANSLATED.into_iter().filter(move |name| has(&directives, name))
+    TRANSLATED.split(' ').filter(move |name| has(&directives, name))
 }
 
 /// What a snippet, or one block of it, does.

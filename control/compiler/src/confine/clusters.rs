@@ -62,7 +62,7 @@ pub(super) fn misused_identity(snapshot: &Snapshot, stored: &StoredResource) -> 
 }
 
 /// The SPIFFE IDs that callers accept in the mesh's mutual TLS.
-pub(super) fn accepted_identities(stored: &StoredResource) -> Vec<&String> {
+fn accepted_identities(stored: &StoredResource) -> Vec<&String> {
     let mut names: Vec<_> = match &stored.resource.spec {
         Spec::ServiceEntry(entry) => entry.subject_alt_names.iter().collect(),
         Spec::DestinationRule(rule) => rule

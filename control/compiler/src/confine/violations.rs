@@ -18,10 +18,7 @@ use resources::{
 };
 
 use super::{
-    Call, Confinement, HOST_NOT_PERMITTED, HostOwners,
-    clusters::{accepted_identities, misused_identity},
-    fields, quota,
-    servers::closed_ports,
+    Call, Confinement, HOST_NOT_PERMITTED, HostOwners, clusters::misused_identity, fields, quota, servers::closed_ports,
 };
 use crate::{
     attach::route_settings,
@@ -45,8 +42,8 @@ const OTHER_NAMESPACE: &str = "";
 pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Vec<Reason> {
     let mesh = translator.mesh;
     let mut found = Vec::new();
+    let is_shared = || configures_other_namespaces(mesh, stored);
     if is_by_tenant(&mesh.snapshot, stored) {
-        let is_shared = || configures_other_namespaces(mesh, stored);
         let namespace = if stored.withheld.is_some() && is_shared() { OTHER_NAMESPACE } else { &stored.id().namespace };
         found.extend(fields::withheld(stored, namespace));
         found.extend(foreign_hosts(translator, stored));
@@ -57,7 +54,6 @@ pub(crate) fn violations<'a>(translator: &Translator<'a>, stored: &'a StoredReso
     if !quota::is_measured(&mesh.snapshot, stored) {
         return found;
     }
-    let is_shared = || proxies(mesh, stored).iter().any(|(namespace, _)| *namespace != stored.id().namespace);
     found.extend(quota::regexes::costly_regex(mesh, stored).filter(|_| stored.is_by_editor || is_shared()));
     found.extend(quota::excess_of(mesh, &source_of(stored.id())));
     // Only a delegation brings the configuration of another namespace to a tenant's own proxies.
@@ -90,15 +86,6 @@ pub(crate) fn closures<'a>(translator: &Translator<'a>, stored: &'a StoredResour
         found.extend(faults.map(|closed| closed.reason.clone()));
     }
     distinct(found)
-}
-
-/// Whether [`closures`] can have a result for a resource. This is much cheaper.
-pub(crate) fn may_be_closed(mesh: &Mesh, stored: &StoredResource) -> bool {
-    quota::has_routes(stored)
-        || quota::is_measured(&mesh.snapshot, stored)
-        || stored.withheld.is_some()
-        || stored.id().kind == Kind::Gateway
-        || !accepted_identities(stored).is_empty()
 }
 
 /// Whether the proxies of other namespaces get a resource.

@@ -10,8 +10,8 @@ use types::Revision;
 use super::MeshDescription;
 use crate::{
     CompiledMesh, Conditions,
-    confine::may_be_closed,
-    mesh::{StaleResults, recording},
+    confine::quota::has_routes,
+    mesh::{StaleResults, namespace_trust::is_by_tenant, recording},
 };
 
 /// The kinds that may protect their `targetRefs`.
@@ -63,7 +63,8 @@ impl FaultCache {
         let conditions = Conditions::new(compiled);
         for stored in compiled.snapshot.iter() {
             let id = stored.id();
-            let may_have_fault = may_be_closed(compiled, stored) || PROTECTIONS.contains(&id.kind);
+            let may_have_fault =
+                has_routes(stored) || is_by_tenant(&compiled.snapshot, stored) || PROTECTIONS.contains(&id.kind);
             if may_have_fault && !self.checked.contains_key(id) {
                 let (fault, reads) = recording(|| fault_of(&conditions, id));
                 self.checked.insert(id.clone(), fault);

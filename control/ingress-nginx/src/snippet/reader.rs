@@ -109,27 +109,11 @@ pub(crate) fn blocked_clients(header: &str, entries: &str) -> Arc<Snippet> {
     Arc::new(snippet)
 }
 
-/// The names of the directives that can have an effect. Any other directive is skipped, or closes its block.
-pub const TRANSLATED: [&str; 18] = [
-    "if",
-    "location",
-    "limit_except",
-    "allow",
-    "deny",
-    "return",
-    "rewrite",
-    "default_type",
-    "add_header",
-    "more_set_headers",
-    "more_clear_headers",
-    "more_set_input_headers",
-    "more_clear_input_headers",
-    "proxy_hide_header",
-    "proxy_set_header",
-    "grpc_set_header",
-    "proxy_http_version",
-    "auth_request_set",
-];
+/// The names of the directives that can have an effect, with spaces between them. Any other directive is skipped, or
+/// closes its block.
+pub const TRANSLATED: &str = "if location limit_except allow deny return rewrite default_type add_header \
+    more_set_headers more_clear_headers more_set_input_headers more_clear_input_headers proxy_hide_header \
+    proxy_set_header grpc_set_header proxy_http_version auth_request_set";
 
 impl<'a> Reader<'a> {
     fn read(directives: &[Directive], context: Context, path_pattern: Option<&'a str>) -> Snippet {
@@ -151,7 +135,7 @@ impl<'a> Reader<'a> {
     fn translate(&mut self, name: &str, arguments: &[&str], inner: &[Directive]) -> Option<()> {
         let may_restrict = !matches!(self.context, Context::If | Context::Auth);
         match (name, arguments) {
-            _ if !TRANSLATED.contains(&name) => return None,
+            _ if !TRANSLATED.split(' ').any(|known| known == name) => return None,
             ("if", _) if self.context != Context::If => self.read_if(arguments, inner),
             ("location", [_] | [_, _]) if may_restrict => self.read_location(arguments, inner),
             ("allow" | "deny", [range]) if may_restrict && (*range == "all" || types::parse_range(range).is_ok()) => {

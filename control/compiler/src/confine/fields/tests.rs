@@ -124,7 +124,7 @@ fn each_row_names_a_field() {
 fn each_honoured_annotation_and_directive_has_a_row() {
     let listed: BTreeSet<_> = NGINX_ANNOTATIONS.iter().flat_map(|row| row.fields.split(' ')).collect();
     assert_eq!(listed, ingress_nginx::settings::honoured_annotations().collect());
-    assert_eq!(table::DIRECTIVES.split(' ').collect::<BTreeSet<_>>(), ingress_nginx::snippet::TRANSLATED.into());
+    assert_eq!(table::DIRECTIVES, ingress_nginx::snippet::TRANSLATED);
 }
 
 #[test]
