@@ -1,8 +1,8 @@
 //! Limits each route, virtual host and listener to the authority of its authors: a setting reaches only what its
 //! namespace may reach.
 //!
-//! Owns: [`Confined`], the only form in which the back end accepts them; the quota of each namespace's routes.
-//! In:   the routes, virtual hosts and listeners of the [`model`] for one proxy, with all attached policies.
+//! Owns: [`Confined`], the only form in which the back end accepts them; the table of fields; the quota of each
+//! namespace. In:   the routes, virtual hosts and listeners of the [`model`] for one proxy, with all attached policies.
 //! Out:  the same values, in which all that a tenant may not do is closed; the [`violations`] of a resource, for its
 //!       author.
 //!

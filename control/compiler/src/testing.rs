@@ -90,7 +90,7 @@ pub(crate) fn certificate(host: &str) -> (String, String) {
 /// The bytes that the quota has charged for the routes of a namespace, served or closed. Compiles all their regular
 /// expressions.
 pub fn charged_bytes(mesh: &Mesh, namespace: &str) -> usize {
-    let Some(routes) = mesh.route_quota.namespaces.get(namespace) else { return 0 };
+    let Some(routes) = mesh.quota.namespaces.get(namespace) else { return 0 };
     let charges = routes.resources.iter().filter_map(|(ByAge(stored), measurement)| {
         let (measurement, excess) = (measurement.as_ref()?, routes.excesses.get(stored.id()));
         let regexes = measurement.regexes.values().map(|copies| {

@@ -31,11 +31,11 @@ pub fn refusals(before: &Mesh, after: Snapshot, namespaces: &[String], written: 
     let delegates = written.iter().filter(|id| id.kind == Kind::VirtualService);
     let roots = delegates.flat_map(|id| after.snapshot.attached(id)).map(|root| root.id().clone());
     affected.extend(roots.filter(|root| namespaces.contains(&root.namespace)));
-    let accounts = namespaces.iter().filter_map(|name| after.route_quota.namespaces.get(name));
+    let accounts = namespaces.iter().filter_map(|name| after.quota.namespaces.get(name));
     let beyond = accounts.flat_map(|account| account.excesses.keys());
-    affected.extend(beyond.filter(|id| before.route_quota.excess(id).is_none()).cloned());
+    affected.extend(beyond.filter(|id| before.quota.excess(id).is_none()).cloned());
     let costly = |mesh: &Mesh| -> BTreeSet<Id> {
-        let routes = namespaces.iter().filter_map(|name| mesh.route_quota.costly(name)).flat_map(|all| all.values());
+        let routes = namespaces.iter().filter_map(|name| mesh.quota.costly(name)).flat_map(|all| all.values());
         routes.flat_map(BTreeMap::values).cloned().collect()
     };
     affected.extend(&costly(after) - &costly(before));

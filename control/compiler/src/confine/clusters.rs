@@ -25,7 +25,7 @@ use crate::{
 /// of the host. They may not if they would call it without the TLS settings that a tenant has written, or if those
 /// settings would misuse their identity.
 pub(crate) fn confine_host(mesh: &Mesh, host: &Host, rules: &mut Vec<Arc<StoredResource>>, namespace: &str) -> bool {
-    let exceeds_quota = |stored: &StoredResource| mesh.route_quota.excess_of_host(stored.id()).is_some();
+    let exceeds_quota = |stored: &StoredResource| mesh.quota.excess_of_host(stored.id()).is_some();
     let has_tls = |stored: &StoredResource| {
         stored.withheld.is_some() || stored.spec().is_some_and(|rule: &DestinationRule| rule.tls_settings().count() > 0)
     };

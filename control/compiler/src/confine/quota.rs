@@ -22,8 +22,8 @@ use crate::{
     mesh::{
         ByAge, ChangeSet, Mesh, Read, Snapshot,
         namespace_trust::{has_tenant_settings, is_by_tenant},
+        quota::{Excess, Measurement, NamespaceQuota, Quota, RouteCost},
         recording,
-        route_quota::{Excess, Measurement, NamespaceRoutes, RouteCost, RouteQuota},
     },
     translate::{Translator, resource_of, source_of},
 };
@@ -41,7 +41,7 @@ impl Mesh {
     /// As [`Self::new`]. This stage knows nothing of xDS, so `load` measures the routes for it.
     pub(crate) fn with_quota(snapshot: Snapshot, earlier: Option<&Self>, load: RouteLoader) -> Self {
         let mut mesh = Self::without_quota(snapshot, earlier);
-        let mut quota = earlier.map(|earlier| earlier.route_quota.clone()).unwrap_or_default();
+        let mut quota = earlier.map(|earlier| earlier.quota.clone()).unwrap_or_default();
         let stale = match earlier.and_then(|earlier| mesh.changes.since(&earlier.changes)) {
             Some(changed) => quota.affected_by(&changed),
             None => [&mesh]
@@ -66,13 +66,13 @@ impl Mesh {
         drop(translator);
         for namespace in by_namespace.into_keys() {
             let changes = Arc::make_mut(&mut mesh.changes);
-            changes.change(Read::RouteQuota(namespace.clone()));
-            let versions = earlier.map(|earlier| &earlier.route_quota).into_iter().chain([&quota]);
+            changes.change(Read::Quota(namespace.clone()));
+            let versions = earlier.map(|earlier| &earlier.quota).into_iter().chain([&quota]);
             let excesses =
                 versions.filter_map(|quota| quota.namespaces.get(namespace)).flat_map(|one| one.excesses.values());
             excesses.flat_map(|excess| &excess.hosts).for_each(|host| changes.change_hosts(host));
         }
-        Self { route_quota: quota, ..mesh }
+        Self { quota, ..mesh }
     }
 }
 
@@ -89,12 +89,12 @@ pub(super) fn is_measured(snapshot: &Snapshot, stored: &StoredResource) -> bool 
 /// Why the quota closes the resource that has `source`.
 pub(super) fn excess_of(mesh: &Mesh, source: &Source) -> Option<Reason> {
     let id = resource_of(&mesh.snapshot, source)?.id();
-    let message = mesh.route_quota.excess(id)?.message.clone();
+    let message = mesh.quota.excess(id)?.message.clone();
     let suggestion = "use less in this namespace, or ask an administrator".to_owned();
     Some(Reason { source: source_of(id).at("spec"), code: "QuotaExceeded", message, suggestion })
 }
 
-impl RouteQuota {
+impl Quota {
     /// The changed resources, and the resources whose measurements have read something that has changed.
     fn affected_by(&self, changed: &ChangeSet) -> BTreeSet<Id> {
         let mut affected = BTreeSet::new();
@@ -121,7 +121,7 @@ impl RouteQuota {
         translator: &Translator<'_>,
         load: RouteLoader,
     ) -> bool {
-        let NamespaceRoutes { mut resources, excesses, costly } =
+        let NamespaceQuota { mut resources, excesses, costly } =
             self.namespaces.get(namespace).cloned().unwrap_or_default();
         for [old, new] in stale {
             if let Some(old) = old {
@@ -164,7 +164,7 @@ impl RouteQuota {
         } else {
             self.namespaces.insert(
                 namespace.to_owned(),
-                NamespaceRoutes { resources, excesses: now, costly: Arc::new(regexes.costly) },
+                NamespaceQuota { resources, excesses: now, costly: Arc::new(regexes.costly) },
             );
         }
         has_changed

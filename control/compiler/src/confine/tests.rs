@@ -83,8 +83,7 @@ fn the_newest_routes_lose_their_share_and_no_protection_is_dropped_beside_a_serv
         of_tenant("RouteSettings", "c", "targetRefs: [{kind: VirtualService, name: c}], basicAuth: {secretName: a}");
     let trusted = "{apiVersion: v1, kind: Namespace, metadata: {name: shop, labels: {meshstore.io/trusted: 'true'}}}";
     let verdicts = |mesh: &Mesh| {
-        let excesses =
-            ["a", "b", "c", "d"].map(|name| mesh.route_quota.excess(&Id::new(Kind::VirtualService, "shop", name)));
+        let excesses = ["a", "b", "c", "d"].map(|name| mesh.quota.excess(&Id::new(Kind::VirtualService, "shop", name)));
         excesses
             .map(|excess| excess.map_or("served", |excess| if excess.is_dropped { "dropped" } else { "closed" }))
             .join(" ")
@@ -130,7 +129,7 @@ fn a_namespace_without_steps_gets_no_further_expression_compiled() {
     };
     // Each of these is refused at once, and costs a million steps.
     let hog = |count| route("a", (0..count).map(|number| format!(r"(?i)[\W_]{number}")).collect());
-    let is_closed = |mesh: &Mesh| mesh.route_quota.costly("shop").unwrap().keys().any(|route| route.names().1 == "b");
+    let is_closed = |mesh: &Mesh| mesh.quota.costly("shop").unwrap().keys().any(|route| route.names().1 == "b");
     let mut now = Mesh::new(mesh(""), None);
     for (change, expected) in [(hog(256) + &route("b", vec!["/b".to_owned()]), true), (hog(255), false)] {
         now = Mesh::new(with(&now.snapshot, &change), Some(&now));

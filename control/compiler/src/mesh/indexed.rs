@@ -15,7 +15,7 @@ use super::{
     hosts::declared_hosts,
     instance_names,
     parents::parents,
-    route_quota::RouteQuota,
+    quota::Quota,
     store_service,
     virtual_services::VirtualServices,
     workload_addresses::WorkloadAddresses,
@@ -34,13 +34,13 @@ pub struct Mesh {
     pub(crate) workload_addresses: Arc<WorkloadAddresses>,
     pub(crate) cluster_addresses: Arc<ClusterAddresses>,
     pub(crate) gateway_service_accounts: Arc<GatewayServiceAccounts>,
-    pub(crate) route_quota: Arc<RouteQuota>,
+    pub(crate) quota: Arc<Quota>,
     /// The generation in which each part last changed.
     pub(crate) changes: Arc<Changes>,
 }
 
 impl Mesh {
-    /// The first half of [`Self::new`]: all indexes but the quota of routes, which needs the front ends.
+    /// The first half of [`Self::new`]: all indexes but the quota, which needs the front ends.
     pub(crate) fn without_quota(snapshot: Snapshot, earlier: Option<&Self>) -> Self {
         let empty = Self {
             snapshot: Snapshot::empty(snapshot.revision),
@@ -51,7 +51,7 @@ impl Mesh {
             workload_addresses: Arc::default(),
             cluster_addresses: Arc::default(),
             gateway_service_accounts: Arc::default(),
-            route_quota: Arc::default(),
+            quota: Arc::default(),
             changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
         };
         // The indexes hold resources with their effective `exportTo`. If visibility has changed, unchanged resources
@@ -64,7 +64,7 @@ impl Mesh {
         // The `MeshConfig` does not hide the store's Service, because the grants alone decide which namespaces may use
         // it.
         store_service::add_derived_change(&mut changed, &before.snapshot, &snapshot);
-        let mut mesh = Self { snapshot, route_quota: Arc::default(), ..before.clone() };
+        let mut mesh = Self { snapshot, quota: Arc::default(), ..before.clone() };
         let history = Arc::make_mut(&mut mesh.changes);
         *history = history.next();
         // The `MeshConfig` and the JWKS are read as plain fields, which is not tracked. They change rarely, so a change

@@ -90,10 +90,10 @@ pub(crate) fn authorization_policies(
 ///
 /// Each has the patterns of the hosts that may have a private address, or `None` if all may. Only the URLs that no one
 /// but editors has written have such a list.
-pub fn jwks_urls(Mesh { snapshot, route_quota, .. }: &Mesh) -> BTreeMap<String, Option<Vec<String>>> {
+pub fn jwks_urls(Mesh { snapshot, quota, .. }: &Mesh) -> BTreeMap<String, Option<Vec<String>>> {
     let mut urls = BTreeMap::new();
     let policies = snapshot.all::<RequestAuthentication>();
-    for (stored, policy) in policies.filter(|(stored, _)| route_quota.excess(stored.id()).is_none()) {
+    for (stored, policy) in policies.filter(|(stored, _)| quota.excess(stored.id()).is_none()) {
         for url in policy.jwt_rules.iter().filter_map(JwtRule::jwks_url) {
             let private_hosts = urls.entry(url).or_insert(Some(Vec::new()));
             if !stored.is_by_editor {

@@ -45,7 +45,7 @@ pub(crate) enum Read {
     /// its Gateway's listeners.
     ListenerSets(Id),
     /// Which resources of a namespace exceed its quota of routes.
-    RouteQuota(String),
+    Quota(String),
     /// The service accounts that have gateways.
     GatewayServiceAccounts,
     /// All hosts.

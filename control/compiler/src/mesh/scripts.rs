@@ -50,7 +50,7 @@ impl AppliedScript<'_> {
 
 /// The scripts for a workload of `namespace` with these labels, in the order in which they get a request.
 pub(crate) fn scripts_of<'a>(
-    Mesh { snapshot, route_quota, .. }: &'a Mesh,
+    Mesh { snapshot, quota, .. }: &'a Mesh,
     namespace: &str,
     labels: &BTreeMap<String, String>,
 ) -> Vec<AppliedScript<'a>> {
@@ -63,7 +63,7 @@ pub(crate) fn scripts_of<'a>(
     let applied = found.into_iter().map(|(stored, spec)| AppliedScript {
         id: stored.id(),
         spec,
-        is_beyond_quota: route_quota.excess(stored.id()).is_some(),
+        is_beyond_quota: quota.excess(stored.id()).is_some(),
     });
     applied.collect()
 }

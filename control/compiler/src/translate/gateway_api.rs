@@ -54,7 +54,7 @@ impl<'a> Translation<'a> {
 
     /// Adds the routes of all rules, until `routes` is full.
     pub(crate) fn add(&self, routes: &mut Routes) {
-        if self.resolver.mesh.route_quota.drops(self.route.id) {
+        if self.resolver.mesh.quota.drops(self.route.id) {
             return;
         }
         let resource = source_of(self.route.id);

@@ -96,7 +96,7 @@ impl Translation<'_> {
     }
 
     fn is_within_quota(self, ingress: ServedIngress<'_>) -> bool {
-        !self.resolver.mesh.route_quota.drops(ingress.stored.id())
+        !self.resolver.mesh.quota.drops(ingress.stored.id())
     }
 
     fn location_routes(self, location: &Location<'_>) -> Vec<HttpRoute> {

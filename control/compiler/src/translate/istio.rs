@@ -47,7 +47,7 @@ impl Translation<'_> {
     pub(crate) fn add_http(&self, routes: &mut Routes) {
         for entry in Entry::all(self.id, self.service) {
             match &entry.spec.delegate {
-                _ if routes.is_full() || self.resolver.mesh.route_quota.drops(self.id) => break,
+                _ if routes.is_full() || self.resolver.mesh.quota.drops(self.id) => break,
                 Some(delegate) => self.add_delegated(&entry, &delegate.id(self.id), routes),
                 None => routes.add_http(self.route(None, &entry, entry.matches())),
             }
@@ -56,7 +56,7 @@ impl Translation<'_> {
 
     /// Adds the routes of `spec.tls`, and then the routes of `spec.tcp`.
     pub(crate) fn add_tcp(&self, routes: &mut Routes) {
-        if self.resolver.mesh.route_quota.drops(self.id) {
+        if self.resolver.mesh.quota.drops(self.id) {
             return;
         }
         let resource = source_of(self.id);

@@ -26,8 +26,8 @@ use crate::{
         Mesh,
         gateway_api::Resolver,
         namespace_trust::is_by_tenant,
+        quota::{Measurement, RegexCopies, RouteCost},
         recording,
-        route_quota::{Measurement, RegexCopies, RouteCost},
     },
     translate::{Translator, istio},
 };

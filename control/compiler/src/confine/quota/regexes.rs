@@ -16,7 +16,7 @@ use crate::{
     mesh::{
         Mesh, Snapshot,
         namespace_trust::is_by_tenant,
-        route_quota::{CostlyRegexes, Measurement, RouteCost},
+        quota::{CostlyRegexes, Measurement, RouteCost},
     },
     translate::literal_prefix,
 };
@@ -68,7 +68,7 @@ impl Confinement<'_> {
         let is_confined = |id: &Id| {
             id.namespace != self.namespace || self.mesh.snapshot.peek(id).is_some_and(|stored| stored.is_by_editor)
         };
-        let of_route = sources.filter_map(|source| self.mesh.route_quota.costly(source.names().0)?.get(&route.source));
+        let of_route = sources.filter_map(|source| self.mesh.quota.costly(source.names().0)?.get(&route.source));
         let costly: Vec<_> = of_route.flatten().filter(|(_, id)| is_confined(id)).map(|(regex, _)| &**regex).collect();
         let Some(first) = costly.first() else { return };
         route.close(Cause::Unenforceable, reason(&route.source, first));
@@ -88,7 +88,7 @@ impl Confinement<'_> {
 
 /// The first costly expression in the routes of a tenant's resource.
 pub(in crate::confine) fn costly_regex(mesh: &Mesh, stored: &StoredResource) -> Option<Reason> {
-    let routes = mesh.route_quota.costly(&stored.id().namespace)?.iter();
+    let routes = mesh.quota.costly(&stored.id().namespace)?.iter();
     let own = routes.filter_map(|(route, all)| Some((route, all.iter().find(|(_, id)| *id == stored.id())?.0)));
     own.min_by_key(|(route, regex)| (&route.field, route.names(), *regex)).map(|(route, regex)| reason(route, regex))
 }

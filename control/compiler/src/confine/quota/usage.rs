@@ -19,7 +19,7 @@ use super::measure::ports;
 use crate::mesh::{
     Mesh,
     gateway_api::Resolver,
-    route_quota::{Excess, HostRules, Unit, Usage},
+    quota::{Excess, HostRules, Unit, Usage},
 };
 
 /// Each Envoy gets all clusters, and applies no policy while it updates them.

@@ -68,7 +68,7 @@ impl<'a> Translation<'a> {
         let root = PathMatch::Exact("/".to_owned());
         let route = self.host_route(self.source(ingress, settings::APP_ROOT), root, Action::status(302));
         let url = || format!("%REQ(:scheme)%://%REQ(:authority)%{}", ingress.annotations.value(settings::APP_ROOT));
-        let excess = self.resolver.mesh.route_quota.excess(ingress.stored.id());
+        let excess = self.resolver.mesh.quota.excess(ingress.stored.id());
         excess.is_none().then(|| (ingress, self.with_location(route, url())))
     }
 

@@ -36,7 +36,7 @@ impl Translation<'_> {
         // must not have a tenant's costly one.
         let is_cheap = |location: &&Location<'_>| {
             let id = location.ingress.stored.id();
-            let costly = self.resolver.mesh.route_quota.costly(&id.namespace);
+            let costly = self.resolver.mesh.quota.costly(&id.namespace);
             costly.is_none_or(|costly| !costly.contains_key(&source_of(id).at(&location.field)))
         };
         let rivals: Vec<_> = locations.iter().filter(is_cheap).cloned().collect();

@@ -103,7 +103,7 @@ impl Translation<'_> {
         if !visible(of_mesh_config.as_deref().unwrap_or(&service.export_to), &id.namespace, &self.id.namespace) {
             return Err("is not exported to this namespace");
         }
-        if self.resolver.mesh.route_quota.drops(id) {
+        if self.resolver.mesh.quota.drops(id) {
             return Err("exceeds the quota of its namespace");
         }
         Ok(service)

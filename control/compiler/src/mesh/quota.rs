@@ -1,4 +1,4 @@
-//! The index of what the routes of tenants cost, and of the resources beyond the quota. The stage `confine` keeps it
+//! The index of what the resources of tenants cost, and of the resources beyond the quota. The stage `confine` keeps it
 //! current.
 
 use std::{
@@ -12,18 +12,18 @@ use types::{Regex, RegexUse};
 
 use super::{ByAge, OrderedMap, Read, ReadSet, record_read};
 
-/// The cost of the tenants' routes in each namespace. A clone shares most of its memory.
+/// The cost of the tenants' resources in each namespace. A clone shares most of its memory.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RouteQuota {
-    pub(crate) namespaces: OrderedMap<String, NamespaceRoutes>,
+pub(crate) struct Quota {
+    pub(crate) namespaces: OrderedMap<String, NamespaceQuota>,
     /// The resources whose measurements have read each part of the configuration. `None` is only the lower bound of a
     /// search.
     pub(crate) readers: OrderedMap<(Read, Option<Id>), ()>,
 }
 
-/// The resources with routes that tenants have written in one namespace.
+/// The resources of one namespace that count in its quota.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NamespaceRoutes {
+pub(crate) struct NamespaceQuota {
     /// The resources with their measurements, the oldest first. A resource has no measurement while the older resources
     /// are far beyond the quota.
     pub(crate) resources: OrderedMap<ByAge, Option<Arc<Measurement>>>,
@@ -35,7 +35,7 @@ pub(crate) struct NamespaceRoutes {
 /// resource that it counts for.
 pub(crate) type CostlyRegexes = HashMap<Source, BTreeMap<String, Id>>;
 
-/// What the routes of one resource cost.
+/// What one resource costs.
 #[derive(Debug, Default)]
 pub(crate) struct Measurement {
     pub(crate) served: RouteCost,
@@ -102,7 +102,7 @@ pub(crate) struct RegexCopies {
     pub(crate) routes: Vec<Arc<Source>>,
 }
 
-/// The dimensions of the quota.
+/// The dimensions of the quota for routes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RouteCost {
     /// The encoded size of all copies of the routes, with their compiled regular expressions.
@@ -125,10 +125,10 @@ pub(crate) struct Excess {
     pub(crate) hosts: Vec<String>,
 }
 
-impl RouteQuota {
+impl Quota {
     /// How a resource exceeds the quota. `None` if the resource is within the quota, or if no tenant has written it.
     pub(crate) fn excess(&self, id: &Id) -> Option<&Excess> {
-        record_read(|| Read::RouteQuota(id.namespace.clone()));
+        record_read(|| Read::Quota(id.namespace.clone()));
         self.excess_of_host(id)
     }
 
@@ -140,7 +140,7 @@ impl RouteQuota {
 
     /// The regular expressions that are too costly in the routes of a namespace's tenants.
     pub(crate) fn costly(&self, namespace: &str) -> Option<&CostlyRegexes> {
-        record_read(|| Read::RouteQuota(namespace.to_owned()));
+        record_read(|| Read::Quota(namespace.to_owned()));
         Some(&self.namespaces.get(namespace)?.costly)
     }
 
