@@ -1,12 +1,15 @@
 //! Limits each route, virtual host and listener to the authority of its authors: a setting reaches only what its
 //! namespace may reach.
 //!
-//! Owns: [`Confined`], the only form in which the back end accepts them; the table of fields; the quota of each
-//! namespace. In:   the routes, virtual hosts and listeners of the [`model`] for one proxy, with all attached policies.
-//! Out:  the same values, in which all that a tenant may not do is closed; the [`violations`] of a resource, for its
-//!       author.
+//! Owns: [`Confined`], the only form in which the back end accepts them; the table of [`fields`]; each namespace's
+//!       quota.
+//! In:   each resource of a tenant, when it enters a snapshot; the routes, virtual hosts and listeners of the [`model`]
+//!       for one proxy, with all attached policies.
+//! Out:  the same values, in which all that a tenant may not do is closed or left out; the [`violations`] of a
+//!       resource, for its author.
 //!
-//! - The pass reads only the model and its sources. So a new API or policy is confined without any code of its own.
+//! - A new field reaches no shared proxy until the table lists it.
+//! - The later passes read only the model and its sources. So they confine a new API or policy without knowing it.
 //! - Editors and the users of untrusted Kubernetes namespaces are treated alike. Administrators are not confined.
 //! - The proxies of a tenant's own namespace call whatever that tenant names.
 //!

@@ -44,7 +44,7 @@ pub(crate) enum Read {
     /// The listener sets of a Gateway, without its other attachments. So a route changes nothing that depends only on
     /// its Gateway's listeners.
     ListenerSets(Id),
-    /// Which resources of a namespace exceed its quota of routes.
+    /// Which resources of a namespace exceed its quota.
     Quota(String),
     /// The service accounts that have gateways.
     GatewayServiceAccounts,
