@@ -167,9 +167,9 @@ impl Regex {
     /// ignores case and has a large class.
     pub fn is_anchored(&self) -> bool {
         let translation = &self.0.translation;
-        let hir = || regex_syntax::ParserBuilder::new().utf8(false).build().parse(&translation.text);
+        let hir = || regex_syntax::ParserBuilder::new().utf8(false).build().parse(&translation.text).ok();
         !translation.is_slow_to_compile()
-            && hir().is_ok_and(|hir| hir.properties().look_set_prefix().contains(regex_syntax::hir::Look::Start))
+            && hir().is_some_and(|hir| hir.properties().look_set_prefix().contains(regex_syntax::hir::Look::Start))
     }
 
     /// The number of capture groups that a replacement can reference, without the whole match.

@@ -43,7 +43,9 @@ pub(super) fn listeners(
     let mut findings = Findings::default();
     if proxy.node_type == NodeType::Gateway {
         let owners = HostOwners::of(context, proxy);
-        listeners.iter_mut().for_each(|listener| owners.confine_chains(listener));
+        for listener in &mut listeners {
+            owners.confine_chains(listener);
+        }
     }
     attach::to_listeners(&mut listeners, context, proxy);
     for listener in &mut listeners {

@@ -209,7 +209,7 @@ impl<'a> Pruning<'a> {
             _ if tree.fields.is_empty() && !tree.rows.is_empty() => {}
             Value::Array(items) => {
                 for (index, item) in items.iter_mut().enumerate() {
-                    path.push_str(&format!("[{index}]"));
+                    path.extend(["[", &index.to_string(), "]"]);
                     self.prune(item, tree, path);
                     path.truncate(length);
                 }

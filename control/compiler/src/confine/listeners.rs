@@ -69,11 +69,11 @@ impl<'a> Confinement<'a> {
                 if filter.closed.is_some() || self.any_tenant(&filter.source).is_none() {
                     continue;
                 }
-                if !self.client.has(Feature::ScriptSandbox) {
-                    filter.close(Cause::Unsupported, "this proxy has no sandbox for the script");
-                } else {
+                if self.client.has(Feature::ScriptSandbox) {
                     bytes += copies * script.code.len();
                     open.push(filter);
+                } else {
+                    filter.close(Cause::Unsupported, "this proxy has no sandbox for the script");
                 }
             }
         }

@@ -69,7 +69,7 @@ impl Cost {
     /// `None` unless all documents are valid.
     fn of(entry: Entry, documents: &[Value]) -> Option<Self> {
         let texts: Vec<_> = documents.iter().map(Value::to_string).collect();
-        let (compiled, compiler) = with_peak(|| {
+        let (result, compiler) = with_peak(|| {
             let source = SourceText { name: "generated.yaml".to_owned(), text: texts.join("\n---\n") };
             let (parsed, errors) = resources::parse(&[source], "default");
             if !errors.is_empty() || parsed.iter().any(|one| !compiler::validate_alone(one)[0].is_empty()) {
@@ -79,7 +79,7 @@ impl Cost {
             let config = mesh.for_proxy(&entry.proxy(), None);
             Some((mesh, config))
         });
-        let (mesh, config) = compiled?;
+        let (mesh, config) = result?;
         let bodies = |kind| bodies(&config, kind);
         let size = |kind| bodies(kind).map(|body| body.value.len()).sum::<usize>();
         let (tables, of_routes) =

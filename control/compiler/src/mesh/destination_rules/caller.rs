@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 /// A client proxy, reduced to the properties that destination rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent properties")]
 pub(crate) struct Caller {
     pub(crate) namespace: String,
     /// Its locality, and the labels that some rule matches on.
