@@ -49,6 +49,25 @@ expect Hostname=shop request http://shop.test/
 bank create ingress web --class shared --rule 'bank.test/*=web:http'
 expect Hostname=web request http://bank.test/
 
+step "a file in a DestinationRule closes only the tenant's host, until its namespace is trusted"
+tenant apply -f - <<<"{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: file},
+  spec: {host: shop, trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /dev/ptmx}}}}"
+expect FieldNotPermitted tenant get destinationrule file -o yaml
+expect status=503 request http://shop.test/
+kubectl label namespace "$TENANT" meshstore.io/trusted=true
+expect "must be a regular file" k logs deployment/shared-ingress --all-pods --tail -1
+check Hostname=web request http://bank.test/
+kubectl label namespace "$TENANT" meshstore.io/trusted-
+tenant delete destinationrule file
+expect Hostname=shop request http://shop.test/
+
+step "a regular expression without a small DFA closes only its route"
+tenant create ingress costly --class shared --rule 'regex.test/b[ab]*a[ab]{20}=shop:http' --rule 'regex.test/c[ab]{2}=shop:http' \
+  --annotation $NGINX/use-regex=true --dry-run=client -o yaml | sed 's/pathType: .*/pathType: ImplementationSpecific/' | tenant apply -f -
+expect Hostname=shop request http://regex.test/cab
+check status=503 request http://regex.test/bab
+tenant delete ingress costly
+
 step "an auth-url calls a Service of another namespace only with a ReferenceGrant"
 tenant create ingress auth --class shared --rule 'auth.test/*=shop:http' \
   --annotation "$NGINX/auth-url=http://web.$BANK.svc.cluster.local:8080/transfer" --annotation $NGINX/auth-method=POST
