@@ -123,6 +123,7 @@ fn the_cost_of_an_expression_is_that_of_its_dfa() {
         (r"/api/v[0-9]+/users/[^/]+/orders(/.*)?", 256 << 10, Some(16 << 10)),
         (r"(?i).*\b(android|iphone|ipad)\b.*", 2 << 20, Some(128 << 10)),
         ("/files/[^/]{1,255}", 8 << 20, Some(1 << 20)),
+        ("/[a-zA-Z0-9äöüÄÖÜßéèêàâçîôû]{1,255}", 8 << 20, Some(1 << 20)),
         ("[ab]*a[ab]{20}c", 2 << 20, None),
         (r"(?i)[\W_]", 2 << 20, None),
     ] {

@@ -12,7 +12,7 @@ use super::{RegexError, error, literals};
 
 /// Longest expression, bytes. Istio's limit is 1,024; generated expressions are a little longer.
 const TEXT_BYTES_MAX: usize = 2_048;
-/// The largest estimate of an NFA, bytes.
+/// The largest NFA that may become a DFA, bytes.
 pub(super) const NFA_BYTES_MAX: usize = 1 << 20;
 /// About what one state of an NFA takes.
 const STATE_BYTES: usize = 32;
@@ -71,7 +71,8 @@ impl Translation {
 
     fn grow(&mut self, bytes: usize, repeats: u32) -> Result<(), RegexError> {
         self.nfa_bytes += bytes * repeats as usize;
-        if self.nfa_bytes > NFA_BYTES_MAX {
+        // The estimate may be too high, and must accept each expression whose real NFA is within the limit.
+        if self.nfa_bytes > 2 * NFA_BYTES_MAX {
             return Err(error("it is too large: use fewer or smaller repetitions"));
         }
         Ok(())
@@ -181,10 +182,12 @@ impl Translation {
         };
         let is_wide = match item {
             ClassSetItem::Ascii(ClassAscii { negated, .. }) | ClassSetItem::Perl(ClassPerl { negated, .. }) => *negated,
-            ClassSetItem::Literal(end) | ClassSetItem::Range(ClassSetRange { end, .. }) => !end.c.is_ascii(),
+            ClassSetItem::Range(ClassSetRange { end, .. }) => !end.c.is_ascii(),
             _ => false,
         };
-        self.grow(if is_wide { WIDE_CLASS_BYTES } else { STATE_BYTES / 4 }, repeats)?;
+        let is_multibyte = matches!(item, ClassSetItem::Literal(one) if !one.c.is_ascii());
+        let narrow = if is_multibyte { STATE_BYTES } else { STATE_BYTES / 4 };
+        self.grow(if is_wide { WIDE_CLASS_BYTES } else { narrow }, repeats)?;
         match item {
             ClassSetItem::Empty(_) | ClassSetItem::Ascii(_) => Ok(()),
             ClassSetItem::Literal(one) => literal(one),
