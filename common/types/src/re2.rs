@@ -88,7 +88,8 @@ pub struct RegexCost {
     /// An upper bound of the work, also of an attempt that fails. A step takes 2 to 30 nanoseconds.
     pub steps: usize,
     /// The size of the NFA and the DFA. `None` if the DFA is not small, as that of `[ab]*a[ab]{20}`. Also `None` if the
-    /// expression ignores case and has a large class, such as `(?i)[\W_]`.
+    /// expression ignores case and has a large class, such as `(?i)[\W_]`, or if it has very many parts that match
+    /// the empty string.
     pub bytes: Option<usize>,
 }
 

@@ -125,6 +125,7 @@ fn the_cost_of_an_expression_is_that_of_its_dfa() {
         ("/files/[^/]{1,255}", 8 << 20, Some(1 << 20)),
         ("/[a-zA-Z0-9äöüÄÖÜßéèêàâçîôû]{1,255}", 8 << 20, Some(1 << 20)),
         ("[ab]*a[ab]{20}c", 2 << 20, None),
+        ("(?:.(?:a||||||||){28})*", 2 << 20, None),
         (r"(?i)[\W_]", 2 << 20, None),
     ] {
         let cost = Regex::parse(expression, RegexUse::FullMatch).unwrap().cost();

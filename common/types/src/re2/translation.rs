@@ -18,6 +18,8 @@ pub(super) const NFA_BYTES_MAX: usize = 1 << 20;
 const STATE_BYTES: usize = 32;
 /// About what an NFA takes for a class with characters beyond ASCII, which it matches byte by byte.
 const WIDE_CLASS_BYTES: usize = 8 * STATE_BYTES;
+/// The most nodes without input in an expression with a DFA.
+const EMPTY_NODES_MAX: usize = 128;
 /// The `regex` crate allows 250 levels, and the translation adds a few.
 const DEPTH_MAX: u32 = 240;
 /// Maximum number of repetitions of one subexpression, with those of the groups around it. Source: RE2's `kMaxRepeat`.
@@ -61,12 +63,15 @@ pub(super) struct Translation {
     ignores_case: bool,
     /// Whether a class has more than 256 characters before it is negated.
     has_large_class: bool,
+    /// The number of nodes that add only empty transitions to the NFA, each as often as it is repeated.
+    empty_nodes: usize,
 }
 
 impl Translation {
-    /// Compiling a large class that ignores case folds up to a million characters, one by one.
+    /// Compiling a large class that ignores case folds up to a million characters, one by one. And each transition of
+    /// a DFA may visit all empty transitions of the NFA, although they count in none of the builder's limits.
     pub(super) fn is_slow_to_compile(&self) -> bool {
-        self.ignores_case && self.has_large_class
+        self.ignores_case && self.has_large_class || self.empty_nodes > EMPTY_NODES_MAX
     }
 
     fn grow(&mut self, bytes: usize, repeats: u32) -> Result<(), RegexError> {
@@ -98,6 +103,7 @@ impl Translation {
     /// `repeats` is how often the groups around the node repeat it.
     fn node(&mut self, ast: &Ast, repeats: u32) -> Result<(), RegexError> {
         self.size += repeats as usize;
+        self.empty_nodes += if adds_no_input(ast) { repeats as usize } else { 0 };
         let is_wide = match ast {
             Ast::Dot(_) => true,
             Ast::ClassPerl(class) => class.negated,
@@ -225,6 +231,22 @@ impl Translation {
         });
         if all_known { Ok(()) } else { Err(error("of the flags, only i, m, s and U are supported")) }
     }
+}
+
+/// Whether a node reads no input of its own, and does not merely join other nodes.
+fn adds_no_input(ast: &Ast) -> bool {
+    let Ast::Repetition(repetition) = ast else {
+        return matches!(ast, Ast::Empty(_) | Ast::Flags(_) | Ast::Assertion(_));
+    };
+    let mut operand = &*repetition.ast;
+    while let Ast::Group(group) = operand {
+        operand = &group.ast;
+    }
+    matches!(operand, Ast::Repetition(_))
+        || matches!(
+            repetition.op.kind,
+            RepetitionKind::Range(RepetitionRange::Exactly(0) | RepetitionRange::Bounded(_, 0))
+        )
 }
 
 fn literal(literal: &Literal) -> Result<(), RegexError> {
