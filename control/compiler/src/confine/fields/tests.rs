@@ -268,6 +268,20 @@ fn a_rule_beyond_the_quota_is_left_out_until_the_older_rule_shrinks() {
 }
 
 #[test]
+fn the_quota_counts_all_own_ports_and_few_of_other_namespaces() {
+    let ports: Vec<_> = (1..=300).map(|port| format!("{{name: p{port}, port: {port}}}")).collect();
+    let rule = "{host: '*.local', trafficPolicy: {loadBalancer: {consistentHash: {useSourceIp: true}}}}";
+    for (namespace, expected) in [("shop", "False"), ("bank", "True")] {
+        let metadata =
+            format!("{{name: a, namespace: {namespace}, annotations: {{networking.istio.io/exportTo: edge}}}}");
+        let service =
+            format!("{{apiVersion: v1, kind: Service, metadata: {metadata}, spec: {{ports: [{}]}}}}", ports.join(", "));
+        let snapshot = with(&mesh(&service), &synced("DestinationRule", rule));
+        assert_eq!(accepted(&snapshot, Kind::DestinationRule)["status"], expected, "{namespace}");
+    }
+}
+
+#[test]
 fn the_jwks_of_a_policy_beyond_the_quota_is_not_fetched() {
     let policy = |number| {
         let spec = format!("{{jwtRules: [{{issuer: a, jwksUri: 'https://{number}.test/'}}]}}");

@@ -32,6 +32,9 @@ use crate::{
     translate::{Translator, istio},
 };
 
+/// A tenant's resource configures the hosts of other namespaces only for its own proxies.
+const FOREIGN_PORTS_MAX: usize = 32;
+
 /// Returns the size of a route in xDS, and each regular expression that a proxy compiles when it loads that route.
 pub(crate) type RouteLoader = fn(&Confined<HttpRoute>) -> (usize, Vec<Regex>);
 
@@ -252,19 +255,22 @@ fn copies<'a>(translator: &Translator<'a>, stored: &'a StoredResource) -> Copies
     Copies { total: total.max(1), of_host: of_host.max(1) }
 }
 
-/// The ports of all hosts that a pattern covers. It is at least 1, because a sidecar also routes a host that the
-/// registry lacks.
+/// The ports of all hosts that a pattern covers at any proxy which gets a resource of `namespace`. It is at least 1,
+/// because a sidecar also routes a host that the registry lacks.
+///
+/// The hosts of other namespaces count with at most [`FOREIGN_PORTS_MAX`] ports. Their owners could otherwise push this
+/// namespace beyond its quota.
 pub(super) fn ports(mesh: &Mesh, pattern: &str, namespace: &str) -> usize {
-    let ports = if pattern.starts_with('*') {
-        mesh.registry
-            .visible_to(namespace)
-            .filter(|host| covers(pattern, &host.name))
-            .map(|host| host.ports.len())
-            .sum()
+    let hosts: Vec<_> = if pattern.starts_with('*') {
+        mesh.registry.all().filter(|host| covers(pattern, &host.name)).collect()
     } else {
-        mesh.registry.find(pattern, namespace).map_or(0, |host| host.ports.len())
+        mesh.registry.named(pattern).iter().collect()
     };
-    ports.max(1)
+    let sum = |is_own| {
+        let chosen = hosts.iter().filter(|host| (host.namespace() == namespace) == is_own);
+        chosen.map(|host| host.ports.len()).sum::<usize>()
+    };
+    (sum(true) + sum(false).min(FOREIGN_PORTS_MAX)).max(1)
 }
 
 /// One copy for each port of a Service, or for each listener, hostname and address of a Gateway.

@@ -113,8 +113,8 @@ pub(in crate::confine) fn declared_ports(spec: &Spec) -> usize {
     }
 }
 
-/// `None` for a rule that adds next to nothing to a cluster. Such a rule often has a wildcard, and must not exceed the
-/// quota because other namespaces grow.
+/// `None` for a rule that adds next to nothing to a cluster. Such a rule often has a wildcard, and then need not be
+/// measured again for each new host.
 fn host_rules(mesh: &Mesh, stored: &StoredResource, rule: &DestinationRule) -> Option<HostRules> {
     let namespace = &stored.id().namespace;
     let secrets = rule.credentials().map(|tls| &tls.credential_name);
