@@ -41,7 +41,6 @@ use crate::{
     confine,
     encode::names,
     mesh::{
-        ResolvedTargetPort,
         gateway_api::Listener as DeclaredListener,
         istio_gateways::serves,
         namespace_trust::{is_confined_in, is_tenant_of_other},
@@ -233,12 +232,8 @@ impl<'a> Gateways<'a> {
     /// Where the proxy listens for a port. As in Istio, a Service in front of the proxy may map it to another one.
     fn target_port(self, number: u16) -> u16 {
         let services = self.compiled.registry.serving(&self.proxy.namespace, &self.proxy.labels);
-        let of_service = services.iter().flat_map(|host| &host.ports).find_map(|port| match port.target {
-            ResolvedTargetPort::Number(target) if port.number == number => Some(target),
-            ResolvedTargetPort::Name(_) if port.number == number => port.in_pod(self.proxy.pod.as_ref()?),
-            _ => None,
-        });
-        of_service.unwrap_or(number)
+        let mut ports = services.iter().flat_map(|host| &host.ports).filter(|port| port.number == number);
+        ports.find_map(|port| port.at_proxy(self.proxy)).unwrap_or(number)
     }
 }
 

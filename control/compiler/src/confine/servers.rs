@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// A gateway exists to serve these ports, so it needs no Service for them.
-const WEB_PORTS: [u32; 2] = [80, 443];
+const WEB_PORTS: [u16; 2] = [80, 443];
 
 /// The servers of a Gateway that a proxy may open.
 ///
@@ -41,8 +41,9 @@ pub(super) fn closed_ports(mesh: &Mesh, stored: &StoredResource, gateway: &Gatew
     let closed = servers.filter(|(_, server)| proxies.iter().any(|proxy| !may_listen(mesh, stored, server, proxy)));
     let reason = |(index, _)| {
         let message = format!(
-            "the gateway of another namespace skips this server, because no Service of that gateway has its port; an \
-             administrator can add the port to the Service, or give this namespace the label {TRUSTED_LABEL}=true"
+            "the gateway of another namespace skips this server, because no Service of that gateway has its port, or \
+             because it takes the port 80 or 443 for plain TCP; an administrator can add a port to the Service, or \
+             give this namespace the label {TRUSTED_LABEL}=true"
         );
         let source = source_of(stored.id()).at(format_args!("spec.servers[{index}].port"));
         Reason { code: fields::FIELD_NOT_PERMITTED, ..Reason::new(source, message) }
@@ -50,12 +51,18 @@ pub(super) fn closed_ports(mesh: &Mesh, stored: &StoredResource, gateway: &Gatew
     closed.map(reason).collect()
 }
 
-/// A tenant opens no port of another namespace's proxy. It may use those that the proxy's owner has exposed.
+/// A tenant opens no port of another namespace's proxy. It may use those that the proxy's owner has exposed, by the
+/// Service's number or by the proxy's. Istio's Bookinfo names the latter.
+///
+/// A server for plain TCP takes all connections of its port. On a web port, those would be for the hosts of others.
 fn may_listen(mesh: &Mesh, stored: &StoredResource, server: &Server, proxy: &Proxy) -> bool {
-    let number = server.port.as_ref().map_or(0, |port| port.number);
-    let is_exposed = || {
-        let services = mesh.registry.serving(&proxy.namespace, &proxy.labels);
-        services.iter().flat_map(|host| &host.ports).any(|port| u32::from(port.number) == number)
-    };
-    !is_confined_in(&mesh.snapshot, stored, &proxy.namespace) || WEB_PORTS.contains(&number) || is_exposed()
+    if !is_confined_in(&mesh.snapshot, stored, &proxy.namespace) {
+        return true;
+    }
+    let Some(number) = server.port.as_ref().and_then(|port| u16::try_from(port.number).ok()) else { return false };
+    let services = mesh.registry.serving(&proxy.namespace, &proxy.labels);
+    let ports = services.iter().flat_map(|host| &host.ports);
+    let exposed: Vec<_> = ports.filter(|port| port.number == number || port.at_proxy(proxy) == Some(number)).collect();
+    let is_web = WEB_PORTS.contains(&number) || exposed.iter().any(|port| WEB_PORTS.contains(&port.number));
+    if is_web { !server.is_plain_tcp() } else { !exposed.is_empty() }
 }

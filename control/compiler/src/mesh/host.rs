@@ -45,6 +45,14 @@ impl Port {
         }
     }
 
+    /// The port at which a proxy that the Service selects has to listen for this port.
+    pub(crate) fn at_proxy(&self, proxy: &crate::proxy::Proxy) -> Option<u16> {
+        match self.target {
+            ResolvedTargetPort::Number(number) => Some(number),
+            ResolvedTargetPort::Name(_) => self.in_pod(proxy.pod.as_ref()?),
+        }
+    }
+
     /// The port of `workload` that serves this port.
     pub(crate) fn at(&self, workload: &WorkloadEntry) -> Option<u16> {
         let named = |name: &str| workload.ports.get(name).and_then(|port| u16::try_from(*port).ok());

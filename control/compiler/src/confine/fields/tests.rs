@@ -224,7 +224,7 @@ fn a_protection_closes_only_its_own_rule_unless_there_are_too_many() {
 #[test]
 fn a_gateway_gets_no_file_and_no_new_port_from_a_tenant() {
     let exposed = "{apiVersion: v1, kind: Service, metadata: {name: edge}, \
-                   spec: {selector: {app: edge}, ports: [{name: http, port: 8080}]}}";
+                   spec: {selector: {app: edge}, ports: [{name: http, port: 8080}, {name: https, port: 443, targetPort: 8443}]}}";
     let proxy = Proxy { labels: crate::testing::labels(&[("app", "edge")]), ..gateway() };
     let listeners = |server: &str, namespace: &str| {
         let spec = format!("{{servers: [{{hosts: [a.test], {server}}}]}}");
@@ -237,12 +237,24 @@ fn a_gateway_gets_no_file_and_no_new_port_from_a_tenant() {
     for (server, shared, own) in [
         ("port: {number: 80, protocol: HTTP}", "0.0.0.0_80", "0.0.0.0_80"),
         ("port: {number: 8080, protocol: HTTP}", "0.0.0.0_8080", "0.0.0.0_8080"),
+        ("port: {number: 8443, protocol: HTTP}", "0.0.0.0_8443", "0.0.0.0_8443"),
         ("port: {number: 9090, protocol: HTTP}", "", "0.0.0.0_9090"),
         ("port: {number: 80, targetPort: 22, protocol: HTTP}", "0.0.0.0_80", "0.0.0.0_22"),
         ("port: {number: 80, protocol: HTTP}, bind: 127.0.0.1", "", "127.0.0.1_80"),
         (files, "", "0.0.0.0_443"),
     ] {
         assert_eq!([listeners(server, "default"), listeners(server, "shop")], [shared, own], "{server}");
+    }
+}
+
+#[test]
+fn a_tenant_gets_no_web_port_for_plain_tcp() {
+    let route = synced("VirtualService", "{hosts: ['*'], gateways: [a], tcp: [{route: [{destination: {host: web}}]}]}");
+    let server = synced("Gateway", "{servers: [{hosts: ['*'], port: {number: 80, protocol: TCP}}]}");
+    let snapshot = with(&with(&mesh(SERVICE), &route), &server);
+    for (namespace, is_open) in [("shop", true), ("default", false)] {
+        let proxy = Proxy { namespace: namespace.to_owned(), labels: [].into(), ..gateway() };
+        assert_eq!(sent(&snapshot, &proxy, ResourceType::Listener).contains("web.shop"), is_open, "{namespace}");
     }
 }
 
