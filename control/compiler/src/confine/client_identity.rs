@@ -50,6 +50,8 @@ fn changed_header(policy: &PolicyKind) -> Option<&'static str> {
             AuthProtocol::Http(http) => http.added_headers.iter().find_map(forged),
             AuthProtocol::Grpc => None,
         },
+        // The author chooses the CA, and so the subject that the gateway passes on.
+        PolicyKind::ClientCertificate(_) => Some("x-forwarded-client-cert"),
         // The author of these kinds chooses no header of a request. There is no wildcard, so that a new kind has to be
         // listed.
         PolicyKind::ResponseHeaders(_)
@@ -68,7 +70,6 @@ fn changed_header(policy: &PolicyKind) -> Option<&'static str> {
         | PolicyKind::Cors(_)
         | PolicyKind::SessionPersistence(_)
         | PolicyKind::ForwardedHeaders(_)
-        | PolicyKind::ClientCertificate(_)
         | PolicyKind::SourceRanges(_)
         | PolicyKind::BodyLimit(_)
         | PolicyKind::RequestBuffering(_)

@@ -217,7 +217,9 @@ const SERVER: &[Row] = &[
 ];
 
 const SERVER_TLS: &[Row] = &[
-    shared("httpsRedirect credentialName credentialNames caCertCredentialName insecureSkipVerify"),
+    shared("httpsRedirect credentialName credentialNames caCertCredentialName"),
+    tenants(Own, "insecureSkipVerify", "backends would get the subject of a certificate that no CA has verified")
+        .protection(),
     shared("subjectAltNames verifyCertificateSpki verifyCertificateHash"),
     shared("minProtocolVersion maxProtocolVersion cipherSuites"),
     tenants(Own, "mode", "clients could connect to the Services of other namespaces")
