@@ -189,12 +189,14 @@ impl Owners<'_> {
         let istio = self.istio.as_ref().map(|(owner, entries)| {
             owner.namespace == *namespace
                 || entries.iter().any(|(gateway, entry)| allowed_host(entry, gateway, namespace).is_some())
-                || is_named && self.predates(tenant, owner)
+                || self.predates(tenant, owner)
         });
         let ingress = self.ingress.as_ref().map(|owner| owner.admits_namespace(namespace));
         let gateway_api = self.listeners.first().map(|(owner, _)| {
             let mut of_owner = self.listeners.iter().filter(|(id, _)| id.namespace == owner.namespace);
-            owner.namespace == *namespace || of_owner.any(|(id, spec)| resolver.is_open_to(id, spec, namespace))
+            owner.namespace == *namespace
+                || of_owner.any(|(id, spec)| resolver.is_open_to(id, spec, namespace))
+                || self.outranks(tenant, owner, is_named)
         });
         let all = [istio, ingress, gateway_api];
         of_api(*kind, all).unwrap_or(is_named || !all.contains(&Some(false)))
@@ -208,11 +210,26 @@ impl Owners<'_> {
         let Some(owner) = snapshot.peek(owner).filter(|owner| all.is_confined(owner)) else { return false };
         let names = route.spec::<VirtualService>().into_iter().flat_map(|service| &service.gateways);
         let mut gateways = names.filter_map(|name| snapshot.get(&gateway_id(name, &route.id().namespace)));
-        let claimed = owner.resource.claimed_hosts();
-        let of_owner = claiming_names(host).filter(|name| claimed.contains(name)).map(|name| owner.claim(&name)).min();
-        route.resource.claimed_hosts().contains(host)
-            && of_owner.is_some_and(|of_owner| route.claim(host) < of_owner)
+        let claim = |stored: &StoredResource| {
+            let claimed = stored.resource.claimed_hosts();
+            claiming_names(host).filter(|name| claimed.contains(name)).map(|name| stored.claim(&name)).min()
+        };
+        claim(route).zip(claim(owner)).is_some_and(|(of_route, of_owner)| of_route < of_owner)
             && gateways.any(|one| !all.is_confined(one) && one.spec().is_some_and(|spec| (all.serves)(one, spec)))
+    }
+
+    /// Whether a listener of the gateway's administrator gives the host to a route, although a tenant's `ListenerSet`
+    /// names that host. It does if it is not open to that tenant, or if the route has named the host first.
+    fn outranks(&self, route: &StoredResource, owner: &Id, is_named: bool) -> bool {
+        let Self { all, host, .. } = self;
+        let resolver = Resolver::of(all.mesh);
+        let tenant = |id: &Id| all.mesh.snapshot.peek(id).filter(|stored| all.is_confined(stored));
+        let Some(set) = tenant(owner) else { return false };
+        let covering = claiming_names(host).chain(["*".to_owned()]).filter_map(|name| all.listeners.get(&*name));
+        covering.flatten().filter(|(id, _)| tenant(id).is_none()).any(|(id, spec)| {
+            resolver.is_open_to(id, spec, &route.id().namespace)
+                && (!resolver.is_open_to(id, spec, &owner.namespace) || is_named && route.age() < set.age())
+        })
     }
 
     /// Whether the gateway's administrator has chosen the owner in the API of this kind of route. Otherwise a tenant

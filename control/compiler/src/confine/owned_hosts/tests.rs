@@ -6,11 +6,11 @@ use proto::envoy::config::{
     listener::v3::Listener,
     route::v3::{RouteConfiguration, route::Action},
 };
-use resources::kinds::ingress::CLASS_LABEL;
+use resources::kinds::{gateway_api::GATEWAY_LABEL, ingress::CLASS_LABEL};
 
 use crate::{
     CompiledMesh, Proxy, ProxyConfig, ResourceType, Snapshot,
-    testing::{gateway, istio, mesh, secret, trust_domain, warnings, with},
+    testing::{gateway, istio, labels, mesh, secret, trust_domain, warnings, with},
 };
 
 /// A resource that a user of the namespace has written in Kubernetes.
@@ -102,6 +102,36 @@ fn a_tenants_gateway_takes_a_host_only_from_newer_routes_below_a_server_for_all_
     let route = responding("bank/a", "default/edge", "bank.test", 200);
     assert_eq!(table(&compile(mesh(&[&*edge, &route, &claim].concat())), "http.80"), ["bank.test [200]"]);
     assert_eq!(table(&compile(mesh(&[&*edge, &claim, &route].concat())), "http.80"), [""; 0]);
+}
+
+#[test]
+fn a_tenants_listener_set_takes_no_host_from_the_listener_of_another_tenant() {
+    let of_api = |text: String| text.replace("networking.istio.io", "gateway.networking.k8s.io");
+    let only_bank = "from: Selector, selector: {matchLabels: {kubernetes.io/metadata.name: bank}}";
+    for (namespaces, hostnames, expected) in
+        [(only_bank, "", "* [500]"), (only_bank, "a.test", "a.test [500]"), ("from: All", "a.test", "a.test [500]")]
+    {
+        let listener =
+            format!("{{name: a, port: 80, protocol: HTTP, allowedRoutes: {{namespaces: {{{namespaces}}}}}}}");
+        let spec = format!(
+            "gatewayClassName: meshstore, allowedListeners: {{namespaces: {{from: All}}}}, listeners: [{listener}]"
+        );
+        let parent = "{name: edge, namespace: default}";
+        let claim =
+            format!("parentRef: {parent}, listeners: [{{name: a, port: 81, protocol: HTTP, hostname: a.test}}]");
+        let text = [
+            istio("Gateway", "edge", &spec),
+            of_tenant(
+                "HTTPRoute",
+                "bank/a",
+                &format!("parentRefs: [{parent}], hostnames: [{hostnames}], rules: [{{}}]"),
+            ),
+            of_tenant("ListenerSet", "shop/a", &claim),
+        ];
+        let proxy = Proxy { labels: labels(&[(GATEWAY_LABEL, "edge")]), ..gateway() };
+        let config = CompiledMesh::new(mesh(&of_api(text.concat())), &trust_domain(), None).for_proxy(&proxy, None);
+        assert_eq!(table(&config, "http.80"), [expected], "{namespaces}");
+    }
 }
 
 #[test]
