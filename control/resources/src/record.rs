@@ -16,6 +16,7 @@ use crate::FieldError;
 use crate::kinds::{
     Claims, Id, KEY_PREFIX, Kind, Resource, SECURITY, StoredResource, UnreadableResource, config_map, redact_document,
 };
+use crate::{CREATED_ANNOTATION, UID_ANNOTATION};
 
 /// The name of a stored resource. Unlike an [`Id`], it may name a kind that this release does not know.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -245,6 +246,25 @@ impl Record {
             claims: self.status.claims,
             ..StoredResource::new(self.content.ok()?, self.version.created, self.version.modified)
         })
+    }
+
+    /// The [substitute](Self::substitute) of an unreadable resource, with the authority of that resource's author.
+    pub fn stored_substitute(&self) -> Option<StoredResource> {
+        // Of resources that conflict, the oldest wins.
+        let mut stored = StoredResource::new(self.substitute()?, Revision::FIRST, self.version.modified);
+        stored.is_by_editor = self.is_by_editor();
+        let written = |name: &str| self.raw_json["metadata"]["annotations"][name].as_str().map(str::to_owned);
+        let is_synced = self.status.author.as_ref().is_some_and(Author::is_kubernetes);
+        let uid = written(UID_ANNOTATION).or_else(|| is_synced.then(String::new));
+        stored.resource.annotations.extend(uid.map(|uid| (UID_ANNOTATION.to_owned(), uid)));
+        // The substitute of a route must not own a host that the route has not owned. A policy claims none.
+        if (stored.is_by_editor || stored.resource.is_from_kubernetes()) && stored.id().kind.group() != SECURITY {
+            stored.created = self.version.created;
+            stored.claims = self.status.claims.clone();
+            let created = written(CREATED_ANNOTATION).map(|time| (CREATED_ANNOTATION.to_owned(), time));
+            stored.resource.annotations.extend(created);
+        }
+        Some(stored)
     }
 
     /// Whether an editor has written its content.

@@ -48,7 +48,8 @@ impl Snapshot {
         if record.content.is_ok() {
             record.into_stored().into_iter().for_each(|stored| self.replace(stored));
         } else {
-            self.following_trust(record.key.id(), |snapshot| snapshot.put_unreadable(record));
+            let substitute = record.stored_substitute().map(|stored| self.confined(stored));
+            self.following_trust(record.key.id(), |snapshot| snapshot.put_unreadable(record, substitute));
         }
     }
 
@@ -77,7 +78,7 @@ impl Snapshot {
             let is_affected =
                 |one: &StoredResource| one.id().namespace == namespace && one.resource.is_from_kubernetes();
             for stored in self.clone().iter().filter(|stored| is_affected(stored)) {
-                self.replace(StoredResource::clone(stored));
+                self.put(Arc::new(self.confined(StoredResource::clone(stored))));
             }
         }
     }

@@ -79,15 +79,11 @@ impl Snapshot {
         }
     }
 
-    /// Puts the fail-closed substitute of a record that cannot be decoded in place of its resource.
-    pub(crate) fn put_unreadable(&mut self, record: Record) {
+    /// Notes a record that cannot be decoded, and puts its confined substitute in place of its resource.
+    pub(crate) fn put_unreadable(&mut self, record: Record, substitute: Option<StoredResource>) {
         let Err(unreadable) = &record.content else { return };
         let reason = unreadable.to_string();
-        let modified = record.version.modified;
         self.take(&record.key);
-        // Of resources that conflict, the oldest wins.
-        let substitute =
-            record.substitute().map(|resource| Arc::new(StoredResource::new(resource, Revision::FIRST, modified)));
         if substitute.is_some() && record.key.id().is_some_and(|id| config_map::is_mesh_config(&id)) {
             let registry_only = OutboundTrafficPolicy { mode: OutboundTrafficMode::RegistryOnly, egress_proxy: None };
             self.set_mesh_config(MeshConfig { outbound_traffic_policy: Some(registry_only), ..MeshConfig::default() });
@@ -95,7 +91,7 @@ impl Snapshot {
         let unreadable = UnreadableEntry { reason, substitute: substitute.as_ref().map(|stored| stored.id().clone()) };
         Arc::make_mut(&mut self.unreadable).insert(record.key, unreadable);
         if let Some(stored) = substitute {
-            self.put(stored);
+            self.put(Arc::new(stored));
         }
     }
 
@@ -157,8 +153,8 @@ impl Snapshot {
         self.unreadable.get(&Key::from(id)).map(|unreadable| unreadable.reason.as_str())
     }
 
-    /// Adds or replaces a resource.
-    fn put(&mut self, mut stored: Arc<StoredResource>) {
+    /// Adds or replaces a resource that has been confined. It may be the substitute of an unreadable one.
+    pub(crate) fn put(&mut self, mut stored: Arc<StoredResource>) {
         if let Some(mesh_config) = config_map::mesh_config(&stored.resource) {
             self.set_mesh_config(mesh_config);
         }

@@ -294,6 +294,20 @@ fn the_quota_counts_all_own_ports_and_few_of_other_namespaces() {
 }
 
 #[test]
+fn the_substitute_of_a_tenants_unreadable_route_has_no_more_authority_than_that_route() {
+    let route =
+        synced("VirtualService", "{hosts: [web.shop.svc.cluster.local], http: [{directResponse: {status: 204}}]}");
+    let resource = read(&route.replace("namespace: shop", "namespace: evil")).remove(0).resource;
+    let json = resource.to_json().replace("\"hosts\"", "\"later\":1,\"hosts\"");
+    let revision = crate::testing::revision(9);
+    let version = resources::Version { created: revision, modified: revision, generation: 1, lease: None };
+    let mut snapshot = mesh(SERVICE);
+    snapshot.load(Record::decode((&resource.id).into(), version, Ok(json.as_bytes())));
+    let is_closed = |namespace| sent(&snapshot, &sidecar_in(namespace), ResourceType::Route).contains("evil");
+    assert!(is_closed("evil") && !is_closed("bank"));
+}
+
+#[test]
 fn the_jwks_of_a_policy_beyond_the_quota_is_not_fetched() {
     let policy = |number| {
         let spec = format!("{{jwtRules: [{{issuer: a, jwksUri: 'https://{number}.test/'}}]}}");
