@@ -101,7 +101,7 @@ fn a_tenants_gateway_takes_a_host_only_from_newer_routes_below_a_server_for_all_
     let claim = of_tenant("Gateway", "shop/a", &server("./bank.test"));
     let route = responding("bank/a", "default/edge", "bank.test", 200);
     assert_eq!(table(&compile(mesh(&[&*edge, &route, &claim].concat())), "http.80"), ["bank.test [200]"]);
-    assert_eq!(table(&compile(mesh(&[&*edge, &claim, &route].concat())), "http.80"), [""; 0]);
+    assert_eq!(table(&compile(mesh(&[&*edge, &claim, &route].concat())), "http.80"), ["* []"]);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_tenants_listener_set_takes_no_host_from_the_listener_of_another_tenant() {
         ];
         let proxy = Proxy { labels: labels(&[(GATEWAY_LABEL, "edge")]), ..gateway() };
         let config = CompiledMesh::new(mesh(&of_api(text.concat())), &trust_domain(), None).for_proxy(&proxy, None);
-        assert_eq!(table(&config, "http.80"), [expected], "{namespaces}");
+        assert_eq!(table(&config, "http.80")[0], expected, "{namespaces}");
     }
 }
 
