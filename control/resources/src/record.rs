@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::{LeaseId, Revision};
 
-use crate::{CREATED_ANNOTATION, FieldError, UID_ANNOTATION};
 use crate::kinds::{
     Claims, Id, KEY_PREFIX, Kind, Resource, SECURITY, StoredResource, UnreadableResource, config_map, redact_document,
 };
+use crate::{CREATED_ANNOTATION, FieldError, UID_ANNOTATION};
 
 /// The name of a stored resource. Unlike an [`Id`], it may name a kind that this release does not know.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
