@@ -59,6 +59,9 @@ async fn client_certificates_are_verified_for_a_whole_host() {
         a.test/ v1: {tls: shop, auth-tls-secret: default/shop, auth-tls-match-cn: CN=alice}
         a.test/more v2: {ssl-redirect: false}
         optional.test/ v1: {auth-tls-secret: shop, auth-tls-verify-client: optional}
+        open.test/ v1: {}
+        *.any.test/ v1: {auth-tls-secret: shop, auth-tls-verify-client: optional_no_ca}
+        own.any.test/ v2: {auth-tls-secret: shop, auth-tls-verify-client: optional}
         page.test/ v1: {auth-tls-secret: shop, auth-tls-verify-depth: 2, auth-tls-error-page: 'https://help.example/'}";
     let gateway = serve(table).await;
     let cases = "
@@ -68,6 +71,10 @@ async fn client_certificates_are_verified_for_a_whole_host() {
         GET https://a.test/more => 400
         GET a.test/more => 400
         GET https://a.test/ cert:alice sni:optional.test => 421
+        GET https://open.test/ cert:alice sni:optional.test => 421
+        GET https://open.test/ cert:alice => 200 >x-forwarded-client-cert
+        GET https://a.any.test/ cert:untrusted => 200
+        GET https://own.any.test/ cert:untrusted sni:a.any.test => 421
         GET https://optional.test/ ssl-client-subject-dn:CN=root => 200 >ssl-client-verify:NONE >ssl-client-subject-dn
         GET https://page.test/ => 302 location:https://help.example/";
     gateway.expect(cases).await;

@@ -298,7 +298,7 @@ impl GatewayPort<'_> {
             tls::add_tables(self, servers, builder);
             gateway_api::add_tables(self, declared, builder);
             if let Some(ingress) = self.ingress {
-                builder.add_table(self.https_table("Ingress"), self.port, ingress.routes(self, builder), |_| false);
+                ingress.add_tables(self, builder);
             }
         } else if !is_tcp(servers, declared) {
             let mut table = self.hosts(servers, builder);

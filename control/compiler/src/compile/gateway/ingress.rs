@@ -4,6 +4,8 @@
 //!   host.
 //! - All hosts share one route table for HTTPS, because browsers reuse a connection for all names of its certificate. A
 //!   route that needs a client certificate checks the SNI itself.
+//! - A connection that asks for a client certificate has another table, with only the hosts that have the same CAs.
+//!   Policies and backends trust the subject of that certificate, so no host may get one from the CA of another host.
 
 use std::collections::BTreeMap;
 
@@ -54,9 +56,17 @@ pub(super) struct IngressPort<'a> {
 enum Handshake {
     /// The connection goes to the backend of the host with this name.
     Passthrough(String),
-    /// Without a certificate, the proxy signs one itself. `clients` has their CAs, and whether any other CA is
-    /// accepted.
-    Terminate { certificate: Option<Id>, clients: Option<(Id, bool)> },
+    /// Without a certificate, the proxy signs one itself.
+    Terminate { certificate: Option<Id>, clients: Option<ClientCas> },
+}
+
+/// How a handshake verifies the certificates of clients.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct ClientCas {
+    /// The Secret with the CAs.
+    secret: Id,
+    /// Whether a certificate of any other CA is accepted too.
+    accepts_any: bool,
 }
 
 /// What the Ingresses say about one server name.
@@ -177,6 +187,50 @@ impl<'a> IngressPort<'a> {
         table
     }
 
+    /// Adds the route tables of the port for HTTPS.
+    pub(super) fn add_tables(self, port: GatewayPort<'_>, builder: &TableBuilder<'_>) {
+        let all = self.routes(port, builder);
+        for (clients, mut table) in self.tables_by_client_cas(port, &all, builder) {
+            table.append("*", builder.compile([misdirected()]));
+            builder.add_table(table_name(port, Some(&clients)), port.port, table, |_| true);
+        }
+        builder.add_table(table_name(port, None), port.port, all, |_| false);
+    }
+
+    /// The virtual hosts of `all` whose handshakes ask for a client certificate. Below a wildcard of such a table, the
+    /// hosts with another handshake respond with status 421.
+    fn tables_by_client_cas(
+        self,
+        port: GatewayPort<'_>,
+        all: &RouteTable,
+        builder: &TableBuilder<'_>,
+    ) -> BTreeMap<ClientCas, RouteTable> {
+        let mut tables = BTreeMap::<_, RouteTable>::new();
+        if !self.class.ingresses().any(|ingress| ingress.annotations.has(settings::AUTH_TLS_SECRET)) {
+            return tables;
+        }
+        let mut cas_by_name = BTreeMap::new();
+        for (handshake, (_, names)) in self.handshakes(port) {
+            let clients = if let Handshake::Terminate { clients, .. } = handshake { clients } else { None };
+            tables.extend(clients.clone().map(|clients| (clients, RouteTable::default())));
+            cas_by_name.extend(names.into_iter().map(|name| (name, clients.clone())));
+        }
+        for host in all.clone().into_hosts() {
+            let domain = host.domains[0].clone();
+            // The first of these handshakes is the one that the domain selects as an SNI.
+            let covering: Vec<_> = claiming_names(&domain).filter_map(|name| cas_by_name.get(&name)).collect();
+            for clients in covering.iter().copied().flatten() {
+                let table = tables.entry(clients.clone()).or_default();
+                if covering[0].as_ref() == Some(clients) {
+                    *table.host(&domain) = host.clone();
+                } else {
+                    table.add_if_absent(&domain, || builder.compile([misdirected()]));
+                }
+            }
+        }
+        tables
+    }
+
     /// The server names of each kind of handshake, with the Ingress that has the handshake for the first of them.
     fn handshakes(self, port: GatewayPort<'_>) -> BTreeMap<Handshake, (Source, Vec<String>)> {
         let snapshot = self.class.snapshot;
@@ -214,7 +268,8 @@ impl<'a> IngressPort<'a> {
         let hosts = self.hosts();
         let of_host = |host: &IngressHost<'a>| {
             let clients = access::client_validation(host, host.decider).ok().flatten().filter(|_| host.name != "*");
-            let clients = clients.map(|one| (one.secret, one.certificate.is_unverified));
+            let clients =
+                clients.map(|one| ClientCas { secret: one.secret, accepts_any: one.certificate.is_unverified });
             let certificate = host.certificate().filter(|_| host.name != "*" || default.is_none());
             let handshake = match (self.translation(port, host).passthrough(), certificate, clients) {
                 (Some(_), ..) => Some(Handshake::Passthrough(host.name.to_owned())),
@@ -277,14 +332,15 @@ impl<'a> IngressPort<'a> {
                         min_protocol_version: self.class.settings().value(settings::SSL_PROTOCOLS),
                         ..Default::default()
                     };
-                    if let Some((secret, accepts_any)) = clients {
+                    let table = table_name(port, clients.as_ref());
+                    if let Some(ClientCas { secret, accepts_any }) = clients {
                         // The routes require the certificate, so that a client without one gets a response.
                         settings.mode = TlsMode::OptionalMutual;
                         settings.ca_cert_credential_name = ca_name(&secret);
                         settings.insecure_skip_verify = accepts_any;
                     }
                     let tls = Some(server_tls(source.clone(), &settings, port.gateways.compiled));
-                    let chain = FilterChain::new(source, ChainAction::Route(port.https_table("Ingress")));
+                    let chain = FilterChain::new(source, ChainAction::Route(table));
                     chains.add(server_names, FilterChain { tls, ..chain });
                 }
             }
@@ -302,12 +358,19 @@ impl<'a> IngressPort<'a> {
         for handshake in self.handshakes(port).into_keys() {
             let Handshake::Terminate { certificate, clients } = handshake else { continue };
             secrets.extend(certificate.and_then(|id| tls::certificate_secret(&names::secret(&id), find(&id)?)));
-            secrets.extend(clients.and_then(|(id, _)| {
+            secrets.extend(clients.and_then(|ClientCas { secret: id, .. }| {
                 Some(tls::ca_secret(&ca_name(&id), find(&id)?.ca_certificates()?, find(&id)?.crls()))
             }));
         }
         secrets
     }
+}
+
+/// The route table of the connections that verify their clients with these CAs.
+fn table_name(port: GatewayPort<'_>, clients: Option<&ClientCas>) -> String {
+    let Some(ClientCas { secret, accepts_any }) = clients else { return port.https_table("Ingress") };
+    let mode = if *accepts_any { "unverified" } else { "verified" };
+    port.https_table(&format!("Ingress.{mode}.{}.{}", secret.namespace, secret.name))
 }
 
 /// It differs from the name of any certificate.
