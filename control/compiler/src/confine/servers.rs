@@ -24,10 +24,11 @@ const WEB_PORTS: [u16; 2] = [80, 443];
 
 /// The servers of a Gateway that a proxy may open.
 ///
-/// A withheld protection closes all servers. Otherwise a server for `*` could get the requests of a closed one, without
-/// asking for its client certificate.
+/// A withheld protection or an excess of the quota closes all servers. Otherwise a server for `*` could get the
+/// requests of a closed one, without asking for its client certificate.
 pub(crate) fn servers<'a>(mesh: &Mesh, stored: &'a Arc<StoredResource>, proxy: &Proxy) -> Vec<&'a Server> {
-    let is_open = fields::closure(stored, &Source::default(), &proxy.namespace).is_none();
+    let is_open = fields::closure(stored, &Source::default(), &proxy.namespace).is_none()
+        && mesh.quota.excess(stored.id()).is_none();
     let gateway = stored.seen_by(&proxy.namespace).spec::<Gateway>().filter(|_| is_open);
     let servers = gateway.into_iter().flat_map(|gateway| &gateway.servers);
     servers.filter(|server| may_listen(mesh, stored, server, proxy)).collect()

@@ -76,6 +76,8 @@ pub(crate) enum Unit {
     Scripts,
     ScriptBytes,
     JwksUrls,
+    ServerHosts,
+    TlsWildcards,
 }
 
 /// One or more destination rules for the same host or wildcard.

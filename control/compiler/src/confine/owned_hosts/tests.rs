@@ -80,6 +80,23 @@ fn a_tenants_wildcard_gets_no_owned_host_on_any_port() {
 }
 
 #[test]
+fn a_tenants_gateway_beyond_the_quota_of_wildcards_opens_no_server() {
+    let with_servers = |name: &str, hosts: std::ops::Range<usize>| {
+        let server = |index| {
+            let tls = "tls: {mode: SIMPLE, credentialName: site}";
+            format!("{{port: {{name: a{index}, number: 443, protocol: HTTPS}}, {tls}, hosts: ['*.a{index}.test']}}")
+        };
+        of_tenant("Gateway", name, &format!("servers: [{}]", hosts.map(server).collect::<Vec<_>>().join(", ")))
+    };
+    let before = mesh(&(secret("site", "*.test") + &with_servers("shop/a", 0..63)));
+    for (end, served) in [(64, 64), (65, 63)] {
+        let more = with_servers("shop/b", 63..end);
+        assert_eq!(server_names(&compile(with(&before, &more))).len(), served);
+        assert_eq!(warnings(&before, &more).iter().any(|one| one.message.contains("quota")), served < end);
+    }
+}
+
+#[test]
 fn a_host_keeps_the_routes_that_its_most_specific_entries_admit() {
     let servers = "servers: [{port: {name: a, number: 80, protocol: HTTP}, hosts: ['*']}, \
                    {port: {name: b, number: 81, protocol: HTTP}, \

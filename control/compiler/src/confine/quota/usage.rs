@@ -1,4 +1,4 @@
-//! The quota of a tenant's resources without routes: what its clusters, filters and key sets cost.
+//! The quota of a tenant's resources without routes: what its clusters, servers, filters and key sets cost.
 //!
 //! A few bytes of YAML can generate millions of xDS clusters, or gigabytes of hash tables. The rules for one host are
 //! merged, and a wildcard covers many hosts. So only the sum over a namespace bounds the cost.
@@ -10,6 +10,7 @@ use resources::{
     kinds::{
         ADDED_BYTES_MAX,
         destination_rule::{ConsistentHash, DestinationRule},
+        gateway::Server,
         gateway_api::BackendTlsPolicy,
         request_authentication::JwtRule,
     },
@@ -49,6 +50,9 @@ fn limit(unit: Unit, is_by_editor: bool) -> (usize, &'static str) {
         Unit::ScriptBytes => (128 << 10, "bytes of scripts"),
         // The control plane fetches and stores the JWKS of each.
         Unit::JwksUrls => (8, "JWKS URLs"),
+        Unit::ServerHosts => (1_000, "hosts in the servers of Istio's Gateways"),
+        // The route table of such a server protects each host of another namespace that the wildcard covers.
+        Unit::TlsWildcards => (64, "wildcards in the TLS servers of Istio's Gateways"),
     }
 }
 
@@ -61,6 +65,7 @@ pub(super) fn has_usage(stored: &StoredResource) -> bool {
         Spec::DestinationRule(_)
         | Spec::BackendTlsPolicy(_)
         | Spec::ServiceEntry(_)
+        | Spec::Gateway(_)
         | Spec::ProxySettings(_)
         | Spec::TrafficExtension(_)
         | Spec::RequestAuthentication(_) => true,
@@ -87,6 +92,13 @@ pub(super) fn usage(mesh: &Mesh, stored: &StoredResource) -> Usage {
             let names: usize = entry.subject_alt_names.iter().map(String::len).sum();
             let of_cluster = entry.endpoints.len() * ENDPOINT_BYTES + names;
             usage.amounts.push((Unit::Bytes, of_cluster.saturating_mul(declared_ports(&stored.resource.spec))));
+        }
+        Spec::Gateway(gateway) => {
+            let of_tls = gateway.servers.iter().filter(|server| server.tls().is_some()).flat_map(Server::host_names);
+            usage.amounts.extend([
+                (Unit::ServerHosts, gateway.servers.iter().map(|server| server.hosts.len()).sum()),
+                (Unit::TlsWildcards, of_tls.filter(|host| host.starts_with('*')).count()),
+            ]);
         }
         Spec::RateLimit(_) => usage.amounts.push((Unit::Bytes, BUCKETS_BYTES)),
         Spec::ProxySettings(settings) => usage.amounts.extend([
