@@ -3,7 +3,7 @@ mod documentation;
 use std::{collections::BTreeSet, path::Path};
 
 use proto::envoy::config::cluster::v3::Cluster;
-use resources::UID_ANNOTATION;
+use resources::{UID_ANNOTATION, kinds::cluster_peer::PEERS_NAMESPACE};
 
 use super::*;
 use crate::{
@@ -164,6 +164,17 @@ fn a_field_without_a_row_reaches_no_proxy() {
     let (own, fields) = Pruning::run(&stored, &tree, Reach::Own).unwrap();
     assert_eq!(own.spec.to_value().to_string(), r#"{"host":"web","trafficPolicy":{}}"#);
     assert!(fields[0].path == "spec.trafficPolicy.loadBalancer" && fields[0].is_protection);
+}
+
+#[test]
+fn a_cluster_peer_from_kubernetes_keeps_its_fields() {
+    let id = Id::new(Kind::ClusterPeer, PEERS_NAMESPACE, "a");
+    let spec = id.kind.spec_from_value(&serde_json::json!({"trustDomain": "east"})).unwrap();
+    let template = read(&synced("DestinationRule", "{host: web}")).remove(0).resource;
+    let mut snapshot = mesh(&synced("DestinationRule", "{host: web}"));
+    let stored = StoredResource::clone(snapshot.get(&template.id).unwrap());
+    snapshot.replace(StoredResource { resource: Resource { id: id.clone(), spec, ..template }, ..stored });
+    assert!(snapshot.get(&id).unwrap().withheld.is_none());
 }
 
 #[test]
