@@ -138,9 +138,12 @@ impl<'a> HostOwners<'a> {
     }
 
     /// All hosts and wildcards that have an owner. A wildcard precedes the names that it covers.
+    ///
+    /// The hosts of a Gateway beyond the quota are left out, because each name costs work in each route table.
     pub(super) fn owned_names(&self) -> &[String] {
         self.owned.get_or_init(|| {
             let gateways = self.mesh.snapshot.all::<Gateway>().filter(|(stored, spec)| (self.serves)(stored, spec));
+            let gateways = gateways.filter(|(stored, _)| self.mesh.quota.excess(stored.id()).is_none());
             let ingresses = self.class.into_iter().flat_map(Class::ingresses).map(|ingress| ingress.stored);
             let claims = gateways.map(|(stored, _)| &**stored).chain(ingresses);
             let assigned = self.class.into_iter().flat_map(Class::assigned_hosts).chain(self.listeners.keys().copied());

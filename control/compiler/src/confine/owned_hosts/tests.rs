@@ -97,6 +97,17 @@ fn a_tenants_gateway_beyond_the_quota_of_wildcards_opens_no_server() {
 }
 
 #[test]
+fn a_gateway_beyond_the_quota_of_hosts_adds_no_virtual_host() {
+    let server = |hosts: &str| format!("servers: [{{port: {{number: 80, protocol: HTTP}}, hosts: [{hosts}]}}]");
+    let before = istio("Gateway", "edge", &server("'*'")) + &responding("bank/a", "default/edge", "*", 200);
+    for (count, virtual_hosts) in [(2, 3), (1_001, 1)] {
+        let hosts: Vec<_> = (0..count).map(|index| format!("./a{index}.test")).collect();
+        let text = before.clone() + &of_tenant("Gateway", "shop/a", &server(&hosts.join(", ")));
+        assert_eq!(table(&compile(mesh(&text)), "http.80").len(), virtual_hosts);
+    }
+}
+
+#[test]
 fn a_host_keeps_the_routes_that_its_most_specific_entries_admit() {
     let servers = "servers: [{port: {name: a, number: 80, protocol: HTTP}, hosts: ['*']}, \
                    {port: {name: b, number: 81, protocol: HTTP}, \
