@@ -19,8 +19,9 @@ use crate::{
     translate::source_of,
 };
 
-/// A gateway exists to serve these ports, so it needs no Service for them.
-const WEB_PORTS: [u16; 2] = [80, 443];
+/// A gateway exists to serve these two ports, so it needs no Service for them.
+const HTTP_PORT: u16 = 80;
+const HTTPS_PORT: u16 = 443;
 
 /// The servers of a Gateway that a proxy may open.
 ///
@@ -43,7 +44,7 @@ pub(super) fn closed_ports(mesh: &Mesh, stored: &StoredResource, gateway: &Gatew
     let reason = |(index, _)| {
         let message = format!(
             "the gateway of another namespace skips this server, because no Service of that gateway has its port, or \
-             because it takes the port 80 or 443 for plain TCP; an administrator can add a port to the Service, or \
+             because it takes port 80 for TLS, or 80 or 443 for plain TCP; an administrator can add a port to the Service, or \
              give this namespace the label {TRUSTED_LABEL}=true"
         );
         let source = source_of(stored.id()).at(format_args!("spec.servers[{index}].port"));
@@ -56,6 +57,7 @@ pub(super) fn closed_ports(mesh: &Mesh, stored: &StoredResource, gateway: &Gatew
 /// Service's number or by the proxy's. Istio's Bookinfo names the latter.
 ///
 /// A server for plain TCP takes all connections of its port. On a web port, those would be for the hosts of others.
+/// The same holds for TLS on the port of HTTP, because a passthrough for `*` also gets the connections without TLS.
 fn may_listen(mesh: &Mesh, stored: &StoredResource, server: &Server, proxy: &Proxy) -> bool {
     if !is_confined_in(&mesh.snapshot, stored, &proxy.namespace) {
         return true;
@@ -64,6 +66,12 @@ fn may_listen(mesh: &Mesh, stored: &StoredResource, server: &Server, proxy: &Pro
     let services = mesh.registry.serving(&proxy.namespace, &proxy.labels);
     let ports = services.iter().flat_map(|host| &host.ports);
     let exposed: Vec<_> = ports.filter(|port| port.number == number || port.at_proxy(proxy) == Some(number)).collect();
-    let is_web = WEB_PORTS.contains(&number) || exposed.iter().any(|port| WEB_PORTS.contains(&port.number));
-    if is_web { !server.is_plain_tcp() } else { !exposed.is_empty() }
+    let is_port = |web: u16| number == web || exposed.iter().any(|port| port.number == web);
+    if is_port(HTTP_PORT) {
+        !server.is_plain_tcp() && server.tls().is_none()
+    } else if is_port(HTTPS_PORT) {
+        !server.is_plain_tcp()
+    } else {
+        !exposed.is_empty()
+    }
 }

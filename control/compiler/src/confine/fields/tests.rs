@@ -259,13 +259,17 @@ fn a_gateway_gets_no_file_and_no_new_port_from_a_tenant() {
 }
 
 #[test]
-fn a_tenant_gets_no_web_port_for_plain_tcp() {
-    let route = synced("VirtualService", "{hosts: ['*'], gateways: [a], tcp: [{route: [{destination: {host: web}}]}]}");
-    let server = synced("Gateway", "{servers: [{hosts: ['*'], port: {number: 80, protocol: TCP}}]}");
-    let snapshot = with(&with(&mesh(SERVICE), &route), &server);
-    for (namespace, is_open) in [("shop", true), ("default", false)] {
-        let proxy = Proxy { namespace: namespace.to_owned(), labels: [].into(), ..gateway() };
-        assert_eq!(sent(&snapshot, &proxy, ResourceType::Listener).contains("web.shop"), is_open, "{namespace}");
+fn a_tenant_forwards_no_connections_of_the_port_for_http() {
+    let to_web = "route: [{destination: {host: web}}]";
+    let routes = format!("tcp: [{{{to_web}}}], tls: [{{match: [{{sniHosts: ['*']}}], {to_web}}}]");
+    let route = synced("VirtualService", &format!("{{hosts: ['*'], gateways: [a], {routes}}}"));
+    for protocol in ["TCP}", "TLS}, tls: {mode: PASSTHROUGH}"] {
+        let server = format!("{{servers: [{{hosts: ['*'], port: {{number: 80, protocol: {protocol}}}]}}");
+        let snapshot = with(&with(&mesh(SERVICE), &route), &synced("Gateway", &server));
+        for (namespace, is_open) in [("shop", true), ("default", false)] {
+            let proxy = Proxy { namespace: namespace.to_owned(), labels: [].into(), ..gateway() };
+            assert_eq!(sent(&snapshot, &proxy, ResourceType::Listener).contains("web.shop"), is_open, "{namespace}");
+        }
     }
 }
 
