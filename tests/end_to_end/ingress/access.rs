@@ -60,7 +60,7 @@ async fn client_certificates_are_verified_for_a_whole_host() {
         a.test/more v2: {ssl-redirect: false}
         optional.test/ v1: {auth-tls-secret: shop, auth-tls-verify-client: optional}
         open.test/ v1: {}
-        *.any.test/ v1: {auth-tls-secret: shop, auth-tls-verify-client: optional_no_ca}
+        '*.any.test/ v1': {auth-tls-secret: shop, auth-tls-verify-client: optional_no_ca}
         own.any.test/ v2: {auth-tls-secret: shop, auth-tls-verify-client: optional}
         page.test/ v1: {auth-tls-secret: shop, auth-tls-verify-depth: 2, auth-tls-error-page: 'https://help.example/'}";
     let gateway = serve(table).await;
