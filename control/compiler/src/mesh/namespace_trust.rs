@@ -31,8 +31,7 @@ pub(crate) fn is_trusted_name(snapshot: &Snapshot, namespace: &str) -> bool {
 
 /// Whether a tenant has written this version of a resource.
 pub(crate) fn is_by_tenant(snapshot: &Snapshot, stored: &StoredResource) -> bool {
-    // A `ClusterPeer` has a namespace only in the store. In Kubernetes it is cluster-scoped, so no tenant can write it.
-    let is_synced = stored.resource.is_from_kubernetes() && stored.id().kind != Kind::ClusterPeer;
+    let is_synced = stored.resource.is_from_kubernetes() && !stored.id().kind.is_cluster_scoped();
     stored.is_by_editor || is_synced && !is_trusted_name(snapshot, &stored.id().namespace)
 }
 

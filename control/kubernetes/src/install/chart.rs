@@ -232,7 +232,7 @@ mod tests {
             let group = source.api_resource("").group;
             write!(kinds, "- {{group: {group}, plural: {}", names.plural).unwrap();
             if group != gateway_api::GROUP {
-                kinds.push_str(if kind.is_namespaced() && kind != Kind::ClusterPeer { "" } else { ", scope: Cluster" });
+                kinds.push_str(if kind.is_cluster_scoped() { ", scope: Cluster" } else { "" });
                 let crd =
                     ["meshstore", "multicluster"].into_iter().find(|crd| group.starts_with(crd)).unwrap_or("istio");
                 let [versions, short] = [source.versions(), names.short].map(|list| list.join(", "));

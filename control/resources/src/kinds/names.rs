@@ -85,6 +85,12 @@ impl Kind {
         self.names().group
     }
 
+    /// Whether its objects have no namespace in Kubernetes, so that no tenant can write them there. A `ClusterPeer` has
+    /// a namespace only in the store.
+    pub fn is_cluster_scoped(self) -> bool {
+        !self.is_namespaced() || self == Self::ClusterPeer
+    }
+
     /// The API group in keys of the store.
     pub fn key_group(self) -> &'static str {
         if self.group().is_empty() { "core" } else { self.group() }
