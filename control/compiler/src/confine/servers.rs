@@ -14,14 +14,11 @@ use crate::{
         Mesh,
         istio_gateways::{selected_proxies, serves},
         namespace_trust::{TRUSTED_LABEL, is_confined_in},
+        ownership::{WEB_PORTS, takes_web_port},
     },
     proxy::Proxy,
     translate::source_of,
 };
-
-/// A gateway exists to serve these two ports, so it needs no Service for them.
-const HTTP_PORT: u16 = 80;
-const HTTPS_PORT: u16 = 443;
 
 /// The servers of a Gateway that a proxy may open.
 ///
@@ -56,8 +53,7 @@ pub(super) fn closed_ports(mesh: &Mesh, stored: &StoredResource, gateway: &Gatew
 /// A tenant opens no port of another namespace's proxy. It may use those that the proxy's owner has exposed, by the
 /// Service's number or by the proxy's. Istio's Bookinfo names the latter.
 ///
-/// A server for plain TCP takes all connections of its port. On a web port, those would be for the hosts of others.
-/// The same holds for TLS on the port of HTTP, because a passthrough for `*` also gets the connections without TLS.
+/// A gateway exists to serve the web ports, so it needs no Service for them.
 fn may_listen(mesh: &Mesh, stored: &StoredResource, server: &Server, proxy: &Proxy) -> bool {
     if !is_confined_in(&mesh.snapshot, stored, &proxy.namespace) {
         return true;
@@ -66,12 +62,8 @@ fn may_listen(mesh: &Mesh, stored: &StoredResource, server: &Server, proxy: &Pro
     let services = mesh.registry.serving(&proxy.namespace, &proxy.labels);
     let ports = services.iter().flat_map(|host| &host.ports);
     let exposed: Vec<_> = ports.filter(|port| port.number == number || port.at_proxy(proxy) == Some(number)).collect();
-    let is_port = |web: u16| number == web || exposed.iter().any(|port| port.number == web);
-    if is_port(HTTP_PORT) {
-        !server.is_plain_tcp() && server.tls().is_none()
-    } else if is_port(HTTPS_PORT) {
-        !server.is_plain_tcp()
-    } else {
-        !exposed.is_empty()
+    match WEB_PORTS.into_iter().find(|web| number == *web || exposed.iter().any(|port| port.number == *web)) {
+        Some(web) => !takes_web_port(web.into(), server.is_plain_tcp(), server.tls().is_some()),
+        None => !exposed.is_empty(),
     }
 }

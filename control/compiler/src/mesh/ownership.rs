@@ -21,6 +21,18 @@ pub(crate) fn claiming_names(host: &str) -> impl Iterator<Item = String> {
     (!host.starts_with('*')).then(|| host.to_owned()).into_iter().chain(wildcards)
 }
 
+/// The ports to which browsers send the requests for every host of a gateway.
+pub(crate) const WEB_PORTS: [u16; 2] = [80, 443];
+
+/// Whether a listener on this port would get the web requests for the hosts of other namespaces.
+///
+/// A listener for plain TCP takes all connections of its port. The same holds for TLS on the port of HTTP, because a
+/// passthrough for `*` also gets the connections without TLS.
+pub(crate) fn takes_web_port(port: u32, is_plain_tcp: bool, has_tls: bool) -> bool {
+    let [http, https] = WEB_PORTS.map(u32::from);
+    port == http && (is_plain_tcp || has_tls) || port == https && is_plain_tcp
+}
+
 /// The resource with the oldest claim to a host, among the Ingresses or Gateways that `competes` accepts.
 pub(super) fn oldest_claim<'a>(
     snapshot: &'a Snapshot,

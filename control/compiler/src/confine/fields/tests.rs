@@ -259,6 +259,25 @@ fn a_gateway_gets_no_file_and_no_new_port_from_a_tenant() {
 }
 
 #[test]
+fn a_listener_set_of_a_tenant_takes_no_web_port() {
+    let shared = "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: edge}, spec: {\
+                  gatewayClassName: istio, allowedListeners: {namespaces: {from: All}}, \
+                  listeners: [{name: http, port: 8080, protocol: HTTP}]}}";
+    let [tcp, tls] = ["TCP", "TLS, tls: {mode: Passthrough}"];
+    for (port, protocol, is_open) in [(80, tcp, false), (80, tls, false), (443, tcp, false), (443, tls, true)] {
+        let listeners = format!("[{{name: a, port: {port}, protocol: {protocol}}}]");
+        let set = synced(
+            "ListenerSet",
+            &format!("{{parentRef: {{name: edge, namespace: default}}, listeners: {listeners}}}"),
+        );
+        let untrusted = with(&mesh(shared), &set);
+        for (snapshot, is_open) in [(with(&untrusted, TRUST), true), (untrusted, is_open)] {
+            assert_eq!(accepted(&snapshot, Kind::ListenerSet)["status"] == "True", is_open, "{protocol} on {port}");
+        }
+    }
+}
+
+#[test]
 fn a_tenant_forwards_no_connections_of_the_port_for_http() {
     let to_web = "route: [{destination: {host: web}}]";
     let routes = format!("tcp: [{{{to_web}}}], tls: [{{match: [{{sniHosts: ['*']}}], {to_web}}}]");

@@ -14,6 +14,7 @@ use resources::{
 };
 
 use super::{Resolver, allows_namespace, existing, parent::Parent, termination::Termination};
+use crate::mesh::{namespace_trust::is_confined_in, ownership::takes_web_port};
 
 /// A listener as a resource declares it.
 pub(crate) struct DeclaredListener<'a> {
@@ -105,7 +106,8 @@ impl<'a> Resolver<'a> {
                 // The listeners that have a port agree on its protocol, so checking the first is enough.
                 let first_of_port = taken.range((port, "")..).next().map(|(_, other)| other);
                 let mut earlier = first_of_port.into_iter().chain(taken.get(&(port, spec.hostname()))).copied();
-                (spec, earlier.find_map(|(owner, other)| conflict(spec, owner, other)))
+                let lost_to = earlier.find_map(|(owner, other)| conflict(spec, owner, other));
+                (spec, lost_to.or_else(|| self.web_port_conflict(parent, spec)))
             });
             let lost: Vec<_> = lost.collect();
             for &(spec, ref lost_to) in &lost {
@@ -118,6 +120,21 @@ impl<'a> Resolver<'a> {
             }
         }
         all
+    }
+
+    /// Keeps a tenant's listener set from taking a web port that the Gateway of another namespace does not use yet.
+    fn web_port_conflict(self, parent: Parent<'a>, spec: &ListenerSpec) -> Option<ConditionError> {
+        let protocol = spec.protocol()?;
+        let is_confined = |stored: &Arc<_>| is_confined_in(self.snapshot, stored, &parent.gateway_id.namespace);
+        let takes_port = takes_web_port(spec.port, protocol == ListenerProtocol::Tcp, protocol.has_tls());
+        (takes_port && self.snapshot.get(parent.id).is_some_and(is_confined)).then(|| {
+            let Parent { gateway_id, .. } = parent;
+            let message = format!(
+                "{} on port {} would get the requests for the other hosts of {gateway_id}: use another port",
+                spec.protocol, spec.port
+            );
+            ConditionError::new("ProtocolConflict", message)
+        })
     }
 
     /// Checks that a listener is valid, apart from its certificates.
