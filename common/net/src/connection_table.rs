@@ -7,15 +7,18 @@
 //! - Only [`CANDIDATES_MAX`] connections are compared, so that a flood of new ones costs little.
 //! - A table with a budget sheds by `shedding` first. It evicts as above only from a client that has most of the table.
 
+mod account;
 mod budget;
+mod counted_bytes;
 mod shedding;
+mod totals;
 mod usage;
 
 use std::{
     cmp::Reverse,
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
     net::IpAddr,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -25,9 +28,11 @@ use tokio::{sync::oneshot, time::Instant};
 use tracing::warn;
 use types::host_prefix;
 
-use self::budget::Totals;
+use self::{account::Ledger, budget::Excess, totals::Totals};
 pub use self::{
-    budget::{Account, Awaits, Load, Reservation, Transfer},
+    account::{Account, Awaits, Namespace, Reservation, Task, Transfer},
+    budget::Load,
+    counted_bytes::CountedBytes,
     usage::{Resource, Usage},
 };
 use crate::activity::Activity;
@@ -45,9 +50,8 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// The open connections of one or more listeners.
 #[derive(Debug)]
 pub struct ConnectionTable {
-    limit: &'static str,
     max: usize,
-    budget: Option<Usage>,
+    has_budget: bool,
     totals: Totals,
     table: Mutex<Table>,
 }
@@ -69,13 +73,20 @@ impl From<IpAddr> for ClientKey {
 
 #[derive(Debug, Default)]
 struct Table {
+    /// The name of the limit of connections, for the log.
+    limit: &'static str,
     open: Slab<Connection>,
+    /// The accounts of tasks in the background, and of connections that have closed. Most of the latter are gone.
+    unconnected: Vec<Weak<Ledger>>,
     /// The number of connections of each client.
     clients: HashMap<ClientKey, usize>,
     /// The clients that held a large part of a budget when the connections were last ranked.
     heavy: HashSet<ClientKey>,
-    /// The connections that were evicted or refused, by [`Resource`].
+    /// By [`Resource`]: the namespaces that were above their share then.
+    excesses: [HashMap<Namespace, Excess>; 3],
+    /// The work that was shed or refused, by [`Resource`].
     shed: [u64; 3],
+    shed_by_namespace: BTreeMap<(Arc<str>, &'static str), u64>,
     warned: Option<Instant>,
 }
 
@@ -85,6 +96,7 @@ struct Connection {
     activity: Arc<Activity>,
     account: Account,
     has_identity: bool,
+    is_exempt: bool,
     /// Dropping it makes the connection's task close the connection.
     _open: oneshot::Sender<()>,
 }
@@ -119,15 +131,17 @@ impl ConnectionTable {
 
     /// As [`Self::new`], and the table sheds connections when their [`Account`]s together exceed `budget`.
     pub fn with_budget(limit: &'static str, max: usize, budget: Option<Usage>) -> Arc<Self> {
-        Arc::new(Self { limit, max, budget, totals: Totals::default(), table: Mutex::default() })
+        let totals = Totals::new(budget.unwrap_or(Usage { bytes: usize::MAX, requests: usize::MAX }));
+        let table = Mutex::new(Table { limit, ..Table::default() });
+        Arc::new(Self { max, has_budget: budget.is_some(), totals, table })
     }
 
     /// A slot for a new connection. `None` if the table is full or out of memory, and no connection may be evicted.
     pub fn admit(self: &Arc<Self>, client: impl Into<ClientKey>) -> Option<(Slot, Evicted)> {
         let client = client.into();
         let mut table = self.table.lock();
-        if self.budget.is_some() && !self.make_room_for_connection(&mut table, &client) {
-            table.count_shed(Resource::Memory, &client, Resource::Memory.name());
+        if self.has_budget && !self.make_room_for_connection(&mut table, &client) {
+            table.count_shed(Resource::Memory, &None, Some(&client));
             return None;
         }
         if table.open.len() >= self.max {
@@ -136,13 +150,13 @@ impl ConnectionTable {
                 |key: usize| table.clients.get(&table.open[key].client).is_some_and(|count| *count > self.max / 2);
             let evicted = table
                 .eviction_candidate(&client)
-                .filter(|(rank, key)| self.budget.is_none() || (*rank != EvictionRank::New && has_most(*key)))
+                .filter(|(rank, key)| !self.has_budget || (*rank != EvictionRank::New && has_most(*key)))
                 .map(|(_, key)| key);
             let victim = evicted.map_or(&client, |key| &table.open[key].client).clone();
-            table.count_shed(Resource::Connections, &victim, self.limit);
+            table.count_shed(Resource::Connections, &None, Some(&victim));
             self.evict(&mut table, evicted?);
         }
-        let account = Account::open(self, &client);
+        let account = Account::open(self, Some(client.clone()));
         let activity = Arc::<Activity>::default();
         let (open, evicted) = oneshot::channel();
         *table.clients.entry(client.clone()).or_default() += 1;
@@ -151,14 +165,17 @@ impl ConnectionTable {
             activity: activity.clone(),
             account: account.clone(),
             has_identity: false,
+            is_exempt: false,
             _open: open,
         });
         Some((Slot { all: self.clone(), key, activity, account }, evicted))
     }
 
     fn evict(&self, table: &mut Table, key: usize) {
-        self.totals.closing.fetch_add(1, Relaxed);
-        table.remove(key);
+        self.totals.begin_closing();
+        if let Some(ledger) = table.remove(key).ledger() {
+            ledger.write_off();
+        }
     }
 }
 
@@ -173,7 +190,7 @@ impl Table {
         let stride = self.open.len().div_ceil(CANDIDATES_MAX).max(1);
         let keys = (rand::random_range(0..stride)..self.open.len()).step_by(stride);
         let evictable = keys.filter_map(|key| {
-            let connection = self.open.get(key)?;
+            let connection = self.open.get(key).filter(|connection| !connection.is_exempt)?;
             let others = count(&connection.client);
             let idle_since = connection.activity.idle_since();
             let has_more = others > FAIR_SHARE_FACTOR * (own + 1);
@@ -189,23 +206,33 @@ impl Table {
         evictable.min().map(|((rank, ..), key)| (rank, key))
     }
 
-    fn count_shed(&mut self, resource: Resource, client: &ClientKey, limit: &str) {
+    fn count_shed(&mut self, resource: Resource, namespace: &Namespace, client: Option<&ClientKey>) {
         self.shed[resource as usize] += 1;
+        self.count_for_namespace(resource.name(), namespace);
         if self.warned.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
             self.warned = Some(Instant::now());
-            warn!(?client, limit, "at a limit: closing a connection, or refusing new work");
+            let limit = if resource == Resource::Connections { self.limit } else { resource.name() };
+            let client = client.map(tracing::field::debug);
+            let namespace = namespace.as_deref();
+            warn!(client, namespace, limit, "at a limit: closing a connection, or refusing new work");
         }
     }
 
-    fn remove(&mut self, key: usize) {
+    fn count_for_namespace(&mut self, resource: &'static str, namespace: &Namespace) {
+        if let Some(namespace) = namespace {
+            *self.shed_by_namespace.entry((namespace.clone(), resource)).or_default() += 1;
+        }
+    }
+
+    fn remove(&mut self, key: usize) -> Account {
         let Connection { client, account, .. } = self.open.remove(key);
-        account.close();
         if let Some(count) = self.clients.get_mut(&client) {
             *count -= 1;
             if *count == 0 {
                 self.clients.remove(&client);
             }
         }
+        account
     }
 
     /// The connection of `slot`, unless it was evicted. Then its key may be that of another one.
@@ -225,6 +252,13 @@ impl Slot {
         &self.account
     }
 
+    /// Keeps the connection from being shed or evicted.
+    pub fn exempt(&self) {
+        if let Some(connection) = self.all.table.lock().find(self) {
+            connection.is_exempt = true;
+        }
+    }
+
     /// Records that the client has a certificate of the mesh.
     pub fn mark_authenticated(&self) {
         if let Some(connection) = self.all.table.lock().find(self) {
@@ -238,8 +272,9 @@ impl Drop for Slot {
         let mut table = self.all.table.lock();
         if table.find(self).is_some() {
             table.remove(self.key);
+            table.keep_unconnected(&self.account);
         } else {
-            self.all.totals.closing.fetch_sub(1, Relaxed);
+            self.all.totals.end_closing();
         }
     }
 }

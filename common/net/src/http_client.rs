@@ -17,6 +17,7 @@ use hyper_util::{
 };
 
 use crate::{
+    CountedBytes,
     connector::{Connector, ConnectorError, connect_error},
     forward_proxy,
 };
@@ -98,7 +99,12 @@ impl HttpClient {
 /// # Errors
 /// [`HttpError::Body`].
 pub async fn read_body(response: Response<Incoming>, bytes_max: usize) -> Result<Bytes, HttpError> {
-    Ok(Limited::new(response.into_body(), bytes_max).collect().await.map_err(HttpError::Body)?.to_bytes())
+    let mut body = Limited::new(response.into_body(), bytes_max);
+    let mut whole = CountedBytes::default();
+    while let Some(frame) = body.frame().await {
+        whole.extend(frame.map_err(HttpError::Body)?.data_ref().map_or(&[], |data| data));
+    }
+    Ok(whole.into())
 }
 
 #[cfg(test)]

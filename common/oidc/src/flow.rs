@@ -12,10 +12,11 @@ use oauth2::{
 };
 use proto::route::OidcClient;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::Value;
 
 use crate::{
-    Claims, Cookies, LoginError, Seal, Tokens, id_token, now, now_nanos,
+    Claims, Cookies, LoginError, Seal, Tokens,
+    id_token::{self, PublicKeys},
+    now, now_nanos,
     provider::{GOOGLE, Provider, Providers, unavailable},
     tokens::UserInfo,
 };
@@ -61,12 +62,13 @@ pub struct Client<'a> {
 }
 
 impl Providers {
-    /// A client with this registration. Its provider is discovered if necessary.
+    /// A client with this registration. Its provider is discovered if necessary. Clients share the limits of a provider
+    /// only within a `namespace`.
     ///
     /// # Errors
     /// [`LoginError::Unavailable`].
-    pub async fn client<'a>(&self, registration: &'a OidcClient) -> Result<Client<'a>, LoginError> {
-        Ok(Client { provider: self.get(registration).await?, registration })
+    pub async fn client<'a>(&self, namespace: &str, registration: &'a OidcClient) -> Result<Client<'a>, LoginError> {
+        Ok(Client { provider: self.get(namespace, registration).await?, registration })
     }
 }
 
@@ -276,8 +278,8 @@ impl Client<'_> {
     }
 
     /// The JWKS is not cached. Only a valid code or session leads here, and a rotation of keys then needs no handling.
-    async fn jwks(&self) -> Result<Value, LoginError> {
-        self.provider.transport.get(self.provider.metadata.jwks_uri.as_str()).await
+    async fn jwks(&self) -> Result<PublicKeys, LoginError> {
+        Ok(PublicKeys::of(&self.provider.transport.get(self.provider.metadata.jwks_uri.as_str()).await?))
     }
 
     /// Adds a verified token response, and the claims of the `UserInfo` endpoint. In the code flow, a provider may keep

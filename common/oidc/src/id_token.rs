@@ -10,11 +10,30 @@ use serde_json::Value;
 
 use crate::{Claims, LoginError, provider::GOOGLE};
 
+/// The usable keys of a JWKS, each with its ID.
+///
+/// A login keeps them while it waits for the provider. The JSON tree of the same JWKS can take thirty times its size.
+pub(crate) struct PublicKeys(Vec<(Option<String>, DecodingKey)>);
+
+impl PublicKeys {
+    /// No provider has more keys, but a hostile one could send thousands of tiny ones.
+    const MAX: usize = 256;
+
+    pub(crate) fn of(jwks: &Value) -> Self {
+        // A JWKS may have keys of unknown types. A symmetric key is useless once it is published.
+        let keys = jwks["keys"].as_array().into_iter().flatten();
+        let keys = keys.filter_map(|key| serde_json::from_value::<Jwk>(key.clone()).ok());
+        let keys = keys.filter(|key| !matches!(key.algorithm, AlgorithmParameters::OctetKey(_)));
+        let decode = |key: Jwk| DecodingKey::from_jwk(&key).ok().map(|decoded| (key.common.key_id, decoded));
+        Self(keys.filter_map(decode).take(Self::MAX).collect())
+    }
+}
+
 /// The claims of a token that a key of `jwks` has signed for this client, and that has the `expected` value in one more
 /// claim.
 pub(crate) fn verify(
     token: &str,
-    jwks: &Value,
+    jwks: &PublicKeys,
     client: &OidcClient,
     expected: (&str, &Value),
 ) -> Result<Claims, LoginError> {
@@ -30,16 +49,10 @@ pub(crate) fn verify(
         validation.set_issuer(&[&client.issuer]);
     }
     validation.set_audience(&[&client.client_id]);
-    // A JWKS may have keys of unknown types. A symmetric key is useless once it is published.
-    let keys =
-        jwks["keys"].as_array().into_iter().flatten().filter_map(|key| serde_json::from_value::<Jwk>(key.clone()).ok());
-    let keys = keys.filter(|key| !matches!(key.algorithm, AlgorithmParameters::OctetKey(_)));
-    let keys = keys.filter(|key| header.kid.is_none() || key.common.key_id == header.kid);
-    let key = keys
-        .filter_map(|key| DecodingKey::from_jwk(&key).ok())
-        .find(|key| key.family().algorithms().contains(&header.alg));
+    let keys = jwks.0.iter().filter(|(id, _)| header.kid.is_none() || *id == header.kid);
+    let key = keys.map(|(_, key)| key).find(|key| key.family().algorithms().contains(&header.alg));
     let key = key.ok_or_else(|| invalid("the provider's JWKS has no public key for it"))?;
-    let claims = decode::<Claims>(token, &key, &validation).map_err(|error| invalid(describe(error.kind())))?.claims;
+    let claims = decode::<Claims>(token, key, &validation).map_err(|error| invalid(describe(error.kind())))?.claims;
     let audiences = claims.get("aud").and_then(Value::as_array).map_or(1, Vec::len);
     if claims.get("azp").map_or(audiences > 1, |party| *party != client.client_id) {
         return Err(invalid("it was issued to another client"));
@@ -85,7 +98,7 @@ mod tests {
                 json!({"iss": "https://idp", "sub": "ann", "aud": "shop", "exp": crate::now() + 60, "nonce": "n"});
             claims[name] = value;
             let token = encode(&Header::new(algorithm), &claims, key).unwrap();
-            verify(&token, &jwks, &client, ("nonce", &json!("n")))
+            verify(&token, &PublicKeys::of(&jwks), &client, ("nonce", &json!("n")))
                 .map_or_else(|error| error.to_string(), |_| "accepted".into())
         };
         for (name, value, expected) in [

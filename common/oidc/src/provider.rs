@@ -1,9 +1,11 @@
 //! The endpoints of an identity provider, and the HTTP calls to them. Source: OIDC Discovery 1.0.
 //!
 //! - All calls use TLS. Only an issuer on loopback may use plaintext, and only for its own port.
-//! - Each provider has a limit of concurrent calls, so one that hangs delays no other.
+//! - Each namespace has a limit of concurrent calls for each provider. So a provider that hangs delays no other, and a
+//!   namespace delays no other at a provider that they share.
 
 use std::{
+    collections::HashSet,
     fmt::Display,
     sync::Arc,
     time::{Duration, Instant},
@@ -14,7 +16,7 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use net::{AddressFilter, Connector, HttpClient, read_body};
 use oauth2::url::Url;
 use proto::route::{AddressLimits, OidcClient};
-use quick_cache::sync::Cache;
+use quick_cache::{Weighter, sync::Cache};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tls::web::{self, ServerVerification};
@@ -27,7 +29,9 @@ use crate::{Claims, LoginError};
 
 /// The issuer of Google's accounts.
 pub(crate) const GOOGLE: &str = "https://accounts.google.com";
-const PROVIDERS_MAX: usize = 1_000;
+const CACHE_BYTES_MAX: u64 = 8 << 20;
+/// A provider with its TLS settings and its metadata, apart from its CA bundle.
+const PROVIDER_BYTES: usize = 8 << 10;
 const METADATA_TTL: Duration = Duration::from_mins(10);
 /// For this long, a failed discovery is not repeated.
 const FAILURE_TTL: Duration = Duration::from_secs(2);
@@ -38,19 +42,42 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// A result, and until when it is used.
 type Discovered = (Result<Arc<Provider>, LoginError>, Instant);
 
-/// The providers that were discovered, by issuer, CA bundle and address limits.
-pub struct Providers(Cache<(String, String, Option<AddressLimits>), Discovered>);
+/// A namespace, and the issuer, the CA bundle and the address limits of its client.
+type Key = (String, String, String, Option<AddressLimits>);
+
+fn key_of(namespace: &str, client: &OidcClient) -> Key {
+    (namespace.to_owned(), client.issuer.clone(), client.ca_bundle.clone(), client.address_limits.clone())
+}
+
+/// The providers that were discovered.
+pub struct Providers(Cache<Key, Discovered, ByBytes>);
+
+#[derive(Clone)]
+struct ByBytes;
+
+impl Weighter<Key, Discovered> for ByBytes {
+    fn weight(&self, (_, issuer, ca_bundle, _): &Key, (provider, _): &Discovered) -> u64 {
+        let metadata_bytes = provider.as_ref().map_or(0, |provider| provider.metadata.bytes());
+        (PROVIDER_BYTES + issuer.len() + 2 * ca_bundle.len() + metadata_bytes) as u64
+    }
+}
 
 impl Default for Providers {
     fn default() -> Self {
-        Self(Cache::new(PROVIDERS_MAX))
+        Self(Cache::with_weighter(16, CACHE_BYTES_MAX, ByBytes))
     }
 }
 
 impl Providers {
+    /// Forgets all providers but those of these clients, each of which comes with its namespace.
+    pub fn keep_only<'a>(&self, clients: impl Iterator<Item = (&'a str, &'a OidcClient)>) {
+        let kept: HashSet<_> = clients.map(|(namespace, client)| key_of(namespace, client)).collect();
+        self.0.retain(|key, _| kept.contains(key));
+    }
+
     /// Concurrent calls share one discovery.
-    pub(crate) async fn get(&self, registration: &OidcClient) -> Result<Arc<Provider>, LoginError> {
-        let key = (registration.issuer.clone(), registration.ca_bundle.clone(), registration.address_limits.clone());
+    pub(crate) async fn get(&self, namespace: &str, registration: &OidcClient) -> Result<Arc<Provider>, LoginError> {
+        let key = key_of(namespace, registration);
         self.0.remove_if(&key, |(_, until)| *until <= Instant::now());
         let discover = Box::pin(async {
             let result = Provider::discover(registration).await.map(Arc::new);
@@ -77,6 +104,22 @@ pub(crate) struct Metadata {
     pub(crate) introspection_endpoint: Option<Url>,
     pub(crate) end_session_endpoint: Option<Url>,
     pub(crate) token_endpoint_auth_methods_supported: Option<Vec<String>>,
+}
+
+impl Metadata {
+    /// About what it takes on the heap.
+    fn bytes(&self) -> usize {
+        let required = [&self.authorization_endpoint, &self.token_endpoint, &self.jwks_uri];
+        let optional = [
+            &self.userinfo_endpoint,
+            &self.revocation_endpoint,
+            &self.introspection_endpoint,
+            &self.end_session_endpoint,
+        ];
+        let urls = required.into_iter().chain(optional.into_iter().flatten()).map(|url| url.as_str().len());
+        let methods = self.token_endpoint_auth_methods_supported.iter().flatten();
+        urls.chain(methods.map(|method| 2 * size_of::<String>() + method.len())).sum()
+    }
 }
 
 impl Provider {

@@ -100,6 +100,8 @@ pub struct Route {
     pub name: Arc<str>,
     /// The resource that it was generated from, such as `VirtualService default/reviews`.
     pub source: Option<Box<str>>,
+    /// The namespace of that resource.
+    pub namespace: Option<Arc<str>>,
     /// Its label in metrics. Empty for the route of a port that has no other.
     pub label: Arc<str>,
     /// What the proxy does with a request.
@@ -510,7 +512,7 @@ struct InheritedSettings {
 impl Route {
     /// The namespace of the resource that it was generated from. Empty without a resource.
     pub fn namespace(&self) -> &str {
-        namespace_of(self.source.as_deref())
+        self.namespace.as_deref().unwrap_or_default()
     }
 
     /// The [`Self::namespace`] of the route with this metadata.
@@ -566,6 +568,7 @@ impl Route {
             label: Arc::default(),
             name: "".into(),
             source: None,
+            namespace: None,
             action,
             request: Mutations::default(),
             response: Mutations::default(),
@@ -610,6 +613,7 @@ fn compile_route(
         session: session.map(SessionPersistence::compile).transpose()?,
         revoked_hosts: revoked.iter().flat_map(|all| all.split(',')).map(str::to_owned).collect(),
         name: mem::take(&mut wire.name).into(),
+        namespace: source.is_some().then(|| namespace_of(source.as_deref()).into()),
         source: source.map(Into::into),
         label: label.into(),
         host_has_login: false,

@@ -222,7 +222,7 @@ impl RelyingParty {
     pub async fn start(&self, requester: Requester, headers: &HeaderMap) -> Result<NextStep, SignOnError> {
         let settings = Settings::of(&self.config_store)?;
         let mut cookies = settings.cookies(headers);
-        let client = self.providers.client(&settings.client).await?;
+        let client = self.providers.client("", &settings.client).await?;
         let url = client.start(CALLBACK_PATH, requester, &mut cookies, &*self.sessions)?;
         Ok(NextStep::Redirect { url, set_cookies: cookies.changes })
     }
@@ -232,7 +232,7 @@ impl RelyingParty {
         let settings = Settings::of(&self.config_store)?;
         let mut cookies = settings.cookies(headers);
         let redirect = oidc::Redirect::<Requester>::parse(query, &cookies, &*self.sessions);
-        let client = self.providers.client(&settings.client).await?;
+        let client = self.providers.client("", &settings.client).await?;
         let finished = Box::pin(client.finish(&redirect)).await;
         let tokens = match finished {
             Err(error) if error.is_outdated_callback() => {

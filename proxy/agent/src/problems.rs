@@ -13,6 +13,8 @@ pub enum ProblemSource {
     Listeners,
     /// The proxy sheds load.
     Overload,
+    /// The memory that the process holds without traffic.
+    Memory,
     /// The node agent is down or has repaired the pod, or connections from before a pod joined the mesh bypass its
     /// policies.
     NodeAgent,

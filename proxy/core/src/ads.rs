@@ -234,6 +234,7 @@ impl Client {
             _ => &[],
         });
         self.shared.snapshot.store(built.snapshot);
+        self.shared.connections.announce_work();
         self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
         let unselected = self.builder.unselected_ports().filter(|_| !self.config.is_in_pod());

@@ -54,7 +54,7 @@ pub(crate) use self::{
     grpc_messages::GrpcMessages,
     idle_timer::IdleTimer,
     replay::{Replay, RetryBuffer, RetryBufferBudget},
-    tee::{MirrorBudget, tee},
+    tee::{AdmittedMirror, MirrorBudget},
     temporary_file::DiskBudget,
 };
 

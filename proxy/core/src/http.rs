@@ -23,6 +23,8 @@ mod connection;
 mod exchange;
 mod ext_authz;
 mod failure;
+#[cfg(test)]
+mod forgetful_filter;
 mod forward;
 mod grpc_web;
 mod hop_by_hop;

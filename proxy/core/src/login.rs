@@ -14,10 +14,10 @@ mod session;
 use std::{sync::Arc, time::Duration};
 
 use agent::ServerConnections;
-use bytes::Bytes;
 use filters::{LoggedIn, Login};
 use http::HeaderMap;
 use message::RequestHead;
+use net::ConnectionTable;
 use oidc::{CookieKey, Cookies, LoginError, Origin, Providers, Redirect, Seal, now, now_nanos};
 
 pub(crate) use self::session::Session;
@@ -44,9 +44,21 @@ pub(crate) struct Logins {
 }
 
 impl Logins {
-    /// Refreshes sessions, and exchanges logouts. `configured` returns the cookie secrets of the current routes.
-    pub(crate) async fn run(&self, connections: ServerConnections, configured: impl Fn() -> Vec<Bytes>) {
-        tokio::join!(self.refreshes.run(&self.providers), self.logouts.run(connections, configured));
+    /// Refreshes sessions, and exchanges logouts. `configured` returns the logins of the current routes. The
+    /// refreshes count in the budget of `table`.
+    pub(crate) async fn run(
+        &self,
+        connections: ServerConnections,
+        table: &Arc<ConnectionTable>,
+        configured: impl Fn() -> Vec<Arc<Login>>,
+    ) {
+        let cookie_secrets = || {
+            let logins = configured();
+            self.providers.keep_only(logins.iter().map(|login| (login.namespace(), &login.client)));
+            self.refreshes.keep_only(&logins);
+            logins.iter().map(|login| login.cookie_secret.clone()).collect()
+        };
+        tokio::join!(self.refreshes.run(&self.providers, table), self.logouts.run(connections, cookie_secrets));
     }
 
     /// Gives the head of an open stream the current claims of its user, or removes the user if the session has ended.
@@ -98,7 +110,12 @@ impl Browser<'_> {
     pub(crate) async fn start(&mut self, login: &Login, target: &str) -> Result<String, LoginError> {
         let target = if target.starts_with('/') && target.len() <= TARGET_BYTES_MAX { target } else { "/" };
         let key = self.key(login);
-        self.shared.providers.client(&login.client).await?.start(CALLBACK_PATH, target, &mut self.cookies, &key)
+        self.shared.providers.client(login.namespace(), &login.client).await?.start(
+            CALLBACK_PATH,
+            target,
+            &mut self.cookies,
+            &key,
+        )
     }
 
     /// Whether the query of a callback has a `state` of this login.
@@ -111,7 +128,7 @@ impl Browser<'_> {
     pub(crate) async fn finish(&mut self, logins: &[Arc<Login>], query: &str) -> Result<String, LoginError> {
         let login = logins.iter().find(|login| self.is_callback_of(login, query));
         let login = login.or(logins.first()).ok_or(LoginError::State)?;
-        let client = self.shared.providers.client(&login.client).await?;
+        let client = self.shared.providers.client(login.namespace(), &login.client).await?;
         let redirect = Redirect::<String>::parse(query, &self.cookies, &self.key(login));
         let finished = Box::pin(client.finish(&redirect)).await;
         let tokens = match finished {
@@ -147,7 +164,7 @@ impl Browser<'_> {
         let mut url = None;
         for (login, tokens) in ended {
             let revoked = async {
-                let client = self.shared.providers.client(&login.client).await?;
+                let client = self.shared.providers.client(login.namespace(), &login.client).await?;
                 url = client.logout_url(&tokens);
                 client.revoke(&tokens).await
             };

@@ -3,13 +3,17 @@
 //! Owns: the size of the budgets, and what each part of a connection counts in them. `net::ConnectionTable` decides
 //!       what is shed.
 //!
-//! - Memory is counted where it is taken, not measured. A few kilobytes on the wire can take megabytes before any
-//!   measurement would notice, and the allocator returns freed memory late.
-//! - The counts are estimates, so the budget is only half of the memory.
+//! - Reservations estimate who holds what. They are the early limit, because a few kilobytes on the wire can take
+//!   megabytes before any measurement would notice. The budget for them is only half of the memory.
+//! - `pressure` measures what the process really holds, so the limit also holds for code that reserves nothing.
 //! - Only a gateway changes socket options to save resources. A sidecar must not change what its application sees of a
 //!   connection.
 
+mod permits;
+mod pressure;
+
 use std::{
+    collections::BTreeMap,
     io,
     sync::{
         Arc,
@@ -23,11 +27,16 @@ use bytes::Bytes;
 use codecs::with_guard;
 use http_body::Frame;
 use message::RequestHead;
-use net::{Account, Awaits, ConnectionTable, Reservation, Resource, Transfer, Usage};
+use net::{Account, Awaits, ConnectionTable, Namespace, Reservation, Resource, Transfer, Usage};
 use socket2::SockRef;
 use tokio::{
     net::{TcpSocket, TcpStream},
     sync::Notify,
+};
+
+pub(crate) use self::{
+    permits::{Permit, Permits},
+    pressure::measure_memory,
 };
 
 /// What a proxy needs without any client.
@@ -84,6 +93,16 @@ impl RequestReservation {
         Self { reservation: account.reserve(usage), is_admitted }
     }
 
+    /// The account of the request.
+    pub(crate) fn account(&self) -> &Account {
+        self.reservation.account()
+    }
+
+    /// Charges the request to the namespace of its route, and returns whether its share admits the request.
+    pub(crate) fn route_to(&mut self, namespace: &Namespace) -> bool {
+        self.reservation.route_to(namespace)
+    }
+
     /// Grows to cover a head as it is sent, which a route may have made much larger than the head that has arrived.
     pub(crate) fn cover_head(&mut self, head_bytes: usize) {
         let bytes = request_bytes(head_bytes);
@@ -94,10 +113,17 @@ impl RequestReservation {
     }
 }
 
-/// Counts a request that the proxy sends for a client: to a mirror, to an authorizer, or as the call of a script.
-/// `bytes` is the size of its message.
-pub(crate) fn reserve_copy(account: &Account, bytes: usize) -> Reservation {
-    account.reserve(Usage::bytes(request_bytes(bytes)))
+/// Counts a request that the proxy sends for a client: to a mirror, to an authorizer, for an error page, or as the
+/// call of a script. `bytes` is the size of its message.
+pub(crate) fn reserve_copy(bytes: usize) -> Reservation {
+    Account::current().reserve(Usage::bytes(request_bytes(bytes)))
+}
+
+/// Runs work that no client waits for, with the account of `task`. The work counts as a request of its own. `None`
+/// if it is shed.
+pub(crate) async fn run_in_background<T>(task: net::Task, work: impl Future<Output = T>) -> Option<T> {
+    let _request = task.account().reserve(Usage { bytes: 0, requests: 1 });
+    task.account().run(std::pin::pin!(work)).await
 }
 
 /// Counts memory that scripts hold for a request: a run that waits, metadata, recorded edits or a body.
@@ -107,17 +133,17 @@ pub(crate) fn reserve_copy(account: &Account, bytes: usize) -> Reservation {
 pub(crate) struct ScriptReservation(Option<Reservation>);
 
 impl ScriptReservation {
-    pub(crate) fn resize(&mut self, account: &Account, bytes: usize) {
+    pub(crate) fn resize(&mut self, bytes: usize) {
         match &mut self.0 {
             Some(reservation) => reservation.resize(bytes),
-            None => self.0 = (bytes > 0).then(|| account.reserve(Usage::bytes(bytes))),
+            None => self.0 = (bytes > 0).then(|| Account::current().reserve(Usage::bytes(bytes))),
         }
     }
 }
 
 /// Counts a whole body until its last reader has dropped it.
-pub(crate) fn reserve_body(account: &Account, body: Bytes) -> Bytes {
-    let reservation = account.reserve(Usage::bytes(body.len()));
+pub(crate) fn reserve_body(body: Bytes) -> Bytes {
+    let reservation = Account::current().reserve(Usage::bytes(body.len()));
     with_guard(body, reservation)
 }
 
@@ -201,14 +227,17 @@ pub(crate) fn reserve_backlog(account: &Account, limits: &Limits) -> Reservation
 
 /// Counts a response head of this size until `h2` has encoded it, which may be long after its request has ended.
 ///
-/// `h2` does not report that moment. So the value of `date`, which every response has, owns the reservation.
-pub(crate) fn reserve_queued_head(account: &Account, headers: &mut http::HeaderMap, bytes: usize) {
-    let Some(date) = headers.get_mut(http::header::DATE) else { return };
-    let guarded = with_guard(Bytes::copy_from_slice(date.as_bytes()), account.begin_transfer(Awaits::Reader, bytes));
-    if let Ok(value) = http::HeaderValue::from_maybe_shared(guarded) {
-        *date = value;
+/// `h2` does not report that moment. So the value of one header owns the reservation. A head without any header is too
+/// small to count.
+pub(crate) fn reserve_queued_head(headers: &mut http::HeaderMap, bytes: usize) {
+    let Some(value) = headers.values_mut().min_by_key(|value| value.len()) else { return };
+    let transfer = Account::current().begin_transfer(Awaits::Reader, FRAME_BYTES + bytes);
+    if let Ok(guarded) =
+        http::HeaderValue::from_maybe_shared(with_guard(Bytes::copy_from_slice(value.as_bytes()), transfer))
+    {
+        *value = guarded;
         // Otherwise HPACK's dynamic table would keep the value.
-        date.set_sensitive(true);
+        value.set_sensitive(true);
     }
 }
 
@@ -263,19 +292,38 @@ impl Drop for UpstreamPermit {
 /// Drives the clock of the table, and reports a problem for each resource that has recently made the proxy shed load.
 /// It never returns.
 pub(crate) async fn supervise(connections: Arc<ConnectionTable>, problems: Problems) {
-    let mut last_shed = Resource::ALL.map(|resource| (resource, 0, Instant::now()));
+    let mut last_shed = BTreeMap::<(&str, Namespace), (u64, Instant)>::new();
     loop {
         tasks::next_tick(Duration::from_secs(1)).await;
         connections.tick();
-        for (resource, count, time) in &mut last_shed {
-            if std::mem::replace(count, connections.load(*resource).shed) != *count {
-                *time = Instant::now();
+        let totals = Resource::ALL.map(|resource| ((resource.name(), None), connections.load(resource).shed));
+        let by_namespace = connections.shed_by_namespace().into_iter();
+        let by_namespace = by_namespace.map(|((namespace, resource), count)| ((resource, Some(namespace)), count));
+        for (key, count) in totals.into_iter().chain(by_namespace).filter(|(_, count)| *count > 0) {
+            if last_shed.get(&key).is_none_or(|(known, _)| *known != count) {
+                last_shed.insert(key, (count, Instant::now()));
             }
         }
-        let recent = last_shed.iter().filter(|(_, count, time)| *count > 0 && time.elapsed() < PROBLEM_TIME);
-        let advice = "add replicas, or raise its limits of memory and open files";
-        let message =
-            |name| format!("it is overloaded, and has shed load to stay within its budget of {name}: {advice}");
-        problems.set(ProblemSource::Overload, recent.map(|(resource, ..)| message(resource.name())));
+        let mut recent = BTreeMap::<_, Vec<_>>::new();
+        for ((resource, namespace), _) in last_shed.iter().filter(|(_, (_, time))| time.elapsed() < PROBLEM_TIME) {
+            recent.entry(*resource).or_default().extend(namespace.as_deref());
+        }
+        problems
+            .set(ProblemSource::Overload, recent.iter().map(|(resource, namespaces)| problem(resource, namespaces)));
     }
+}
+
+/// `namespaces` have held more than their share of `resource`.
+fn problem(resource: &str, namespaces: &[&str]) -> String {
+    const NAMES_MAX: usize = 5;
+    let whose = match namespaces {
+        [] => String::new(),
+        [namespace] => format!(" of the namespace {namespace}"),
+        _ if namespaces.len() <= NAMES_MAX => format!(" of the namespaces {}", namespaces.join(", ")),
+        _ => format!(" of {} namespaces", namespaces.len()),
+    };
+    format!(
+        "it is overloaded, and has shed load{whose} to stay within its budget of {resource}: add replicas, or raise its \
+         limits of memory and open files"
+    )
 }

@@ -179,13 +179,13 @@ fn spawn_logins(shared: Arc<ProxyShared>, connections: ServerConnections, tasks:
     tasks.spawn_restarting("logins", move || {
         let shared = shared.clone();
         let connections = connections.clone();
-        async move { shared.logins.run(connections, || cookie_secrets(&shared)).await }
+        async move { shared.logins.run(connections, &shared.connections, || configured_logins(&shared)).await }
     });
 }
 
-fn cookie_secrets(shared: &ProxyShared) -> Vec<bytes::Bytes> {
+fn configured_logins(shared: &ProxyShared) -> Vec<Arc<filters::Login>> {
     let snapshot = shared.snapshot.load();
-    snapshot.routes.values().flat_map(|table| table.all_logins()).map(|login| login.cookie_secret.clone()).collect()
+    snapshot.routes.values().flat_map(|table| table.all_logins()).cloned().collect()
 }
 
 /// Stops the tasks of a replaced proxy that would compete with its child process, and waits until its last connection
@@ -265,6 +265,11 @@ impl DataPlane {
         let budget = clusters.upstream_budget.clone();
         let connections = shared.telemetry.proxy_stats.budgets.get_or_init(|| shared.connections.clone()).clone();
         let problems = shared.telemetry.problems.clone();
+        let measure = (connections.clone(), limits.clone(), overload::budget(limits, config.role), problems.clone());
+        tasks.spawn_restarting("memory", move || {
+            let (connections, limits, normal, problems) = measure.clone();
+            overload::measure_memory(connections, limits, normal, problems)
+        });
         tasks.spawn_restarting("overload", move || overload::supervise(connections.clone(), problems.clone()));
         tasks.spawn_restarting("idle-connections", move || sweep(swept.clone(), captured.clone(), budget.clone()));
         let builder = SnapshotBuilder::new(clusters, dns_clusters, limits.warming_timeout);

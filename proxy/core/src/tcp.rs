@@ -153,6 +153,11 @@ impl ConnectAttempt {
         self.cluster.as_ref().filter(|_| self.outcome.is_ok()).map(|cluster| cluster.config.name.clone())
     }
 
+    /// The namespace of its cluster's service.
+    pub(crate) fn namespace(&self) -> Option<&str> {
+        Some(&*self.cluster.as_ref()?.config.service.namespace).filter(|namespace| !namespace.is_empty())
+    }
+
     /// Why there is no connection.
     pub(crate) fn failure(&self) -> Option<&Failure> {
         self.outcome.as_ref().err()

@@ -1,4 +1,7 @@
-//! Chooses the connections that a table closes when it exceeds its budget. The choice is a pure function.
+//! Chooses the work that a table sheds when it exceeds its budget. The choice is a pure function.
+//!
+//! [`share`] divides the budget between the namespaces. For all that follows, the budget is the share of one namespace,
+//! and a connection is what that namespace holds of it.
 //!
 //! Each measure begins at its own level of usage, so the milder ones come first:
 //!
@@ -51,9 +54,11 @@ impl Level {
 /// What the ranking knows about one connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Candidate {
-    /// Its key in the table.
+    /// What [`choose`] returns for it.
     pub(super) key: usize,
     pub(super) usage: Usage,
+    /// The connection's requests for other namespaces, which `usage` leaves out.
+    pub(super) other_requests: usize,
     /// The heads, uploads and chunks of responses that wait for a peer.
     pub(super) transfers: usize,
     /// Those of the transfers that make no progress.
@@ -88,6 +93,20 @@ enum Class {
 }
 
 impl Candidate {
+    /// Work that no client waits for. It ranks as stalled, so it is shed first.
+    pub(super) fn unconnected(usage: Usage) -> Self {
+        Self { usage, stalled: usage.requests.max(1), ..Self::default() }
+    }
+
+    /// The same connection, of which one namespace holds `usage`.
+    pub(super) fn narrowed_to(self, usage: Usage) -> Self {
+        Self { usage, other_requests: self.usage.requests.saturating_sub(usage.requests), ..self }
+    }
+
+    fn requests(&self) -> usize {
+        self.usage.requests + self.other_requests
+    }
+
     /// Whether the connection may begin a request in the headroom above the budget.
     pub(super) fn is_well_behaved(&self, budget_bytes: usize) -> bool {
         self.has_completed_request && self.stalled == 0 && self.holds_little(budget_bytes)
@@ -98,7 +117,7 @@ impl Candidate {
     }
 
     fn is_new(&self) -> bool {
-        !self.has_completed_request && self.usage.requests == 0
+        !self.has_completed_request && self.requests() == 0
     }
 
     fn is_stalled(&self) -> bool {
@@ -110,12 +129,25 @@ impl Candidate {
     }
 
     fn is_held_up_by(&self, transfers: usize) -> bool {
-        transfers > 0 && transfers * REQUESTS_PER_STALL_MAX >= self.usage.requests
+        transfers > 0 && transfers * REQUESTS_PER_STALL_MAX >= self.requests()
     }
 
     fn is_idle(&self) -> bool {
         self.has_completed_request && self.transfers == 0 && self.idle > HEAD_GRACE
     }
+}
+
+/// The most that one namespace may hold, if the namespaces hold these `amounts`. A namespace below an equal part keeps
+/// what it has, and the others divide the rest (max-min fairness).
+pub(super) fn share(mut amounts: Vec<usize>, mut budget: usize) -> usize {
+    amounts.sort_unstable_by_key(|amount| Reverse(*amount));
+    while let [_, .., smallest] = amounts[..]
+        && smallest <= budget / amounts.len()
+    {
+        budget -= smallest;
+        amounts.pop();
+    }
+    budget / amounts.len().max(1)
 }
 
 /// The keys of the connections to close, in order, and the usage that remains of `used`.
@@ -141,7 +173,7 @@ pub(super) fn choose(all: &[Candidate], resource: Resource, mut used: usize, bud
 
 fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Candidate)> {
     let amount = |one: &Candidate| one.usage.of(resource);
-    let share = budget.div_ceil(all.iter().filter(|one| one.usage.requests > 0).count().clamp(1, SHARES_MAX));
+    let share = budget.div_ceil(all.iter().filter(|one| one.requests() > 0).count().clamp(1, SHARES_MAX));
     let sum = |selects: fn(&Candidate) -> bool| all.iter().filter(|one| selects(one)).map(amount).sum::<usize>();
     // A busy listener always has a few connections in their handshake, and a few slow downloads that have just begun.
     // Those are no flood.
@@ -159,10 +191,10 @@ fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Ca
             Some(Class::Idle)
         } else if is_oversized {
             Some(Class::Oversized)
-        } else if resource != Resource::Memory {
-            // Only memory grows after its admission, so refusals are enough to bound the other resources.
+        } else if resource == Resource::Connections {
+            // Their limit never shrinks, so refusals are enough to keep it.
             None
-        } else if one.transfers > 0 || !one.holds_little(budget) {
+        } else if resource == Resource::Memory && (one.transfers > 0 || !one.holds_little(budget)) {
             Some(Class::Buffering)
         } else {
             Some(Class::Served)
@@ -182,6 +214,13 @@ fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Ca
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_large_namespaces_divide_what_the_small_ones_leave() {
+        for (amounts, expected) in [(&[120][..], 100), (&[10, 120], 90), (&[10, 60, 120], 45), (&[40, 50, 60], 33)] {
+            assert_eq!(share(amounts.to_vec(), 100), expected, "{amounts:?}");
+        }
+    }
 
     const BUDGET: usize = 16_000;
 

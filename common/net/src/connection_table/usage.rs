@@ -36,6 +36,12 @@ impl Usage {
         Self { bytes, requests: 0 }
     }
 
+    #[inline]
+    pub(super) fn replace(&mut self, old: Self, new: Self) {
+        self.bytes = self.bytes - old.bytes + new.bytes;
+        self.requests = self.requests - old.requests + new.requests;
+    }
+
     pub(super) fn of(self, resource: Resource) -> usize {
         match resource {
             Resource::Memory => self.bytes,

@@ -74,7 +74,7 @@ async fn refresh_if_due(relying_party: &RelyingParty, settings: &Settings, kv: &
     if !if_unchanged(store, kv, Op::Put(put(&tokens))).await.map_err(|error| store_status(&error))? {
         return Ok(());
     }
-    let refreshed = async { relying_party.providers.client(&settings.client).await?.refresh(&tokens).await };
+    let refreshed = async { relying_party.providers.client("", &settings.client).await?.refresh(&tokens).await };
     let reason = match refreshed.await {
         Ok(new) if settings.person(&new.claims()).is_ok_and(|(_, groups)| login.groups.is_subset(&groups)) => {
             return store.put(put(&new)).await.map(drop).map_err(|error| store_status(&error));

@@ -23,7 +23,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// A queue of the data and the trailers of a body. Reading it as a [`Body`] consumes it, and ends when the queue is
 /// empty.
 ///
-/// The default buffer counts against no connection, so its owner needs a budget of its own.
+/// The default buffer counts against no account.
 #[derive(Default)]
 pub(super) struct BodyBuffer {
     account: Option<Account>,
@@ -101,10 +101,10 @@ impl BodyBuffer {
         }
     }
 
-    /// As [`Self::share`], but the second buffer holds no memory that counts against the client's connection.
-    pub(super) fn share_uncounted(&mut self) -> Self {
-        let sealed = self.chunks().iter().map(|chunk| Bytes::copy_from_slice(chunk)).collect();
-        Self { account: None, sealed, ..self.share() }
+    /// Takes the content of `other`. Unlike with [`Self::share`], the memory counts against this buffer's own account.
+    pub(super) fn copy_from(&mut self, other: &mut Self) {
+        let sealed = other.chunks().iter().map(|chunk| self.counted(chunk.to_vec())).collect();
+        *self = Self { account: self.account.take(), sealed, ..other.share() };
     }
 
     /// Counts a copy of a part of the body as the buffer's own chunks are counted.

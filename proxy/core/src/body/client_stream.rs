@@ -33,8 +33,8 @@ pub(crate) struct SharedSocketState {
     decoder: Decoder,
     /// The number of the current request, by which the body of an earlier one knows that it has ended.
     request: u64,
-    /// The unwritten bytes of interim responses.
-    interim: BytesMut,
+    /// The unwritten bytes of interim responses, and what counts them.
+    interim: Option<Box<(BytesMut, net::Transfer)>>,
     /// Wakes the connection's task when the request was read completely.
     connection_waker: Option<Waker>,
 }
@@ -57,17 +57,21 @@ impl SharedSocketState {
 
     /// Adds an interim response, unless the client has not read the earlier ones.
     pub(crate) fn add_interim(&mut self, response: &[u8]) {
-        if self.interim.len() < INTERIM_BYTES_MAX {
-            self.interim.extend_from_slice(response);
+        let begin = || Box::new((BytesMut::new(), net::Account::current().begin_transfer(net::Awaits::Reader, 0)));
+        let (unwritten, transfer) = &mut **self.interim.get_or_insert_with(begin);
+        if unwritten.len() < INTERIM_BYTES_MAX {
+            unwritten.extend_from_slice(response);
+            transfer.resize(unwritten.capacity());
         }
     }
 
     /// Writes the interim responses.
     pub(crate) fn poll_interim(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.interim.is_empty() {
+        while let Some((unwritten, _)) = self.interim.as_deref_mut() {
             let io = &mut self.socket.as_mut().ok_or(io::ErrorKind::NotConnected)?.io;
-            let written = ready!(Pin::new(&mut *io).poll_write(cx, &self.interim))?;
-            self.interim.advance(written);
+            let written = ready!(Pin::new(&mut *io).poll_write(cx, unwritten))?;
+            unwritten.advance(written);
+            self.interim.take_if(|interim| interim.0.is_empty());
             // What TLS may have buffered is flushed with the next write, at the latest.
             let _flushed = Pin::new(io).poll_flush(cx)?;
         }
@@ -82,7 +86,7 @@ impl SharedSocket {
             reads: WakeGate::default(),
             decoder: Decoder::Exact(0),
             request: 0,
-            interim: BytesMut::new(),
+            interim: None,
             connection_waker: None,
         };
         Arc::new(Self(Mutex::new(state)))

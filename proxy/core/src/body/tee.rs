@@ -1,6 +1,6 @@
 //! Mirrors a request's body, within a budget that all requests share.
 //!
-//! What waits for a mirror counts only in that budget, and not against the client's connection. So a slow mirror is
+//! What waits for a mirror counts against the mirror's own account, and not against the client's. So a slow mirror is
 //! aborted, and never makes the proxy shed the client.
 
 use std::{
@@ -12,37 +12,53 @@ use std::{
 use agent::Limits;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use net::{Account, Task};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{BodyBuffer, BodyError};
+use crate::overload::{Permit, Permits};
 
 /// The memory budget of all mirrored requests.
 pub(crate) struct MirrorBudget {
-    pub(crate) requests: Arc<Semaphore>,
-    pub(crate) bytes: Arc<Semaphore>,
+    requests: Arc<Permits>,
+    bytes: Arc<Permits>,
+}
+
+/// A mirrored request that has a place in the [`MirrorBudget`].
+pub(crate) struct AdmittedMirror {
+    pub(crate) task: Task,
+    /// For the request, and for the bytes of its body that are not sent yet.
+    pub(crate) permits: (Permit, Arc<Permit>),
 }
 
 impl MirrorBudget {
     pub(crate) fn new(limits: &Limits) -> Self {
-        let of = |permits: usize| Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS)));
-        Self { requests: of(limits.mirrored_requests_max), bytes: of(limits.mirrored_bytes_max) }
+        Self {
+            requests: Permits::new("mirrored requests", limits.mirrored_requests_max as u64),
+            bytes: Permits::new("mirrored bytes", limits.mirrored_bytes_max as u64),
+        }
+    }
+
+    /// Admits a request in the namespace of the current account. `body_bytes` of its body exist already.
+    pub(crate) fn admit(&self, body_bytes: usize) -> Option<AdmittedMirror> {
+        let task = Account::current().begin_background();
+        let request = self.requests.acquire(task.account(), 1)?;
+        let bytes = self.bytes.acquire(task.account(), body_bytes as u64)?;
+        Some(AdmittedMirror { task, permits: (request, Arc::new(bytes)) })
     }
 }
 
 /// What a mirror has not read yet.
-#[derive(Default)]
 struct Backlog {
     buffer: BodyBuffer,
-    /// One permit for each byte in `buffer`.
-    permits: Option<OwnedSemaphorePermit>,
+    /// It holds one permit for each byte in `buffer`.
+    permit: Arc<Permit>,
     state: State,
     reader: Option<Waker>,
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    #[default]
     Open,
     Complete,
     Aborted,
@@ -51,7 +67,6 @@ enum State {
 /// Copies the frames of a body to one mirrored request. Dropping it before [`Tee::finish`] aborts that request.
 pub(crate) struct Tee {
     backlog: Weak<Mutex<Backlog>>,
-    bytes: Arc<Semaphore>,
 }
 
 /// The body of a mirrored request.
@@ -61,10 +76,14 @@ pub(crate) struct MirroredBody {
     bytes_left: Option<u64>,
 }
 
-/// Both ends of a mirrored body. Its queued data takes permits of `bytes`.
-pub(crate) fn tee(bytes: Arc<Semaphore>, length: Option<u64>) -> (Tee, MirroredBody) {
-    let backlog = Arc::<Mutex<Backlog>>::default();
-    (Tee { backlog: Arc::downgrade(&backlog), bytes }, MirroredBody { backlog, bytes_left: length })
+impl AdmittedMirror {
+    /// Both ends of the request's body, which has this `length` if that is known.
+    pub(crate) fn tee(&self, length: Option<u64>) -> (Tee, MirroredBody) {
+        let buffer = BodyBuffer::new(self.task.account().clone());
+        let backlog = Backlog { buffer, permit: self.permits.1.clone(), state: State::Open, reader: None };
+        let backlog = Arc::new(Mutex::new(backlog));
+        (Tee { backlog: Arc::downgrade(&backlog) }, MirroredBody { backlog, bytes_left: length })
+    }
 }
 
 impl Tee {
@@ -76,7 +95,7 @@ impl Tee {
     /// Passes a whole body. The part in a file counts too, because a slow mirror keeps that disk space from the client.
     pub(super) fn pass_whole(self, whole: &mut BodyBuffer) {
         let bytes = whole.size_hint().lower();
-        if self.add(bytes, |buffer| *buffer = whole.share_uncounted()) {
+        if self.add(bytes, |buffer| buffer.copy_from(whole)) {
             self.finish();
         }
     }
@@ -87,17 +106,8 @@ impl Tee {
     }
 
     fn add(&self, bytes: u64, fill: impl FnOnce(&mut BodyBuffer)) -> bool {
-        let Ok(Ok(mut permits)) = u32::try_from(bytes).map(|bytes| self.bytes.clone().try_acquire_many_owned(bytes))
-        else {
-            return false;
-        };
-        self.update(move |backlog| {
-            if let Some(earlier) = backlog.permits.take() {
-                permits.merge(earlier);
-            }
-            backlog.permits = Some(permits);
-            fill(&mut backlog.buffer);
-        })
+        let fits = self.backlog.upgrade().is_some_and(|backlog| backlog.lock().permit.grow(bytes));
+        fits && self.update(|backlog| fill(&mut backlog.buffer))
     }
 
     /// Changes the backlog and wakes its reader. Returns false if the mirrored request has ended.
@@ -116,7 +126,9 @@ impl Drop for Tee {
     fn drop(&mut self) {
         self.update(|backlog| {
             if backlog.state == State::Open {
-                *backlog = Backlog { state: State::Aborted, ..Backlog::default() };
+                backlog.permit.shrink(u64::MAX);
+                backlog.buffer = BodyBuffer::default();
+                backlog.state = State::Aborted;
             }
         });
     }
@@ -131,7 +143,7 @@ impl Body for MirroredBody {
         let mut backlog = this.backlog.lock();
         if let Some(frame) = ready!(Pin::new(&mut backlog.buffer).poll_frame(cx)).transpose()? {
             let bytes = frame.data_ref().map_or(0, Bytes::len);
-            drop(backlog.permits.as_mut().and_then(|permits| permits.split(bytes)));
+            backlog.permit.shrink(bytes as u64);
             this.bytes_left = this.bytes_left.map(|left| left.saturating_sub(bytes as u64));
             return Poll::Ready(Some(Ok(frame)));
         }
@@ -163,16 +175,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_mirrored_body_is_complete_or_aborted_and_releases_its_permits() {
-        let budget = Arc::new(Semaphore::new(4));
+        let budget = MirrorBudget::new(&Limits { mirrored_bytes_max: 4, ..Limits::default() });
         for (frames, expected) in [(2, Some(Bytes::from("abab"))), (3, None)] {
-            let (tee, body) = tee(budget.clone(), None);
+            let mirror = budget.admit(0).unwrap();
+            let (tee, body) = mirror.tee(None);
             if (0..frames).all(|_| tee.pass(&Frame::data("ab".into()))) {
                 tee.finish();
             } else {
                 drop(tee);
             }
             assert_eq!(body.collect().await.ok().map(http_body_util::Collected::to_bytes), expected);
-            assert_eq!(budget.available_permits(), 4);
+            assert!(budget.admit(4).is_some());
         }
     }
 }

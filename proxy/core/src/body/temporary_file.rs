@@ -5,8 +5,8 @@
 //! - A file has no name, so the kernel frees it even if the proxy crashes.
 //! - A client may hold only as much of the budget as then remains free. So a load balancer that hides the addresses of
 //!   all clients gets half of the budget.
-//! - Before a body is refused, other uploads are shed: first those that are stalled, then those of a client that holds
-//!   far more.
+//! - Before a body is refused, other uploads are shed: first those that are stalled, then those of a namespace that
+//!   holds more, then those of a client that holds far more.
 //! - Bytes count when they are written. A client reserves nothing by announcing a length.
 //! - Blocking threads do the I/O, so that a slow disk delays no other traffic.
 
@@ -25,6 +25,7 @@ use std::{
 
 use agent::Limits;
 use bytes::Bytes;
+use net::Account;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -34,6 +35,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::BodyError;
+use crate::overload::{Permit, Permits};
 
 const READ_BYTES: usize = 64 << 10;
 /// Concurrent file operations, each of which takes a thread. Further operations wait.
@@ -66,6 +68,8 @@ pub(crate) struct DiskBudget {
     file_bytes_min: u64,
     operations: Arc<Semaphore>,
     usage: Mutex<DiskUsage>,
+    /// The same bytes as in `usage`, by namespace.
+    permits: Arc<Permits>,
     /// Each upload with a file subscribes. One that lags behind misses the older messages.
     pub(super) shed: broadcast::Sender<Shed>,
 }
@@ -82,6 +86,7 @@ struct DiskReservation {
     budget: Arc<DiskBudget>,
     client: IpAddr,
     bytes: u64,
+    permit: Permit,
 }
 
 /// The beginning of one body.
@@ -111,6 +116,7 @@ impl DiskBudget {
             file_bytes_min: limits.request_buffer_disk_bytes_max / files_max,
             operations: Arc::new(Semaphore::new(OPERATIONS_MAX)),
             usage: Mutex::default(),
+            permits: Permits::new("disk", limits.request_buffer_disk_bytes_max),
             shed: broadcast::Sender::new(16),
         })
     }
@@ -135,7 +141,8 @@ impl DiskBudget {
         let length = length + chunks.iter().map(|chunk| chunk.len() as u64).sum::<u64>();
         self.make_room(types::host_prefix(client), length.max(self.file_bytes_min) - reserved).await;
         let budget = self.clone();
-        let write = move || file.map_or_else(|| TemporaryFile::create(budget, client), Ok)?.append(&chunks);
+        let account = Account::current();
+        let write = move || file.map_or_else(|| TemporaryFile::create(budget, client, &account), Ok)?.append(&chunks);
         run_blocking(self.operations.clone(), write).await.map_err(|error| {
             let mut usage = self.usage.lock();
             if usage.warned.is_none_or(|time| time.elapsed() > WARNING_INTERVAL) {
@@ -153,6 +160,10 @@ impl DiskBudget {
             return;
         }
         self.shed(Shed::Stalled).await;
+        let needed = self.usage.lock().of(client) + 2 * more;
+        if self.permits.make_room(&Account::current().namespace(), more, needed) {
+            sleep(SHEDDING_TIME).await;
+        }
         let oversized = self.usage.lock().oversized_beside(client, more);
         if let Some(other) = oversized.filter(|_| !fits()) {
             self.shed(Shed::OfClient(other)).await;
@@ -186,7 +197,7 @@ impl DiskReservation {
     fn grow_to(&mut self, length: u64) -> io::Result<()> {
         let more = length.max(self.budget.file_bytes_min) - self.bytes;
         let mut usage = self.budget.usage.lock();
-        if !usage.fits(self.client, more, self.budget.bytes_max) {
+        if !usage.fits(self.client, more, self.budget.bytes_max) || !self.permit.grow(more) {
             return Err(io::Error::other("the client has used up its share of request-buffer-disk-bytes-max"));
         }
         *usage.bytes_by_client.entry(self.client).or_default() += more;
@@ -208,11 +219,12 @@ impl Drop for DiskReservation {
 }
 
 impl TemporaryFile {
-    fn create(budget: Arc<DiskBudget>, client: IpAddr) -> io::Result<Self> {
+    fn create(budget: Arc<DiskBudget>, client: IpAddr, account: &Account) -> io::Result<Self> {
         // This uses `O_TMPFILE` where the file system has it, and otherwise unlinks the file at once.
         let file = tempfile::tempfile_in(&budget.directory)?;
         file.set_permissions(Permissions::from_mode(0o600))?;
-        let reservation = DiskReservation { budget, client: types::host_prefix(client), bytes: 0 };
+        let permit = budget.permits.acquire(account, 0).ok_or(io::ErrorKind::StorageFull)?;
+        let reservation = DiskReservation { budget, client: types::host_prefix(client), bytes: 0, permit };
         Ok(Self { file: Arc::new(file), length: 0, reservation })
     }
 

@@ -37,7 +37,7 @@ async fn each_attempt_and_each_mirror_gets_a_whole_buffered_body() {
         body.peek(10, true).await.unwrap();
         assert_eq!(body.buffer(&disk, CLIENT).await.unwrap(), bytes as u64);
         assert!(body.read_ahead.memory_bytes() <= limits.request_buffer_memory_bytes_max);
-        let (tee, mirrored) = tee(MirrorBudget::new(&limits).bytes, None);
+        let (tee, mirrored) = MirrorBudget::new(&limits).admit(0).unwrap().tee(None);
         body.mirror_to(tee);
         let (retries, first) = RetryBuffer::new(body, RetryBufferBudget::new(&limits));
         assert_eq!(first.size_hint().exact(), Some(bytes as u64));

@@ -100,7 +100,6 @@ impl TestListener {
         HttpConnection {
             shared: Arc::new(shared),
             worker: 0,
-            account: net::Account::default(),
             client_address: Role::of(&config).client_address,
             listener: Arc::new(listener),
             config,

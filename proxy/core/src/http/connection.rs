@@ -79,7 +79,6 @@ pub(crate) struct HttpConnection {
     /// Cancelled when the connection should close after its current requests.
     pub(crate) drain: CancellationToken,
     pub(crate) activity: Arc<Activity>,
-    pub(crate) account: net::Account,
     pub(crate) pinned: Arc<PinnedConnections>,
     /// The labels that the listener adds to metrics, if they are the same for all requests.
     pub(crate) tags: TagsId,

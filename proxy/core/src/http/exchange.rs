@@ -125,19 +125,19 @@ impl Exchange {
     /// `interim`.
     pub(super) fn new(
         connection: Arc<HttpConnection>,
+        account: &net::Account,
         head: RequestHead,
         body: ClientBody,
         interim: Arc<InterimResponses>,
     ) -> Box<Self> {
         let body_stats = (!body.is_end_stream()).then(Arc::<BodyStats>::default);
         interim.begin(body_stats.is_some() && http1::expects_continue(&head));
-        let record = RequestRecord::begin(connection.clone(), &head, body_stats.clone());
+        let record = RequestRecord::begin(connection.clone(), account, &head, body_stats.clone());
         let body = body_stats.map_or(RequestBody::Empty, |stats| {
             let sanitizer = connection.config.sanitizer.clone();
             let idle_timeout = connection.shared.limits.body_timeout;
             RequestBody::Streaming(
-                StreamingBody::new(body, stats, sanitizer, connection.account.clone(), idle_timeout, record.grpc)
-                    .into(),
+                StreamingBody::new(body, stats, sanitizer, account.clone(), idle_timeout, record.grpc).into(),
             )
         });
         let snapshot = connection.shared.snapshot.load_full();

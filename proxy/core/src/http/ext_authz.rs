@@ -6,12 +6,11 @@ use filters::{
     LocalReply,
 };
 use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Limited};
 use message::known::KnownHeaders;
 use tokio::time::Instant;
 
 use super::{connection::HttpConnection, failure::Failure, forward::send_once, reply::Response};
-use crate::{body::RequestBody, overload, upstream::InterimResponses, worker::ProxyShared};
+use crate::{body::RequestBody, upstream::InterimResponses, worker::ProxyShared};
 
 /// Reads the beginning of a request's body, if the service wants that.
 ///
@@ -48,8 +47,6 @@ pub(super) async fn check_request(
     body: Option<BufferedBody>,
 ) -> Result<AuthzResponse, AuthzError> {
     let authz_check = authorizer.check_request(request, &connection.shared.own_id, body)?;
-    let header_bytes: usize = authz_check.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-    let _reserved = overload::reserve_copy(&connection.account, header_bytes + authz_check.body().len());
     match authorizer.cache_key(&authz_check, request, &connection.shared.own_id) {
         // Boxed, so that the future of every request does not grow by it.
         Some(key) => Box::pin(check_with_cache(connection, authorizer, request, authz_check, key)).await,
@@ -112,12 +109,11 @@ pub(crate) async fn check_authorization(
             }
             Err(failure) => return Err(AuthzError::Unavailable(failure.reason())),
         };
-        let Response { head, body, .. } = *response;
-        let body = Limited::new(body, shared.limits.ext_authz_response_bytes_max).collect().await;
-        let body = body.map_err(|error| AuthzError::Unavailable(error.to_string()))?;
-        let trailers = body.trailers().cloned().unwrap_or_default();
+        let Response { head, mut body, .. } = *response;
+        let whole = body.read_whole(shared.limits.ext_authz_response_bytes_max).await;
+        let whole = whole.map_err(|error| AuthzError::Unavailable(error.to_string()))?;
         let headers = head.headers.to_map(KnownHeaders::default());
         let headers = headers.map_err(|error| AuthzError::Unavailable(error.to_string()))?;
-        return Ok(AuthzResponse { status: head.status, headers, trailers, body: body.to_bytes() });
+        return Ok(AuthzResponse { status: head.status, headers, trailers: body.take_trailers(), body: whole });
     }
 }

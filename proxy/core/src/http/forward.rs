@@ -36,6 +36,7 @@ use super::{
 use crate::{
     body::{BodyStats, IdleTimer, RequestBody, RetryBuffer, RetryBufferBudget},
     downstream::Instance,
+    overload,
     upstream::{
         BreakerResource, Cluster, DownstreamContext, Endpoint, LoadBalancerContext, Multiplexing, Permit,
         REFUSED_BACKOFF, UpstreamResponse, send,
@@ -334,15 +335,22 @@ fn unless_idle(
     })
 }
 
-/// Sends a request of the proxy itself, without retries.
+/// Sends a request of the proxy itself, without retries. The request and its response count against the current
+/// account.
 pub(super) async fn send_once(
     cluster: &Cluster,
     worker: usize,
     (mut head, body): (RequestHead, RequestBody),
     timeout: Option<Duration>,
 ) -> Outcome {
+    let body_bytes = if let RequestBody::Full(bytes) = &body { bytes.len() } else { 0 };
+    let mut reserved = overload::reserve_copy(overload::head_bytes(&head) + body_bytes);
     let options = ForwardOptions { timeout, ..ForwardOptions::default() };
-    UpstreamRequest::new(cluster, worker, (&mut head, body), &options, &mut Attempts::default()).send().await
+    let mut attempts = Attempts::default();
+    let mut response = UpstreamRequest::new(cluster, worker, (&mut head, body), &options, &mut attempts).send().await?;
+    reserved.resize(reserved.bytes() + response.head.headers.http1_bytes_max());
+    response.body.own_request = Some(reserved);
+    Ok(response)
 }
 
 /// Runs `future` with an optional timeout. `None` if that expires. The caller pins the future, so that it is never

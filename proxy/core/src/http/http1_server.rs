@@ -53,6 +53,7 @@ pub(super) fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> imp
     let drain = connection.drain.clone();
     let limits = &connection.shared.limits;
     let mut server = Server {
+        account: net::Account::current(),
         shared: SharedSocket::new(socket),
         limits: HeadLimits {
             bytes: limits.h1_header_bytes_max,
@@ -105,6 +106,8 @@ enum AfterResponse {
 
 struct Server {
     connection: Arc<HttpConnection>,
+    /// The connection has one request at a time, so that request needs no account of its own.
+    account: net::Account,
     shared: Arc<SharedSocket>,
     limits: HeadLimits,
     /// Bytes that were searched for the end of the next head.
@@ -153,7 +156,7 @@ impl Server {
                     self.timer.set(self.connection.shared.limits.request_headers_timeout);
                 }
                 if begun {
-                    let reserve = || self.connection.account.begin_transfer(net::Awaits::Sender, 0);
+                    let reserve = || self.account.begin_transfer(net::Awaits::Sender, 0);
                     partial_head.get_or_insert_with(reserve).resize(socket.input.capacity());
                 }
                 match state.poll_fill(cx)? {
@@ -191,7 +194,7 @@ impl Server {
         match request {
             NextRequest::Request(Parsed { head, length, keep_alive, .. }) => {
                 let body = self.shared.begin(length);
-                let exchange = Exchange::new(self.connection.clone(), head, body, self.interim.clone());
+                let exchange = Exchange::new(self.connection.clone(), &self.account, head, body, self.interim.clone());
                 Box::into_pin(in_box(|| self.respond_to(exchange, keep_alive, access))) as _
             }
             NextRequest::MalformedHead(malformed) => self.reject_head(malformed, access).boxed(),
@@ -203,9 +206,9 @@ impl Server {
     /// Closes the connection after its last response, or relays it as a tunnel.
     async fn end(&mut self, last: AfterResponse, access: &mut RequestAuthorization) -> io::Result<()> {
         let Some(socket) = self.shared.0.lock().socket.take() else { return Ok(()) };
-        let HttpConnection { shared, account, .. } = &*self.connection;
+        let shared = &self.connection.shared;
         if let AfterResponse::Tunnel(tunnel) = last {
-            Box::pin(tunnel.relay(shared, account, access, socket)).await;
+            Box::pin(tunnel.relay(shared, access, socket)).await;
             return Ok(());
         }
         socket
@@ -372,9 +375,7 @@ impl Server {
                 self.outgoing.poll_write(&mut state.socket()?.io, cx)?
             };
             if written.is_pending() {
-                self.unread.get_or_insert_with(|| {
-                    self.connection.account.begin_transfer(net::Awaits::Reader, self.head_bytes)
-                });
+                self.unread.get_or_insert_with(|| self.account.begin_transfer(net::Awaits::Reader, self.head_bytes));
                 body.count_backlog();
                 body.poll_progress(cx).map_err(io::Error::other)?;
                 return self.timer.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));

@@ -35,7 +35,7 @@ use message::{
     RequestHead, ResponseHead,
     known::{CONTENT_LENGTH, DATE, KnownHeaders},
 };
-use net::Cork;
+use net::{Account, Cork, Task};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Sleep, sleep, timeout},
@@ -91,7 +91,8 @@ pub(super) async fn serve(mut versions: ConnectionVersions, socket: BufferedSock
     let ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
     let mut ignores_goaway = PollOnWake::new(ignores_goaway);
     let streams = StreamTasks::default();
-    let mut buffers = client.account.reserve(net::Usage::default());
+    let account = Account::current();
+    let mut buffers = account.reserve(net::Usage::default());
     let mut partial_head = None;
     // The queue in which `h2` keeps the frames to send never shrinks.
     let mut send_queue_bytes = 0;
@@ -101,13 +102,13 @@ pub(super) async fn serve(mut versions: ConnectionVersions, socket: BufferedSock
     let ended = loop {
         let served = poll_fn(|cx| {
             announce_version(&mut versions, &streams);
-            send_queue_bytes = send_queue_bytes.max(client.account.unread_transfers() * overload::FRAME_BYTES);
+            send_queue_bytes = send_queue_bytes.max(account.unread_transfers() * overload::FRAME_BYTES);
             flow_control.begin_poll(cork.read_bytes(), streams.len(), |connection_window, stream_window| {
                 connection.set_target_window_size(connection_window);
                 stream_window.is_none_or(|bytes| connection.set_initial_window_size(bytes).is_ok())
             });
             let polled = cork.batch(cx, |cx| {
-                poll_streams(cx, &mut connection, &flow_control, &client, &versions, &streams, &mut is_bomb)
+                poll_streams(cx, &mut connection, &flow_control, (&client, &account), &versions, &streams, &mut is_bomb)
             });
             let ((in_h2, coalesces), has_partial_head) =
                 cork.with_stream(|socket| (socket.meter.end_poll(streams.len()), socket.meter.has_partial_head()));
@@ -115,7 +116,7 @@ pub(super) async fn serve(mut versions: ConnectionVersions, socket: BufferedSock
                 flow_control.coalesce();
             }
             if has_partial_head != partial_head.is_some() {
-                partial_head = has_partial_head.then(|| client.account.begin_transfer(net::Awaits::Sender, 0));
+                partial_head = has_partial_head.then(|| account.begin_transfer(net::Awaits::Sender, 0));
             }
             let buffered = in_h2 + send_queue_bytes + cork.buffered_bytes() + flow_control.buffered_bytes();
             buffers.resize(overload::CONNECTION_BYTES + buffered);
@@ -152,7 +153,7 @@ fn poll_streams(
     cx: &mut Context<'_>,
     connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
     flow_control: &FlowControl,
-    client: &HttpConnection,
+    (client, account): (&HttpConnection, &Account),
     versions: &ConnectionVersions,
     streams: &StreamTasks,
     mut is_bomb: impl FnMut(&RequestHead) -> bool,
@@ -169,7 +170,7 @@ fn poll_streams(
             let incoming = Incoming::new(stream, &head.headers, flow_control);
             let mut head = RequestHead::from(head);
             if is_bomb(&head) {
-                client.account.count_as_shed();
+                account.count_as_shed();
                 return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
             }
             let (body, tunnel_input) = if head.method == Method::CONNECT {
@@ -179,31 +180,39 @@ fn poll_streams(
                 (ClientBody::H2(incoming), None)
             };
             let mut access = RequestAuthorization::new(versions.clone());
-            let exchange = Exchange::new(access.begin(), head, body, Arc::default());
-            let account = exchange.connection.account.clone();
-            let turn = account.poll_turn(cx);
+            let task = account.begin_stream();
+            let exchange = Exchange::new(access.begin(), task.account(), head, body, Arc::default());
             // Boxed, since spawning and completing a task copy its future several times.
-            let mut served = Box::into_pin(in_box(|| serve_stream(exchange, access, tunnel_input, respond)));
-            streams.spawn(poll_fn(move |cx| {
-                ready!(account.poll_turn(cx));
-                served.as_mut().poll(cx)
-            }));
+            streams.spawn(Box::into_pin(in_box(|| run_stream(task, exchange, access, tunnel_input, respond))));
             // This connection may just have been shed, and one read can have a thousand more requests.
-            ready!(turn);
+            ready!(account.poll_turn(cx));
         }
     }
     Poll::Pending
 }
 
-/// `tunnel_input` is the body of a `CONNECT` request.
+/// Serves a stream until it ends or its account is shed. `tunnel_input` is the body of a `CONNECT` request.
+async fn run_stream(
+    task: Task,
+    exchange: Box<Exchange>,
+    access: RequestAuthorization,
+    tunnel_input: Option<Incoming>,
+    mut respond: SendResponse<Bytes>,
+) {
+    let served = task.account().run(pin!(serve_stream(exchange, access, tunnel_input, &mut respond))).await;
+    if served.is_none() {
+        // Only an explicit reset makes `h2` drop the frames that it has queued for the stream.
+        respond.send_reset(Reason::ENHANCE_YOUR_CALM);
+    }
+}
+
 async fn serve_stream(
     mut exchange: Box<Exchange>,
     mut access: RequestAuthorization,
     tunnel_input: Option<Incoming>,
-    mut respond: SendResponse<Bytes>,
+    respond: &mut SendResponse<Bytes>,
 ) {
     let shared = exchange.connection.shared.clone();
-    let account = exchange.connection.account.clone();
     let outcome = {
         let interim = exchange.interim.clone();
         let mut running = pin!(exchange.run(&mut access));
@@ -217,7 +226,7 @@ async fn serve_stream(
             for mut head in std::iter::from_fn(|| interim.take_next()).filter(|_| interim_left.next().is_some()) {
                 strip_hop_by_hop(&mut head.headers);
                 // The final response fails for the same reason.
-                let _sent = to_h2(head, &account).map(|head| respond.send_informational(head));
+                let _sent = to_h2(head).map(|head| respond.send_informational(head));
             }
             outcome.map(Some)
         });
@@ -241,26 +250,24 @@ async fn serve_stream(
     }
     let grpc = is_grpc(&head.headers);
     let end_of_stream = tunnel.is_none() && body.is_end_stream();
-    let Some(stream) =
-        to_h2(mem::take(head), &account).and_then(|head| respond.send_response(head, end_of_stream).ok())
-    else {
+    let Some(stream) = to_h2(mem::take(head)).and_then(|head| respond.send_response(head, end_of_stream).ok()) else {
         return respond.send_reset(Reason::INTERNAL_ERROR);
     };
     match tunnel.zip(tunnel_input) {
         Some((tunnel, input)) => {
-            Box::pin(tunnel.relay(&shared, &account, &mut access, TunnelStream::new(input, stream))).await;
+            Box::pin(tunnel.relay(&shared, &mut access, TunnelStream::new(input, stream))).await;
         }
         None => send_body(&mut access, Outgoing::new(stream), body, grpc, shared.limits.body_timeout).await,
     }
 }
 
 /// `None` if the headers exceed what `h2` can send.
-fn to_h2(ResponseHead { status, headers, .. }: ResponseHead, account: &net::Account) -> Option<http::Response<()>> {
+fn to_h2(ResponseHead { status, headers, .. }: ResponseHead) -> Option<http::Response<()>> {
     let mut response = http::Response::new(());
     *response.status_mut() = status;
     *response.headers_mut() = headers.to_map(KnownHeaders::default()).ok()?;
-    if headers.http1_bytes_max() > overload::COVERED_BYTES {
-        overload::reserve_queued_head(account, response.headers_mut(), headers.http1_bytes_max());
+    if status.is_informational() || headers.http1_bytes_max() > overload::COVERED_BYTES {
+        overload::reserve_queued_head(response.headers_mut(), headers.http1_bytes_max());
     }
     Some(response)
 }

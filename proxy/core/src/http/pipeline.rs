@@ -70,7 +70,8 @@ impl Exchange {
             // The query may have an API key.
             target.truncate(target.find('?').unwrap_or(target.len()));
         }
-        let mut exchange = Self::new(connection, RequestHead::default(), ClientBody::Empty, Arc::default());
+        let mut exchange =
+            Self::new(connection, &net::Account::current(), RequestHead::default(), ClientBody::Empty, Arc::default());
         exchange.record.arrived(&exchange.head);
         exchange.record.malformed(method, target);
         exchange.record.flag(ResponseFlags::DOWNSTREAM_PROTOCOL_ERROR);

@@ -117,6 +117,7 @@ struct RequestSummary {
 impl RequestRecord {
     pub(super) fn begin(
         connection: Arc<HttpConnection>,
+        account: &net::Account,
         head: &RequestHead,
         body_stats: Option<Arc<BodyStats>>,
     ) -> Box<Self> {
@@ -140,7 +141,7 @@ impl RequestRecord {
             stream_latency: None,
             _active: connection.activity.begin(),
             _open: OpenRequest::begin(),
-            reserved: overload::RequestReservation::new(&connection.account, head),
+            reserved: overload::RequestReservation::new(account, head),
             client_version: head.version,
             concurrency: None,
             details: None,

@@ -40,6 +40,8 @@ pub(crate) struct ResponseBody {
     trailers: Option<Box<HeaderMap>>,
     /// See [`Self::count_backlog`].
     backlog: Option<net::Reservation>,
+    /// Only for a request of the proxy itself, which has no record. It counts that request until the body is dropped.
+    pub(super) own_request: Option<net::Reservation>,
 }
 
 /// A tunnel to an endpoint that carries another protocol than HTTP from now on.
@@ -80,6 +82,7 @@ impl ResponseBody {
             compressor: None,
             trailers: None,
             backlog: None,
+            own_request: None,
         }
     }
 
@@ -129,8 +132,7 @@ impl ResponseBody {
     /// Counts the buffers that the endpoint fills while the client does not read, until the next frame is polled.
     pub(super) fn count_backlog(&mut self) {
         if let Some(record) = self.record.as_ref().filter(|_| self.backlog.is_none() && self.is_streaming()) {
-            self.backlog =
-                Some(overload::reserve_backlog(&record.connection.account, &record.connection.shared.limits));
+            self.backlog = Some(overload::reserve_backlog(record.reserved.account(), &record.connection.shared.limits));
         }
     }
 
@@ -196,27 +198,29 @@ impl ResponseBody {
         }
     }
 
-    /// Reads the whole body ahead, and counts it against `account`. It is sent as if nothing had been read.
+    /// Reads the whole body ahead, and counts it against the current account. It is sent as if nothing had been read.
     ///
     /// # Errors
     /// The body is broken, or longer than `bytes_max`. What was read is lost, so the body must not be sent.
-    pub(super) async fn read_whole(&mut self, bytes_max: usize, account: &net::Account) -> Result<Bytes, BodyError> {
-        let mut whole = Vec::new();
+    pub(super) async fn read_whole(&mut self, bytes_max: usize) -> Result<Bytes, BodyError> {
+        let mut whole = net::CountedBytes::default();
         let mut trailers = None;
-        let mut reserved = overload::ScriptReservation::default();
         while let Some(frame) = self.frame().await {
             match frame?.into_data() {
-                Ok(data) if whole.len() + data.len() > bytes_max => return Err(BodyError::TooLarge),
-                Ok(data) => whole.extend_from_slice(&data),
+                Ok(data) if whole.as_ref().len() + data.len() > bytes_max => return Err(BodyError::TooLarge),
+                Ok(data) => whole.extend(&data),
                 Err(frame) => trailers = frame.into_trailers().ok().map(Box::new),
             }
-            reserved.resize(account, whole.capacity());
         }
-        drop(reserved);
-        let whole = overload::reserve_body(account, whole.into_boxed_slice().into());
+        let whole = Bytes::from(whole);
         self.replace(whole.clone());
         self.trailers = trailers;
         Ok(whole)
+    }
+
+    /// The trailers that [`Self::read_whole`] has found.
+    pub(super) fn take_trailers(&mut self) -> HeaderMap {
+        self.trailers.take().map(|trailers| *trailers).unwrap_or_default()
     }
 
     /// Replaces the data. The trailers stay if the body was read completely. Otherwise the endpoint's response is
@@ -320,13 +324,19 @@ impl ResponseBody {
         Poll::Ready(Some(Err(BodyError::Timeout)))
     }
 
+    /// Each byte of a body from an endpoint passes here, whoever reads it. So this is where it is charged.
     fn record_frame(&mut self, frame: &mut Frame<Bytes>) {
-        let Some(record) = &mut self.record else { return };
+        let Some(record) = &mut self.record else {
+            if let Some(data) = frame.data_mut() {
+                *data = overload::reserve_body(std::mem::take(data));
+            }
+            return;
+        };
         if let Some(data) = frame.data_mut() {
             record.sent(data);
             // An HTTP/1.1 connection holds one chunk at a time, but `h2` queues them.
             if record.client_version == http::Version::HTTP_2 || data.len() > overload::COVERED_BYTES {
-                overload::reserve_response_chunk(&record.connection.account, data);
+                overload::reserve_response_chunk(record.reserved.account(), data);
             }
         }
         if let Some(trailers) = frame.trailers_ref() {
@@ -417,12 +427,12 @@ mod tests {
     use net::{ConnectionTable, Resource, Usage};
 
     use super::*;
-    use crate::{fuzzing::TestListener, http::connection::HttpConnection};
+    use crate::fuzzing::TestListener;
 
     #[tokio::test]
     async fn trailers_follow_a_body_that_was_read_and_replaced() {
         let mut body = ResponseBody { trailers: Some(Box::default()), ..ResponseBody::full("old".into()) };
-        assert_eq!(body.read_whole(3, &net::Account::default()).await.unwrap(), "old");
+        assert_eq!(body.read_whole(3).await.unwrap(), "old");
         body.replace("new".into());
         assert_eq!(body.size_hint().exact(), None);
         assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "new");
@@ -434,10 +444,11 @@ mod tests {
     async fn the_window_of_the_endpoint_counts_while_the_client_is_blocked() {
         let table = ConnectionTable::with_budget("test", 1, Some(Usage { bytes: 1 << 20, requests: 8 }));
         let (slot, _evicted) = table.admit(std::net::IpAddr::from([10, 0, 0, 1])).unwrap();
-        let connection = HttpConnection { account: slot.account().clone(), ..TestListener::gateway().connection() };
+        let connection = TestListener::gateway().connection();
         let window = connection.shared.limits.h2_window_bytes as usize;
         let mut body = ResponseBody::of(Inner::H1);
-        body.record = Some(RequestRecord::begin(connection.into(), &message::RequestHead::default(), None));
+        body.record =
+            Some(RequestRecord::begin(connection.into(), slot.account(), &message::RequestHead::default(), None));
         let used = || table.load(Resource::Memory).used;
         let before = used();
         body.count_backlog();

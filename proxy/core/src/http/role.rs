@@ -60,6 +60,7 @@ impl Role {
 /// Serves clients that may be anywhere, so it believes nothing that they say about themselves.
 ///
 /// The cookies of domains and API keys are taken first, so that nothing logs them.
+/// The request is charged to a namespace as soon as it has a route, so that all later work counts for that namespace.
 /// The login precedes the copy of the head and the filters, so that policies
 /// see its claims, also in a recheck. The count of hops is set after the rewrites, so that no route can hide a loop.
 static GATEWAY: Role = Role {
@@ -77,6 +78,9 @@ static GATEWAY: Role = Role {
         receive::reject_overload,
         receive::reject_connect,
         route::find,
+        route::charge_namespace,
+        #[cfg(test)]
+        super::forgetful_filter::hold_memory,
         login::authenticate,
         watch::keep_head,
         http_filters::run,

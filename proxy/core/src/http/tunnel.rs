@@ -23,14 +23,15 @@ impl Tunnel {
     pub(super) async fn relay(
         mut self,
         shared: &ProxyShared,
-        account: &net::Account,
         access: &mut RequestAuthorization,
         client: impl ByteStream,
     ) {
         let counters = telemetry::ByteCounters::default();
         let mut timeouts = self.pooled.as_ref().map(PooledConnection::timeouts).unwrap_or_default();
         timeouts.idle = self.idle_timeout.or(timeouts.idle);
-        let relayed = access.guard(pin!(tcp::relay(shared, account, client, self.endpoint, timeouts, &counters))).await;
+        let account = net::Account::current();
+        let relayed =
+            access.guard(pin!(tcp::relay(shared, &account, client, self.endpoint, timeouts, &counters))).await;
         if let Some(record) = &mut self.record {
             let (received, sent) = counters.bytes();
             record.tunnelled(received, sent);

@@ -141,7 +141,9 @@ impl AcceptLoop {
                 }
                 continue;
             }
-            let Some((slot, evicted)) = self.shared.connections.admit(address.ip()) else {
+            let admitted = self.shared.connections.admit(address.ip());
+            let is_refused = admitted.is_none();
+            let Some((slot, evicted)) = admitted.or_else(|| self.bypass.as_ref()?.admit_as_probe(address)) else {
                 tracing::debug!(peer = %address, "connection refused: the proxy is overloaded");
                 continue;
             };
@@ -150,12 +152,9 @@ impl AcceptLoop {
             // Tokio aligns a task to 128 bytes, for which the allocator would pad a large future.
             self.connections.spawn(Box::pin(async move {
                 let _reserved = slot.account().reserve(net::Usage::bytes(overload::CONNECTION_BYTES));
-                let mut served = pin!(serve(Box::pin(accept.establish(stream, address, &slot, drain))));
-                let served = std::future::poll_fn(|cx| {
-                    std::task::ready!(slot.account().poll_turn(cx));
-                    served.as_mut().poll(cx)
-                });
-                if let Err(error) = unless(evicted, served).await.unwrap_or(Err(CloseReason::Evicted)) {
+                let served = pin!(serve(Box::pin(accept.establish(stream, address, &slot, is_refused, drain))));
+                let served = unless(evicted, pin!(slot.account().run(served))).await;
+                if let Err(error) = served.ok().flatten().unwrap_or(Err(CloseReason::Evicted)) {
                     tracing::debug!(peer = %address, %error, "connection closed");
                 }
             }));
@@ -172,11 +171,14 @@ impl AcceptLoop {
     }
 
     /// Inspects a new connection, and performs its handshake. `None` if nothing is left to serve.
+    ///
+    /// `is_refused`: the budget has no room for the connection, so it is served only if it is a probe of the kubelet.
     async fn establish<'a>(
         &'a self,
         mut stream: TcpStream,
         mut address: SocketAddr,
         slot: &'a Slot,
+        is_refused: bool,
         drain: CancellationToken,
     ) -> Result<Option<Established<'a>>, CloseReason> {
         stream.set_nodelay(true)?;
@@ -193,11 +195,13 @@ impl AcceptLoop {
         // Boxed, because few connections take a bypass.
         if let Some(bypass) = &self.bypass
             && let Some(reason) = Box::pin(bypass.reason(&stream, address, local)).await
+            && (reason.is_probe() || !is_refused)
         {
-            let _active = slot.activity().begin();
-            let _relay = overload::reserve_relay(slot.account());
-            Box::pin(bypass.serve(&self.shared, &self.current, slot.account(), reason, stream, local)).await?;
+            Box::pin(bypass.serve(&self.shared, &self.current, slot, reason, stream, local)).await?;
             return Ok(None);
+        }
+        if is_refused {
+            return Err(CloseReason::Overloaded);
         }
         let config = generation.config.for_port(local.port());
         let limit = self.shared.limits.protocol_detection_timeout;

@@ -21,6 +21,7 @@ use agent::{
 };
 use arc_swap::ArcSwap;
 use codecs::{BufferedSocket, Io};
+use net::{ConnectionTable, Evicted, Slot};
 use telemetry::ByteCounters;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -35,12 +36,14 @@ use super::{
     ListenerGeneration,
     detect::{as_http, inspect_as, is_from_proxy, peek_until, transport_protocol},
 };
-use crate::{tcp, worker::ProxyShared};
+use crate::{overload, tcp, worker::ProxyShared};
 
 /// A client that is silent for this long waits for its server, so it is neither a proxy nor the kubelet.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// An upgrade of the agent takes less.
 const AGENT_SILENCE_MAX: Duration = Duration::from_secs(30);
+/// The refused connections that are examined at the same time.
+const REFUSED_MAX: usize = 256;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Recognizes and serves these connections.
@@ -50,6 +53,8 @@ pub(super) struct Bypass {
     probes: Vec<PodProbe>,
     /// The open connections that have begun during a transition.
     transitional: TaskTracker,
+    /// The connections that the proxy's budget has refused, and that may be probes.
+    refused: Arc<ConnectionTable>,
 }
 
 /// Why a connection bypasses the listener's filter chains.
@@ -62,6 +67,12 @@ pub(super) enum Reason<'a> {
     OpaqueProbe,
 }
 
+impl Reason<'_> {
+    pub(super) fn is_probe(&self) -> bool {
+        !matches!(self, Self::Transition)
+    }
+}
+
 impl Bypass {
     pub(super) fn new(config: &Config) -> Option<Self> {
         Some(Self {
@@ -69,7 +80,14 @@ impl Bypass {
             app: WorkloadNetwork::new(config),
             probes: config.pod_probes.iter().filter(|probe| !probe.is_tcp()).cloned().collect(),
             transitional: TaskTracker::new(),
+            refused: ConnectionTable::new("probes of an overloaded proxy", REFUSED_MAX),
         })
+    }
+
+    /// A slot for a connection that the budget has refused, until it is known whether that is a probe. A refused probe
+    /// would make the kubelet restart a healthy application.
+    pub(super) fn admit_as_probe(&self, client: SocketAddr) -> Option<(Slot, Evicted)> {
+        if self.probes.is_empty() { None } else { self.refused.admit(client.ip()) }
     }
 
     /// `None` if the filter chains apply to a connection. `server` is its original destination.
@@ -106,11 +124,16 @@ impl Bypass {
         &self,
         shared: &ProxyShared,
         listener: &ArcSwap<ListenerGeneration>,
-        account: &net::Account,
+        slot: &Slot,
         reason: Reason<'_>,
         mut client: TcpStream,
         server: SocketAddr,
     ) -> io::Result<()> {
+        if reason.is_probe() {
+            slot.exempt();
+        }
+        let _active = slot.activity().begin();
+        let _relay = overload::reserve_relay(slot.account());
         let upstream = if let Reason::HttpProbe(probe, length) = reason {
             client.read_exact(&mut vec![0; length]).await?;
             let mut status_port = TcpStream::connect((Ipv4Addr::LOCALHOST, STATUS_PORT)).await?;
@@ -130,7 +153,7 @@ impl Bypass {
         let [client, upstream] = [client, upstream].map(|stream| BufferedSocket::new(Io::Plain(stream)));
         let counters = ByteCounters::default();
         tokio::select! {
-            _ = tcp::relay(shared, account, client, upstream, TcpTimeouts::default(), &counters) => {}
+            _ = tcp::relay(shared, slot.account(), client, upstream, TcpTimeouts::default(), &counters) => {}
             () = expired, if transitional.is_some() => {}
         }
         Ok(())

@@ -5,10 +5,16 @@
 //! - A refusal applies only to the tokens that were refused. Another replica may have given the browser newer ones.
 //! - While the provider is unavailable, sessions go on.
 
-use std::{collections::HashMap, mem, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
 
 use filters::Login;
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use net::ConnectionTable;
 use oidc::{LoginError, Providers, Tokens, now};
 use parking_lot::Mutex;
 use quick_cache::{Weighter, sync::Cache};
@@ -19,6 +25,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::session::{Session, SessionId};
+use crate::overload;
 
 const CACHE_BYTES_MAX: u64 = 32 << 20;
 const EXPECTED_SESSIONS: usize = 1_000;
@@ -82,6 +89,8 @@ struct Call {
 /// The refreshes of all logins of a gateway.
 pub(super) struct Refreshes {
     outcomes: Cache<Key, Arc<Outcome>, ByBytes>,
+    /// The secrets of the logins at the last [`Self::keep_only`].
+    secrets: Mutex<HashSet<[u8; 32]>>,
     /// The calls that are queued or running, by namespace.
     calls: Mutex<HashMap<String, HashMap<Key, Arc<Call>>>>,
     queue: Mutex<Vec<Arc<Call>>>,
@@ -91,7 +100,13 @@ pub(super) struct Refreshes {
 impl Default for Refreshes {
     fn default() -> Self {
         let outcomes = Cache::with_weighter(EXPECTED_SESSIONS, CACHE_BYTES_MAX, ByBytes);
-        Self { outcomes, calls: Mutex::default(), queue: Mutex::default(), queued: Notify::new() }
+        Self {
+            outcomes,
+            secrets: Mutex::default(),
+            calls: Mutex::default(),
+            queue: Mutex::default(),
+            queued: Notify::new(),
+        }
     }
 }
 
@@ -180,15 +195,24 @@ impl Refreshes {
         Some(call)
     }
 
-    /// Performs the calls.
-    pub(super) async fn run(&self, providers: &Providers) {
+    /// Forgets the tokens of all other logins.
+    pub(super) fn keep_only(&self, logins: &[Arc<Login>]) {
+        let secrets: HashSet<_> = logins.iter().map(|login| login.secret).collect();
+        if *self.secrets.lock() != secrets {
+            self.outcomes.retain(|(secret, ..), _| secrets.contains(secret));
+            *self.secrets.lock() = secrets;
+        }
+    }
+
+    /// Performs the calls, each with an account in `table`.
+    pub(super) async fn run(&self, providers: &Providers, table: &Arc<ConnectionTable>) {
         // After a restart of this task, its earlier calls would never finish.
         self.calls.lock().clear();
         let mut running = FuturesUnordered::new();
         loop {
             let queued = mem::take(&mut *self.queue.lock());
             for call in queued {
-                running.push(self.perform(providers, call));
+                running.push(self.perform(providers, table, call));
             }
             tokio::select! {
                 () = self.queued.notified() => {}
@@ -197,9 +221,12 @@ impl Refreshes {
         }
     }
 
-    async fn perform(&self, providers: &Providers, call: Arc<Call>) {
+    async fn perform(&self, providers: &Providers, table: &Arc<ConnectionTable>, call: Arc<Call>) {
         let Call { login, session, .. } = &*call;
-        let (tokens, verdict) = Box::pin(call.ask(providers)).await.unwrap_or_else(|error| {
+        let task = table.begin_background(Some(login.namespace().into()));
+        let asked = overload::run_in_background(task, Box::pin(call.ask(providers))).await;
+        let asked = asked.unwrap_or_else(|| Err(LoginError::Unavailable("the gateway is overloaded".to_owned())));
+        let (tokens, verdict) = asked.unwrap_or_else(|error| {
             tracing::debug!(issuer = login.client.issuer, %error, "cannot refresh a session");
             let is_outage = matches!(error, LoginError::Unavailable(_));
             (session.tokens.clone(), if is_outage { Verdict::Unavailable } else { Verdict::Refused })
@@ -216,7 +243,7 @@ impl Refreshes {
 
 impl Call {
     async fn ask(&self, providers: &Providers) -> Result<(Tokens, Verdict), LoginError> {
-        let client = providers.client(&self.login.client).await?;
+        let client = providers.client(self.login.namespace(), &self.login.client).await?;
         let old = &self.session.tokens;
         // A stream cannot deliver a new cookie, and the browser may still need its refresh token at another replica.
         if self.is_for_stream

@@ -58,6 +58,13 @@ fn write_budgets(connections: &ConnectionTable, exposition: &mut Exposition) {
     for (labels, load) in &loads {
         shed.with(labels, load.shed);
     }
+    let mut shed = exposition.counter(
+        "meshstore_proxy_namespace_shed_total",
+        "Work of a namespace that was shed or refused, because that namespace held more than its share of a budget.",
+    );
+    for ((namespace, resource), count) in connections.shed_by_namespace() {
+        shed.with(&[("namespace", &namespace), ("resource", resource)], count);
+    }
 }
 
 impl Telemetry {

@@ -34,11 +34,11 @@ pub(in crate::http) struct ScriptedRequest {
 
 impl AuthorizedRequest {
     /// Keeps the edits of a script for rechecks.
-    pub(in crate::http) fn record_edits(&mut self, script: &Arc<Script>, edits: Edits, account: &net::Account) {
+    pub(in crate::http) fn record_edits(&mut self, script: &Arc<Script>, edits: Edits) {
         let scripted = self.scripted.get_or_insert_default();
         scripted.edits.push((script.clone(), edits));
         let bytes = scripted.edits.iter().map(|(_, edits)| overload::edits_bytes(edits)).sum();
-        scripted.reserved.resize(account, bytes);
+        scripted.reserved.resize(bytes);
     }
 
     /// Notes that a script has moved the request to the target of `moved`.

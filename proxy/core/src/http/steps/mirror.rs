@@ -5,6 +5,7 @@
 //! - A request never waits for a mirror. If the mirrors are too slow, mirrored requests are skipped or aborted.
 //! - A mirrored body streams as the original does. A mirror never mistakes a part of a body for the whole.
 //! - A mirrored request is a task of the same worker. It is sent once, and may outlive the original until its timeout.
+//! - A mirrored request has an account of its own, in the namespace of the original. It is shed before any client.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,11 +17,10 @@ use message::{
     Headers, RequestHead,
     known::{HOPS, HOST},
 };
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::forwarded::HOPS_MAX;
 use crate::{
-    body::{RequestBody, tee},
+    body::{AdmittedMirror, RequestBody},
     http::{
         exchange::{Exchange, Flow, Routed},
         forward::send_once,
@@ -41,7 +41,7 @@ pub(in crate::http) fn send(exchange: &mut Exchange) -> Flow<'_> {
     let shared = &connection.shared;
     for mirror in forward.mirrors.iter().filter(|mirror| head.method != Method::CONNECT && mirror.fraction.sample()) {
         let Some(cluster) = shared.snapshot.load().clusters.get(&mirror.cluster).cloned() else { continue };
-        let Ok(permit) = shared.mirrors.requests.clone().try_acquire_owned() else {
+        let Some(admitted) = shared.mirrors.admit(0) else {
             tracing::debug!(cluster = %mirror.cluster, "request not mirrored: too many mirrored requests are in flight");
             break;
         };
@@ -55,34 +55,36 @@ pub(in crate::http) fn send(exchange: &mut Exchange) -> Flow<'_> {
         }
         let body = match body {
             RequestBody::Streaming(upload) => {
-                let (tee, body) = tee(shared.mirrors.bytes.clone(), upload.size_hint().exact());
+                let (tee, body) = admitted.tee(upload.size_hint().exact());
                 upload.mirror_to(tee);
                 RequestBody::Mirrored(body)
             }
             _ => RequestBody::Empty,
         };
         let timeout = forward.timeout.unwrap_or(shared.limits.mirror_timeout);
-        let reserved = overload::reserve_copy(&connection.account, overload::head_bytes(&head));
-        tokio::spawn(send_and_discard(cluster, connection.worker, (head, body), timeout, (permit, reserved)));
+        send_in_background(admitted, cluster, connection.worker, (head, body), timeout);
     }
     Flow::Continue
 }
 
-/// Sends a request that no client waits for. It holds a permit of the mirrors, and its memory, until it ends.
-pub(super) async fn send_and_discard(
+/// Sends a request that no client waits for, and discards its response.
+pub(super) fn send_in_background(
+    AdmittedMirror { task, permits }: AdmittedMirror,
     cluster: Arc<Cluster>,
     worker: usize,
     request: (RequestHead, RequestBody),
     timeout: Duration,
-    _held: (OwnedSemaphorePermit, net::Reservation),
 ) {
-    match send_once(&cluster, worker, request, Some(timeout)).await {
-        // After the whole response, the connection can carry another request.
-        Ok(mut response) => while let Some(Ok(_)) = response.body.frame().await {},
-        Err(failure) => {
-            tracing::debug!(?failure, cluster = %cluster.config.name, "a mirrored request or an asynchronous call failed");
+    tokio::spawn(overload::run_in_background(task, async move {
+        let _permits = permits;
+        match send_once(&cluster, worker, request, Some(timeout)).await {
+            // After the whole response, the connection can carry another request.
+            Ok(mut response) => while let Some(Ok(_)) = response.body.frame().await {},
+            Err(failure) => {
+                tracing::debug!(?failure, cluster = %cluster.config.name, "a mirrored request or an asynchronous call failed");
+            }
         }
-    }
+    }));
 }
 
 fn append_shadow_suffix(headers: &mut Headers) {

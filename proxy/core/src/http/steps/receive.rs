@@ -184,8 +184,9 @@ mod tests {
         let table = net::ConnectionTable::with_budget("test", 1, Some(net::Usage { bytes: 1 << 20, requests: 8 }));
         let (slot, _evicted) = table.admit(std::net::IpAddr::from([10, 0, 0, 1])).unwrap();
         let _others = slot.account().reserve(net::Usage { bytes: (1 << 20) + 1, requests: 1 });
-        let connection = HttpConnection { account: slot.account().clone(), ..TestListener::inbound().connection() };
-        assert_eq!(pass(&mut exchange(connection, "GET / HTTP/1.1"), &[reject_overload]).await, Some(503));
+        let begin = std::pin::pin!(async { exchange(TestListener::inbound().connection(), "GET / HTTP/1.1") });
+        let mut request = slot.account().run(begin).await.unwrap();
+        assert_eq!(pass(&mut request, &[reject_overload]).await, Some(503));
     }
 
     #[test]

@@ -46,6 +46,13 @@ pub(in crate::http) fn find(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
+/// Charges the request to the namespace of its route. Refuses the request if the proxy is overloaded, and that
+/// namespace holds more than its share.
+pub(in crate::http) fn charge_namespace(exchange: &mut Exchange) -> Flow<'_> {
+    let Exchange { record, routed: Some(routed), .. } = exchange else { return Flow::Continue };
+    if record.reserved.route_to(&routed.route.namespace) { Flow::Continue } else { Failure::Overloaded.into() }
+}
+
 /// Matches the route again, after a filter has changed the request.
 pub(super) fn find_again(exchange: &mut Exchange) {
     let route = matching_route(exchange);

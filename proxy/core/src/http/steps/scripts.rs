@@ -126,7 +126,7 @@ async fn run(exchange: &mut Exchange, script: &Arc<Script>, response: Option<&mu
         ScriptHost { connection, body, hops, tokens: tokens.as_mut(), reserved: ScriptReservation::default() };
     let sandbox = connection.shared.scripts.sandbox(connection.worker, &connection.shared.limits);
     let outcome = sandbox.run(script, head, stream, metadata, &mut host).await;
-    reserved.resize(&connection.account, metadata.bytes());
+    reserved.resize(metadata.bytes());
     outcome
 }
 
@@ -174,7 +174,7 @@ fn local_reply(exchange: &Exchange, script: &Script, Reply { mut head, mut body 
     let Ok(headers) = head.headers.to_map(KnownHeaders::default()) else {
         return Stop::script("the headers of respond are not valid");
     };
-    let body = overload::reserve_body(&exchange.connection.account, body);
+    let body = overload::reserve_body(body);
     let mut reply = LocalReply { status, body, headers, details: Some(DETAILS.into()), ..LocalReply::default() };
     if status.as_u16() >= 400 {
         reply = reply.denying(DenialReason::ScriptDenied, DETAILS).with_source(Some(source(script)));
@@ -198,8 +198,7 @@ fn replace_request_body(exchange: &mut Exchange, data: Bytes) -> Result<(), Stop
     let stats = record.body_stats.get_or_insert_default().clone();
     let sanitizer = connection.config.sanitizer.clone();
     let timeout = connection.shared.limits.body_timeout;
-    let mut upload =
-        StreamingBody::new(ClientBody::Empty, stats, sanitizer, connection.account.clone(), timeout, false);
+    let mut upload = StreamingBody::new(ClientBody::Empty, stats, sanitizer, net::Account::current(), timeout, false);
     upload.replace(data);
     *body = RequestBody::Streaming(Box::new(upload));
     if let Some(authorized) = &mut grant.authorized {
@@ -229,7 +228,7 @@ async fn edit_request(exchange: &mut Exchange, script: &Arc<Script>, edits: Edit
     let is_moved = has_other_target || exchange.is_rerouted;
     exchange.is_rerouted = was_rerouted || is_moved;
     if let Some(authorized) = &mut exchange.grant.authorized {
-        authorized.record_edits(script, edits, &exchange.connection.account);
+        authorized.record_edits(script, edits);
         if is_moved {
             authorized.record_move(script, &exchange.head).map_err(Failure::Malformed)?;
         }
@@ -304,7 +303,7 @@ fn edit_response(exchange: &Exchange, response: &mut Response, outcome: Outcome)
     if let Some(data) = outcome.body.filter(|_| !opens_tunnel(head.status) && !forbids_body(head.status)) {
         head.headers.insert_number(CONTENT_LENGTH, data.len());
         let sent = if method == Method::HEAD { Bytes::new() } else { data };
-        body.replace(overload::reserve_body(&exchange.connection.account, sent));
+        body.replace(overload::reserve_body(sent));
     }
     Ok(())
 }

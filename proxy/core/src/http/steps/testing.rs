@@ -20,7 +20,7 @@ pub(super) fn exchange(connection: HttpConnection, head: &str) -> Box<Exchange> 
     let limits = HeadLimits { bytes: 1_000, headers: 20, target_bytes: 100, requires_crlf: false };
     let parsed = take_request(&mut format!("{head}\n\n").as_str().into(), &mut 0, limits);
     let head = parsed.expect("well formed").expect("complete").head;
-    Exchange::new(Arc::new(connection), head, ClientBody::Empty, Arc::default())
+    Exchange::new(Arc::new(connection), &net::Account::current(), head, ClientBody::Empty, Arc::default())
 }
 
 /// Passes the steps. Returns the status of the local reply, if one of them responds.

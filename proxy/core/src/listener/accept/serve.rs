@@ -178,7 +178,6 @@ impl ActiveConnection<'_> {
             peer_ip: self.downstream.info.peer_address.ip().to_canonical().to_string(),
             drain: self.http_drain.clone(),
             activity: self.slot.activity().clone(),
-            account: self.slot.account().clone(),
             pinned: previous.map(|previous| previous.pinned.clone()).unwrap_or_default(),
         })
     }
@@ -192,12 +191,13 @@ impl ActiveConnection<'_> {
         // The proxy cannot tell whether an idle connection is in use.
         let _active = self.slot.activity().begin();
         let account = self.slot.account();
-        if !account.admits_request() {
+        let listener = self.listener;
+        let namespace = attempt.namespace().filter(|_| listener.shared.is_gateway).map(Arc::from);
+        let mut reserved = account.admits_request().then(|| overload::reserve_relay(account));
+        if !reserved.as_mut().is_some_and(|reserved| reserved.route_to(&namespace)) {
             client.reset_on_close(true);
             return Err(CloseReason::Overloaded);
         }
-        let _reserved = overload::reserve_relay(account);
-        let listener = self.listener;
         let downstream = self.downstream.clone();
         if self.generation.config.direction == Direction::Outbound {
             self.tcp_cluster = attempt.connected_cluster();

@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use codecs::with_guard;
 use filters::RequestView;
 use lua::{HttpCall, Reply};
 use message::known::HOPS;
@@ -22,10 +21,9 @@ use crate::{
         forward::send_once,
         steps::{
             forwarded::{CALLING_HOPS_MAX, HOPS_MAX},
-            mirror::send_and_discard,
+            mirror::send_in_background,
         },
     },
-    overload,
     snapshot::Snapshot,
     upstream::Cluster,
 };
@@ -60,9 +58,8 @@ pub(super) async fn send(connection: &HttpConnection, hops: u8, mut call: HttpCa
     // The call may pass one more gateway. Otherwise the calls of a script that reaches itself would multiply at each
     // hop.
     call.head.headers.insert_number(HOPS, hops.max(HOPS_MAX - 1));
-    let reserved = overload::reserve_copy(&connection.account, overload::head_bytes(&call.head) + call.body.len());
     if call.is_asynchronous {
-        spawn(connection, cluster, call, reserved);
+        spawn(connection, cluster, call);
         return Ok(None);
     }
     let request = (call.head, RequestBody::Full(call.body));
@@ -70,7 +67,7 @@ pub(super) async fn send(connection: &HttpConnection, hops: u8, mut call: HttpCa
         Ok(response) => response,
         Err(failure) => return Ok(Some(reply_of(&failure))),
     };
-    let read = response.body.read_whole(connection.shared.limits.script_body_bytes_max, &connection.account).await;
+    let read = response.body.read_whole(connection.shared.limits.script_body_bytes_max).await;
     match read {
         Ok(body) => Ok(Some(Reply { head: response.head, body })),
         Err(BodyError::TooLarge) => Err("the response to httpCall exceeds the limit script-body-bytes-max".to_owned()),
@@ -101,15 +98,12 @@ fn is_routed_directly(connection: &HttpConnection, snapshot: &Snapshot, authorit
 }
 
 /// Sends an asynchronous call as a mirrored request is sent, and within the same budget.
-fn spawn(connection: &HttpConnection, cluster: Arc<Cluster>, call: HttpCall, reserved: net::Reservation) {
-    let budget = &connection.shared.mirrors;
-    let bytes = budget.bytes.clone().try_acquire_many_owned(u32::try_from(call.body.len()).unwrap_or(u32::MAX));
-    let (Ok(permit), Ok(bytes)) = (budget.requests.clone().try_acquire_owned(), bytes) else {
+fn spawn(connection: &HttpConnection, cluster: Arc<Cluster>, call: HttpCall) {
+    let Some(mirror) = connection.shared.mirrors.admit(call.body.len()) else {
         tracing::debug!(cluster = %call.cluster, "asynchronous call not sent: too many are in flight");
         return;
     };
-    let request = (call.head, RequestBody::Full(with_guard(call.body, bytes)));
-    tokio::spawn(send_and_discard(cluster, connection.worker, request, call.timeout, (permit, reserved)));
+    send_in_background(mirror, cluster, connection.worker, (call.head, RequestBody::Full(call.body)), call.timeout);
 }
 
 fn reply_of(failure: &Failure) -> Reply {

@@ -101,7 +101,7 @@ impl Host for ScriptHost<'_> {
     }
 
     fn reserve(&mut self, bytes: usize) {
-        self.reserved.resize(&self.connection.account, bytes);
+        self.reserved.resize(bytes);
     }
 }
 
@@ -130,7 +130,7 @@ async fn read_response(connection: &HttpConnection, body: &mut ResponseBody) -> 
         return Ok(None);
     }
     let limits = &connection.shared.limits;
-    match timeout(limits.body_timeout, body.read_whole(limits.script_body_bytes_max, &connection.account)).await {
+    match timeout(limits.body_timeout, body.read_whole(limits.script_body_bytes_max)).await {
         Ok(Ok(bytes)) => Ok(Some(bytes)),
         Ok(Err(BodyError::TooLarge)) => Err(Stop::script("the response body exceeds the limit script-body-bytes-max")),
         Ok(Err(error)) => Err(Stop::Other(Failure::of_response_body(&error).unwrap_or(Failure::BrokenResponse))),

@@ -1,0 +1,535 @@
+//! What a connection, or a task, holds of its table's budget.
+//!
+//! - Code that runs for a request finds its account by [`Account::current`], so it cannot charge the wrong one.
+//! - New work may be refused, but a reservation for admitted work never fails. `budget` decides what is shed.
+//! - A reservation counts until it is dropped, even if its connection has closed. Only shedding writes it off earlier.
+//! - Each transfer has its own progress. So neither a connection's past nor its other streams hide a stalled one.
+//! - A reservation reads no clock. Time is the number of calls of [`ConnectionTable::tick`].
+//! - Only the task that was shed can free its memory. So the other tasks yield until it has: see
+//!   [`Account::poll_turn`].
+
+use std::{
+    future::poll_fn,
+    mem,
+    pin::Pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::{Context, Poll, Waker, ready},
+};
+
+use parking_lot::Mutex;
+use slab::Slab;
+
+use super::{ClientKey, ConnectionTable, shedding::Candidate, totals::Totals, usage::Usage};
+
+/// A transfer has made progress when it has moved this many bytes. A trickle must not keep a connection safe.
+pub(super) const PROGRESS_BYTES: usize = 1 << 10;
+/// The time that a reader has for its next part. A part has up to 128 KiB, so this allows about 4 KiB a second.
+pub(super) const READER_TICKS_MAX: usize = 30;
+
+tokio::task_local! {
+    static CURRENT: Account;
+}
+
+/// The namespace that some work belongs to. `None` before routing, and at a proxy that serves only one namespace.
+pub type Namespace = Option<Arc<str>>;
+
+/// What a connection or a [`Task`] holds of its table's budget. Clones share it. If the table has no budget, it counts
+/// nothing.
+#[derive(Clone, Default)]
+pub struct Account(Option<Arc<Handle>>);
+
+struct Handle {
+    ledger: Arc<Ledger>,
+    /// The key in [`Held::tasks`]. `None` for the account of the connection itself.
+    task: Option<usize>,
+}
+
+/// The accounts of one connection and its streams, or of one task in the background.
+pub(super) struct Ledger {
+    table: Arc<ConnectionTable>,
+    /// `None` for a task in the background.
+    pub(super) client: Option<ClientKey>,
+    held: Mutex<Held>,
+}
+
+#[derive(Default)]
+struct Held {
+    own: Part,
+    tasks: Slab<Part>,
+    /// The sum of the parts that are not written off.
+    usage: Usage,
+    /// The connection was shed, so all parts are written off.
+    is_evicted: bool,
+    has_completed_request: bool,
+    /// By [`Awaits`].
+    progress: [Progress; 2],
+    /// The last tick in which a reader took data that had waited since an earlier tick.
+    reader_resumed: Option<usize>,
+}
+
+/// The state of one [`Account`].
+#[derive(Default)]
+struct Part {
+    usage: Usage,
+    namespace: Namespace,
+    task: TaskState,
+}
+
+#[derive(Default)]
+enum TaskState {
+    /// The part is the connection's own, or its task has ended. Only closing the connection frees its memory.
+    #[default]
+    Absent,
+    /// It has no waker until its first poll.
+    Running(Option<Waker>),
+    /// The part is written off until its task has ended.
+    Shed,
+}
+
+/// What one namespace holds of a [`Ledger`].
+pub(super) struct Holding {
+    pub(super) namespace: Namespace,
+    pub(super) usage: Usage,
+    /// Whether tasks hold it, which can end while the connection stays open.
+    pub(super) has_tasks: bool,
+}
+
+/// Work with an account of its own, which ends when that account is shed: a stream of HTTP/2, or a call in the
+/// background.
+///
+/// Pass the work to [`Account::run`] without delay. Once the task is shed, all other work yields until it is dropped.
+pub struct Task(Account);
+
+/// The transfers of one connection that wait for the same kind of peer.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    transfers: usize,
+    /// For the latest even and odd tick: that tick, and the transfers whose last progress was in it. All others are
+    /// stalled.
+    recent: [(usize, usize); 2],
+}
+
+/// A part of an [`Account`], until it is dropped.
+pub struct Reservation {
+    account: Account,
+    usage: Usage,
+}
+
+/// What a [`Transfer`] waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awaits {
+    /// The client has to send more. The proxy sees each byte that arrives.
+    Sender,
+    /// A peer has to read more. Socket buffers hide its progress until it has read tens of kilobytes, so a reader gets
+    /// more time.
+    Reader,
+}
+
+/// A reservation for data that waits for a peer: an incomplete head, an upload, or a part of a response.
+///
+/// The transfer is stalled after a whole tick without progress. `shedding` decides what that means for its connection.
+pub struct Transfer {
+    reservation: Reservation,
+    awaits: Awaits,
+    /// The tick of its start, or of its last progress.
+    tick: usize,
+    /// The bytes that it has moved since then.
+    moved_bytes: usize,
+}
+
+impl Account {
+    /// `client` is `None` for a task in the background.
+    pub(super) fn open(table: &Arc<ConnectionTable>, client: Option<ClientKey>) -> Self {
+        let ledger = || Arc::new(Ledger { table: table.clone(), client, held: Mutex::default() });
+        Self(table.has_budget.then(ledger).map(|ledger| Arc::new(Handle { ledger, task: None })))
+    }
+
+    /// The account whose [`Self::run`] polls the caller. Outside of any, the result counts nothing.
+    #[inline]
+    pub fn current() -> Self {
+        CURRENT.try_with(Self::clone).unwrap_or_default()
+    }
+
+    /// Runs `work` with this account as the [current](Self::current) one. `None` if the account is that of a [`Task`],
+    /// and is shed first. Drop `work` then, and afterwards the task.
+    #[inline]
+    pub fn run<F: Future>(&self, mut work: Pin<&mut F>) -> impl Future<Output = Option<F::Output>> {
+        let mut is_first_poll = true;
+        let run = poll_fn(move |cx| {
+            if mem::take(&mut is_first_poll) {
+                self.with_part(|part| {
+                    if let TaskState::Running(waker) = &mut part.task {
+                        *waker = Some(cx.waker().clone());
+                    }
+                });
+            }
+            // No task has its turn while one is shed, so only then does a task have to look at its own state.
+            let turn = self.poll_turn(cx);
+            if turn.is_pending() && self.with_part(|part| matches!(part.task, TaskState::Shed)) == Some(true) {
+                return Poll::Ready(None);
+            }
+            ready!(turn);
+            work.as_mut().poll(cx).map(Some)
+        });
+        CURRENT.scope(self.clone(), run)
+    }
+
+    #[inline]
+    pub(super) fn ledger(&self) -> Option<&Arc<Ledger>> {
+        self.0.as_ref().map(|handle| &handle.ledger)
+    }
+
+    /// Whether the connection may begin a request, whose namespace is not known yet. Above the budget, this may shed
+    /// other work. A refusal counts as shed.
+    #[inline]
+    pub fn admits_request(&self) -> bool {
+        self.ledger().is_none_or(|ledger| ledger.admits(&None))
+    }
+
+    /// Adds to what the account holds. That may shed any work, also its own.
+    #[inline]
+    pub fn reserve(&self, usage: Usage) -> Reservation {
+        self.update(Usage::default(), usage, |_, _| ());
+        Reservation { account: self.clone(), usage }
+    }
+
+    /// As [`Self::reserve`], for this many bytes of memory that wait for a peer.
+    #[inline]
+    pub fn begin_transfer(&self, awaits: Awaits, bytes: usize) -> Transfer {
+        let usage = Usage::bytes(bytes);
+        let mut tick = 0;
+        self.update(Usage::default(), usage, |held, totals| tick = held.begin_transfer(awaits, totals));
+        Transfer { reservation: Reservation { account: self.clone(), usage }, awaits, tick, moved_bytes: 0 }
+    }
+
+    /// An account for one stream of this connection.
+    #[inline]
+    pub fn begin_stream(&self) -> Task {
+        self.begin_task(None)
+    }
+
+    #[inline]
+    pub(super) fn begin_task(&self, namespace: Namespace) -> Task {
+        let part = Part { usage: Usage::default(), namespace, task: TaskState::Running(None) };
+        let handle =
+            |ledger: &Arc<Ledger>| Handle { task: Some(ledger.held.lock().tasks.insert(part)), ledger: ledger.clone() };
+        Task(Self(self.ledger().map(handle).map(Arc::new)))
+    }
+
+    /// An account in the same namespace, for work that no client waits for. That work may outlive the connection.
+    pub fn begin_background(&self) -> Task {
+        self.ledger().map_or_else(|| Task(Self(None)), |ledger| ledger.table.begin_background(self.namespace()))
+    }
+
+    /// The namespace that the account works for at the moment.
+    pub fn namespace(&self) -> Namespace {
+        let handle = self.0.as_ref()?;
+        handle.ledger.held.lock().part(handle.task).namespace.clone()
+    }
+
+    /// The number of the connection's transfers that wait for a reader.
+    #[inline]
+    pub fn unread_transfers(&self) -> usize {
+        self.ledger().map_or(0, |ledger| ledger.held.lock().progress[Awaits::Reader as usize].transfers)
+    }
+
+    /// Records that the connection's own task closes it to save memory.
+    pub fn count_as_shed(&self) {
+        if let Some(ledger) = self.ledger() {
+            ledger.table.table.lock().count_shed(super::Resource::Memory, &None, ledger.client.as_ref());
+        }
+    }
+
+    /// Ends the account's work, because its namespace holds too much of a resource that the table does not count
+    /// itself. `resource` is the label of that resource in metrics and messages.
+    pub fn shed(&self, resource: &'static str) {
+        let Some(Handle { ledger, task }) = self.0.as_deref() else { return };
+        let namespace = self.namespace();
+        let mut table = ledger.table.table.lock();
+        table.count_for_namespace(resource, &namespace);
+        if task.is_some() {
+            ledger.shed_tasks(|key, _| Some(key) == *task);
+        } else if let Some(key) = table.key_of(ledger) {
+            ledger.table.evict(&mut table, key);
+        }
+    }
+
+    /// Yields while work that was shed waits for its tasks. [`Self::run`] calls this before each poll.
+    ///
+    /// A runtime may have thousands of runnable tasks ahead of one that was shed. Without this, all of them would
+    /// allocate first.
+    #[inline]
+    pub fn poll_turn(&self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.ledger().is_none_or(|ledger| ledger.table.totals.may_work()) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    /// Replaces `old` by `new`, and applies `change` under the same lock.
+    #[inline]
+    fn update(&self, old: Usage, new: Usage, change: impl FnOnce(&mut Held, &Totals)) {
+        let Some(Handle { ledger, task }) = self.0.as_deref() else { return };
+        let totals = &ledger.table.totals;
+        {
+            let mut held = ledger.held.lock();
+            let part = held.part(*task);
+            part.usage.replace(old, new);
+            if !matches!(part.task, TaskState::Shed) {
+                held.count(old, new, totals);
+            }
+            change(&mut held, totals);
+        }
+        if (new.bytes > old.bytes || new.requests > old.requests) && totals.is_over_budget() {
+            ledger.table.shed_excess();
+        }
+    }
+
+    fn with_part<T>(&self, change: impl FnOnce(&mut Part) -> T) -> Option<T> {
+        self.0.as_ref().map(|handle| change(handle.ledger.held.lock().part(handle.task)))
+    }
+}
+
+impl std::fmt::Debug for Account {
+    /// Leaves out the table, which has this account in turn.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.ledger().map(|ledger| ledger.candidate()).fmt(f)
+    }
+}
+
+impl Drop for Handle {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(key) = self.task {
+            self.ledger.held.lock().tasks.remove(key);
+        }
+    }
+}
+
+impl Task {
+    /// The account to which the task's work is charged.
+    #[inline]
+    pub fn account(&self) -> &Account {
+        &self.0
+    }
+}
+
+impl Drop for Task {
+    #[inline]
+    fn drop(&mut self) {
+        let Some(Handle { ledger, task }) = self.0.0.as_deref() else { return };
+        let mut held = ledger.held.lock();
+        let part = held.part(*task);
+        if matches!(mem::take(&mut part.task), TaskState::Shed) {
+            // What the end of the task has not freed counts again.
+            let left = part.usage;
+            held.count(Usage::default(), left, &ledger.table.totals);
+            ledger.table.totals.end_closing();
+        }
+    }
+}
+
+impl Ledger {
+    #[inline]
+    fn admits(&self, namespace: &Namespace) -> bool {
+        !self.table.totals.is_over_budget() || self.table.admits_over_budget(self, namespace)
+    }
+
+    /// The whole connection, with the fields that the ledger knows. The table has the others.
+    pub(super) fn candidate(&self) -> Candidate {
+        let Held { usage, has_completed_request, progress: [senders, readers], reader_resumed, .. } = *self.held.lock();
+        let now = self.table.totals.ticks.load(Relaxed);
+        let is_recent = |tick: usize| tick + READER_TICKS_MAX >= now;
+        let has_dead_reader =
+            !readers.recent.iter().any(|(tick, _)| is_recent(*tick)) && !reader_resumed.is_some_and(is_recent);
+        Candidate {
+            usage,
+            transfers: senders.transfers + readers.transfers,
+            stalled: senders.stalled(now) + if has_dead_reader { readers.transfers } else { 0 },
+            unread: readers.stalled(now),
+            is_slow_reader: reader_resumed.is_some_and(is_recent),
+            has_completed_request,
+            ..Candidate::default()
+        }
+    }
+
+    /// What each namespace holds. The connection's own part comes first.
+    pub(super) fn holdings(&self) -> Vec<Holding> {
+        let held = self.held.lock();
+        let mut all = Vec::<Holding>::new();
+        for part in std::iter::once(&held.own).chain(held.tasks.iter().map(|(_, part)| part)) {
+            let has_task = match part.task {
+                TaskState::Absent => false,
+                TaskState::Running(_) => true,
+                TaskState::Shed => continue,
+            };
+            match all.iter_mut().find(|holding| holding.namespace == part.namespace) {
+                Some(holding) => {
+                    holding.usage.replace(Usage::default(), part.usage);
+                    holding.has_tasks |= has_task;
+                }
+                None => all.push(Holding { namespace: part.namespace.clone(), usage: part.usage, has_tasks: has_task }),
+            }
+        }
+        all
+    }
+
+    /// Ends the tasks that `selects` chooses by their key and their namespace.
+    pub(super) fn shed_tasks(&self, selects: impl Fn(usize, &Namespace) -> bool) {
+        let totals = &self.table.totals;
+        let mut held = self.held.lock();
+        let mut freed = Usage::default();
+        for (_, part) in held.tasks.iter_mut().filter(|(key, part)| selects(*key, &part.namespace)) {
+            let TaskState::Running(waker) = &mut part.task else { continue };
+            totals.begin_closing();
+            waker.take().into_iter().for_each(Waker::wake);
+            part.task = TaskState::Shed;
+            freed.replace(Usage::default(), part.usage);
+        }
+        held.count(freed, Usage::default(), totals);
+    }
+
+    /// Returns all that the connection holds to the budget. Its reservations have no effect from now on.
+    pub(super) fn write_off(&self) {
+        let mut held = self.held.lock();
+        let usage = held.usage;
+        held.count(usage, Usage::default(), &self.table.totals);
+        held.is_evicted = true;
+    }
+}
+
+impl Progress {
+    fn stalled(&self, now: usize) -> usize {
+        self.transfers - self.recent.iter().filter(|(tick, _)| tick + 1 >= now).map(|(_, count)| count).sum::<usize>()
+    }
+}
+
+impl Held {
+    #[inline]
+    fn part(&mut self, task: Option<usize>) -> &mut Part {
+        match task {
+            Some(key) => &mut self.tasks[key],
+            None => &mut self.own,
+        }
+    }
+
+    #[inline]
+    fn count(&mut self, old: Usage, new: Usage, totals: &Totals) {
+        if !self.is_evicted {
+            self.usage.replace(old, new);
+            totals.replace(old, new);
+        }
+    }
+
+    /// Returns the current tick. It is read under the account's lock, so the ticks in `recent` never go back.
+    #[inline]
+    fn begin_transfer(&mut self, awaits: Awaits, totals: &Totals) -> usize {
+        let now = totals.ticks.load(Relaxed);
+        let progress = &mut self.progress[awaits as usize];
+        let (tick, count) = &mut progress.recent[now % 2];
+        *count = if *tick == now { *count + 1 } else { 1 };
+        *tick = now;
+        progress.transfers += 1;
+        now
+    }
+
+    #[inline]
+    fn end_transfer(&mut self, awaits: Awaits, began: usize, totals: &Totals) {
+        let progress = &mut self.progress[awaits as usize];
+        let (tick, count) = &mut progress.recent[began % 2];
+        *count -= usize::from(*tick == began);
+        progress.transfers -= 1;
+        let now = totals.ticks.load(Relaxed);
+        if awaits == Awaits::Reader && began < now {
+            self.reader_resumed = Some(now);
+        }
+    }
+}
+
+impl Reservation {
+    /// The account that it is a part of.
+    #[inline]
+    pub fn account(&self) -> &Account {
+        &self.account
+    }
+
+    /// Its memory in bytes.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.usage.bytes
+    }
+
+    /// Changes its memory, for a buffer that grows and shrinks.
+    #[inline]
+    pub fn resize(&mut self, bytes: usize) {
+        if bytes != self.usage.bytes {
+            let resized = Usage { bytes, ..self.usage };
+            self.account.update(mem::replace(&mut self.usage, resized), resized, |_, _| ());
+        }
+    }
+
+    /// Gives the whole account to the namespace of the request that this reservation counts. The account of a
+    /// connection returns to no namespace when that request ends.
+    ///
+    /// Returns whether the namespace may begin the request. If not, the reservation keeps only its memory.
+    #[inline]
+    pub fn route_to(&mut self, namespace: &Namespace) -> bool {
+        // The check comes first, so that a refused request never counts against its namespace.
+        if self.account.ledger().is_some_and(|ledger| namespace.is_some() && !ledger.admits(namespace)) {
+            let refused = Usage::bytes(self.usage.bytes);
+            self.account.update(mem::replace(&mut self.usage, refused), refused, |_, _| ());
+            return false;
+        }
+        self.account.with_part(|part| part.namespace.clone_from(namespace));
+        true
+    }
+}
+
+impl Drop for Reservation {
+    #[inline]
+    fn drop(&mut self) {
+        if self.usage != Usage::default() {
+            self.account.update(self.usage, Usage::default(), |held, _| {
+                if self.usage.requests > 0 {
+                    held.has_completed_request = true;
+                    held.own.namespace = None;
+                }
+            });
+        }
+    }
+}
+
+impl Transfer {
+    /// Changes its memory. That is no progress.
+    pub fn resize(&mut self, bytes: usize) {
+        self.reservation.resize(bytes);
+    }
+
+    /// Whether a whole tick has passed without progress.
+    pub fn is_stalled(&self) -> bool {
+        self.reservation.account.ledger().is_some_and(|ledger| self.tick + 1 < ledger.table.totals.ticks.load(Relaxed))
+    }
+
+    /// Records that this many bytes have moved.
+    pub fn advance(&mut self, bytes: usize) {
+        self.moved_bytes += bytes;
+        if self.moved_bytes >= PROGRESS_BYTES {
+            self.moved_bytes = 0;
+            self.reservation.account.update(Usage::default(), Usage::default(), |held, totals| {
+                held.end_transfer(self.awaits, self.tick, totals);
+                self.tick = held.begin_transfer(self.awaits, totals);
+            });
+        }
+    }
+}
+
+impl Drop for Transfer {
+    #[inline]
+    fn drop(&mut self) {
+        let usage = mem::take(&mut self.reservation.usage);
+        self.reservation
+            .account
+            .update(usage, Usage::default(), |held, totals| held.end_transfer(self.awaits, self.tick, totals));
+    }
+}
