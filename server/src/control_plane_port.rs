@@ -36,6 +36,7 @@ use super::{
     ServerLimits, Settings, audit_log,
     backup::{Backups, Schedule},
     bind,
+    budgets::Budgets,
     ca_renewal::{CaRenewal, UpstreamCa},
     certificate_log,
     certificate_names::server_identity,
@@ -90,6 +91,7 @@ pub(super) struct ControlPlanePort {
     /// Set when the port opens, for its metrics.
     observed: Arc<OnceLock<Arc<Observer>>>,
     limits: ServerLimits,
+    budgets: Budgets,
     cluster_id: String,
     upstream_ca: Option<UpstreamCa>,
     backups: Option<Schedule>,
@@ -134,6 +136,7 @@ impl ControlPlanePort {
             membership: Routes::new(membership),
             directory,
             supervisor: member.supervisor().clone(),
+            budgets: Budgets::start(settings.limits.callers, &tasks),
             tasks,
             key_store,
             identity,
@@ -158,6 +161,11 @@ impl ControlPlanePort {
         Arc::clone(&self.identity.issuer)
     }
 
+    /// The budgets of the callers, also for the client port.
+    pub(super) fn budgets(&self) -> Budgets {
+        self.budgets.clone()
+    }
+
     /// Records administrative calls, also those of the client port.
     pub(super) fn audit_log(&self) -> AuditLog {
         audit_log::in_history(self.client.clone())
@@ -168,7 +176,9 @@ impl ControlPlanePort {
         let metrics = self.metrics.clone();
         let authz_cache = self.authz_cache.clone();
         let observed = Arc::clone(&self.observed);
+        let callers = self.budgets.callers.clone();
         MetricsCollector::new(move |exposition| {
+            callers.write_metrics(exposition);
             metrics.write(exposition);
             authz_cache.write_metrics(exposition);
             if let Some(observer) = observed.get() {
@@ -189,7 +199,7 @@ impl ControlPlanePort {
     ) -> anyhow::Result<()> {
         let audit_log = self.audit_log();
         let Self { identity, local_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
-        let Self { key_store, client_urls, metrics, authz_cache, observed, data_dir, limits, .. } = self;
+        let Self { key_store, client_urls, metrics, authz_cache, observed, data_dir, limits, budgets, .. } = self;
         let _stop_on_return = tasks.stop_token().clone().drop_guard();
         let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&key_store)).await else {
             return Ok(());
@@ -242,6 +252,7 @@ impl ControlPlanePort {
             svid_ttl: limits.issuing.svid_ttl,
             ca_log: ca_log.clone(),
             jobs: jobs.clone(),
+            callers: budgets.callers.clone(),
             client_urls: client_urls.clone(),
             supervisor: supervisor.clone(),
             limits: limits.observe,
@@ -355,7 +366,11 @@ impl ControlPlanePort {
             let tls =
                 tls::server_config(&credentials, ClientAuth::None, ExpectedPeer::OwnTrustDomain, tls::H2_AND_HTTP1);
             let server = limits.http_server(Security::Tls(tls));
-            let services = Services { dashboard: Some(dashboard.clone()), ..Services::new(None, None) };
+            let services = Services {
+                dashboard: Some(dashboard.clone()),
+                budgets: Some(budgets.clone()),
+                ..Services::new(None, None)
+            };
             listening.spawn_fallible("dashboard-listener", server.serve(services, listener, stop.clone()));
         }
         tasks.spawn("server-certificate", identity.renew(credentials));
@@ -369,6 +384,7 @@ impl ControlPlanePort {
             dashboard: Some(dashboard),
             ca_log: Some(ca_log),
             decoded_bytes_max,
+            budgets: Some(budgets),
         };
         federation.start(&tasks);
         let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };

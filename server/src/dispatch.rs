@@ -3,6 +3,7 @@
 //! - A request is gRPC if it comes by HTTP/2 with gRPC's content type. All other requests go to the HTTP service, and
 //!   so do gRPC requests from origins that are not allowed: it rejects them.
 //! - Services find the identity and address of the peer as a [`PeerInfo`] in the request's extensions.
+//! - Each call passes the budget of its caller, unless `budgets` finds that the caller has none.
 //! - A connection counts as idle when all its responses are complete.
 
 use std::{
@@ -15,16 +16,20 @@ use std::{
 
 use bytes::Bytes;
 use control::{Caller, SharedCertificateLog};
+use futures_util::FutureExt;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::{body::Incoming, service::Service};
 use member::{GrpcService, HttpService, ResponseBody, ResponseFuture, ServiceAuthority};
-use net::{ActiveRequestGuard, Activity, BodyKind, Connection, ConnectionBudget, RequestBody, Router};
+use net::{ActiveRequestGuard, Activity, BodyKind, CallKind, Connection, ConnectionBudget, RequestBody, Router};
 use tls::PeerInfo;
-use tonic::{Code, Status, body::Body};
+use tonic::{Code, Status, body::Body, codegen::StdError};
 use types::names::{PEERING_SNI, STORE_SNI};
 
-use super::dashboard_site::text;
+use super::{
+    budgets::{Budgets, ConnectionBudgets},
+    dashboard_site::text,
+};
 
 /// Client-streaming and bidirectional gRPC methods.
 const STREAMS: [&str; 10] = [
@@ -39,8 +44,26 @@ const STREAMS: [&str; 10] = [
     "/meshstore.mesh.v1.Observe/Report",
     "/meshstore.mesh.v1.Workloads/Register",
 ];
+/// The same methods in the JSON gateway, after its version.
+const JSON_STREAMS: [&str; 2] = ["lease/keepalive", "watch"];
+/// The other methods that wait for events. A method that is missing here gets only a few concurrent calls of a caller.
+const LONG_LIVED: [&str; 13] = [
+    "/grpc.health.v1.Health/Watch",
+    "/meshstore.federation.v1.Peering/WatchUpdates",
+    "/meshstore.mesh.v1.Mesh/Watch",
+    "/meshstore.mesh.v1.Observe/Tap",
+    "/meshstore.mesh.v1.Workloads/AwaitProxies",
+    "/meshstore.mesh.v1.Workloads/AwaitTermination",
+    "/meshstore.mesh.v1.Workloads/Probes",
+    "/meshstore.mesh.v1.Workloads/RegistrationEntries",
+    "/meshstore.mesh.v1.Workloads/Servers",
+    "/meshstore.mesh.v1.Workloads/Standby",
+    "/v3electionpb.Election/Campaign",
+    "/v3electionpb.Election/Observe",
+    "/v3lockpb.Lock/Lock",
+];
 /// The same methods in the JSON gateway.
-const JSON_STREAMS: [&str; 2] = ["/v3/lease/keepalive", "/v3/watch"];
+const JSON_LONG_LIVED: [&str; 3] = ["election/campaign", "election/observe", "lock/lock"];
 
 /// The services of a listener.
 #[derive(Clone, Debug)]
@@ -61,6 +84,8 @@ pub(super) struct Services {
     pub(super) ca_log: Option<SharedCertificateLog>,
     /// Memory limit for one decoded gRPC message.
     pub(super) decoded_bytes_max: Option<usize>,
+    /// `None` for a store without a mesh.
+    pub(super) budgets: Option<Budgets>,
 }
 
 impl Services {
@@ -74,6 +99,7 @@ impl Services {
             dashboard: None,
             ca_log: None,
             decoded_bytes_max: None,
+            budgets: None,
         }
     }
 
@@ -114,9 +140,16 @@ impl Router for Services {
         let is_for_peers = connection.server_name() == Some(PEERING_SNI);
         let store = self.store.as_deref().filter(|_| connection.server_name() == Some(STORE_SNI));
         let services = if is_federated || is_for_peers { for_federated() } else { store.unwrap_or(self).clone() };
+        let caller = services.authenticate(connection.peer());
+        let of_connection = |budgets: &Budgets| {
+            let user = caller.as_ref().ok().and_then(Option::as_ref);
+            budgets.of_connection(connection.peer(), is_federated, user, self.ca_log.as_ref())
+        };
         Dispatcher {
-            caller: services.authenticate(connection.peer()),
-            services,
+            budgets: self.budgets.as_ref().and_then(of_connection),
+            is_store_open: !self.has_mesh_certificate,
+            caller,
+            services: Arc::new(services),
             peer: connection.peer().clone(),
             secure: connection.is_tls(),
             is_store_service: store.is_some(),
@@ -129,7 +162,11 @@ impl Router for Services {
 /// Dispatches the requests of one connection.
 #[derive(Clone, Debug)]
 pub(super) struct Dispatcher {
-    services: Services,
+    services: Arc<Services>,
+    /// `None` for a caller without a budget.
+    budgets: Option<ConnectionBudgets>,
+    /// The port serves the store as etcd would, to clients that are no identities of the mesh. Those have no budget.
+    is_store_open: bool,
     peer: PeerInfo,
     /// A later revocation closes the connection.
     caller: Result<Option<Caller>, Status>,
@@ -176,50 +213,107 @@ impl Service<Request<Incoming>> for Dispatcher {
         let limit = |bytes_max| control::decode_limit(request.uri().path(), bytes_max);
         let decoding = self.services.decoded_bytes_max.map(limit);
         let mut request = RequestBody::wrap(request, self.budget.as_ref(), body_kind, decoding);
-        let response = match (&self.services.grpc, &self.services.http) {
-            (Some(grpc), _) if is_grpc(&request) && !self.rejects_origin(&request) => {
-                match self.authorize(&mut request) {
-                    Ok(()) => ServiceFuture::Grpc(grpc.handle(request)),
-                    Err(denied) => ServiceFuture::Http(Box::pin(std::future::ready(denied.into_http()))),
-                }
+        let response = match self.choose_service(&mut request) {
+            Ok(target) => self.call_within_budget(target, request),
+            Err(response) => ServiceFuture::Http(Box::pin(std::future::ready(*response))),
+        };
+        DispatchFuture { response, open: Some(self.activity.begin()) }
+    }
+}
+
+/// The service that handles a request.
+enum Target {
+    Grpc,
+    Http(Box<HttpService>),
+    Dashboard(Box<dashboard::Dashboard>),
+}
+
+impl Dispatcher {
+    /// The error is the response to a request that no service may get.
+    fn choose_service<B>(&self, request: &mut Request<B>) -> Result<Target, Box<Response<Body>>> {
+        match (&self.services.grpc, &self.services.http) {
+            (Some(_), _) if is_grpc(request) && !self.rejects_origin(request) => {
+                self.authorize(request).map(|()| Target::Grpc).map_err(|denied| Box::new(denied.into_http()))
             }
             (_, Some(_))
                 if !dashboard::is_dashboard_path(request.uri().path())
-                    && let Err(denied) = self.authorize(&mut request) =>
+                    && let Err(denied) = self.authorize(request) =>
             {
                 let status =
                     if denied.code() == Code::Unimplemented { StatusCode::NOT_FOUND } else { StatusCode::FORBIDDEN };
-                let response = text(status, format!("{}\n", denied.message()));
-                ServiceFuture::Http(Box::pin(std::future::ready(response)))
+                Err(Box::new(text(status, format!("{}\n", denied.message()))))
             }
-            (_, Some(http)) => {
-                let http = http.clone();
-                let request = request.map(Body::new);
-                let secure = self.secure;
-                ServiceFuture::Http(Box::pin(async move { http.handle(request, secure).await }))
-            }
+            (_, Some(http)) => Ok(Target::Http(Box::new(http.clone()))),
             (grpc, None)
                 if (grpc.is_none() || self.peer.spiffe_id.as_ref().is_some_and(|id| id.user().is_some()))
                     && let Some(dashboard) = self.services.dashboard.clone() =>
             {
                 // The peer forwards the requests of others, so its address on loopback must not count.
                 request.extensions_mut().remove::<PeerInfo>();
-                let request = request.map(Body::new);
-                ServiceFuture::Http(Box::pin(async move { dashboard.handle(request, true).await }))
+                Ok(Target::Dashboard(Box::new(dashboard)))
             }
-            (_, None) => ServiceFuture::NotFound,
-        };
-        DispatchFuture { response, open: Some(self.activity.begin()) }
+            (_, None) => {
+                let mut response = Box::new(Response::new(Body::empty()));
+                *response.status_mut() = StatusCode::NOT_FOUND;
+                Err(response)
+            }
+        }
     }
+
+    fn call_within_budget(&self, target: Target, request: Request<RequestBody<Incoming>>) -> ServiceFuture {
+        let path = request.uri().path();
+        let is_for_store = || matches!(target, Target::Grpc) || json_method(path).is_some();
+        let Some(budgets) = self.budgets.as_ref().filter(|_| !(self.is_store_open && is_for_store())) else {
+            return target.call(&self.services, request, self.secure);
+        };
+        let budget = budgets.for_method(path);
+        let kind = call_kind(path);
+        let services = Arc::clone(&self.services);
+        let secure = self.secure;
+        let handle = move |request| target.call(&services, request, secure).map(|response| response.map(Body::from));
+        ServiceFuture::Http(Box::pin(budget.serve(request.map(Body::new), kind, self.budget.clone(), handle)))
+    }
+}
+
+impl Target {
+    fn call<B>(self, services: &Services, request: Request<B>, secure: bool) -> ServiceFuture
+    where
+        B: HttpBody<Data = Bytes, Error: Into<StdError>> + Send + Unpin + 'static,
+    {
+        match self {
+            Self::Grpc => ServiceFuture::Grpc(services.grpc.as_ref().expect("it was chosen").handle(request)),
+            Self::Http(http) => {
+                ServiceFuture::Http(Box::pin(async move { http.handle(request.map(Body::new), secure).await }))
+            }
+            Self::Dashboard(dashboard) => {
+                ServiceFuture::Http(Box::pin(async move { dashboard.handle(request.map(Body::new), true).await }))
+            }
+        }
+    }
+}
+
+/// What follows the version in a path of the JSON gateway.
+fn json_method(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
 fn body_kind(path: &str) -> BodyKind {
     if STREAMS.contains(&path) {
         BodyKind::GrpcStream
-    } else if JSON_STREAMS.contains(&path) {
+    } else if json_method(path).is_some_and(|method| JSON_STREAMS.contains(&method)) {
         BodyKind::JsonStream
     } else {
         BodyKind::Unary
+    }
+}
+
+fn call_kind(path: &str) -> CallKind {
+    if !matches!(body_kind(path), BodyKind::Unary) {
+        CallKind::ClientStream
+    } else if LONG_LIVED.contains(&path) || json_method(path).is_some_and(|method| JSON_LONG_LIVED.contains(&method)) {
+        CallKind::LongLived
+    } else {
+        CallKind::Finite
     }
 }
 
@@ -240,26 +334,27 @@ pub(super) struct DispatchFuture {
 enum ServiceFuture {
     Grpc(ResponseFuture),
     Http(Pin<Box<dyn Future<Output = Response<Body>> + Send>>),
-    /// The listener has no service for the request: 404.
-    NotFound,
+}
+
+impl Future for ServiceFuture {
+    type Output = Response<ServiceBody>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        Poll::Ready(match self.get_mut() {
+            Self::Grpc(future) => {
+                let Ok(response) = ready!(Pin::new(future).poll(cx));
+                response.map(ServiceBody::Grpc)
+            }
+            Self::Http(future) => ready!(future.as_mut().poll(cx)).map(ServiceBody::Http),
+        })
+    }
 }
 
 impl Future for DispatchFuture {
     type Output = Result<Response<DispatchBody>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let response = match &mut self.response {
-            ServiceFuture::Grpc(future) => {
-                let Ok(response) = ready!(Pin::new(future).poll(cx));
-                response.map(ServiceBody::Grpc)
-            }
-            ServiceFuture::Http(future) => ready!(future.as_mut().poll(cx)).map(ServiceBody::Http),
-            ServiceFuture::NotFound => {
-                let mut response = Response::new(ServiceBody::Http(Body::empty()));
-                *response.status_mut() = StatusCode::NOT_FOUND;
-                response
-            }
-        };
+        let response = ready!(self.response.poll_unpin(cx));
         let open = self.open.take();
         Poll::Ready(Ok(response.map(|body| DispatchBody { body, _open: open })))
     }
@@ -274,6 +369,15 @@ pub(super) struct DispatchBody {
 enum ServiceBody {
     Grpc(ResponseBody),
     Http(Body),
+}
+
+impl From<ServiceBody> for Body {
+    fn from(body: ServiceBody) -> Self {
+        match body {
+            ServiceBody::Grpc(body) => Self::new(body),
+            ServiceBody::Http(body) => body,
+        }
+    }
 }
 
 impl HttpBody for DispatchBody {

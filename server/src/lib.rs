@@ -17,6 +17,7 @@ mod admin_credentials;
 mod audit_log;
 pub mod backup;
 pub mod bootstrap;
+mod budgets;
 mod ca_renewal;
 mod certificate_log;
 mod certificate_names;
@@ -45,7 +46,7 @@ use anyhow::{anyhow, bail};
 use dashboard_site::DashboardSite;
 use dispatch::Services;
 use member::{GrpcService, HttpAccess, HttpEndpoints, Member, PeerPort, member_ca_keys, workload_ca_keys};
-use net::{Http2Config, HttpServer, RequestLimits, Security};
+use net::{CallerLimits, Http2Config, HttpServer, RequestLimits, Security};
 use tasks::systemd::{self, NotifyState};
 use tls::{Policy, web::ServerFiles};
 use tokio::time::timeout;
@@ -110,6 +111,7 @@ pub struct Settings {
 pub struct ServerLimits {
     ports: net::Limits,
     requests: RequestLimits,
+    callers: CallerLimits,
     issuing: ca::Limits,
     control: control::Limits,
     observe: observe::Limits,
@@ -125,6 +127,7 @@ impl Default for ServerLimits {
             // telemetry.
             ports: net::Limits { connections_max: 30_000, ..net::Limits::default() },
             requests: RequestLimits::default(),
+            callers: CallerLimits::default(),
             issuing: ca::Limits::default(),
             control: control::Limits::default(),
             observe: observe::Limits::default(),
@@ -152,10 +155,11 @@ impl ServerLimits {
     }
 
     /// Each set of limits, for `--limit` and for the reference.
-    pub fn sets(&mut self) -> [&mut dyn types::Limits; 8] {
+    pub fn sets(&mut self) -> [&mut dyn types::Limits; 9] {
         [
             &mut self.ports,
             &mut self.requests,
+            &mut self.callers,
             &mut self.issuing,
             &mut self.control,
             &mut self.observe,
@@ -242,7 +246,8 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
             .http
             .map(|http| http.with_bundle(issuer.clone()).with_web_ui(Arc::new(site)).with_metrics(metrics.clone()));
         let server = HttpServer { http2: settings.http2, ..settings.limits.http_server(security) };
-        let services = Services { http, ca_log: issuer.clone().map(certificate_log::of), ..services };
+        let budgets = mesh.as_ref().map(ControlPlanePort::budgets);
+        let services = Services { http, budgets, ca_log: issuer.clone().map(certificate_log::of), ..services };
         match mesh_certificate.clone().filter(|_| secure) {
             Some(certificate) => {
                 listeners

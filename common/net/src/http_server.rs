@@ -225,12 +225,14 @@ impl Worker {
             let peer = connection.peer();
             let authenticated = credentials.as_ref().zip(peer.spiffe_id.as_ref());
             let is_federated = authenticated.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
+            let closed = budget.as_ref().map(|budget| budget.closed.clone()).unwrap_or_default();
             let service = router.service(&connection, is_federated, budget);
             let revocation = authenticated.map(|(own, id)| {
                 own.watch_revocation_of(id.trust_domain(), peer.serial.unwrap_or_default(), peer.root)
             });
             let control_frames_max = credentials.is_some().then_some(CONTROL_FRAMES_MAX);
-            let lifetime = ConnectionExpiry { age_max, control_frames_max, revocation, stop: self.stop.clone() };
+            let lifetime =
+                ConnectionExpiry { age_max, control_frames_max, revocation, closed, stop: self.stop.clone() };
             connections.spawn(serve_connection::<R>(connection, service, protocols.clone(), lifetime));
         }
         // From now on, the kernel refuses new connections.
@@ -274,6 +276,8 @@ struct ConnectionExpiry {
     control_frames_max: Option<u32>,
     /// The client, whose certificate may be revoked.
     revocation: Option<RevocationWatch>,
+    /// The client holds memory that other callers need.
+    closed: CancellationToken,
     /// The server shuts down gracefully: open requests are drained.
     stop: CancellationToken,
 }
@@ -283,7 +287,7 @@ async fn serve_connection<R: Router>(
     mut connection: Connection,
     service: R::Service,
     protocols: auto::Builder<TokioExecutor>,
-    ConnectionExpiry { age_max, control_frames_max, revocation, stop }: ConnectionExpiry,
+    ConnectionExpiry { age_max, control_frames_max, revocation, closed, stop }: ConnectionExpiry,
 ) {
     let peer = connection.peer().clone();
     let evicted = connection.evicted.take().expect("a connection is served once");
@@ -310,6 +314,7 @@ async fn serve_connection<R: Router>(
     let ended = select! {
         ended = corked(&cork, served.as_mut()) => ended,
         _ = evicted => return debug!(peer = %peer.addr, "connection evicted"),
+        () = closed.cancelled() => return debug!(peer = %peer.addr, "connection closed, its client does not read"),
         () = revoked => return debug!(peer = %peer.addr, "connection closed, the client's certificate is revoked"),
         () = expired => {
             served.as_mut().graceful_shutdown();

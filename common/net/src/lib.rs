@@ -11,6 +11,7 @@ mod accept;
 mod activity;
 mod address;
 mod balance;
+mod callers;
 mod connection_table;
 mod connector;
 mod cork;
@@ -32,8 +33,10 @@ mod write;
 pub use accept::accept_with_backoff;
 pub use activity::{ActiveRequestGuard, Activity};
 pub use address::{AddressFilter, is_local_address, source_address};
+pub use callers::{CallKind, CallerBudget, CallerBudgets, CallerLimits};
 pub use connection_table::{
-    Account, Awaits, ClientKey, ConnectionTable, Evicted, Load, Reservation, Resource, Slot, Transfer, Usage,
+    Account, Awaits, ClientKey, ConnectionTable, CountedBytes, Evicted, Load, Namespace, Reservation, Resource, Slot,
+    Task, Transfer, Usage,
 };
 pub use connector::{ClientStream, Connector, ConnectorError, call_error, connect_error};
 pub use cork::Cork;

@@ -24,7 +24,10 @@ use kube::runtime::{
     reflector::{ObjectRef, Store},
     watcher,
 };
-use net::{BodyKind, Connection, ConnectionBudget, HttpServer, RequestBody, RequestLimits, Router, Security};
+use net::{
+    BodyKind, CallKind, CallerBudget, CallerBudgets, CallerLimits, Connection, ConnectionBudget, HttpServer,
+    RequestBody, RequestLimits, Router, Security,
+};
 use serde_json::{Value, json};
 use tls::{ClientAuth, ExpectedPeer};
 use tokio::{
@@ -64,7 +67,10 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
         tls::server_config(&context.credentials, ClientAuth::None, ExpectedPeer::OwnTrustDomain, tls::H2_AND_HTTP1);
     let limits = RequestLimits { request_timeout: REQUEST_TIMEOUT, ..RequestLimits::default() };
     let server = HttpServer { request_limits: Some(limits), ..HttpServer::new(Security::Tls(tls)) };
+    let callers = CallerBudgets::new(CallerLimits::default());
     let webhooks = Webhooks {
+        caller: callers.of(""),
+        callers: callers.clone(),
         context: context.clone(),
         namespaces,
         limit_ranges,
@@ -81,6 +87,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
     };
     tokio::select! {
         result = serve => result,
+        () = callers.supervise() => Ok(()),
         never = watch_namespaces => match never {},
         never = watch_limit_ranges => match never {},
     }
@@ -94,6 +101,9 @@ struct Webhooks {
     limit_ranges: Store<LimitRange>,
     logins: Arc<LoginServer>,
     budget: Option<Arc<ConnectionBudget>>,
+    callers: CallerBudgets,
+    /// The budget of the connection's client.
+    caller: CallerBudget,
     large_reviews: Arc<Semaphore>,
 }
 
@@ -105,8 +115,9 @@ impl Router for Webhooks {
         self
     }
 
-    fn service(&self, _: &Connection, _is_federated: bool, budget: Option<Arc<ConnectionBudget>>) -> Self {
-        Self { budget, ..self.clone() }
+    fn service(&self, connection: &Connection, _is_federated: bool, budget: Option<Arc<ConnectionBudget>>) -> Self {
+        let caller = self.callers.of(&format!("address {}", types::host_prefix(connection.peer().addr.ip())));
+        Self { budget, caller, ..self.clone() }
     }
 }
 
@@ -122,16 +133,17 @@ impl Service<Request<Incoming>> for Webhooks {
                 move || webhooks.namespaces.state().iter().filter_map(|one| one.metadata.name.clone()).collect();
             return async move { Ok(webhooks.logins.handle(request, namespaces).await) }.boxed();
         }
-        let (head, body) = RequestBody::wrap(request, self.budget.as_ref(), |_| BodyKind::Unary, None).into_parts();
-        let body = Body::new(body);
-        async move {
-            let reviewed = match Limited::new(body, REVIEW_BYTES_MAX).collect().await {
+        let request = RequestBody::wrap(request, self.budget.as_ref(), |_| BodyKind::Unary, None).map(Body::new);
+        let review = move |request: Request<Body>| async move {
+            let (head, body) = request.into_parts();
+            response(match Limited::new(body, REVIEW_BYTES_MAX).collect().await {
                 Ok(body) => webhooks.admit(head.uri.path().to_owned(), body.to_bytes()).await,
                 Err(_) => Err(StatusCode::PAYLOAD_TOO_LARGE),
-            };
-            Ok(response(reviewed))
-        }
-        .boxed()
+            })
+        };
+        // A review takes no permit. The API server calls for all tenants, so the slow reviews of one would hold up the
+        // pods of all.
+        self.caller.clone().serve(request, CallKind::LongLived, self.budget.clone(), review).map(Ok).boxed()
     }
 }
 

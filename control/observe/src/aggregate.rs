@@ -44,6 +44,7 @@ impl Observer {
             urls: self.client_urls.clone(),
             starting,
             failed_tasks: self.supervisor.down().into_iter().map(str::to_owned).collect(),
+            refused_callers: self.callers.refused(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             ca_renewal: self.jobs.ca_renewal.lock().clone(),
             backups: self.jobs.backups.lock().clone(),

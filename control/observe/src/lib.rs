@@ -177,6 +177,8 @@ pub struct Config {
     pub ca_log: SharedCertificateLog,
     /// The jobs that this member may run for the cluster.
     pub jobs: Jobs,
+    /// The budgets of this member's callers.
+    pub callers: net::CallerBudgets,
     /// The URLs of this member's client port.
     pub client_urls: Vec<String>,
     /// Knows which tasks of this member have failed.
@@ -208,6 +210,7 @@ pub struct Observer {
     trust_domain: TrustDomain,
     ca_log: SharedCertificateLog,
     jobs: Jobs,
+    callers: net::CallerBudgets,
     svid_ttl: Duration,
     client_urls: Vec<String>,
     limits: Limits,
@@ -254,6 +257,7 @@ impl Observer {
             trust_domain: credentials.trust_domain(),
             ca_log: config.ca_log,
             jobs: config.jobs,
+            callers: config.callers,
             svid_ttl: config.svid_ttl,
             local_server,
             connected,

@@ -3987,6 +3987,9 @@ pub struct ObservedMember {
     pub ca_renewal: ::core::option::Option<JobStatus>,
     #[prost(message, optional, tag = "14")]
     pub backups: ::core::option::Option<JobStatus>,
+    /// The callers that it has refused at their budgets in the last five minutes.
+    #[prost(string, repeated, tag = "15")]
+    pub refused_callers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The state of work that one member repeats for the whole cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

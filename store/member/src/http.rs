@@ -23,9 +23,7 @@ use types::prometheus::Exposition;
 
 use crate::{
     ETCD_API_VERSION,
-    auth::caller::principal_of,
     core::Core,
-    grpc::access_control::mesh_identity,
     http::{allowed_origins::HttpAccess, gateway::Gateway},
     wire::versions::etcd_minor,
 };
@@ -142,12 +140,7 @@ impl HttpService {
                 return response::text(StatusCode::BAD_REQUEST, NO_COMMON_NAMES);
             }
             let Some(gateway) = &self.gateway else { return response::not_found() };
-            let principal = mesh_identity(&request).map(principal_of).unwrap_or_default();
-            let response = gateway.handle(path, request).await;
-            return match principal.service_account().and_then(|account| self.core.application(account).ok()) {
-                Some(application) => response.map(|body| application.meter_json(body)),
-                None => response,
-            };
+            return gateway.handle(path, request).await;
         }
         if !is_known(&path) && (path != BUNDLE || self.issuer.is_none()) {
             return response::not_found();

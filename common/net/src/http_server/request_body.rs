@@ -23,6 +23,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Request};
 use http_body::{Body, Frame, SizeHint};
 use tokio::time::{Sleep, sleep};
+use tokio_util::sync::CancellationToken;
 use tonic::{Status, codegen::StdError};
 
 use crate::grpc_messages::{DecodeLimit, MessageScanner};
@@ -59,6 +60,8 @@ pub struct ConnectionBudget {
     held: AtomicUsize,
     /// The longest request, in bytes.
     request_bytes_max: usize,
+    /// Cancelled when the connection has to close at once.
+    pub(super) closed: CancellationToken,
 }
 
 impl Budget {
@@ -78,11 +81,23 @@ impl Budget {
     pub(super) fn connection(&self, is_authenticated: bool) -> Arc<ConnectionBudget> {
         let request_bytes_max =
             if is_authenticated { usize::MAX } else { self.limits.unauthenticated_request_bytes_max };
-        Arc::new(ConnectionBudget { port: self.clone(), held: AtomicUsize::new(0), request_bytes_max })
+        Arc::new(ConnectionBudget {
+            port: self.clone(),
+            held: AtomicUsize::new(0),
+            request_bytes_max,
+            closed: CancellationToken::new(),
+        })
     }
 }
 
 impl ConnectionBudget {
+    /// Closes the connection. Returns false if that has happened already.
+    pub(crate) fn close(&self) -> bool {
+        let is_open = !self.closed.is_cancelled();
+        self.closed.cancel();
+        is_open
+    }
+
     /// Takes `bytes`; `false` if that is more than this connection may hold.
     fn take(&self, bytes: usize) -> bool {
         let held = self.held.fetch_add(bytes, Relaxed) + bytes;

@@ -108,6 +108,9 @@ fn check_member(member: &ObservedMember, observed: &Observations, found: &mut Pr
     if let Some(tasks) = enumerate(member.failed_tasks.clone(), "and") {
         found.add(kinds::TASK_DOWN, &subject, &format!("The member {name} has crashed tasks: {tasks}."));
     }
+    if let Some(callers) = enumerate(member.refused_callers.clone(), "and") {
+        found.add(kinds::CALLER_SHED, &subject, &format!("The member {name} has shed calls of {callers}."));
+    }
 }
 
 fn check_configuration(observed: &Observations, found: &mut Problems) {

@@ -152,6 +152,9 @@ kinds! {
     TASK_DOWN: "MeshTaskDown", Warning, Some(30), 30,
         "A task of a member has crashed, and is not running again.",
         "Read the log of that member, and report the bug with 'meshstore doctor --bundle'.";
+    CALLER_SHED: "MeshCallerShed", Warning, Some(60), 30,
+        "In the last five minutes, a member has refused or ended calls, because their caller was at its budget.",
+        "Check why that caller makes so many calls at once, or does not read. Otherwise raise --limit caller-bytes-max or caller-calls-max.";
     PEER_UNHEALTHY: "MeshPeerUnhealthy", Warning, Some(120), 30,
         "A federated cluster has another problem, such as an unreachable east-west gateway.",
         "'meshstore federation status' shows its state and its gateways.";

@@ -231,6 +231,12 @@ groups:
     keep_firing_for: 30s
     labels: {severity: warning}
     annotations: {summary: "A task of a member has crashed, and is not running again.", description: "Read the log of that member, and report the bug with 'meshstore doctor --bundle'."}
+  - alert: MeshCallerShed
+    expr: max without (problem) (problem:meshstore_problem:max{problem="MeshCallerShed"}) == 1
+    for: 60s
+    keep_firing_for: 30s
+    labels: {severity: warning}
+    annotations: {summary: "In the last five minutes, a member has refused or ended calls, because their caller was at its budget.", description: "Check why that caller makes so many calls at once, or does not read. Otherwise raise --limit caller-bytes-max or caller-calls-max."}
   - alert: MeshPeerUnhealthy
     expr: max without (problem) (problem:meshstore_problem:max{problem="MeshPeerUnhealthy"}) == 1
     for: 120s

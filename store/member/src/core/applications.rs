@@ -1,8 +1,10 @@
 //! The limits of applications that each member enforces by itself.
 //!
-//! Owns: for each service account, its rate of writes, its watches, its running reads and its unread responses.
+//! Owns: for each service account, its rate of writes, its watches, its scans, and the memory of its streams.
 //!
 //! - The limits that need replicated state are decided at apply: the prefix, the live bytes and the leases.
+//! - The server bounds the requests and the unsent responses of every caller (`net::CallerBudgets`). This module bounds
+//!   only the memory that the server cannot see there.
 //! - At a limit, only the calls of that service account wait or fail.
 
 use std::{
@@ -12,9 +14,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::stream;
 use http_body::{Body as _, Frame};
-use http_body_util::{BodyExt, BodyStream, StreamBody};
+use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
 use store::{AuthRejection, Command, Failure, GrantExceeded, Principal, ReadCost, Rejection};
 use tokio::{
@@ -42,15 +44,10 @@ const READ_BYTES_PER_WRITE: u64 = 256 << 10;
 const ROWS_PER_WRITE: u64 = 4096;
 /// The rows that one transaction may visit.
 const TXN_ROWS_MAX: u64 = 1000 * ROWS_PER_WRITE;
-/// The reads of one service account whose responses are not sent yet. More reads wait.
-const READS_MAX: usize = 16;
 /// The threads of the blocking pool that scan for one service account. More scans wait.
 const SCANS_MAX: usize = 2;
-/// The bytes that may wait for the clients of one service account. Beyond them, each response with a large frame fails.
-const UNREAD_BYTES_MAX: usize = 64 << 20;
-/// From this many unread bytes on, watches wait with their large events. So clients that do read stay below
-/// [`UNREAD_BYTES_MAX`].
-const UNREAD_EVENT_BYTES_MAX: usize = UNREAD_BYTES_MAX / 4;
+/// The events that wait in the queues of one service account's watch streams. Further large events wait in the store.
+const QUEUED_EVENT_BYTES_MAX: usize = 16 << 20;
 /// The buffers of one service account's open streams. tonic never shrinks a stream's buffer, so each is as large as the
 /// stream's largest frame. Beyond this total, a stream ends after such a frame, and its client resumes on a new stream.
 const STREAM_BUFFER_BYTES_MAX: usize = 256 << 20;
@@ -76,9 +73,8 @@ struct Usage {
     next_write_at: Mutex<Duration>,
     watches: Gauge,
     streams: Gauge,
-    unread_bytes: Gauge,
+    queued_event_bytes: Gauge,
     stream_buffer_bytes: Gauge,
-    reads: Arc<Semaphore>,
     scans: Arc<Semaphore>,
     history_reads: Arc<Semaphore>,
     /// By [`GrantExceeded::limit`].
@@ -91,9 +87,8 @@ impl Default for Usage {
             next_write_at: Mutex::default(),
             watches: Gauge::default(),
             streams: Gauge::default(),
-            unread_bytes: Gauge::default(),
+            queued_event_bytes: Gauge::default(),
             stream_buffer_bytes: Gauge::default(),
-            reads: Arc::new(Semaphore::new(READS_MAX)),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
             history_reads: Arc::new(Semaphore::new(HISTORY_READS_MAX)),
             rejections: Mutex::default(),
@@ -148,21 +143,8 @@ impl Drop for Reservation {
 /// What a call holds until its response has ended.
 #[derive(Default)]
 pub(crate) struct CallPermit {
-    read: Option<OwnedSemaphorePermit>,
     stream: Option<Reservation>,
     stream_buffer: Option<Reservation>,
-}
-
-/// Data that counts as unread until the connection has sent it.
-struct UnreadData {
-    data: Bytes,
-    _reservation: Reservation,
-}
-
-impl AsRef<[u8]> for UnreadData {
-    fn as_ref(&self) -> &[u8] {
-        &self.data
-    }
 }
 
 /// One service account, with its current limits.
@@ -187,16 +169,10 @@ impl Core {
 }
 
 impl ApplicationLimiter {
-    /// Counts a call of the gRPC method `path`, or waits until it may read.
-    ///
-    /// A call with a large request must not wait here: its unread body would fill the flow-control window of its
-    /// connection.
-    pub(crate) async fn admit_call(&self, path: &str) -> Result<CallPermit, Status> {
+    /// Counts a call of the gRPC method `path` against the limits of the grants.
+    pub(crate) fn admit_call(&self, path: &str) -> Result<CallPermit, Status> {
         let mut permit = CallPermit::default();
         match path.rsplit('/').next().unwrap_or_default() {
-            "Range" | "RangeStream" | "Leader" | "LeaseLeases" | "LeaseTimeToLive" => {
-                permit.read = Arc::clone(&self.usage.reads).acquire_owned().await.ok();
-            }
             "Lock" | "Campaign" | "Observe" => permit.stream = Some(self.reserve_watch()?),
             "Watch" | "LeaseKeepAlive" => {
                 // Some clients open a stream for each watch, and for each lease.
@@ -217,13 +193,14 @@ impl ApplicationLimiter {
         Arc::clone(&self.usage.history_reads)
     }
 
-    /// Waits until events of this size may be encoded, and counts them as unread. Small events neither wait nor count.
+    /// Waits until events of this size may be encoded, and counts them until the connection takes them. Small events
+    /// neither wait nor count.
     pub(crate) async fn reserve_events(&self, bytes: usize) -> Result<Option<Reservation>, Status> {
         if bytes < LARGE_FRAME_BYTES {
             return Ok(None);
         }
         let reserving =
-            self.usage.unread_bytes.reserve_when_free(bytes.min(UNREAD_EVENT_BYTES_MAX), UNREAD_EVENT_BYTES_MAX);
+            self.usage.queued_event_bytes.reserve_when_free(bytes.min(QUEUED_EVENT_BYTES_MAX), QUEUED_EVENT_BYTES_MAX);
         self.deliver_in_time(reserving).await.map(Some)
     }
 
@@ -288,10 +265,9 @@ impl ApplicationLimiter {
         })
     }
 
-    /// Counts the data of a response until it is sent, and holds `permit` until the response has ended.
-    /// At [`UNREAD_BYTES_MAX`] and [`STREAM_BUFFER_BYTES_MAX`], the response ends with `Unavailable`.
+    /// Holds `permit` until the response has ended. At [`STREAM_BUFFER_BYTES_MAX`], a stream ends with `Unavailable`.
     pub(crate) fn meter(self, body: Body, permit: CallPermit) -> Body {
-        if body.is_end_stream() {
+        if body.is_end_stream() || permit.stream.is_none() {
             return body;
         }
         let frames = stream::try_unfold((self, body, permit), |(limiter, mut body, mut permit)| async move {
@@ -299,40 +275,19 @@ impl ApplicationLimiter {
             if let Err(status) = limiter.count_stream_buffer(&frame, &mut permit) {
                 body = Body::new(StreamBody::new(stream::iter([trailers(&status)])));
             }
-            Ok::<_, Status>(Some(match limiter.count_unread(frame) {
-                Ok(frame) => (frame, (limiter, body, permit)),
-                Err(status) => (trailers(&status)?, (limiter, Body::empty(), CallPermit::default())),
-            }))
+            Ok::<_, Status>(Some((frame, (limiter, body, permit))))
         });
         Body::new(StreamBody::new(frames))
-    }
-
-    /// Like [`Self::meter`], for the JSON that the gateway makes of a response. JSON has no trailers, so the stream is
-    /// reset instead.
-    pub(crate) fn meter_json(self, body: Body) -> Body {
-        if body.size_hint().exact().is_some_and(|bytes| bytes < LARGE_FRAME_BYTES as u64) {
-            return body;
-        }
-        Body::new(StreamBody::new(BodyStream::new(body).map(move |frame| self.count_unread(frame?))))
     }
 
     fn count_stream_buffer(&self, frame: &Frame<Bytes>, permit: &mut CallPermit) -> Result<(), Status> {
         let bytes = frame.data_ref().map_or(0, Bytes::len);
         let counted = permit.stream_buffer.as_ref().map_or(LARGE_FRAME_BYTES, |buffer| buffer.amount);
-        if permit.stream.is_some() && bytes > counted {
+        if bytes > counted {
             let buffer = self.usage.stream_buffer_bytes.reserve(bytes, STREAM_BUFFER_BYTES_MAX);
             permit.stream_buffer = Some(buffer.ok_or_else(|| self.rejected(&GrantExceeded::UnreadResponses.into()))?);
         }
         Ok(())
-    }
-
-    fn count_unread(&self, frame: Frame<Bytes>) -> Result<Frame<Bytes>, Status> {
-        let Some(bytes) = frame.data_ref().map(Bytes::len).filter(|bytes| *bytes >= LARGE_FRAME_BYTES) else {
-            return Ok(frame);
-        };
-        let reservation = self.usage.unread_bytes.reserve(bytes, UNREAD_BYTES_MAX);
-        let reservation = reservation.ok_or_else(|| self.rejected(&GrantExceeded::UnreadResponses.into()))?;
-        Ok(frame.map_data(|data| Bytes::from_owner(UnreadData { data, _reservation: reservation })))
     }
 
     /// The status of a rejection. Counts the rejection if a limit has caused it.
@@ -368,8 +323,6 @@ pub(crate) fn write_metrics(core: &Core, exposition: &mut Exposition) {
 
 #[cfg(test)]
 mod tests {
-    use http_body_util::Full;
-
     use super::*;
 
     fn limiter(usage: &Arc<Usage>) -> ApplicationLimiter {
@@ -399,7 +352,7 @@ mod tests {
         let usage = Arc::default();
         let stream_after_frame_of = async |bytes| {
             let frames = [bytes, 1].map(|bytes| Ok::<_, Status>(Frame::data(Bytes::from(vec![0; bytes]))));
-            let permit = limiter(&usage).admit_call("/etcdserverpb.Watch/Watch").await.unwrap();
+            let permit = limiter(&usage).admit_call("/etcdserverpb.Watch/Watch").unwrap();
             let mut body = limiter(&usage).meter(Body::new(StreamBody::new(stream::iter(frames))), permit);
             assert!(body.frame().await.unwrap().unwrap().is_data());
             body.frame().await.unwrap().unwrap().is_data().then_some(body)
@@ -409,19 +362,5 @@ mod tests {
         assert!(stream_after_frame_of(100).await.is_some());
         drop(open);
         assert!(stream_after_frame_of(1 << 20).await.is_some());
-    }
-
-    #[tokio::test]
-    async fn large_responses_fail_while_too_many_bytes_are_unread() {
-        let usage = Arc::default();
-        let respond = async |bytes| {
-            let body = Body::new(Full::new(Bytes::from(vec![0; bytes])));
-            limiter(&usage).meter(body, CallPermit::default()).frame().await.unwrap().unwrap()
-        };
-        let unread = respond(UNREAD_BYTES_MAX).await;
-        assert!(respond(LARGE_FRAME_BYTES).await.is_trailers());
-        assert!(respond(100).await.is_data());
-        drop(unread);
-        assert!(respond(LARGE_FRAME_BYTES).await.is_data());
     }
 }

@@ -168,7 +168,7 @@ where
             if rule == StoreRule::Root {
                 return Err(auth_rejected(AuthRejection::PermissionDenied));
             }
-            let permit = application.admit_call(request.uri().path()).await?;
+            let permit = application.admit_call(request.uri().path())?;
             let Ok(response) = service.call(request).await;
             // An application cannot choose a member. So its streams always end without a leader, and its proxy then
             // picks another one.

@@ -355,12 +355,8 @@ impl ServerWatchStream {
     }
 
     async fn send_all(&mut self, messages: Vec<WatchMessage>, unread: Option<Reservation>) -> Result<(), Status> {
-        let sending = self.messages.send(Ok(Batch { messages: messages.into_iter(), _unread: unread }));
-        let sent = match &self.application {
-            Some(application) => application.deliver_in_time(sending).await?,
-            None => sending.await,
-        };
-        sent.map_err(|_disconnected| server_stopped())
+        let batch = Batch { messages: messages.into_iter(), _unread: unread };
+        self.messages.send(Ok(batch)).await.map_err(|_disconnected| server_stopped())
     }
 }
 

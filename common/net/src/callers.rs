@@ -1,0 +1,273 @@
+//! One budget of memory for each caller of a server, whatever methods it calls and on whatever port.
+//!
+//! Owns: what each caller holds, and the calls that are open. `call` charges a call.
+//!
+//! - A caller may hold at most as much as is still free for all others, so many identities gain nothing. Source:
+//!   dynamic thresholds, Choudhury and Hahne, IEEE/ACM Transactions on Networking 6(2), 1998.
+//! - From half of its limit on, a caller's large messages wait for its earlier ones. They wait only while those make
+//!   progress. At the limit, they fail.
+//! - Small messages have a quarter more. So a lease is still renewed while another client of the same service account
+//!   does not read.
+//! - Only closing a connection frees a response that its client does not read. That happens when the callers together
+//!   come near their total.
+
+mod call;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use slab::Slab;
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::{Instant, timeout_at},
+};
+use tonic::Status;
+use tracing::warn;
+use types::prometheus::Exposition;
+
+use self::call::Call;
+pub use self::call::CallKind;
+
+/// A message or a frame of at least this size is large.
+const LARGE_BYTES: usize = 16 << 10;
+/// A caller is stuck if none of its large messages was sent or served for this long.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a caller is reported after its last refusal.
+const REPORT_TIME: Duration = Duration::from_mins(5);
+/// The callers that are reported at the same time. Clients without an identity can have any number of addresses.
+const REPORTED_MAX: usize = 100;
+
+types::limits! {
+    /// What the callers of a server may hold.
+    #[derive(Clone, Copy, Debug)]
+    pub struct CallerLimits {
+        /// Bytes of one caller's requests and unsent responses. A caller is a user, a service account, a joined host or
+        /// a peer cluster. Administrators have no limit.
+        pub caller_bytes_max: usize = 64 << 20,
+        /// The same for all callers together. The signing of certificates has `caller-bytes-max` more.
+        pub callers_bytes_max: usize = 512 << 20,
+        /// Calls of one caller that build a response at the same time. Watches and other long-lived calls do not count.
+        pub caller_calls_max: usize = 16,
+        /// The same for a user. One response to a user can have the configuration of the whole mesh.
+        pub user_calls_max: usize = 3,
+        /// How long a response may wait for its client. After that its stream ends.
+        pub response_timeout: Duration = Duration::from_secs(30),
+    }
+}
+
+/// The budgets of all callers. Clones share them. Run [`Self::supervise`] beside them.
+#[derive(Clone, Debug)]
+pub struct CallerBudgets(Arc<Pool>);
+
+#[derive(Debug)]
+struct Pool {
+    limits: CallerLimits,
+    held: AtomicUsize,
+    callers: Mutex<HashMap<Arc<str>, Arc<Caller>>>,
+    /// A reserve shares this with its pool.
+    refusals: Arc<Mutex<Refusals>>,
+}
+
+/// How often each caller was refused, and when that last happened.
+type Refusals = BTreeMap<Arc<str>, (u64, Instant)>;
+
+/// The budget of one caller. Clones share it.
+#[derive(Clone, Debug)]
+pub struct CallerBudget {
+    pool: Arc<Pool>,
+    caller: Arc<Caller>,
+}
+
+#[derive(Debug)]
+struct Caller {
+    name: Arc<str>,
+    held: AtomicUsize,
+    /// The part of `held` that is in large messages.
+    held_large: AtomicUsize,
+    /// When a large message was last released, or charged without congestion.
+    progress: Mutex<Instant>,
+    released: Notify,
+    building: Arc<Semaphore>,
+    responding: Mutex<Slab<Weak<Call>>>,
+}
+
+/// A part of a caller's budget, until it is dropped.
+#[derive(Debug)]
+struct Charge {
+    budget: CallerBudget,
+    bytes: usize,
+}
+
+impl CallerBudgets {
+    /// Budgets of which nothing is in use.
+    pub fn new(limits: CallerLimits) -> Self {
+        Self(Arc::new(Pool { limits, held: AtomicUsize::new(0), callers: Mutex::default(), refusals: Arc::default() }))
+    }
+
+    /// Further budgets, for calls that must go on when these are used up. They need a supervisor of their own.
+    #[must_use]
+    pub fn new_reserve(&self) -> Self {
+        let limits = CallerLimits { callers_bytes_max: self.0.limits.caller_bytes_max, ..self.0.limits };
+        let refusals = self.0.refusals.clone();
+        Self(Arc::new(Pool { limits, held: AtomicUsize::new(0), callers: Mutex::default(), refusals }))
+    }
+
+    /// The budget of the caller with this name, which also appears in errors, metrics and problems.
+    pub fn of(&self, name: &str) -> CallerBudget {
+        self.with_calls(name, self.0.limits.caller_calls_max)
+    }
+
+    /// As [`Self::of`], for a user.
+    pub fn of_user(&self, name: &str) -> CallerBudget {
+        self.with_calls(name, self.0.limits.user_calls_max)
+    }
+
+    fn with_calls(&self, name: &str, calls_max: usize) -> CallerBudget {
+        let mut callers = self.0.callers.lock();
+        let caller = callers.entry(name.into()).or_insert_with_key(|name| {
+            Arc::new(Caller {
+                name: name.clone(),
+                held: AtomicUsize::new(0),
+                held_large: AtomicUsize::new(0),
+                progress: Mutex::new(Instant::now()),
+                released: Notify::new(),
+                building: Arc::new(Semaphore::new(calls_max.clamp(1, Semaphore::MAX_PERMITS))),
+                responding: Mutex::default(),
+            })
+        });
+        CallerBudget { pool: self.0.clone(), caller: caller.clone() }
+    }
+
+    /// The callers that were refused in the last five minutes.
+    pub fn refused(&self) -> Vec<String> {
+        self.0.refusals.lock().keys().map(ToString::to_string).collect()
+    }
+
+    /// Writes what the callers hold, and which of them were refused.
+    pub fn write_metrics(&self, exposition: &mut Exposition) {
+        let help = "Bytes of requests and unsent responses that all callers together hold.";
+        exposition.gauge("meshstore_server_callers_bytes", help).with(&[], self.0.held.load(Relaxed));
+        let help =
+            "Calls of a caller that were refused or ended at its budget. A series ends five minutes after the last.";
+        let mut shed = exposition.counter("meshstore_server_shed_total", help);
+        for (caller, (count, _)) in &*self.0.refusals.lock() {
+            shed.with(&[("caller", caller)], count);
+        }
+    }
+
+    /// Ends the streams whose clients do not read, and forgets the callers that have left. It never returns.
+    pub async fn supervise(self) {
+        let Pool { limits, held, callers, refusals } = &*self.0;
+        loop {
+            tasks::next_tick(Duration::from_secs(1)).await;
+            refusals.lock().retain(|_, (_, time)| time.elapsed() < REPORT_TIME);
+            callers.lock().retain(|_, caller| Arc::strong_count(caller) > 1);
+            let callers: Vec<_> = callers.lock().values().cloned().collect();
+            let is_nearly_full = held.load(Relaxed) > limits.callers_bytes_max / 4 * 3;
+            let now = Instant::now();
+            for caller in callers {
+                let calls: Vec<_> = caller.responding.lock().iter().filter_map(|(_, call)| call.upgrade()).collect();
+                for call in calls {
+                    call.check_delivery(now, is_nearly_full);
+                }
+            }
+        }
+    }
+}
+
+impl CallerBudget {
+    /// What the caller may hold at the moment, in quarters.
+    fn limit(&self, quarters: usize) -> usize {
+        let CallerLimits { caller_bytes_max, callers_bytes_max, .. } = self.pool.limits;
+        let [own, total] = [caller_bytes_max, callers_bytes_max].map(|bytes| (bytes / 4).saturating_mul(quarters));
+        own.min(total.saturating_sub(self.pool.held.load(Relaxed)))
+    }
+
+    fn is_congested(&self) -> bool {
+        let large = self.caller.held_large.load(Relaxed);
+        large > 0 && large > self.limit(4) / 2
+    }
+
+    /// Waits for as long as the caller is congested, and its large messages make progress.
+    async fn wait_for_room(&self) {
+        let Caller { progress, released, .. } = &*self.caller;
+        while self.is_congested() {
+            let stuck = *progress.lock() + PROGRESS_TIMEOUT;
+            if stuck <= Instant::now() {
+                return;
+            }
+            if timeout_at(stuck, released.notified()).await.is_ok() && !self.is_congested() {
+                // One release may have made room for several waiters.
+                released.notify_one();
+            }
+        }
+    }
+
+    fn charge(&self, bytes: usize) -> Result<Charge, Status> {
+        let mut charge = Charge { budget: self.clone(), bytes: 0 };
+        charge.grow(bytes)?;
+        Ok(charge)
+    }
+
+    /// Counts a refusal, and returns its message.
+    fn refuse(&self, why: &str) -> String {
+        let caller = &self.caller.name;
+        let mut refusals = self.pool.refusals.lock();
+        if let Some((count, time)) = refusals.get_mut(caller) {
+            *count += 1;
+            *time = Instant::now();
+        } else if refusals.len() < REPORTED_MAX {
+            refusals.insert(caller.clone(), (1, Instant::now()));
+            warn!(%caller, why, "a caller is at its budget");
+        }
+        format!("{caller} {why}: read the open responses, or make fewer calls at once")
+    }
+}
+
+impl Charge {
+    /// One message may exceed the caller's limit, because it could never pass otherwise.
+    fn grow(&mut self, more: usize) -> Result<(), Status> {
+        let CallerBudget { pool, caller } = &self.budget;
+        let bytes = self.bytes + more;
+        let is_large = bytes >= LARGE_BYTES;
+        let of_others = caller.held.load(Relaxed) - self.bytes;
+        let fits_total = !is_large || pool.held.load(Relaxed) + more <= pool.limits.callers_bytes_max;
+        if of_others >= self.budget.limit(if is_large { 4 } else { 5 }) || !fits_total {
+            let why = "holds too much of this server's memory (caller-bytes-max, callers-bytes-max)";
+            return Err(Status::resource_exhausted(self.budget.refuse(why)));
+        }
+        if is_large {
+            if !self.budget.is_congested() {
+                *caller.progress.lock() = Instant::now();
+            }
+            caller.held_large.fetch_add(if self.bytes >= LARGE_BYTES { more } else { bytes }, Relaxed);
+        }
+        caller.held.fetch_add(more, Relaxed);
+        pool.held.fetch_add(more, Relaxed);
+        self.bytes = bytes;
+        Ok(())
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        let CallerBudget { pool, caller } = &self.budget;
+        caller.held.fetch_sub(self.bytes, Relaxed);
+        pool.held.fetch_sub(self.bytes, Relaxed);
+        if self.bytes >= LARGE_BYTES {
+            caller.held_large.fetch_sub(self.bytes, Relaxed);
+            *caller.progress.lock() = Instant::now();
+            caller.released.notify_one();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

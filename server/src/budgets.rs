@@ -1,0 +1,77 @@
+//! Decides whose budget a call uses. `net::CallerBudgets` enforces the budgets.
+//!
+//! - A caller is a user, a service account, a joined host with all its workloads, or a whole peer cluster. A client
+//!   without a certificate is known by its address.
+//! - Administrators and the other members have no budget, so they can act when all budgets are used up.
+//! - The signing of certificates has budgets of its own. So a caller at its budget keeps its identity.
+
+use control::{Caller, SharedCertificateLog};
+use net::{CallerBudget, CallerBudgets, CallerLimits};
+use tasks::TaskGroup;
+use tls::PeerInfo;
+use types::{SYSTEM_NAMESPACE, SpiffeId, host_prefix};
+
+const SIGNING: &str = "/istio.v1.auth.IstioCertificateService/CreateCertificate";
+
+/// The budgets of all ports of a server.
+#[derive(Clone, Debug)]
+pub(super) struct Budgets {
+    pub(super) callers: CallerBudgets,
+    signing: CallerBudgets,
+}
+
+/// The budgets of one connection's caller.
+#[derive(Clone, Debug)]
+pub(super) struct ConnectionBudgets {
+    ordinary: CallerBudget,
+    signing: CallerBudget,
+}
+
+impl Budgets {
+    pub(super) fn start(limits: CallerLimits, tasks: &TaskGroup) -> Self {
+        let callers = CallerBudgets::new(limits);
+        let signing = callers.new_reserve();
+        for (name, budgets) in [("caller-budgets", callers.clone()), ("signing-budgets", signing.clone())] {
+            tasks.spawn_restarting(name, move || budgets.clone().supervise());
+        }
+        Self { callers, signing }
+    }
+
+    /// `None` for a caller without a budget. `user` is the authenticated caller, if that is known.
+    pub(super) fn of_connection(
+        &self,
+        peer: &PeerInfo,
+        is_federated: bool,
+        user: Option<&Caller>,
+        ca_log: Option<&SharedCertificateLog>,
+    ) -> Option<ConnectionBudgets> {
+        let name = match &peer.spiffe_id {
+            None => format!("address {}", host_prefix(peer.addr.ip())),
+            // A peer signs its own certificates, so it can have any number of identities.
+            Some(id) if is_federated => format!("peer {}", id.trust_domain()),
+            Some(id) if id.is_administrator() || id.has_service_account(SYSTEM_NAMESPACE, "server") => return None,
+            Some(id) if id.user().is_some() => format!("user {}", user.map_or_else(|| id.to_string(), Caller::name)),
+            // So can a host.
+            Some(id) => {
+                name_of(&ca_log.zip(peer.serial).and_then(|(log, serial)| log.host_of(&serial)).unwrap_or(id.clone()))
+            }
+        };
+        let is_user = !is_federated && peer.spiffe_id.as_ref().is_some_and(|id| id.user().is_some());
+        let ordinary = if is_user { self.callers.of_user(&name) } else { self.callers.of(&name) };
+        Some(ConnectionBudgets { ordinary, signing: self.signing.of(&name) })
+    }
+}
+
+fn name_of(id: &SpiffeId) -> String {
+    match (id.host(), id.service_account()) {
+        (Some(host), _) => format!("host {host}"),
+        (None, Some((namespace, name))) => format!("service account {namespace}/{name}"),
+        (None, None) => id.to_string(),
+    }
+}
+
+impl ConnectionBudgets {
+    pub(super) fn for_method(&self, path: &str) -> CallerBudget {
+        if path == SIGNING { self.signing.clone() } else { self.ordinary.clone() }
+    }
+}
