@@ -5,6 +5,8 @@ mod attackers;
 mod budget;
 #[path = "attacks/caller.rs"]
 mod caller;
+mod every_method;
+mod shared_gateway;
 #[path = "attacks/workload.rs"]
 pub(crate) mod workload;
 

@@ -28,7 +28,7 @@ const BACKEND_CONNECTIONS_MAX: usize = 8_192;
 const SETTINGS: [u8; 2] = [4, 0];
 const PARTIAL_HEADERS: [u8; 2] = [1, 0];
 const COMPLETE_HEADERS: [u8; 2] = [1, 4];
-const COMPLETE_REQUEST: [u8; 2] = [1, 5];
+pub(crate) const COMPLETE_REQUEST: [u8; 2] = [1, 5];
 const CONTINUATION: [u8; 2] = [9, 0];
 // Field blocks in HPACK, RFC 7541.
 const POST: &[u8] = b"\x83\x86\x84\x01\x0cstalled.test";
@@ -150,7 +150,7 @@ impl Flood {
 }
 
 /// The bytes of a connection that opens this many streams, each by the same frame.
-fn http2(kind: [u8; 2], streams: u32, head: &[u8]) -> Vec<u8> {
+pub(crate) fn http2(kind: [u8; 2], streams: u32, head: &[u8]) -> Vec<u8> {
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend(frame(SETTINGS, 0, &[]));
     bytes.extend((0..streams).flat_map(|index| frame(kind, 2 * index + 1, head)));
@@ -182,7 +182,7 @@ async fn upload(stream: TcpStream) -> anyhow::Result<()> {
 
 /// With the large segments of loopback, the kernel would buffer megabytes for each connection before the proxy holds
 /// anything.
-fn small_socket() -> io::Result<TcpSocket> {
+pub(crate) fn small_socket() -> io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket2::SockRef::from(&socket).set_tcp_mss(1_400)?;
     socket.set_recv_buffer_size(8 << 10)?;

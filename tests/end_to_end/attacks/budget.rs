@@ -128,7 +128,7 @@ async fn start(mesh: &Mesh, listener: Listener, [port, app, admin]: [SocketAddr;
 }
 
 /// A field of the process's status. Source: proc(5).
-fn memory_mib(process: &Process, field: &str) -> u64 {
+pub(super) fn memory_mib(process: &Process, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap();
     let kib = status.split_whitespace().skip_while(|word| *word != field).nth(1).expect("the proxy is alive");
     kib.parse::<u64>().unwrap() >> 10

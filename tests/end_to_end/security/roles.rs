@@ -323,14 +323,14 @@ pub(crate) async fn run_as(mesh: &Mesh, dir: &str, args: &[&str]) -> Result<Stri
     outcome(Command::new(meshstore()).args(args).args(flags).current_dir(mesh.path(""))).await
 }
 
-async fn by_token(mesh: &Mesh, service_account: &str) -> Svid {
+pub(crate) async fn by_token(mesh: &Mesh, service_account: &str) -> Svid {
     let token = fs::read_to_string(mesh.create_token(service_account, &[]).await).unwrap();
     let svid = obtain(mesh.address(), &mesh.trust_bundle(), token.trim()).await;
     Svid::from_pem(svid.chain.as_bytes(), svid.key.as_bytes()).unwrap()
 }
 
 /// Makes `peer.example` a peer of the mesh, and returns the credentials of its servers.
-async fn peer_server(mesh: &Mesh) -> Credentials {
+pub(crate) async fn peer_server(mesh: &Mesh) -> Credentials {
     let with_uri_san = |id: &str, usage| {
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::URI(id.try_into().unwrap())];
@@ -357,7 +357,7 @@ async fn peer_server(mesh: &Mesh) -> Credentials {
     credentials
 }
 
-fn with_svid(mesh: &Mesh, svid: Option<Svid>) -> Credentials {
+pub(crate) fn with_svid(mesh: &Mesh, svid: Option<Svid>) -> Credentials {
     Credentials::new(TrustBundle::from_file(&mesh.trust_bundle()).unwrap(), svid).unwrap()
 }
 

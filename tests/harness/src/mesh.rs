@@ -103,6 +103,22 @@ impl Mesh {
         self.wait_until_ready().await;
     }
 
+    /// Restarts the server with one more address of the client port, which has a certificate of the mesh.
+    pub async fn open_secure_client_port(&mut self) -> SocketAddr {
+        let address = free_port();
+        // Only a server that was bootstrapped for the network takes that certificate.
+        let saved = serde_json::json!({
+            "listen-client-urls": [],
+            "advertise-client-urls": [],
+            "listen-mesh-addr": self.address,
+            "advertise-mesh-addr": self.address,
+        });
+        fs::write(self.path("data/addresses.json"), saved.to_string()).unwrap();
+        self.server.extend(["--listen-client-urls".to_owned(), format!("https://{address}")]);
+        self.restart_server().await;
+        address
+    }
+
     /// What the server has logged since its last start.
     pub fn server_log(&self) -> String {
         self.processes[0].log()
