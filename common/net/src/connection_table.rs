@@ -226,6 +226,9 @@ impl Table {
 
     fn remove(&mut self, key: usize) -> Account {
         let Connection { client, account, .. } = self.open.remove(key);
+        if let Some(ledger) = account.ledger() {
+            ledger.shed_tasks(|_, _| true);
+        }
         if let Some(count) = self.clients.get_mut(&client) {
             *count -= 1;
             if *count == 0 {

@@ -37,7 +37,6 @@ mod reply;
 mod response_body;
 mod role;
 mod steps;
-mod stream_tasks;
 mod tunnel;
 
 use std::io;

@@ -56,6 +56,10 @@ pub(super) struct Ledger {
 struct Held {
     own: Part,
     tasks: Slab<Part>,
+    /// The number of [`Task`]s. A part stays in `tasks` after its task, for as long as it has reservations.
+    open_tasks: usize,
+    /// Waits for the end of all tasks.
+    owner: Option<Waker>,
     /// The sum of the parts that are not written off.
     usage: Usage,
     /// The connection was shed, so all parts are written off.
@@ -202,7 +206,7 @@ impl Account {
         Transfer { reservation: Reservation { account: self.clone(), usage }, awaits, tick, moved_bytes: 0 }
     }
 
-    /// An account for one stream of this connection.
+    /// An account for one stream of this connection. The stream is shed when the connection leaves its table.
     #[inline]
     pub fn begin_stream(&self) -> Task {
         self.begin_task(None)
@@ -211,9 +215,35 @@ impl Account {
     #[inline]
     pub(super) fn begin_task(&self, namespace: Namespace) -> Task {
         let part = Part { usage: Usage::default(), namespace, task: TaskState::Running(None) };
-        let handle =
-            |ledger: &Arc<Ledger>| Handle { task: Some(ledger.held.lock().tasks.insert(part)), ledger: ledger.clone() };
+        let handle = |ledger: &Arc<Ledger>| {
+            let mut held = ledger.held.lock();
+            held.open_tasks += 1;
+            Handle { task: Some(held.tasks.insert(part)), ledger: ledger.clone() }
+        };
         Task(Self(self.ledger().map(handle).map(Arc::new)))
+    }
+
+    /// The number of the connection's streams that have not ended.
+    #[inline]
+    pub fn open_streams(&self) -> usize {
+        self.ledger().map_or(0, |ledger| ledger.held.lock().open_tasks)
+    }
+
+    /// Wakes all streams of the connection. So a stream needs no subscription of its own to notice a new policy.
+    pub fn wake_streams(&self) {
+        let Some(ledger) = self.ledger() else { return };
+        for (_, part) in &ledger.held.lock().tasks {
+            if let TaskState::Running(Some(waker)) = &part.task {
+                waker.wake_by_ref();
+            }
+        }
+    }
+
+    /// Waits until all streams of the connection have ended.
+    pub fn poll_streams_ended(&self, cx: &Context<'_>) -> Poll<()> {
+        let Some(mut held) = self.ledger().map(|ledger| ledger.held.lock()) else { return Poll::Ready(()) };
+        held.owner = (held.open_tasks > 0).then(|| cx.waker().clone());
+        if held.owner.is_some() { Poll::Pending } else { Poll::Ready(()) }
     }
 
     /// An account in the same namespace, for work that no client waits for. That work may outlive the connection.
@@ -327,6 +357,8 @@ impl Drop for Task {
             held.count(Usage::default(), left, &ledger.table.totals);
             ledger.table.totals.end_closing();
         }
+        held.open_tasks -= 1;
+        held.owner.take().into_iter().for_each(Waker::wake);
     }
 }
 

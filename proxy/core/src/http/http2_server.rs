@@ -1,7 +1,7 @@
 //! A client's HTTP/2 connection.
 //!
-//! - Each stream is a task of the connection. A change of policy resets only the streams that it denies, and sends no
-//!   GOAWAY.
+//! - Each stream is a task, which the connection's account owns. A change of policy resets only the streams that it
+//!   denies, and sends no GOAWAY.
 //! - `h2` closes the connection of a client that floods it with resets, stream errors, or empty or tiny DATA frames.
 
 use std::{
@@ -50,7 +50,6 @@ use super::{
     reply::Response,
     response_body::ResponseBody,
     role::Role,
-    stream_tasks::StreamTasks,
     tunnel::{from_connect, to_connect_response},
 };
 use crate::{body::ClientBody, in_box::in_box, overload, poll_on_wake::PollOnWake};
@@ -90,7 +89,6 @@ pub(super) async fn serve(mut versions: ConnectionVersions, socket: BufferedSock
     let mut drains = PollOnWake::new(drains);
     let ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
     let mut ignores_goaway = PollOnWake::new(ignores_goaway);
-    let streams = StreamTasks::default();
     let account = Account::current();
     let mut buffers = account.reserve(net::Usage::default());
     let mut partial_head = None;
@@ -101,17 +99,17 @@ pub(super) async fn serve(mut versions: ConnectionVersions, socket: BufferedSock
     let mut is_bomb = |head: &RequestHead| client.shared.is_gateway && expansion.is_bomb(head, read_bytes);
     let ended = loop {
         let served = poll_fn(|cx| {
-            announce_version(&mut versions, &streams);
+            announce_version(&mut versions, &account);
             send_queue_bytes = send_queue_bytes.max(account.unread_transfers() * overload::FRAME_BYTES);
-            flow_control.begin_poll(cork.read_bytes(), streams.len(), |connection_window, stream_window| {
+            flow_control.begin_poll(cork.read_bytes(), account.open_streams(), |connection_window, stream_window| {
                 connection.set_target_window_size(connection_window);
                 stream_window.is_none_or(|bytes| connection.set_initial_window_size(bytes).is_ok())
             });
             let polled = cork.batch(cx, |cx| {
-                poll_streams(cx, &mut connection, &flow_control, (&client, &account), &versions, &streams, &mut is_bomb)
+                poll_streams(cx, &mut connection, &flow_control, &client, &versions, &account, &mut is_bomb)
             });
-            let ((in_h2, coalesces), has_partial_head) =
-                cork.with_stream(|socket| (socket.meter.end_poll(streams.len()), socket.meter.has_partial_head()));
+            let ((in_h2, coalesces), has_partial_head) = cork
+                .with_stream(|socket| (socket.meter.end_poll(account.open_streams()), socket.meter.has_partial_head()));
             if coalesces {
                 flow_control.coalesce();
             }
@@ -133,18 +131,18 @@ pub(super) async fn serve(mut versions: ConnectionVersions, socket: BufferedSock
     drop((connection, cork));
     // A stream may still have bytes for its endpoint.
     poll_fn(|cx| {
-        announce_version(&mut versions, &streams);
-        streams.poll_ended(cx)
+        announce_version(&mut versions, &account);
+        account.poll_streams_ended(cx)
     })
     .await;
     ended
 }
 
 /// Wakes all streams if the configuration has changed, so that they are authorized again.
-fn announce_version(versions: &mut ConnectionVersions, streams: &StreamTasks) {
+fn announce_version(versions: &mut ConnectionVersions, account: &Account) {
     if versions.has_changed() {
         versions.latest();
-        streams.wake_all();
+        account.wake_streams();
     }
 }
 
@@ -153,13 +151,13 @@ fn poll_streams(
     cx: &mut Context<'_>,
     connection: &mut Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
     flow_control: &FlowControl,
-    (client, account): (&HttpConnection, &Account),
+    client: &HttpConnection,
     versions: &ConnectionVersions,
-    streams: &StreamTasks,
+    account: &Account,
     mut is_bomb: impl FnMut(&RequestHead) -> bool,
 ) -> Poll<Result<(), h2::Error>> {
     // Further uploads could stall each other. A proxy opens another connection for them; some applications would not.
-    if !flow_control.cover_streams(streams.len() + 1) && client.downstream.info.peer_identity.is_some() {
+    if !flow_control.cover_streams(account.open_streams() + 1) && client.downstream.info.peer_identity.is_some() {
         connection.graceful_shutdown();
     }
     while let Poll::Ready(accepted) = connection.poll_accept(cx) {
@@ -183,7 +181,7 @@ fn poll_streams(
             let task = account.begin_stream();
             let exchange = Exchange::new(access.begin(), task.account(), head, body, Arc::default());
             // Boxed, since spawning and completing a task copy its future several times.
-            streams.spawn(Box::into_pin(in_box(|| run_stream(task, exchange, access, tunnel_input, respond))));
+            tokio::spawn(Box::into_pin(in_box(|| run_stream(task, exchange, access, tunnel_input, respond))));
             // This connection may just have been shed, and one read can have a thousand more requests.
             ready!(account.poll_turn(cx));
         }

@@ -174,3 +174,24 @@ async fn the_wait_for_work_ends_only_after_a_task_has_run() {
     client.slot.account().run(pin!(async {})).await;
     next_work.await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn streams_are_woken_together_and_end_with_their_connection() {
+    let table = table(100);
+    let client = Client::holding(&table, 1, request(1));
+    let account = client.slot.account().clone();
+    let [woken, endless] = [2, usize::MAX].map(|mut polls| {
+        let task = account.begin_stream();
+        let work = std::future::poll_fn(move |_| {
+            polls -= 1;
+            if polls == 0 { Poll::Ready(()) } else { Poll::Pending }
+        });
+        tokio::spawn(async move { task.account().run(pin!(work)).await })
+    });
+    tokio::task::yield_now().await;
+    account.wake_streams();
+    assert_eq!((woken.await.unwrap(), account.open_streams()), (Some(()), 1));
+    drop(client);
+    std::future::poll_fn(|cx| account.poll_streams_ended(cx)).await;
+    assert_eq!(endless.await.unwrap(), None);
+}
