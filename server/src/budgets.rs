@@ -5,8 +5,10 @@
 //! - Administrators and the other members have no budget, so they can act when all budgets are used up.
 //! - The signing of certificates has budgets of its own. So a caller at its budget keeps its identity.
 
+use std::sync::Arc;
+
 use control::{Caller, SharedCertificateLog};
-use net::{CallerBudget, CallerBudgets, CallerLimits};
+use net::{CallerBudget, CallerBudgets, CallerLimits, ConnectionBudget};
 use tasks::TaskGroup;
 use tls::PeerInfo;
 use types::{SYSTEM_NAMESPACE, SpiffeId, host_prefix};
@@ -44,6 +46,7 @@ impl Budgets {
         is_federated: bool,
         user: Option<&Caller>,
         ca_log: Option<&SharedCertificateLog>,
+        socket: Option<&Arc<ConnectionBudget>>,
     ) -> Option<ConnectionBudgets> {
         let name = match &peer.spiffe_id {
             None => format!("address {}", host_prefix(peer.addr.ip())),
@@ -57,8 +60,8 @@ impl Budgets {
             }
         };
         let is_user = !is_federated && peer.spiffe_id.as_ref().is_some_and(|id| id.user().is_some());
-        let ordinary = if is_user { self.callers.of_user(&name) } else { self.callers.of(&name) };
-        Some(ConnectionBudgets { ordinary, signing: self.signing.of(&name) })
+        let ordinary = self.callers.open(&name, is_user, socket.cloned());
+        Some(ConnectionBudgets { ordinary, signing: self.signing.open(&name, false, socket.cloned()) })
     }
 }
 

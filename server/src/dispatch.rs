@@ -143,7 +143,7 @@ impl Router for Services {
         let caller = services.authenticate(connection.peer());
         let of_connection = |budgets: &Budgets| {
             let user = caller.as_ref().ok().and_then(Option::as_ref);
-            budgets.of_connection(connection.peer(), is_federated, user, self.ca_log.as_ref())
+            budgets.of_connection(connection.peer(), is_federated, user, self.ca_log.as_ref(), budget.as_ref())
         };
         Dispatcher {
             budgets: self.budgets.as_ref().and_then(of_connection),
@@ -271,7 +271,7 @@ impl Dispatcher {
         let services = Arc::clone(&self.services);
         let secure = self.secure;
         let handle = move |request| target.call(&services, request, secure).map(|response| response.map(Body::from));
-        ServiceFuture::Http(Box::pin(budget.serve(request.map(Body::new), kind, self.budget.clone(), handle)))
+        ServiceFuture::Http(Box::pin(budget.serve(request.map(Body::new), kind, handle)))
     }
 }
 

@@ -8,12 +8,13 @@
 //!   progress. At the limit, they fail.
 //! - Small messages have a quarter more. So a lease is still renewed while another client of the same service account
 //!   does not read.
-//! - Only closing a connection frees a response that its client does not read. That happens when the callers together
-//!   come near their total.
+//! - Only closing a connection frees all that its client holds. When the callers together come near their total, the
+//!   connections are closed that have held most for two seconds.
 
 mod call;
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, HashMap},
     sync::{
         Arc, Weak,
@@ -26,7 +27,7 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::{
     sync::{Notify, Semaphore},
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 use tonic::Status;
 use tracing::warn;
@@ -34,6 +35,7 @@ use types::prometheus::Exposition;
 
 use self::call::Call;
 pub use self::call::CallKind;
+use crate::ConnectionBudget;
 
 /// A message or a frame of at least this size is large.
 const LARGE_BYTES: usize = 16 << 10;
@@ -50,7 +52,7 @@ types::limits! {
     pub struct CallerLimits {
         /// Bytes of one caller's requests and unsent responses. A caller is a user, a service account, a joined host or
         /// a peer cluster. Administrators have no limit.
-        pub caller_bytes_max: usize = 64 << 20,
+        pub caller_bytes_max: usize = 48 << 20,
         /// The same for all callers together. The signing of certificates has `caller-bytes-max` more.
         pub callers_bytes_max: usize = 512 << 20,
         /// Calls of one caller that build a response at the same time. Watches and other long-lived calls do not count.
@@ -66,11 +68,12 @@ types::limits! {
 #[derive(Clone, Debug)]
 pub struct CallerBudgets(Arc<Pool>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Pool {
     limits: CallerLimits,
     held: AtomicUsize,
-    callers: Mutex<HashMap<Arc<str>, Arc<Caller>>>,
+    callers: Mutex<HashMap<Arc<str>, Weak<Caller>>>,
+    connections: Mutex<Vec<Weak<Connection>>>,
     /// A reserve shares this with its pool.
     refusals: Arc<Mutex<Refusals>>,
 }
@@ -78,11 +81,21 @@ struct Pool {
 /// How often each caller was refused, and when that last happened.
 type Refusals = BTreeMap<Arc<str>, (u64, Instant)>;
 
-/// The budget of one caller. Clones share it.
+/// The budget of one caller, as one of its connections uses it. Clones share it.
 #[derive(Clone, Debug)]
-pub struct CallerBudget {
+pub struct CallerBudget(Arc<Connection>);
+
+#[derive(Debug)]
+struct Connection {
     pool: Arc<Pool>,
     caller: Arc<Caller>,
+    /// It closes the connection.
+    socket: Option<Arc<ConnectionBudget>>,
+    /// Its part of [`Caller::held_large`].
+    held_large: AtomicUsize,
+    /// The lowest value of `held_large` since the supervisor has last looked.
+    held_throughout: AtomicUsize,
+    responding: Mutex<Slab<Weak<Call>>>,
 }
 
 #[derive(Debug)]
@@ -95,7 +108,6 @@ struct Caller {
     progress: Mutex<Instant>,
     released: Notify,
     building: Arc<Semaphore>,
-    responding: Mutex<Slab<Weak<Call>>>,
 }
 
 /// A part of a caller's budget, until it is dropped.
@@ -108,41 +120,45 @@ struct Charge {
 impl CallerBudgets {
     /// Budgets of which nothing is in use.
     pub fn new(limits: CallerLimits) -> Self {
-        Self(Arc::new(Pool { limits, held: AtomicUsize::new(0), callers: Mutex::default(), refusals: Arc::default() }))
+        Self::with_refusals(limits, Arc::default())
     }
 
     /// Further budgets, for calls that must go on when these are used up. They need a supervisor of their own.
     #[must_use]
     pub fn new_reserve(&self) -> Self {
         let limits = CallerLimits { callers_bytes_max: self.0.limits.caller_bytes_max, ..self.0.limits };
-        let refusals = self.0.refusals.clone();
-        Self(Arc::new(Pool { limits, held: AtomicUsize::new(0), callers: Mutex::default(), refusals }))
+        Self::with_refusals(limits, self.0.refusals.clone())
     }
 
-    /// The budget of the caller with this name, which also appears in errors, metrics and problems.
-    pub fn of(&self, name: &str) -> CallerBudget {
-        self.with_calls(name, self.0.limits.caller_calls_max)
+    fn with_refusals(limits: CallerLimits, refusals: Arc<Mutex<Refusals>>) -> Self {
+        Self(Arc::new(Pool { limits, refusals, ..Pool::default() }))
     }
 
-    /// As [`Self::of`], for a user.
-    pub fn of_user(&self, name: &str) -> CallerBudget {
-        self.with_calls(name, self.0.limits.user_calls_max)
-    }
-
-    fn with_calls(&self, name: &str, calls_max: usize) -> CallerBudget {
+    /// The budget for one connection of the caller with this name, which also appears in errors, metrics and problems.
+    pub fn open(&self, name: &str, is_user: bool, socket: Option<Arc<ConnectionBudget>>) -> CallerBudget {
         let mut callers = self.0.callers.lock();
-        let caller = callers.entry(name.into()).or_insert_with_key(|name| {
+        let caller = callers.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let calls_max = if is_user { self.0.limits.user_calls_max } else { self.0.limits.caller_calls_max };
             Arc::new(Caller {
-                name: name.clone(),
+                name: name.into(),
                 held: AtomicUsize::new(0),
                 held_large: AtomicUsize::new(0),
                 progress: Mutex::new(Instant::now()),
                 released: Notify::new(),
                 building: Arc::new(Semaphore::new(calls_max.clamp(1, Semaphore::MAX_PERMITS))),
-                responding: Mutex::default(),
             })
         });
-        CallerBudget { pool: self.0.clone(), caller: caller.clone() }
+        callers.insert(caller.name.clone(), Arc::downgrade(&caller));
+        let connection = Arc::new(Connection {
+            pool: self.0.clone(),
+            caller,
+            socket,
+            held_large: AtomicUsize::new(0),
+            held_throughout: AtomicUsize::new(0),
+            responding: Mutex::default(),
+        });
+        self.0.connections.lock().push(Arc::downgrade(&connection));
+        CallerBudget(connection)
     }
 
     /// The callers that were refused in the last five minutes.
@@ -164,19 +180,37 @@ impl CallerBudgets {
 
     /// Ends the streams whose clients do not read, and forgets the callers that have left. It never returns.
     pub async fn supervise(self) {
-        let Pool { limits, held, callers, refusals } = &*self.0;
+        let Pool { callers, connections, refusals, .. } = &*self.0;
         loop {
-            tasks::next_tick(Duration::from_secs(1)).await;
+            sleep(PROGRESS_TIMEOUT).await;
             refusals.lock().retain(|_, (_, time)| time.elapsed() < REPORT_TIME);
-            callers.lock().retain(|_, caller| Arc::strong_count(caller) > 1);
-            let callers: Vec<_> = callers.lock().values().cloned().collect();
-            let is_nearly_full = held.load(Relaxed) > limits.callers_bytes_max / 4 * 3;
+            callers.lock().retain(|_, caller| caller.strong_count() > 0);
+            connections.lock().retain(|connection| connection.strong_count() > 0);
+            let open: Vec<_> = connections.lock().iter().filter_map(Weak::upgrade).map(CallerBudget).collect();
             let now = Instant::now();
-            for caller in callers {
-                let calls: Vec<_> = caller.responding.lock().iter().filter_map(|(_, call)| call.upgrade()).collect();
+            for CallerBudget(connection) in &open {
+                let calls: Vec<_> =
+                    connection.responding.lock().iter().filter_map(|(_, call)| call.upgrade()).collect();
                 for call in calls {
-                    call.check_delivery(now, is_nearly_full);
+                    call.check_delivery(now);
                 }
+            }
+            self.close_largest(&open);
+        }
+    }
+
+    /// Closes connections until the callers hold at most half of their total. Only what a connection has held since the
+    /// last call counts, so a client that reads promptly is safe.
+    fn close_largest(&self, open: &[CallerBudget]) {
+        let held = |CallerBudget(one): &CallerBudget| one.held_throughout.swap(one.held_large.load(Relaxed), Relaxed);
+        let mut largest: Vec<_> = open.iter().map(|one| (held(one), one)).filter(|(bytes, _)| *bytes > 0).collect();
+        largest.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
+        let mut excess = self.0.held.load(Relaxed).saturating_sub(self.0.limits.callers_bytes_max / 2);
+        for (bytes, budget) in largest {
+            if let Some(socket) = budget.0.socket.as_ref().filter(|_| excess > 0) {
+                socket.close();
+                budget.refuse("holds memory while the callers are near their total (callers-bytes-max)");
+                excess = excess.saturating_sub(bytes);
             }
         }
     }
@@ -185,19 +219,19 @@ impl CallerBudgets {
 impl CallerBudget {
     /// What the caller may hold at the moment, in quarters.
     fn limit(&self, quarters: usize) -> usize {
-        let CallerLimits { caller_bytes_max, callers_bytes_max, .. } = self.pool.limits;
+        let CallerLimits { caller_bytes_max, callers_bytes_max, .. } = self.0.pool.limits;
         let [own, total] = [caller_bytes_max, callers_bytes_max].map(|bytes| (bytes / 4).saturating_mul(quarters));
-        own.min(total.saturating_sub(self.pool.held.load(Relaxed)))
+        own.min(total.saturating_sub(self.0.pool.held.load(Relaxed)))
     }
 
     fn is_congested(&self) -> bool {
-        let large = self.caller.held_large.load(Relaxed);
+        let large = self.0.caller.held_large.load(Relaxed);
         large > 0 && large > self.limit(4) / 2
     }
 
     /// Waits for as long as the caller is congested, and its large messages make progress.
     async fn wait_for_room(&self) {
-        let Caller { progress, released, .. } = &*self.caller;
+        let Caller { progress, released, .. } = &*self.0.caller;
         while self.is_congested() {
             let stuck = *progress.lock() + PROGRESS_TIMEOUT;
             if stuck <= Instant::now() {
@@ -218,8 +252,8 @@ impl CallerBudget {
 
     /// Counts a refusal, and returns its message.
     fn refuse(&self, why: &str) -> String {
-        let caller = &self.caller.name;
-        let mut refusals = self.pool.refusals.lock();
+        let caller = &self.0.caller.name;
+        let mut refusals = self.0.pool.refusals.lock();
         if let Some((count, time)) = refusals.get_mut(caller) {
             *count += 1;
             *time = Instant::now();
@@ -232,13 +266,14 @@ impl CallerBudget {
 }
 
 impl Charge {
-    /// One message may exceed the caller's limit, because it could never pass otherwise.
+    /// One message may exceed the caller's limit, because it could never pass otherwise. But it leaves as much of
+    /// the total free as it takes.
     fn grow(&mut self, more: usize) -> Result<(), Status> {
-        let CallerBudget { pool, caller } = &self.budget;
+        let Connection { pool, caller, held_large, .. } = &*self.budget.0;
         let bytes = self.bytes + more;
         let is_large = bytes >= LARGE_BYTES;
         let of_others = caller.held.load(Relaxed) - self.bytes;
-        let fits_total = !is_large || pool.held.load(Relaxed) + more <= pool.limits.callers_bytes_max;
+        let fits_total = !is_large || pool.held.load(Relaxed) + more + bytes <= pool.limits.callers_bytes_max;
         if of_others >= self.budget.limit(if is_large { 4 } else { 5 }) || !fits_total {
             let why = "holds too much of this server's memory (caller-bytes-max, callers-bytes-max)";
             return Err(Status::resource_exhausted(self.budget.refuse(why)));
@@ -247,7 +282,9 @@ impl Charge {
             if !self.budget.is_congested() {
                 *caller.progress.lock() = Instant::now();
             }
-            caller.held_large.fetch_add(if self.bytes >= LARGE_BYTES { more } else { bytes }, Relaxed);
+            let newly_large = if self.bytes >= LARGE_BYTES { more } else { bytes };
+            caller.held_large.fetch_add(newly_large, Relaxed);
+            held_large.fetch_add(newly_large, Relaxed);
         }
         caller.held.fetch_add(more, Relaxed);
         pool.held.fetch_add(more, Relaxed);
@@ -258,11 +295,12 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        let CallerBudget { pool, caller } = &self.budget;
+        let Connection { pool, caller, held_large, .. } = &*self.budget.0;
         caller.held.fetch_sub(self.bytes, Relaxed);
         pool.held.fetch_sub(self.bytes, Relaxed);
         if self.bytes >= LARGE_BYTES {
             caller.held_large.fetch_sub(self.bytes, Relaxed);
+            self.budget.0.held_throughout.fetch_min(held_large.fetch_sub(self.bytes, Relaxed) - self.bytes, Relaxed);
             *caller.progress.lock() = Instant::now();
             caller.released.notify_one();
         }

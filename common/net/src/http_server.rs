@@ -38,8 +38,9 @@ use tokio::{
 use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
+pub(crate) use self::request_body::Budget;
 pub use self::request_body::{BodyKind, ConnectionBudget, RequestBody, RequestLimits};
-use self::{flood_protection::FloodProtection, preface_timeout::PrefaceTimeout, request_body::Budget};
+use self::{flood_protection::FloodProtection, preface_timeout::PrefaceTimeout};
 use crate::{
     balance::{AcceptThread, ConnectionBalancer},
     cork::Cork,
@@ -314,7 +315,7 @@ async fn serve_connection<R: Router>(
     let ended = select! {
         ended = corked(&cork, served.as_mut()) => ended,
         _ = evicted => return debug!(peer = %peer.addr, "connection evicted"),
-        () = closed.cancelled() => return debug!(peer = %peer.addr, "connection closed, its client does not read"),
+        () = closed.cancelled() => return debug!(peer = %peer.addr, "connection closed, other callers need its memory"),
         () = revoked => return debug!(peer = %peer.addr, "connection closed, the client's certificate is revoked"),
         () = expired => {
             served.as_mut().graceful_shutdown();

@@ -69,7 +69,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
     let server = HttpServer { request_limits: Some(limits), ..HttpServer::new(Security::Tls(tls)) };
     let callers = CallerBudgets::new(CallerLimits::default());
     let webhooks = Webhooks {
-        caller: callers.of(""),
+        caller: callers.open("", false, None),
         callers: callers.clone(),
         context: context.clone(),
         namespaces,
@@ -116,7 +116,8 @@ impl Router for Webhooks {
     }
 
     fn service(&self, connection: &Connection, _is_federated: bool, budget: Option<Arc<ConnectionBudget>>) -> Self {
-        let caller = self.callers.of(&format!("address {}", types::host_prefix(connection.peer().addr.ip())));
+        let name = format!("address {}", types::host_prefix(connection.peer().addr.ip()));
+        let caller = self.callers.open(&name, false, budget.clone());
         Self { budget, caller, ..self.clone() }
     }
 }
@@ -143,7 +144,7 @@ impl Service<Request<Incoming>> for Webhooks {
         };
         // A review takes no permit. The API server calls for all tenants, so the slow reviews of one would hold up the
         // pods of all.
-        self.caller.clone().serve(request, CallKind::LongLived, self.budget.clone(), review).map(Ok).boxed()
+        self.caller.clone().serve(request, CallKind::LongLived, review).map(Ok).boxed()
     }
 }
 

@@ -77,16 +77,7 @@ async fn attack_all_methods(role: Role) {
         Role::Application => [(mesh.address(), STORE_SNI), (client_port, "localhost")],
         _ => [(mesh.address(), "localhost"), (client_port, "localhost")],
     };
-    let mut writer = writer(&mesh).await;
-    let _writes = AbortOnDropHandle::new(tokio::spawn(async move {
-        for round in (0..=u8::MAX).cycle() {
-            writer.put(put("/app/busy", vec![round; 20_000])).await.expect("writes go on");
-            sleep(Duration::from_millis(500)).await;
-        }
-    }));
-
     let pool = descriptors();
-    let before = memory(mesh.server_pid());
     let mut too_large = Vec::new();
     let mut attacked = 0;
     for path in methods(&pool) {
@@ -100,6 +91,13 @@ async fn attack_all_methods(role: Role) {
             continue;
         }
         for is_large in [false, true] {
+            // Otherwise the allocator would still have the memory of the last flood.
+            mesh.restart_server().await;
+            let writes = AbortOnDropHandle::new(tokio::spawn(keep_writing(writer(&mesh).await)));
+            for port in &open {
+                eventually("the port", || async { is_allowed(*port, &credentials, &path).await?.then_some(()) }).await;
+            }
+            let before = memory(mesh.server_pid());
             fs::write(format!("/proc/{}/clear_refs", mesh.server_pid()), "5").expect("the peak is reset");
             let message = request(&pool, &path, is_large);
             let flood = open.iter().cycle().take(CONNECTIONS).map(|port| flood(*port, &credentials, &path, &message));
@@ -107,6 +105,7 @@ async fn attack_all_methods(role: Role) {
             let yaml = format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{a: a{attacked}}}}}");
             mesh.apply_text("change.yaml", &yaml).await;
             by_token(&mesh, "default/new").await;
+            assert!(!writes.is_finished(), "writes go on");
             let growth = peak(mesh.server_pid()).saturating_sub(before);
             eprintln!("{role:?} {path}, large: {is_large}: {} MiB", growth >> 20);
             too_large.extend((growth >= GROWTH_MAX_BYTES).then(|| format!("{path} {is_large}: {} MiB", growth >> 20)));
@@ -121,6 +120,12 @@ async fn attack_all_methods(role: Role) {
 async fn writer(mesh: &Mesh) -> KvClient<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{}", mesh.client_address())).unwrap();
     KvClient::new(endpoint.connect().await.unwrap())
+}
+
+async fn keep_writing(mut writer: KvClient<Channel>) {
+    while writer.put(put("/app/busy", vec![0; 20_000])).await.is_ok() {
+        sleep(Duration::from_millis(200)).await;
+    }
 }
 
 fn put(key: &str, value: Vec<u8>) -> PutRequest {

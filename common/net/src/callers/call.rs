@@ -24,16 +24,16 @@ use tokio::{
 };
 use tonic::{Status, body::Body};
 
-use super::{CallerBudget, Charge, LARGE_BYTES, PROGRESS_TIMEOUT};
-use crate::{ConnectionBudget, grpc_messages::MessageScanner};
+use super::{CallerBudget, Charge, LARGE_BYTES};
+use crate::grpc_messages::MessageScanner;
 
 /// The task and the stream of a call, without its headers.
 const CALL_BYTES: usize = 8 << 10;
 /// The same for a long-lived call. It is lower than the real cost, so that it leaves a service account its thousands of
 /// proxies. Their services limit the number of such calls.
 const LONG_LIVED_CALL_BYTES: usize = 2 << 10;
-/// A request exists as it has arrived, and decoded.
-const REQUEST_COPIES: usize = 2;
+/// A request exists as it has arrived, in one buffer, and decoded.
+const REQUEST_COPIES: usize = 3;
 /// What `h2` spends on each frame that waits to be sent.
 const FRAME_BYTES: usize = 512;
 /// The part of a stream's receive buffer that is not charged. That buffer is as large as the stream's longest request.
@@ -59,8 +59,7 @@ pub enum CallKind {
 #[derive(Debug)]
 pub(super) struct Call {
     budget: CallerBudget,
-    connection: Option<Arc<ConnectionBudget>>,
-    /// Its key among the caller's calls.
+    /// Its key among the connection's calls.
     key: usize,
     /// `None` after its end.
     running: Mutex<Option<Running>>,
@@ -87,7 +86,6 @@ struct Admission {
 #[derive(Debug, Default)]
 struct Delivery {
     frames: usize,
-    bytes: usize,
     /// When the supervisor has first seen them wait. Each frame that is sent clears it.
     waits_since: Option<Instant>,
 }
@@ -110,12 +108,11 @@ struct ChargedBody {
 
 impl CallerBudget {
     /// Serves one call by `handle`, within this budget. A refusal is `RESOURCE_EXHAUSTED` for gRPC, and status 429 for
-    /// other requests. `connection` is closed if its client holds memory that others need.
+    /// other requests.
     pub async fn serve<F: Future<Output = Response<Body>>>(
         self,
         request: Request<Body>,
         kind: CallKind,
-        connection: Option<Arc<ConnectionBudget>>,
         handle: impl FnOnce(Request<Body>) -> F,
     ) -> Response<Body> {
         let (head, mut body) = request.into_parts();
@@ -131,8 +128,8 @@ impl CallerBudget {
         response.map(|body| {
             let running = Mutex::new(Some(Running { body, waker: None, _admission: admission }));
             let call = Arc::new_cyclic(|call| {
-                let key = self.caller.responding.lock().insert(call.clone());
-                Call { budget: self, connection, key, running, delivery: Mutex::default() }
+                let key = self.0.responding.lock().insert(call.clone());
+                Call { budget: self, key, running, delivery: Mutex::default() }
             });
             let builds_next_frame = kind != CallKind::Finite;
             Body::new(ChargedBody { call, is_grpc, builds_next_frame, room: None, has_ended: false })
@@ -143,7 +140,7 @@ impl CallerBudget {
         let mut call = self.charge(if kind == CallKind::Finite { CALL_BYTES } else { LONG_LIVED_CALL_BYTES })?;
         call.grow(headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum())?;
         if kind == CallKind::ClientStream && is_grpc(headers) {
-            *body = charge_receive_buffer(std::mem::take(body), self.charge(0)?);
+            *body = charge_messages(std::mem::take(body), self.charge(0)?);
         }
         let is_whole = kind != CallKind::ClientStream && !body.is_end_stream();
         let request = if is_whole { Some(self.read_request(body).await?) } else { None };
@@ -177,7 +174,7 @@ impl CallerBudget {
     }
 
     async fn permit(&self, request: Option<&Charge>) -> Result<OwnedSemaphorePermit, Status> {
-        let building = &self.caller.building;
+        let building = &self.0.caller.building;
         // A large request has waited for room already, and is a part of the congestion now.
         let must_wait = self.is_congested() && request.is_none_or(|request| request.bytes < LARGE_BYTES);
         if !must_wait && let Ok(permit) = building.clone().try_acquire_owned() {
@@ -197,14 +194,22 @@ impl CallerBudget {
     }
 }
 
-/// The same stream of gRPC messages, which fails at a message that is too long for its caller's budget.
-fn charge_receive_buffer(body: Body, mut charge: Charge) -> Body {
+/// The same stream of gRPC messages, which fails at a message that is too long for its caller's budget. A message
+/// counts while it arrives. Afterwards, `buffer` counts the receive buffer that it has left behind.
+fn charge_messages(body: Body, mut buffer: Charge) -> Body {
     let mut messages = MessageScanner::new(None);
+    let mut arriving = None;
     Body::new(StreamBody::new(BodyStream::new(body).map(move |frame| {
         let frame = frame?;
         let arrived = frame.data_ref().map_or(Ok(0), |data| messages.advance(data))?;
-        if let Some(more @ 1..) = arrived.checked_sub(STREAM_BUFFER_BYTES + charge.bytes) {
-            charge.grow(more)?;
+        match &mut arriving {
+            Some(Charge { bytes, .. }) if REQUEST_COPIES * arrived < *bytes => arriving = None,
+            Some(charge) => charge.grow(REQUEST_COPIES * arrived - charge.bytes)?,
+            None if arrived > 0 => arriving = Some(buffer.budget.charge(REQUEST_COPIES * arrived)?),
+            None => {}
+        }
+        if let Some(more @ 1..) = arrived.checked_sub(STREAM_BUFFER_BYTES + buffer.bytes) {
+            buffer.grow(more)?;
         }
         Ok::<_, Status>(frame)
     })))
@@ -224,43 +229,32 @@ fn refused(request: &HeaderMap, refusal: Status) -> Response<Body> {
 }
 
 impl Call {
-    /// Ends the call if its client has read nothing for too long. `is_nearly_full`: the callers together are near their
-    /// total.
-    pub(super) fn check_delivery(&self, now: Instant, is_nearly_full: bool) {
-        let (waited, bytes) = {
+    /// Ends the call if its client has read nothing for too long.
+    pub(super) fn check_delivery(&self, now: Instant) {
+        let waits_since = {
             let mut delivery = self.delivery.lock();
             if delivery.frames == 0 {
                 return;
             }
-            (now.duration_since(*delivery.waits_since.get_or_insert(now)), delivery.bytes)
+            *delivery.waits_since.get_or_insert(now)
         };
-        if waited >= self.budget.pool.limits.response_timeout {
+        if now.duration_since(waits_since) >= self.budget.0.pool.limits.response_timeout {
             let running = self.running.lock().take();
             running.and_then(|running| running.waker).into_iter().for_each(Waker::wake);
-        }
-        if is_nearly_full
-            && waited >= PROGRESS_TIMEOUT
-            && bytes >= LARGE_BYTES
-            && self.connection.as_ref().is_some_and(|connection| connection.close())
-        {
-            self.budget
-                .refuse("does not read its responses while the callers are near their total (callers-bytes-max)");
         }
     }
 
     /// The same data, which counts until the connection has sent it.
     fn charge_frame(self: &Arc<Self>, data: Bytes) -> Result<Bytes, Status> {
         let charge = self.budget.charge(FRAME_BYTES + data.len())?;
-        let mut delivery = self.delivery.lock();
-        delivery.frames += 1;
-        delivery.bytes += data.len();
+        self.delivery.lock().frames += 1;
         Ok(Bytes::from_owner(UnsentFrame { data, call: self.clone(), _charge: charge }))
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
-        self.budget.caller.responding.lock().remove(self.key);
+        self.budget.0.responding.lock().remove(self.key);
     }
 }
 
@@ -274,7 +268,6 @@ impl Drop for UnsentFrame {
     fn drop(&mut self) {
         let mut delivery = self.call.delivery.lock();
         delivery.frames -= 1;
-        delivery.bytes -= self.data.len();
         delivery.waits_since = None;
     }
 }
@@ -326,7 +319,7 @@ impl HttpBody for ChargedBody {
             (polled, running.body.is_end_stream())
         });
         let Some((polled, is_last)) = polled else {
-            let timeout = self.call.budget.pool.limits.response_timeout;
+            let timeout = self.call.budget.0.pool.limits.response_timeout;
             let status = Status::unavailable(format!("the client has not read its responses for {timeout:?}"));
             return Poll::Ready(Some(self.fail(status)));
         };

@@ -29,7 +29,7 @@ async fn call(budget: CallerBudget, kind: CallKind, request_bytes: usize, frames
     let frames: Vec<_> = frames.iter().map(|bytes| Ok::<_, Status>(Frame::data(vec![0; *bytes].into()))).collect();
     let body = Body::new(StreamBody::new(stream::iter(frames).chain(stream::pending::<Result<Frame<Bytes>, _>>())));
     let respond = async |_| Response::builder().header(CONTENT_TYPE, "application/grpc").body(body).unwrap();
-    budget.serve(request(request_bytes), kind, None, respond).await
+    budget.serve(request(request_bytes), kind, respond).await
 }
 
 /// The next data of a response, or the code with which it has ended.
@@ -48,23 +48,23 @@ async fn first_frame(budget: CallerBudget, bytes: usize) -> Result<Bytes, Code> 
 #[tokio::test(start_paused = true)]
 async fn unread_responses_fail_only_the_large_calls_of_their_own_caller() {
     let budgets = budgets();
-    let unread = first_frame(budgets.of("shop"), 5 * MIB - 100_000).await.unwrap();
-    assert_eq!(first_frame(budgets.of("shop"), MIB).await, Err(Code::ResourceExhausted));
-    assert!(first_frame(budgets.of("shop"), 100).await.is_ok());
-    assert!(first_frame(budgets.of("bank"), MIB).await.is_ok());
+    let unread = first_frame(budgets.open("shop", false, None), 5 * MIB - 100_000).await.unwrap();
+    assert_eq!(first_frame(budgets.open("shop", false, None), MIB).await, Err(Code::ResourceExhausted));
+    assert!(first_frame(budgets.open("shop", false, None), 100).await.is_ok());
+    assert!(first_frame(budgets.open("bank", false, None), MIB).await.is_ok());
     assert_eq!(budgets.refused(), ["shop"]);
     drop(unread);
-    assert!(first_frame(budgets.of("shop"), MIB).await.is_ok());
+    assert!(first_frame(budgets.open("shop", false, None), MIB).await.is_ok());
     assert_eq!(budgets.0.held.load(Relaxed), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn streams_wait_for_as_long_as_their_caller_reads() {
-    let budget = budgets().of("shop");
+    let budget = budgets().open("shop", false, None);
     let read_slowly = async |_| {
         let frame = next(&mut call(budget.clone(), CallKind::ClientStream, 0, &[MIB]).await).await;
         sleep(PROGRESS_TIMEOUT / 2).await;
-        assert!(budget.caller.held.load(Relaxed) < 4 * MIB);
+        assert!(budget.0.caller.held.load(Relaxed) < 4 * MIB);
         frame.is_ok()
     };
     assert_eq!(futures_util::future::join_all((0..50).map(read_slowly)).await, [true; 50]);
@@ -72,8 +72,8 @@ async fn streams_wait_for_as_long_as_their_caller_reads() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_counts_until_its_stream_ends() {
-    let budget = budgets().of("peer west");
-    let open = call(budget.clone(), CallKind::LongLived, 2 * MIB, &[]).await;
+    let budget = budgets().open("peer west", false, None);
+    let open = call(budget.clone(), CallKind::LongLived, 3 * MIB / 2, &[]).await;
     let second = async || next(&mut call(budget.clone(), CallKind::LongLived, MIB, &[1]).await).await;
     assert_eq!(second().await, Err(Code::ResourceExhausted));
     drop(open);
@@ -82,8 +82,8 @@ async fn a_request_counts_until_its_stream_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_few_calls_build_a_response_but_any_number_may_wait_for_a_lock() {
-    let budget = budgets().of("shop");
-    let hang = |kind| Box::pin(budget.clone().serve(request(0), kind, None, |_| pending()));
+    let budget = budgets().open("shop", false, None);
+    let hang = |kind| Box::pin(budget.clone().serve(request(0), kind, |_| pending()));
     let mut open: Vec<_> = [CallKind::LongLived; 10].into_iter().chain([CallKind::Finite]).map(hang).collect();
     assert!(open.iter_mut().all(|call| call.now_or_never().is_none()));
     assert!(first_frame(budget.clone(), 1).await.is_ok());
@@ -96,7 +96,7 @@ async fn only_a_few_calls_build_a_response_but_any_number_may_wait_for_a_lock() 
 async fn a_stream_ends_when_even_one_byte_has_waited_too_long() {
     let budgets = budgets();
     for (is_read, expected) in [(true, Ok(2)), (false, Err(Code::Unavailable))] {
-        let mut stream = call(budgets.of("shop"), CallKind::ClientStream, 0, &[1, 2]).await;
+        let mut stream = call(budgets.open("shop", false, None), CallKind::ClientStream, 0, &[1, 2]).await;
         let _unread = next(&mut stream).await.ok().filter(|_| !is_read);
         sleep(Duration::from_secs(33)).await;
         assert_eq!(next(&mut stream).await.map(|data| data.len()), expected);
@@ -108,9 +108,41 @@ async fn many_callers_stay_within_the_total_and_leave_the_reserve_and_small_call
     let budgets = budgets();
     let mut unread = Vec::new();
     for number in 0..100 {
-        unread.extend(first_frame(budgets.of(&number.to_string()), MIB).await);
+        unread.extend(first_frame(budgets.open(&number.to_string(), false, None), MIB).await);
     }
-    assert_eq!(unread.len(), 15);
-    assert!(first_frame(budgets.of("bank"), 100).await.is_ok());
-    assert!(first_frame(budgets.new_reserve().of("bank"), MIB).await.is_ok());
+    assert_eq!(unread.len(), 14);
+    assert!(first_frame(budgets.open("bank", false, None), 100).await.is_ok());
+    assert!(first_frame(budgets.new_reserve().open("bank", false, None), MIB).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn near_the_total_the_connections_are_closed_that_keep_most() {
+    let budgets = budgets();
+    let port = crate::http_server::Budget::new(crate::RequestLimits::default());
+    let mut open = Vec::new();
+    for (name, request_bytes) in [("a", MIB), ("b", MIB + 1), ("c", MIB), ("d", 100)] {
+        let socket = port.connection(true);
+        let budget = budgets.open(name, false, Some(socket.clone()));
+        open.push((call(budget, CallKind::LongLived, request_bytes, &[]).await, socket));
+    }
+    sleep(2 * PROGRESS_TIMEOUT + Duration::from_millis(1)).await;
+    assert_eq!(
+        open.iter().map(|(_, socket)| socket.closed.is_cancelled()).collect::<Vec<_>>(),
+        [false, true, false, false]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_message_of_a_stream_counts_while_it_arrives() {
+    let budget = budgets().open("shop", false, None);
+    let _unread = first_frame(budget.clone(), 4 * MIB).await.unwrap();
+    for (bytes, fits) in [(100, true), (100_000, false)] {
+        let unfinished = [&[0, 0, 0xff, 0, 0][..], &vec![0; bytes]].concat();
+        let request = request(0).map(|_| Body::new(Full::new(Bytes::from(unfinished))));
+        let read = async |mut request: Request<Body>| {
+            assert_eq!(request.frame().await.unwrap().is_ok(), fits);
+            Response::default()
+        };
+        budget.clone().serve(request, CallKind::ClientStream, read).await;
+    }
 }

@@ -48,7 +48,7 @@ types::limits! {
 
 /// The budget of a listener. Clones share it.
 #[derive(Clone, Debug)]
-pub(super) struct Budget {
+pub(crate) struct Budget {
     limits: RequestLimits,
     held: Arc<AtomicUsize>,
 }
@@ -61,11 +61,11 @@ pub struct ConnectionBudget {
     /// The longest request, in bytes.
     request_bytes_max: usize,
     /// Cancelled when the connection has to close at once.
-    pub(super) closed: CancellationToken,
+    pub(crate) closed: CancellationToken,
 }
 
 impl Budget {
-    pub(super) fn new(limits: RequestLimits) -> Self {
+    pub(crate) fn new(limits: RequestLimits) -> Self {
         Self { limits, held: Arc::default() }
     }
 
@@ -78,7 +78,7 @@ impl Budget {
     }
 
     /// `is_authenticated`: the peer is authenticated.
-    pub(super) fn connection(&self, is_authenticated: bool) -> Arc<ConnectionBudget> {
+    pub(crate) fn connection(&self, is_authenticated: bool) -> Arc<ConnectionBudget> {
         let request_bytes_max =
             if is_authenticated { usize::MAX } else { self.limits.unauthenticated_request_bytes_max };
         Arc::new(ConnectionBudget {
@@ -91,11 +91,9 @@ impl Budget {
 }
 
 impl ConnectionBudget {
-    /// Closes the connection. Returns false if that has happened already.
-    pub(crate) fn close(&self) -> bool {
-        let is_open = !self.closed.is_cancelled();
+    /// Closes the connection.
+    pub(crate) fn close(&self) {
         self.closed.cancel();
-        is_open
     }
 
     /// Takes `bytes`; `false` if that is more than this connection may hold.

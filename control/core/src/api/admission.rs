@@ -10,13 +10,11 @@ use types::{SpiffeId, UserRole};
 
 /// Calls of all editors and viewers that run at a time.
 const RUNNING_MAX: usize = 2;
-/// Calls of one user: one runs, and the others wait.
-const USER_CALLS_MAX: usize = 32;
 
 /// The queues of editors and viewers. Administrators do not wait behind them. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Admission {
-    /// Each call holds a reference to the semaphore of its user.
+    /// One call of each user runs. Each call holds a reference to the semaphore of its user.
     users: Arc<Mutex<HashMap<SpiffeId, Arc<Semaphore>>>>,
     running: Arc<Semaphore>,
 }
@@ -36,7 +34,7 @@ impl Admission {
         call: impl Future<Output = Result<T, Status>> + Send + 'static,
     ) -> Result<T, Status> {
         let Some((UserRole::Editor | UserRole::Viewer, _)) = user.user() else { return call.await };
-        let user_permit = self.queue_of(user)?.acquire_owned().await;
+        let user_permit = self.queue_of(user).acquire_owned().await;
         let slot = Arc::clone(&self.running).acquire_owned().await;
         let admitted = tokio::spawn(async move {
             let _permits = (user_permit, slot);
@@ -45,15 +43,10 @@ impl Admission {
         admitted.await.map_err(|error| Status::internal(error.to_string()))?
     }
 
-    fn queue_of(&self, user: &SpiffeId) -> Result<Arc<Semaphore>, Status> {
+    fn queue_of(&self, user: &SpiffeId) -> Arc<Semaphore> {
         let mut users = self.users.lock();
         users.retain(|_, queue| Arc::strong_count(queue) > 1);
-        let queue = users.entry(user.clone()).or_insert_with(|| Arc::new(Semaphore::new(1)));
-        if Arc::strong_count(queue) > USER_CALLS_MAX {
-            let text = format!("{user} has {USER_CALLS_MAX} calls in progress: try again when they have completed");
-            return Err(Status::resource_exhausted(text));
-        }
-        Ok(Arc::clone(queue))
+        Arc::clone(users.entry(user.clone()).or_insert_with(|| Arc::new(Semaphore::new(1))))
     }
 }
 
@@ -62,7 +55,6 @@ mod tests {
     use std::future::{pending, ready};
 
     use futures_util::poll;
-    use tonic::Code;
 
     use super::*;
 
@@ -78,16 +70,11 @@ mod tests {
         assert!(poll!(&mut cancelled).is_pending());
         drop(cancelled);
 
-        let mut waiting = Vec::new();
-        for _ in 1..USER_CALLS_MAX {
-            waiting.push(Box::pin(admission.run(&editor, ready(Ok(())))));
-            assert!(poll!(waiting.last_mut().expect("a call")).is_pending());
-        }
-        let beyond = admission.run(&editor, ready(Ok(()))).await;
-        assert_eq!(beyond.map_err(|status| status.code()), Err(Code::ResourceExhausted));
+        let mut waiting = Box::pin(admission.run(&editor, ready(Ok(()))));
+        assert!(poll!(&mut waiting).is_pending());
         for other in ["editor-b", "admin"] {
             admission.run(&user(other), ready(Ok(()))).await.expect(other);
         }
-        assert!(poll!(&mut waiting[0]).is_pending(), "the cancelled call still holds the permit");
+        assert!(poll!(&mut waiting).is_pending(), "the cancelled call still holds the permit");
     }
 }
