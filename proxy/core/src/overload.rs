@@ -51,6 +51,8 @@ const HEAD_COPIES: usize = 5;
 const CHUNK_COPIES: usize = 3;
 /// What `h2` spends on each frame that waits to be sent.
 pub(crate) const FRAME_BYTES: usize = 512;
+/// What a `HeaderMap` spends on each field.
+pub(crate) const FIELD_BYTES: usize = 128;
 /// A request's own reservation covers one chunk or one response head of this size.
 pub(crate) const COVERED_BYTES: usize = 4 << 10;
 /// One direction of a relay under backpressure holds the rest of one read, and as much in the buffer of TLS or HTTP/2.
@@ -225,7 +227,8 @@ pub(crate) fn reserve_backlog(account: &Account, limits: &Limits) -> Reservation
     account.reserve(Usage::bytes(RELAY_BUFFER_BYTES.max(2 * limits.h2_window_bytes as usize)))
 }
 
-/// Counts a response head of this size until `h2` has encoded it, which may be long after its request has ended.
+/// Counts a response head or trailers of this size until `h2` has encoded them, which may be long after its request has
+/// ended.
 ///
 /// `h2` does not report that moment. So the value of one header owns the reservation. A head without any header is too
 /// small to count.

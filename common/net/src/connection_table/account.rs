@@ -77,6 +77,8 @@ struct Part {
     usage: Usage,
     namespace: Namespace,
     task: TaskState,
+    /// Its task waits in [`Account::released`].
+    awaits_release: bool,
 }
 
 #[derive(Default)]
@@ -96,6 +98,8 @@ pub(super) struct Holding {
     pub(super) usage: Usage,
     /// Whether tasks hold it, which can end while the connection stays open.
     pub(super) has_tasks: bool,
+    /// Whether shedding it closes the connection.
+    pub(super) closes: bool,
 }
 
 /// Work with an account of its own, which ends when that account is shed: a stream of HTTP/2, or a call in the
@@ -214,13 +218,25 @@ impl Account {
 
     #[inline]
     pub(super) fn begin_task(&self, namespace: Namespace) -> Task {
-        let part = Part { usage: Usage::default(), namespace, task: TaskState::Running(None) };
+        let part = Part { namespace, task: TaskState::Running(None), ..Part::default() };
         let handle = |ledger: &Arc<Ledger>| {
             let mut held = ledger.held.lock();
             held.open_tasks += 1;
             Handle { task: Some(held.tasks.insert(part)), ledger: ledger.clone() }
         };
         Task(Self(self.ledger().map(handle).map(Arc::new)))
+    }
+
+    /// The bytes that this account holds, without those of the connection's other accounts.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.with_part(|part| part.usage.bytes).unwrap_or_default()
+    }
+
+    /// Waits until the account of a task holds nothing. Call it inside [`Self::run`].
+    pub fn released(&self) -> impl Future<Output = ()> {
+        self.with_part(|part| part.awaits_release = true);
+        poll_fn(|_| if self.bytes() == 0 { Poll::Ready(()) } else { Poll::Pending })
     }
 
     /// The number of the connection's streams that have not ended.
@@ -306,6 +322,11 @@ impl Account {
             let mut held = ledger.held.lock();
             let part = held.part(*task);
             part.usage.replace(old, new);
+            if part.awaits_release
+                && let TaskState::Running(Some(waker)) = &part.task
+            {
+                waker.wake_by_ref();
+            }
             if !matches!(part.task, TaskState::Shed) {
                 held.count(old, new, totals);
             }
@@ -386,7 +407,7 @@ impl Ledger {
         }
     }
 
-    /// What each namespace holds. The connection's own part comes first.
+    /// What each namespace holds. While all streams belong to one namespace, so does their connection.
     pub(super) fn holdings(&self) -> Vec<Holding> {
         let held = self.held.lock();
         let mut all = Vec::<Holding>::new();
@@ -401,8 +422,18 @@ impl Ledger {
                     holding.usage.replace(Usage::default(), part.usage);
                     holding.has_tasks |= has_task;
                 }
-                None => all.push(Holding { namespace: part.namespace.clone(), usage: part.usage, has_tasks: has_task }),
+                None => all.push(Holding {
+                    namespace: part.namespace.clone(),
+                    usage: part.usage,
+                    has_tasks: has_task,
+                    closes: all.is_empty(),
+                }),
             }
+        }
+        if let [own @ Holding { has_tasks: false, .. }, only] = &mut all[..] {
+            only.usage.replace(Usage::default(), own.usage);
+            only.closes = !only.has_tasks;
+            all.remove(0);
         }
         all
     }

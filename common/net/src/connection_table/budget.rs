@@ -241,11 +241,12 @@ impl Table {
                 groups.entry(None).or_default().add(whole, ledger, Some(key));
                 continue;
             }
-            for (index, holding) in ledger.holdings().into_iter().enumerate() {
+            for holding in ledger.holdings() {
                 let group = groups.entry(holding.namespace).or_default();
                 group.used += holding.usage.of(resource);
-                let needs_close = index == 0 || !holding.has_tasks;
-                group.add(whole.narrowed_to(holding.usage), ledger, needs_close.then_some(key));
+                if holding.closes || holding.has_tasks {
+                    group.add(whole.narrowed_to(holding.usage), ledger, holding.closes.then_some(key));
+                }
             }
         }
         for ledger in self.unconnected.iter().filter_map(Weak::upgrade).filter(|_| resource != Resource::Connections) {

@@ -64,6 +64,8 @@ const RESET_STREAMS_MAX: usize = 10_000;
 const STREAM_ERRORS_MAX: usize = 10_000;
 /// Interim responses to one request. Flow control does not bound them, so more are dropped.
 const INTERIM_MAX: u32 = 32;
+/// How long a stream's task waits for `h2` to write the end of its response.
+const UNSENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may send after the last frame of the connection.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -197,7 +199,12 @@ async fn run_stream(
     tunnel_input: Option<Incoming>,
     mut respond: SendResponse<Bytes>,
 ) {
-    let served = task.account().run(pin!(serve_stream(exchange, access, tunnel_input, &mut respond))).await;
+    let account = task.account();
+    let mut served = account.run(pin!(serve_stream(exchange, access, tunnel_input, &mut respond))).await;
+    // `h2` may keep the end of a response for a client that does not read. Only this task can still reset the stream.
+    if served.is_some() && account.bytes() > 2 * overload::COVERED_BYTES {
+        served = account.run(Box::pin(timeout(UNSENT_TIMEOUT, account.released())).as_mut()).await.map(drop);
+    }
     if served.is_none() {
         // Only an explicit reset makes `h2` drop the frames that it has queued for the stream.
         respond.send_reset(Reason::ENHANCE_YOUR_CALM);

@@ -339,8 +339,13 @@ impl ResponseBody {
                 overload::reserve_response_chunk(record.reserved.account(), data);
             }
         }
-        if let Some(trailers) = frame.trailers_ref() {
+        if let Some(trailers) = frame.trailers_mut() {
             record.trailers(trailers);
+            let bytes =
+                trailers.iter().map(|(name, value)| overload::FIELD_BYTES + name.as_str().len() + value.len()).sum();
+            if bytes > overload::COVERED_BYTES {
+                overload::reserve_queued_head(trailers, bytes);
+            }
         }
     }
 }

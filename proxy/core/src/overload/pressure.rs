@@ -69,6 +69,7 @@ impl Pressure {
             bytes: self.normal.bytes / MINIMUM_DIVISOR,
             requests: (self.normal.requests / MINIMUM_DIVISOR).max(REQUESTS_MIN),
         };
+        let is_critical = resident_bytes > self.limit_bytes / 8 * 7;
         let floor = match &mut self.last_cut {
             Some(cut) if resident_bytes <= cut.resident_bytes + self.limit_bytes / 64 => {
                 cut.resident_bytes = cut.resident_bytes.min(resident_bytes);
@@ -80,13 +81,18 @@ impl Pressure {
                 self.is_persistent |= used.bytes <= 2 * minimum.bytes && used.requests <= 2 * minimum.requests;
                 minimum
             }
-            // Without traffic, the growth is that of the configuration.
             last_cut => {
-                *last_cut = Some(Cut { time: now, resident_bytes });
-                if used.requests > 0 { Usage { requests: REQUESTS_MIN, ..minimum } } else { minimum }
+                let keeps_growing = last_cut.replace(Cut { time: now, resident_bytes }).is_some();
+                Usage {
+                    // Memory that has outlived its request is freed only by closing connections, however little they
+                    // have reserved.
+                    bytes: if keeps_growing && is_critical { minimum.bytes / 16 } else { minimum.bytes },
+                    // Without traffic, the growth is that of the configuration.
+                    requests: if used.requests > 0 { REQUESTS_MIN } else { minimum.requests },
+                }
             }
         };
-        let divisor = if resident_bytes > self.limit_bytes / 8 * 7 { 4 } else { 2 };
+        let divisor = if is_critical { 4 } else { 2 };
         // If the reservations explain too little, their bytes do not show who holds the memory.
         let is_explained = used.bytes >= resident_bytes / 3 || used.requests <= floor.requests;
         let [bytes_divisor, requests_divisor] = if is_explained { [divisor, 1] } else { [1, divisor] };
@@ -106,8 +112,8 @@ impl Pressure {
     fn problem(&self) -> Option<String> {
         self.is_persistent.then(|| {
             format!(
-                "its configuration alone takes more than three quarters of its {} MiB of memory, so it serves only a \
-                 minimum of traffic: raise its limit of memory, or give it less configuration",
+                "it holds more than three quarters of its {} MiB of memory even with little traffic, so it admits only a \
+                 minimum: its configuration is probably too large, so raise its limit of memory",
                 self.limit_bytes >> 20
             )
         })
@@ -201,6 +207,11 @@ mod tests {
     fn only_growth_causes_another_cut_while_the_allocator_returns_memory() {
         let measurements = [(0, 760, 60, 200), (1, 760, 30, 100), (1, 790, 30, 100), (2, 500, 10, 50)];
         assert_eq!(budgets(measurements), ([(60, 100), (60, 100), (50, 50), (400, 800)], false));
+    }
+
+    #[test]
+    fn memory_that_grows_without_any_request_closes_connections() {
+        assert_eq!(budgets([(0, 800, 20, 0), (0, 880, 24, 0)]).0, [(50, 100), (6, 100)]);
     }
 
     #[test]

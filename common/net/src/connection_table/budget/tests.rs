@@ -195,3 +195,29 @@ async fn streams_are_woken_together_and_end_with_their_connection() {
     std::future::poll_fn(|cx| account.poll_streams_ended(cx)).await;
     assert_eq!(endless.await.unwrap(), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn connections_that_serve_one_namespace_count_in_its_share() {
+    let table = table(100);
+    let open = |host| {
+        let client = Client::holding(&table, host, Usage::bytes(200));
+        stream(&client.slot, "shop", request(10)).map(|stream| (stream, client))
+    };
+    let _shop: Vec<_> = (1..).map_while(open).collect();
+    let bank = Client::holding(&table, 200, Usage::bytes(200));
+    assert!(bank.slot.account().admits_request() && stream(&bank.slot, "bank", request(10)).is_some());
+    assert!(table.shed_by_namespace().contains_key(&("shop".into(), "memory")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_an_ended_stream_has_left_closes_only_a_connection_without_other_namespaces() {
+    for is_shared in [false, true] {
+        let table = table(100);
+        let mut client = Client::holding(&table, 1, Usage::bytes(1));
+        let _bank = is_shared.then(|| stream(&client.slot, "bank", request(1)));
+        let (task, mut unsent) = stream(&client.slot, "shop", request(1)).unwrap();
+        drop(task);
+        unsent.resize(3_000);
+        assert_eq!(client.is_shed(), !is_shared);
+    }
+}
