@@ -1,7 +1,8 @@
 //! Decides whose budget a call uses. `net::CallerBudgets` enforces the budgets.
 //!
-//! - A caller is a user, a service account, a joined host with all its workloads, or a whole peer cluster. A client
-//!   without a certificate is known by its address.
+//! - A caller is a user, a service account, a joined host with all its workloads, or a whole peer cluster.
+//! - A client without a certificate is known by its address. Anyone can have many addresses, so these clients have a
+//!   total of their own.
 //! - Administrators and the other members have no budget, so they can act when all budgets are used up.
 //! - The signing of certificates has budgets of its own. So a caller at its budget keeps its identity.
 
@@ -20,6 +21,7 @@ const SIGNING: &str = "/istio.v1.auth.IstioCertificateService/CreateCertificate"
 pub(super) struct Budgets {
     pub(super) callers: CallerBudgets,
     signing: CallerBudgets,
+    anonymous: CallerBudgets,
 }
 
 /// The budgets of one connection's caller.
@@ -33,10 +35,11 @@ impl Budgets {
     pub(super) fn start(limits: CallerLimits, tasks: &TaskGroup) -> Self {
         let callers = CallerBudgets::new(limits);
         let signing = callers.new_reserve();
-        for (name, budgets) in [("caller-budgets", callers.clone()), ("signing-budgets", signing.clone())] {
-            tasks.spawn_restarting(name, move || budgets.clone().supervise());
+        let anonymous = callers.new_reserve();
+        for budgets in [&callers, &signing, &anonymous].map(Clone::clone) {
+            tasks.spawn_restarting("caller-budgets", move || budgets.clone().supervise());
         }
-        Self { callers, signing }
+        Self { callers, signing, anonymous }
     }
 
     /// `None` for a caller without a budget. `user` is the authenticated caller, if that is known.
@@ -49,7 +52,11 @@ impl Budgets {
         socket: Option<&Arc<ConnectionBudget>>,
     ) -> Option<ConnectionBudgets> {
         let name = match &peer.spiffe_id {
-            None => format!("address {}", host_prefix(peer.addr.ip())),
+            None => {
+                let budget =
+                    self.anonymous.open(&format!("address {}", host_prefix(peer.addr.ip())), false, socket.cloned());
+                return Some(ConnectionBudgets { ordinary: budget.clone(), signing: budget });
+            }
             // A peer signs its own certificates, so it can have any number of identities.
             Some(id) if is_federated => format!("peer {}", id.trust_domain()),
             Some(id) if id.is_administrator() || id.has_service_account(SYSTEM_NAMESPACE, "server") => return None,

@@ -46,8 +46,9 @@ const STREAMS: [&str; 10] = [
 ];
 /// The same methods in the JSON gateway, after its version.
 const JSON_STREAMS: [&str; 2] = ["lease/keepalive", "watch"];
-/// The other methods that wait for events. A method that is missing here gets only a few concurrent calls of a caller.
-const LONG_LIVED: [&str; 13] = [
+/// The other methods and paths that wait for events. A method that is missing here gets only a few concurrent calls of
+/// a caller.
+const LONG_LIVED: [&str; 14] = [
     "/grpc.health.v1.Health/Watch",
     "/meshstore.federation.v1.Peering/WatchUpdates",
     "/meshstore.mesh.v1.Mesh/Watch",
@@ -58,6 +59,7 @@ const LONG_LIVED: [&str; 13] = [
     "/meshstore.mesh.v1.Workloads/RegistrationEntries",
     "/meshstore.mesh.v1.Workloads/Servers",
     "/meshstore.mesh.v1.Workloads/Standby",
+    "/v1/mesh/tap",
     "/v3electionpb.Election/Campaign",
     "/v3electionpb.Election/Observe",
     "/v3lockpb.Lock/Lock",
@@ -147,7 +149,7 @@ impl Router for Services {
         };
         Dispatcher {
             budgets: self.budgets.as_ref().and_then(of_connection),
-            is_store_open: !self.has_mesh_certificate,
+            is_store_open: !self.has_mesh_certificate && self.dashboard.is_none(),
             caller,
             services: Arc::new(services),
             peer: connection.peer().clone(),

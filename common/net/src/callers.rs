@@ -4,10 +4,11 @@
 //!
 //! - A caller may hold at most as much as is still free for all others, so many identities gain nothing. Source:
 //!   dynamic thresholds, Choudhury and Hahne, IEEE/ACM Transactions on Networking 6(2), 1998.
-//! - From half of its limit on, a caller's large messages wait for its earlier ones. They wait only while those make
-//!   progress. At the limit, they fail.
+//! - When large responses take half of a caller's limit, its next ones wait until those are sent. They wait only while
+//!   those make progress. At the limit, a large message fails.
+//! - A request never waits while it arrives. Its unread body would fill the flow-control window of its connection.
 //! - Small messages have a quarter more. So a lease is still renewed while another client of the same service account
-//!   does not read.
+//!   does not read. A caller's first few small calls always pass.
 //! - Only closing a connection frees all that its client holds. When the callers together come near their total, the
 //!   connections are closed that have held most for two seconds.
 
@@ -39,7 +40,9 @@ use crate::ConnectionBudget;
 
 /// A message or a frame of at least this size is large.
 const LARGE_BYTES: usize = 16 << 10;
-/// A caller is stuck if none of its large messages was sent or served for this long.
+/// What a caller may hold even if the others have taken the total. The limits of connections bound the sum.
+const GUARANTEED_BYTES: usize = 32 << 10;
+/// A caller is stuck if none of its large responses was sent for this long.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a caller is reported after its last refusal.
 const REPORT_TIME: Duration = Duration::from_mins(5);
@@ -53,7 +56,8 @@ types::limits! {
         /// Bytes of one caller's requests and unsent responses. A caller is a user, a service account, a joined host or
         /// a peer cluster. Administrators have no limit.
         pub caller_bytes_max: usize = 48 << 20,
-        /// The same for all callers together. The signing of certificates has `caller-bytes-max` more.
+        /// The same for all callers together. The signing of certificates, and clients without a certificate, each have
+        /// a total of twice `caller-bytes-max` beside it.
         pub callers_bytes_max: usize = 512 << 20,
         /// Calls of one caller that build a response at the same time. Watches and other long-lived calls do not count.
         pub caller_calls_max: usize = 16,
@@ -91,7 +95,7 @@ struct Connection {
     caller: Arc<Caller>,
     /// It closes the connection.
     socket: Option<Arc<ConnectionBudget>>,
-    /// Its part of [`Caller::held_large`].
+    /// What it holds in large charges.
     held_large: AtomicUsize,
     /// The lowest value of `held_large` since the supervisor has last looked.
     held_throughout: AtomicUsize,
@@ -101,10 +105,11 @@ struct Connection {
 #[derive(Debug)]
 struct Caller {
     name: Arc<str>,
+    is_user: bool,
     held: AtomicUsize,
-    /// The part of `held` that is in large messages.
-    held_large: AtomicUsize,
-    /// When a large message was last released, or charged without congestion.
+    /// The part of `held` that is in large frames of responses.
+    unsent: AtomicUsize,
+    /// When such a frame was last sent, or charged without congestion.
     progress: Mutex<Instant>,
     released: Notify,
     building: Arc<Semaphore>,
@@ -123,10 +128,12 @@ impl CallerBudgets {
         Self::with_refusals(limits, Arc::default())
     }
 
-    /// Further budgets, for calls that must go on when these are used up. They need a supervisor of their own.
+    /// Further budgets with a small total of their own, for calls that must not compete with these. They need a
+    /// supervisor of their own.
     #[must_use]
     pub fn new_reserve(&self) -> Self {
-        let limits = CallerLimits { callers_bytes_max: self.0.limits.caller_bytes_max, ..self.0.limits };
+        let limits =
+            CallerLimits { callers_bytes_max: self.0.limits.caller_bytes_max.saturating_mul(2), ..self.0.limits };
         Self::with_refusals(limits, self.0.refusals.clone())
     }
 
@@ -141,8 +148,9 @@ impl CallerBudgets {
             let calls_max = if is_user { self.0.limits.user_calls_max } else { self.0.limits.caller_calls_max };
             Arc::new(Caller {
                 name: name.into(),
+                is_user,
                 held: AtomicUsize::new(0),
-                held_large: AtomicUsize::new(0),
+                unsent: AtomicUsize::new(0),
                 progress: Mutex::new(Instant::now()),
                 released: Notify::new(),
                 building: Arc::new(Semaphore::new(calls_max.clamp(1, Semaphore::MAX_PERMITS))),
@@ -181,8 +189,8 @@ impl CallerBudgets {
     /// Ends the streams whose clients do not read, and forgets the callers that have left. It never returns.
     pub async fn supervise(self) {
         let Pool { callers, connections, refusals, .. } = &*self.0;
-        loop {
-            sleep(PROGRESS_TIMEOUT).await;
+        for is_even_second in [false, true].into_iter().cycle() {
+            sleep(Duration::from_secs(1)).await;
             refusals.lock().retain(|_, (_, time)| time.elapsed() < REPORT_TIME);
             callers.lock().retain(|_, caller| caller.strong_count() > 0);
             connections.lock().retain(|connection| connection.strong_count() > 0);
@@ -195,7 +203,9 @@ impl CallerBudgets {
                     call.check_delivery(now);
                 }
             }
-            self.close_largest(&open);
+            if is_even_second {
+                self.close_largest(&open);
+            }
         }
     }
 
@@ -225,11 +235,25 @@ impl CallerBudget {
     }
 
     fn is_congested(&self) -> bool {
-        let large = self.0.caller.held_large.load(Relaxed);
-        large > 0 && large > self.limit(4) / 2
+        let unsent = self.0.caller.unsent.load(Relaxed);
+        unsent > 0 && unsent > self.limit(4) / 2
     }
 
-    /// Waits for as long as the caller is congested, and its large messages make progress.
+    /// Counts a large frame of a response until [`Self::end_sending`].
+    fn begin_sending(&self, bytes: usize) {
+        if !self.is_congested() {
+            *self.0.caller.progress.lock() = Instant::now();
+        }
+        self.0.caller.unsent.fetch_add(bytes, Relaxed);
+    }
+
+    fn end_sending(&self, bytes: usize) {
+        self.0.caller.unsent.fetch_sub(bytes, Relaxed);
+        *self.0.caller.progress.lock() = Instant::now();
+        self.0.caller.released.notify_one();
+    }
+
+    /// Waits for as long as the caller is congested, and its large responses make progress.
     async fn wait_for_room(&self) {
         let Caller { progress, released, .. } = &*self.0.caller;
         while self.is_congested() {
@@ -274,17 +298,13 @@ impl Charge {
         let is_large = bytes >= LARGE_BYTES;
         let of_others = caller.held.load(Relaxed) - self.bytes;
         let fits_total = !is_large || pool.held.load(Relaxed) + more + bytes <= pool.limits.callers_bytes_max;
-        if of_others >= self.budget.limit(if is_large { 4 } else { 5 }) || !fits_total {
+        let fits = of_others < self.budget.limit(if is_large { 4 } else { 5 }) && fits_total;
+        if !fits && of_others + bytes > GUARANTEED_BYTES {
             let why = "holds too much of this server's memory (caller-bytes-max, callers-bytes-max)";
             return Err(Status::resource_exhausted(self.budget.refuse(why)));
         }
         if is_large {
-            if !self.budget.is_congested() {
-                *caller.progress.lock() = Instant::now();
-            }
-            let newly_large = if self.bytes >= LARGE_BYTES { more } else { bytes };
-            caller.held_large.fetch_add(newly_large, Relaxed);
-            held_large.fetch_add(newly_large, Relaxed);
+            held_large.fetch_add(if self.bytes >= LARGE_BYTES { more } else { bytes }, Relaxed);
         }
         caller.held.fetch_add(more, Relaxed);
         pool.held.fetch_add(more, Relaxed);
@@ -299,10 +319,7 @@ impl Drop for Charge {
         caller.held.fetch_sub(self.bytes, Relaxed);
         pool.held.fetch_sub(self.bytes, Relaxed);
         if self.bytes >= LARGE_BYTES {
-            caller.held_large.fetch_sub(self.bytes, Relaxed);
             self.budget.0.held_throughout.fetch_min(held_large.fetch_sub(self.bytes, Relaxed) - self.bytes, Relaxed);
-            *caller.progress.lock() = Instant::now();
-            caller.released.notify_one();
         }
     }
 }

@@ -32,7 +32,8 @@ const CALL_BYTES: usize = 8 << 10;
 /// The same for a long-lived call. It is lower than the real cost, so that it leaves a service account its thousands of
 /// proxies. Their services limit the number of such calls.
 const LONG_LIVED_CALL_BYTES: usize = 2 << 10;
-/// A request exists as it has arrived, in one buffer, and decoded.
+/// A request exists as it has arrived, in one buffer, and decoded. Only the first counts for a call that needs a
+/// permit, because the permits bound the others.
 const REQUEST_COPIES: usize = 3;
 /// What `h2` spends on each frame that waits to be sent.
 const FRAME_BYTES: usize = 512;
@@ -41,15 +42,18 @@ const FRAME_BYTES: usize = 512;
 const STREAM_BUFFER_BYTES: usize = 512 << 10;
 /// A shorter frame of a request is copied, because it would keep a whole read buffer alive.
 const SHARED_FRAME_BYTES_MIN: usize = 4 << 10;
-/// How long a call may wait for room and for a permit.
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
+/// What a handler may have built ahead of a client that does not read, such as two pages of a long range.
+const BUILT_AHEAD_BYTES: usize = 3 << 20;
+/// How long a call may wait for a permit, and then for room. The CLI waits five seconds for a response.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the calls of a method last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallKind {
-    /// It builds its response, and ends. It holds one of its caller's permits until then.
+    /// It builds its response, and ends. It holds one of its caller's permits until then, unless its client stalls.
     Finite,
-    /// It has one request, and then waits for events, as a lock or a watch does.
+    /// It has one request, and then waits for events, as a lock or a watch does. That of a user holds a permit until
+    /// its response has begun, because it may begin with the whole configuration.
     LongLived,
     /// Its client sends a stream of requests.
     ClientStream,
@@ -72,14 +76,16 @@ struct Running {
     body: Body,
     /// The task that waits for the next frame.
     waker: Option<Waker>,
-    _admission: Admission,
+    admission: Admission,
 }
 
 #[derive(Debug)]
 struct Admission {
     _call: Charge,
     _request: Option<Charge>,
-    _permit: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
+    /// It replaces the permit while the client does not read, so that the caller's other calls go on.
+    built_ahead: Option<Charge>,
 }
 
 /// The frames of a call that are not sent yet.
@@ -100,8 +106,9 @@ struct UnsentFrame {
 struct ChargedBody {
     call: Arc<Call>,
     is_grpc: bool,
-    /// Whether the next frame is yet to be built, so that waiting for room saves its memory.
-    builds_next_frame: bool,
+    kind: CallKind,
+    /// The size of its largest frame so far.
+    frame_bytes_max: Option<usize>,
     room: Option<BoxFuture<'static, ()>>,
     has_ended: bool,
 }
@@ -126,13 +133,12 @@ impl CallerBudget {
         }
         let is_grpc = is_grpc(response.headers());
         response.map(|body| {
-            let running = Mutex::new(Some(Running { body, waker: None, _admission: admission }));
+            let running = Mutex::new(Some(Running { body, waker: None, admission }));
             let call = Arc::new_cyclic(|call| {
                 let key = self.0.responding.lock().insert(call.clone());
                 Call { budget: self, key, running, delivery: Mutex::default() }
             });
-            let builds_next_frame = kind != CallKind::Finite;
-            Body::new(ChargedBody { call, is_grpc, builds_next_frame, room: None, has_ended: false })
+            Body::new(ChargedBody { call, is_grpc, kind, frame_bytes_max: None, room: None, has_ended: false })
         })
     }
 
@@ -142,14 +148,16 @@ impl CallerBudget {
         if kind == CallKind::ClientStream && is_grpc(headers) {
             *body = charge_messages(std::mem::take(body), self.charge(0)?);
         }
+        let copies = if kind == CallKind::Finite { 1 } else { REQUEST_COPIES };
         let is_whole = kind != CallKind::ClientStream && !body.is_end_stream();
-        let request = if is_whole { Some(self.read_request(body).await?) } else { None };
-        let permit = if kind == CallKind::Finite { Some(self.permit(request.as_ref()).await?) } else { None };
-        Ok(Admission { _call: call, _request: request, _permit: permit })
+        let request = if is_whole { Some(self.read_request(body, copies).await?) } else { None };
+        let needs_permit = kind == CallKind::Finite || (kind == CallKind::LongLived && self.0.caller.is_user);
+        let permit = if needs_permit { Some(self.permit().await?) } else { None };
+        Ok(Admission { _call: call, _request: request, permit, built_ahead: None })
     }
 
     /// Replaces `body` by a copy in memory. An error of the body is left for the call's handler to report.
-    async fn read_request(&self, body: &mut Body) -> Result<Charge, Status> {
+    async fn read_request(&self, body: &mut Body, copies: usize) -> Result<Charge, Status> {
         let mut charge = self.charge(0)?;
         let mut frames = Vec::new();
         while let Some(frame) = body.frame().await {
@@ -160,12 +168,7 @@ impl CallerBudget {
                     break;
                 }
             };
-            let more = FRAME_BYTES + REQUEST_COPIES * data.len();
-            // A request waits only once, so that those which have begun can finish.
-            if charge.bytes < LARGE_BYTES && charge.bytes + more >= LARGE_BYTES {
-                let _late = Box::pin(timeout(ADMISSION_TIMEOUT, self.wait_for_room())).await;
-            }
-            charge.grow(more)?;
+            charge.grow(FRAME_BYTES + copies * data.len())?;
             let data = if data.len() < SHARED_FRAME_BYTES_MIN { Bytes::copy_from_slice(&data) } else { data };
             frames.push(Ok(Frame::data(data)));
         }
@@ -173,24 +176,20 @@ impl CallerBudget {
         Ok(charge)
     }
 
-    async fn permit(&self, request: Option<&Charge>) -> Result<OwnedSemaphorePermit, Status> {
+    async fn permit(&self) -> Result<OwnedSemaphorePermit, Status> {
         let building = &self.0.caller.building;
-        // A large request has waited for room already, and is a part of the congestion now.
-        let must_wait = self.is_congested() && request.is_none_or(|request| request.bytes < LARGE_BYTES);
-        if !must_wait && let Ok(permit) = building.clone().try_acquire_owned() {
-            return Ok(permit);
-        }
-        let acquire = async {
-            let permit = building.clone().acquire_owned().await.ok()?;
-            if request.is_none_or(|request| request.bytes < LARGE_BYTES) {
-                self.wait_for_room().await;
+        let permit = match building.clone().try_acquire_owned() {
+            Ok(permit) => Some(permit),
+            Err(_) => {
+                Box::pin(timeout(ADMISSION_TIMEOUT, building.clone().acquire_owned())).await.ok().and_then(Result::ok)
             }
-            Some(permit)
         };
-        let permit = Box::pin(timeout(ADMISSION_TIMEOUT, acquire)).await.ok().flatten();
-        permit.ok_or_else(|| {
-            Status::resource_exhausted(self.refuse("has too many calls in progress (caller-calls-max, user-calls-max)"))
-        })
+        let why = "has too many calls in progress (caller-calls-max, user-calls-max)";
+        let permit = permit.ok_or_else(|| Status::resource_exhausted(self.refuse(why)))?;
+        if self.is_congested() {
+            let _late = Box::pin(timeout(ADMISSION_TIMEOUT, self.wait_for_room())).await;
+        }
+        Ok(permit)
     }
 }
 
@@ -229,7 +228,7 @@ fn refused(request: &HeaderMap, refusal: Status) -> Response<Body> {
 }
 
 impl Call {
-    /// Ends the call if its client has read nothing for too long.
+    /// Takes the permit from a call whose client has stalled, and ends the call if that lasts too long.
     pub(super) fn check_delivery(&self, now: Instant) {
         let waits_since = {
             let mut delivery = self.delivery.lock();
@@ -238,9 +237,16 @@ impl Call {
             }
             *delivery.waits_since.get_or_insert(now)
         };
-        if now.duration_since(waits_since) >= self.budget.0.pool.limits.response_timeout {
-            let running = self.running.lock().take();
-            running.and_then(|running| running.waker).into_iter().for_each(Waker::wake);
+        let mut running = self.running.lock();
+        let mut has_failed = now.duration_since(waits_since) >= self.budget.0.pool.limits.response_timeout;
+        if let Some(Running { admission, .. }) = running.as_mut().filter(|_| waits_since < now)
+            && admission.permit.take().is_some()
+        {
+            admission.built_ahead = self.budget.charge(BUILT_AHEAD_BYTES).ok();
+            has_failed |= admission.built_ahead.is_none();
+        }
+        if has_failed {
+            running.take().and_then(|running| running.waker).into_iter().for_each(Waker::wake);
         }
     }
 
@@ -248,6 +254,9 @@ impl Call {
     fn charge_frame(self: &Arc<Self>, data: Bytes) -> Result<Bytes, Status> {
         let charge = self.budget.charge(FRAME_BYTES + data.len())?;
         self.delivery.lock().frames += 1;
+        if data.len() >= LARGE_BYTES {
+            self.budget.begin_sending(data.len());
+        }
         Ok(Bytes::from_owner(UnsentFrame { data, call: self.clone(), _charge: charge }))
     }
 }
@@ -266,6 +275,9 @@ impl AsRef<[u8]> for UnsentFrame {
 
 impl Drop for UnsentFrame {
     fn drop(&mut self) {
+        if self.data.len() >= LARGE_BYTES {
+            self.call.budget.end_sending(self.data.len());
+        }
         let mut delivery = self.call.delivery.lock();
         delivery.frames -= 1;
         delivery.waits_since = None;
@@ -273,10 +285,17 @@ impl Drop for UnsentFrame {
 }
 
 impl ChargedBody {
+    /// Waits before a frame is built that may be large. A stream of small frames, such as the renewals of a lease, does
+    /// not wait. Neither does the first frame of a finite call, which exists already.
     fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.room.is_none() && self.builds_next_frame && self.call.budget.is_congested() {
+        let wait_max = match self.frame_bytes_max {
+            None => (self.kind != CallKind::Finite).then_some(ADMISSION_TIMEOUT),
+            Some(bytes) => (bytes >= LARGE_BYTES).then_some(self.call.budget.0.pool.limits.response_timeout),
+        };
+        if let Some(wait_max) = wait_max.filter(|_| self.room.is_none() && self.call.budget.is_congested()) {
             let budget = self.call.budget.clone();
-            self.room = Some(async move { budget.wait_for_room().await }.boxed());
+            self.room =
+                Some(async move { timeout(wait_max, budget.wait_for_room()).await.unwrap_or_default() }.boxed());
         }
         if let Some(room) = &mut self.room {
             ready!(room.poll_unpin(cx));
@@ -313,28 +332,32 @@ impl HttpBody for ChargedBody {
         ready!(self.poll_room(cx));
         let polled = self.call.running.lock().as_mut().map(|running| {
             let polled = Pin::new(&mut running.body).poll_frame(cx);
+            running.admission.permit.take_if(|_| self.kind != CallKind::Finite);
             if polled.is_pending() {
                 running.waker = Some(cx.waker().clone());
             }
             (polled, running.body.is_end_stream())
         });
         let Some((polled, is_last)) = polled else {
-            let timeout = self.call.budget.0.pool.limits.response_timeout;
-            let status = Status::unavailable(format!("the client has not read its responses for {timeout:?}"));
+            let status = Status::unavailable("the client has left a response unread for too long");
             return Poll::Ready(Some(self.fail(status)));
         };
         let frame = match ready!(polled).map(|frame| frame.map(Frame::into_data)) {
             Some(Ok(Ok(data))) => match self.call.charge_frame(data) {
-                Ok(data) => Some(Ok(Frame::data(data))),
+                Ok(data) => {
+                    self.frame_bytes_max = self.frame_bytes_max.max(Some(data.len()));
+                    Some(Ok(Frame::data(data)))
+                }
                 // etcd's clients resume a watch only after `Unavailable`.
-                Err(refusal) if self.builds_next_frame => Some(self.fail(Status::unavailable(refusal.message()))),
+                Err(refusal) if self.kind != CallKind::Finite => {
+                    Some(self.fail(Status::unavailable(refusal.message())))
+                }
                 Err(refusal) => Some(self.fail(refusal)),
             },
             Some(Ok(Err(trailers))) => Some(Ok(trailers)),
             Some(Err(status)) => Some(Err(status)),
             None => None,
         };
-        self.builds_next_frame = true;
         if is_last {
             self.end();
         }

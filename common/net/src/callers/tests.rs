@@ -61,13 +61,53 @@ async fn unread_responses_fail_only_the_large_calls_of_their_own_caller() {
 #[tokio::test(start_paused = true)]
 async fn streams_wait_for_as_long_as_their_caller_reads() {
     let budget = budgets().open("shop", false, None);
-    let read_slowly = async |_| {
-        let frame = next(&mut call(budget.clone(), CallKind::ClientStream, 0, &[MIB]).await).await;
+    let mut streams = Vec::new();
+    for _ in 0..20 {
+        streams.push(call(budget.clone(), CallKind::ClientStream, 0, &[LARGE_BYTES, MIB]).await);
+    }
+    let mut renewals = call(budget.clone(), CallKind::ClientStream, 0, &[1, 1]).await;
+    for stream in streams.iter_mut().chain([&mut renewals]) {
+        next(stream).await.unwrap();
+    }
+    let read_slowly = async |stream| {
+        let frame = next(stream).await;
         sleep(PROGRESS_TIMEOUT / 2).await;
-        assert!(budget.0.caller.held.load(Relaxed) < 4 * MIB);
         frame.is_ok()
     };
-    assert_eq!(futures_util::future::join_all((0..50).map(read_slowly)).await, [true; 50]);
+    let renew = async { next(&mut renewals).now_or_never().is_some() };
+    let read = futures_util::future::join_all(streams.iter_mut().map(read_slowly));
+    assert_eq!(tokio::join!(biased; read, renew), (vec![true; 20], true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_requests_in_progress_delay_no_other_call() {
+    let budget = budgets().open("shop", false, None);
+    let _open = call(budget.clone(), CallKind::Finite, 3 * MIB, &[]).await;
+    assert!(call(budget, CallKind::Finite, MIB / 2, &[1]).now_or_never().is_some_and(|put| put.headers().len() == 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_stalls_gives_up_its_permits() {
+    let budget = budgets().open("shop", false, None);
+    let mut stalled = Vec::new();
+    for _ in 0..2 {
+        let mut range = call(budget.clone(), CallKind::Finite, 0, &[1]).await;
+        stalled.push((next(&mut range).await, range));
+    }
+    assert_eq!(budget.0.caller.building.available_permits(), 0);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(budget.0.caller.building.available_permits(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_caller_is_served_after_others_have_taken_the_total() {
+    let budgets = budgets();
+    let mut open = Vec::new();
+    for number in 0..20 {
+        let budget = budgets.open(&number.to_string(), false, None);
+        open.extend(std::iter::from_fn(|| budget.charge(LARGE_BYTES - 1).ok()));
+    }
+    assert!(first_frame(budgets.open("kubelet", false, None), 100).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
