@@ -98,8 +98,6 @@ pub(super) struct Holding {
     pub(super) usage: Usage,
     /// Whether tasks hold it, which can end while the connection stays open.
     pub(super) has_tasks: bool,
-    /// Whether shedding it closes the connection.
-    pub(super) closes: bool,
 }
 
 /// Work with an account of its own, which ends when that account is shed: a stream of HTTP/2, or a call in the
@@ -407,33 +405,35 @@ impl Ledger {
         }
     }
 
-    /// What each namespace holds. While all streams belong to one namespace, so does their connection.
-    pub(super) fn holdings(&self) -> Vec<Holding> {
+    /// What each namespace holds. The first element is the connection itself, which only closing it frees.
+    ///
+    /// `is_open`: the connection can still be closed. It then also holds what its ended streams have left, and the
+    /// namespaces of its open streams divide its own bytes.
+    pub(super) fn holdings(&self, is_open: bool) -> Vec<Holding> {
         let held = self.held.lock();
-        let mut all = Vec::<Holding>::new();
-        for part in std::iter::once(&held.own).chain(held.tasks.iter().map(|(_, part)| part)) {
+        let mut all = vec![Holding { namespace: held.own.namespace.clone(), usage: held.own.usage, has_tasks: false }];
+        for (_, part) in &held.tasks {
             let has_task = match part.task {
                 TaskState::Absent => false,
                 TaskState::Running(_) => true,
                 TaskState::Shed => continue,
             };
-            match all.iter_mut().find(|holding| holding.namespace == part.namespace) {
+            let namespace = if is_open && !has_task { &held.own.namespace } else { &part.namespace };
+            match all.iter_mut().find(|holding| holding.namespace == *namespace) {
                 Some(holding) => {
                     holding.usage.replace(Usage::default(), part.usage);
                     holding.has_tasks |= has_task;
                 }
-                None => all.push(Holding {
-                    namespace: part.namespace.clone(),
-                    usage: part.usage,
-                    has_tasks: has_task,
-                    closes: all.is_empty(),
-                }),
+                None => all.push(Holding { namespace: namespace.clone(), usage: part.usage, has_tasks: has_task }),
             }
         }
-        if let [own @ Holding { has_tasks: false, .. }, only] = &mut all[..] {
-            only.usage.replace(Usage::default(), own.usage);
-            only.closes = !only.has_tasks;
-            all.remove(0);
+        if let [own, routed @ ..] = &mut all[..]
+            && let Some(each) = held.own.usage.bytes.checked_div(routed.len())
+        {
+            own.usage.bytes -= each * routed.len();
+            for holding in routed {
+                holding.usage.bytes += each;
+            }
         }
         all
     }

@@ -2,7 +2,7 @@
 //!
 //! - Each namespace may use what the others leave. Above the budget, the largest namespaces get equal shares of what
 //!   the smaller ones leave, and only they are refused and shed.
-//! - Connections, and requests that have no route yet, together count as one more namespace.
+//! - Connections without a routed request, and requests that have no route yet, together count as one more namespace.
 //! - Within a namespace, `shedding` chooses what ends, as if the share were the whole budget.
 //! - Shedding a namespace ends its streams, and leaves their HTTP/2 connection open.
 
@@ -241,16 +241,14 @@ impl Table {
                 groups.entry(None).or_default().add(whole, ledger, Some(key));
                 continue;
             }
-            for holding in ledger.holdings() {
+            for (index, holding) in ledger.holdings(true).into_iter().enumerate() {
                 let group = groups.entry(holding.namespace).or_default();
                 group.used += holding.usage.of(resource);
-                if holding.closes || holding.has_tasks {
-                    group.add(whole.narrowed_to(holding.usage), ledger, holding.closes.then_some(key));
-                }
+                group.add(whole.narrowed_to(holding.usage), ledger, (index == 0).then_some(key));
             }
         }
         for ledger in self.unconnected.iter().filter_map(Weak::upgrade).filter(|_| resource != Resource::Connections) {
-            for holding in ledger.holdings() {
+            for holding in ledger.holdings(false) {
                 let group = groups.entry(holding.namespace).or_default();
                 group.used += holding.usage.of(resource);
                 if holding.has_tasks {

@@ -197,27 +197,28 @@ async fn streams_are_woken_together_and_end_with_their_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn connections_that_serve_one_namespace_count_in_its_share() {
-    let table = table(100);
-    let open = |host| {
-        let client = Client::holding(&table, host, Usage::bytes(200));
-        stream(&client.slot, "shop", request(10)).map(|stream| (stream, client))
-    };
-    let _shop: Vec<_> = (1..).map_while(open).collect();
-    let bank = Client::holding(&table, 200, Usage::bytes(200));
-    assert!(bank.slot.account().admits_request() && stream(&bank.slot, "bank", request(10)).is_some());
-    assert!(table.shed_by_namespace().contains_key(&("shop".into(), "memory")));
+async fn connections_count_in_the_shares_of_their_streams() {
+    for namespaces in [&["shop"][..], &["shop", "wiki"]] {
+        let table = ConnectionTable::with_budget("test", 1_000, Some(Usage { bytes: 30_000, requests: 1_000 }));
+        let open = |host| {
+            let client = Client::holding(&table, host, Usage::bytes(300));
+            let streams = namespaces.iter().map(|namespace| stream(&client.slot, namespace, request(10)));
+            streams.collect::<Option<Vec<_>>>().map(|streams| (streams, client))
+        };
+        let _open: Vec<_> = (1..).map_while(open).collect();
+        let bank = Client::holding(&table, 200, Usage::bytes(100));
+        assert!(bank.slot.account().admits_request() && stream(&bank.slot, "bank", request(10)).is_some());
+        assert!(!table.shed_by_namespace().is_empty());
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_an_ended_stream_has_left_closes_only_a_connection_without_other_namespaces() {
-    for is_shared in [false, true] {
-        let table = table(100);
-        let mut client = Client::holding(&table, 1, Usage::bytes(1));
-        let _bank = is_shared.then(|| stream(&client.slot, "bank", request(1)));
-        let (task, mut unsent) = stream(&client.slot, "shop", request(1)).unwrap();
-        drop(task);
-        unsent.resize(3_000);
-        assert_eq!(client.is_shed(), !is_shared);
-    }
+async fn what_an_ended_stream_has_left_counts_for_its_connection() {
+    let table = table(100);
+    let mut client = Client::holding(&table, 1, Usage::bytes(1));
+    let _bank = stream(&client.slot, "bank", request(1));
+    let (task, mut unsent) = stream(&client.slot, "shop", request(1)).unwrap();
+    drop(task);
+    unsent.resize(3_000);
+    assert!(client.is_shed() && table.shed_by_namespace().is_empty());
 }
