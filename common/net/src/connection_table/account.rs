@@ -9,6 +9,7 @@
 //!   [`Account::poll_turn`].
 
 use std::{
+    cell::Cell,
     future::poll_fn,
     mem,
     pin::Pin,
@@ -26,8 +27,27 @@ pub(super) const PROGRESS_BYTES: usize = 1 << 10;
 /// The time that a reader has for its next part. A part has up to 128 KiB, so this allows about 4 KiB a second.
 pub(super) const READER_TICKS_MAX: usize = 30;
 
-tokio::task_local! {
-    static CURRENT: Account;
+thread_local! {
+    /// Tokio's `task_local!` would do the same, but costs a request one percent of its instructions.
+    static CURRENT: Cell<Account> = const { Cell::new(Account(None)) };
+}
+
+/// Swaps an account with the current one, until it is dropped.
+struct Entered<'a>(&'a Cell<Account>);
+
+impl<'a> Entered<'a> {
+    #[inline]
+    fn new(account: &'a Cell<Account>) -> Self {
+        CURRENT.with(|current| current.swap(account));
+        Self(account)
+    }
+}
+
+impl Drop for Entered<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        CURRENT.with(|current| current.swap(self.0));
+    }
 }
 
 /// The namespace that some work belongs to. `None` before routing, and at a proxy that serves only one namespace.
@@ -153,7 +173,9 @@ impl Account {
     /// The account whose [`Self::run`] polls the caller. Outside of any, the result counts nothing.
     #[inline]
     pub fn current() -> Self {
-        CURRENT.try_with(Self::clone).unwrap_or_default()
+        let current = CURRENT.take();
+        CURRENT.set(current.clone());
+        current
     }
 
     /// Runs `work` with this account as the [current](Self::current) one. `None` if the account is that of a [`Task`],
@@ -161,7 +183,8 @@ impl Account {
     #[inline]
     pub fn run<F: Future>(&self, mut work: Pin<&mut F>) -> impl Future<Output = Option<F::Output>> {
         let mut is_first_poll = true;
-        let run = poll_fn(move |cx| {
+        let entered = Cell::new(self.clone());
+        poll_fn(move |cx| {
             if mem::take(&mut is_first_poll) {
                 self.with_part(|part| {
                     if let TaskState::Running(waker) = &mut part.task {
@@ -175,9 +198,9 @@ impl Account {
                 return Poll::Ready(None);
             }
             ready!(turn);
+            let _entered = Entered::new(&entered);
             work.as_mut().poll(cx).map(Some)
-        });
-        CURRENT.scope(self.clone(), run)
+        })
     }
 
     #[inline]

@@ -233,6 +233,7 @@ impl Table {
             let Some(ledger) = connection.account.ledger().filter(|_| !connection.is_exempt) else { continue };
             let whole = Candidate {
                 has_identity: connection.has_identity,
+                is_heavy: self.heavy.contains(&connection.client),
                 age: now.duration_since(connection.activity.epoch),
                 idle: now.duration_since(connection.activity.idle_since().unwrap_or(now)),
                 ..ledger.candidate()

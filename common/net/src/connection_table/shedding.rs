@@ -69,6 +69,8 @@ pub(super) struct Candidate {
     pub(super) is_slow_reader: bool,
     pub(super) has_completed_request: bool,
     pub(super) has_identity: bool,
+    /// Whether its client was heavy at the last ranking.
+    pub(super) is_heavy: bool,
     /// The time since the connection was accepted.
     pub(super) age: Duration,
     /// The time since its last request. Zero during a request.
@@ -95,7 +97,7 @@ enum Class {
 impl Candidate {
     /// Work that no client waits for. It ranks as stalled, so it is shed first.
     pub(super) fn unconnected(usage: Usage) -> Self {
-        Self { usage, stalled: usage.requests.max(1), ..Self::default() }
+        Self { usage, stalled: usage.requests.max(1), is_heavy: true, ..Self::default() }
     }
 
     /// The same connection, of which one namespace holds `usage`.
@@ -206,6 +208,8 @@ fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Ca
         Class::Idle => (class, one.has_identity, Reverse((0, one.idle))),
         // In a burst, buffers fill before any reader counts as stalled. Those that have shown that they read go last.
         Class::Buffering => (class, one.is_slow_reader, Reverse((amount(one), one.age))),
+        // A busy worker may let a new connection of another client wait long enough to look like one of the flood.
+        Class::Stalled | Class::Flooding => (class, !one.is_heavy, Reverse((amount(one), one.age))),
         _ => (class, false, Reverse((amount(one), one.age))),
     });
     ranked

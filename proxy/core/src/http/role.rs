@@ -77,8 +77,7 @@ static GATEWAY: Role = Role {
         receive::begin_trace,
         receive::reject_overload,
         receive::reject_connect,
-        route::find,
-        route::charge_namespace,
+        route::find_and_charge,
         #[cfg(test)]
         super::forgetful_filter::hold_memory,
         login::authenticate,

@@ -143,13 +143,13 @@ pub(crate) async fn measure_memory(
 }
 
 async fn measure(connections: &ConnectionTable, limits: &agent::Limits, normal: Usage, problems: &Problems) {
-    let statm = File::open("/proc/self/statm").inspect_err(|error| {
+    let status = File::open("/proc/self/status").inspect_err(|error| {
         tracing::warn!(%error, "cannot measure the proxy's memory, so only estimates limit it");
     });
-    let Ok(statm) = statm else { return std::future::pending().await };
+    let Ok(status) = status else { return std::future::pending().await };
     let mut pressure = Pressure::new(limits.memory(), normal);
     loop {
-        let resident_bytes = read_resident(&statm, limits.memory() / 8).unwrap_or_default();
+        let resident_bytes = read_resident(&status, limits.memory() / 8).unwrap_or_default();
         let [bytes, requests] = [Resource::Memory, Resource::Requests].map(|resource| connections.load(resource).used);
         let before = (pressure.budget, pressure.is_persistent);
         pressure.observe(resident_bytes, Usage { bytes, requests }, Instant::now());
@@ -168,15 +168,17 @@ async fn measure(connections: &ConnectionTable, limits: &agent::Limits, normal: 
     }
 }
 
-/// The resident bytes, with at most `file_bytes_max` of files. Source: `proc_pid_statm(5)`.
-fn read_resident(statm: &File, file_bytes_max: usize) -> Option<usize> {
-    let mut text = [0; 256];
-    let length = statm.read_at(&mut text, 0).ok()?;
-    let mut pages = str::from_utf8(&text[..length]).ok()?.split(' ').skip(1).map(str::parse::<usize>);
-    let mut next_bytes = || Some(pages.next()?.ok()? * rustix::param::page_size());
-    let resident = next_bytes()?;
-    let of_files = next_bytes()?;
-    Some(resident.saturating_sub(of_files.saturating_sub(file_bytes_max)))
+/// The resident bytes, with at most `file_bytes_max` of files. Source: `proc_pid_status(5)`.
+fn read_resident(status: &File, file_bytes_max: usize) -> Option<usize> {
+    // The file has the groups of the process, of which there can be many.
+    let mut text = vec![0; 16 << 10];
+    let length = status.read_at(&mut text, 0).ok()?;
+    let text = String::from_utf8_lossy(&text[..length]);
+    let bytes = |field| {
+        let kib = text.lines().find_map(|line| line.strip_prefix(field))?.trim_end_matches("kB");
+        Some(kib.trim().parse::<usize>().ok()? << 10)
+    };
+    Some(bytes("VmRSS:")?.saturating_sub(bytes("RssFile:")?.saturating_sub(file_bytes_max)))
 }
 
 #[cfg(test)]
@@ -223,9 +225,9 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn the_measurement_follows_memory_that_is_touched() {
-        let statm = File::open("/proc/self/statm").unwrap();
-        let before = read_resident(&statm, 0).unwrap();
+        let status = File::open("/proc/self/status").unwrap();
+        let before = read_resident(&status, 0).unwrap();
         let _held = std::hint::black_box(vec![1_u8; 64 << 20]);
-        assert!(read_resident(&statm, 0).unwrap() > before + (32 << 20));
+        assert!(read_resident(&status, 0).unwrap() > before + (32 << 20));
     }
 }

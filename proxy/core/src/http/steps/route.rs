@@ -46,9 +46,10 @@ pub(in crate::http) fn find(exchange: &mut Exchange) -> Flow<'_> {
     Flow::Continue
 }
 
-/// Charges the request to the namespace of its route. Refuses the request if the proxy is overloaded, and that
-/// namespace holds more than its share.
-pub(in crate::http) fn charge_namespace(exchange: &mut Exchange) -> Flow<'_> {
+/// As [`find`], and charges the request to the namespace of its route. Refuses the request if the proxy is overloaded,
+/// and that namespace holds more than its share.
+pub(in crate::http) fn find_and_charge(exchange: &mut Exchange) -> Flow<'_> {
+    exchange.routed = matching_route(exchange).map(|route| choose_cluster(exchange, route));
     let Exchange { record, routed: Some(routed), .. } = exchange else { return Flow::Continue };
     if record.reserved.route_to(&routed.route.namespace) { Flow::Continue } else { Failure::Overloaded.into() }
 }
