@@ -273,7 +273,7 @@ impl Dispatcher {
         let services = Arc::clone(&self.services);
         let secure = self.secure;
         let handle = move |request| target.call(&services, request, secure).map(|response| response.map(Body::from));
-        ServiceFuture::Http(Box::pin(budget.serve(request.map(Body::new), kind, handle)))
+        ServiceFuture::Http(Box::pin(budget.serve(request, kind, handle)))
     }
 }
 

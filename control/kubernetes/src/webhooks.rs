@@ -134,7 +134,7 @@ impl Service<Request<Incoming>> for Webhooks {
                 move || webhooks.namespaces.state().iter().filter_map(|one| one.metadata.name.clone()).collect();
             return async move { Ok(webhooks.logins.handle(request, namespaces).await) }.boxed();
         }
-        let request = RequestBody::wrap(request, self.budget.as_ref(), |_| BodyKind::Unary, None).map(Body::new);
+        let request = RequestBody::wrap(request, self.budget.as_ref(), |_| BodyKind::Unary, None);
         let review = move |request: Request<Body>| async move {
             let (head, body) = request.into_parts();
             response(match Limited::new(body, REVIEW_BYTES_MAX).collect().await {

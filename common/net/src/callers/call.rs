@@ -16,13 +16,13 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use http::{HeaderMap, Request, Response, StatusCode, header::CONTENT_TYPE};
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use http_body_util::{BodyExt, BodyStream, StreamBody};
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use parking_lot::Mutex;
 use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Instant, timeout},
 };
-use tonic::{Status, body::Body};
+use tonic::{Status, body::Body, codegen::StdError};
 
 use super::{CallerBudget, Charge, LARGE_BYTES};
 use crate::grpc_messages::MessageScanner;
@@ -43,7 +43,7 @@ const STREAM_BUFFER_BYTES: usize = 512 << 10;
 /// A shorter frame of a request is copied, because it would keep a whole read buffer alive.
 const SHARED_FRAME_BYTES_MIN: usize = 4 << 10;
 /// What a handler may have built ahead of a client that does not read, such as two pages of a long range.
-const BUILT_AHEAD_BYTES: usize = 3 << 20;
+const BUILT_AHEAD_BYTES: usize = 5 << 20;
 /// How long a call may wait for a permit, and then for room. The CLI waits five seconds for a response.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -82,7 +82,7 @@ struct Running {
 #[derive(Debug)]
 struct Admission {
     _call: Charge,
-    _request: Option<Charge>,
+    _request: Charge,
     permit: Option<OwnedSemaphorePermit>,
     /// It replaces the permit while the client does not read, so that the caller's other calls go on.
     built_ahead: Option<Charge>,
@@ -118,13 +118,13 @@ impl CallerBudget {
     /// other requests.
     pub async fn serve<F: Future<Output = Response<Body>>>(
         self,
-        request: Request<Body>,
+        request: Request<impl HttpBody<Data = Bytes, Error: Into<StdError>> + Send + Unpin + 'static>,
         kind: CallKind,
         handle: impl FnOnce(Request<Body>) -> F,
     ) -> Response<Body> {
-        let (head, mut body) = request.into_parts();
-        let admission = match self.admit(&head.headers, &mut body, kind).await {
-            Ok(admission) => admission,
+        let (head, body) = request.into_parts();
+        let (admission, body) = match self.admit(&head.headers, body, kind).await {
+            Ok(admitted) => admitted,
             Err(refusal) => return refused(&head.headers, refusal),
         };
         let response = handle(Request::from_parts(head, body)).await;
@@ -142,38 +142,26 @@ impl CallerBudget {
         })
     }
 
-    async fn admit(&self, headers: &HeaderMap, body: &mut Body, kind: CallKind) -> Result<Admission, Status> {
-        let mut call = self.charge(if kind == CallKind::Finite { CALL_BYTES } else { LONG_LIVED_CALL_BYTES })?;
-        call.grow(headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum())?;
-        if kind == CallKind::ClientStream && is_grpc(headers) {
-            *body = charge_messages(std::mem::take(body), self.charge(0)?);
-        }
-        let copies = if kind == CallKind::Finite { 1 } else { REQUEST_COPIES };
-        let is_whole = kind != CallKind::ClientStream && !body.is_end_stream();
-        let request = if is_whole { Some(self.read_request(body, copies).await?) } else { None };
+    /// Also returns the body for the call's handler.
+    async fn admit(
+        &self,
+        headers: &HeaderMap,
+        body: impl HttpBody<Data = Bytes, Error: Into<StdError>> + Send + Unpin + 'static,
+        kind: CallKind,
+    ) -> Result<(Admission, Body), Status> {
+        let header_bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+        let call =
+            self.charge(header_bytes + if kind == CallKind::Finite { CALL_BYTES } else { LONG_LIVED_CALL_BYTES })?;
+        let mut request = Charge { budget: self.clone(), bytes: 0 };
+        let body = match kind {
+            CallKind::ClientStream if is_grpc(headers) => charge_messages(Body::new(body), self.charge(0)?),
+            CallKind::ClientStream => Body::new(body),
+            CallKind::LongLived => read_request(body, REQUEST_COPIES, &mut request).await?,
+            CallKind::Finite => read_request(body, 1, &mut request).await?,
+        };
         let needs_permit = kind == CallKind::Finite || (kind == CallKind::LongLived && self.0.caller.is_user);
         let permit = if needs_permit { Some(self.permit().await?) } else { None };
-        Ok(Admission { _call: call, _request: request, permit, built_ahead: None })
-    }
-
-    /// Replaces `body` by a copy in memory. An error of the body is left for the call's handler to report.
-    async fn read_request(&self, body: &mut Body, copies: usize) -> Result<Charge, Status> {
-        let mut charge = self.charge(0)?;
-        let mut frames = Vec::new();
-        while let Some(frame) = body.frame().await {
-            let data = match frame {
-                Ok(frame) => frame.into_data().unwrap_or_default(),
-                Err(error) => {
-                    frames.push(Err(error));
-                    break;
-                }
-            };
-            charge.grow(FRAME_BYTES + copies * data.len())?;
-            let data = if data.len() < SHARED_FRAME_BYTES_MIN { Bytes::copy_from_slice(&data) } else { data };
-            frames.push(Ok(Frame::data(data)));
-        }
-        *body = Body::new(StreamBody::new(stream::iter(frames)));
-        Ok(charge)
+        Ok((Admission { _call: call, _request: request, permit, built_ahead: None }, body))
     }
 
     async fn permit(&self) -> Result<OwnedSemaphorePermit, Status> {
@@ -191,6 +179,32 @@ impl CallerBudget {
         }
         Ok(permit)
     }
+}
+
+/// Reads a whole body into memory, and adds this many `copies` of it to `charge`. An error of the body is left for the
+/// call's handler to report.
+async fn read_request(
+    mut body: impl HttpBody<Data = Bytes, Error: Into<StdError>> + Unpin,
+    copies: usize,
+    charge: &mut Charge,
+) -> Result<Body, Status> {
+    let mut frames = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let data = match frame {
+            Ok(frame) => frame.into_data().unwrap_or_default(),
+            Err(error) => {
+                frames.push(Err(error.into()));
+                break;
+            }
+        };
+        charge.grow(FRAME_BYTES + copies * data.len())?;
+        let data = if data.len() < SHARED_FRAME_BYTES_MIN { Bytes::copy_from_slice(&data) } else { data };
+        if frames.is_empty() && body.is_end_stream() {
+            return Ok(Body::new(Full::new(data)));
+        }
+        frames.push(Ok(Frame::data(data)));
+    }
+    Ok(if frames.is_empty() { Body::empty() } else { Body::new(StreamBody::new(stream::iter(frames))) })
 }
 
 /// The same stream of gRPC messages, which fails at a message that is too long for its caller's budget. A message

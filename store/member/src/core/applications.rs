@@ -140,10 +140,9 @@ impl Drop for Reservation {
     }
 }
 
-/// What a call holds until its response has ended.
-#[derive(Default)]
+/// What a stream holds until its response has ended.
 pub(crate) struct CallPermit {
-    stream: Option<Reservation>,
+    _stream: Reservation,
     stream_buffer: Option<Reservation>,
 }
 
@@ -169,19 +168,18 @@ impl Core {
 }
 
 impl ApplicationLimiter {
-    /// Counts a call of the gRPC method `path` against the limits of the grants.
-    pub(crate) fn admit_call(&self, path: &str) -> Result<CallPermit, Status> {
-        let mut permit = CallPermit::default();
-        match path.rsplit('/').next().unwrap_or_default() {
-            "Lock" | "Campaign" | "Observe" => permit.stream = Some(self.reserve_watch()?),
+    /// Counts a call of the gRPC method `path` against the limits of the grants. `None` if the call is no stream, and
+    /// waits for no lock.
+    pub(crate) fn admit_call(&self, path: &str) -> Result<Option<CallPermit>, Status> {
+        let stream = match path.rsplit('/').next().unwrap_or_default() {
+            "Lock" | "Campaign" | "Observe" => self.reserve_watch()?,
+            // Some clients open a stream for each watch, and for each lease.
             "Watch" | "LeaseKeepAlive" => {
-                // Some clients open a stream for each watch, and for each lease.
-                let max = self.limits.watches.saturating_add(self.limits.leases);
-                permit.stream = Some(self.reserve(&self.usage.streams, max)?);
+                self.reserve(&self.usage.streams, self.limits.watches.saturating_add(self.limits.leases))?
             }
-            _ => {}
-        }
-        Ok(permit)
+            _ => return Ok(None),
+        };
+        Ok(Some(CallPermit { _stream: stream, stream_buffer: None }))
     }
 
     pub(crate) fn reserve_watch(&self) -> Result<Reservation, Status> {
@@ -267,7 +265,7 @@ impl ApplicationLimiter {
 
     /// Holds `permit` until the response has ended. At [`STREAM_BUFFER_BYTES_MAX`], a stream ends with `Unavailable`.
     pub(crate) fn meter(self, body: Body, permit: CallPermit) -> Body {
-        if body.is_end_stream() || permit.stream.is_none() {
+        if body.is_end_stream() {
             return body;
         }
         let frames = stream::try_unfold((self, body, permit), |(limiter, mut body, mut permit)| async move {
@@ -352,7 +350,7 @@ mod tests {
         let usage = Arc::default();
         let stream_after_frame_of = async |bytes| {
             let frames = [bytes, 1].map(|bytes| Ok::<_, Status>(Frame::data(Bytes::from(vec![0; bytes]))));
-            let permit = limiter(&usage).admit_call("/etcdserverpb.Watch/Watch").unwrap();
+            let permit = limiter(&usage).admit_call("/etcdserverpb.Watch/Watch").unwrap().unwrap();
             let mut body = limiter(&usage).meter(Body::new(StreamBody::new(stream::iter(frames))), permit);
             assert!(body.frame().await.unwrap().unwrap().is_data());
             body.frame().await.unwrap().unwrap().is_data().then_some(body)

@@ -160,16 +160,19 @@ where
                 let Ok(response) = service.call(request).await;
                 return Ok(response);
             }
-            if core.application(&account).is_err() {
+            let mut application = core.application(&account);
+            if application.is_err() {
                 // The grant may be so new that this member has not applied it yet.
                 core.wait_for_read_index().await?;
+                application = core.application(&account);
             }
-            let application = core.application(&account).map_err(|_denied| no_store_grant(&account))?;
+            let application = application.map_err(|_denied| no_store_grant(&account))?;
             if rule == StoreRule::Root {
                 return Err(auth_rejected(AuthRejection::PermissionDenied));
             }
             let permit = application.admit_call(request.uri().path())?;
             let Ok(response) = service.call(request).await;
+            let Some(permit) = permit else { return Ok(response) };
             // An application cannot choose a member. So its streams always end without a leader, and its proxy then
             // picks another one.
             Ok(response.map(|body| application.meter(Body::new(LeaderRequired::new(body, core)), permit)))

@@ -104,6 +104,8 @@ async fn send(
         (unread, part) = next(core, principal, unread).await?;
         let mut data = BytesMut::with_capacity(part.encoded_len());
         part.encode(&mut data).expect("the buffer grows");
+        // The wait for a slow client must not keep the page twice.
+        drop(part);
         sent += data.len();
         if sent > length {
             break;
