@@ -53,6 +53,7 @@ impl Level {
 
 /// What the ranking knows about one connection.
 #[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(super) struct Candidate {
     /// What [`choose`] returns for it.
     pub(super) key: usize,
