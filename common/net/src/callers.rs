@@ -254,7 +254,7 @@ impl CallerBudget {
     }
 
     /// Waits for as long as the caller is congested, and its large responses make progress.
-    async fn wait_for_room(&self) {
+    async fn wait_while_congested(&self) {
         let Caller { progress, released, .. } = &*self.0.caller;
         while self.is_congested() {
             let stuck = *progress.lock() + PROGRESS_TIMEOUT;
@@ -262,7 +262,7 @@ impl CallerBudget {
                 return;
             }
             if timeout_at(stuck, released.notified()).await.is_ok() && !self.is_congested() {
-                // One release may have made room for several waiters.
+                // One release may have ended the congestion for several waiters.
                 released.notify_one();
             }
         }

@@ -35,7 +35,7 @@ const CONNECTIONS: usize = 4;
 const CALLS_PER_CONNECTION: usize = 50;
 /// Nearly the longest request of the store.
 const LARGE_BYTES: usize = 1_400_000;
-/// A method that waits for events may never respond. A call that waits for a permit is refused before this time.
+/// A method that waits for events may never respond.
 const RESPONSE_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]

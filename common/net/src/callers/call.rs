@@ -44,7 +44,7 @@ const STREAM_BUFFER_BYTES: usize = 512 << 10;
 const SHARED_FRAME_BYTES_MIN: usize = 4 << 10;
 /// What a handler may have built ahead of a client that does not read, such as two pages of a long range.
 const BUILT_AHEAD_BYTES: usize = 5 << 20;
-/// How long a call may wait for a permit, and then for room. The CLI waits five seconds for a response.
+/// How long a call may wait for a permit. It may wait as long again for the end of its caller's congestion.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the calls of a method last.
@@ -109,7 +109,7 @@ struct ChargedBody {
     kind: CallKind,
     /// The size of its largest frame so far.
     frame_bytes_max: Option<usize>,
-    room: Option<BoxFuture<'static, ()>>,
+    backpressure: Option<BoxFuture<'static, ()>>,
     has_ended: bool,
 }
 
@@ -138,7 +138,7 @@ impl CallerBudget {
                 let key = self.0.responding.lock().insert(call.clone());
                 Call { budget: self, key, running, delivery: Mutex::default() }
             });
-            Body::new(ChargedBody { call, is_grpc, kind, frame_bytes_max: None, room: None, has_ended: false })
+            Body::new(ChargedBody { call, is_grpc, kind, frame_bytes_max: None, backpressure: None, has_ended: false })
         })
     }
 
@@ -175,7 +175,7 @@ impl CallerBudget {
         let why = "has too many calls in progress (caller-calls-max, user-calls-max)";
         let permit = permit.ok_or_else(|| Status::resource_exhausted(self.refuse(why)))?;
         if self.is_congested() {
-            let _late = Box::pin(timeout(ADMISSION_TIMEOUT, self.wait_for_room())).await;
+            let _late = Box::pin(timeout(ADMISSION_TIMEOUT, self.wait_while_congested())).await;
         }
         Ok(permit)
     }
@@ -301,19 +301,19 @@ impl Drop for UnsentFrame {
 impl ChargedBody {
     /// Waits before a frame is built that may be large. A stream of small frames, such as the renewals of a lease, does
     /// not wait. Neither does the first frame of a finite call, which exists already.
-    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_backpressure(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let wait_max = match self.frame_bytes_max {
             None => (self.kind != CallKind::Finite).then_some(ADMISSION_TIMEOUT),
             Some(bytes) => (bytes >= LARGE_BYTES).then_some(self.call.budget.0.pool.limits.response_timeout),
         };
-        if let Some(wait_max) = wait_max.filter(|_| self.room.is_none() && self.call.budget.is_congested()) {
+        if let Some(wait_max) = wait_max.filter(|_| self.backpressure.is_none() && self.call.budget.is_congested()) {
             let budget = self.call.budget.clone();
-            self.room =
-                Some(async move { timeout(wait_max, budget.wait_for_room()).await.unwrap_or_default() }.boxed());
+            self.backpressure =
+                Some(async move { timeout(wait_max, budget.wait_while_congested()).await.unwrap_or_default() }.boxed());
         }
-        if let Some(room) = &mut self.room {
-            ready!(room.poll_unpin(cx));
-            self.room = None;
+        if let Some(backpressure) = &mut self.backpressure {
+            ready!(backpressure.poll_unpin(cx));
+            self.backpressure = None;
         }
         Poll::Ready(())
     }
@@ -343,7 +343,7 @@ impl HttpBody for ChargedBody {
         if self.has_ended {
             return Poll::Ready(None);
         }
-        ready!(self.poll_room(cx));
+        ready!(self.poll_backpressure(cx));
         let polled = self.call.running.lock().as_mut().map(|running| {
             let polled = Pin::new(&mut running.body).poll_frame(cx);
             running.admission.permit.take_if(|_| self.kind != CallKind::Finite);
