@@ -8,10 +8,12 @@
 //! - Only the task that was shed can free its memory. So the other tasks yield until it has: see
 //!   [`Account::poll_turn`].
 
+pub(super) mod reservation;
+
 use std::{
     cell::Cell,
     future::poll_fn,
-    mem,
+    mem::{self, ManuallyDrop},
     pin::Pin,
     sync::{Arc, atomic::Ordering::Relaxed},
     task::{Context, Poll, Waker, ready},
@@ -20,33 +22,44 @@ use std::{
 use parking_lot::Mutex;
 use slab::Slab;
 
+pub use self::reservation::{Awaits, Reservation, Transfer};
 use super::{ClientKey, ConnectionTable, shedding::Candidate, totals::Totals, usage::Usage};
 
-/// A transfer has made progress when it has moved this many bytes. A trickle must not keep a connection safe.
-pub(super) const PROGRESS_BYTES: usize = 1 << 10;
 /// The time that a reader has for its next part. A part has up to 128 KiB, so this allows about 4 KiB a second.
 pub(super) const READER_TICKS_MAX: usize = 30;
 
 thread_local! {
     /// Tokio's `task_local!` would do the same, but costs a request one percent of its instructions.
-    static CURRENT: Cell<Account> = const { Cell::new(Account(None)) };
+    ///
+    /// The value is empty between two polls, so it needs no destructor. With one, each access would have to check
+    /// whether the destructor is registered.
+    static CURRENT: ManuallyDrop<Cell<Account>> = const { ManuallyDrop::new(Cell::new(Account(None))) };
 }
 
 /// Swaps an account with the current one, until it is dropped.
-struct Entered<'a>(&'a Cell<Account>);
+struct Entered<'a> {
+    current: &'a Cell<Account>,
+    account: &'a mut Account,
+}
 
 impl<'a> Entered<'a> {
     #[inline]
-    fn new(account: &'a Cell<Account>) -> Self {
-        CURRENT.with(|current| current.swap(account));
-        Self(account)
+    fn new(current: &'a Cell<Account>, account: &'a mut Account) -> Self {
+        let mut entered = Self { current, account };
+        entered.swap();
+        entered
+    }
+
+    #[inline]
+    fn swap(&mut self) {
+        *self.account = self.current.replace(mem::take(self.account));
     }
 }
 
 impl Drop for Entered<'_> {
     #[inline]
     fn drop(&mut self) {
-        CURRENT.with(|current| current.swap(self.0));
+        self.swap();
     }
 }
 
@@ -135,34 +148,6 @@ struct Progress {
     recent: [(usize, usize); 2],
 }
 
-/// A part of an [`Account`], until it is dropped.
-pub struct Reservation {
-    account: Account,
-    usage: Usage,
-}
-
-/// What a [`Transfer`] waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Awaits {
-    /// The client has to send more. The proxy sees each byte that arrives.
-    Sender,
-    /// A peer has to read more. Socket buffers hide its progress until it has read tens of kilobytes, so a reader gets
-    /// more time.
-    Reader,
-}
-
-/// A reservation for data that waits for a peer: an incomplete head, an upload, or a part of a response.
-///
-/// The transfer is stalled after a whole tick without progress. `shedding` decides what that means for its connection.
-pub struct Transfer {
-    reservation: Reservation,
-    awaits: Awaits,
-    /// The tick of its start, or of its last progress.
-    tick: usize,
-    /// The bytes that it has moved since then.
-    moved_bytes: usize,
-}
-
 impl Account {
     /// `client` is `None` for a task in the background.
     pub(super) fn open(table: &Arc<ConnectionTable>, client: Option<ClientKey>) -> Self {
@@ -173,9 +158,11 @@ impl Account {
     /// The account whose [`Self::run`] polls the caller. Outside of any, the result counts nothing.
     #[inline]
     pub fn current() -> Self {
-        let current = CURRENT.take();
-        CURRENT.set(current.clone());
-        current
+        CURRENT.with(|current| {
+            let account = current.take();
+            current.set(account.clone());
+            account
+        })
     }
 
     /// Runs `work` with this account as the [current](Self::current) one. `None` if the account is that of a [`Task`],
@@ -183,7 +170,7 @@ impl Account {
     #[inline]
     pub fn run<F: Future>(&self, mut work: Pin<&mut F>) -> impl Future<Output = Option<F::Output>> {
         let mut is_first_poll = true;
-        let entered = Cell::new(self.clone());
+        let mut account = self.clone();
         poll_fn(move |cx| {
             if mem::take(&mut is_first_poll) {
                 self.with_part(|part| {
@@ -198,8 +185,10 @@ impl Account {
                 return Poll::Ready(None);
             }
             ready!(turn);
-            let _entered = Entered::new(&entered);
-            work.as_mut().poll(cx).map(Some)
+            CURRENT.with(|current| {
+                let _entered = Entered::new(current, &mut account);
+                work.as_mut().poll(cx).map(Some)
+            })
         })
     }
 
@@ -213,22 +202,6 @@ impl Account {
     #[inline]
     pub fn admits_request(&self) -> bool {
         self.ledger().is_none_or(|ledger| ledger.admits(&None))
-    }
-
-    /// Adds to what the account holds. That may shed any work, also its own.
-    #[inline]
-    pub fn reserve(&self, usage: Usage) -> Reservation {
-        self.update(Usage::default(), usage, |_, _| ());
-        Reservation { account: self.clone(), usage }
-    }
-
-    /// As [`Self::reserve`], for this many bytes of memory that wait for a peer.
-    #[inline]
-    pub fn begin_transfer(&self, awaits: Awaits, bytes: usize) -> Transfer {
-        let usage = Usage::bytes(bytes);
-        let mut tick = 0;
-        self.update(Usage::default(), usage, |held, totals| tick = held.begin_transfer(awaits, totals));
-        Transfer { reservation: Reservation { account: self.clone(), usage }, awaits, tick, moved_bytes: 0 }
     }
 
     /// An account for one stream of this connection. The stream is shed when the connection leaves its table.
@@ -530,92 +503,5 @@ impl Held {
         if awaits == Awaits::Reader && began < now {
             self.reader_resumed = Some(now);
         }
-    }
-}
-
-impl Reservation {
-    /// The account that it is a part of.
-    #[inline]
-    pub fn account(&self) -> &Account {
-        &self.account
-    }
-
-    /// Its memory in bytes.
-    #[inline]
-    pub fn bytes(&self) -> usize {
-        self.usage.bytes
-    }
-
-    /// Changes its memory, for a buffer that grows and shrinks.
-    #[inline]
-    pub fn resize(&mut self, bytes: usize) {
-        if bytes != self.usage.bytes {
-            let resized = Usage { bytes, ..self.usage };
-            self.account.update(mem::replace(&mut self.usage, resized), resized, |_, _| ());
-        }
-    }
-
-    /// Gives the whole account to the namespace of the request that this reservation counts. The account of a
-    /// connection returns to no namespace when that request ends.
-    ///
-    /// Returns whether the namespace may begin the request. If not, the reservation keeps only its memory.
-    #[inline]
-    pub fn route_to(&mut self, namespace: &Namespace) -> bool {
-        // The check comes first, so that a refused request never counts against its namespace.
-        if self.account.ledger().is_some_and(|ledger| namespace.is_some() && !ledger.admits(namespace)) {
-            let refused = Usage::bytes(self.usage.bytes);
-            self.account.update(mem::replace(&mut self.usage, refused), refused, |_, _| ());
-            return false;
-        }
-        self.account.with_part(|part| part.namespace.clone_from(namespace));
-        true
-    }
-}
-
-impl Drop for Reservation {
-    #[inline]
-    fn drop(&mut self) {
-        if self.usage != Usage::default() {
-            self.account.update(self.usage, Usage::default(), |held, _| {
-                if self.usage.requests > 0 {
-                    held.has_completed_request = true;
-                    held.own.namespace = None;
-                }
-            });
-        }
-    }
-}
-
-impl Transfer {
-    /// Changes its memory. That is no progress.
-    pub fn resize(&mut self, bytes: usize) {
-        self.reservation.resize(bytes);
-    }
-
-    /// Whether a whole tick has passed without progress.
-    pub fn is_stalled(&self) -> bool {
-        self.reservation.account.ledger().is_some_and(|ledger| self.tick + 1 < ledger.table.totals.ticks.load(Relaxed))
-    }
-
-    /// Records that this many bytes have moved.
-    pub fn advance(&mut self, bytes: usize) {
-        self.moved_bytes += bytes;
-        if self.moved_bytes >= PROGRESS_BYTES {
-            self.moved_bytes = 0;
-            self.reservation.account.update(Usage::default(), Usage::default(), |held, totals| {
-                held.end_transfer(self.awaits, self.tick, totals);
-                self.tick = held.begin_transfer(self.awaits, totals);
-            });
-        }
-    }
-}
-
-impl Drop for Transfer {
-    #[inline]
-    fn drop(&mut self) {
-        let usage = mem::take(&mut self.reservation.usage);
-        self.reservation
-            .account
-            .update(usage, Usage::default(), |held, totals| held.end_transfer(self.awaits, self.tick, totals));
     }
 }

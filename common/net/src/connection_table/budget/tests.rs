@@ -9,7 +9,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use super::*;
 use crate::{
     Awaits, Evicted, Reservation, Slot,
-    connection_table::account::{PROGRESS_BYTES, READER_TICKS_MAX},
+    connection_table::account::{READER_TICKS_MAX, reservation::PROGRESS_BYTES},
 };
 
 struct Client {
