@@ -46,7 +46,8 @@ const GUARANTEED_BYTES: usize = 32 << 10;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a caller is reported after its last refusal.
 const REPORT_TIME: Duration = Duration::from_mins(5);
-/// The callers that are reported at the same time. Clients without an identity can have any number of addresses.
+/// The callers of one total that are reported at the same time. Clients without an identity can have any number of
+/// addresses.
 const REPORTED_MAX: usize = 100;
 
 types::limits! {
@@ -78,8 +79,9 @@ struct Pool {
     held: AtomicUsize,
     callers: Mutex<HashMap<Arc<str>, Weak<Caller>>>,
     connections: Mutex<Vec<Weak<Connection>>>,
-    /// A reserve shares this with its pool.
-    refusals: Arc<Mutex<Refusals>>,
+    refusals: Mutex<Refusals>,
+    /// Each reserve has refusals of its own. So a flood of addresses in one of them hides no caller of another.
+    reserves: Mutex<Vec<CallerBudgets>>,
 }
 
 /// How often each caller was refused, and when that last happened.
@@ -125,7 +127,7 @@ struct Charge {
 impl CallerBudgets {
     /// Budgets of which nothing is in use.
     pub fn new(limits: CallerLimits) -> Self {
-        Self::with_refusals(limits, Arc::default())
+        Self(Arc::new(Pool { limits, ..Pool::default() }))
     }
 
     /// Further budgets with a small total of their own, for calls that must not compete with these. They need a
@@ -134,11 +136,9 @@ impl CallerBudgets {
     pub fn new_reserve(&self) -> Self {
         let limits =
             CallerLimits { callers_bytes_max: self.0.limits.caller_bytes_max.saturating_mul(2), ..self.0.limits };
-        Self::with_refusals(limits, self.0.refusals.clone())
-    }
-
-    fn with_refusals(limits: CallerLimits, refusals: Arc<Mutex<Refusals>>) -> Self {
-        Self(Arc::new(Pool { limits, refusals, ..Pool::default() }))
+        let reserve = Self::new(limits);
+        self.0.reserves.lock().push(reserve.clone());
+        reserve
     }
 
     /// The budget for one connection of the caller with this name, which also appears in errors, metrics and problems.
@@ -171,7 +171,18 @@ impl CallerBudgets {
 
     /// The callers that were refused in the last five minutes.
     pub fn refused(&self) -> Vec<String> {
-        self.0.refusals.lock().keys().map(ToString::to_string).collect()
+        self.refusal_counts().keys().map(ToString::to_string).collect()
+    }
+
+    /// How often each caller was refused, by these budgets and by their reserves.
+    fn refusal_counts(&self) -> BTreeMap<Arc<str>, u64> {
+        let mut counts = BTreeMap::new();
+        for budgets in self.0.reserves.lock().iter().chain([self]) {
+            for (caller, (count, _)) in &*budgets.0.refusals.lock() {
+                *counts.entry(caller.clone()).or_default() += count;
+            }
+        }
+        counts
     }
 
     /// Writes what the callers hold, and which of them were refused.
@@ -181,7 +192,7 @@ impl CallerBudgets {
         let help =
             "Calls of a caller that were refused or ended at its budget. A series ends five minutes after the last.";
         let mut shed = exposition.counter("meshstore_server_shed_total", help);
-        for (caller, (count, _)) in &*self.0.refusals.lock() {
+        for (caller, count) in &self.refusal_counts() {
             shed.with(&[("caller", caller)], count);
         }
     }

@@ -186,3 +186,15 @@ async fn a_long_message_of_a_stream_counts_while_it_arrives() {
         budget.clone().serve(request, CallKind::ClientStream, read).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_addresses_hides_no_refused_caller() {
+    let budgets = budgets();
+    let anonymous = budgets.new_reserve();
+    for address in 0..2 * REPORTED_MAX {
+        anonymous.open(&format!("address {address}"), false, None).refuse("floods");
+    }
+    budgets.open("user alice", true, None).refuse("reads nothing");
+    assert_eq!(budgets.refused().len(), REPORTED_MAX + 1);
+    assert!(budgets.refused().contains(&"user alice".to_owned()));
+}
