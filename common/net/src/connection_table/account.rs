@@ -308,7 +308,8 @@ impl Account {
     }
 
     /// Replaces `old` by `new`, and applies `change` under the same lock.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "each request calls it with constants, which remove half of it")]
+    #[inline(always)]
     fn update(&self, old: Usage, new: Usage, change: impl FnOnce(&mut Held, &Totals)) {
         let Some(Handle { ledger, task }) = self.0.as_deref() else { return };
         let totals = &ledger.table.totals;
@@ -316,7 +317,9 @@ impl Account {
             let mut held = ledger.held.lock();
             let part = held.part(*task);
             part.usage.replace(old, new);
-            if part.awaits_release
+            // Most callers pass a constant for one of the two, so only the code of a release has this check.
+            if new.bytes < old.bytes
+                && part.awaits_release
                 && let TaskState::Running(Some(waker)) = &part.task
             {
                 waker.wake_by_ref();
@@ -331,6 +334,7 @@ impl Account {
         }
     }
 
+    #[inline]
     fn with_part<T>(&self, change: impl FnOnce(&mut Part) -> T) -> Option<T> {
         self.0.as_ref().map(|handle| change(handle.ledger.held.lock().part(handle.task)))
     }
