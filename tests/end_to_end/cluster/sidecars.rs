@@ -222,6 +222,11 @@ async fn no_registration_expires_when_a_member_hangs() {
     let store = mesh.cluster.client_of(0);
     let resources = async || store.get(Get::prefix(resources::KEY_PREFIX)).await.unwrap().kvs;
     let before = resources().await;
+    let state_dir = std::path::PathBuf::from(mesh.cluster.path("details-1-state"));
+    eventually("the proxy knows other members", || async {
+        (agent::saved_servers(&state_dir).len() > 1).then_some(())
+    })
+    .await;
     mesh.cluster.member_mut(follower).process().unwrap().signal(Signal::STOP);
     let has_resumed = || async { (instance.sidecar.log().matches("workload registered").count() > 1).then_some(()) };
     eventually("the proxy fails over", has_resumed).await;
