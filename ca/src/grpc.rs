@@ -43,7 +43,7 @@ pub use proofs::proof_service;
 use crate::{
     ca_log::{AttestedPod, IssuedRecord, Rejection},
     csr::CSR_BYTES_MAX,
-    issuer::{IssueError, Issuer, LaggingProxies},
+    issuer::{IssueError, Issuer, LaggingProxies, Verifier},
     log::LogError,
     registration_policy::RegistrationPolicy,
     signer::{ExternalCa, PlugInError, SignError},
@@ -237,7 +237,7 @@ impl CertificateAuthority for CaAdminService {
 
     async fn prove(&self, request: Request<ProveRequest>) -> Result<Response<ProveResponse>, Status> {
         self.require_admin(&request)?;
-        identities::prove(&self.0, request.into_inner()).await.map(Response::new)
+        identities::prove(&self.0, Verifier::Administrator, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_join_tokens(

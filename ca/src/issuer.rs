@@ -36,7 +36,7 @@ use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain, UserRole};
 pub use bundle_publisher::publish_trust_bundle;
 pub use ca_log_clock::keep_ca_log_time;
 pub use credential::{Certificate, Credential};
-pub(crate) use proofs::Proof;
+pub(crate) use proofs::{Proof, Verifier};
 pub use revocation::RevocationCounts;
 pub use rotation::{CaStatus, LaggingProxies, LaggingProxiesError, run_rotation};
 pub use server_identity::{ServerIdentity, ServerIdentityError};

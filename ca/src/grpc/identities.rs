@@ -13,7 +13,7 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 use super::{invalid, requested_ttl, status};
 use crate::{
     ca_log::{Caller, IssuedQuery, LeafIndex, ListedCertificate, Revocation, TokenId, UnusedToken, is_server},
-    issuer::{IssueError, Issuer, Proof},
+    issuer::{IssueError, Issuer, Proof, Verifier},
     profile::decode_hex,
     time::Time,
 };
@@ -125,10 +125,14 @@ pub(super) async fn issue_certificate(
     })
 }
 
-pub(super) async fn prove(issuer: &Arc<Issuer>, request: ProveRequest) -> Result<ProveResponse, Status> {
+pub(super) async fn prove(
+    issuer: &Arc<Issuer>,
+    verifier: Verifier,
+    request: ProveRequest,
+) -> Result<ProveResponse, Status> {
     let serial = parse_serial(&request.serial)?;
     let Proof { tree_head, inclusion, consistency } =
-        issuer.prove(serial, request.first_tree_size).await.map_err(status)?;
+        issuer.prove(verifier, serial, request.first_tree_size).await.map_err(status)?;
     let hashes = |path: Vec<[u8; 32]>| path.into_iter().map(|hash| hash.to_vec().into()).collect();
     let (leaf_index, leaf_input, audit_path) = match inclusion {
         Some(found) => (found.leaf_index.get(), found.entry, hashes(found.path)),

@@ -9,10 +9,10 @@ use proto::ca::{
 use tonic::{Request, Response, Status};
 
 use super::{MESSAGE_BYTES_MAX, identities};
-use crate::issuer::Issuer;
+use crate::issuer::{Issuer, Verifier};
 
-/// Signs tree heads, and proves entries whose serial numbers the caller knows. The listener decides which clients may
-/// call it.
+/// Signs tree heads, and proves the entries of workloads whose serial numbers the caller knows. It is for peer
+/// clusters, and the listener decides which clients may call it.
 pub fn proof_service(issuer: Arc<Issuer>) -> ProofsServer<impl Proofs> {
     ProofsServer::new(ProofService(issuer)).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
@@ -22,6 +22,6 @@ struct ProofService(Arc<Issuer>);
 #[tonic::async_trait]
 impl Proofs for ProofService {
     async fn prove(&self, request: Request<ProveRequest>) -> Result<Response<ProveResponse>, Status> {
-        identities::prove(&self.0, request.into_inner()).await.map(Response::new)
+        identities::prove(&self.0, Verifier::Peer, request.into_inner()).await.map(Response::new)
     }
 }

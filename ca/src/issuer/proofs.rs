@@ -1,6 +1,7 @@
 //! Proofs for external verifiers: see [`crate::proof`].
 
 use bytes::Bytes;
+use types::SpiffeId;
 
 use super::{IssueError, Issuer};
 use crate::{ca_log::LeafIndex, proof::SignedTreeHead};
@@ -27,13 +28,33 @@ pub(crate) struct InclusionProof {
     pub(crate) path: Vec<[u8; 32]>,
 }
 
+/// Who asks for a proof.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verifier {
+    /// It may see every entry.
+    Administrator,
+    /// A peer cluster. It sees only the entries of workloads, because the others name this cluster's users and hosts.
+    Peer,
+}
+
+impl Verifier {
+    fn may_see(self, id: &SpiffeId) -> bool {
+        self == Self::Administrator || !id.is_reserved()
+    }
+}
+
 impl Issuer {
     /// Proves that the CA log contains the certificate `serial`, and that its first `first_size` entries are a prefix
     /// of the current tree; 0 for no such proof.
     ///
     /// # Errors
     /// [`IssueError::NotFound`] if the CA log does not have the certificate or the hashes for the proof.
-    pub(crate) async fn prove(&self, serial: Option<[u8; 16]>, first_size: u64) -> Result<Proof, IssueError> {
+    pub(crate) async fn prove(
+        &self,
+        verifier: Verifier,
+        serial: Option<[u8; 16]>,
+        first_size: u64,
+    ) -> Result<Proof, IssueError> {
         self.log.read_barrier().await?;
         let ca = self.ca.clone();
         let ca_log = self.ca_log.clone();
@@ -48,15 +69,16 @@ impl Issuer {
                 )));
             };
             let inclusion = serial.map(|serial| {
-                let issued = ca_log.with_serial(&serial)?.ok_or_else(|| {
+                let issued = ca_log.with_serial(&serial)?.filter(|issued| verifier.may_see(&issued.record.spiffe_id));
+                let issued = issued.ok_or_else(|| {
                     IssueError::NotFound(format!(
                         "the CA log has no certificate with the serial number {}: another mesh issued it, or it has expired",
                         const_hex::encode(serial)
                     ))
                 })?;
                 let leaf_index = issued.record.leaf_index;
-let entry = ca_log.entry(leaf_index)?;
-let path = ca_log.inclusion_proof(leaf_index, size)?;
+                let entry = ca_log.entry(leaf_index)?;
+                let path = ca_log.inclusion_proof(leaf_index, size)?;
                 let (Some(entry), Some(path)) = (entry, path) else {
                     return Err(IssueError::NotFound(format!(
                         "the CA log cannot prove entry {leaf_index}: its record or its hashes were pruned"

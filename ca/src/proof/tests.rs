@@ -4,6 +4,7 @@ use super::*;
 use crate::{
     CaLogCommand, CaLogView, Labels, LeafIndex,
     ca_log::CreateToken,
+    issuer::Verifier,
     testing::{START, TestCa, TestLog, ca_init, csr, id, time},
 };
 
@@ -59,7 +60,7 @@ async fn a_certificate_is_proven_to_be_in_the_ca_log() {
     }
     let roots = [issued[0].roots[0].clone()];
     for (number, certificate) in (1..).zip(&issued) {
-        let proof = setup.issuer.prove(Some(certificate.record.serial), number).await.unwrap();
+        let proof = setup.issuer.prove(Verifier::Administrator, Some(certificate.record.serial), number).await.unwrap();
         let head = proof.tree_head.head;
         let inclusion = proof.inclusion.unwrap();
         proof.tree_head.verify(&roots).unwrap();
@@ -74,17 +75,28 @@ async fn a_certificate_is_proven_to_be_in_the_ca_log() {
             assert_eq!(rejected, Err(ProofError::NotIncluded), "{number}");
         }
     }
-    let unknown = setup.issuer.prove(Some([1; 16]), 0).await.unwrap_err().to_string();
+    let unknown = setup.issuer.prove(Verifier::Administrator, Some([1; 16]), 0).await.unwrap_err().to_string();
     assert!(unknown.contains("no certificate with the serial number 0101"), "{unknown}");
-    let unknown = setup.issuer.prove(None, 99).await.unwrap_err().to_string();
+    let unknown = setup.issuer.prove(Verifier::Administrator, None, 99).await.unwrap_err().to_string();
     assert!(unknown.contains("first 99 entries"), "{unknown}");
+}
+
+#[tokio::test]
+async fn a_peer_gets_proofs_only_for_workloads() {
+    let setup = TestCa::new();
+    for (namespace, is_shown) in [("default", true), (types::SYSTEM_NAMESPACE, false), (types::HOSTS_NAMESPACE, false)]
+    {
+        let serial = setup.issuer.renew(id(namespace, "viewer-alice"), None, csr(), None).await.unwrap().record.serial;
+        assert!(setup.issuer.prove(Verifier::Administrator, Some(serial), 0).await.is_ok());
+        assert_eq!(setup.issuer.prove(Verifier::Peer, Some(serial), 0).await.is_ok(), is_shown, "{namespace}");
+    }
 }
 
 #[tokio::test]
 async fn a_tree_head_is_signed_by_a_key_of_the_mesh() {
     let setup = TestCa::new();
     let root = [setup.ca_log.ca_init().unwrap().unwrap().root];
-    let signed = setup.issuer.prove(None, 0).await.unwrap().tree_head;
+    let signed = setup.issuer.prove(Verifier::Administrator, None, 0).await.unwrap().tree_head;
     signed.verify(&root).unwrap();
     let other_root = [TestCa::new().ca_log.ca_init().unwrap().unwrap().root];
     assert_eq!(signed.verify(&other_root), Err(ProofError::Signer));

@@ -5,6 +5,7 @@ use std::{fs, process::Command, sync::Arc, time::SystemTime};
 use super::*;
 use crate::{
     CaLogCommand, CaPhase, Certificate, IssueError, Issuer, Limits, Rejection, RevocationTarget, RotationStep,
+    issuer::Verifier,
     testing::{TestCa, TestLog, csr, empty_key_store, id, trust_domain},
 };
 
@@ -118,7 +119,7 @@ async fn each_type_of_key_signs_certificates_crls_jwts_and_tree_heads() {
         let output = pki.try_openssl("verify -crl_check -CAfile bundle.pem -untrusted leaf.pem leaf.pem");
         assert!(String::from_utf8_lossy(&output.stderr).contains("certificate revoked"), "{output:?}");
 
-        issuer.prove(None, 0).await.unwrap().tree_head.verify(&leaf.roots).unwrap();
+        issuer.prove(Verifier::Administrator, None, 0).await.unwrap().tree_head.verify(&leaf.roots).unwrap();
         issuer.issue_jwt_svid(&admin, None, &admin, vec!["db".to_owned()], None).await.unwrap();
         let keys: jsonwebtoken::jwk::JwkSet = serde_json::from_str(&issuer.bundle().unwrap()).unwrap();
         assert_eq!(keys.keys.len(), 4, "a root and a JWT key of both CAs");
