@@ -92,6 +92,10 @@ impl TenantQuota {
             None => resources.remove(path),
         };
         *replaced = replaced.wrapping_add(before.unwrap_or_default());
+        // A peer chooses the namespaces of its exports. They count only against the limits of that peer.
+        if key.id().is_some_and(|id| [Kind::ServiceImport, Kind::PeerState].contains(&id.kind)) {
+            return;
+        }
         let namespace = namespace_of(&key);
         for sum in [total, namespaces.entry(namespace.to_owned()).or_default()] {
             *sum = *sum + bytes.unwrap_or_default() - before.unwrap_or_default();
@@ -202,6 +206,12 @@ mod tests {
         ];
         let (writes, expected): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
         assert_eq!(quota.check(&writes, false), expected);
+    }
+
+    #[test]
+    fn the_imports_of_a_peer_count_against_no_namespace() {
+        let quota = quota_with(&[write(Kind::ServiceImport, "bank", "padded.west", Some(3 * MAX))]);
+        assert_eq!(quota.check(&[write(Kind::Service, "bank", "new", Some(100))], false), [Ok(())]);
     }
 
     #[test]
