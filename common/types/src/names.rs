@@ -87,6 +87,8 @@ pub const SNI_KEY: &str = "server_name";
 /// The field of an endpoint's [`DISCOVERY_METADATA`] with the DNS name of its instance below a clusterset host:
 /// `INSTANCE.CLUSTER`.
 pub const HOSTNAME_KEY: &str = "hostname";
+/// The end of each SNI by which an east-west gateway routes.
+pub const PEER_SNI_SUFFIX: &str = ".peer";
 /// The SNI with which a server calls the servers of a peer. An east-west gateway routes by it, and the control plane
 /// port offers such a client only the services for peers.
 pub const PEERING_SNI: &str = "servers.peer";

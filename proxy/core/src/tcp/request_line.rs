@@ -22,7 +22,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::ConnectAttempt;
+use super::{ConnectAttempt, peer_name::has_peer_name};
 
 /// Maximum number of initial bytes that are inspected: one record of TLS.
 pub(crate) const INSPECTED_BYTES_MAX: usize = 16 << 10;
@@ -69,18 +69,40 @@ pub(crate) struct TcpClient {
     socket: BufferedSocket,
     /// What has been read, while that is undecided.
     start: Option<Vec<u8>>,
+    /// Whether its first bytes are held back, because they may be a `ClientHello` for a peer's name.
+    holds_start: bool,
 }
 
 impl TcpClient {
     /// Without `rejects_http`, all bytes pass.
     pub(crate) fn new(socket: BufferedSocket, rejects_http: bool) -> Self {
-        Self { socket, start: rejects_http.then(Vec::new) }
+        Self { socket, start: rejects_http.then(Vec::new), holds_start: false }
+    }
+
+    /// As [`Self::new`], for a connection to the proxy's own workload. Reading also fails if it has come through an
+    /// east-west gateway, and the proxy has not terminated its TLS.
+    pub(crate) fn inbound(socket: BufferedSocket, rejects_http: bool) -> Self {
+        Self { holds_start: matches!(socket.io, Io::Plain(_)), ..Self::new(socket, rejects_http) }
+    }
+
+    fn poll_start(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.holds_start {
+            match has_peer_name(&self.socket.input) {
+                Poll::Ready(false) => self.holds_start = false,
+                Poll::Pending if self.socket.input.len() < INSPECTED_BYTES_MAX => {
+                    self.holds_start = ready!(self.socket.poll_fill(cx))? > 0;
+                }
+                _ => return Poll::Ready(Err(io::Error::other("the client has asked for a name of a peer cluster"))),
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncRead for TcpClient {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        ready!(this.poll_start(cx))?;
         let before = buffer.filled().len();
         ready!(Pin::new(&mut this.socket).poll_read(cx, buffer))?;
         let Some(start) = &mut this.start else { return Poll::Ready(Ok(())) };

@@ -98,7 +98,11 @@ impl ActiveConnection<'_> {
                 let mut socket = BufferedSocket::new(io);
                 let is_undeclared = self.is_undeclared();
                 if let Some(attempt) = self.connect(config, &mut socket, is_undeclared).await? {
-                    return self.serve_tcp(config, TcpClient::new(socket, is_undeclared), attempt).await.map(|()| None);
+                    let client = match self.config().direction {
+                        Direction::Inbound => TcpClient::inbound(socket, is_undeclared),
+                        Direction::Outbound => TcpClient::new(socket, false),
+                    };
+                    return self.serve_tcp(config, client, attempt).await.map(|()| None);
                 }
                 self.switch_to_http().await?;
                 socket
