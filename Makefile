@@ -124,7 +124,7 @@ test-production: setup-hosts build ## As root: installs the .deb on hosts with s
 
 test-upgrade: setup-test-all $(dashboard) ## Builds the previous release, and upgrades servers and proxies from it under load
 	previous=$$(scripts/previous-release.sh) || exit; export MESHSTORE_PREVIOUS_RELEASE=$$previous; \
-	  $(nextest) --ignore-default-filter --run-ignored all upgrades:: previous_release::
+	  $(nextest) --ignore-default-filter --run-ignored all upgrades:: previous_release
 
 bench: PROFILE := release
 bench: export ETCD := $(or $(ETCD),$(TOOLS)/etcd-bench)

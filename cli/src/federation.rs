@@ -20,6 +20,7 @@ pub(crate) enum Federation {
     #[command(visible_alias = "list")]
     Status(status::StatusArgs),
     Verify(peers::VerifyArgs),
+    Reset(peers::ResetArgs),
     Remove(peers::RemoveArgs),
 }
 
@@ -33,6 +34,7 @@ impl Federation {
             Self::Unexport(arguments) => arguments.run().await,
             Self::Status(arguments) => arguments.run().await,
             Self::Verify(arguments) => arguments.run().await,
+            Self::Reset(arguments) => arguments.run().await,
             Self::Remove(arguments) => arguments.run().await,
         }
     }

@@ -4,10 +4,11 @@
 
 pub use proto::federation::{
     Addresses, Gateway, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, ListLaggingResponse, ListPeersResponse,
-    PeerClusterInfo, PeerStatus, VerifyRequest, VerifyResponse,
+    PeerClusterInfo, PeerStatus, UnusedPeeringToken, VerifyRequest, VerifyResponse,
 };
 use proto::federation::{
-    DescribeClusterRequest, ListLaggingRequest, ListPeersRequest, federation_client::FederationClient,
+    DescribeClusterRequest, ListLaggingRequest, ListPeersRequest, RemovePeerRequest, ResetTrustRequest,
+    federation_client::FederationClient,
 };
 
 use crate::{
@@ -30,6 +31,25 @@ impl Client {
     /// [`ClientError::Rejected`] if the other cluster cannot be reached, or either side rejects the other.
     pub async fn federation_join(&self, request: JoinRequest) -> Result<JoinResponse, ClientError> {
         rpc!(self, Retry::IfUnsent, FederationClient::join(request))
+    }
+
+    /// Forgets the roots and revocations of the peer with this name. It starts again from the roots in its
+    /// `ClusterPeer`.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if there is no such peer, or if Kubernetes owns its `ClusterPeer`.
+    pub async fn federation_reset(&self, name: &str) -> Result<(), ClientError> {
+        let request = ResetTrustRequest { name: name.to_owned() };
+        rpc!(self, Retry::IfUnsent, FederationClient::reset_trust(request)).map(drop)
+    }
+
+    /// Deletes the peer with this name, all that was learned from it, and the peering token for that name.
+    ///
+    /// # Errors
+    /// As [`Client::federation_reset`].
+    pub async fn federation_remove(&self, name: &str) -> Result<(), ClientError> {
+        let request = RemovePeerRequest { name: name.to_owned() };
+        rpc!(self, Retry::IfUnsent, FederationClient::remove_peer(request)).map(drop)
     }
 
     /// The name, trust bundle and addresses by which other clusters peer with this one. `own` overrides the addresses.

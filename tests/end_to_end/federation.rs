@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 mod failures;
+mod hostile;
 mod identity;
 mod instances;
 mod measurements;

@@ -184,6 +184,10 @@ removal() {
     $cluster kubectl delete clusterpeers --all
     $cluster expect 'No peers' "$MESHSTORE" federation status
   done
+  # Both remember the other's revocations, and so its name.
+  east refused --trust-domain "$MESHSTORE" federation generate-token west
+  east "$MESHSTORE" federation remove west
+  west "$MESHSTORE" federation remove east
   east "$MESHSTORE" federation generate-token west | west "$MESHSTORE" federation join -
   west expect 'from east' get client http://web.default.east.mesh/
 

@@ -3,7 +3,7 @@
 use tracing::warn;
 
 use super::{IssueError, Issuer};
-use crate::{ca_log::CaPhase, signer::SignError};
+use crate::{ca_log::CaPhase, signer::SignError, time::Time};
 
 /// The roots and the revocation lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +24,12 @@ impl TrustBundleSnapshot {
 }
 
 impl Issuer {
+    /// When the certificate with this serial number expires. `None` if the CA log has no record of it. Blocks: do not
+    /// call it on an async worker.
+    pub fn expiry_of(&self, serial: &[u8; 16]) -> Result<Option<Time>, IssueError> {
+        Ok(self.ca_log.with_serial(serial)?.map(|issued| issued.record.not_after))
+    }
+
     /// The current roots and revocation lists. Blocks: do not call it on an async worker.
     pub fn trust_bundle(&self) -> Result<TrustBundleSnapshot, IssueError> {
         // Read first, so that the rest is at least as new.

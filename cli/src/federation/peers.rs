@@ -21,7 +21,7 @@ use crate::{
     document::{Output, manifest},
     duration,
     failure::{Exit, Failure},
-    mesh::{AdminFlags, delete_one, failed},
+    mesh::{AdminFlags, failed},
 };
 
 /// How long a command waits for other clusters, and how often it polls meanwhile.
@@ -47,7 +47,17 @@ impl AdvertisedAddresses {
     }
 }
 
+#[derive(Debug, clap::Args)]
+struct Confirmation {
+    /// The trust domain that the other cluster must have. It is required if a peer, an export, a route or a policy has
+    /// that cluster's name or trust domain already. An existing peer with its name is replaced, and its trust is reset
+    #[arg(long, value_name = "DOMAIN")]
+    trust_domain: Option<String>,
+}
+
 /// Prints a peering token for 'federation join' in another cluster; it is secret, and can be used once
+///
+/// It replaces an earlier token for the same name. 'federation status' lists the unused tokens.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation generate-token west --advertise mesh.east.example:15012")]
 pub(crate) struct GenerateTokenArgs {
@@ -56,6 +66,8 @@ pub(crate) struct GenerateTokenArgs {
     /// Time until the peering token expires
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration::parse)]
     ttl: Duration,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     own: AdvertisedAddresses,
     #[command(flatten)]
@@ -66,7 +78,8 @@ impl GenerateTokenArgs {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let own = Some(self.own.resolve(&mut self.admin)?);
         let ttl_seconds = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
-        let request = GeneratePeeringTokenRequest { name: self.name.clone(), ttl_seconds, own };
+        let trust_domain = self.confirmation.trust_domain.unwrap_or_default();
+        let request = GeneratePeeringTokenRequest { name: self.name.clone(), ttl_seconds, own, trust_domain };
         let token = self.admin.client().await?.generate_peering_token(request).await.map_err(failed)?;
         writeln!(
             io::stderr(),
@@ -88,6 +101,8 @@ pub(crate) struct JoinArgs {
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
     own: AdvertisedAddresses,
     #[command(flatten)]
     admin: AdminFlags,
@@ -97,7 +112,8 @@ impl JoinArgs {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let own = Some(self.own.resolve(&mut self.admin)?);
         let token = if self.token == "-" { io::read_to_string(io::stdin())? } else { self.token };
-        let request = JoinRequest { token, name: self.name.unwrap_or_default(), own };
+        let trust_domain = self.confirmation.trust_domain.unwrap_or_default();
+        let request = JoinRequest { token, name: self.name.unwrap_or_default(), own, trust_domain };
         let client = self.admin.client().await?;
         let JoinResponse { name, trust_domain } = client.federation_join(request).await.map_err(failed)?;
         writeln!(io::stdout(), "Joined {name}, whose trust domain is {trust_domain}.")?;
@@ -143,7 +159,13 @@ impl ManifestArgs {
         let cluster = self.admin.reader().await?.describe_cluster(own).await.map_err(failed)?;
         let Addresses { servers, gateways } = cluster.addresses.unwrap_or_default();
         let id = Id::new(Kind::ClusterPeer, PEERS_NAMESPACE, &self.name.unwrap_or(cluster.name));
-        let peer = ClusterPeer { trust_domain: cluster.trust_domain, roots: cluster.roots, servers, gateways };
+        let peer = ClusterPeer {
+            trust_domain: cluster.trust_domain,
+            roots: cluster.roots,
+            servers,
+            gateways,
+            trust_resets: 0,
+        };
         self.output.print(&manifest(&Resource::new(id, Spec::ClusterPeer(peer))), &mut io::stdout().lock(), |_| Ok(()))
     }
 }
@@ -177,7 +199,26 @@ pub(crate) async fn await_acknowledgements(client: &Client, only: Option<&str>) 
     }
 }
 
-/// Stops trusting a peer and removes its services; the peer need not be reachable
+/// Forgets the roots and revocations of a peer, after it was restored from a backup or bootstrapped again
+///
+/// The peering starts again from the roots in the peer's manifest, so apply its current one first.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  meshstore federation reset west")]
+pub(crate) struct ResetArgs {
+    /// Name of the peer
+    name: String,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+impl ResetArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        self.admin.client().await?.federation_reset(&self.name).await.map_err(failed)?;
+        Ok(writeln!(io::stdout(), "Reset the trust in {}. Traffic resumes when its trust bundle arrives.", self.name)?)
+    }
+}
+
+/// Stops trusting a peer, and removes its services, its revocations and its peering token; it need not be reachable
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation remove west")]
 pub(crate) struct RemoveArgs {
@@ -189,7 +230,8 @@ pub(crate) struct RemoveArgs {
 
 impl RemoveArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        delete_one(self.admin, "ClusterPeer", PEERS_NAMESPACE, &self.name).await
+        self.admin.client().await?.federation_remove(&self.name).await.map_err(failed)?;
+        Ok(writeln!(io::stdout(), "Removed {}.", self.name)?)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use client::federation::ListPeersResponse;
+use client::federation::{ListPeersResponse, UnusedPeeringToken};
 use observe::PeerDescription;
 use serde::Serialize;
 
@@ -10,14 +10,14 @@ use crate::{
     document::Output,
     failure::Failure,
     mesh::{AdminFlags, failed},
-    output::table::columns,
+    output::{cell::timestamp, table::columns},
 };
 
 pub(super) fn no_gateway() -> String {
     format!("no peer reaches this cluster's services yet: {}", compiler::east_west_gateway::NO_GATEWAY_HINT)
 }
 
-/// Shows each peering: its state, its lag, the peer's gateways, and the shared services
+/// Shows each peering: its state, its lag, the peer's gateways, and the shared services; also the unused tokens
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation status")]
 pub(crate) struct StatusArgs {
@@ -33,22 +33,47 @@ struct FederationStatus {
     peers: Vec<PeerDescription>,
     /// The addresses of this cluster's east-west gateways.
     gateways: Vec<String>,
+    tokens: Vec<UnusedToken>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct UnusedToken {
+    name: String,
+    /// Empty if the other cluster may have any new one.
+    trust_domain: String,
+    /// In RFC 3339.
+    expires: String,
 }
 
 impl StatusArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let ListPeersResponse { peers, gateways, .. } =
+        let ListPeersResponse { peers, gateways, tokens } =
             self.admin.reader().await?.federation_peers().await.map_err(failed)?;
+        let token = |UnusedPeeringToken { name, trust_domain, expires_at }| UnusedToken {
+            name,
+            trust_domain,
+            expires: timestamp(expires_at),
+        };
         let status = FederationStatus {
             peers: peers.into_iter().map(Into::into).collect(),
             gateways: gateways.into_iter().map(|gateway| gateway.address).collect(),
+            tokens: tokens.into_iter().map(token).collect(),
         };
         self.output.print(&status, &mut io::stdout().lock(), |out| print(&status, out))
     }
 }
 
-/// Prints one row for each peer, then the problems, and then the shared services.
-fn print(FederationStatus { peers, gateways }: &FederationStatus, out: &mut dyn Write) -> io::Result<()> {
+/// Prints the tokens, one row for each peer, then the problems, and then the shared services.
+fn print(FederationStatus { peers, gateways, tokens }: &FederationStatus, out: &mut dyn Write) -> io::Result<()> {
+    if !tokens.is_empty() {
+        let row = |token: &UnusedToken| {
+            let trust_domain = if token.trust_domain.is_empty() { "any new one" } else { &token.trust_domain };
+            vec![token.name.clone(), trust_domain.to_owned(), token.expires.clone()]
+        };
+        columns(&["UNUSED TOKEN FOR", "TRUST DOMAIN", "EXPIRES"], &tokens.iter().map(row).collect::<Vec<_>>(), out)?;
+        writeln!(out)?;
+    }
     if peers.is_empty() {
         return writeln!(io::stderr(), "No peers. 'meshstore federation generate-token NAME' creates a peering token.");
     }

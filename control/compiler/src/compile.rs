@@ -359,7 +359,7 @@ impl CompiledMesh {
             }
         };
         secrets.extend(clusters::transport::secrets(&self.mesh, proxy));
-        secrets.extend(Peer::all(&self.snapshot).iter().filter(|peer| peer.is_trusted()).map(tls::peer_bundle_secret));
+        secrets.extend(Peer::all(&self.snapshot).iter().filter_map(tls::peer_bundle_secret));
         secrets.extend(tls::external_cas_secret(&self.snapshot.mesh_config.external_cas(&self.trust_domain)));
         let checks_api_keys = *node_type == NodeType::Gateway && proxy.client.has(Feature::LimitFilters);
         let api_secrets = if checks_api_keys { self.api_clients() } else { Arc::default() };

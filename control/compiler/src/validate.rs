@@ -15,6 +15,7 @@ mod export_conditions;
 mod gateway_api_status;
 mod mesh_wide_mtls;
 mod mtls_conflicts;
+mod peer_edits;
 mod proxyless;
 mod references;
 mod shared_proxies;
@@ -137,6 +138,8 @@ fn run_checks(
         result.warnings.extend(unenforceable.into_iter().map(|warning| parsed.origin.locate(warning)));
         let unmatched = unmatched_selectors::warning(&parsed.resource, &after.snapshot);
         result.warnings.extend(unmatched.map(|warning| parsed.origin.locate(warning)));
+        let peer_edit = peer_edits::warning(&parsed.resource, &before.snapshot, &after.snapshot);
+        result.warnings.extend(peer_edit.map(|warning| parsed.origin.locate(warning)));
         let empty_subsets = empty_subsets::warnings(&parsed.resource, after);
         result.warnings.extend(empty_subsets.into_iter().map(|warning| parsed.origin.locate(warning)));
     }

@@ -1,6 +1,6 @@
 //! Federation state in the configuration, for the crate that connects to the peers.
 //!
-//! Owns: the translation between the messages of peers and the resources `PeerState` and `ServiceImport`.
+//! Owns: the translation between the messages of peers and the resource `ServiceImport`.
 //! In:   each compiled revision.
 //! Out:  the peers, what this cluster exports to each, and changes that store what a peer has sent.
 //!
@@ -11,20 +11,20 @@ pub(crate) mod imports;
 
 use std::sync::Arc;
 
-use client::{Compare, Comparison};
+use client::ClientError;
 use compiler::{CompiledMesh, Peer, east_west_gateway};
 use proto::federation::{ExportedService, Gateway};
 use resources::{
-    Id, Kind,
+    Id, Kind, Resource, StoredResource,
     kinds::{
-        config_map::DEFAULT_TRUST_DOMAIN, peer_state::PeerState, service_export::ServiceExport,
-        service_import::ServiceImport,
+        cluster_peer::PEERS_NAMESPACE, config_map::DEFAULT_TRUST_DOMAIN, peer_state::PeerState,
+        service_export::ServiceExport, service_import::ServiceImport,
     },
 };
 use tokio::sync::watch;
 use types::Revision;
 
-use crate::config_store::Change;
+use crate::ConfigStore;
 
 pub use imports::{Import, ImportError, put_import, read_imports};
 
@@ -35,17 +35,6 @@ pub struct FederationWatch(pub(crate) watch::Receiver<Option<Arc<CompiledMesh>>>
 /// Peers, exports and imports at one revision.
 #[derive(Clone, Debug)]
 pub struct FederationView(Arc<CompiledMesh>);
-
-/// The orphaned resources of a peer that has been removed.
-#[derive(Debug)]
-pub struct OrphanedPeer {
-    /// The name of the peer.
-    pub peer: String,
-    /// The condition that it has not been added again.
-    pub is_removed: Comparison,
-    /// The `PeerState` goes last, so the peer stays orphaned until all its resources are deleted.
-    pub deletions: Vec<Change>,
-}
 
 impl FederationWatch {
     /// The newest configuration. Waits until this member has read one.
@@ -74,6 +63,14 @@ impl FederationWatch {
 }
 
 impl FederationView {
+    /// The configuration with all that administrators have applied so far, through any member.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn newest(config_store: &ConfigStore) -> Result<Self, ClientError> {
+        config_store.newest().await.map(Self)
+    }
+
     /// All peers, ordered by name.
     pub fn peers(&self) -> Vec<Peer> {
         Peer::all(&self.0.snapshot)
@@ -117,27 +114,30 @@ impl FederationView {
         all.map(|(stored, _)| format!("{}/{}", stored.id().namespace, stored.id().name)).collect()
     }
 
-    /// The hosts of the services that `peer` exports to this cluster.
-    pub fn imported_hosts(&self, peer: &Peer) -> Vec<String> {
+    /// The hosts of the services that the peer with this name exports to this cluster.
+    pub fn imported_hosts(&self, peer: &str) -> Vec<String> {
         let ids = self.0.snapshot.all::<ServiceImport>().map(|(stored, _)| stored.id());
-        let is_of_peer = |id: &&Id| ServiceImport::service_and_peer(id).is_some_and(|(_, name)| name == peer.name());
+        let is_of_peer = |id: &&Id| ServiceImport::service_and_peer(id).is_some_and(|(_, name)| name == peer);
         ids.filter(is_of_peer).filter_map(ServiceImport::host_name).collect()
     }
 
-    /// The orphaned resources of peers that have been removed.
-    pub fn orphaned_peers(&self) -> Vec<OrphanedPeer> {
+    /// All resources.
+    pub fn resources(&self) -> impl Iterator<Item = &Resource> {
+        self.0.snapshot.iter().map(|stored| &stored.own().resource)
+    }
+
+    /// The `ClusterPeer` with this name, or else the `PeerState` that a deleted one has left.
+    pub fn known_as(&self, name: &str) -> Option<&StoredResource> {
+        let stored = |kind| self.0.snapshot.get(&Id::new(kind, PEERS_NAMESPACE, name)).map(Arc::as_ref);
+        stored(Kind::ClusterPeer).or_else(|| stored(Kind::PeerState))
+    }
+
+    /// The names of the peers whose `ClusterPeer` is deleted, and whose imports are not deleted yet.
+    pub fn orphaned_peers(&self) -> Vec<String> {
         let snapshot = &self.0.snapshot;
-        let states = snapshot.all::<PeerState>().map(|(stored, _)| stored.id());
-        let orphaned = |state: &Id| {
-            let imports = imports::in_snapshot(snapshot, &state.name);
-            OrphanedPeer {
-                peer: state.name.clone(),
-                is_removed: Compare::version(Id { kind: Kind::ClusterPeer, ..state.clone() }.key()).equal(0),
-                deletions: imports.iter().map(Import::delete).chain([Change::delete(state)]).collect(),
-            }
-        };
-        let is_stored = |state: &Id| snapshot.stored_ids(Kind::ClusterPeer).any(|peer| peer.name == state.name);
-        states.filter(|state| !is_stored(state)).map(orphaned).collect()
+        let names = snapshot.all::<PeerState>().map(|(stored, _)| &stored.id().name);
+        let is_deleted = |name: &&String| snapshot.stored_ids(Kind::ClusterPeer).all(|peer| peer.name != **name);
+        names.filter(is_deleted).filter(|name| !self.imported_hosts(name).is_empty()).cloned().collect()
     }
 }
 

@@ -7,15 +7,16 @@ use control::require_role;
 use proto::ca::{ProveRequest, proofs_client::ProofsClient};
 use proto::federation::{
     DescribeClusterRequest, GeneratePeeringTokenRequest, GeneratePeeringTokenResponse, JoinRequest, JoinResponse,
-    ListLaggingRequest, ListLaggingResponse, ListPeersRequest, ListPeersResponse, PeerClusterInfo, VerifyRequest,
-    VerifyResponse, federation_server::Federation,
+    LaggingPeer, ListLaggingRequest, ListLaggingResponse, ListPeersRequest, ListPeersResponse, PeerClusterInfo,
+    RemovePeerRequest, RemovePeerResponse, ResetTrustRequest, ResetTrustResponse, VerifyRequest, VerifyResponse,
+    federation_server::Federation,
 };
 use tonic::{Request, Response, Status};
 use types::UserRole;
 
 use crate::{
-    Config, PeerStatusReader, acknowledgement, ca_log, dial, error::VerifyError, peering_token, status::PeeringStatus,
-    unavailable,
+    Config, PeerStatusReader, acknowledgement, ca_log, dial, error::VerifyError, peering_token, removal,
+    status::PeeringStatus, unavailable,
 };
 
 pub(crate) struct AdminService(pub(crate) Arc<Config>);
@@ -39,6 +40,18 @@ impl Federation for AdminService {
         Ok(proto::audited(response, event))
     }
 
+    async fn reset_trust(&self, request: Request<ResetTrustRequest>) -> Result<Response<ResetTrustResponse>, Status> {
+        let name = &request.get_ref().name;
+        removal::reset_trust(&self.0, name, &require_role(&request, UserRole::Administrator)?).await?;
+        Ok(proto::audited(ResetTrustResponse {}, format!("reset the trust in the cluster {name}")))
+    }
+
+    async fn remove_peer(&self, request: Request<RemovePeerRequest>) -> Result<Response<RemovePeerResponse>, Status> {
+        let name = &request.get_ref().name;
+        removal::remove(&self.0, name, &require_role(&request, UserRole::Administrator)?).await?;
+        Ok(proto::audited(RemovePeerResponse {}, format!("removed the peer {name}")))
+    }
+
     async fn describe_cluster(
         &self,
         request: Request<DescribeClusterRequest>,
@@ -50,7 +63,8 @@ impl Federation for AdminService {
     async fn list_peers(&self, request: Request<ListPeersRequest>) -> Result<Response<ListPeersResponse>, Status> {
         require_role(&request, UserRole::Viewer)?.namespaces().require("")?;
         let statuses = PeerStatusReader::new(self.0.store.clone(), self.0.configuration.clone());
-        statuses.read().await.map(Response::new).map_err(unavailable)
+        let peers = statuses.read().await.map_err(unavailable)?;
+        Ok(Response::new(ListPeersResponse { tokens: peering_token::list(&self.0).await?, ..peers }))
     }
 
     async fn list_lagging(
@@ -58,7 +72,9 @@ impl Federation for AdminService {
         request: Request<ListLaggingRequest>,
     ) -> Result<Response<ListLaggingResponse>, Status> {
         require_role(&request, UserRole::Administrator)?;
-        acknowledgement::lagging(&self.0).await.map(Response::new)
+        let lagging = acknowledgement::lagging(&self.0).await?.into_iter();
+        let lagging = lagging.map(|(name, reason)| LaggingPeer { name, reason: reason.to_string() }).collect();
+        Ok(Response::new(ListLaggingResponse { lagging }))
     }
 
     async fn verify(&self, request: Request<VerifyRequest>) -> Result<Response<VerifyResponse>, Status> {
@@ -76,12 +92,14 @@ async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyRespon
     let chain: Vec<_> = request.chain.iter().map(|der| der.to_vec().into()).collect();
     let id = tls::peer_id(&chain)?;
     let peer = config.configuration.clone().current().await.peer_of(id.trust_domain().as_str());
-    let peer = peer.ok_or_else(|| VerifyError::UnknownPeer(Box::new(id.clone())))?;
-    let roots = peer.bundle()?;
+    let unknown = || VerifyError::UnknownPeer(Box::new(id.clone()));
+    let peer = peer.ok_or_else(unknown)?;
+    let bundle = peer.peering().for_workloads().ok_or_else(unknown)?;
+    let roots = tls::TrustBundle::federated(peer.trust_domain(), bundle.roots.as_bytes(), bundle.crls.as_bytes())?;
     roots.verify_chain(&chain, SystemTime::now())?;
-    let known = PeeringStatus::read(&config.store, &peer).await?.ca_log;
+    let known = PeeringStatus::read(&config.store, peer.name(), peer.peering()).await?.ca_log;
     let serial = proof::serial(&chain[0])?;
-    let mut client = ProofsClient::new(dial::peer(config, &peer, peer.sync_state().servers).await?);
+    let mut client = ProofsClient::new(dial::peer(config, &peer).await?);
     let proofs = dial::response_of(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;
     ca_log::check_included(&chain[0], &proofs, &roots, &known)?;
     let peer = peer.name().to_owned();

@@ -31,17 +31,34 @@ pub(crate) struct VerifiedTreeHead {
     pub(crate) last_error: String,
     /// When that was.
     failed_at: Option<SystemTime>,
+    /// Why the last checks have got no tree head. Empty if they have.
+    pub(crate) missing_proof: String,
 }
 
 impl VerifiedTreeHead {
-    /// The last inconsistency, if it is recent. Otherwise it is empty.
-    pub(crate) fn problem(&self) -> String {
-        let is_recent = self.failed_at.is_some_and(|at| at.elapsed().unwrap_or_default() < REPORT_TIME);
-        if is_recent { self.last_error.clone() } else { String::new() }
+    pub(crate) fn is_verified(&self) -> bool {
+        self.size > 0 && self.missing_proof.is_empty()
     }
 
-    /// Requests the peer's current tree head, and a consistency proof from this one.
-    pub(crate) async fn advance(&self, peer: Channel, roots: &TrustBundle) -> Result<Self, PeerCallError> {
+    /// A recent inconsistency, or why a connected peer gives no proof. Otherwise it is empty.
+    pub(crate) fn problem(&self, is_connected: bool) -> String {
+        if self.failed_at.is_some_and(|at| at.elapsed().unwrap_or_default() < REPORT_TIME) {
+            self.last_error.clone()
+        } else if is_connected && !self.missing_proof.is_empty() {
+            format!("its CA log cannot be verified: {}", self.missing_proof)
+        } else {
+            String::new()
+        }
+    }
+
+    /// Requests the peer's current tree head, and a consistency proof from this one. `advertised`: the size that
+    /// the peer's stream has announced.
+    pub(crate) async fn advance(
+        &self,
+        peer: Channel,
+        roots: &TrustBundle,
+        advertised: u64,
+    ) -> Result<Self, PeerCallError> {
         let mut client = ProofsClient::new(peer);
         let since = ProveRequest { first_tree_size: self.size, ..ProveRequest::default() };
         let proofs = match dial::with_timeout(client.prove(since)).await {
@@ -52,7 +69,10 @@ impl VerifiedTreeHead {
             response => response.map_err(|status| PeerCallError::Status(dial::reason(&status)))?,
         };
         let head = signed_head(&proofs, roots)?;
-        let mut next = Self { size: head.size, root: head.root, ..self.clone() };
+        if head.size < advertised.max(1) {
+            return Err(PeerCallError::OldTreeHead { proven: head.size, advertised });
+        }
+        let mut next = Self { size: head.size, root: head.root, missing_proof: String::new(), ..self.clone() };
         if let Err(error) = self.check_consistent(&head, &proofs) {
             next.last_error = format!("at {}, {error}", Time::now().rfc3339());
             next.failed_at = Some(SystemTime::now());

@@ -13,7 +13,11 @@ use tonic::{
 };
 use types::{Namespace, ServiceAccount, SpiffeId, names::PEERING_SNI};
 
-use crate::{Config, error::PeerCallError, excerpt};
+use crate::{
+    Config,
+    boundary::{address_filter, excerpt},
+    error::PeerCallError,
+};
 
 /// Timeout of a call to a peer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,17 +26,24 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// command can report the reason.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Connects to any server of `peer`, by mutual TLS. `advertised`: the servers that the peer has advertised.
-pub(crate) async fn peer(config: &Config, peer: &Peer, advertised: Vec<String>) -> Result<Channel, PeerCallError> {
+/// Connects to any server of `peer`, by mutual TLS.
+pub(crate) async fn peer(config: &Config, peer: &Peer) -> Result<Channel, PeerCallError> {
+    peer_at(config, peer, peer.peering().learned().map_or(&[], |state| &state.servers)).await
+}
+
+/// As [`peer`], with the servers that the peer has `advertised` besides those of its `ClusterPeer`.
+pub(crate) async fn peer_at(config: &Config, peer: &Peer, advertised: &[String]) -> Result<Channel, PeerCallError> {
     let server = ExpectedPeer::OneOf(vec![SpiffeId::server(peer.trust_domain().clone())]);
-    let connector = Connector::mesh(&config.credentials, server);
-    any([peer.addresses().servers, advertised].concat(), &connector).await
+    let declared = &peer.peering().declared.servers;
+    let connector = Connector::mesh(&config.credentials, server).filtered(address_filter(declared));
+    any([declared, advertised].concat(), &connector).await
 }
 
 /// Connects to any server of a cluster that is authenticated only by the CA hash in its peering token.
 pub(crate) async fn by_ca_hash(servers: Vec<String>, ca_cert_hash: CaCertHash) -> Result<Channel, PeerCallError> {
     let connector =
         Connector::tls(tls::pinned_client_config(ca_cert_hash, Namespace::system(), ServiceAccount::server(), tls::H2));
+    let connector = connector.filtered(address_filter(&servers));
     let unreachable = PeerCallError::Unreachable(excerpt(&servers.join(", ")));
     timeout(COMMAND_TIMEOUT, any(servers, &connector)).await.map_err(|_| unreachable)?
 }

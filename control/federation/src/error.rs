@@ -1,7 +1,6 @@
-//! Why a call to a peer cluster failed, and why a part of its update was rejected.
+//! Why a call to a peer cluster failed.
 
 use ca::proof::ProofError;
-use control::federation::ImportError;
 use serde::{Deserialize, Serialize};
 use tls::CredentialsError;
 use types::SpiffeId;
@@ -24,7 +23,7 @@ pub(crate) enum PeerCallError {
     Untrusted(String),
     /// The server has denied the call, or has closed the connection after the TLS handshake. In TLS 1.3, that is when a
     /// client learns that its certificate is rejected.
-    #[error("it does not accept this cluster ({0}): it needs a ClusterPeer with this cluster's current roots")]
+    #[error("it does not accept this cluster ({0}): it lacks a ClusterPeer for it, or trusts other roots")]
     Refused(String),
     /// The peer returned an error status, or the call timed out.
     #[error("{0}")]
@@ -32,6 +31,8 @@ pub(crate) enum PeerCallError {
     /// The peer's stored roots are unusable.
     #[error(transparent)]
     Roots(#[from] CredentialsError),
+    #[error("it proves only {proven} entries, but has announced {advertised}")]
+    OldTreeHead { proven: u64, advertised: u64 },
     /// The peer's CA log proof does not verify.
     #[error(transparent)]
     Proof(#[from] ProofError),
@@ -77,7 +78,7 @@ pub(crate) enum AcknowledgementError {
 pub(crate) enum VerifyError {
     #[error(transparent)]
     Identity(#[from] tls::PeerError),
-    #[error("{0} belongs to no peer of this cluster")]
+    #[error("{0} belongs to no trusted peer of this cluster")]
     UnknownPeer(Box<SpiffeId>),
     #[error(transparent)]
     Certificate(#[from] CredentialsError),
@@ -87,22 +88,4 @@ pub(crate) enum VerifyError {
     Call(#[from] PeerCallError),
     #[error(transparent)]
     Proof(#[from] ProofError),
-}
-
-/// Why a part of a peer's update was rejected. The other parts still apply.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum UpdateRejection {
-    #[error("they exceed the limit peer-trust-bundle-bytes-max, so no traffic passes between the clusters")]
-    TrustBundleTooLarge,
-    #[error(transparent)]
-    InvalidTrustBundle(#[from] CredentialsError),
-    #[error("it exceeds the limit peer-services-max")]
-    TooManyServices,
-    #[error("the peer exports more ports, subsets and service accounts than the limit peer-service-items-max allows")]
-    TooManyItems,
-    #[error("the peer exports more ports and subsets than the limit peer-xds-clusters-max allows")]
-    TooManyClusters,
-    /// The service does not make a valid `ServiceImport`.
-    #[error(transparent)]
-    InvalidService(#[from] ImportError),
 }

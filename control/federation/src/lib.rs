@@ -8,16 +8,20 @@
 //! - Only an update from the peer or an administrator removes state that was synced. A broken peering stream removes
 //!   nothing.
 //! - A peer is authoritative for itself only. Nothing that it sends is forwarded, so trust is not transitive.
-//! - Everything from a peer is checked and bounded before it is stored.
+//! - All that a peer sends passes `boundary`. Whether a peer is trusted is decided by
+//!   [`Peering`](resources::kinds::peer_state::Peering) alone.
 
 mod acknowledgement;
 mod admin;
+mod admission;
+mod boundary;
 mod ca_log;
 mod dial;
 mod error;
 mod peering;
 mod peering_stream;
 mod peering_token;
+mod removal;
 mod status;
 mod supervisor;
 mod update_stream;
@@ -27,8 +31,9 @@ use std::{fmt::Display, sync::Arc, time::Duration};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ca::{CaPhase, Issuer, LaggingProxies, LaggingProxiesError, Time};
 use client::{Client, Get};
-use control::{ConfigStore, Directory, StreamLimiter, federation::FederationWatch};
+use control::{Attribution, Change, ConfigStore, Directory, Mode, Outcome, StreamLimiter, federation::FederationWatch};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use proto::{
     federation::{
         PeerTrustBundle,
@@ -37,13 +42,16 @@ use proto::{
     },
     mesh::ProxiesResponse,
 };
+use resources::Diagnostic;
 use sha2::{Digest, Sha256};
 use tasks::TaskGroup;
 use tls::{Credentials, ExpectedPeer, Revocations};
+use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, service::Routes};
-use types::{Namespace, ServiceAccount};
+use types::{Namespace, Revision, ServiceAccount};
 
+pub use boundary::{BundleError, parse_bundle};
 pub use status::PeerStatusReader;
 
 /// The prefix of this crate's own keys in the store.
@@ -65,9 +73,10 @@ types::limits! {
         /// The xDS clusters of all these services together, one for each port and subset; further services are ignored.
         /// An Envoy applies no policy while it updates them, so raise it only in a mesh without Envoys.
         pub peer_xds_clusters_max: usize = 1000,
-        /// Bytes of a federated cluster's roots and CRLs.
+        /// Bytes of a federated cluster's roots and CRLs. A revoked certificate takes about 90.
         pub peer_trust_bundle_bytes_max: usize = 1 << 20,
-        /// Bytes that the updates of one federated cluster write to the store in an hour; further updates wait.
+        /// Bytes that the services of one federated cluster write to the store in an hour; further changes wait. Its
+        /// roots and CRLs never wait for them.
         pub peer_written_bytes_max: u64 = 64 << 20,
         /// Requests from one federated cluster in a minute.
         pub peer_requests_max: u64 = 1200,
@@ -115,10 +124,13 @@ impl Federation {
 
     /// Watches the peers until `tasks` stops. Without peers, it neither writes nor connects.
     pub fn start(&self, tasks: &TaskGroup) {
+        let (publish, installed) = watch::channel(Revision::FIRST);
         // Without this task, the control plane port would continue accepting a removed or revoked peer.
-        tasks.spawn("federated-bundles", supervisor::sync_federated_bundles(self.0.clone()));
+        tasks.spawn("federated-bundles", supervisor::sync_federated_bundles(self.0.clone(), publish));
         let config = self.0.clone();
-        tasks.spawn_restarting("federation-peerings", move || supervisor::run_peerings_as_leader(config.clone()));
+        tasks.spawn_restarting("federation-peerings", move || {
+            supervisor::run_peerings_as_leader(config.clone(), installed.clone())
+        });
     }
 
     /// The clients that the control plane port accepts: all identities of this cluster, and the servers of peers.
@@ -146,22 +158,18 @@ impl Federation {
     /// Makes a CA rotation wait for the proxies of the peers, besides the `own` ones.
     pub fn with_lagging_peers(&self, own: LaggingProxies) -> LaggingProxies {
         let config = self.0.clone();
+        let lacked_root_at = Arc::new(Mutex::new(Instant::now()));
         Arc::new(move |entries| {
-            let config = config.clone();
+            let (config, lacked_root_at) = (config.clone(), lacked_root_at.clone());
             let own = own(entries);
             Box::pin(async move {
-                let mut lagging = own.await?;
-                if !config.has_waited_for_peers() {
-                    let peers = acknowledgement::lagging(&config)
-                        .await
-                        .map_err(|status| LaggingProxiesError::Peers(status.message().to_owned()))?;
-                    lagging.extend(peers.lagging.iter().map(|peer| format!("cluster {} ({})", peer.name, peer.reason)));
-                    // A rotation does not wait long for proxies, but it must not break mutual TLS with a whole cluster.
-                    if !peers.lagging.is_empty() {
-                        return Err(LaggingProxiesError::Peers(lagging.join(", ")));
-                    }
+                let own = own.await?;
+                if config.has_waited_for_peers() {
+                    return Ok(own);
                 }
-                Ok(lagging)
+                let peers = acknowledgement::lagging(&config).await;
+                let peers = peers.map_err(|status| LaggingProxiesError::Peers(status.message().to_owned()))?;
+                acknowledgement::for_rotation(own, &peers, &mut lacked_root_at.lock())
             })
         })
     }
@@ -174,14 +182,41 @@ impl Config {
         self.store.get(Get::key(KEY_PREFIX)).await.map(drop).map_err(unavailable)
     }
 
+    /// Commits an administrator's change of a `ClusterPeer`.
+    async fn commit(&self, change: Change, author: impl Into<Attribution>, dry_run: bool) -> Result<(), Status> {
+        let mode = Mode::AllOrNothing { dry_run, require_references: false };
+        let outcome = self.config_store.commit(vec![change], author, mode).await.map_err(unavailable)?;
+        if let Some(Diagnostic { field, message, suggestion, .. }) = outcome.errors.first() {
+            let text = format!("{field}: {message}: {suggestion}");
+            return Err(Status::invalid_argument(boundary::excerpt(text.trim_end_matches([':', ' ']))));
+        }
+        self.await_compiled(&outcome).await;
+        Ok(())
+    }
+
+    /// Waits until the administrator's next command sees this change.
+    async fn await_compiled(&self, outcome: &Outcome) {
+        if let Some(revision) = outcome.revision {
+            self.configuration.clone().at_least(revision).await;
+        }
+    }
+
     /// This cluster's roots and CRLs.
     async fn own_trust_bundle(&self) -> Result<PeerTrustBundle, Status> {
         let issuer = self.issuer.clone();
-        let read = tokio::task::spawn_blocking(move || issuer.trust_bundle()).await.map_err(unavailable)?;
-        let ca::TrustBundleSnapshot { roots, crls, .. } = read.map_err(unavailable)?;
-        // Each member signs its own CRLs, so their bytes differ.
-        let serials = Revocations::from_pem(crls.as_bytes()).map_err(unavailable)?.serials();
-        Ok(PeerTrustBundle { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, crls })
+        let read = move || {
+            let ca::TrustBundleSnapshot { roots, crls, .. } = issuer.trust_bundle().map_err(unavailable)?;
+            // Each member signs its own CRLs, so their bytes differ.
+            let serials = Revocations::from_pem(crls.as_bytes()).map_err(unavailable)?.serials();
+            let digest = digest(&[roots.as_bytes(), serials.as_flattened()].concat());
+            let mut bundle = PeerTrustBundle { digest, roots, crls, ..PeerTrustBundle::default() };
+            for serial in serials {
+                let expiry = issuer.expiry_of(&serial).map_err(unavailable)?;
+                bundle.expirations.extend(expiry.map(|expiry| (const_hex::encode(serial), expiry.get())));
+            }
+            Ok(bundle)
+        };
+        tokio::task::spawn_blocking(read).await.map_err(unavailable)?
     }
 
     /// Where peers reach the control plane port. Empty if they cannot.
@@ -218,8 +253,5 @@ fn unavailable(error: impl Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
-/// Truncates and escapes text from a peer, for the store and for terminals.
-fn excerpt(text: &str) -> String {
-    const CHARS_MAX: usize = 400;
-    types::printable(text).chars().take(CHARS_MAX).collect()
-}
+#[cfg(test)]
+mod testing;

@@ -13,6 +13,7 @@ use proto::federation::{
     ConfirmTrustBundleRequest, ConfirmTrustBundleResponse, Update, WatchUpdatesRequest,
     peering_server::{Peering, PeeringServer},
 };
+use resources::kinds::peer_state::Trust;
 use tonic::{
     Request, Response, Status,
     service::{Routes, interceptor::InterceptedService},
@@ -73,6 +74,8 @@ impl Peering for PeeringService {
     ) -> Result<Response<ConfirmTrustBundleResponse>, Status> {
         let peer = peer_of(&self.0.configuration.clone().current().await, &control::caller(&request)?.id)?;
         let acknowledged = acknowledgement::have_secrets(&(self.0.proxies)().await, peer.changed_at());
-        Ok(Response::new(ConfirmTrustBundleResponse { digest: peer.sync_state().trust_bundle.digest, acknowledged }))
+        let trusted = peer.peering().learned().filter(|_| peer.peering().trust() == Trust::Trusted);
+        let digest = trusted.map(|state| state.digest.clone()).unwrap_or_default();
+        Ok(Response::new(ConfirmTrustBundleResponse { digest, acknowledged }))
     }
 }

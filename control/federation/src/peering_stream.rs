@@ -2,44 +2,63 @@
 //!
 //! - These parts run concurrently and share state by watch channels. So gateways are probed while the peer's servers
 //!   are down.
+//! - Each kind of write has a rate limit of its own. So a trust bundle never waits for imports or addresses.
 //! - After a failure of the local store, the peering restarts from the stored state.
 
 mod gateways;
+mod imports;
 mod updates;
 
 use std::{
     convert::Infallible,
+    future::pending,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use client::{ClientError, Compare, Comparison, Op, Txn};
-use compiler::{Peer, PeerSyncState};
-use control::{Change, Mode};
+use compiler::Peer;
+use control::{Change, Mode, federation::read_imports};
 use parking_lot::Mutex;
-use proto::federation::Gateway;
-use resources::{Author, Diagnostic};
+use proto::federation::{Gateway, PeerTrustBundle};
+use resources::{
+    Author, Diagnostic, Record, Resource, Spec, Typed,
+    kinds::peer_state::{PeerState, Peering},
+};
 use tasks::Backoff;
 use tls::TrustBundle;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::{Notify, watch},
+    time::{sleep, timeout},
+};
 use tonic::transport::Channel;
-use tracing::{debug, error, warn};
+use tracing::{error, warn};
 use types::RateLimiter;
 
-use crate::{Config, ca_log::VerifiedTreeHead, dial, error::PeerCallError, status::PeeringStatus};
+use self::imports::Imports;
+#[cfg(test)]
+pub(crate) use self::updates::known_digest;
+use crate::{
+    Config,
+    boundary::{self, SHOWN_REJECTIONS_MAX},
+    ca_log::VerifiedTreeHead,
+    dial,
+    error::PeerCallError,
+    status::{PeeringStatus, gateway_to_wire},
+};
 
 /// The backoff after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
-/// How long a peering continues after the store has rejected an import.
-const REJECTED_RESTART_DELAY: Duration = Duration::from_secs(2);
-/// Maximum number of changes that are charged to the write rate limit and committed together.
-const CHANGES_MAX: usize = 100;
-/// The shortest wait of a throttled write.
-const THROTTLE_WAIT_MIN: Duration = Duration::from_millis(500);
+/// The bytes that a peering may write in an hour for each [`Write`].
+const WRITTEN_BYTES_MAX: u64 = 64 << 20;
+/// How often throttled imports ask the rate limit again.
+const THROTTLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest time between two checks of a growing CA log.
 const AUDIT_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// A CA log of unchanged size is checked after this time, since its content may have changed.
 const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
+/// A connected peer has a problem after this many checks of its CA log have failed in a row.
+const AUDIT_FAILURES_MAX: u32 = 3;
 
 /// Why a peering has to restart.
 #[derive(Debug, thiserror::Error)]
@@ -52,14 +71,29 @@ enum PeeringError {
     Rejected(Box<Diagnostic>),
 }
 
-struct Peering<'a> {
+/// Why a peering writes to the store, apart from imports.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Write {
+    Bundle,
+    Addresses,
+    Status,
+}
+
+/// They outlast a restart of the peering.
+struct RateLimiters {
+    imports: RateLimiter<()>,
+    others: RateLimiter<Write>,
+}
+
+struct PeeringTask<'a> {
     config: &'a Config,
     peer: &'a Peer,
     fencing_condition: &'a Comparison,
-    /// Limits the bytes that the peering writes.
-    rate_limiter: &'a Mutex<RateLimiter<()>>,
-    sync_state: watch::Sender<PeerSyncState>,
+    rate_limiters: &'a Mutex<RateLimiters>,
+    state: watch::Sender<PeerState>,
     status: watch::Sender<PeeringStatus>,
+    imports: Mutex<Imports>,
+    imports_changed: Notify,
     /// The gateways that the peer advertised last.
     advertised: watch::Sender<Vec<Gateway>>,
     /// The size that the peer advertised last.
@@ -68,11 +102,15 @@ struct Peering<'a> {
 
 /// Runs the peering until it is dropped. `fencing_condition`: fences all its writes.
 pub(crate) async fn run(config: Arc<Config>, peer: Peer, fencing_condition: Comparison) {
-    let rate_limiter = Mutex::new(RateLimiter::new(config.limits.peer_written_bytes_max, Duration::from_hours(1), 1));
+    let hour = Duration::from_hours(1);
+    let rate_limiters = Mutex::new(RateLimiters {
+        imports: RateLimiter::new(config.limits.peer_written_bytes_max, hour, 1),
+        others: RateLimiter::new(WRITTEN_BYTES_MAX, hour, 3),
+    });
     let mut backoff = RETRY;
     loop {
         let started = Instant::now();
-        let Err(error) = Box::pin(run_once(&config, &peer, &fencing_condition, &rate_limiter)).await;
+        let Err(error) = Box::pin(run_once(&config, &peer, &fencing_condition, &rate_limiters)).await;
         warn!(peer = peer.name(), %error, "cannot store a peer cluster's update");
         backoff.reset_if_stable(started.elapsed());
         backoff.sleep().await;
@@ -83,53 +121,53 @@ async fn run_once(
     config: &Config,
     peer: &Peer,
     fencing_condition: &Comparison,
-    rate_limiter: &Mutex<RateLimiter<()>>,
+    rate_limiters: &Mutex<RateLimiters>,
 ) -> Result<Infallible, PeeringError> {
     // The store may be ahead of this member's configuration.
-    let state = config.config_store.get(&peer.state_id(), None).await?;
-    let sync_state = peer.with_state(state.and_then(resources::Record::into_stored).map(Arc::new)).sync_state();
-    let peering = Peering {
+    let stored = config.config_store.get(&peer.state_id(), None).await?.and_then(Record::into_stored);
+    let stored = stored.as_ref().and_then(|stored| PeerState::of(&stored.resource.spec));
+    let peering = Peering { stored, ..peer.peering() };
+    // Only a change of the `ClusterPeer` ends this state, and that starts another peering.
+    let Some(mut state) = peering.resume() else { return pending().await };
+    // Release 0.4.0 has stored bundles that Envoy cannot load.
+    let (digest, roots, crls) = (state.digest.clone(), state.roots.clone(), state.revocations.clone());
+    let bundle = PeerTrustBundle { digest, roots, crls, ..PeerTrustBundle::default() };
+    state.suspended |=
+        peering.learned().is_some() && boundary::parse_bundle(bundle, peer.trust_domain(), &config.limits).is_err();
+    let imports = read_imports(peer.name(), &config.config_store).await?;
+    let task = PeeringTask {
         config,
         peer,
         fencing_condition,
-        rate_limiter,
-        advertised: watch::Sender::new(sync_state.gateways.clone()),
-        sync_state: watch::Sender::new(sync_state.clone()),
-        status: watch::Sender::new(PeeringStatus::read(&config.store, peer).await?),
+        rate_limiters,
+        advertised: watch::Sender::new(state.gateways.iter().map(gateway_to_wire).collect()),
+        state: watch::Sender::new(state.clone()),
+        status: watch::Sender::new(PeeringStatus::read(&config.store, peer.name(), peering).await?),
+        imports: Mutex::new(Imports::new(imports, config.limits.clone())),
+        imports_changed: Notify::new(),
         ca_log_size: watch::Sender::new(0),
     };
-    if sync_state.trust_bundle.digest.is_empty() {
-        // The `PeerState` is written before all other keys, since the cleanup of a removed peer looks for it.
-        peering.store_sync_state(sync_state).await?;
-    }
+    // The `PeerState` is written before all other keys, since the cleanup of a removed peer looks for it.
+    task.store_state(state).await?;
+    let cost_of_state = |stored: &PeerState, new: &PeerState| {
+        let is_same_bundle = (&stored.digest, stored.suspended) == (&new.digest, new.suspended);
+        (if is_same_bundle { Write::Addresses } else { Write::Bundle }, serde_json::json!(new).to_string().len())
+    };
+    let cost_of_status = |_: &PeeringStatus, new: &PeeringStatus| (Write::Status, new.to_json().len());
     tokio::select! {
-        failed = store_on_change(peering.sync_state.subscribe(), |sync_state| peering.store_sync_state(sync_state)) => failed,
-        failed = store_on_change(peering.status.subscribe(), |status| peering.store_status(status)) => failed,
-        failed = peering.watch_updates() => failed,
-        never = gateways::probe_loop(&peering) => Ok(never),
-        never = peering.audit_loop() => Ok(never),
+        failed = task.store_on_change(&task.state, cost_of_state, |state| task.store_state(state)) => failed,
+        failed = task.store_on_change(&task.status, cost_of_status, |status| task.store_status(status)) => failed,
+        failed = task.store_imports() => failed,
+        never = updates::watch(&task) => Ok(never),
+        never = gateways::probe_loop(&task) => Ok(never),
+        never = task.audit_loop() => Ok(never),
     }
 }
 
-impl Peering<'_> {
-    /// During an upgrade, the store rejects an import with a field that older members lack. The other parts of the
-    /// peering then continue for a while, so that they store the revocations of the same update.
-    async fn watch_updates(&self) -> Result<Infallible, PeeringError> {
-        let Err(error) = updates::watch(self).await;
-        if matches!(error, PeeringError::Rejected(_)) {
-            change(&self.status, |status| {
-                status.connected = true;
-                status.lacks_mutual_trust = false;
-                status.last_error = error.to_string();
-            });
-            sleep(REJECTED_RESTART_DELAY).await;
-        }
-        Err(error)
-    }
-
+impl PeeringTask<'_> {
     async fn connect(&self) -> Result<Channel, PeerCallError> {
-        let servers = self.sync_state.borrow().servers.clone();
-        dial::peer(self.config, self.peer, servers).await
+        let servers = self.state.borrow().servers.clone();
+        dial::peer_at(self.config, self.peer, &servers).await
     }
 
     /// The conditions of each write: this member holds the lock, and the `ClusterPeer` is unchanged.
@@ -140,96 +178,132 @@ impl Peering<'_> {
         ]
     }
 
-    async fn store_sync_state(&self, sync_state: PeerSyncState) -> Result<(), PeeringError> {
-        self.commit(vec![Change::put(self.peer.state_with(sync_state))]).await
+    /// Stores each new value of `value`. `cost` compares it with the stored one, and returns its kind and its bytes.
+    fn store_on_change<T: Clone, F: Future<Output = Result<(), PeeringError>>>(
+        &self,
+        value: &watch::Sender<T>,
+        cost: impl Fn(&T, &T) -> (Write, usize),
+        store: impl Fn(T) -> F,
+    ) -> impl Future<Output = Result<Infallible, PeeringError>> {
+        let mut value = value.subscribe();
+        let mut stored = value.borrow().clone();
+        async move {
+            let mut wait = Duration::MAX;
+            loop {
+                let _either = timeout(wait, value.changed()).await;
+                let newest = value.borrow_and_update().clone();
+                let (kind, bytes) = cost(&stored, &newest);
+                let allowed = self.rate_limiters.lock().others.take(&kind, bytes as u64, Instant::now());
+                wait = allowed.err().unwrap_or(Duration::MAX);
+                if allowed.is_ok() {
+                    stored = newest.clone();
+                    store(newest).await?;
+                }
+            }
+        }
+    }
+
+    async fn store_state(&self, state: PeerState) -> Result<(), PeeringError> {
+        let resource = |state| Resource::new(self.peer.state_id(), Spec::PeerState(state));
+        let mut written = resource(state.clone());
+        // Revocations must also arrive during an upgrade, while members of release 0.4.0 do not know these fields.
+        if !self.config.config_store.is_known_to_all_members(&written).await {
+            let (trust_domain, expirations, removed_roots) = Default::default();
+            written = resource(PeerState { trust_domain, expirations, removed_roots, ..state });
+        }
+        let rejected = self.commit(vec![Change::put(written)]).await?.pop();
+        rejected.map_or(Ok(()), |diagnostic| Err(PeeringError::Rejected(Box::new(diagnostic))))
     }
 
     async fn store_status(&self, status: PeeringStatus) -> Result<(), PeeringError> {
-        let key = PeeringStatus::key(self.peer.name());
-        let value = serde_json::json!(status).to_string();
-        self.throttle((key.len() + value.len()) as u64).await;
-        let txn = self.fence().into_iter().fold(Txn::new(), Txn::when).then(Op::put(key, value));
+        let put = Op::put(PeeringStatus::key(self.peer.name()), status.to_json());
+        let txn = self.fence().into_iter().fold(Txn::new(), Txn::when).then(put);
         if self.config.store.txn(txn).await?.succeeded { Ok(()) } else { Err(PeeringError::Fenced) }
     }
 
-    async fn commit(&self, changes: Vec<Change>) -> Result<(), PeeringError> {
-        for changes in changes.chunks(CHANGES_MAX) {
-            self.throttle(changes.iter().map(Change::bytes).sum::<usize>() as u64).await;
-            let author = Author::Peer(self.peer.name().to_owned());
-            let outcome = self
-                .config
-                .config_store
-                .commit(changes.to_vec(), author, Mode::PerObject { fence: self.fence() })
-                .await?;
-            if let Some(diagnostic) = outcome.errors.into_iter().next() {
-                return Err(PeeringError::Rejected(Box::new(diagnostic)));
+    /// Writes the imports as fast as the limit `peer-written-bytes-max` allows.
+    async fn store_imports(&self) -> Result<Infallible, PeeringError> {
+        let may_write = |bytes| {
+            let bytes = self.config.limits.peer_written_bytes_max.min(bytes as u64);
+            self.rate_limiters.lock().imports.take(&(), bytes, Instant::now()).is_ok()
+        };
+        loop {
+            let batch = self.imports.lock().next_batch(may_write);
+            if !batch.is_empty() {
+                for Diagnostic { resource, message, .. } in self.commit(batch).await? {
+                    self.edit_imports(|imports| imports.reject_written(&resource, &message));
+                }
+                continue;
+            }
+            let throttled_since = self.imports.lock().waiting_since();
+            change(&self.status, |status| status.throttled_since = throttled_since);
+            if throttled_since.is_some() {
+                sleep(THROTTLE_INTERVAL).await;
+            } else {
+                self.imports_changed.notified().await;
             }
         }
-        Ok(())
     }
 
-    /// Waits until the rate limit allows this many bytes.
-    async fn throttle(&self, bytes: u64) {
-        let take =
-            || self.rate_limiter.lock().take(&(), bytes.min(self.config.limits.peer_written_bytes_max), Instant::now());
-        while let Err(wait) = take() {
-            warn!(
-                peer = self.peer.name(),
-                "updates from a peer cluster are throttled by the limit peer-written-bytes-max"
-            );
-            sleep(wait.max(THROTTLE_WAIT_MIN)).await;
-        }
+    /// Edits the imports, and updates what depends on them.
+    fn edit_imports(&self, edit: impl FnOnce(&mut Imports)) {
+        let mut imports = self.imports.lock();
+        edit(&mut imports);
+        change(&self.status, |status| {
+            status.rejected_services = imports.rejections().take(SHOWN_REJECTIONS_MAX).collect();
+        });
+        self.imports_changed.notify_one();
+    }
+
+    /// Returns the errors of the changes that the store has refused.
+    async fn commit(&self, changes: Vec<Change>) -> Result<Vec<Diagnostic>, PeeringError> {
+        let author = Author::Peer(self.peer.name().to_owned());
+        Ok(self.config.config_store.commit(changes, author, Mode::PerObject { fence: self.fence() }).await?.errors)
     }
 
     async fn audit_loop(&self) -> Infallible {
         let mut sizes = self.ca_log_size.subscribe();
+        let mut failures = 0;
         loop {
             let known = self.status.borrow().ca_log.clone();
-            let differs = async { sizes.wait_for(|size| ![0, known.size].contains(size)).await.is_ok() };
-            let _either = tokio::time::timeout(AUDIT_INTERVAL, differs).await;
+            if known.is_verified() && failures == 0 {
+                let differs = async { sizes.wait_for(|size| ![0, known.size].contains(size)).await.is_ok() };
+                let _either = timeout(AUDIT_INTERVAL, differs).await;
+            }
+            let _connected = self.status.subscribe().wait_for(|status| status.connected).await.is_ok();
             match self.audit(&known).await {
                 Ok(ca_log) => {
                     if ca_log.last_error != known.last_error {
-                        error!(
-                            peer = self.peer.name(),
-                            error = ca_log.last_error,
-                            "a peer's CA log failed its consistency proof"
-                        );
+                        let error = &ca_log.last_error;
+                        error!(peer = self.peer.name(), error, "a peer's CA log failed its consistency proof");
                     }
+                    failures = 0;
                     change(&self.status, |status| status.ca_log = ca_log);
                 }
-                Err(error) if self.status.borrow().connected => {
+                Err(error) if failures + 1 < AUDIT_FAILURES_MAX => {
+                    failures += 1;
                     warn!(peer = self.peer.name(), %error, "cannot check a peer's CA log");
                 }
-                Err(error) => debug!(peer = self.peer.name(), %error, "cannot check a peer's CA log"),
+                Err(error) => change(&self.status, |status| status.ca_log.missing_proof = error.to_string()),
             }
             sleep(AUDIT_INTERVAL_MIN).await;
         }
     }
 
     async fn audit(&self, known: &VerifiedTreeHead) -> Result<VerifiedTreeHead, PeerCallError> {
-        let roots = TrustBundle::from_pem(self.sync_state.borrow().trust_bundle.roots.as_bytes());
-        known.advance(self.connect().await?, &roots?).await
-    }
-}
-
-/// Stores each new value of `state`.
-async fn store_on_change<T: Clone, F: Future<Output = Result<(), PeeringError>>>(
-    mut state: watch::Receiver<T>,
-    store: impl Fn(T) -> F,
-) -> Result<Infallible, PeeringError> {
-    loop {
-        state.changed().await.expect("the peering has the sender");
-        let newest = state.borrow_and_update().clone();
-        store(newest).await?;
+        let roots = TrustBundle::from_pem(self.state.borrow().roots.as_bytes());
+        let advertised_size = *self.ca_log_size.borrow();
+        known.advance(self.connect().await?, &roots?, advertised_size).await
     }
 }
 
 /// Edits a value, and notifies its receivers if that has changed it.
-fn change<T: Clone + PartialEq>(state: &watch::Sender<T>, edit: impl FnOnce(&mut T)) {
-    state.send_if_modified(|state| {
-        let before = state.clone();
-        edit(state);
-        *state != before
-    });
+fn change<T: Clone + PartialEq, R>(value: &watch::Sender<T>, edit: impl FnOnce(&mut T) -> R) -> R {
+    let mut edited = value.borrow().clone();
+    let result = edit(&mut edited);
+    // One task makes all edits, so none is lost between the two calls.
+    if *value.borrow() != edited {
+        value.send_replace(edited);
+    }
+    result
 }

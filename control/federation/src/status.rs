@@ -6,9 +6,9 @@
 use std::time::SystemTime;
 
 use client::{Client, ClientError, Get};
-use compiler::Peer;
 use control::federation::FederationWatch;
-use proto::federation::{ListPeersResponse, PeerStatus};
+use proto::federation::{Gateway, ListPeersResponse, PeerStatus};
+use resources::kinds::peer_state::{PeerGateway, Peering, Trust};
 use serde::{Deserialize, Serialize};
 
 use crate::{KEY_PREFIX, ca_log::VerifiedTreeHead, error::FailureReason};
@@ -17,9 +17,11 @@ use crate::{KEY_PREFIX, ca_log::VerifiedTreeHead, error::FailureReason};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PeeringStatus {
-    /// Distinguishes the status from that of an earlier peer with the same name.
-    trust_domain: String,
+    /// These two distinguish the status from that of an earlier peer with the same name, and from that before a reset.
+    pub(crate) trust_domain: String,
+    pub(crate) trust_resets: u32,
     pub(crate) connected: bool,
+    /// Why the stream is down.
     #[serde(rename = "problem")]
     pub(crate) last_error: String,
     /// Only valid while the stream is down.
@@ -30,38 +32,97 @@ pub(crate) struct PeeringStatus {
     /// When the last update before this status arrived, in Unix seconds.
     #[serde(rename = "heard_at")]
     pub(crate) last_update_at: Option<u64>,
+    /// Since when the oldest throttled import has waited, in Unix seconds.
+    pub(crate) throttled_since: Option<u64>,
+    /// Why the peer is suspended.
+    pub(crate) rejected_bundle: Option<String>,
+    /// The first of the peer's exports that this cluster has rejected, each with the reason.
+    pub(crate) rejected_services: Vec<String>,
+    /// What the peer reports to have rejected of this cluster's updates.
+    pub(crate) rejected_by_peer: Vec<String>,
     pub(crate) ca_log: VerifiedTreeHead,
 }
 
 impl PeeringStatus {
-    /// The first step that fails, and its error. `lacks_gateway`: the peer exports services, but none of its gateways
-    /// is reachable.
-    fn failure(&self, lacks_gateway: bool) -> Option<(&'static str, &str)> {
-        let step = match self.reason {
-            _ if self.connected && self.last_error.is_empty() => {
-                let message = "it exports services, but has no east-west gateway that this cluster can reach";
-                return lacks_gateway.then_some(("GatewayUnreachable", message));
-            }
-            _ if self.connected => "UpdateRejected",
-            _ if self.last_error.is_empty() => "Pending",
-            FailureReason::Unreachable => "Unreachable",
-            FailureReason::Untrusted => "Untrusted",
-            FailureReason::Refused => "Refused",
-        };
-        Some((step, &self.last_error))
-    }
-
     pub(crate) fn key(peer: &str) -> String {
         format!("{KEY_PREFIX}peerings/{peer}")
     }
 
-    /// A serializable read, so it works without a leader.
-    pub(crate) async fn read(store: &Client, peer: &Peer) -> Result<Self, ClientError> {
-        let found = store.get(Get { serializable: true, ..Get::key(Self::key(peer.name())) }).await?;
+    /// The status of the peering with this name. A serializable read, so it works without a leader.
+    pub(crate) async fn read(store: &Client, name: &str, peering: Peering<'_>) -> Result<Self, ClientError> {
+        let found = store.get(Get { serializable: true, ..Get::key(Self::key(name)) }).await?;
         let stored = found.kvs.first().and_then(|kv| serde_json::from_slice::<Self>(&kv.value).ok());
-        let new = Self { trust_domain: peer.trust_domain().to_string(), ..Self::default() };
-        Ok(stored.filter(|stored| stored.trust_domain == new.trust_domain).unwrap_or(new))
+        let (trust_domain, trust_resets) = (peering.declared.trust_domain.clone(), peering.resets());
+        let stored = stored.filter(|stored| stored.trust_domain == trust_domain && stored.trust_resets == trust_resets);
+        Ok(stored.unwrap_or(Self { trust_domain, trust_resets, ..Self::default() }))
     }
+
+    pub(crate) fn to_json(&self) -> String {
+        serde_json::json!(self).to_string()
+    }
+
+    /// What this cluster has rejected of the peer's updates, each with the reason.
+    pub(crate) fn rejections(&self) -> impl Iterator<Item = String> {
+        let bundle = self.rejected_bundle.iter().map(|reason| format!("trust bundle: {reason}"));
+        bundle.chain(self.rejected_services.iter().cloned())
+    }
+
+    /// The first step of the peering with this name that fails, and what to do about it. `lacks_gateway`: the peer
+    /// exports services, but none of its gateways is reachable.
+    pub(crate) fn failure(
+        &self,
+        name: &str,
+        peering: Peering<'_>,
+        lacks_gateway: bool,
+    ) -> Option<(&'static str, String)> {
+        let with_remedy = |problem: &str| {
+            format!(
+                "{problem}. If one of the clusters was restored or bootstrapped again, reset the trust: run 'meshstore \
+                 federation generate-token {name} --trust-domain {}', and join with that token there. With manifests, \
+                 apply its current one with trustResets: {}",
+                peering.declared.trust_domain,
+                peering.resets().saturating_add(1)
+            )
+        };
+        Some(match peering.trust() {
+            Trust::Reassigned => ("Reassigned", with_remedy("its name belongs to a cluster with another trust domain")),
+            _ if !self.connected => match self.reason {
+                _ if self.last_error.is_empty() => ("Pending", String::new()),
+                FailureReason::Unreachable => ("Unreachable", self.last_error.clone()),
+                FailureReason::Untrusted => ("Untrusted", with_remedy(&self.last_error)),
+                FailureReason::Refused => ("Refused", with_remedy(&self.last_error)),
+            },
+            Trust::Pending => ("Pending", "its trust bundle has not arrived yet".to_owned()),
+            Trust::Suspended => {
+                let reason = self.rejected_bundle.as_deref().unwrap_or("it has not sent a valid one");
+                (
+                    "Suspended",
+                    with_remedy(&format!("no traffic passes, because its trust bundle is rejected: {reason}")),
+                )
+            }
+            Trust::Trusted => match self.rejected_services.first() {
+                Some(rejection) => ("UpdateRejected", format!("rejected its {rejection}")),
+                None if self.throttled_since.is_some() => {
+                    ("Throttled", "changes of its services wait for the limit peer-written-bytes-max".to_owned())
+                }
+                None if lacks_gateway => {
+                    let problem = "it exports services, but has no east-west gateway that this cluster can reach";
+                    ("GatewayUnreachable", problem.to_owned())
+                }
+                None => return None,
+            },
+        })
+    }
+
+    /// How far the store is behind the peer at `now`, in seconds. `None` if the peer has never responded.
+    fn lag(&self, now: u64) -> Option<u64> {
+        let heard_at = self.last_update_at.map(|at| if self.connected { now } else { at })?;
+        Some(now.saturating_sub(heard_at.min(self.throttled_since.unwrap_or(now))))
+    }
+}
+
+pub(crate) fn gateway_to_wire(gateway: &PeerGateway) -> Gateway {
+    Gateway { address: gateway.address.clone(), locality: gateway.locality.clone(), unreachable: gateway.unreachable }
 }
 
 /// The time in Unix seconds.
@@ -87,27 +148,28 @@ impl PeerStatusReader {
         let view = self.configuration.clone().current().await;
         let mut peers = Vec::new();
         for peer in view.peers() {
-            let status = PeeringStatus::read(&self.store, &peer).await?;
-            let imports = view.imported_hosts(&peer);
-            let failure = status.failure(!imports.is_empty() && !peer.has_reachable_gateway());
-            let (reason, problem) = failure.unwrap_or(("Connected", ""));
+            let status = PeeringStatus::read(&self.store, peer.name(), peer.peering()).await?;
+            let imports = view.imported_hosts(peer.name());
+            let lacks_gateway = !imports.is_empty() && !peer.has_reachable_gateway();
+            let failure = status.failure(peer.name(), peer.peering(), lacks_gateway);
+            let ready = failure.is_none();
+            let (reason, problem) = failure.unwrap_or(("Connected", String::new()));
             peers.push(PeerStatus {
                 name: peer.name().to_owned(),
                 trust_domain: peer.trust_domain().to_string(),
                 connected: status.connected,
-                ready: failure.is_none(),
+                ready,
                 reason: reason.to_owned(),
-                problem: problem.to_owned(),
-                lag_seconds: status
-                    .last_update_at
-                    .map(|at| if status.connected { 0 } else { now().saturating_sub(at) }),
-                gateways: peer.sync_state().gateways,
+                problem,
+                lag_seconds: status.lag(now()),
+                gateways: peer.gateways().iter().map(gateway_to_wire).collect(),
                 imports,
                 exports: view.export_names(&peer),
                 ca_log_size: status.ca_log.size,
-                ca_log_problem: status.ca_log.problem(),
+                ca_log_problem: status.ca_log.problem(status.connected),
+                rejections: status.rejected_by_peer,
             });
         }
-        Ok(ListPeersResponse { peers, gateways: view.gateways() })
+        Ok(ListPeersResponse { peers, gateways: view.gateways(), tokens: Vec::new() })
     }
 }

@@ -5,23 +5,24 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use client::{ClientError, Comparison, Op, Txn};
+use client::{ClientError, Comparison};
 use compiler::Peer;
-use control::{
-    Mode,
-    federation::{FederationView, OrphanedPeer},
-};
-use resources::Author;
+use control::federation::FederationView;
+use resources::kinds::peer_state::PemBundle;
+use tls::TrustBundle;
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
+use types::Revision;
 
-use crate::{Config, KEY_PREFIX, peering_stream, status::PeeringStatus};
+use crate::{Config, KEY_PREFIX, peering_stream, removal::delete_imports};
 
 /// Another member takes over this long after the holder of the lock has failed.
 const LOCK_TTL: Duration = Duration::from_secs(3);
 
-/// Keeps the roots and CRLs of the peers in the server's credentials.
-pub(crate) async fn sync_federated_bundles(config: Arc<Config>) {
+/// Keeps the roots and CRLs for the servers of peers in this server's credentials. `installed` gets the revision of the
+/// newest change of a peer that the credentials have.
+pub(crate) async fn sync_federated_bundles(config: Arc<Config>, installed: watch::Sender<Revision>) {
     let mut configuration = config.configuration.clone();
     let mut trusted = Vec::new();
     loop {
@@ -29,17 +30,20 @@ pub(crate) async fn sync_federated_bundles(config: Arc<Config>) {
         let versions: Vec<_> = peers.iter().map(Peer::changed_at).collect();
         if versions != trusted {
             let usable = |peer: &Peer| {
-                peer.bundle().inspect_err(|error| warn!(peer = peer.name(), %error, "cannot use a peer's roots")).ok()
+                let PemBundle { roots, crls } = peer.peering().for_servers()?;
+                let bundle = TrustBundle::federated(peer.trust_domain(), roots.as_bytes(), crls.as_bytes());
+                bundle.inspect_err(|error| warn!(peer = peer.name(), %error, "cannot use a peer's roots")).ok()
             };
             config.credentials.replace_federated(&peers.iter().filter_map(usable).collect::<Vec<_>>());
+            installed.send_modify(|newest| *newest = versions.iter().copied().fold(*newest, Revision::max));
             trusted = versions;
         }
         configuration.changed().await;
     }
 }
 
-/// Runs the peerings while there are peers and this member holds the lock.
-pub(crate) async fn run_peerings_as_leader(config: Arc<Config>) {
+/// Runs the peerings while there are peers and this member holds the lock. `installed`: see [`sync_federated_bundles`].
+pub(crate) async fn run_peerings_as_leader(config: Arc<Config>, installed: watch::Receiver<Revision>) {
     let needed = || async {
         let mut configuration = config.configuration.clone();
         while !has_work(&configuration.current().await) {
@@ -47,15 +51,19 @@ pub(crate) async fn run_peerings_as_leader(config: Arc<Config>) {
         }
     };
     let lock = format!("{KEY_PREFIX}lock");
-    config.store.run_as_leader(&lock, LOCK_TTL, needed, |fence| run_peerings(&config, fence)).await;
+    config.store.run_as_leader(&lock, LOCK_TTL, needed, |fence| run_peerings(&config, &installed, fence)).await;
 }
 
 fn has_work(view: &FederationView) -> bool {
     !view.peers().is_empty() || !view.orphaned_peers().is_empty()
 }
 
-/// Runs one peering for each peer, until there are no peers and no orphaned peer resources.
-async fn run_peerings(config: &Arc<Config>, fence: Comparison) -> Result<(), ClientError> {
+/// Runs one peering for each peer, until there are no peers and no orphaned imports.
+async fn run_peerings(
+    config: &Arc<Config>,
+    installed: &watch::Receiver<Revision>,
+    fence: Comparison,
+) -> Result<(), ClientError> {
     info!("this member runs the peering streams to peer clusters");
     let mut configuration = config.configuration.clone();
     let mut peerings = BTreeMap::new();
@@ -66,20 +74,20 @@ async fn run_peerings(config: &Arc<Config>, fence: Comparison) -> Result<(), Cli
         }
         let keep_or_start = |peer: Peer| {
             let version = (peer.name().to_owned(), peer.declared_at());
-            let start =
-                || AbortOnDropHandle::new(tokio::spawn(peering_stream::run(config.clone(), peer, fence.clone())));
+            let (config, fence, mut installed) = (config.clone(), fence.clone(), installed.clone());
+            let run = async move {
+                // After a reset, no bundle must come from a server that only the roots from before it accept.
+                if installed.wait_for(|newest| *newest >= peer.declared_at()).await.is_ok() {
+                    peering_stream::run(config, peer, fence).await;
+                }
+            };
+            let start = || AbortOnDropHandle::new(tokio::spawn(run));
             let peering = peerings.remove(&version).unwrap_or_else(start);
             (version, peering)
         };
         peerings = view.peers().into_iter().map(keep_or_start).collect();
-        for OrphanedPeer { peer, is_removed, deletions } in view.orphaned_peers() {
-            let delete_status =
-                Txn::new().when(fence.clone()).when(is_removed.clone()).then(Op::delete(PeeringStatus::key(&peer)));
-            config.store.txn(delete_status).await?;
-            config
-                .config_store
-                .commit(deletions, Author::Peer(peer), Mode::PerObject { fence: vec![fence.clone(), is_removed] })
-                .await?;
+        for peer in view.orphaned_peers() {
+            delete_imports(config, &peer).await?;
         }
         tokio::select! {
             () = configuration.changed() => {}

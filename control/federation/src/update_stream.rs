@@ -3,7 +3,8 @@
 //! - The peer sends the digests of its state, and receives a delta. That holds for any member, and after a restored
 //!   backup.
 //! - A change of one endpoint resends its service with all endpoints. So frequent changes are coalesced, or they would
-//!   exhaust the peer's write rate limit, and revocations would wait for it.
+//!   exhaust the peer's write rate limit.
+//! - A new trust bundle overtakes the services that are not sent yet.
 //! - A member without a leader sends nothing, so that a peer never loses a revocation to a stale state.
 
 use std::{collections::HashMap, mem, sync::Arc, time::Duration};
@@ -11,7 +12,7 @@ use std::{collections::HashMap, mem, sync::Arc, time::Duration};
 use compiler::Peer;
 use control::federation::{FederationView, FederationWatch};
 use prost::Message;
-use proto::federation::{ExportedService, Topology, Update, WatchUpdatesRequest};
+use proto::federation::{ExportedService, Rejections, Topology, Update, WatchUpdatesRequest};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -20,7 +21,7 @@ use tokio::{
 use tonic::Status;
 use types::{RateLimiter, SpiffeId};
 
-use crate::{Config, HEARTBEAT, digest, unavailable};
+use crate::{Config, HEARTBEAT, digest, status::PeeringStatus, unavailable};
 
 /// Diffs of the exports start at least this many times their duration apart, which bounds their CPU use.
 const DIFF_SPACING: u32 = 5;
@@ -42,6 +43,8 @@ pub(crate) struct UpdateStream {
     known: WatchUpdatesRequest,
     /// `None` before the first update.
     topology: Option<Topology>,
+    /// What the peer was last told about its own updates. `None` before the first update.
+    rejections: Option<Rejections>,
     next_diff: Instant,
     pacing: RateLimiter<()>,
     /// Changed services that did not fit into the last update.
@@ -68,6 +71,7 @@ impl UpdateStream {
             trust_bundle_changes,
             known,
             topology: None,
+            rejections: None,
             next_diff: Instant::now(),
             pacing: RateLimiter::new(INSTANCES_BYTES_MAX, PACING_WINDOW, 1),
             unsent: Vec::new(),
@@ -83,6 +87,8 @@ impl UpdateStream {
                 let trigger = self.trigger(heartbeat).await;
                 update = self.delta(trigger).await?;
                 self.unsent = mem::take(&mut update.services);
+            } else if self.trust_bundle_changes.borrow_and_update().has_changed() {
+                update = self.delta(Trigger::TrustBundle).await?;
             }
             update.services.extend(self.unsent.drain(..fitting(&self.unsent)));
             if update != Update::default() || Instant::now() >= heartbeat {
@@ -133,7 +139,17 @@ impl UpdateStream {
                 .then_some(trust_bundle);
         }
         update.topology = (self.topology.replace(topology.clone()).as_ref() != Some(&topology)).then_some(topology);
+        let rejections = self.rejections().await?;
+        update.rejections =
+            (self.rejections.replace(rejections.clone()).as_ref() != Some(&rejections)).then_some(rejections);
         Ok(update)
+    }
+
+    /// What this cluster has rejected of the caller's updates. Any member may run that peering.
+    async fn rejections(&self) -> Result<Rejections, Status> {
+        let peer = peer_of(&self.configuration.clone().current().await, &self.caller)?;
+        let status = PeeringStatus::read(&self.config.store, peer.name(), peer.peering()).await.map_err(unavailable)?;
+        Ok(Rejections { messages: status.rejections().collect() })
     }
 }
 

@@ -18,7 +18,8 @@ pub struct PeerDescription {
     pub state: PeeringState,
     /// `Connected`, or the first step of the peering that fails, such as `Refused`.
     pub reason: String,
-    /// The time since its last update; null if it has never responded.
+    /// How far this cluster is behind it, because its stream is down or its imports are throttled; null if it has never
+    /// responded.
     pub lag_seconds: Option<u64>,
     /// The addresses of its east-west gateways.
     pub gateways: Vec<String>,
@@ -39,6 +40,7 @@ impl From<PeerStatus> for PeerDescription {
         let PeerStatus { name, trust_domain, lag_seconds, gateways, imports, exports, ca_log_size, .. } = peer;
         let mut problems: Vec<_> =
             [peer.problem, peer.ca_log_problem].into_iter().filter(|one| !one.is_empty()).collect();
+        problems.extend(peer.rejections.iter().map(|rejection| format!("it has rejected our {rejection}")));
         // Without mutual trust all gateways count as unreachable, and naming them would point to the network.
         let lacks_trust = matches!(&*peer.reason, "Refused" | "Untrusted");
         let unreachable = gateways.iter().filter(|gateway| gateway.unreachable && !lacks_trust);

@@ -20,6 +20,10 @@ pub struct GeneratePeeringTokenRequest {
     /// The addresses at which the other cluster reaches this one.
     #[prost(message, optional, tag = "3")]
     pub own: ::core::option::Option<Addresses>,
+    /// The trust domain that the other cluster must have. It confirms that this cluster gets what the configuration gives to
+    /// its name and its trust domain, and it resets the trust of an existing peer. If it is empty, both have to be new.
+    #[prost(string, tag = "4")]
+    pub trust_domain: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GeneratePeeringTokenResponse {
@@ -38,6 +42,9 @@ pub struct JoinRequest {
     /// The addresses at which the other cluster reaches this one.
     #[prost(message, optional, tag = "3")]
     pub own: ::core::option::Option<Addresses>,
+    /// As in GeneratePeeringTokenRequest.
+    #[prost(string, tag = "4")]
+    pub trust_domain: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinResponse {
@@ -48,6 +55,22 @@ pub struct JoinResponse {
     #[prost(string, tag = "2")]
     pub trust_domain: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetTrustRequest {
+    /// This cluster's name for the peer.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetTrustResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovePeerRequest {
+    /// This cluster's name for the peer.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemovePeerResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeClusterRequest {
     /// The addresses at which the other cluster reaches this one.
@@ -92,6 +115,21 @@ pub struct ListPeersResponse {
     /// This cluster's own east-west gateways.
     #[prost(message, repeated, tag = "2")]
     pub gateways: ::prost::alloc::vec::Vec<Gateway>,
+    /// The peering tokens that can still be used.
+    #[prost(message, repeated, tag = "3")]
+    pub tokens: ::prost::alloc::vec::Vec<UnusedPeeringToken>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnusedPeeringToken {
+    /// What this cluster will call the other one.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// As in GeneratePeeringTokenRequest.
+    #[prost(string, tag = "2")]
+    pub trust_domain: ::prost::alloc::string::String,
+    /// When it expires, in Unix seconds.
+    #[prost(int64, tag = "3")]
+    pub expires_at: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerStatus {
@@ -107,7 +145,8 @@ pub struct PeerStatus {
     /// The error of the step in `reason`.
     #[prost(string, tag = "4")]
     pub problem: ::prost::alloc::string::String,
-    /// The replication lag behind the peer: 0 while its heartbeats arrive. Missing if it has never responded.
+    /// The replication lag behind the peer: the age of the oldest import that is throttled, or the time since the stream has
+    /// broken. Missing if the peer has never responded.
     #[prost(uint64, optional, tag = "5")]
     pub lag_seconds: ::core::option::Option<u64>,
     /// The peer's east-west gateways.
@@ -122,15 +161,19 @@ pub struct PeerStatus {
     /// The size of the last verified tree of the peer's CA log.
     #[prost(uint64, tag = "9")]
     pub ca_log_size: u64,
-    /// Set for a day after a consistency proof of the peer's CA log has failed.
+    /// Set for a day after a consistency proof of the peer's CA log has failed, and while a connected peer gives no proof.
     #[prost(string, tag = "10")]
     pub ca_log_problem: ::prost::alloc::string::String,
     /// Whether this cluster can call all that the peer exports.
     #[prost(bool, tag = "11")]
     pub ready: bool,
-    /// Connected, or the first step that fails: Pending, Unreachable, Untrusted, Refused, UpdateRejected or GatewayUnreachable.
+    /// Connected, or the first step that fails: Reassigned, Pending, Unreachable, Untrusted, Refused, Suspended,
+    /// UpdateRejected, Throttled or GatewayUnreachable.
     #[prost(string, tag = "12")]
     pub reason: ::prost::alloc::string::String,
+    /// What the peer has rejected of this cluster's exports and trust bundle, each with the reason.
+    #[prost(string, repeated, tag = "13")]
+    pub rejections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListLaggingRequest {}
@@ -251,7 +294,7 @@ pub mod federation_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Creates a peering token for another cluster. It can be used once.
+        /// Creates a peering token for another cluster. It can be used once, and replaces an earlier token for the same name.
         pub async fn generate_peering_token(
             &mut self,
             request: impl tonic::IntoRequest<super::GeneratePeeringTokenRequest>,
@@ -301,6 +344,60 @@ pub mod federation_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("meshstore.federation.v1.Federation", "Join"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Forgets the roots and revocations of a peer, which starts again from the roots in its ClusterPeer.
+        pub async fn reset_trust(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResetTrustRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResetTrustResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.federation.v1.Federation/ResetTrust",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("meshstore.federation.v1.Federation", "ResetTrust"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a ClusterPeer, all that was learned from the peer, and the peering token for its name.
+        pub async fn remove_peer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemovePeerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemovePeerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.federation.v1.Federation/RemovePeer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("meshstore.federation.v1.Federation", "RemovePeer"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Returns what the ClusterPeer for this cluster has to say in other clusters.
@@ -424,7 +521,7 @@ pub mod federation_server {
     /// Generated trait containing gRPC methods that should be implemented for use with FederationServer.
     #[async_trait]
     pub trait Federation: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates a peering token for another cluster. It can be used once.
+        /// Creates a peering token for another cluster. It can be used once, and replaces an earlier token for the same name.
         async fn generate_peering_token(
             &self,
             request: tonic::Request<super::GeneratePeeringTokenRequest>,
@@ -437,6 +534,22 @@ pub mod federation_server {
             &self,
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
+        /// Forgets the roots and revocations of a peer, which starts again from the roots in its ClusterPeer.
+        async fn reset_trust(
+            &self,
+            request: tonic::Request<super::ResetTrustRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResetTrustResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a ClusterPeer, all that was learned from the peer, and the peering token for its name.
+        async fn remove_peer(
+            &self,
+            request: tonic::Request<super::RemovePeerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemovePeerResponse>,
+            tonic::Status,
+        >;
         /// Returns what the ClusterPeer for this cluster has to say in other clusters.
         async fn describe_cluster(
             &self,
@@ -615,6 +728,96 @@ pub mod federation_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = JoinSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.federation.v1.Federation/ResetTrust" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResetTrustSvc<T: Federation>(pub Arc<T>);
+                    impl<
+                        T: Federation,
+                    > tonic::server::UnaryService<super::ResetTrustRequest>
+                    for ResetTrustSvc<T> {
+                        type Response = super::ResetTrustResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResetTrustRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Federation>::reset_trust(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResetTrustSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.federation.v1.Federation/RemovePeer" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemovePeerSvc<T: Federation>(pub Arc<T>);
+                    impl<
+                        T: Federation,
+                    > tonic::server::UnaryService<super::RemovePeerRequest>
+                    for RemovePeerSvc<T> {
+                        type Response = super::RemovePeerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemovePeerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Federation>::remove_peer(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemovePeerSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -863,6 +1066,21 @@ pub struct PeeringToken {
     #[prost(string, tag = "5")]
     pub name: ::prost::alloc::string::String,
 }
+/// What the store keeps of a PeeringToken. Its first fields are those of a GeneratePeeringTokenRequest, which release 0.4.0
+/// has stored.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredPeeringToken {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub own: ::core::option::Option<Addresses>,
+    #[prost(string, tag = "4")]
+    pub trust_domain: ::prost::alloc::string::String,
+    /// The revision that has created the peer with this name, at the time of the token; 0 if there was none. The token is
+    /// void once that has changed.
+    #[prost(int64, tag = "5")]
+    pub peer_created: i64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcceptRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -872,7 +1090,7 @@ pub struct AcceptRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchUpdatesRequest {
-    /// The digests of what the caller has. Services are named NAMESPACE/NAME.
+    /// The digests of what the caller has. Services are named NAMESPACE/NAME. What it has rejected has an empty digest.
     #[prost(string, tag = "1")]
     pub trust_bundle: ::prost::alloc::string::String,
     #[prost(map = "string, string", tag = "2")]
@@ -896,8 +1114,17 @@ pub struct Update {
     /// The number of entries in the sender's CA log.
     #[prost(uint64, tag = "5")]
     pub ca_log_size: u64,
+    #[prost(message, optional, tag = "6")]
+    pub rejections: ::core::option::Option<Rejections>,
 }
+/// What the sender has rejected of the receiver's own updates.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Rejections {
+    /// Each names a part, and the reason: "service shop/cart: it exceeds …".
+    #[prost(string, repeated, tag = "1")]
+    pub messages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerTrustBundle {
     /// Equal for equal content. Only the sender computes digests, so clusters of different releases agree on them.
     #[prost(string, tag = "1")]
@@ -907,6 +1134,10 @@ pub struct PeerTrustBundle {
     pub roots: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub crls: ::prost::alloc::string::String,
+    /// When each certificate in the CRLs expires, in Unix seconds, by its hexadecimal serial number. Until then, a later
+    /// bundle has to list it too. Release 0.4.0 sends none.
+    #[prost(map = "string, uint64", tag = "4")]
+    pub expirations: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Topology {

@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 
 use futures_util::future::join_all;
-use harness::{eventually, tools};
+use harness::{eventually, meshstore, tools};
 use serde_json::Value;
 
 use crate::run::host::{Host, User};
@@ -51,8 +51,17 @@ impl DerefMut for Cluster {
 impl Cluster {
     /// The clusters east, west and north, with so many members each. `None` if the machine does not allow it.
     pub(crate) async fn several<const COUNT: usize>(members: [usize; COUNT]) -> Option<[Self; COUNT]> {
+        Self::of_program(meshstore(), members).await
+    }
+
+    /// As [`Self::several`], with this binary.
+    pub(crate) async fn of_program<const COUNT: usize>(
+        program: &str,
+        members: [usize; COUNT],
+    ) -> Option<[Self; COUNT]> {
         let mut specs = ["east", "west", "north"].into_iter().zip(members).zip(1..);
         let mut clusters = Host::several::<COUNT>(User::Root)?.map(|host| {
+            host.upgrade(program);
             let ((name, members), last) = specs.next().unwrap();
             Self { host, name, address: format!("10.0.0.{last}"), members, uses_envoy: false, server_flags: "" }
         });
@@ -86,6 +95,32 @@ impl Cluster {
             self.address, self.server_flags
         );
         self.start(&format!("member-{at}"), &command);
+    }
+
+    /// Saves the store and the CA's keys of a cluster with one member.
+    pub(crate) async fn back_up(&self) {
+        self.run("mkdir backup && cp -R data-0/ca data-0/ca.kek backup/").await.unwrap();
+        self.admin("snapshot save backup/store.db --endpoints 127.0.0.1:3370").await;
+    }
+
+    /// Restarts the cluster from [`Self::back_up`].
+    pub(crate) async fn restore(&mut self) {
+        self.process("member-0").kill();
+        let member = "--data-dir data-0 --name m0 --initial-advertise-peer-urls https://127.0.0.1:3380";
+        let restore = format!(
+            "mv data-0 lost && meshstore snapshot restore backup/store.db {member} \
+             && cp -R backup/ca backup/ca.kek data-0/ && meshstore cluster bootstrap {member}"
+        );
+        self.run(&restore).await.unwrap();
+        self.start_member(0);
+    }
+
+    /// Restarts a cluster with one member with these flags.
+    pub(crate) async fn restart_with(&mut self, flags: &'static str) {
+        self.process("member-0").kill();
+        self.server_flags = flags;
+        self.start_member(0);
+        eventually("the mesh API", || async { self.try_admin("mesh status").await.ok() }).await;
     }
 
     /// Runs `meshstore` as the administrator.

@@ -104,10 +104,7 @@ async fn manifests_peer_two_clusters_and_their_status_names_the_step_that_fails(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_cannot_exhaust_control_plane_memory_with_ports() {
     let Some([east, mut west]) = Cluster::several([1, 1]).await else { return };
-    west.process("member-0").kill();
-    west.server_flags = "--limit peer-service-items-max=220";
-    west.start_member(0);
-    harness::eventually("the mesh API", || async { west.try_admin("mesh status").await.ok() }).await;
+    west.restart_with("--limit peer-service-items-max=220").await;
     let exported = |number| {
         format!(
             "---\n{{apiVersion: v1, kind: Service, metadata: {{name: s{number}}}, spec: {{selector: {{app: a}}, ports: [{{port: 80}}]}}}}\n\
@@ -136,6 +133,33 @@ async fn a_peer_exports_no_more_xds_clusters_than_an_envoy_updates_quickly() {
     east.federate(&west).await;
     west.expect_peer_status("east", "the limit", |east| east.to_string().contains("peer-xds-clusters-max")).await;
     assert_eq!(west.admin("mesh get serviceimports").await.lines().skip(1).count(), 16);
+
+    east.expect_peer_status("west", "the rejection", |west| west.to_string().contains("has rejected our service"))
+        .await;
+    east.admin("mesh delete serviceexport s0 s1 s10 s11").await;
+    west.expect_peer_status("east", "all exports", |east| {
+        east["imports"][15].is_string() && !east.to_string().contains("limit")
+    })
+    .await;
+    east.expect_peer_status("west", "no rejection", |west| west["problems"][0].is_null()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revocations_overtake_throttled_imports() {
+    let Some([east, mut west]) = Cluster::several([1, 1]).await else { return };
+    west.restart_with("--limit peer-written-bytes-max=1").await;
+    east.apply("{apiVersion: v1, kind: Service, metadata: {name: second}, spec: {ports: [{port: 80}]}}").await;
+    east.admin("federation export reviews").await;
+    east.admin("federation export second").await;
+    east.federate(&west).await;
+    west.expect_peer_status("east", "its lag", |east| {
+        east["reason"] == "Throttled" && east["lagSeconds"].as_u64() > Some(1)
+    })
+    .await;
+    east.admin("identity issue default/batch --out batch").await;
+    // The command fails unless the west confirms the revocation.
+    east.admin("identity revoke default/batch --reason stolen").await;
+    west.expect_peer_status("east", "one import", |east| east["imports"].as_array().unwrap().len() == 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

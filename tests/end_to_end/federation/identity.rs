@@ -50,9 +50,7 @@ async fn a_peer_whose_revocations_are_rejected_is_not_trusted() {
     east.expect_response(west_reviews, "west").await;
     let steps = [("--limit peer-trust-bundle-bytes-max=100", "a", ["503", "503"]), ("", "b", ["east", "west"])];
     for (flags, service_account, [inbound, outbound]) in steps {
-        east.process("member-0").kill();
-        east.server_flags = flags;
-        east.start_member(0);
+        east.restart_with(flags).await;
         west.admin(&format!("identity issue default/{service_account} --out {service_account}")).await;
         let revoked = west.try_admin(&format!("identity revoke default/{service_account} --reason stolen")).await;
         assert!(flags.is_empty() || revoked.is_err_and(|error| error.contains("not yet in these clusters: east")));
@@ -67,8 +65,9 @@ async fn a_peer_that_is_rolled_back_is_resynced_and_reported() {
     let join = format!("federation join {}", east.admin("federation generate-token west").await);
     assert!(east.try_admin(&join).await.unwrap_err().contains("was the token generated here?"));
     west.admin(&join).await;
-    assert!(west.try_admin(&join).await.unwrap_err().contains("was used or has expired"));
-    east.admin("snapshot save backup.db --endpoints 127.0.0.1:3370").await;
+    let again = format!("{} --trust-domain east.example", join.trim());
+    assert!(west.try_admin(&again).await.unwrap_err().contains("was used or has expired"));
+    east.back_up().await;
 
     east.admin("federation export reviews").await;
     east.admin("identity issue default/batch --out batch").await;
@@ -80,14 +79,7 @@ async fn a_peer_that_is_rolled_back_is_resynced_and_reported() {
     })
     .await;
 
-    east.process("member-0").kill();
-    let member = "--data-dir data-0 --name m0 --initial-advertise-peer-urls https://127.0.0.1:3380";
-    let restore = format!(
-        "mv data-0 lost && meshstore snapshot restore backup.db {member} && cp -R lost/ca lost/ca.kek data-0/ \
-         && meshstore cluster bootstrap {member}"
-    );
-    east.run(&restore).await.unwrap();
-    east.start_member(0);
+    east.restore().await;
     west.expect_peer_status("east", "the old exports", |east| {
         east["state"] == "connected" && east["imports"][0].is_null()
     })
@@ -103,7 +95,11 @@ async fn a_peer_that_is_rolled_back_is_resynced_and_reported() {
     west.expect("meshstore get --prefix /mesh/ --keys-only --endpoints 127.0.0.1:3370 | grep -c east || true", "0")
         .await;
     east.expect_peer_status("west", "no peering stream", |west| west["state"] != "connected").await;
-    east.federate(&west).await;
+    west.admin(&format!(
+        "federation join {}",
+        east.admin("federation generate-token west --trust-domain west.example").await
+    ))
+    .await;
     west.expect_peer_status("east", "a new peering stream", |east| {
         east["state"] == "connected" && east["problems"][0].is_null()
     })

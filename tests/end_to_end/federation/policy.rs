@@ -1,17 +1,12 @@
 //! Exports and authorization policies limit what a peer cluster can reach.
 
-use std::{path::Path, sync::Arc};
-
 use client::{Client, ClientError, Code, Config, mesh::GetRequest};
 use harness::{Mesh, eventually};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType};
-use serde_json::json;
-use tls::{Credentials, ExpectedPeer, Svid, TrustBundle};
-use tokio_rustls::rustls::ClientConfig;
 
 use super::{
     blocks,
     cluster::{Cluster, EAST_REVIEWS},
+    hostile::{HostileCa, HostilePeer},
 };
 
 const LOCAL_CALLERS: &str = "
@@ -79,13 +74,12 @@ async fn exports_and_policies(uses_envoy: bool) {
 
 /// A peer that may call the service still cannot impersonate another cluster.
 async fn forged_identities(east: &Cluster) {
-    let (hostile, peer) = HostileCa::new();
-    east.apply(&peer).await;
+    let hostile = HostilePeer::of(east).await;
     east.admin("federation export reviews").await;
     let [own, local, third] =
         ["hostile", "east", "west"].map(|name| format!("spiffe://{name}.example/ns/default/sa/shop"));
     let call = |peer: &str, ids: &[&str]| {
-        east.write("hostile.pem", &hostile.issue(ids).concat());
+        east.write("hostile.pem", &hostile.ca.issue(ids).concat());
         let url = format!("https://80.reviews.default.{peer}.peer/");
         format!("curl -skf -m 5 --cert hostile.pem --connect-to ::127.0.0.1:15443 {url} || echo refused")
     };
@@ -108,54 +102,10 @@ async fn forged_identities(east: &Cluster) {
     east.expect(&call("hostile", &[&own]), "refused").await;
 }
 
-/// The CA of a peer that signs any identity.
-struct HostileCa(Issuer<'static, KeyPair>);
-
-impl HostileCa {
-    /// Returns it with its `ClusterPeer`.
-    fn new() -> (Self, String) {
-        let mut params = with_uri_sans(&["spiffe://hostile.example"]);
-        let key = KeyPair::generate().unwrap();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let roots = params.self_signed(&key).unwrap().pem();
-        let peer = json!({
-            "apiVersion": "meshstore.io/v1", "kind": "ClusterPeer", "metadata": { "name": "hostile", "namespace": "meshstore-system" },
-            "spec": { "trustDomain": "hostile.example", "roots": roots, "servers": ["127.0.0.1:1"] },
-        });
-        (Self(Issuer::new(params, key)), peer.to_string())
-    }
-
-    /// A certificate with these identities, and its key, PEM.
-    fn issue(&self, ids: &[&str]) -> [String; 2] {
-        let mut params = with_uri_sans(ids);
-        let key = KeyPair::generate().unwrap();
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.distinguished_name.push(DnType::CommonName, "workload");
-        [params.signed_by(&key, &self.0).unwrap().pem(), key.serialize_pem()]
-    }
-
-    /// The TLS settings of a client with this identity, towards servers with these roots.
-    fn client(&self, id: &str, roots: &Path) -> Arc<ClientConfig> {
-        let [chain, key] = self.issue(&[id]);
-        let svid = Svid::from_pem(chain.as_bytes(), key.as_bytes()).unwrap();
-        let servers = TrustBundle::from_file(roots).unwrap();
-        let trust_bundle = TrustBundle::new(svid.id().trust_domain().clone(), servers.roots().to_vec()).unwrap();
-        let credentials = Credentials::new(trust_bundle, Some(svid)).unwrap();
-        credentials.replace_federated(&[servers]);
-        tls::client_config(&credentials, ExpectedPeer::AnyTrustDomain, tls::H2)
-    }
-}
-
-fn with_uri_sans(uris: &[&str]) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.subject_alt_names = uris.iter().map(|uri| SanType::URI((*uri).try_into().unwrap())).collect();
-    params
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hostile_peer_reaches_none_of_our_apis() {
-    let (mesh, (hostile, peer)) = (Mesh::start(&[]).await, HostileCa::new());
-    mesh.apply_text("peer.json", &peer).await;
+    let (mesh, hostile) = (Mesh::start(&[]).await, HostileCa::new());
+    mesh.apply_text("peer.json", &hostile.manifest()).await;
     let client = |domain: &str, service_account: &str| {
         let tls = hostile
             .client(&format!("spiffe://{domain}/ns/meshstore-system/sa/{service_account}"), &mesh.trust_bundle());

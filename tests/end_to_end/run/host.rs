@@ -160,6 +160,18 @@ impl Host {
         self.network.within(self.index).into_iter().chain(user).chain(self.environment.clone()).chain(shell).collect()
     }
 
+    /// A socket of the test that listens on the host's loopback address.
+    pub(crate) fn listen(&self, port: u16) -> tokio::net::TcpListener {
+        let (network, index) = (self.network.clone(), self.index);
+        let bind = move || {
+            network.enter(index);
+            std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap()
+        };
+        let listener = std::thread::spawn(bind).join().unwrap();
+        listener.set_nonblocking(true).unwrap();
+        listener.try_into().unwrap()
+    }
+
     /// Starts a command in the background. It replaces its shell.
     pub(crate) fn start(&mut self, name: &str, command: &str) {
         let argv = self.argv(&format!("exec {command}"));

@@ -37,7 +37,11 @@ const METHODS: &[(&str, &str, &str)] = &[
     ),
     ("meshstore.ca.v1.JwtSvids", "CreateJwtSvid GetBundle", "wa"),
     ("meshstore.ca.v1.Proofs", "Prove", "p"),
-    ("meshstore.federation.v1.Federation", "DescribeCluster GeneratePeeringToken Join ListLagging Verify", "a"),
+    (
+        "meshstore.federation.v1.Federation",
+        "DescribeCluster GeneratePeeringToken Join ListLagging RemovePeer ResetTrust Verify",
+        "a",
+    ),
     ("meshstore.federation.v1.Federation", "ListPeers", "vea"),
     ("meshstore.federation.v1.PeeringTokens", "Accept", "nwhveap"),
     ("meshstore.federation.v1.Peering", "WatchUpdates ConfirmTrustBundle", "p"),

@@ -30,7 +30,7 @@ use resources::{
     },
     selects,
 };
-use types::names::PEERING_SNI;
+use types::names::{PEER_SNI_SUFFIX, PEERING_SNI};
 
 use crate::{
     confine::confine_host,
@@ -102,7 +102,7 @@ fn static_cluster(name: String, host: &Host, subset: &str, lb_endpoints: Vec<LbE
 
 /// The suffix of all server names that the callers of `peer` use.
 fn domain(peer: &Peer) -> String {
-    format!("{}.peer", peer.name())
+    format!("{}{PEER_SNI_SUFFIX}", peer.name())
 }
 
 fn exported_hosts(context: &MeshContext) -> impl Iterator<Item = (&Host, &ServiceExport)> {
@@ -221,7 +221,7 @@ pub(super) fn gateway(context: &MeshContext, proxy: &Proxy) -> Option<(Listener,
     let chain_of = |source: &Source, names, cluster: &str| {
         FilterChain::new(source.clone(), ChainAction::to_cluster(cluster)).for_names(names)
     };
-    let peers = Peer::all(&context.snapshot);
+    let peers = Peer::trusted(&context.snapshot);
     let mut chains = Vec::new();
     let mut clusters = Vec::new();
     if let Some((host, servers)) = proxy.pod.as_ref().and_then(|_| east_west_gateway::servers(context)) {
@@ -267,14 +267,23 @@ pub(super) fn gateway(context: &MeshContext, proxy: &Proxy) -> Option<(Listener,
 /// the same filters as our own.
 pub(super) fn add_peer_chains<'a>(listener: &mut Listener, snapshot: &Snapshot, hosts: impl Iterator<Item = &'a Host>) {
     let exports: Vec<_> = hosts.filter_map(|host| export_of(snapshot, host)).collect();
-    let mut peers = Peer::all(snapshot);
-    peers.retain(|peer| peer.is_trusted() && exports.iter().any(|export| export.is_for(peer.name())));
+    let mut peers = Peer::trusted(snapshot);
+    peers.retain(|peer| exports.iter().any(|export| export.is_for(peer.name())));
     let own = &listener.chains;
     let chains: Vec<_> = peers.iter().flat_map(|peer| own.iter().filter_map(move |own| chain_for(peer, own))).collect();
     if !chains.is_empty() {
         listener.inspection.get_or_insert(Inspection::default());
     }
     listener.chains.extend(chains);
+}
+
+/// Closes the connections with a peer's name that have no chain of their peer. A gateway forwards them for any client,
+/// so they must not reach the application as its own TLS.
+pub(super) fn close_other_peer_names(listener: &mut Listener) {
+    if listener.chains.iter().any(|chain| chain.tls.is_none() && chain.matches.is_tls == Some(true)) {
+        let closed = FilterChain::new(Source::default(), ChainAction::to_cluster(PLACEHOLDER_NAME));
+        listener.chains.push(closed.for_names(vec![format!("*{PEER_SNI_SUFFIX}")]));
+    }
 }
 
 /// A copy of a chain for the callers of `peer`. `None` unless the chain terminates mutual TLS.

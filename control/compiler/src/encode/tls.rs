@@ -211,9 +211,10 @@ pub fn roots_secret(roots: &str, crls: &str) -> Secret {
 }
 
 /// The trust bundle and CRLs of a federated cluster. The secret is named after its trust domain, as in SPIRE.
-pub(crate) fn peer_bundle_secret(peer: &Peer) -> Secret {
-    let (roots, crls) = peer.trust_bundle();
-    Secret { name: peer_bundle_name(peer.trust_domain().as_str()), ..roots_secret(roots, crls) }
+/// `None` while its workloads are not trusted.
+pub(crate) fn peer_bundle_secret(peer: &Peer) -> Option<Secret> {
+    let bundle = peer.peering().for_workloads()?;
+    Some(Secret { name: peer_bundle_name(peer.trust_domain().as_str()), ..roots_secret(bundle.roots, bundle.crls) })
 }
 
 /// The CAs outside the mesh, as a configuration of Envoy's SPIFFE certificate validator. `None` without any.

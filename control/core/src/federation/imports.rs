@@ -1,7 +1,6 @@
 //! The services of a peer in the store.
 
 use client::{ClientError, Get};
-use compiler::{Peer, Snapshot};
 use proto::federation::{ExportedInstance, ExportedPort, ExportedService, ExportedSubset};
 use resources::{
     Id, KEY_PREFIX, Kind, Resource, Spec, Typed,
@@ -20,7 +19,8 @@ const ITEM_BYTES: usize = 512;
 /// A stored service of a peer.
 #[derive(Clone, Debug)]
 pub struct Import {
-    id: Id,
+    /// The name of its `ServiceImport`.
+    pub id: Id,
     /// `NAMESPACE/NAME`, as the peer calls it.
     pub service: String,
     /// The peer's digest of its content.
@@ -49,15 +49,6 @@ impl Import {
             clusters: import.ports.iter().map(|port| port.subsets.len().max(1)).sum(),
         })
     }
-
-    /// The change that deletes it.
-    pub fn delete(&self) -> Change {
-        Change::delete(&self.id)
-    }
-}
-
-pub(super) fn in_snapshot(snapshot: &Snapshot, peer: &str) -> Vec<Import> {
-    snapshot.all::<ServiceImport>().filter_map(|(stored, _)| Import::of(&stored.resource, peer)).collect()
 }
 
 fn port(ExportedPort { number, name, protocol, subsets }: ExportedPort) -> ImportedPort {
@@ -69,11 +60,11 @@ fn instance(ExportedInstance { id, labels, locality, weight, ports, hostname }: 
     ImportedInstance { id, labels, locality, weight, ports, hostname }
 }
 
-/// The services of `peer` in the store, which may be ahead of this member's configuration.
-pub async fn read_imports(peer: &Peer, config_store: &ConfigStore) -> Result<Vec<Import>, ClientError> {
+/// The services of the peer with this name in the store, which may be ahead of this member's configuration.
+pub async fn read_imports(peer: &str, config_store: &ConfigStore) -> Result<Vec<Import>, ClientError> {
     let prefix = format!("{KEY_PREFIX}{}/{}/", Kind::ServiceImport.key_group(), Kind::ServiceImport.name());
     let all = config_store.read(Get::prefix(prefix)).await?;
-    Ok(all.iter().filter_map(|record| Import::of(record.content.as_ref().ok()?, peer.name())).collect())
+    Ok(all.iter().filter_map(|record| Import::of(record.content.as_ref().ok()?, peer)).collect())
 }
 
 /// Why a service that a peer has sent cannot be imported.
@@ -87,10 +78,10 @@ pub enum ImportError {
     Invalid(Box<resources::FieldError>),
 }
 
-/// Checks a service that `peer` has sent. Returns its import, and the change that stores it.
-pub fn put_import(peer: &Peer, service: ExportedService) -> Result<(Import, Change), ImportError> {
-    let import = service_import(peer.name(), service)?;
-    Ok((Import::of(&import, peer.name()).expect("its name ends with the peer's"), Change::put(import)))
+/// Checks a service that the peer with this name has sent. Returns its import, and the change that stores it.
+pub fn put_import(peer: &str, service: ExportedService) -> Result<(Import, Change), ImportError> {
+    let import = service_import(peer, service)?;
+    Ok((Import::of(&import, peer).expect("its name ends with the peer's"), Change::put(import)))
 }
 
 /// The valid `ServiceImport` of a service of the peer with this name.

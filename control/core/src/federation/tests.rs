@@ -35,7 +35,6 @@ fn a_trust_domain_belongs_to_one_cluster() {
 
 #[test]
 fn a_peer_declares_only_hosts_below_its_own_name() {
-    let west = Peer::named(&mesh(&peer("west", "west", "west")), "west").unwrap();
     let host = |[namespace, name, service_account, server_name]: [&str; 4]| {
         let subsets = vec![ExportedSubset { server_name: server_name.to_owned(), ..Default::default() }];
         let service = ExportedService {
@@ -45,7 +44,7 @@ fn a_peer_declares_only_hosts_below_its_own_name() {
             ports: vec![ExportedPort { number: 80, subsets, ..Default::default() }],
             ..Default::default()
         };
-        put_import(&west, service).ok().and_then(|(_, put)| ServiceImport::host_name(&put.id()?))
+        put_import("west", service).ok().and_then(|(_, put)| ServiceImport::host_name(&put.id()?))
     };
     assert_eq!(host(["shop", "cart", "cart", "a.peer"]).as_deref(), Some("cart.shop.west.mesh"));
     for position in 0..4 {

@@ -1,44 +1,33 @@
-//! Receives the updates of a peer.
+//! Receives the updates of a peer, and hands their parts to the peering's state machine and to its imports.
 //!
-//! - A part that is rejected is reported, and does not block the others. So a bad service never delays a
-//!   revocation.
-//! - If its roots and CRLs are rejected, the peer is suspended: the old ones would accept certificates that it has
-//!   revoked.
+//! - A peer sends each version of a part once for each stream. So the stream is opened again to get what was rejected.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
-    time::Duration,
-};
+use std::{convert::Infallible, time::Duration};
 
-use control::{
-    Change,
-    federation::{Import, put_import, read_imports},
-};
 use net::{DecodeLimit, LimitedMessages};
-use prost::Message;
-use proto::federation::{
-    ExportedService, PeerTrustBundle, Topology, Update, WatchUpdatesRequest, peering_client::PeeringClient,
-};
-use resources::kinds::cluster_peer::{ADDRESSES_MAX, is_host_port};
+use proto::federation::{ExportedService, Topology, Update, WatchUpdatesRequest, peering_client::PeeringClient};
+use resources::kinds::peer_state::PeerState;
 use tasks::Backoff;
-use tls::TrustBundle;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
+};
 use tonic::{Streaming, body::Body, codegen::http};
 use tower::util::MapResponse;
 use tracing::{info, warn};
 
-use super::{Peering, PeeringError, change};
+use super::{PeeringTask, change};
 use crate::{
-    HEARTBEAT, MESSAGE_BYTES_MAX, dial,
-    error::{FailureReason, PeerCallError, UpdateRejection},
-    excerpt,
+    HEARTBEAT, MESSAGE_BYTES_MAX,
+    boundary::{self, PeerUpdate, excerpt},
+    dial,
+    error::{FailureReason, PeerCallError},
     status::now,
 };
 
 /// A stream without an update for this time counts as dead.
 const HEARTBEAT_TIMEOUT: Duration = HEARTBEAT.saturating_mul(4);
-/// The reconnect backoff.
+/// The reconnect backoff. Only a stream that has lasted resets it, so a peer cannot make this member dial faster.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// The reasons of this many consecutive failures are all stored.
 const FIRST_FAILURES: u64 = 6;
@@ -47,212 +36,126 @@ const REASON_INTERVAL: Duration = Duration::from_secs(10);
 /// A refusal counts only if all attempts are refused for this long. A server that restarts can close a connection in
 /// the same way.
 const REFUSAL_GRACE_PERIOD: Duration = Duration::from_secs(4);
-/// Maximum number of rejections that are kept.
-const REJECTIONS_MAX: usize = 16;
+/// How often all that was rejected is requested again. Time alone can make it acceptable: a revoked certificate
+/// expires, or an upgrade ends.
+const RETRY_INTERVAL: Duration = Duration::from_mins(1);
+/// After an update, reading pauses for this many times the time that the update took. That bounds a peer's CPU use.
+const PAUSE_FACTOR: u32 = 2;
 /// The memory of one decoded update.
 const DECODE_LIMIT: DecodeLimit = DecodeLimit::of::<Update, ExportedService>(64 << 20);
 
-struct UpdateReceiver<'a> {
-    peering: &'a Peering<'a>,
-    /// By `NAMESPACE/NAME`.
-    imports: BTreeMap<String, Import>,
-    /// The sum of their [`Import::items`].
-    items: usize,
-    /// The sum of their [`Import::clusters`].
-    clusters: usize,
-    /// The parts that were rejected on this stream, each with the reason.
-    rejections: BTreeMap<String, String>,
-}
-
 /// Watches the peer, and reconnects whenever the stream closes.
-pub(super) async fn watch(peering: &Peering<'_>) -> Result<Infallible, PeeringError> {
-    let imports = read_imports(peering.peer, &peering.config.config_store).await?;
-    let items = imports.iter().map(|import| import.items).sum();
-    let clusters = imports.iter().map(|import| import.clusters).sum();
-    let imports = imports.into_iter().map(|import| (import.service.clone(), import)).collect();
-    let mut receiver = UpdateReceiver { peering, imports, items, clusters, rejections: BTreeMap::new() };
+pub(super) async fn watch(task: &PeeringTask<'_>) -> Infallible {
     let mut backoff = RECONNECT;
     let mut failures = 0;
     let mut next_reason = Instant::now();
     let mut refused_since = None;
     loop {
-        let error = receiver.receive().await?;
-        if peering.status.borrow().connected {
-            warn!(
-                peer = peering.peer.name(),
-                %error, "lost the peering stream to a peer cluster, keeping its last state"
-            );
-            backoff.reset();
-            failures = 0;
-            refused_since = None;
+        if let Err(error) = receive(task, &mut backoff).await {
+            if task.status.borrow().connected {
+                warn!(peer = task.peer.name(), %error, "lost the peering stream to a peer cluster, keeping its last state");
+                failures = 0;
+                refused_since = None;
+            }
+            if error.reason() == FailureReason::Unreachable {
+                refused_since = None;
+            } else if refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_GRACE_PERIOD {
+                change(&task.status, |status| status.lacks_mutual_trust = true);
+            }
+            // The errors of the first reconnects are more useful than that of the closed stream.
+            if failures < FIRST_FAILURES || next_reason <= Instant::now() {
+                next_reason = Instant::now() + REASON_INTERVAL;
+                change(&task.status, |status| {
+                    status.connected = false;
+                    status.reason = error.reason();
+                    status.last_error = error.to_string();
+                });
+            }
+            failures += 1;
         }
-        if error.reason() == FailureReason::Unreachable {
-            refused_since = None;
-        } else if refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_GRACE_PERIOD {
-            change(&peering.status, |status| status.lacks_mutual_trust = true);
-        }
-        // The errors of the first reconnects are more useful than that of the closed stream.
-        if failures < FIRST_FAILURES || next_reason <= Instant::now() {
-            next_reason = Instant::now() + REASON_INTERVAL;
-            change(&peering.status, |status| {
-                status.connected = false;
-                status.reason = error.reason();
-                status.last_error = error.to_string();
-            });
-        }
-        failures += 1;
         backoff.sleep().await;
     }
 }
 
-impl UpdateReceiver<'_> {
-    /// Reads one stream. Returns why it has closed.
-    async fn receive(&mut self) -> Result<PeerCallError, PeeringError> {
-        let mut updates = match self.open().await {
-            Ok(updates) => updates,
-            Err(error) => return Ok(error),
+/// Reads one stream, until it breaks or until what was rejected is due again.
+async fn receive(task: &PeeringTask<'_>, backoff: &mut Backoff) -> Result<(), PeerCallError> {
+    let mut updates = open(task).await?;
+    let opened = Instant::now();
+    loop {
+        let update = match timeout(HEARTBEAT_TIMEOUT, updates.message()).await {
+            Ok(Ok(Some(update))) => Ok(update),
+            Ok(Ok(None)) => Err("the peer has closed the stream".to_owned()),
+            Ok(Err(status)) => Err(dial::reason(&status)),
+            Err(_) => Err(format!("no heartbeat within {HEARTBEAT_TIMEOUT:?}")),
         };
-        self.rejections.clear();
-        let reason = loop {
-            match timeout(HEARTBEAT_TIMEOUT, updates.message()).await {
-                Ok(Ok(Some(update))) => self.apply(update).await?,
-                Ok(Ok(None)) => break "the peer has closed the stream".to_owned(),
-                Ok(Err(status)) => break dial::reason(&status),
-                Err(_) => break format!("no heartbeat within {HEARTBEAT_TIMEOUT:?}"),
-            }
-        };
-        Ok(PeerCallError::Status(reason))
-    }
-
-    async fn open(&self) -> Result<Streaming<Update>, PeerCallError> {
-        let limit = |response: http::Response<Body>| response.map(|body| LimitedMessages::new(body, DECODE_LIMIT));
-        let mut client = PeeringClient::new(MapResponse::new(self.peering.connect().await?, limit))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let trust_bundle = self.peering.sync_state.borrow().trust_bundle.digest.clone();
-        let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
-        let opened = dial::with_timeout(client.watch_updates(WatchUpdatesRequest { trust_bundle, services })).await;
-        opened.map_err(|status| dial::first_call_error(&status))
-    }
-
-    async fn apply(
-        &mut self,
-        Update { trust_bundle, topology, services, removed, ca_log_size }: Update,
-    ) -> Result<(), PeeringError> {
-        let peering = self.peering;
-        if !peering.status.borrow().connected {
-            info!(
-                peer = peering.peer.name(),
-                changed_services = services.len() + removed.len(),
-                "connected to a peer cluster"
-            );
+        let update = update.map_err(PeerCallError::Status)?;
+        let arrived = Instant::now();
+        let (peer, limits) = (task.peer.clone(), task.config.limits.clone());
+        let parsed = spawn_blocking(move || boundary::parse_update(update, peer.name(), peer.trust_domain(), &limits));
+        apply(task, parsed.await.map_err(|error| PeerCallError::Status(error.to_string()))?);
+        backoff.reset_if_stable(opened.elapsed());
+        let is_retry_due = opened.elapsed() >= RETRY_INTERVAL && task.status.borrow().rejections().next().is_some();
+        // Each new stream first gets the time to send what was rejected before.
+        if is_retry_due || (opened.elapsed() >= HEARTBEAT && task.imports.lock().has_room_for_rejected()) {
+            return Ok(());
         }
-        if let Some(trust_bundle) = trust_bundle {
-            let outcome = self.apply_trust_bundle(trust_bundle);
-            if outcome.is_err() {
-                // Without a digest, the next stream gets them again.
-                change(&peering.sync_state, |sync_state| {
-                    (sync_state.suspended, sync_state.trust_bundle.digest) = (true, String::new());
-                });
-            }
-            self.record_outcome("roots", outcome);
-        }
-        if let Some(topology) = topology {
-            self.apply_topology(topology);
-        }
-        peering.commit(self.remove_services(&removed)).await?;
-        peering.commit(self.apply_services(services)).await?;
-        change(&peering.ca_log_size, |size| *size = ca_log_size);
-        // The time is stored with the next change only.
-        peering.status.send_if_modified(|status| {
-            status.last_update_at = Some(now());
-            false
-        });
-        let last_error =
-            self.rejections.first_key_value().map(|(part, reason)| format!("rejected its {part}: {reason}"));
-        change(&peering.status, |status| {
-            status.connected = true;
-            status.lacks_mutual_trust = false;
-            status.last_error = last_error.unwrap_or_default();
-        });
-        Ok(())
+        sleep(arrived.elapsed() * PAUSE_FACTOR).await;
     }
+}
 
-    fn apply_trust_bundle(&self, trust_bundle: PeerTrustBundle) -> Result<(), UpdateRejection> {
-        let Peering { config, peer, sync_state, .. } = self.peering;
-        if trust_bundle.encoded_len() > config.limits.peer_trust_bundle_bytes_max {
-            return Err(UpdateRejection::TrustBundleTooLarge);
-        }
-        let bundle =
-            TrustBundle::federated(peer.trust_domain(), trust_bundle.roots.as_bytes(), trust_bundle.crls.as_bytes());
-        // Proxies get only the certificates that were checked, without any text around them.
-        let roots = bundle?.to_pem();
-        change(sync_state, |sync_state| {
-            (sync_state.suspended, sync_state.trust_bundle) = (false, PeerTrustBundle { roots, ..trust_bundle });
-        });
-        Ok(())
+async fn open(task: &PeeringTask<'_>) -> Result<Streaming<Update>, PeerCallError> {
+    let limit = |response: http::Response<Body>| response.map(|body| LimitedMessages::new(body, DECODE_LIMIT));
+    let mut client =
+        PeeringClient::new(MapResponse::new(task.connect().await?, limit)).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let trust_bundle = known_digest(&task.state.borrow()).to_owned();
+    let request = WatchUpdatesRequest { trust_bundle, services: task.imports.lock().digests() };
+    dial::with_timeout(client.watch_updates(request)).await.map_err(|status| dial::first_call_error(&status))
+}
+
+/// The digest of the bundle that the peer need not send again. It is empty if the bundle was rejected, or if it is from
+/// release 0.4.0 and so lacks the expirations of its revocations.
+pub(crate) fn known_digest(state: &PeerState) -> &str {
+    if state.suspended || (state.expirations.is_empty() && !state.revocations.is_empty()) { "" } else { &state.digest }
+}
+
+fn apply(task: &PeeringTask<'_>, update: PeerUpdate) {
+    let PeerUpdate { bundle, topology, removed, services, ca_log_size, rejections } = update;
+    if !task.status.borrow().connected {
+        let changed_services = services.len() + removed.len();
+        info!(peer = task.peer.name(), changed_services, "connected to a peer cluster");
     }
-
-    fn apply_topology(&self, Topology { servers, gateways }: Topology) {
-        let servers: Vec<_> = servers.into_iter().filter(|server| is_host_port(server)).take(ADDRESSES_MAX).collect();
+    if let Some(bundle) = bundle {
+        let rejection = change(&task.state, |state| state.receive(bundle, now())).err();
+        let rejection = rejection.map(|error| excerpt(&error.to_string()));
+        change(&task.status, |status| status.rejected_bundle = rejection);
+    }
+    if let Some(Topology { servers, gateways }) = topology {
         // A member that has just started does not know the servers yet.
         if !servers.is_empty() {
-            change(&self.peering.sync_state, |sync_state| sync_state.servers = servers);
+            change(&task.state, |state| state.servers = servers);
         }
-        let gateways = gateways.into_iter().filter(|gateway| is_host_port(&gateway.address)).take(ADDRESSES_MAX);
-        change(&self.peering.advertised, |advertised| *advertised = gateways.collect());
+        change(&task.advertised, |advertised| *advertised = gateways);
     }
-
-    fn remove_services(&mut self, names: &[String]) -> Vec<Change> {
-        let remove = |name: &String| {
-            self.record_outcome(&format!("service {name}"), Ok(()));
-            let import = self.imports.remove(name)?;
-            self.items -= import.items;
-            self.clusters -= import.clusters;
-            Some(import.delete())
-        };
-        names.iter().filter_map(remove).collect()
-    }
-
-    fn apply_services(&mut self, services: Vec<ExportedService>) -> Vec<Change> {
-        let mut changes = Vec::new();
-        let mut seen = BTreeSet::new();
-        for service in services {
-            let name = format!("{}/{}", service.namespace, service.name);
-            // A transaction must not write a key twice.
-            if seen.insert(name.clone()) {
-                let outcome = self.apply_service(&name, service).map(|put| changes.push(put));
-                self.record_outcome(&format!("service {name}"), outcome);
-            }
+    task.edit_imports(|imports| {
+        for name in removed {
+            imports.remove(&name, now());
         }
-        changes
-    }
-
-    fn apply_service(&mut self, name: &str, service: ExportedService) -> Result<Change, UpdateRejection> {
-        if !self.imports.contains_key(name) && self.imports.len() >= self.peering.config.limits.peer_services_max {
-            return Err(UpdateRejection::TooManyServices);
+        for (name, service) in services {
+            imports.put(name, service, now());
         }
-        let (import, put) = put_import(self.peering.peer, service)?;
-        let items = self.items - self.imports.get(name).map_or(0, |replaced| replaced.items) + import.items;
-        if items > self.items.max(self.peering.config.limits.peer_service_items_max) {
-            return Err(UpdateRejection::TooManyItems);
+    });
+    change(&task.ca_log_size, |size| *size = ca_log_size);
+    // The time is stored with the next change only.
+    task.status.send_if_modified(|status| {
+        status.last_update_at = Some(now());
+        false
+    });
+    change(&task.status, |status| {
+        status.connected = true;
+        status.lacks_mutual_trust = false;
+        status.last_error.clear();
+        if let Some(rejections) = rejections {
+            status.rejected_by_peer = rejections;
         }
-        let clusters = self.clusters - self.imports.get(name).map_or(0, |replaced| replaced.clusters) + import.clusters;
-        if clusters > self.clusters.max(self.peering.config.limits.peer_xds_clusters_max) {
-            return Err(UpdateRejection::TooManyClusters);
-        }
-        self.items = items;
-        self.clusters = clusters;
-        self.imports.insert(import.service.clone(), import);
-        Ok(put)
-    }
-
-    fn record_outcome(&mut self, part: &str, outcome: Result<(), UpdateRejection>) {
-        let part = excerpt(part);
-        self.rejections.remove(&part);
-        if let Err(reason) = outcome
-            && self.rejections.len() < REJECTIONS_MAX
-        {
-            self.rejections.insert(part, excerpt(&reason.to_string()));
-        }
-    }
+    });
 }

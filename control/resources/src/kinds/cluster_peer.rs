@@ -24,8 +24,8 @@ message! {
         /// Required. The peer's SPIFFE trust domain. It must differ from this cluster's, from every other peer's, and
         /// from `cluster.local`.
         trust_domain: String,
-        /// Required. The peer's root certificates in PEM, for the first connection. The peer sends later rotations
-        /// itself.
+        /// Required. The peer's root certificates in PEM, for the first connection. The peer then sends its roots
+        /// itself, and a change of this field has no effect until `trustResets` rises.
         roots: String,
         /// Required. Up to 32 addresses of the peer's control plane, as `HOST:PORT`. One is enough to discover the
         /// others.
@@ -33,6 +33,10 @@ message! {
         /// The peer's east-west gateways as `HOST:PORT`, for when they are behind a load balancer or NAT. Default: the
         /// addresses that the peer advertises.
         gateways: Vec<String>,
+        /// Raise this number to reset the trust, after the peer was restored from a backup or bootstrapped again. This
+        /// cluster then forgets the peer's roots and revocations, and starts again from `roots`. The same number or a
+        /// lower one resets nothing. Default: 0.
+        trust_resets: u32,
     }
 }
 

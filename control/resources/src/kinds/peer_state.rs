@@ -1,14 +1,24 @@
 //! `PeerState`: the last roots, revocations and addresses that a peer has sent. The control plane writes it.
 
+mod trust;
+
+use std::collections::BTreeMap;
+
+pub use self::trust::{Peering, PemBundle, ReceivedBundle, Rollback, Trust};
 use super::{ConfigKind, KindNames, check::ResourceCheck};
 use crate::document::field::message;
 
 message! {
     /// The trust bundle and addresses last received from a federated cluster.
     ///
-    /// Read-only: the control plane writes it, under the name of the `ClusterPeer`.
+    /// Read-only: the control plane writes it, under the name of the `ClusterPeer`. It stays when the `ClusterPeer` is
+    /// deleted, until `meshstore federation remove` deletes it.
     PeerState {
-        /// The `roots` of the `ClusterPeer` at the time. If those change to others than `roots`, this state is ignored.
+        /// The peer's trust domain.
+        trust_domain: String,
+        /// The number of resets before this state was learned. A `ClusterPeer` with a higher number discards the state.
+        trust_resets: u32,
+        /// A copy of the `roots` of the `ClusterPeer`. Only servers of release 0.4.0 read it.
         first_roots: String,
         /// The peer's digest of `roots` and `revocations`.
         digest: String,
@@ -16,6 +26,11 @@ message! {
         roots: String,
         /// The peer's certificate revocation lists (CRLs), in PEM.
         revocations: String,
+        /// When each revoked certificate expires, in Unix seconds, by its serial number. Until then, the peer's CRLs
+        /// have to list it.
+        expirations: BTreeMap<String, u64>,
+        /// The fingerprints of the roots that the peer has removed. They are not accepted again.
+        removed_roots: Vec<String>,
         /// Whether newer roots and CRLs were rejected. All traffic is denied then, since revocations may be missing.
         suspended: bool,
         /// The addresses of the peer's control plane, as `HOST:PORT`.

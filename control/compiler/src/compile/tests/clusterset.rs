@@ -26,7 +26,7 @@ const PEER: &str =
   spec: {trustDomain: east}}";
 const STATE: &str =
     "{apiVersion: meshstore.io/v1, kind: PeerState, metadata: {name: east, namespace: meshstore-system},
-  spec: {gateways: [{address: '192.0.2.1:15443', unreachable: false}]}}";
+  spec: {trustDomain: east, digest: a, gateways: [{address: '192.0.2.1:15443', unreachable: false}]}}";
 const IMPORT: &str = "{apiVersion: meshstore.io/v1, kind: ServiceImport, metadata: {name: web.east}, spec: {
   ports: [{number: 80, subsets: [{serverName: a.peer, endpoints: 1}]}], instances: [{id: a, hostname: web-7, ports: [80]}]}}";
 

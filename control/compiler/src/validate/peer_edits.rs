@@ -1,0 +1,63 @@
+//! Warns of an edit of a `ClusterPeer` that takes effect only with a reset of the trust.
+
+use resources::{
+    FieldError, Resource,
+    kinds::{cluster_peer::ClusterPeer, peer_state::Trust},
+};
+
+use crate::mesh::{Peer, Snapshot};
+
+/// The warning about `resource`, which turns the configuration `before` into `after`.
+pub(super) fn warning(resource: &Resource, before: &Snapshot, after: &Snapshot) -> Option<FieldError> {
+    let id = &resource.id;
+    let peer = Peer::named(after, &id.name).filter(|peer| peer.id() == id)?;
+    let peering = peer.peering();
+    let roots = peering.declared.roots.trim();
+    let is_edited = before
+        .get(id)
+        .and_then(|stored| stored.spec::<ClusterPeer>())
+        .is_none_or(|before| before.roots.trim() != roots);
+    let (field, message) = if peering.trust() == Trust::Reassigned {
+        ("spec.trustDomain", "this name belongs to a cluster with another trust domain, so neither is trusted now")
+    } else if is_edited && peering.learned()?.roots.trim() != roots {
+        ("spec.roots", "these roots have no effect, because the peer has sent others")
+    } else {
+        return None;
+    };
+    let suggestion = format!(
+        "if the peer was restored or bootstrapped again, reset the trust: set spec.trustResets to {}",
+        peering.resets().saturating_add(1)
+    );
+    Some(FieldError::new(id, field, message, suggestion))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{mesh, with};
+
+    #[test]
+    fn an_edit_that_needs_a_reset_names_it() {
+        let resource = |kind: &str, spec: &str| {
+            format!(
+                "{{apiVersion: meshstore.io/v1, kind: {kind}, metadata: {{name: west, namespace: meshstore-system}}, spec: {spec}}}"
+            )
+        };
+        let before = mesh(&resource("ClusterPeer", "{trustDomain: west, roots: first}"));
+        let before =
+            with(&before, &resource("PeerState", "{trustDomain: west, roots: learned, digest: a, trustResets: 2}"));
+        for (spec, expected) in [
+            ("{trustDomain: west, roots: first, servers: ['a:1']}", None),
+            ("{trustDomain: west, roots: learned}", None),
+            ("{trustDomain: west, roots: other, trustResets: 2}", Some("spec.roots")),
+            ("{trustDomain: north, roots: first}", Some("spec.trustDomain")),
+            ("{trustDomain: north, roots: other, trustResets: 3}", None),
+        ] {
+            let after = with(&before, &resource("ClusterPeer", spec));
+            let (edited, _) = after.all::<ClusterPeer>().next().unwrap();
+            let found = warning(&edited.resource, &before, &after);
+            assert_eq!(found.as_ref().map(|warning| &*warning.field), expected, "{spec}");
+            assert!(found.is_none_or(|warning| warning.suggestion.ends_with("trustResets to 3")));
+        }
+    }
+}
