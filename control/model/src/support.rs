@@ -44,6 +44,8 @@ pub enum Feature {
     ClusterTcpSettings,
     /// Single instances have names, also behind an east-west gateway. Otherwise only services and subsets do.
     Instances,
+    /// A sidecar itself closes an inbound connection with a name below `.peer` whose TLS it does not terminate.
+    PeerNameCheck,
     /// A self-signed certificate for a host without a Secret. Otherwise the host has no filter chain.
     SelfSignedCertificate,
     /// The client needs no configuration to name spans or to report. Otherwise it sends access logs to the control
@@ -98,6 +100,7 @@ impl Client {
             | Feature::HeaderTrust
             | Feature::ClusterTcpSettings
             | Feature::Instances
+            | Feature::PeerNameCheck
             | Feature::RouteMetadata
             | Feature::StrictDefaults
             | Feature::OwnTelemetry => &[BuiltIn, Grpc],

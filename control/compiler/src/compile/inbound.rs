@@ -16,7 +16,7 @@ use resources::{
 };
 use types::names::ANY_PORT;
 
-use super::east_west::add_peer_chains;
+use super::east_west::{add_peer_chains, close_other_peer_names};
 use crate::{
     encode::{clusters, names::inbound_cluster},
     mesh::{Host, Mesh, MeshContext, Port, ResolvedTargetPort, ServiceRegistry, mutual_tls::mode},
@@ -72,6 +72,9 @@ pub(super) fn listeners(context: &MeshContext, proxy: &Proxy) -> Vec<Listener> {
             listener.add_filter(Source::default(), Traffic::Requests, FilterKind::GrpcWeb);
         }
         add_peer_chains(&mut listener, snapshot, services.into_iter().map(|(host, _)| host));
+        if !proxy.client.has(Feature::PeerNameCheck) {
+            close_other_peer_names(&mut listener);
+        }
         listener
     };
     proxy.inbound.iter().map(one).collect()
