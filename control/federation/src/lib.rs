@@ -254,4 +254,6 @@ fn unavailable(error: impl Display) -> Status {
 }
 
 #[cfg(test)]
+mod simulation;
+#[cfg(test)]
 mod testing;
