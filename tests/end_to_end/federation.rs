@@ -7,6 +7,7 @@ mod identity;
 mod instances;
 mod measurements;
 mod policy;
+mod trust;
 
 use crate::run::host::{Host, User};
 
