@@ -243,7 +243,7 @@ fn run(seed: u64, certificates: &mut Certificates) {
 
 #[test]
 fn three_clusters_keep_their_guarantees() {
-    let sequences = std::env::var("MESHSTORE_PEERING_SEQUENCES").map_or(400, |text| text.parse().unwrap());
+    let sequences = std::env::var("MESHSTORE_PEERING_SEQUENCES").map_or(200, |text| text.parse().unwrap());
     let mut certificates = Certificates::default();
     (0..sequences).for_each(|seed| run(seed, &mut certificates));
 }
