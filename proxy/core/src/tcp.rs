@@ -4,7 +4,7 @@
 //! - A reset of one side resets the other. So does a policy or a revocation that terminates the connection.
 //! - A connection without traffic for the idle timeout is closed.
 
-mod peer_name;
+pub(crate) mod peer_name;
 mod relayed;
 pub(crate) mod report;
 pub(crate) mod request_line;

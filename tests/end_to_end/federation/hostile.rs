@@ -225,6 +225,7 @@ fn extreme_services() -> Vec<ExportedService> {
     services
 }
 
+const PERMISSIVE: &str = "{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: open}, spec: {mtls: {mode: PERMISSIVE}}}";
 const DENY_ALL: &str =
     "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: none}, spec: {}}";
 
@@ -313,7 +314,7 @@ async fn a_peer_neither_directs_our_connections_nor_hides_its_ca_log() {
 async fn a_sidecar_passes_no_hello_for_a_peers_name_to_its_application() {
     let Some([mut east]) = Cluster::several([1]).await else { return };
     let app = east.listen(6379);
-    east.apply("{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: open}, spec: {mtls: {mode: PERMISSIVE}}}").await;
+    east.apply(PERMISSIVE).await;
     let (seen, mut names) = tokio::sync::mpsc::unbounded_channel();
     tokio::spawn(async move {
         while let Ok((socket, _)) = app.accept().await {
@@ -336,6 +337,25 @@ async fn a_sidecar_passes_no_hello_for_a_peers_name_to_its_application() {
         let first = timeout(Duration::from_mins(1), names.recv()).await;
         assert_eq!(first, Ok(Some("db.example".to_owned())), "{port}");
     }
+}
+
+/// An Envoy takes a hello that it cannot parse for plaintext, which a permissive port passes to the application.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_forwards_no_hello_that_an_envoy_takes_for_plaintext() {
+    let Some([mut east]) = Cluster::several([1]).await else { return };
+    let _trusted = HostilePeer::of(&east).await;
+    east.apply(PERMISSIVE).await;
+    east.start_gateway(15443).await;
+    east.uses_envoy = true;
+    east.start("app", "python3 odd_hellos.py serve 9080");
+    let flags = "sidecar --service-account reviews --labels app=reviews --inbound http=0.0.0.0:19080:9080:tcp";
+    east.start_proxy("reviews", "default/reviews", 19080, flags).await;
+    east.admin("federation export reviews").await;
+    let send = |port, which| format!("python3 odd_hellos.py {which} {port} 80.reviews.default.hostile.peer");
+    east.expect(&send(15443, "regular"), "tls").await;
+    assert!(east.run(&send(19080, "odd")).await.unwrap().contains("application"), "the control");
+    let outcomes = east.run(&send(15443, "odd")).await.unwrap();
+    assert!(!outcomes.contains("application"), "{outcomes}");
 }
 
 /// Changes, inserts or deletes a few bytes. Most mutants keep their lengths, so that they are still DER.

@@ -6,10 +6,16 @@ use std::{io, task::Poll, time::Duration};
 use tasks::Backoff;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::rustls::server::Acceptor;
-use types::sidecar_protocol::{APPLICATION_TLS, MESH_SNI_PREFIX};
+use types::{
+    names::PEER_SNI_SUFFIX,
+    sidecar_protocol::{APPLICATION_TLS, MESH_SNI_PREFIX},
+};
 use xds::{InspectedConnection, ListenerConfig, TransportProtocol};
 
-use crate::tcp::request_line::{INSPECTED_BYTES_MAX, LINE_TIMEOUT, looks_like_http};
+use crate::tcp::{
+    peer_name::is_regular_hello,
+    request_line::{INSPECTED_BYTES_MAX, LINE_TIMEOUT, looks_like_http},
+};
 
 /// The first byte of a TLS record that carries a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -111,6 +117,7 @@ pub(super) async fn peek_until<T>(stream: &TcpStream, read: impl Fn(&[u8]) -> Po
 
 /// The SNI and ALPN of a TLS client. An unparsable `ClientHello` has neither: its server may still understand it.
 fn client_hello(mut start: &[u8]) -> Poll<InspectedConnection> {
+    let is_regular = is_regular_hello(start);
     let unparsable = InspectedConnection { protocol: TransportProtocol::Tls, ..InspectedConnection::default() };
     let mut acceptor = Acceptor::default();
     while !start.is_empty() {
@@ -118,9 +125,11 @@ fn client_hello(mut start: &[u8]) -> Poll<InspectedConnection> {
         let Some(accepted) = accepted else { return Poll::Ready(unparsable) };
         if let Some(accepted) = accepted {
             let hello = accepted.client_hello();
+            let name = hello.server_name().map(str::to_ascii_lowercase);
             let offered = hello.alpn().into_iter().flatten();
             return Poll::Ready(InspectedConnection {
-                server_name: hello.server_name().map(str::to_ascii_lowercase),
+                // An east-west gateway must not forward a hello in which the sidecar might not find the name.
+                server_name: name.filter(|name| is_regular || !name.ends_with(PEER_SNI_SUFFIX)),
                 application_protocols: offered.map(|name| String::from_utf8_lossy(name).into_owned()).collect(),
                 ..unparsable
             });

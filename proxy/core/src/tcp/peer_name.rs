@@ -1,8 +1,10 @@
 //! Recognizes a `ClientHello` for a name below `.peer`, which a sidecar must never pass on to its application.
 //!
 //! An east-west gateway forwards any client's connection with such a name, because it expects the sidecar to terminate
-//! mutual TLS. The gateway may be an Envoy, which accepts more than rustls does. So this parser looks for the name
-//! alone, and is as lenient as it can be. Source: RFC 8446, sections 4.1.2 and 5.1; RFC 6066, section 3.
+//! mutual TLS. Either of them may be an Envoy, which accepts other hellos than rustls does. So a gateway routes only a
+//! hello that every parser reads alike, and a sidecar looks for the name as leniently as it can.
+//!
+//! Source: RFC 8446, sections 4.1.2 and 5.1; RFC 6066, section 3.
 
 use std::task::Poll;
 
@@ -15,18 +17,18 @@ const SERVER_NAME: [u8; 2] = [0, 0];
 /// The type and the length of a handshake message, and the version and the random bytes of a `ClientHello`.
 const FIXED_BYTES: usize = 4 + 2 + 32;
 
-/// Whether a connection that begins with these bytes asks for such a name. `Pending` only while they are an incomplete
-/// `ClientHello`, so a client of another protocol does not wait.
+/// Whether a connection that begins with these bytes asks for such a name. `Pending` while they may be an incomplete
+/// `ClientHello`.
 pub(super) fn has_peer_name(mut start: &[u8]) -> Poll<bool> {
     let mut message = Vec::new();
     loop {
         let (kind, length, rest) = match *start {
-            [kind @ HANDSHAKE, 3, _, high, low, ref rest @ ..]
-            | [kind @ ALERT, 3, _, high @ 0, low @ 2, ref rest @ ..] => {
+            [kind @ HANDSHAKE, _, _, high, low, ref rest @ ..]
+            | [kind @ ALERT, _, _, high @ 0, low @ 2, ref rest @ ..] => {
                 (kind, usize::from(u16::from_be_bytes([high, low])), rest)
             }
-            [] | [ALERT | HANDSHAKE] => return Poll::Pending,
-            [ALERT | HANDSHAKE, 3, ..] if start.len() < 5 => return Poll::Pending,
+            [] => return Poll::Pending,
+            [ALERT | HANDSHAKE, ..] if start.len() < 5 => return Poll::Pending,
             _ => return Poll::Ready(false),
         };
         let (record, rest) = rest.split_at(length.min(rest.len()));
@@ -42,6 +44,13 @@ pub(super) fn has_peer_name(mut start: &[u8]) -> Poll<bool> {
             _ => {}
         }
     }
+}
+
+/// Whether the first record is a `ClientHello` as proxies send it: whole, alone, and with the usual versions.
+pub(crate) fn is_regular_hello(start: &[u8]) -> bool {
+    let [HANDSHAKE, 3, 1..=3, rest @ ..] = start else { return false };
+    let Some(([CLIENT_HELLO, message @ ..], _)) = vector(rest, 2) else { return false };
+    matches!(vector(message, 3), Some(([3, 3, ..], [])))
 }
 
 fn server_name(hello: &[u8]) -> Option<&[u8]> {
@@ -86,12 +95,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_name_is_found_however_the_hello_is_fragmented(fragment_bytes in 1..100_usize, has_alerts: bool) {
+        fn the_name_is_found_however_the_hello_is_fragmented(fragment_bytes in 1..100_usize, has_alerts: bool, version in prop::array::uniform2(prop::sample::select(&[1_u8, 3, 0xfe][..]))) {
             for (name, expected) in [("80.a.b.west.peer", true), ("A.PEER.", true), ("a.peer.example", false)] {
                 let alert: &[u8] = if has_alerts { &[ALERT, 3, 1, 0, 2, 1, 90] } else { &[] };
-                let record = |fragment| [alert, &[HANDSHAKE, 3, 1], &with_length(2, fragment)].concat();
+                let record = |fragment| [alert, &[HANDSHAKE], &version, &with_length(2, fragment)].concat();
                 let start: Vec<_> = hello(name).chunks(fragment_bytes).flat_map(record).collect();
                 prop_assert_eq!(has_peer_name(&start), Poll::Ready(expected));
+                let is_regular = fragment_bytes >= hello(name).len() && !has_alerts && matches!(version, [3, 1..=3]);
+                prop_assert_eq!(is_regular_hello(&start), is_regular);
                 prop_assert!((0..start.len()).all(|length| has_peer_name(&start[..length]).is_pending()));
             }
         }

@@ -19,7 +19,7 @@ use std::{
 use codecs::{BufferedSocket, ByteStream, Io};
 use tokio::{
     io::{AsyncRead, ReadBuf},
-    time::timeout,
+    time::{Sleep, sleep, timeout},
 };
 
 use super::{ConnectAttempt, peer_name::has_peer_name};
@@ -71,12 +71,14 @@ pub(crate) struct TcpClient {
     start: Option<Vec<u8>>,
     /// Whether its first bytes are held back, because they may be a `ClientHello` for a peer's name.
     holds_start: bool,
+    /// When they pass anyway. A gateway sends a whole hello at once, and another protocol may wait for a response.
+    hold_deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl TcpClient {
     /// Without `rejects_http`, all bytes pass.
     pub(crate) fn new(socket: BufferedSocket, rejects_http: bool) -> Self {
-        Self { socket, start: rejects_http.then(Vec::new), holds_start: false }
+        Self { socket, start: rejects_http.then(Vec::new), holds_start: false, hold_deadline: None }
     }
 
     /// As [`Self::new`], for a connection to the proxy's own workload. Reading also fails if it has come through an
@@ -90,7 +92,15 @@ impl TcpClient {
             match has_peer_name(&self.socket.input) {
                 Poll::Ready(false) => self.holds_start = false,
                 Poll::Pending if self.socket.input.len() < INSPECTED_BYTES_MAX => {
-                    self.holds_start = ready!(self.socket.poll_fill(cx))? > 0;
+                    self.holds_start = match self.socket.poll_fill(cx)? {
+                        Poll::Ready(read) => read > 0,
+                        Poll::Pending if self.socket.input.is_empty() => return Poll::Pending,
+                        Poll::Pending => {
+                            let deadline = self.hold_deadline.get_or_insert_with(|| Box::pin(sleep(LINE_TIMEOUT)));
+                            ready!(deadline.as_mut().poll(cx));
+                            false
+                        }
+                    };
                 }
                 _ => return Poll::Ready(Err(io::Error::other("the client has asked for a name of a peer cluster"))),
             }
