@@ -2,12 +2,14 @@
 //!
 //! The other cluster states its own trust domain, and may suggest its name. Policies, exports and routes give access by
 //! these two. So a new peer gets a name or a trust domain that the configuration has already only if this cluster's
-//! administrator has confirmed its trust domain.
+//! administrator has confirmed its trust domain. A confirmation covers the name only if the administrator has given
+//! that name, or if it is the name of that trust domain already.
 //!
 //! A reference is any mention in the text of a resource. So a kind that gets a new field for identities or hosts is
 //! covered without knowing of this.
 
-use resources::{Id, Kind, Resource, Spec};
+use proto::federation::UnusedPeeringToken;
+use resources::{Kind, Resource, Spec};
 use types::names::CLUSTERSET_DOMAIN;
 
 /// A cluster that wants to become a peer.
@@ -29,75 +31,97 @@ pub(crate) enum Refusal {
     OtherTrustDomain { stated: String, confirmed: String },
     #[error("its trust domain is that of the peer {0}: use that name, or remove that peer first")]
     TrustDomainTaken(String),
-    #[error("its name is that of another cluster: choose a name by --name")]
-    NameTaken,
+    #[error(
+        "{holder} has its name already. Choose another by --name. If that is meant for this cluster, confirm it by \
+         --name {name} --trust-domain {trust_domain}"
+    )]
+    NameTaken { holder: String, name: String, trust_domain: String },
     #[error("its ClusterPeer is synced from Kubernetes: apply its manifest there, with a higher trustResets")]
     Synced,
     #[error(
-        "{resource} has its name or its trust domain already. If that is meant for this cluster, confirm it by \
+        "{holder} has its name or its trust domain already. If that is meant for this cluster, confirm it by \
          --trust-domain {trust_domain}"
     )]
-    Unconfirmed { resource: Id, trust_domain: String },
+    Unconfirmed { holder: String, trust_domain: String },
 }
 
 /// Returns the `trustResets` for the candidate's `ClusterPeer`. It resets the trust of an earlier peer with that name.
+/// `tokens` are this cluster's unused tokens, apart from the candidate's own.
 pub(crate) fn admit<'a>(
     candidate: Candidate<'_>,
     resources: impl Iterator<Item = &'a Resource>,
+    tokens: &[UnusedPeeringToken],
 ) -> Result<u32, Refusal> {
     let Candidate { name, has_chosen_name, trust_domain, confirmed } = candidate;
     if !confirmed.is_empty() && confirmed != trust_domain {
         return Err(Refusal::OtherTrustDomain { stated: trust_domain.to_owned(), confirmed: confirmed.to_owned() });
     }
+    let mut uses = Vec::new();
     let mut trust_resets = 0;
-    let mut reference = None;
+    // Whether each record of a peer with this name has the candidate's trust domain.
+    let mut is_same_peer = None;
     for resource in resources {
         let (has_trust_domain, resets) = match &resource.spec {
             Spec::ClusterPeer(peer) => (peer.trust_domain == trust_domain, peer.trust_resets),
             Spec::PeerState(state) => (state.has_trust_domain(trust_domain), state.trust_resets),
             _ => {
-                if reference.is_none() && confirmed.is_empty() && refers_to(resource, candidate) {
-                    reference = Some(resource);
-                }
+                uses.extend(reference(resource, candidate).map(|used| (used, resource.id.to_string())));
                 continue;
             }
         };
-        match (resource.id.name == name, has_trust_domain) {
-            (false, false) => continue,
-            (false, true) if resource.id.kind == Kind::ClusterPeer => {
-                return Err(Refusal::TrustDomainTaken(resource.id.name.clone()));
-            }
-            (false, true) => {}
-            (true, false) if has_chosen_name => return Err(Refusal::NameTaken),
-            (true, _) if resource.is_from_kubernetes() => return Err(Refusal::Synced),
-            (true, _) => trust_resets = resets.saturating_add(1).max(trust_resets),
+        let has_name = resource.id.name == name;
+        if has_name && resource.is_from_kubernetes() {
+            return Err(Refusal::Synced);
+        } else if has_name {
+            trust_resets = resets.saturating_add(1).max(trust_resets);
+            *is_same_peer.get_or_insert(true) &= has_trust_domain;
+        } else if has_trust_domain && resource.id.kind == Kind::ClusterPeer {
+            return Err(Refusal::TrustDomainTaken(resource.id.name.clone()));
         }
-        reference.get_or_insert(resource);
+        uses.extend(Use::of(has_name, has_trust_domain).map(|used| (used, resource.id.to_string())));
     }
-    match reference.filter(|_| confirmed.is_empty()) {
-        Some(resource) => {
-            let trust_domain = if trust_domain.is_empty() { "ITS_TRUST_DOMAIN" } else { trust_domain };
-            Err(Refusal::Unconfirmed { resource: resource.id.clone(), trust_domain: trust_domain.to_owned() })
+    for token in tokens {
+        let used = Use::of(token.name == name, !trust_domain.is_empty() && token.trust_domain == trust_domain);
+        uses.extend(used.map(|used| (used, format!("the unused token for {}", token.name))));
+    }
+    let trust_domain = if trust_domain.is_empty() { "ITS_TRUST_DOMAIN" } else { trust_domain }.to_owned();
+    match uses.into_iter().min() {
+        Some((Use::Name, holder)) if has_chosen_name && is_same_peer != Some(true) => {
+            Err(Refusal::NameTaken { holder, name: name.to_owned(), trust_domain })
         }
-        None => Ok(trust_resets),
+        Some((_, holder)) if confirmed.is_empty() => Err(Refusal::Unconfirmed { holder, trust_domain }),
+        _ => Ok(trust_resets),
     }
 }
 
-fn refers_to(resource: &Resource, Candidate { name, trust_domain, .. }: Candidate<'_>) -> bool {
+/// What the configuration has of a candidate. The one that needs more confirmation comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Use {
+    Name,
+    TrustDomain,
+}
+
+impl Use {
+    fn of(has_name: bool, has_trust_domain: bool) -> Option<Self> {
+        if has_name { Some(Self::Name) } else { has_trust_domain.then_some(Self::TrustDomain) }
+    }
+}
+
+fn reference(resource: &Resource, Candidate { name, trust_domain, .. }: Candidate<'_>) -> Option<Use> {
     let [imported_host, instance] = [format!(".{name}.mesh"), format!(".svc.{CLUSTERSET_DOMAIN}")];
-    let is_reference = |word: &str| {
+    let use_by = |word: &str| {
         // An instance is `POD.PEER.SERVICE.NAMESPACE.svc.clusterset.local`.
         let cluster = word.strip_suffix(&instance).and_then(|labels| labels.rsplit('.').nth(2));
-        word == trust_domain || word.ends_with(&imported_host) || cluster == Some(name)
+        Use::of(word.ends_with(&imported_host) || cluster == Some(name), word == trust_domain)
     };
     match &resource.spec {
-        Spec::ServiceExport(export) => export.to.iter().any(|peer| peer == name),
+        Spec::ServiceExport(export) => Use::of(export.to.iter().any(|peer| peer == name), false),
         // Workloads and other peers write these, and they give no access.
-        Spec::WorkloadEntry(_) | Spec::ServiceImport(_) => false,
+        Spec::WorkloadEntry(_) | Spec::ServiceImport(_) => None,
         _ => {
             let text = resource.to_json().replace("\\n", " ").to_ascii_lowercase();
             let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"._-".contains(letter));
-            words.map(|word| word.trim_end_matches('.')).filter(|word| !word.is_empty()).any(is_reference)
+            words.map(|word| word.trim_end_matches('.')).filter(|word| !word.is_empty()).filter_map(use_by).min()
         }
     }
 }

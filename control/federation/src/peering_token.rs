@@ -58,7 +58,7 @@ pub(crate) async fn generate(config: &Config, request: GeneratePeeringTokenReque
     let view = current_view(config).await?;
     let candidate =
         Candidate { name: &name, has_chosen_name: false, trust_domain: &trust_domain, confirmed: &trust_domain };
-    admit(config, &view, candidate)?;
+    admit(config, &view, candidate, true).await?;
     let info = cluster_info(config, own.clone()).await?;
     let secret: [u8; 32] = rand::random();
     let token = PeeringToken {
@@ -116,7 +116,7 @@ pub(crate) async fn join(config: &Config, request: JoinRequest) -> Result<JoinRe
     let has_chosen_name = name.is_empty();
     let name = if has_chosen_name { suggested } else { name };
     let candidate = Candidate { name: &name, has_chosen_name, trust_domain: &trust_domain, confirmed: &confirmed };
-    let admitted = admit(config, &current_view(config).await?, candidate)?;
+    let admitted = admit(config, &current_view(config).await?, candidate, false).await?;
     let request = AcceptRequest { secret, cluster_info: Some(cluster_info(config, own).await?) };
     let failed = |reason: &dyn std::fmt::Display| Status::failed_precondition(format!("cannot join {name}: {reason}"));
     let channel = dial::by_ca_hash(parse_servers(servers), ca_cert_hash).await.map_err(|error| failed(&error))?;
@@ -148,7 +148,8 @@ impl PeeringTokens for HandshakeService {
         // A rejected request does not consume the peering token.
         let (name, trust_domain) = (&stored.name, &remote.trust_domain);
         let candidate = Candidate { name, has_chosen_name: false, trust_domain, confirmed: &stored.trust_domain };
-        let admitted = admit(config, &view, candidate).map_err(|refusal| for_other_cluster(refusal, candidate))?;
+        let admitted =
+            admit(config, &view, candidate, true).await.map_err(|refusal| for_other_cluster(refusal, candidate))?;
         commit_peer(config, &admitted, &remote, true).await?;
         let own = cluster_info(config, stored.own).await?;
         if config.store.delete(Delete::key(key)).await.map_err(unavailable)?.deleted == 0 {
@@ -239,7 +240,13 @@ pub(crate) async fn cluster_info(config: &Config, given: Option<Addresses>) -> R
     })
 }
 
-fn admit(config: &Config, view: &FederationView, candidate: Candidate<'_>) -> Result<Admitted, Status> {
+/// `has_token`: whether this cluster's token for the candidate's name is the candidate's own.
+async fn admit(
+    config: &Config,
+    view: &FederationView,
+    candidate: Candidate<'_>,
+    has_token: bool,
+) -> Result<Admitted, Status> {
     let Candidate { name, trust_domain, .. } = candidate;
     let invalid = |message: String| Err(Status::invalid_argument(excerpt(&message)));
     if !is_dns_label(name) {
@@ -251,11 +258,18 @@ fn admit(config: &Config, view: &FederationView, candidate: Candidate<'_>) -> Re
     if trust_domain == config.credentials.trust_domain().as_str() {
         return invalid(format!("both sides have the trust domain {trust_domain}: was the token generated here?"));
     }
+    if name == view.cluster_name() {
+        return invalid(format!(
+            "{name} is the name of this cluster: choose another for the peer, at a join by --name"
+        ));
+    }
     // Validation would reject the peer, but only after the other cluster has used up the token.
     if view.is_alias(trust_domain) {
         return invalid(format!("{trust_domain} is in trustDomainAliases: remove it there first"));
     }
-    let trust_resets = admission::admit(candidate, view.resources())
+    let mut tokens = list(config).await?;
+    tokens.retain(|token| !has_token || token.name != name);
+    let trust_resets = admission::admit(candidate, view.resources(), &tokens)
         .map_err(|refusal| Status::already_exists(format!("cannot peer with {name}: {refusal}")))?;
     let replaced = view.known_as(name).filter(|stored| stored.id().kind == Kind::ClusterPeer);
     Ok(Admitted { name: name.to_owned(), trust_resets, replaces: replaced.map(|stored| stored.modified) })

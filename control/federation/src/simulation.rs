@@ -25,6 +25,7 @@ enum Step {
     },
     /// It redeems the token of a stranger, who has taken the other cluster's trust domain, its name, or both.
     JoinStranger {
+        confirms: bool,
         has_trust_domain: bool,
         has_name: bool,
     },
@@ -65,7 +66,11 @@ struct World {
 fn draw(random: &mut SmallRng) -> Step {
     match random.random_range(0..28) {
         0..=2 => Step::Join { confirms: random.random_ratio(1, 3) },
-        3 => Step::JoinStranger { has_trust_domain: random.random(), has_name: random.random() },
+        3 => Step::JoinStranger {
+            confirms: random.random(),
+            has_trust_domain: random.random(),
+            has_name: random.random(),
+        },
         4 => Step::Remove,
         5 => Step::Delete,
         6 | 7 => Step::ApplyAgain,
@@ -104,11 +109,12 @@ impl World {
                     [&*other, &*own].map(|one| if confirms { one.trust_domain.clone() } else { String::new() });
                 let _refused = join([own, other], &confirmed, true);
             }
-            Step::JoinStranger { has_trust_domain, has_name } => {
+            Step::JoinStranger { confirms, has_trust_domain, has_name } => {
                 let trust_domain = if has_trust_domain { other.trust_domain.clone() } else { "stranger".to_owned() };
                 let name = if has_name { other.name } else { "partner" };
+                let confirmed = [if confirms { trust_domain.clone() } else { String::new() }, String::new()];
                 let mut stranger = Cluster::bootstrap(name, trust_domain, certificates);
-                if join([own, &mut stranger], &Default::default(), true).is_ok() {
+                if join([own, &mut stranger], &confirmed, true).is_ok() {
                     own.receive(&stranger, None, now, certificates);
                 }
             }
@@ -190,8 +196,8 @@ fn join(
         own.admit(Candidate { name, has_chosen_name, trust_domain, confirmed }).map_err(|refusal| (side, refusal))
     };
     let trust_resets = [admit(0, joiner, inviter)?, admit(1, inviter, joiner)?];
-    joiner.add_peer(inviter, trust_resets[0], !confirmed[0].is_empty());
-    inviter.add_peer(joiner, trust_resets[1], !confirmed[1].is_empty());
+    joiner.add_peer(inviter, trust_resets[0], !confirmed[0].is_empty(), has_chosen_name);
+    inviter.add_peer(joiner, trust_resets[1], !confirmed[1].is_empty(), false);
     Ok(())
 }
 
@@ -210,7 +216,7 @@ fn rejoin(mut clusters: [&mut Cluster; 2], trust_domain: String) -> Result<(), S
                 confirmed[side] = stated;
             }
             Err((side, Refusal::TrustDomainTaken(rival))) => clusters[side].remove(&rival),
-            Err((_, Refusal::NameTaken)) => has_chosen_name = false,
+            Err((_, Refusal::NameTaken { .. })) => has_chosen_name = false,
             Err((_, refusal @ Refusal::Synced)) => return Err(refusal.to_string()),
         }
     }

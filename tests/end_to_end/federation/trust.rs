@@ -44,6 +44,8 @@ async fn a_new_peer_gets_nothing_that_was_meant_for_another() {
         east.try_admin("federation generate-token west").await.unwrap_err().contains("ServiceExport default/reviews")
     );
 
+    assert!(east.try_admin("federation generate-token east").await.unwrap_err().contains("the name of this cluster"));
+
     // The side that generates the token learns the trust domain only when the token is redeemed.
     let rules = "[{from: [{source: {trustDomains: [north.example]}}]}]";
     east.apply(&format!("{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: secret}}, spec: {{rules: {rules}}}}}")).await;

@@ -27,6 +27,7 @@ fn a_trust_domain_belongs_to_one_cluster() {
         (peer("north", "west", "west"), Some("spec.trustDomain")),
         (peer("north", "cluster.local", "cluster.local"), Some("spec.trustDomain")),
         (peer("north", "north", "west"), Some("spec.roots")),
+        (peer("cluster", "north", "north"), Some("metadata.name")),
         (peer("north.west", "north", "north"), Some("metadata.name")),
     ] {
         assert_eq!(errors(&before, &new).first().map(|diagnostic| &*diagnostic.field), field, "{new}");

@@ -124,13 +124,18 @@ impl Cluster {
     }
 
     pub(super) fn admit(&self, candidate: Candidate<'_>) -> Result<u32, Refusal> {
-        admission::admit(candidate, self.data.resources.values())
+        admission::admit(candidate, self.data.resources.values(), &[])
     }
 
-    /// Stores the `ClusterPeer` of a join. Without a confirmation, `other` may get only what nobody has had.
-    pub(super) fn add_peer(&mut self, other: &Self, trust_resets: u32, is_confirmed: bool) {
+    /// Stores the `ClusterPeer` of a join. Without a confirmation, `other` may get only what nobody has had. A
+    /// confirmation covers a name that `other` has chosen only if that name has its trust domain already.
+    pub(super) fn add_peer(&mut self, other: &Self, trust_resets: u32, is_confirmed: bool, has_chosen_name: bool) {
+        let state = self.data.resources.get(&peer_id(Kind::PeerState, other.name));
+        let has_trust_domain =
+            state.and_then(|one| PeerState::of(&one.spec)).is_some_and(|one| one.trust_domain == other.trust_domain);
+        let is_name_confirmed = is_confirmed && (has_trust_domain || !has_chosen_name);
         let Facts { given, learned, resets, .. } = &mut self.data.facts;
-        for claim in [other.name, &other.trust_domain] {
+        for (claim, is_confirmed) in [(other.name, is_name_confirmed), (&other.trust_domain, is_confirmed)] {
             let clusters = given.entry(claim.to_owned()).or_default();
             if is_confirmed || clusters.is_empty() {
                 clusters.insert(other.id);

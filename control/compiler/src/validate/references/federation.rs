@@ -9,9 +9,9 @@ use resources::{
 use types::TrustDomain;
 
 use super::References;
-use crate::mesh::{Mesh, Peer};
+use crate::mesh::{Mesh, Peer, east_west_gateway::cluster_name};
 
-/// Checks that each cluster has a trust domain of its own.
+/// Checks that each cluster has a name and a trust domain of its own.
 pub(super) fn check_peers(mesh: &Mesh, trust_domain: &TrustDomain, references: &mut References) {
     let mut owners = BTreeMap::from([(trust_domain.as_str(), "this cluster".to_owned())]);
     // Policies would treat the workloads of such a peer as local ones.
@@ -19,6 +19,11 @@ pub(super) fn check_peers(mesh: &Mesh, trust_domain: &TrustDomain, references: &
         owners.entry(alias.as_str()).or_insert_with(|| "trustDomainAliases of the MeshConfig".to_owned());
     }
     for (stored, peer) in mesh.snapshot.oldest_first::<ClusterPeer>() {
+        // The DNS name of an instance has the name of its cluster, so such a peer would get the calls to our own.
+        if stored.id().name == cluster_name(&mesh.snapshot, trust_domain) {
+            let message = "this cluster has that name itself".to_owned();
+            references.conflict(None, stored.id(), "metadata.name", message, "give the peer another name");
+        }
         if let Some(owner) = owners.insert(&peer.trust_domain, stored.id().to_string()) {
             let message = format!("{owner} has the trust domain {} already", peer.trust_domain);
             references.conflict(None, stored.id(), "spec.trustDomain", message, "each cluster needs one of its own");
