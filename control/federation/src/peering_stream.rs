@@ -44,13 +44,11 @@ use crate::{
     ca_log::VerifiedTreeHead,
     dial,
     error::PeerCallError,
-    status::{PeeringStatus, gateway_to_wire},
+    status::{PeeringStatus, gateway_to_wire, now},
 };
 
 /// The backoff after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
-/// The bytes that a peering may write in an hour for each [`Write`].
-const WRITTEN_BYTES_MAX: u64 = 64 << 20;
 /// How often throttled imports ask the rate limit again.
 const THROTTLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest time between two checks of a growing CA log.
@@ -105,7 +103,7 @@ pub(crate) async fn run(config: Arc<Config>, peer: Peer, fencing_condition: Comp
     let hour = Duration::from_hours(1);
     let rate_limiters = Mutex::new(RateLimiters {
         imports: RateLimiter::new(config.limits.peer_written_bytes_max, hour, 1),
-        others: RateLimiter::new(WRITTEN_BYTES_MAX, hour, 3),
+        others: RateLimiter::new(config.limits.peer_state_written_bytes_max, hour, 3),
     });
     let mut backoff = RETRY;
     loop {
@@ -151,7 +149,9 @@ async fn run_once(
     task.store_state(state).await?;
     let cost_of_state = |stored: &PeerState, new: &PeerState| {
         let is_same_bundle = (&stored.digest, stored.suspended) == (&new.digest, new.suspended);
-        (if is_same_bundle { Write::Addresses } else { Write::Bundle }, serde_json::json!(new).to_string().len())
+        // A suspension never waits. Only a write that is charged can end it.
+        let bytes = if new.suspended && !stored.suspended { 0 } else { serde_json::json!(new).to_string().len() };
+        (if is_same_bundle { Write::Addresses } else { Write::Bundle }, bytes)
     };
     let cost_of_status = |_: &PeeringStatus, new: &PeeringStatus| (Write::Status, new.to_json().len());
     tokio::select! {
@@ -187,13 +187,22 @@ impl PeeringTask<'_> {
     ) -> impl Future<Output = Result<Infallible, PeeringError>> {
         let mut value = value.subscribe();
         let mut stored = value.borrow().clone();
+        // The first round ends a throttling that an earlier run has stored in the status.
+        value.mark_changed();
         async move {
             let mut wait = Duration::MAX;
             loop {
                 let _either = timeout(wait, value.changed()).await;
                 let newest = value.borrow_and_update().clone();
                 let (kind, bytes) = cost(&stored, &newest);
-                let allowed = self.rate_limiters.lock().others.take(&kind, bytes as u64, Instant::now());
+                let bytes = self.config.limits.peer_state_written_bytes_max.min(bytes as u64);
+                let allowed = self.rate_limiters.lock().others.take(&kind, bytes, Instant::now());
+                if kind != Write::Status {
+                    change(&self.status, |status| {
+                        status.state_throttled_since =
+                            allowed.err().map(|_| status.state_throttled_since.unwrap_or_else(now));
+                    });
+                }
                 wait = allowed.err().unwrap_or(Duration::MAX);
                 if allowed.is_ok() {
                     stored = newest.clone();

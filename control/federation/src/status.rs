@@ -34,6 +34,8 @@ pub(crate) struct PeeringStatus {
     pub(crate) last_update_at: Option<u64>,
     /// Since when the oldest throttled import has waited, in Unix seconds.
     pub(crate) throttled_since: Option<u64>,
+    /// The same for its trust bundle and its addresses.
+    pub(crate) state_throttled_since: Option<u64>,
     /// Why the peer is suspended.
     pub(crate) rejected_bundle: Option<String>,
     /// The first of the peer's exports that this cluster has rejected, each with the reason.
@@ -92,6 +94,9 @@ impl PeeringStatus {
                 FailureReason::Untrusted => ("Untrusted", with_remedy(&self.last_error)),
                 FailureReason::Refused => ("Refused", with_remedy(&self.last_error)),
             },
+            _ if self.state_throttled_since.is_some() => {
+                ("Throttled", "its revocations or addresses wait for the limit peer-state-written-bytes-max".to_owned())
+            }
             Trust::Pending => ("Pending", "its trust bundle has not arrived yet".to_owned()),
             Trust::Suspended => {
                 let reason = self.rejected_bundle.as_deref().unwrap_or("it has not sent a valid one");
@@ -117,7 +122,8 @@ impl PeeringStatus {
     /// How far the store is behind the peer at `now`, in seconds. `None` if the peer has never responded.
     fn lag(&self, now: u64) -> Option<u64> {
         let heard_at = self.last_update_at.map(|at| if self.connected { now } else { at })?;
-        Some(now.saturating_sub(heard_at.min(self.throttled_since.unwrap_or(now))))
+        let throttled = [self.throttled_since, self.state_throttled_since].into_iter().flatten();
+        Some(now.saturating_sub(throttled.fold(heard_at, u64::min)))
     }
 }
 

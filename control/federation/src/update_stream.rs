@@ -2,12 +2,11 @@
 //!
 //! - The peer sends the digests of its state, and receives a delta. That holds for any member, and after a restored
 //!   backup.
-//! - A change of one endpoint resends its service with all endpoints. So frequent changes are coalesced, or they would
-//!   exhaust the peer's write rate limit.
+//! - Changes are not delayed here. The peer coalesces and throttles them, and shows that as its lag.
 //! - A new trust bundle overtakes the services that are not sent yet.
 //! - A member without a leader sends nothing, so that a peer never loses a revocation to a stale state.
 
-use std::{collections::HashMap, mem, sync::Arc, time::Duration};
+use std::{collections::HashMap, mem, sync::Arc};
 
 use compiler::Peer;
 use control::federation::{FederationView, FederationWatch};
@@ -19,7 +18,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 use tonic::Status;
-use types::{RateLimiter, SpiffeId};
+use types::SpiffeId;
 
 use crate::{Config, HEARTBEAT, digest, status::PeeringStatus, unavailable};
 
@@ -27,12 +26,6 @@ use crate::{Config, HEARTBEAT, digest, status::PeeringStatus, unavailable};
 const DIFF_SPACING: u32 = 5;
 /// The encoded services in one update. It is well within the peer's limits for a message.
 const UPDATE_BYTES_MAX: usize = 256 << 10;
-/// Changed instances that are sent without delay in [`PACING_WINDOW`], bytes. It is a fifth of a peer's default rate
-/// limit.
-const INSTANCES_BYTES_MAX: u64 = 1 << 20;
-const PACING_WINDOW: Duration = Duration::from_mins(5);
-/// Beyond that, later changes wait for as long as the bytes take at that rate, but at most this long.
-const PACING_DELAY_MAX: Duration = Duration::from_mins(1);
 
 pub(crate) struct UpdateStream {
     config: Arc<Config>,
@@ -46,7 +39,6 @@ pub(crate) struct UpdateStream {
     /// What the peer was last told about its own updates. `None` before the first update.
     rejections: Option<Rejections>,
     next_diff: Instant,
-    pacing: RateLimiter<()>,
     /// Changed services that did not fit into the last update.
     unsent: Vec<ExportedService>,
 }
@@ -73,7 +65,6 @@ impl UpdateStream {
             topology: None,
             rejections: None,
             next_diff: Instant::now(),
-            pacing: RateLimiter::new(INSTANCES_BYTES_MAX, PACING_WINDOW, 1),
             unsent: Vec::new(),
         }
     }
@@ -127,10 +118,6 @@ impl UpdateStream {
             let compared = spawn_blocking(move || compare(view.exports(&peer), known));
             (update, self.known.services) = compared.await.map_err(unavailable)?;
             self.next_diff = started + started.elapsed() * DIFF_SPACING;
-            if trigger == Trigger::Configuration {
-                let delay = pace(&mut self.pacing, &update.services, started.into_std());
-                self.next_diff = self.next_diff.max(started + delay);
-            }
         }
         if matches!(trigger, Trigger::Start | Trigger::TrustBundle) {
             let trust_bundle = self.config.own_trust_bundle().await?;
@@ -162,16 +149,6 @@ fn fitting(services: &[ExportedService]) -> usize {
         is_first || bytes <= UPDATE_BYTES_MAX
     };
     services.iter().take_while(fits).count()
-}
-
-/// Charges the instances of changed services. Returns the time until the next changes may be sent.
-fn pace(rate_limiter: &mut RateLimiter<()>, changed: &[ExportedService], now: std::time::Instant) -> Duration {
-    let bytes: usize = changed.iter().flat_map(|service| &service.instances).map(Message::encoded_len).sum();
-    // They are sent in any case. A negative token count would slow small changes down long after the large ones.
-    if rate_limiter.take(&(), bytes as u64, now).is_ok() {
-        return Duration::ZERO;
-    }
-    Duration::from_millis(PACING_WINDOW.as_secs() * 1000 * bytes as u64 / INSTANCES_BYTES_MAX).min(PACING_DELAY_MAX)
 }
 
 /// The peer that `caller` belongs to.
@@ -212,21 +189,6 @@ mod tests {
     #[test]
     fn an_update_is_bounded_by_its_bytes() {
         assert_eq!([0, 3, 100].map(|count| fitting(&vec![large_service(); count])), [0, 3, 5]);
-    }
-
-    #[test]
-    fn a_flapping_instance_of_a_large_service_stays_within_the_rate_limit_of_a_peer() {
-        let mut rate_limiter = RateLimiter::new(INSTANCES_BYTES_MAX, PACING_WINDOW, 1);
-        let changed = [large_service()];
-        let start = std::time::Instant::now();
-        let mut elapsed = Duration::ZERO;
-        let mut sent = 0;
-        while elapsed < Duration::from_hours(1) {
-            elapsed += pace(&mut rate_limiter, &changed, start + elapsed).max(Duration::from_millis(10));
-            sent += changed[0].encoded_len() as u64;
-        }
-        // JSON takes up to twice as much.
-        assert!(2 * sent < crate::Limits::default().peer_written_bytes_max, "{sent}");
     }
 
     #[test]

@@ -160,6 +160,15 @@ async fn revocations_overtake_throttled_imports() {
     // The command fails unless the west confirms the revocation.
     east.admin("identity revoke default/batch --reason stolen").await;
     west.expect_peer_status("east", "one import", |east| east["imports"].as_array().unwrap().len() == 1).await;
+
+    west.restart_with("--limit peer-state-written-bytes-max=20000").await;
+    for number in 0.. {
+        east.admin(&format!("identity issue default/batch-{number} --out batch-{number}")).await;
+        if east.try_admin(&format!("identity revoke default/batch-{number} --reason stolen")).await.is_err() {
+            break;
+        }
+    }
+    west.expect_peer_status("east", "its revocations", |east| east.to_string().contains("peer-state-written")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
