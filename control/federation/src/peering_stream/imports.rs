@@ -13,7 +13,7 @@ use crate::{
     boundary::{ParsedService, excerpt},
 };
 
-/// The number of rejected services that are remembered. The others are offered again when the stream is next opened.
+/// The number of rejected services that are remembered. A new stream sends the others again.
 const REJECTED_MAX: usize = 1000;
 /// Maximum number of changes that are committed together.
 const BATCH_MAX: usize = 100;
@@ -29,6 +29,8 @@ pub(super) struct Imports {
     stored: BTreeSet<String>,
     waiting: BTreeMap<String, Write>,
     rejected: BTreeMap<String, Rejected>,
+    /// Whether the current stream has sent more rejected services than are remembered.
+    has_forgotten: bool,
 }
 
 /// See [`Import`].
@@ -72,11 +74,14 @@ impl Imports {
             admitted: stored.into_iter().map(|import| (import.service.clone(), import)).collect(),
             waiting: BTreeMap::new(),
             rejected: BTreeMap::new(),
+            has_forgotten: false,
         }
     }
 
-    /// What a new stream need not send. The digest of a rejected service is empty, so the peer sends or removes it.
-    pub(super) fn digests(&self) -> HashMap<String, String> {
+    /// Returns the digests of what a new stream need not send. The digest of a rejected service is empty, so the peer
+    /// sends or removes it.
+    pub(super) fn begin_stream(&mut self) -> HashMap<String, String> {
+        self.has_forgotten = false;
         let admitted = self.admitted.iter().map(|(name, import)| (name.clone(), import.digest.clone()));
         admitted.chain(self.rejected.keys().map(|name| (name.clone(), String::new()))).collect()
     }
@@ -119,10 +124,11 @@ impl Imports {
         self.rejected.iter().map(|(name, rejected)| format!("service {name}: {}", rejected.reason))
     }
 
-    /// Whether a service that has exceeded a limit would fit now.
+    /// Whether a service that has exceeded a limit would fit now, or if a forgotten one could be remembered.
     pub(super) fn has_room_for_rejected(&self) -> bool {
         let mut sizes = self.rejected.iter().filter_map(|(name, rejected)| Some((name, rejected.size?)));
         sizes.any(|(name, size)| self.exceeded_limit(name, size).is_none())
+            || (self.has_forgotten && self.rejected.len() < REJECTED_MAX)
     }
 
     /// The next writes: the deletions, and then those that have waited longest, while `may_write` allows their bytes.
@@ -171,6 +177,8 @@ impl Imports {
     fn reject(&mut self, name: String, reason: &str, size: Option<Size>) {
         if self.rejected.len() < REJECTED_MAX || self.rejected.contains_key(&name) {
             self.rejected.insert(name, Rejected { reason: excerpt(reason), size });
+        } else {
+            self.has_forgotten = true;
         }
     }
 }

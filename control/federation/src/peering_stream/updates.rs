@@ -108,7 +108,7 @@ async fn open(task: &PeeringTask<'_>) -> Result<Streaming<Update>, PeerCallError
     let mut client =
         PeeringClient::new(MapResponse::new(task.connect().await?, limit)).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let trust_bundle = known_digest(&task.state.borrow()).to_owned();
-    let request = WatchUpdatesRequest { trust_bundle, services: task.imports.lock().digests() };
+    let request = WatchUpdatesRequest { trust_bundle, services: task.imports.lock().begin_stream() };
     dial::with_timeout(client.watch_updates(request)).await.map_err(|status| dial::first_call_error(&status))
 }
 

@@ -25,7 +25,7 @@ fn a_rejected_service_is_requested_again_when_it_fits() {
     assert!(!imports.has_room_for_rejected());
     put(&mut imports, "large", 7, 0);
     assert!(imports.has_room_for_rejected());
-    assert_eq!(["shop/large", "shop/other"].map(|name| imports.digests()[name].clone()), ["digest", ""]);
+    assert_eq!(["shop/large", "shop/other"].map(|name| imports.begin_stream()[name].clone()), ["digest", ""]);
     put(&mut imports, "other", 3, 0);
     imports.remove("shop/in.valid", 0);
     assert_eq!(imports.rejections().count(), 0);
@@ -46,4 +46,17 @@ fn what_waits_is_bounded_by_the_limits_and_keeps_its_age() {
     assert_eq!(imports.waiting_since(), Some(1));
     assert_eq!(imports.next_batch(|_| true).len(), 1);
     assert_eq!(imports.waiting_since(), None);
+}
+
+#[test]
+fn a_service_beyond_the_remembered_ones_is_requested_again_too() {
+    let mut imports = imports();
+    for number in 0..=REJECTED_MAX {
+        put(&mut imports, &format!("s{number}"), 11, 0);
+    }
+    assert!(!imports.has_room_for_rejected());
+    imports.remove("shop/s0", 0);
+    assert!(imports.has_room_for_rejected());
+    imports.begin_stream();
+    assert!(!imports.has_room_for_rejected());
 }
