@@ -598,7 +598,8 @@ state: PeeringState,
  */
 reason: string,
 /**
- * How far this cluster is behind it, because its stream is down or its imports are throttled; null if it has never responded.
+ * How far this cluster is behind it, because its stream is down or its imports are throttled; null if it has never
+ * responded.
  */
 lagSeconds: number | null,
 /**
