@@ -20,7 +20,6 @@ pub(crate) enum Federation {
     #[command(visible_alias = "list")]
     Status(status::StatusArgs),
     Verify(peers::VerifyArgs),
-    Reset(peers::ResetArgs),
     Remove(peers::RemoveArgs),
 }
 
@@ -34,7 +33,6 @@ impl Federation {
             Self::Unexport(arguments) => arguments.run().await,
             Self::Status(arguments) => arguments.run().await,
             Self::Verify(arguments) => arguments.run().await,
-            Self::Reset(arguments) => arguments.run().await,
             Self::Remove(arguments) => arguments.run().await,
         }
     }

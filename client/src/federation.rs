@@ -7,7 +7,7 @@ pub use proto::federation::{
     PeerClusterInfo, PeerStatus, UnusedPeeringToken, VerifyRequest, VerifyResponse,
 };
 use proto::federation::{
-    DescribeClusterRequest, ListLaggingRequest, ListPeersRequest, RemovePeerRequest, ResetTrustRequest,
+    DescribeClusterRequest, ListLaggingRequest, ListPeersRequest, RemovePeerRequest,
     federation_client::FederationClient,
 };
 
@@ -33,20 +33,10 @@ impl Client {
         rpc!(self, Retry::IfUnsent, FederationClient::join(request))
     }
 
-    /// Forgets the roots and revocations of the peer with this name. It starts again from the roots in its
-    /// `ClusterPeer`.
-    ///
-    /// # Errors
-    /// [`ClientError::Rejected`] if there is no such peer, or if Kubernetes owns its `ClusterPeer`.
-    pub async fn federation_reset(&self, name: &str) -> Result<(), ClientError> {
-        let request = ResetTrustRequest { name: name.to_owned() };
-        rpc!(self, Retry::IfUnsent, FederationClient::reset_trust(request)).map(drop)
-    }
-
     /// Deletes the peer with this name, all that was learned from it, and the peering token for that name.
     ///
     /// # Errors
-    /// As [`Client::federation_reset`].
+    /// [`ClientError::Rejected`] if there is no such peer, or if Kubernetes owns its `ClusterPeer`.
     pub async fn federation_remove(&self, name: &str) -> Result<(), ClientError> {
         let request = RemovePeerRequest { name: name.to_owned() };
         rpc!(self, Retry::IfUnsent, FederationClient::remove_peer(request)).map(drop)

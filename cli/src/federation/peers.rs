@@ -144,6 +144,10 @@ pub(crate) struct ManifestArgs {
     /// domain]
     #[arg(long)]
     name: Option<String>,
+    /// Make the other clusters forget this one's roots and revocations, after a restore; 'federation status' there
+    /// prints the number
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    trust_resets: u32,
     /// Output format
     #[arg(short, long, default_value = "yaml", value_parser = Output::one_of(&[("yaml", Output::Yaml), ("json", Output::Json)]))]
     output: Output,
@@ -164,7 +168,7 @@ impl ManifestArgs {
             roots: cluster.roots,
             servers,
             gateways,
-            trust_resets: 0,
+            trust_resets: self.trust_resets,
         };
         self.output.print(&manifest(&Resource::new(id, Spec::ClusterPeer(peer))), &mut io::stdout().lock(), |_| Ok(()))
     }
@@ -196,25 +200,6 @@ pub(crate) async fn await_acknowledgements(client: &Client, only: Option<&str>) 
             return Ok(lagging.iter().map(|peer| format!("{} ({})", peer.name, peer.reason)).collect());
         }
         sleep(INTERVAL).await;
-    }
-}
-
-/// Forgets the roots and revocations of a peer, after it was restored from a backup or bootstrapped again
-///
-/// The peering starts again from the roots in the peer's manifest, so apply its current one first.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore federation reset west")]
-pub(crate) struct ResetArgs {
-    /// Name of the peer
-    name: String,
-    #[command(flatten)]
-    admin: AdminFlags,
-}
-
-impl ResetArgs {
-    pub(super) async fn run(self) -> Result<(), Failure> {
-        self.admin.client().await?.federation_reset(&self.name).await.map_err(failed)?;
-        Ok(writeln!(io::stdout(), "Reset the trust in {}. Traffic resumes when its trust bundle arrives.", self.name)?)
     }
 }
 

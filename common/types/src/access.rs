@@ -134,7 +134,7 @@ pub const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.mesh.v1.Mesh", &["Get", "Watch", "History", "Diff"], Users(Viewer)),
     (
         "meshstore.federation.v1.Federation",
-        &["DescribeCluster", "GeneratePeeringToken", "Join", "ListLagging", "RemovePeer", "ResetTrust", "Verify"],
+        &["DescribeCluster", "GeneratePeeringToken", "Join", "ListLagging", "RemovePeer", "Verify"],
         Users(Administrator),
     ),
     ("meshstore.mesh.v1.Hosts", &["ListHosts", "DrainHost", "RemoveHost"], Users(Administrator)),

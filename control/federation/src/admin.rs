@@ -8,8 +8,7 @@ use proto::ca::{ProveRequest, proofs_client::ProofsClient};
 use proto::federation::{
     DescribeClusterRequest, GeneratePeeringTokenRequest, GeneratePeeringTokenResponse, JoinRequest, JoinResponse,
     LaggingPeer, ListLaggingRequest, ListLaggingResponse, ListPeersRequest, ListPeersResponse, PeerClusterInfo,
-    RemovePeerRequest, RemovePeerResponse, ResetTrustRequest, ResetTrustResponse, VerifyRequest, VerifyResponse,
-    federation_server::Federation,
+    RemovePeerRequest, RemovePeerResponse, VerifyRequest, VerifyResponse, federation_server::Federation,
 };
 use tonic::{Request, Response, Status};
 use types::UserRole;
@@ -38,12 +37,6 @@ impl Federation for AdminService {
         let response = peering_token::join(&self.0, request.into_inner()).await?;
         let event = format!("peered with the cluster {}", response.name);
         Ok(proto::audited(response, event))
-    }
-
-    async fn reset_trust(&self, request: Request<ResetTrustRequest>) -> Result<Response<ResetTrustResponse>, Status> {
-        let name = &request.get_ref().name;
-        removal::reset_trust(&self.0, name, &require_role(&request, UserRole::Administrator)?).await?;
-        Ok(proto::audited(ResetTrustResponse {}, format!("reset the trust in the cluster {name}")))
     }
 
     async fn remove_peer(&self, request: Request<RemovePeerRequest>) -> Result<Response<RemovePeerResponse>, Status> {

@@ -1,26 +1,14 @@
-//! The commands that make this cluster forget what it has learned from a peer.
+//! Removes a peer, and all that this cluster has learned from it.
 //!
 //! Deleting a `ClusterPeer` deletes only the peer's imports. A tool that deletes a manifest and applies it again must
 //! not undo revocations.
 
 use client::{ClientError, Compare, Comparison, Op, Txn};
 use control::{Caller, Change, Mode, Outcome, federation::read_imports};
-use resources::{Author, Id, Kind, Spec, kinds::cluster_peer::PEERS_NAMESPACE};
+use resources::{Author, Id, Kind, kinds::cluster_peer::PEERS_NAMESPACE};
 use tonic::Status;
 
 use crate::{Config, peering_token, status::PeeringStatus, unavailable};
-
-/// Raises `trustResets` in the `ClusterPeer` with this name.
-pub(crate) async fn reset_trust(config: &Config, name: &str, caller: &Caller) -> Result<(), Status> {
-    let view = config.configuration.clone().current().await;
-    let peer = view.peers().into_iter().find(|peer| peer.name() == name);
-    let (peer, stored) = peer.zip(view.known_as(name)).ok_or_else(|| unknown(name))?;
-    let mut resource = stored.resource.clone();
-    if let Spec::ClusterPeer(declared) = &mut resource.spec {
-        declared.trust_resets = peer.peering().resets().saturating_add(1);
-    }
-    config.commit(Change::put(resource).if_revision(Some(peer.declared_at())), caller, false).await
-}
 
 /// Deletes all that the store has about the peer with this name, also if its `ClusterPeer` is deleted already.
 pub(crate) async fn remove(config: &Config, name: &str, caller: &Caller) -> Result<(), Status> {
@@ -30,7 +18,7 @@ pub(crate) async fn remove(config: &Config, name: &str, caller: &Caller) -> Resu
     if exists(&declared).await? {
         config.commit(Change::delete(&declared), caller, false).await?;
     } else if !exists(&state).await? && !had_token {
-        return Err(unknown(name));
+        return Err(Status::not_found(format!("there is no peer {name}: 'meshstore federation status' lists them")));
     }
     delete_imports(config, name).await.map_err(unavailable)?;
     let delete_status = Txn::new().when(is_deleted(name)).then(Op::delete(PeeringStatus::key(name)));
@@ -55,8 +43,4 @@ async fn delete(config: &Config, name: &str, deletions: Vec<Change>) -> Result<O
 /// The condition that the peer has not been added again.
 fn is_deleted(name: &str) -> Comparison {
     Compare::version(Id::new(Kind::ClusterPeer, PEERS_NAMESPACE, name).key()).equal(0)
-}
-
-fn unknown(name: &str) -> Status {
-    Status::not_found(format!("there is no peer {name}: 'meshstore federation status' lists them"))
 }

@@ -56,14 +56,6 @@ pub struct JoinResponse {
     pub trust_domain: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ResetTrustRequest {
-    /// This cluster's name for the peer.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ResetTrustResponse {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovePeerRequest {
     /// This cluster's name for the peer.
     #[prost(string, tag = "1")]
@@ -145,7 +137,7 @@ pub struct PeerStatus {
     /// The error of the step in `reason`.
     #[prost(string, tag = "4")]
     pub problem: ::prost::alloc::string::String,
-    /// The replication lag behind the peer: the age of the oldest import that is throttled, or the time since the stream has
+    /// The replication lag behind the peer: the age of the oldest change that is throttled, or the time since the stream has
     /// broken. Missing if the peer has never responded.
     #[prost(uint64, optional, tag = "5")]
     pub lag_seconds: ::core::option::Option<u64>,
@@ -346,33 +338,6 @@ pub mod federation_client {
                 .insert(GrpcMethod::new("meshstore.federation.v1.Federation", "Join"));
             self.inner.unary(req, path, codec).await
         }
-        /// Forgets the roots and revocations of a peer, which starts again from the roots in its ClusterPeer.
-        pub async fn reset_trust(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ResetTrustRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ResetTrustResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.federation.v1.Federation/ResetTrust",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("meshstore.federation.v1.Federation", "ResetTrust"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
         /// Deletes a ClusterPeer, all that was learned from the peer, and the peering token for its name.
         pub async fn remove_peer(
             &mut self,
@@ -534,14 +499,6 @@ pub mod federation_server {
             &self,
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
-        /// Forgets the roots and revocations of a peer, which starts again from the roots in its ClusterPeer.
-        async fn reset_trust(
-            &self,
-            request: tonic::Request<super::ResetTrustRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ResetTrustResponse>,
-            tonic::Status,
-        >;
         /// Deletes a ClusterPeer, all that was learned from the peer, and the peering token for its name.
         async fn remove_peer(
             &self,
@@ -728,51 +685,6 @@ pub mod federation_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = JoinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/meshstore.federation.v1.Federation/ResetTrust" => {
-                    #[allow(non_camel_case_types)]
-                    struct ResetTrustSvc<T: Federation>(pub Arc<T>);
-                    impl<
-                        T: Federation,
-                    > tonic::server::UnaryService<super::ResetTrustRequest>
-                    for ResetTrustSvc<T> {
-                        type Response = super::ResetTrustResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ResetTrustRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Federation>::reset_trust(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ResetTrustSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

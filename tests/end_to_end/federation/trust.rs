@@ -74,7 +74,7 @@ async fn a_peer_is_never_trusted_without_its_revocations() {
     west.expect_peer_status("east", "the rollback", |east| east.to_string().contains("has rejected our trust bundle"))
         .await;
     assert_eq!(west.run(AS_BATCH).await.unwrap().trim(), "refused");
-    east.admin("federation reset west").await;
+    east.apply(&west.admin("federation manifest --trust-resets 1").await).await;
     west.expect(AS_BATCH, "east").await;
 }
 

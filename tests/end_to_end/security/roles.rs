@@ -39,7 +39,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.ca.v1.Proofs", "Prove", "p"),
     (
         "meshstore.federation.v1.Federation",
-        "DescribeCluster GeneratePeeringToken Join ListLagging RemovePeer ResetTrust Verify",
+        "DescribeCluster GeneratePeeringToken Join ListLagging RemovePeer Verify",
         "a",
     ),
     ("meshstore.federation.v1.Federation", "ListPeers", "vea"),

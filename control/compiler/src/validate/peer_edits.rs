@@ -1,4 +1,4 @@
-//! Warns of an edit of a `ClusterPeer` that takes effect only with a reset of the trust.
+//! Warns of an edit of a `ClusterPeer` that resets the trust, or that takes effect only with a reset.
 
 use resources::{
     FieldError, Resource,
@@ -12,11 +12,13 @@ pub(super) fn warning(resource: &Resource, before: &Snapshot, after: &Snapshot) 
     let id = &resource.id;
     let peer = Peer::named(after, &id.name).filter(|peer| peer.id() == id)?;
     let peering = peer.peering();
+    let earlier = before.get(id).and_then(|stored| stored.spec::<ClusterPeer>());
+    if peering.learned().is_none() && peering.stored.is_some_and(|state| !state.digest.is_empty()) {
+        let message = "this resets the trust: the cluster with these roots gets all that the earlier peer had";
+        return Some(FieldError::new(id, "spec.trustResets", message, ""));
+    }
     let roots = peering.declared.roots.trim();
-    let is_edited = before
-        .get(id)
-        .and_then(|stored| stored.spec::<ClusterPeer>())
-        .is_none_or(|before| before.roots.trim() != roots);
+    let is_edited = earlier.is_none_or(|earlier| earlier.roots.trim() != roots);
     let (field, message) = if peering.trust() == Trust::Reassigned {
         ("spec.trustDomain", "this name belongs to a cluster with another trust domain, so neither is trusted now")
     } else if is_edited && peering.learned()?.roots.trim() != roots {
@@ -51,13 +53,15 @@ mod tests {
             ("{trustDomain: west, roots: learned}", None),
             ("{trustDomain: west, roots: other, trustResets: 2}", Some("spec.roots")),
             ("{trustDomain: north, roots: first}", Some("spec.trustDomain")),
-            ("{trustDomain: north, roots: other, trustResets: 3}", None),
+            ("{trustDomain: north, roots: other, trustResets: 3}", Some("spec.trustResets")),
         ] {
             let after = with(&before, &resource("ClusterPeer", spec));
             let (edited, _) = after.all::<ClusterPeer>().next().unwrap();
             let found = warning(&edited.resource, &before, &after);
             assert_eq!(found.as_ref().map(|warning| &*warning.field), expected, "{spec}");
-            assert!(found.is_none_or(|warning| warning.suggestion.ends_with("trustResets to 3")));
+            assert!(
+                found.is_none_or(|one| one.field == "spec.trustResets" || one.suggestion.ends_with("trustResets to 3"))
+            );
         }
     }
 }
