@@ -65,7 +65,7 @@ pub(crate) fn admit<'a>(
             Spec::ClusterPeer(peer) => (peer.trust_domain == trust_domain, peer.trust_resets),
             Spec::PeerState(state) => (state.has_trust_domain(trust_domain), state.trust_resets),
             _ => {
-                uses.extend(reference(resource, candidate).map(|used| (used, resource.id.to_string())));
+                uses.extend(reference(resource, candidate).map(|found| (found, resource.id.to_string())));
                 continue;
             }
         };
@@ -78,11 +78,11 @@ pub(crate) fn admit<'a>(
         } else if has_trust_domain && resource.id.kind == Kind::ClusterPeer {
             return Err(Refusal::TrustDomainTaken(resource.id.name.clone()));
         }
-        uses.extend(Use::of(has_name, has_trust_domain).map(|used| (used, resource.id.to_string())));
+        uses.extend(Use::of(has_name, has_trust_domain).map(|found| (found, resource.id.to_string())));
     }
     for token in tokens {
-        let used = Use::of(token.name == name, !trust_domain.is_empty() && token.trust_domain == trust_domain);
-        uses.extend(used.map(|used| (used, format!("the unused token for {}", token.name))));
+        let found = Use::of(token.name == name, !trust_domain.is_empty() && token.trust_domain == trust_domain);
+        uses.extend(found.map(|found| (found, format!("the unused token for {}", token.name))));
     }
     let trust_domain = if trust_domain.is_empty() { "ITS_TRUST_DOMAIN" } else { trust_domain }.to_owned();
     match uses.into_iter().min() {

@@ -320,7 +320,9 @@ async fn a_sidecar_passes_no_hello_for_a_peers_name_to_its_application() {
         while let Ok((socket, _)) = app.accept().await {
             let hello =
                 tokio_rustls::LazyConfigAcceptor::new(tokio_rustls::rustls::server::Acceptor::default(), socket).await;
-            hello.iter().for_each(|hello| seen.send(hello.client_hello().server_name().unwrap().to_owned()).unwrap());
+            if let Ok(hello) = hello {
+                seen.send(hello.client_hello().server_name().unwrap().to_owned()).unwrap();
+            }
         }
     });
     for (port, uses_envoy) in [(16379, false), (17379, true)] {
