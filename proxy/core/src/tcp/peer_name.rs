@@ -14,6 +14,7 @@ const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const CLIENT_HELLO: u8 = 1;
 const SERVER_NAME: [u8; 2] = [0, 0];
+const HOST_NAME: u8 = 0;
 /// The type and the length of a handshake message, and the version and the random bytes of a `ClientHello`.
 const FIXED_BYTES: usize = 4 + 2 + 32;
 
@@ -38,7 +39,9 @@ pub(super) fn has_peer_name(mut start: &[u8]) -> Poll<bool> {
         match message[..] {
             [kind, ..] if kind != CLIENT_HELLO => return Poll::Ready(false),
             [_, ref rest @ ..] if vector(rest, 3).is_some() => {
-                let name = server_name(&message).unwrap_or_default().to_ascii_lowercase();
+                // The length of the list and the type of its first name come first.
+                let name = server_names(&message).and_then(|list| vector(list.get(3..)?, 2));
+                let name = name.unwrap_or_default().0.to_ascii_lowercase();
                 return Poll::Ready(name.strip_suffix(b".").unwrap_or(&name).ends_with(PEER_SNI_SUFFIX.as_bytes()));
             }
             _ => {}
@@ -46,14 +49,22 @@ pub(super) fn has_peer_name(mut start: &[u8]) -> Poll<bool> {
     }
 }
 
-/// Whether the first record is a `ClientHello` as proxies send it: whole, alone, and with the usual versions.
+/// Whether the first record is a `ClientHello` as proxies send it: whole, alone, with the usual versions, and with
+/// exactly one host name. rustls ignores what follows that name, but Envoy then takes the connection for plaintext.
 pub(crate) fn is_regular_hello(start: &[u8]) -> bool {
     let [HANDSHAKE, 3, 1..=3, rest @ ..] = start else { return false };
-    let Some(([CLIENT_HELLO, message @ ..], _)) = vector(rest, 2) else { return false };
-    matches!(vector(message, 3), Some(([3, 3, ..], [])))
+    let Some((hello @ [CLIENT_HELLO, message @ ..], _)) = vector(rest, 2) else { return false };
+    let Some(([HOST_NAME, name @ ..], [])) = server_names(hello).and_then(|list| vector(list, 2)) else { return false };
+    matches!(vector(message, 3), Some(([3, 3, ..], []))) && matches!(vector(name, 2), Some((_, [])))
 }
 
-fn server_name(hello: &[u8]) -> Option<&[u8]> {
+/// Whether these bytes begin with a record of TLS. Its client sends a whole hello before it waits for a response.
+pub(super) fn is_tls(start: &[u8]) -> bool {
+    matches!(start, [ALERT | HANDSHAKE, 3, 1..=4, ..])
+}
+
+/// The content of the extension with the SNI.
+fn server_names(hello: &[u8]) -> Option<&[u8]> {
     let (_session_id, rest) = vector(hello.get(FIXED_BYTES..)?, 1)?;
     let (_cipher_suites, rest) = vector(rest, 2)?;
     let (_compression_methods, rest) = vector(rest, 1)?;
@@ -62,8 +73,7 @@ fn server_name(hello: &[u8]) -> Option<&[u8]> {
         let (kind, rest) = extensions.split_first_chunk()?;
         let (content, rest) = vector(rest, 2)?;
         if *kind == SERVER_NAME {
-            // The length of the list and the type of the name come first.
-            return Some(vector(content.get(3..)?, 2)?.0);
+            return Some(content);
         }
         extensions = rest;
     }
@@ -87,7 +97,13 @@ mod tests {
 
     /// It lacks the signature algorithms, so rustls would not parse it.
     fn hello(name: &str) -> Vec<u8> {
-        let names = with_length(2, &[&[0], &with_length(2, name.as_bytes())[..]].concat());
+        hello_with(name, &[], &[])
+    }
+
+    /// With more bytes in the list of names, and after that list.
+    fn hello_with(name: &str, in_list: &[u8], after_list: &[u8]) -> Vec<u8> {
+        let list = [&[HOST_NAME], &with_length(2, name.as_bytes())[..], in_list].concat();
+        let names = [&with_length(2, &list), after_list].concat();
         let extensions = [&[0, 21, 0, 1, 0, 0, 0], &with_length(2, &names)[..]].concat();
         let body = [&[3; 34][..], &[0, 0, 2, 0, 47, 1, 0], &with_length(2, &extensions)].concat();
         [&[CLIENT_HELLO], &with_length(3, &body)[..]].concat()
@@ -105,6 +121,14 @@ mod tests {
                 prop_assert_eq!(is_regular_hello(&start), is_regular);
                 prop_assert!((0..start.len()).all(|length| has_peer_name(&start[..length]).is_pending()));
             }
+        }
+    }
+
+    #[test]
+    fn a_regular_hello_has_nothing_after_its_name() {
+        for (in_list, after_list, expected) in [(&[][..], &[][..], true), (&[1], &[], false), (&[], &[1], false)] {
+            let start = [&[HANDSHAKE, 3, 1], &with_length(2, &hello_with("a.peer", in_list, after_list))[..]].concat();
+            assert_eq!((is_regular_hello(&start), has_peer_name(&start)), (expected, Poll::Ready(true)));
         }
     }
 

@@ -22,7 +22,10 @@ use tokio::{
     time::{Sleep, sleep, timeout},
 };
 
-use super::{ConnectAttempt, peer_name::has_peer_name};
+use super::{
+    ConnectAttempt,
+    peer_name::{has_peer_name, is_tls},
+};
 
 /// Maximum number of initial bytes that are inspected: one record of TLS.
 pub(crate) const INSPECTED_BYTES_MAX: usize = 16 << 10;
@@ -71,7 +74,7 @@ pub(crate) struct TcpClient {
     start: Option<Vec<u8>>,
     /// Whether its first bytes are held back, because they may be a `ClientHello` for a peer's name.
     holds_start: bool,
-    /// When they pass anyway. A gateway sends a whole hello at once, and another protocol may wait for a response.
+    /// When they pass anyway, unless they are clearly TLS. The client of another protocol may wait for a response.
     hold_deadline: Option<Pin<Box<Sleep>>>,
 }
 
@@ -94,7 +97,9 @@ impl TcpClient {
                 Poll::Pending if self.socket.input.len() < INSPECTED_BYTES_MAX => {
                     self.holds_start = match self.socket.poll_fill(cx)? {
                         Poll::Ready(read) => read > 0,
-                        Poll::Pending if self.socket.input.is_empty() => return Poll::Pending,
+                        Poll::Pending if self.socket.input.is_empty() || is_tls(&self.socket.input) => {
+                            return Poll::Pending;
+                        }
                         Poll::Pending => {
                             let deadline = self.hold_deadline.get_or_insert_with(|| Box::pin(sleep(LINE_TIMEOUT)));
                             ready!(deadline.as_mut().poll(cx));
