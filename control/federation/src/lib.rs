@@ -78,7 +78,7 @@ types::limits! {
         /// Bytes that the services of one federated cluster write to the store in an hour; further changes wait. Its
         /// roots and CRLs never wait for them.
         pub peer_written_bytes_max: u64 = 64 << 20,
-        /// The same for its roots and CRLs, for its addresses, and for the status of its peering, each.
+        /// The same for its roots and CRLs, and once more for its addresses.
         pub peer_state_written_bytes_max: u64 = 256 << 20,
         /// Requests from one federated cluster in a minute.
         pub peer_requests_max: u64 = 1200,

@@ -57,6 +57,9 @@ const AUDIT_INTERVAL_MIN: Duration = Duration::from_secs(5);
 const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
 /// A connected peer has a problem after this many checks of its CA log have failed in a row.
 const AUDIT_FAILURES_MAX: u32 = 3;
+/// The bytes that the status of a peering writes in an hour. No limit changes this, because a status that waits cannot
+/// say so. At this rate, the longest status waits for a fraction of a second.
+const STATUS_BYTES_MAX: u64 = 256 << 20;
 
 /// Why a peering has to restart.
 #[derive(Debug, thiserror::Error)]
@@ -80,7 +83,8 @@ enum Write {
 /// They outlast a restart of the peering.
 struct RateLimiters {
     imports: RateLimiter<()>,
-    others: RateLimiter<Write>,
+    state: RateLimiter<Write>,
+    status: RateLimiter<()>,
 }
 
 struct PeeringTask<'a> {
@@ -103,7 +107,8 @@ pub(crate) async fn run(config: Arc<Config>, peer: Peer, fencing_condition: Comp
     let hour = Duration::from_hours(1);
     let rate_limiters = Mutex::new(RateLimiters {
         imports: RateLimiter::new(config.limits.peer_written_bytes_max, hour, 1),
-        others: RateLimiter::new(config.limits.peer_state_written_bytes_max, hour, 3),
+        state: RateLimiter::new(config.limits.peer_state_written_bytes_max, hour, 2),
+        status: RateLimiter::new(STATUS_BYTES_MAX, hour, 1),
     });
     let mut backoff = RETRY;
     loop {
@@ -195,14 +200,7 @@ impl PeeringTask<'_> {
                 let _either = timeout(wait, value.changed()).await;
                 let newest = value.borrow_and_update().clone();
                 let (kind, bytes) = cost(&stored, &newest);
-                let bytes = self.config.limits.peer_state_written_bytes_max.min(bytes as u64);
-                let allowed = self.rate_limiters.lock().others.take(&kind, bytes, Instant::now());
-                if kind != Write::Status {
-                    change(&self.status, |status| {
-                        status.state_throttled_since =
-                            allowed.err().map(|_| status.state_throttled_since.unwrap_or_else(now));
-                    });
-                }
+                let allowed = self.charge(kind, bytes as u64);
                 wait = allowed.err().unwrap_or(Duration::MAX);
                 if allowed.is_ok() {
                     stored = newest.clone();
@@ -210,6 +208,19 @@ impl PeeringTask<'_> {
                 }
             }
         }
+    }
+
+    /// Charges a write to its rate limit. The error is the time after which it would be allowed.
+    fn charge(&self, kind: Write, bytes: u64) -> Result<(), Duration> {
+        if kind == Write::Status {
+            return self.rate_limiters.lock().status.take(&(), bytes, Instant::now());
+        }
+        let bytes = bytes.min(self.config.limits.peer_state_written_bytes_max);
+        let allowed = self.rate_limiters.lock().state.take(&kind, bytes, Instant::now());
+        change(&self.status, |status| {
+            status.state_throttled_since = allowed.err().map(|_| status.state_throttled_since.unwrap_or_else(now));
+        });
+        allowed
     }
 
     async fn store_state(&self, state: PeerState) -> Result<(), PeeringError> {
