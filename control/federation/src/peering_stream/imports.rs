@@ -114,9 +114,11 @@ impl Imports {
 
     /// Records that the store has refused the resource with this name, such as `ServiceImport shop/cart.west`.
     pub(super) fn reject_written(&mut self, resource: &str, reason: &str) {
-        if let Some(import) = self.admitted.values().find(|import| import.id.to_string() == resource) {
-            self.reject(import.service.clone(), reason, None);
-        }
+        let Some(import) = self.admitted.values_mut().find(|import| import.id.to_string() == resource) else { return };
+        // Without its digest, the next stream sends it again, also if this rejection is not remembered.
+        import.digest.clear();
+        let name = import.service.clone();
+        self.reject(name, reason, None);
     }
 
     /// Each rejected service, with the reason.
