@@ -21,13 +21,15 @@ pub(super) fn warning(resource: &Resource, before: &Snapshot, after: &Snapshot) 
     let is_edited = earlier.is_none_or(|earlier| earlier.roots.trim() != roots);
     let (field, message) = if peering.trust() == Trust::Reassigned {
         ("spec.trustDomain", "this name belongs to a cluster with another trust domain, so neither is trusted now")
-    } else if is_edited && peering.learned()?.roots.trim() != roots {
+    } else if peering.learned()?.roots.trim() != roots && is_edited {
         ("spec.roots", "these roots have no effect, because the peer has sent others")
+    } else if earlier.is_some_and(|earlier| earlier.trust_resets < peering.declared.trust_resets) {
+        ("spec.trustResets", "this number resets nothing, because the peering has reached it before")
     } else {
         return None;
     };
     let suggestion = format!(
-        "if the peer was restored or bootstrapped again, reset the trust: set spec.trustResets to {}",
+        "if the peer was restored or bootstrapped again, reset the trust: apply its current manifest with trustResets: {}",
         peering.resets().saturating_add(1)
     );
     Some(FieldError::new(id, field, message, suggestion))
@@ -52,6 +54,7 @@ mod tests {
             ("{trustDomain: west, roots: first, servers: ['a:1']}", None),
             ("{trustDomain: west, roots: learned}", None),
             ("{trustDomain: west, roots: other, trustResets: 2}", Some("spec.roots")),
+            ("{trustDomain: west, roots: learned, trustResets: 1}", Some("spec.trustResets")),
             ("{trustDomain: north, roots: first}", Some("spec.trustDomain")),
             ("{trustDomain: north, roots: other, trustResets: 3}", Some("spec.trustResets")),
         ] {
@@ -60,7 +63,7 @@ mod tests {
             let found = warning(&edited.resource, &before, &after);
             assert_eq!(found.as_ref().map(|warning| &*warning.field), expected, "{spec}");
             assert!(
-                found.is_none_or(|one| one.field == "spec.trustResets" || one.suggestion.ends_with("trustResets to 3"))
+                found.is_none_or(|one| one.field == "spec.trustResets" || one.suggestion.ends_with("trustResets: 3"))
             );
         }
     }
