@@ -1,15 +1,19 @@
 //! A gateway with 256 MiB, at which the namespace `shop` controls both its clients and its backend. The namespace
 //! `bank` must still get all its new clients.
 
+mod hostile_provider;
+
 use std::{future::pending, io, net::SocketAddr, path::Path, time::Duration};
 
-use harness::{Mesh, Process, eventually, free_port};
+use futures_util::FutureExt;
+use harness::{Mesh, Process, WAIT_TIMEOUT, eventually, free_port, listening};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
+    sync::watch,
     task::JoinSet,
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -51,47 +55,93 @@ async fn a_silent_backend_takes_only_the_share_of_its_namespace() {
     withstands(Attack::SilentBackend).await;
 }
 
-async fn withstands(attack: Attack) {
-    raise_file_limit();
-    let [port, shop, bank, admin] = std::array::from_fn(|_| free_port());
-    let mut tasks = JoinSet::new();
-    tasks.spawn(backend(bank));
-    tasks.spawn(hostile_backend(shop));
-    let mesh = Mesh::start(&[]).await;
-    mesh.apply_text("gateway.yaml", &configuration(port, shop, bank)).await;
-    let gateway = start_gateway(&mesh, admin).await;
-    let call_bank = async || call(&mut TcpStream::connect(port).await?, "bank.test").await;
-    eventually("the gateway", || async { call_bank().await.ok() }).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_that_wait_for_their_provider_keep_no_jwks() {
+    // A provider gets no more logins at once.
+    const LOGINS: usize = 16;
+    let mut shared = SharedGateway::start().await;
+    let (counter, mut hanging) = watch::channel(0);
+    shared.tasks.spawn(hostile_provider::serve(shared.provider, counter));
+    listening(shared.provider).await;
+    let before = shared.peak_mib();
+    for _ in 0..2 * LOGINS {
+        shared.tasks.spawn(hostile_provider::log_in(shared.port).map(drop));
+    }
+    timeout(WAIT_TIMEOUT, hanging.wait_for(|count| *count >= LOGINS)).await.expect("the logins arrive").unwrap();
+    shared.serves_the_bank().await;
+    assert!(shared.peak_mib() - before < 96);
+}
 
+async fn withstands(attack: Attack) {
+    let mut shared = SharedGateway::start().await;
     let (clients, request) = attack.load();
     for number in 0..clients {
         let request = request.clone();
-        tasks.spawn(async move {
+        shared.tasks.spawn(async move {
             loop {
-                let _closed = attack.connection(port, number, &request).await;
+                let _closed = attack.connection(shared.port, number, &request).await;
                 sleep(Duration::from_secs(1)).await;
             }
         });
     }
     eventually("shedding", || async {
-        let metrics = crate::envoy::get(admin, "localhost", "/stats/prometheus").await?.1;
+        let metrics = crate::envoy::get(shared.admin, "localhost", "/stats/prometheus").await?.1;
         metrics.contains("meshstore_proxy_namespace_shed_total{namespace=\"shop\"").then_some(())
     })
     .await;
-    for _ in 0..20 {
-        call_bank().await.expect("the bank is served");
-        sleep(Duration::from_millis(200)).await;
-    }
-    // The file of a debug build is far larger than that of a release.
-    let peak = memory_mib(&gateway, "VmHWM:");
-    let of_file = memory_mib(&gateway, "RssFile:");
-    eprintln!("{attack:?}: a peak of {peak} MiB, of which the program's file has {of_file}");
-    assert!(peak - of_file < LIMIT_MIB - 32);
+    shared.serves_the_bank().await;
+    assert!(shared.peak_mib() < LIMIT_MIB - 32);
     eventually("the problem", || async {
-        let status = mesh.mesh_output(&["status"]).await.stdout;
+        let status = shared.mesh.mesh_output(&["status"]).await.stdout;
         String::from_utf8_lossy(&status).contains("has shed load of the namespace shop to").then_some(())
     })
     .await;
+}
+
+struct SharedGateway {
+    mesh: Mesh,
+    gateway: Process,
+    port: SocketAddr,
+    admin: SocketAddr,
+    /// The OIDC issuer of the shop's route `/login`.
+    provider: SocketAddr,
+    /// The backends, and the attackers.
+    tasks: JoinSet<()>,
+}
+
+impl SharedGateway {
+    async fn start() -> Self {
+        raise_file_limit();
+        let [port, shop, bank, admin, provider] = std::array::from_fn(|_| free_port());
+        let mut tasks = JoinSet::new();
+        tasks.spawn(backend(bank));
+        tasks.spawn(hostile_backend(shop));
+        let mesh = Mesh::start(&[]).await;
+        mesh.apply_text("gateway.yaml", &configuration(port, shop, bank, provider)).await;
+        let gateway = start_gateway(&mesh, admin).await;
+        let shared = Self { mesh, gateway, port, admin, provider, tasks };
+        eventually("the gateway", || async { shared.call_bank().await.ok() }).await;
+        shared
+    }
+
+    async fn call_bank(&self) -> anyhow::Result<()> {
+        call(&mut TcpStream::connect(self.port).await?, "bank.test").await
+    }
+
+    async fn serves_the_bank(&self) {
+        for _ in 0..20 {
+            self.call_bank().await.expect("the bank is served");
+            sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    /// The peak of resident memory without the program's file, which is far larger in a debug build than in a release.
+    fn peak_mib(&self) -> u64 {
+        let peak = memory_mib(&self.gateway, "VmHWM:");
+        let of_file = memory_mib(&self.gateway, "RssFile:");
+        eprintln!("a peak of {peak} MiB, of which the program's file has {of_file}");
+        peak - of_file
+    }
 }
 
 impl Attack {
@@ -148,7 +198,7 @@ async fn respond(mut stream: TcpStream) -> io::Result<()> {
     pending().await
 }
 
-fn configuration(port: SocketAddr, shop: SocketAddr, bank: SocketAddr) -> String {
+fn configuration(port: SocketAddr, shop: SocketAddr, bank: SocketAddr, provider: SocketAddr) -> String {
     let resource = |version: &str, kind: &str, namespace: &str, spec: Value| json!({"apiVersion": version, "kind": kind, "metadata": {"name": "web", "namespace": namespace}, "spec": spec});
     let istio = |kind, namespace, spec| resource("networking.istio.io/v1", kind, namespace, spec);
     let http = |number: u16| json!({"number": number, "protocol": "HTTP", "name": "http"});
@@ -167,6 +217,7 @@ fn configuration(port: SocketAddr, shop: SocketAddr, bank: SocketAddr) -> String
         (0..10).map(|index| (format!("x-{index}"), json!("%REQ(x)%".repeat(50)))).collect();
     let of_shop = json!([
         {"name": "protected", "match": [{"uri": {"exact": "/protected"}}], "route": [to("shop.test")]},
+        {"name": "login", "match": [{"uri": {"exact": "/login"}}], "route": [to("shop.test")]},
         {
             "match": [{"uri": {"exact": "/mirrored"}}],
             "headers": {"request": {"set": copies}},
@@ -180,6 +231,18 @@ fn configuration(port: SocketAddr, shop: SocketAddr, bank: SocketAddr) -> String
         "targetRefs": [{"kind": "VirtualService", "name": "web", "sectionName": "protected"}],
         "externalAuth": {"backendRef": {"group": "networking.istio.io", "kind": "Hostname", "name": "shop.test", "port": 80}},
     });
+    let mut login = resource(
+        "meshstore.io/v1",
+        "RouteSettings",
+        "shop",
+        json!({
+            "targetRefs": [{"kind": "VirtualService", "name": "web", "sectionName": "login"}],
+            "oidc": {"issuer": format!("http://{provider}"), "clientId": hostile_provider::CLIENT_ID, "secretName": "login"},
+        }),
+    );
+    login["metadata"]["name"] = "login".into();
+    let secrets = json!({"client-secret": "a", "cookie-secret": "a".repeat(44)});
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": login["metadata"], "stringData": secrets});
     let servers = json!([{"port": http(port.port()), "hosts": ["*"]}]);
     let all = [
         istio("Gateway", "default", json!({"selector": {"istio": "ingressgateway"}, "servers": servers})),
@@ -188,6 +251,8 @@ fn configuration(port: SocketAddr, shop: SocketAddr, bank: SocketAddr) -> String
         routes("shop", of_shop),
         routes("bank", json!([{"route": [to("bank.test")]}])),
         resource("meshstore.io/v1", "RouteSettings", "shop", settings),
+        login,
+        secret,
     ];
     all.map(|resource| resource.to_string()).join("\n---\n")
 }
