@@ -2,14 +2,15 @@
 //!
 //! - One proxy at a time uses a directory.
 //! - No other user can replace the directory: see [`trusted_directory`]. It has mode 0700, and every file 0600.
-//! - Files are replaced atomically: a reader sees the old or the new content, also after a crash.
+//! - Files are replaced atomically: a reader sees the old or the new content, also after a crash. Only
+//!   [`StateDir::append`] can leave a part of its bytes.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io::{self, Write},
     os::{
         fd::AsRawFd,
-        unix::fs::{OpenOptionsExt, PermissionsExt},
+        unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt},
     },
     path::{Path, PathBuf},
     sync::Arc,
@@ -163,6 +164,24 @@ impl StateDir {
         fs::rename(&temporary, self.path.join(name))?;
         dir.sync_all()?;
         Ok(Some(file))
+    }
+
+    /// Appends to a `file` that [`Self::write_with`] has returned, and syncs it. Writes nothing and returns `false` if
+    /// `name` is now another file, if the file no longer has `length` bytes, or if this handle ignores writes.
+    pub fn append(&self, name: &str, file: &File, length: u64, bytes: &[u8]) -> io::Result<bool> {
+        // The lock keeps the other process of a hot restart from replacing the file meanwhile.
+        let dir = File::open(&self.path)?;
+        dir.lock()?;
+        let own = file.metadata()?;
+        let is_own = |named: fs::Metadata| (named.dev(), named.ino(), named.len()) == (own.dev(), own.ino(), length);
+        if self.handed_over.is_cancelled() || !fs::metadata(self.path.join(name)).is_ok_and(is_own) {
+            return Ok(false);
+        }
+        if !bytes.is_empty() {
+            file.write_all_at(bytes, length)?;
+            file.sync_data()?;
+        }
+        Ok(true)
     }
 }
 

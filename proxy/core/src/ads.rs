@@ -270,7 +270,7 @@ impl Client {
             self.listeners.close_unused();
             self.config.ready.cancel();
         }
-        self.resources.mark_changed();
+        self.resources.commit();
         let open = self.listeners.addresses();
         self.open.send_if_modified(|known| std::mem::replace(known, open) != *known);
     }

@@ -2,10 +2,8 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    fs::File,
     hash::{BuildHasher, RandomState},
-    io,
-    os::unix::fs::FileExt,
+    mem,
     sync::Arc,
 };
 
@@ -19,7 +17,7 @@ use proto::{
     google::protobuf::Any,
 };
 use serde_json::{Value, json};
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use types::names::ROOTS_SECRET;
 
 use crate::snapshot::{RESOURCE_TYPES, ResourceType};
@@ -28,17 +26,43 @@ use crate::snapshot::{RESOURCE_TYPES, ResourceType};
 #[derive(Clone, Default)]
 pub(crate) struct Resources {
     accepted: Arc<Mutex<BTreeMap<&'static str, ByName>>>,
-    changed: watch::Sender<()>,
+    unsaved: Arc<Mutex<UnsavedChanges>>,
+    committed: Arc<Notify>,
     /// Its key is random, so a tenant cannot craft two contents with the same hash.
     hasher: RandomState,
 }
 
-type ByName = BTreeMap<Box<str>, AcceptedResource>;
+type ByName = BTreeMap<Arc<str>, AcceptedResource>;
 
+#[derive(PartialEq)]
 struct AcceptedResource {
     version: Box<str>,
     content_hash: u64,
-    record: Arc<Mutex<Record>>,
+}
+
+/// Identifies a resource. Keys sort in the order of [`RESOURCE_TYPES`], in which a proxy restores its resources.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ResourceKey {
+    pub(super) type_index: usize,
+    pub(super) name: Arc<str>,
+}
+
+impl ResourceKey {
+    pub(super) fn new(resource_type: &ResourceType, name: &str) -> Self {
+        let earlier_types = RESOURCE_TYPES.iter().take_while(|known| known.type_url != resource_type.type_url);
+        Self { type_index: earlier_types.count(), name: name.into() }
+    }
+}
+
+/// The new content of each changed resource, or `None` if it was removed. The content is a whole encoded response,
+/// because concatenating encoded messages merges them.
+pub(super) type Changes = BTreeMap<ResourceKey, Option<Box<[u8]>>>;
+
+#[derive(Default)]
+struct UnsavedChanges {
+    /// The changes of a response that is not applied yet. The disk must not get half of a response.
+    staged: Changes,
+    committed: Changes,
 }
 
 /// One resource with its name and version.
@@ -75,20 +99,23 @@ impl Resources {
         self.accepted.lock().get(resource_type.type_url).is_some_and(|accepted| accepted.contains_key(name))
     }
 
-    pub(crate) fn insert(&self, resource: NamedResource) {
-        let type_url = resource.resource_type.type_url;
-        let name = resource.name.as_str().into();
-        let accepted = AcceptedResource {
-            version: resource.version.as_str().into(),
-            content_hash: self.content_hash(&resource.any),
-            record: Arc::new(Mutex::new(Record::new(resource))),
-        };
-        self.accepted.lock().entry(type_url).or_default().insert(name, accepted);
+    pub(crate) fn insert(&self, NamedResource { resource_type, name, version, any }: NamedResource) {
+        let key = ResourceKey::new(resource_type, &name);
+        let new = AcceptedResource { version: version.as_str().into(), content_hash: self.content_hash(&any) };
+        let mut accepted = self.accepted.lock();
+        let accepted = accepted.entry(resource_type.type_url).or_default();
+        if accepted.get(&key.name) == Some(&new) {
+            return;
+        }
+        accepted.insert(key.name.clone(), new);
+        let wire = WireResource { name, version, resource: Some(any), ..WireResource::default() };
+        let response = DeltaDiscoveryResponse { resources: vec![wire], ..DeltaDiscoveryResponse::default() };
+        self.unsaved.lock().staged.insert(key, Some(response.encode_to_vec().into()));
     }
 
     pub(crate) fn remove(&self, resource_type: &ResourceType, name: &str) {
-        if let Some(accepted) = self.accepted.lock().get_mut(resource_type.type_url) {
-            accepted.remove(name);
+        if self.accepted.lock().get_mut(resource_type.type_url).is_some_and(|all| all.remove(name).is_some()) {
+            self.unsaved.lock().staged.insert(ResourceKey::new(resource_type, name), None);
         }
     }
 
@@ -99,49 +126,26 @@ impl Resources {
         accepted.map(|(name, resource)| (name.to_string(), resource.version.to_string())).collect()
     }
 
-    /// All resources, for the disk.
-    pub(super) fn records(&self) -> Vec<Arc<Mutex<Record>>> {
-        let accepted = self.accepted.lock();
-        let by_type = RESOURCE_TYPES.iter().filter_map(|resource_type| accepted.get(resource_type.type_url));
-        by_type.flat_map(BTreeMap::values).map(|resource| resource.record.clone()).collect()
-    }
-
     /// Names and versions by type URL, for the admin server.
     pub(crate) fn summary(&self) -> Value {
         let versions = |resource_type| -> BTreeMap<_, _> { self.versions(resource_type).into_iter().collect() };
         RESOURCE_TYPES.iter().map(|known| (known.type_url.to_owned(), json!(versions(known)))).collect()
     }
 
-    pub(crate) fn mark_changed(&self) {
-        self.changed.send_replace(());
+    /// Releases the changes so far to the disk, which saves all of them or none.
+    pub(super) fn commit(&self) {
+        let UnsavedChanges { staged, committed } = &mut *self.unsaved.lock();
+        committed.extend(mem::take(staged));
+        self.committed.notify_one();
     }
 
-    pub(crate) fn changes(&self) -> watch::Receiver<()> {
-        self.changed.subscribe()
-    }
-}
-
-/// One resource as a part of the file. It is a whole response, because concatenating encoded messages merges them.
-pub(super) enum Record {
-    Unsaved(Box<[u8]>),
-    Saved { file: Arc<File>, offset: u64, length: usize },
-}
-
-impl Record {
-    pub(super) fn new(NamedResource { name, version, any, .. }: NamedResource) -> Self {
-        let wire = WireResource { name, version, resource: Some(any), ..WireResource::default() };
-        let response = DeltaDiscoveryResponse { resources: vec![wire], ..DeltaDiscoveryResponse::default() };
-        Self::Unsaved(response.encode_to_vec().into())
+    /// Waits for a commit. One that has happened since the last call counts.
+    pub(super) async fn committed(&self) {
+        self.committed.notified().await;
     }
 
-    pub(super) fn read(&self) -> io::Result<Vec<u8>> {
-        match self {
-            Self::Unsaved(bytes) => Ok(bytes.to_vec()),
-            Self::Saved { file, offset, length } => {
-                let mut bytes = vec![0; *length];
-                file.read_exact_at(&mut bytes, *offset)?;
-                Ok(bytes)
-            }
-        }
+    /// The committed changes since the last call.
+    pub(super) fn take_changes(&self) -> Changes {
+        mem::take(&mut self.unsaved.lock().committed)
     }
 }

@@ -77,14 +77,7 @@ pub(super) async fn run(
     let mut node = node(&client.config, client.config.advertise_address(connection.address));
     node.client_features.push(RESPONSE_PARTS_FEATURE.to_owned());
     let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
-    let mut session = Session {
-        requests,
-        node: Some(node),
-        subscribed: HashMap::new(),
-        awaits_hosts: false,
-        delayed_ack: None,
-        unlisted: HashMap::new(),
-    };
+    let mut session = Session::new(requests, node);
     session.open(client)?;
     let outgoing =
         stream::poll_fn(move |cx| queue.poll_recv(cx)).flat_map(|request| stream::iter(split_request(request)));
@@ -144,6 +137,17 @@ struct Session {
 }
 
 impl Session {
+    fn new(requests: mpsc::Sender<DeltaDiscoveryRequest>, node: Node) -> Self {
+        Self {
+            requests,
+            node: Some(node),
+            subscribed: HashMap::new(),
+            awaits_hosts: false,
+            delayed_ack: None,
+            unlisted: HashMap::new(),
+        }
+    }
+
     /// Sends the first requests, which say what the proxy has already.
     fn open(&mut self, client: &mut Client) -> Result<(), SessionError> {
         // The control plane has to know the on-demand subscriptions first, or it would remove their clusters. New hosts
@@ -292,6 +296,7 @@ impl Session {
             for name in &drop {
                 client.remove(resource_type, name);
             }
+            client.resources.commit();
         }
         let mut versions = if first { client.resources.versions(resource_type) } else { HashMap::new() };
         versions.retain(|name, _| subscribed.contains(WILDCARD) || subscribed.contains(name.as_str()));
