@@ -1,74 +1,107 @@
 //! Finds the virtual host of an authority.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use filters::{protobuf::XdsError, without_port};
-use foldhash::HashMap;
+
+use crate::PersistentMap;
 
 /// The domains of one route table. As in Envoy, an exact domain wins, then the longest `*suffix`, the longest
-/// `prefix*`, and `*`.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct HostIndex {
-    exact: HashMap<Box<str>, usize>,
-    /// Without the `*`, longest first.
-    suffixes: Vec<(Box<str>, usize)>,
-    prefixes: Vec<(Box<str>, usize)>,
-    /// `HOST:*`, without the `:*`. They are prefixes, too, but a mesh has one for each name of each service.
-    any_port: HashMap<Box<str>, usize>,
-    any: Option<usize>,
+/// `prefix*`, and `*`. A clone shares the domains.
+#[derive(Clone, Debug)]
+pub(crate) struct HostIndex<Host> {
+    /// The hosts by the [`DomainKind`] of a domain, and by its text without the wildcard.
+    by_kind: [PersistentMap<Arc<str>, Host>; 4],
+    /// Each length that a suffix or a prefix has had, longest first. A lookup tries only these.
+    lengths: Vec<usize>,
+    /// The host of the exact domain `*`. Each request needs it, so it takes no lookup.
+    any: Option<Host>,
 }
 
-impl HostIndex {
-    /// Adds a domain of virtual host `at`. A domain can be added once.
-    pub(crate) fn add(&mut self, domain: &str, at: usize) -> Result<(), XdsError> {
-        let domain = domain.to_ascii_lowercase();
-        let duplicate = || XdsError::invalid("domains", format!("{domain:?} is listed twice"));
-        if domain == "*" {
-            return if self.any.replace(at).is_some() { Err(duplicate()) } else { Ok(()) };
-        }
-        if let Some(host) = domain.strip_suffix(":*").filter(|host| !host.is_empty() && !host.contains('*')) {
-            let free = self.any_port.insert(host.into(), at).is_none();
-            return if free { Ok(()) } else { Err(duplicate()) };
-        }
-        let (list, text) = match (domain.strip_prefix('*'), domain.strip_suffix('*')) {
-            (Some(suffix), _) => (&mut self.suffixes, suffix),
-            (None, Some(prefix)) => (&mut self.prefixes, prefix),
-            (None, None) => {
-                let free = self.exact.insert(domain.as_str().into(), at).is_none();
-                return if free { Ok(()) } else { Err(duplicate()) };
-            }
+#[derive(Clone, Copy)]
+enum DomainKind {
+    Exact,
+    Suffix,
+    Prefix,
+    /// `HOST:*`. It is a prefix, too, but a mesh has one for each name of each service.
+    AnyPort,
+}
+
+impl DomainKind {
+    /// The kind of a domain, and its text without the wildcard. `None` if it has several wildcards.
+    fn split(domain: &str) -> Option<(Self, &str)> {
+        let any_port = domain.strip_suffix(":*").filter(|host| !host.is_empty());
+        let (kind, text) = match (domain.strip_prefix('*'), any_port, domain.strip_suffix('*')) {
+            (Some(""), ..) | (None, None, None) => return Some((Self::Exact, domain)),
+            (Some(suffix), ..) => (Self::Suffix, suffix),
+            (None, Some(host), _) => (Self::AnyPort, host),
+            (None, None, Some(prefix)) => (Self::Prefix, prefix),
         };
-        if text.is_empty() || text.contains('*') || list.iter().any(|(other, _)| **other == *text) {
-            return Err(duplicate());
+        (!text.contains('*')).then_some((kind, text))
+    }
+}
+
+impl<Host: Clone> HostIndex<Host> {
+    pub(crate) fn new() -> Self {
+        Self { by_kind: Default::default(), lengths: Vec::new(), any: None }
+    }
+
+    /// Rejects the domains of a new host, which are in lower case, unless each of them is free.
+    pub(crate) fn check(&self, domains: &[String]) -> Result<(), XdsError> {
+        let mut own = BTreeSet::new();
+        let is_free = |domain| DomainKind::split(domain).is_some_and(|(kind, text)| self.get(kind, text).is_none());
+        let duplicate = domains.iter().find(|domain| !own.insert(*domain) || !is_free(domain));
+        duplicate.map_or(Ok(()), |domain| Err(XdsError::invalid("domains", format!("{domain:?} is listed twice"))))
+    }
+
+    /// Adds a domain in lower case. Of two hosts with one domain, the first keeps a suffix or a prefix, and the second
+    /// gets any other domain.
+    pub(crate) fn add(&mut self, domain: &str, host: Host) {
+        let Some((kind, text)) = DomainKind::split(domain) else { return };
+        if matches!(kind, DomainKind::Suffix | DomainKind::Prefix) {
+            if self.get(kind, text).is_some() {
+                return;
+            }
+            if let Err(at) = self.lengths.binary_search_by(|length| text.len().cmp(length)) {
+                self.lengths.insert(at, text.len());
+            }
         }
-        list.push((text.into(), at));
-        list.sort_by_key(|(text, _)| std::cmp::Reverse(text.len()));
-        Ok(())
+        if domain == "*" {
+            self.any = Some(host.clone());
+        }
+        self.by_kind[kind as usize].insert(text.into(), host);
+    }
+
+    pub(crate) fn remove(&mut self, domain: &str) {
+        self.any.take_if(|_| domain == "*");
+        DomainKind::split(domain).and_then(|(kind, text)| self.by_kind[kind as usize].remove(text));
     }
 
     /// The virtual host of an authority, which is in lower case and may have a port.
-    pub(crate) fn find(&self, authority: &str) -> Option<usize> {
-        let longer = |text: &str| authority.len() > text.len();
-        let suffix = || self.suffixes.iter().find(|(suffix, _)| longer(suffix) && authority.ends_with(&**suffix));
-        let exact = self.exact.get(authority).copied();
-        exact.or_else(|| suffix().map(|(_, at)| *at)).or_else(|| self.find_prefix(authority)).or(self.any)
+    pub(crate) fn find(&self, authority: &str) -> Option<&Host> {
+        self.get(DomainKind::Exact, authority).or_else(|| self.find_wildcard(authority)).or(self.any())
     }
 
     /// The virtual host of `*`.
-    pub(crate) fn any(&self) -> Option<usize> {
-        self.any
+    pub(crate) fn any(&self) -> Option<&Host> {
+        self.any.as_ref()
     }
 
-    /// The virtual host of the longest prefix.
-    fn find_prefix(&self, authority: &str) -> Option<usize> {
-        let fits = |prefix: &str| authority.len() > prefix.len() && authority.starts_with(prefix);
-        let prefix = self.prefixes.iter().find(|(prefix, _)| fits(prefix));
-        let host = Some(without_port(authority)).filter(|host| host.len() + 1 < authority.len());
-        let any_port = host.and_then(|host| Some((host.len() + 1, *self.any_port.get(host)?)));
-        match (prefix, any_port) {
-            (Some((prefix, at)), Some((length, _))) if prefix.len() > length => Some(*at),
-            (_, Some((_, at))) => Some(at),
-            (Some((_, at)), None) => Some(*at),
-            (None, None) => None,
-        }
+    fn get(&self, kind: DomainKind, text: &str) -> Option<&Host> {
+        self.by_kind[kind as usize].get(text)
+    }
+
+    /// The virtual host of the longest suffix, or else of the longest prefix.
+    fn find_wildcard(&self, authority: &str) -> Option<&Host> {
+        let lengths = || self.lengths.iter().copied().filter(|length| *length < authority.len());
+        let suffix = |length| self.get(DomainKind::Suffix, authority.get(authority.len() - length..)?);
+        lengths().find_map(suffix).or_else(|| {
+            let host = Some(without_port(authority)).filter(|host| host.len() + 1 < authority.len());
+            let any_port = host.and_then(|host| Some((host.len() + 1, self.get(DomainKind::AnyPort, host)?)));
+            let mut longer = lengths().filter(|length| any_port.is_none_or(|(other, _)| *length > other));
+            let prefix = longer.find_map(|length| self.get(DomainKind::Prefix, authority.get(..length)?));
+            prefix.or(any_port.map(|(_, host)| host))
+        })
     }
 }
 
@@ -78,22 +111,11 @@ mod tests {
 
     #[test]
     fn the_most_specific_domain_wins() {
-        let domains = [
-            "*",
-            "*.com",
-            "*.foo.com",
-            "bar.*",
-            "bar.foo.*",
-            "a.foo.com",
-            "a.foo.com:80",
-            "UPPER.com",
-            "web:*",
-            "web:9*",
-            "we*",
-        ];
-        let mut index = HostIndex::default();
+        let domains =
+            ["*", "*.com", "*.foo.com", "bar.*", "bar.foo.*", "a.foo.com", "a.foo.com:80", "web:*", "web:9*", "we*"];
+        let mut index = HostIndex::new();
         for (at, domain) in domains.iter().enumerate() {
-            index.add(domain, at).expect("free");
+            index.add(domain, at);
         }
         for (authority, expected) in [
             ("a.foo.com", "a.foo.com"),
@@ -101,7 +123,6 @@ mod tests {
             ("b.foo.com", "*.foo.com"),
             ("foo.com", "*.com"),
             (".foo.com", "*.com"),
-            ("upper.com", "UPPER.com"),
             ("bar.x", "bar.*"),
             ("bar.foo.x", "bar.foo.*"),
             ("bar.foo.com", "*.foo.com"),
@@ -112,17 +133,21 @@ mod tests {
             ("web:", "we*"),
             ("", "*"),
         ] {
-            assert_eq!(index.find(authority).map(|at| domains[at]), Some(expected), "{authority}");
+            assert_eq!(index.find(authority).map(|at| domains[*at]), Some(expected), "{authority}");
         }
     }
 
     #[test]
     fn a_domain_belongs_to_one_host() {
-        let mut index = HostIndex::default();
+        let mut index = HostIndex::new();
         for domain in ["*", "*.x", "x.*", "x", "x:*"] {
-            index.add(domain, 0).expect("free");
-            assert!(index.add(domain, 1).is_err(), "{domain}");
+            let domains = [domain.to_owned(), domain.to_owned()];
+            assert!(index.check(&domains).is_err(), "{domain}");
+            index.add(domain, 0);
+            assert!(index.check(&domains[..1]).is_err(), "{domain}");
+            index.remove(domain);
+            assert!(index.check(&domains[..1]).is_ok(), "{domain}");
         }
-        assert_eq!(HostIndex::default().find("x"), None);
+        assert_eq!(index.find("x"), None);
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! - A resource is accepted as a whole or rejected with a reason. A setting that the proxy does not support is rejected
 //!   by name, never ignored.
-//! - Compiled resources are immutable.
+//! - Compiled resources are immutable. The next version of a large one shares its unchanged parts.
 //! - This crate needs no runtime and opens no connection, so the control plane can validate with the proxy's own code.
 
 mod access_log;
@@ -20,6 +20,7 @@ mod listener;
 mod mesh_domains;
 mod metrics;
 mod mirror;
+mod persistent;
 mod proxy_headers;
 mod proxy_protocol;
 pub mod proxyless;
@@ -42,10 +43,11 @@ pub use cluster::{
 pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
 pub use evaluate::{FilterChainResult, evaluate_connection, evaluate_request};
 pub use listener::{
-    Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, ServerName, TcpConfig, TerminalFilter,
-    TransportProtocol,
+    Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, ServerName, ServerNames, TcpConfig,
+    TerminalFilter, TransportProtocol,
 };
 pub use metrics::{Labels, Metric, MetricOverrides};
+pub use persistent::{CountedMap, PersistentMap};
 pub use proxy_protocol::ProxyProtocol;
 pub use retry::RetryPolicy;
 pub use route::{Route, RouteTable};

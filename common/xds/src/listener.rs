@@ -4,10 +4,13 @@ mod server_name;
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::{BTreeMap, BTreeSet},
     mem,
     net::SocketAddr,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -56,7 +59,7 @@ use super::{
     tls_context::{self, DownstreamTls},
 };
 
-pub use server_name::ServerName;
+pub use server_name::{ServerName, ServerNames};
 
 /// One listener.
 #[derive(Clone, Debug)]
@@ -83,8 +86,12 @@ pub struct ListenerConfig {
     gateways: BTreeSet<String>,
     chains: Vec<Arc<FilterChain>>,
     default_chain: Option<Arc<FilterChain>>,
-    /// The filters for the chains that [`Self::with_server_names`] adds.
+    /// The filters for the chains of the server names.
     templates: Vec<Arc<FilterChain>>,
+    /// The server names other than `*`, whose chain is in `chains`. They take precedence over all other chains.
+    server_names: imbl::OrdMap<Arc<str>, Arc<ServerName>>,
+    /// The [`Routes::Rds`] version of the server names' chains.
+    server_names_version: u64,
     /// See [`Self::for_port`]. `None` is the key for the ports that no chain names. Empty if no chain names a port.
     by_port: BTreeMap<Option<u32>, Self>,
 }
@@ -186,10 +193,28 @@ pub struct HttpConfig {
 /// Where the route table comes from.
 #[derive(Clone, Debug)]
 pub enum Routes {
-    /// By RDS, under this name.
-    Rds(Arc<str>),
+    /// By RDS, under this name. The number is a version that no other listener has, and no other version of this one.
+    /// By it, the proxy finds the table that belongs to a replaced listener.
+    Rds(Arc<str>, u64),
     /// From the listener itself.
     Inline(Arc<RouteTable>),
+}
+
+impl Routes {
+    /// The table with this name, for a chain that did not exist before.
+    pub fn rds(name: &str) -> Self {
+        Self::Rds(name.into(), new_version())
+    }
+
+    fn as_rds(&self) -> Option<(&Arc<str>, u64)> {
+        if let Self::Rds(name, version) = self { Some((name, *version)) } else { None }
+    }
+}
+
+/// A number that this process has not used before, and never 0.
+fn new_version() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Which HTTP a client may speak.
@@ -251,6 +276,8 @@ impl ListenerConfig {
         let mut listener = Self {
             is_udp,
             templates,
+            server_names: imbl::OrdMap::new(),
+            server_names_version: 0,
             name: mem::take(&mut wire.name).into(),
             address: socket_address(wire.address.take())?,
             direction,
@@ -299,30 +326,47 @@ impl ListenerConfig {
     }
 
     /// The chain for a connection: the one with the most specific server name, and of several the one for its protocol.
-    pub fn chain(&self, inspected: &InspectedConnection) -> Option<&Arc<FilterChain>> {
+    pub fn chain(&self, inspected: &InspectedConnection) -> Option<Arc<FilterChain>> {
+        if let Some(name) = inspected.server_name.as_deref().and_then(|name| self.find_server_name(name)) {
+            return name.chain(&self.templates, self.server_names_version);
+        }
         let matching = self.chains.iter().filter_map(|chain| Some((chain.matches.rank(inspected)?, chain)));
         let best = matching.min_by_key(|(rank, _)| *rank).map(|(_, chain)| chain);
-        best.or(self.default_chain.as_ref())
+        best.or(self.default_chain.as_ref()).cloned()
     }
 
     /// Whether a chain depends on more than a client's first byte.
     pub fn needs_inspection(&self) -> bool {
         let mut all = self.chains.iter().map(|chain| &chain.matches);
-        all.any(|matches| !matches.server_names.is_empty() || !matches.application_protocols.is_empty())
+        !self.server_names.is_empty()
+            || all.any(|matches| !matches.server_names.is_empty() || !matches.application_protocols.is_empty())
     }
 
     /// The chain that every connection gets; `None` when what the client sends must decide.
     pub fn only_chain(&self) -> Option<&Arc<FilterChain>> {
         match (&self.chains[..], &self.default_chain) {
+            _ if !self.server_names.is_empty() => None,
             ([only], None) if only.matches == ChainMatch::default() => Some(only),
             ([], Some(only)) => Some(only),
             _ => None,
         }
     }
 
-    /// The TLS contexts of its chains.
+    /// The chains that do not belong to one of `server_names`.
+    fn own_chains(&self) -> impl Iterator<Item = &Arc<FilterChain>> {
+        self.chains.iter().chain(&self.default_chain)
+    }
+
+    /// The HTTP filters of all chains and templates.
+    fn http_filters(&self) -> impl Iterator<Item = &dyn HttpFilter> {
+        let managers = self.own_chains().chain(&self.templates).filter_map(|chain| chain.http());
+        managers.flat_map(|http| http.filters.of_route(None))
+    }
+
+    /// The TLS context of each chain that has one.
     pub fn tls_contexts(&self) -> impl Iterator<Item = &DownstreamTls> {
-        self.chains.iter().chain(&self.default_chain).filter_map(|chain| chain.tls.as_ref())
+        let own = self.own_chains().map(|chain| &chain.tls);
+        own.chain(self.server_names.values().map(|name| &name.tls)).flatten()
     }
 
     /// The xDS clusters that its filters name.
@@ -335,7 +379,8 @@ impl ListenerConfig {
             };
             filter_clusters.chain(last).cloned().collect::<Vec<_>>()
         };
-        self.chains.iter().chain(&self.default_chain).flat_map(named)
+        let of_server_names = self.server_names.values().flat_map(|name| name.clusters()).cloned();
+        self.own_chains().chain(&self.templates).flat_map(named).chain(of_server_names)
     }
 
     /// The cluster of the workload behind an inbound listener.
@@ -343,39 +388,36 @@ impl ListenerConfig {
         self.chains.iter().find_map(|chain| match &chain.terminal {
             TerminalFilter::Tcp(tcp) => Some(tcp.pick_cluster()),
             TerminalFilter::Http(http) => match &http.routes {
-                Routes::Inline(table) => table.clusters.first(),
-                Routes::Rds(_) => None,
+                Routes::Inline(table) => table.clusters.keys().min(),
+                Routes::Rds(..) => None,
             },
         })
     }
 
-    /// The names of the secrets that its TLS contexts refer to.
-    pub fn secret_names(&self) -> HashSet<Arc<str>> {
+    /// The names of the secrets that its TLS contexts and its filters refer to, once for each reference.
+    pub fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
         let named = self.tls_contexts().flat_map(|context| match context {
             DownstreamTls::Mesh { peers, .. } => Vec::from_iter(peers.federated_bundle()),
             DownstreamTls::Edge(edge) => edge.secret_names().collect(),
         });
-        let managers = self.chains.iter().chain(&self.default_chain).filter_map(|chain| chain.http());
-        let of_filters = managers.flat_map(|http| http.filters.of_route(None)).flat_map(HttpFilter::secret_names);
-        named.chain(of_filters).cloned().collect()
+        named.chain(self.http_filters().flat_map(HttpFilter::secret_names))
     }
 
     /// The name of the route table of each filter chain that uses RDS.
-    pub fn route_names(&self) -> Vec<Arc<str>> {
-        let named = |chain: &Arc<FilterChain>| match &chain.terminal {
-            TerminalFilter::Http(http) => match &http.routes {
-                Routes::Rds(name) => Some(name.clone()),
-                Routes::Inline(_) => None,
-            },
-            TerminalFilter::Tcp(_) => None,
-        };
-        self.chains.iter().chain(&self.default_chain).filter_map(named).collect()
+    pub fn route_names(&self) -> impl Iterator<Item = &Arc<str>> {
+        let own = self.own_chains().filter_map(|chain| Some(chain.http()?.routes.as_rds()?.0));
+        own.chain(self.server_names.values().filter_map(|name| name.route_name()))
+    }
+
+    /// The versions in the [`Routes::Rds`] of its chains.
+    pub fn route_versions(&self) -> impl Iterator<Item = u64> {
+        let own = self.own_chains().filter_map(|chain| Some(chain.http()?.routes.as_rds()?.1));
+        own.chain([self.server_names_version])
     }
 
     /// Whether one of its filter chains has a script with the same name and the same code.
     pub fn has_script(&self, script: &Script) -> bool {
-        let configs = self.chains.iter().chain(&self.default_chain).filter_map(|chain| chain.http());
-        configs.flat_map(|http| http.filters.of_route(None)).filter_map(HttpFilter::script).any(|own| **own == *script)
+        self.http_filters().filter_map(HttpFilter::script).any(|own| **own == *script)
     }
 }
 
@@ -641,9 +683,7 @@ impl HttpConfig {
 
 fn routes(wire: Option<RouteSpecifier>) -> Result<Routes, XdsError> {
     match wire {
-        Some(RouteSpecifier::Rds(rds)) if !rds.route_config_name.is_empty() => {
-            Ok(Routes::Rds(rds.route_config_name.into()))
-        }
+        Some(RouteSpecifier::Rds(rds)) if !rds.route_config_name.is_empty() => Ok(Routes::rds(&rds.route_config_name)),
         Some(RouteSpecifier::RouteConfig(table)) => {
             let mut table = RouteTable::compile(table, None)?;
             // The listener's last version stays active, with all its virtual hosts.

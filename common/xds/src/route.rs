@@ -1,6 +1,7 @@
 //! Route tables: they map a request to a virtual host, and there to a route.
 //!
 //! - A table is immutable, and finding a route allocates nothing, unless the path is ambiguous.
+//! - A table with one other virtual host shares the rest: see [`RouteTable::with_changes`].
 //! - A virtual host with a setting that the proxy does not support is rejected alone. Its last accepted version stays
 //!   active. If there is none, its requests get status 503. All other virtual hosts change.
 //! - The first route that matches wins, as in Envoy. A route that denies requests also matches each interpretation of
@@ -48,7 +49,7 @@ use super::{
     hosts::HostIndex,
     mesh_domains::MeshDomains,
 };
-use crate::SessionPersistence;
+use crate::{CountedMap, PersistentMap, SessionPersistence};
 
 /// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
 const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
@@ -65,20 +66,26 @@ static AMBIGUOUS: LazyLock<Arc<Route>> = LazyLock::new(|| {
     Route::direct_response(StatusCode::BAD_REQUEST, "a server could read this path as a protected one")
 });
 
-/// One route configuration.
-#[derive(Debug)]
+/// One route configuration. A clone shares the virtual hosts.
+#[derive(Clone, Debug)]
 pub struct RouteTable {
     /// The name by which listeners refer to it.
     pub name: Arc<str>,
-    hosts: HostIndex,
-    virtual_hosts: Vec<Arc<VirtualHost>>,
-    /// The virtual hosts by a hash of their xDS form. The next version of the table compiles only those that differ.
-    by_content: HashMap<u64, Arc<VirtualHost>>,
+    hosts: HostIndex<Arc<VirtualHost>>,
+    /// The valid virtual hosts by a hash of their xDS form and of the table's settings. The next version of the table
+    /// compiles only those that differ.
+    by_content: PersistentMap<u64, Arc<VirtualHost>>,
+    /// What serves the domains of the rejected virtual hosts.
+    fallbacks: Vec<Arc<VirtualHost>>,
+    /// Its key is random, so a tenant cannot craft two virtual hosts with the same hash.
+    hasher: RandomState,
+    settings_hash: u64,
+    inherited: Arc<InheritedSettings>,
     ignore_port: bool,
     /// The domains whose routes are loaded by on-demand xDS. `None` if this table is complete.
-    pub on_demand: Option<MeshDomains>,
+    pub on_demand: Option<Arc<MeshDomains>>,
     /// Every xDS cluster that a route names.
-    pub clusters: BTreeSet<Arc<str>>,
+    pub clusters: CountedMap<Arc<str>>,
     /// Why virtual hosts were rejected.
     pub rejected: Vec<XdsError>,
 }
@@ -163,10 +170,9 @@ impl RouteTable {
     /// Parses a table from an encoded `RouteConfiguration` without virtual hosts, and from its encoded virtual hosts.
     pub fn of_parts(settings: &[u8], virtual_hosts: &[&[u8]], earlier: Option<&Self>) -> Result<Self, XdsError> {
         let mut wire = RouteConfiguration::decode(settings).map_err(undecodable)?;
-        let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.by_content.hasher().clone());
-        let settings = hasher.hash_one(settings);
+        let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.hasher.clone());
         let (request, response) = take_mutations!(wire);
-        let outer = InheritedSettings {
+        let inherited = InheritedSettings {
             request,
             response,
             filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &RouteFilters::default())?,
@@ -176,16 +182,19 @@ impl RouteTable {
         };
         let mut table = Self {
             name: mem::take(&mut wire.name).into(),
-            hosts: HostIndex::default(),
-            virtual_hosts: Vec::new(),
-            by_content: HashMap::with_hasher(hasher.clone()),
+            hosts: HostIndex::new(),
+            by_content: PersistentMap::default(),
+            fallbacks: Vec::new(),
+            settings_hash: hasher.hash_one(settings),
+            hasher,
+            inherited: Arc::new(inherited),
             ignore_port: mem::take(&mut wire.ignore_port_in_host_matching),
-            on_demand: MeshDomains::compile(wire.metadata.as_ref())?,
-            clusters: BTreeSet::new(),
+            on_demand: MeshDomains::compile(wire.metadata.as_ref())?.map(Arc::new),
+            clusters: CountedMap::default(),
             rejected: Vec::new(),
         };
         for host in virtual_hosts {
-            table.add(host, hasher.hash_one((settings, host)), &outer, earlier)?;
+            table.add(host, earlier)?;
         }
         // A route may name a cluster that does not exist yet: requests then get an error.
         (wire.validate_clusters, wire.metadata) = (None, None);
@@ -195,35 +204,58 @@ impl RouteTable {
         Ok(table)
     }
 
-    /// Adds a virtual host, or its fallback if it is rejected.
-    fn add(
-        &mut self,
-        encoded: &[u8],
-        content: u64,
-        outer: &InheritedSettings,
-        earlier: Option<&Self>,
-    ) -> Result<(), XdsError> {
-        let HostNames { name, domains } = HostNames::decode(encoded).map_err(undecodable)?;
-        let mut domains_added = Ok(());
-        for domain in domains {
-            domains_added = domains_added.and(self.hosts.add(&domain, self.virtual_hosts.len()));
+    /// This table without the `removed` virtual hosts and with the `added` ones, both encoded. The cost depends only on
+    /// these hosts.
+    ///
+    /// `None` if a virtual host is rejected, before or after the change. Which host then serves a domain depends on all
+    /// of them, so the caller needs [`Self::of_parts`].
+    pub fn with_changes(&self, removed: &[&[u8]], added: &[&[u8]]) -> Option<Self> {
+        let mut table = self.fallbacks.is_empty().then(|| self.clone())?;
+        for encoded in removed {
+            let host = table.by_content.remove(&self.content_hash(encoded))?;
+            HostNames::of(encoded).ok()?.domains.iter().for_each(|domain| table.hosts.remove(domain));
+            for cluster in host.clusters() {
+                table.clusters.release(cluster);
+            }
         }
+        added.iter().try_for_each(|encoded| table.add(encoded, Some(self))).ok()?;
+        table.fallbacks.is_empty().then_some(table)
+    }
+
+    fn content_hash(&self, encoded_host: &[u8]) -> u64 {
+        self.hasher.hash_one((self.settings_hash, encoded_host))
+    }
+
+    /// Adds a virtual host, or its fallback if it is rejected.
+    fn add(&mut self, encoded: &[u8], earlier: Option<&Self>) -> Result<(), XdsError> {
+        let HostNames { name, domains } = HostNames::of(encoded)?;
+        let content = self.content_hash(encoded);
         let unchanged = earlier.and_then(|table| table.by_content.get(&content)).cloned();
         let compile = || {
             let wire = WireHost { domains: Vec::new(), ..WireHost::decode(encoded).map_err(undecodable)? };
-            VirtualHost::compile(wire, outer).map(Arc::new)
+            VirtualHost::compile(wire, &self.inherited).map(Arc::new)
         };
-        let host = match domains_added.and_then(|()| unchanged.map_or_else(compile, Ok)) {
+        let host = match self.hosts.check(&domains).and_then(|()| unchanged.map_or_else(compile, Ok)) {
             Ok(host) => self.by_content.entry(content).or_insert(host).clone(),
             Err(reason) => {
-                let last = earlier.and_then(|table| table.virtual_hosts.iter().find(|host| *host.name == *name));
+                let last = earlier.and_then(|table| table.virtual_hosts().find(|host| *host.name == *name));
                 self.rejected.push(reason.within(format!("virtual host {name:?}")));
-                last.cloned().unwrap_or_else(|| Arc::new(VirtualHost::unavailable(name)))
+                let fallback = last.cloned().unwrap_or_else(|| Arc::new(VirtualHost::unavailable(name)));
+                self.fallbacks.push(fallback.clone());
+                fallback
             }
         };
-        self.clusters.extend(host.routes.iter().flat_map(|(_, route)| route.clusters()).cloned());
-        self.virtual_hosts.push(host);
+        for domain in &domains {
+            self.hosts.add(domain, host.clone());
+        }
+        for cluster in host.clusters() {
+            self.clusters.acquire(cluster.clone(), || ());
+        }
         Ok(())
+    }
+
+    fn virtual_hosts(&self) -> impl Iterator<Item = &Arc<VirtualHost>> {
+        self.by_content.values().chain(&self.fallbacks)
     }
 
     /// The route of a request, whose authority is in lower case.
@@ -261,7 +293,7 @@ impl RouteTable {
     ) -> Option<&'a Arc<Route>> {
         let host = self.virtual_host(destination)?;
         // The routes of `*` select CIDR ranges, wildcards and unknown hosts by the authority.
-        let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, &self.virtual_hosts[any]));
+        let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, any));
         let request = &RequestView { authority: if is_any { destination } else { request.authority }, ..*request };
         if let Some(redirect) = host.https_redirect.as_ref().filter(|_| request.scheme != "https") {
             return Some(redirect);
@@ -290,7 +322,7 @@ impl RouteTable {
     /// `runtime_fraction`.
     pub fn is_indeterminate(&self, destination: &str, request: &RequestView<'_>, recorded: RecordedAttributes) -> bool {
         let Some(host) = self.virtual_host(destination) else { return false };
-        let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, &self.virtual_hosts[any]));
+        let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, any));
         let request = &RequestView { authority: if is_any { destination } else { request.authority }, ..*request };
         let mut matches = host.routes.iter().map(|(matcher, _)| matcher.decide(request, recorded));
         matches.find(|matches| *matches != Some(false)) == Some(None)
@@ -309,13 +341,13 @@ impl RouteTable {
 
     /// Whether it lets a sidecar call hosts outside the service registry: `ALLOW_ANY`.
     pub fn allows_any(&self) -> bool {
-        let last = self.hosts.any().and_then(|any| self.virtual_hosts[any].routes.last());
+        let last = self.hosts.any().and_then(|any| any.routes.last());
         last.is_some_and(|(_, route)| &*route.name == ALLOW_ANY_ROUTE)
     }
 
     /// Whether it has no virtual host.
     pub fn is_empty(&self) -> bool {
-        self.virtual_hosts.is_empty()
+        self.by_content.is_empty() && self.fallbacks.is_empty()
     }
 
     /// Whether a virtual host has a domain for this authority.
@@ -330,7 +362,7 @@ impl RouteTable {
 
     /// The login of each route that has one.
     pub fn all_logins(&self) -> impl Iterator<Item = &Arc<filters::Login>> {
-        self.virtual_hosts.iter().flat_map(|host| &host.routes).filter_map(|(_, route)| route.filters.login())
+        self.virtual_hosts().flat_map(|host| &host.routes).filter_map(|(_, route)| route.filters.login())
     }
 
     /// The distinct logins of the routes of a host.
@@ -350,7 +382,7 @@ impl RouteTable {
 
     fn virtual_host(&self, authority: &str) -> Option<&Arc<VirtualHost>> {
         let host = if self.ignore_port { without_port(authority) } else { authority };
-        Some(&self.virtual_hosts[self.hosts.find(host)?])
+        self.hosts.find(host)
     }
 }
 
@@ -361,6 +393,15 @@ struct HostNames {
     name: String,
     #[prost(string, repeated, tag = "2")]
     domains: Vec<String>,
+}
+
+impl HostNames {
+    /// The names of an encoded virtual host, with its domains in lower case.
+    fn of(encoded: &[u8]) -> Result<Self, XdsError> {
+        let mut names = Self::decode(encoded).map_err(undecodable)?;
+        names.domains.iter_mut().for_each(|domain| domain.make_ascii_lowercase());
+        Ok(names)
+    }
 }
 
 /// One field of Envoy's `RouteConfiguration`. Decoding it skips the virtual hosts.
@@ -429,6 +470,11 @@ impl VirtualHost {
         wire.metadata = None;
         reject_unread_fields(&wire)?;
         Ok(host)
+    }
+
+    /// The clusters of its routes, once for each reference.
+    fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.routes.iter().flat_map(|(_, route)| route.clusters())
     }
 
     /// A virtual host that responds to every request with status 503.
@@ -501,6 +547,7 @@ fn source_resource(metadata: Option<&Metadata>) -> Option<String> {
 }
 
 /// The settings that routes inherit from their table or virtual host.
+#[derive(Debug)]
 struct InheritedSettings {
     request: Mutations,
     response: Mutations,
@@ -752,7 +799,8 @@ mod tests {
         let first = RouteTable::compile(table(&["a", "b"]), None).expect("valid");
         let kept = |wire| {
             let next = RouteTable::compile(wire, Some(&first)).expect("valid");
-            [0, 1].map(|at| Arc::ptr_eq(&first.virtual_hosts[at], &next.virtual_hosts[at]))
+            ["a", "b"]
+                .map(|domain| first.virtual_host(domain).map(Arc::as_ptr) == next.virtual_host(domain).map(Arc::as_ptr))
         };
         assert_eq!(kept(table(&["a", "c"])), [true, false]);
         let inheriting = RouteConfiguration { request_headers_to_remove: vec!["x".to_owned()], ..table(&["a", "b"]) };
@@ -761,7 +809,7 @@ mod tests {
 
     #[test]
     fn the_port_of_the_host_counts_unless_the_table_ignores_it() {
-        let domains = ["*.example.com", "*.id.example.com", "api.example.com", "api.example.com:80"];
+        let domains = ["*.example.com", "*.id.example.com", "api.example.com", "api.example.com:80", "UPPER.com"];
         let exact = RouteTable::compile(table(&domains), None).expect("valid");
         let wire = RouteConfiguration { ignore_port_in_host_matching: true, ..table(&domains) };
         let ignoring = RouteTable::compile(wire, None).expect("valid");
@@ -774,6 +822,7 @@ mod tests {
             ("a.id.example.com", Some("*.id.example.com"), Some("*.id.example.com")),
             ("a.id.example.com:30443", None, Some("*.id.example.com")),
             ("www.example.com:80", None, Some("*.example.com")),
+            ("upper.com", Some("UPPER.com"), Some("UPPER.com")),
             ("example.com:80", None, None),
         ] {
             let request = view(&method, authority, &headers);

@@ -104,11 +104,6 @@ impl Secret {
 }
 
 impl SecretContent {
-    /// The bundle, if it is that of another trust domain.
-    pub fn federated(&self) -> Option<&TrustBundle> {
-        if let Self::Federated(bundle) = self { Some(bundle) } else { None }
-    }
-
     /// The shard, if it holds API clients.
     pub fn api_clients(&self) -> Option<&Arc<ApiClientShard>> {
         if let Self::ApiClients(shard) = self { Some(shard) } else { None }

@@ -343,7 +343,7 @@ impl Walk<'_> {
             for client in clients.iter().filter(|_| target.port.is_none_or(|wanted| wanted == port)) {
                 let Some(chain) = client.chain(listener, request.is_some()) else { continue };
                 let serves_host = match chain.http().map(|config| &config.routes) {
-                    Some(Routes::Rds(name)) => {
+                    Some(Routes::Rds(name, _)) => {
                         self.proxies.table(xds, name).is_ok_and(|table| table.routes.has_virtual_host(authority))
                     }
                     Some(Routes::Inline(table)) => table.has_virtual_host(authority),

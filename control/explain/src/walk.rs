@@ -54,7 +54,7 @@ impl Client {
     }
 
     /// The filter chain that a listener chooses for it.
-    pub(crate) fn chain<'a>(&self, listener: &'a ListenerConfig, is_http: bool) -> Option<&'a Arc<FilterChain>> {
+    pub(crate) fn chain(&self, listener: &ListenerConfig, is_http: bool) -> Option<Arc<FilterChain>> {
         listener.chain(&InspectedConnection {
             protocol: if self.uses_tls { TransportProtocol::Tls } else { TransportProtocol::Raw },
             server_name: self.server_name.clone(),
@@ -305,6 +305,7 @@ impl<'a> Walk<'a> {
             return self.fail(Stage::Endpoints, &name, text, String::new(), "free the port, or use another".to_owned());
         }
         let chain = client.chain(listener.for_port(port.0), request.is_some());
+        let chain = chain.as_ref();
         let is_sidecar_outbound = xds.proxy.node_type == NodeType::Sidecar && port.1 == Direction::Outbound;
         let Some(chain) = chain.filter(|_| is_sidecar_outbound).or_else(|| self.handshake(xds, chain, client)) else {
             return;
@@ -426,7 +427,7 @@ impl<'a> Walk<'a> {
         let rds;
         let (routes, table) = match &config.routes {
             Routes::Inline(routes) => (&**routes, None),
-            Routes::Rds(name) => {
+            Routes::Rds(name, _) => {
                 rds = match self.proxies.table(xds, name) {
                     Ok(table) => table,
                     Err(error) => return self.rejected(xds, &error),

@@ -156,7 +156,7 @@ impl Client {
                     self.is_draining = true;
                     self.listeners.close();
                 }
-                () = endpoints_changed.notified() => {}
+                () = endpoints_changed.notified() => self.builder.mark_dns_clusters(),
                 () = self.shared.awaited_hosts.overdue_added.notified() => {
                     if !self.load_from_standby() {
                         continue;
@@ -227,13 +227,12 @@ impl Client {
     /// Applies the accepted resources.
     fn apply(&mut self) {
         let built = self.builder.build(Instant::now());
-        let federated = built.snapshot.secrets.values().filter_map(|secret| secret.federated().cloned());
-        self.shared.credentials.replace_federated(&federated.collect::<Vec<_>>());
+        self.shared.credentials.replace_federated(&self.builder.federated.values().cloned().collect::<Vec<_>>());
         self.shared.credentials.replace_external(match built.snapshot.secrets.get(EXTERNAL_CAS_SECRET) {
             Some(SecretContent::ExternalCas(bundles)) => bundles,
             _ => &[],
         });
-        self.shared.snapshot.store(built.snapshot);
+        self.shared.snapshot.store(built.snapshot.clone());
         self.shared.connections.announce_work();
         self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
@@ -252,7 +251,7 @@ impl Client {
         }
         self.shared.telemetry.problems.set(ProblemSource::Service, unselected.into_iter().map(unused));
         self.shared.scripts.retain(|script| built.listeners.iter().any(|listener| listener.has_script(script)));
-        let rebind_at = self.listeners.apply(&self.workers, &built.listeners);
+        let rebind_at = self.listeners.apply(&self.workers, &built);
         self.awaits_dns.send_replace(built.awaits_dns);
         self.reapply_at = built.rebuild_at.into_iter().chain(rebind_at).min();
         // Neither a Gateway without a valid listener, nor a tenant's port that cannot be bound, may block the rollout

@@ -84,7 +84,7 @@ pub fn configuration(resources: &[Resource], mutations: &[u8]) {
         }
     }
     for resource_type in &RESOURCE_TYPES {
-        let _names = resource_type.names.map(|names| names(&builder));
+        let _names = resource_type.names.map(|names| names(&mut builder).take_changes());
         for resource in &resources {
             builder.remove(resource_type, &resource.name);
         }

@@ -40,11 +40,12 @@ use futures_util::future::OptionFuture;
 use tasks::Backoff;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use xds::{DownstreamTls, ListenerConfig, SecretContent};
+use xds::{CountedMap, DownstreamTls, ListenerConfig, SecretContent};
 
 use self::{rejections::RejectionReporter, tls_acceptor::TlsServer};
 use crate::{
     capture::ApplicationState,
+    snapshot::BuiltSnapshot,
     tls_files,
     upstream::{SLOW_KEEPALIVE, keep_alive},
     worker::{ProxyShared, Workers},
@@ -59,16 +60,17 @@ const BIND_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::f
 /// How long the requests of a removed listener may take to finish.
 const REMOVAL_GRACE: Duration = Duration::from_millis(500);
 
-type TlsServers = HashMap<DownstreamTls, Arc<TlsServer>>;
-
 /// One version of a listener's configuration, ready for use.
 #[derive(Clone)]
 pub(crate) struct ListenerGeneration {
     pub(crate) config: Arc<ListenerConfig>,
     /// Cancelled when the next version replaces this one.
     replaced: CancellationToken,
-    tls: Arc<TlsServers>,
-    access_secrets: Vec<SecretContent>,
+    /// The server of each TLS context.
+    tls: CountedMap<Arc<DownstreamTls>, Arc<TlsServer>>,
+    secret_names: CountedMap<Arc<str>>,
+    /// The TLS contexts with CAs and CRLs in files, and the content of those files when this generation was created.
+    ca_files: Vec<(Arc<DownstreamTls>, Option<SecretContent>)>,
     /// It stays if only routes have changed, so that they cause no new verification of every JWT.
     policy_version: u64,
     /// The routing version of the snapshot when this generation was created.
@@ -77,56 +79,70 @@ pub(crate) struct ListenerGeneration {
 
 impl ListenerGeneration {
     /// A TLS context that the `earlier` version has keeps its server, with its sessions and with the last valid content
-    /// of its files.
-    fn new(config: Arc<ListenerConfig>, earlier: &TlsServers, shared: &Arc<ProxyShared>) -> Self {
-        let mut tls = TlsServers::new();
-        for context in config.tls_contexts() {
-            let server = || earlier.get(context).cloned().unwrap_or_else(|| Arc::new(TlsServer::new(context, shared)));
-            tls.entry(context.clone()).or_insert_with(server);
+    /// of its files. Only the server names that differ are visited.
+    fn new(config: Arc<ListenerConfig>, earlier: Option<&Self>, shared: &Arc<ProxyShared>) -> Self {
+        let mut tls = earlier.map(|earlier| earlier.tls.clone()).unwrap_or_default();
+        let mut secret_names = earlier.map(|earlier| earlier.secret_names.clone()).unwrap_or_default();
+        let mut contexts: Vec<_> = earlier.iter().flat_map(|old| &old.ca_files).map(|(key, _)| key.clone()).collect();
+        let added = config.without_server_names_of(earlier.map(|earlier| &*earlier.config));
+        for context in added.tls_contexts().cloned().map(Arc::new) {
+            if tls.acquire(context.clone(), || Arc::new(TlsServer::new(&context, shared))) {
+                contexts.push(context);
+            }
         }
-        let tls = Arc::new(tls);
-        let access_secrets = access_secrets(&config, &tls, shared);
-        let routing_version = shared.snapshot.load().routing_version;
-        Self { tls, replaced: CancellationToken::new(), access_secrets, config, policy_version: 0, routing_version }
+        for name in added.secret_names() {
+            secret_names.acquire(name.clone(), || ());
+        }
+        if let Some(removed) = earlier.map(|earlier| earlier.config.without_server_names_of(Some(&config))) {
+            for context in removed.tls_contexts() {
+                tls.release(context);
+            }
+            for name in removed.secret_names() {
+                secret_names.release(name);
+            }
+        }
+        let with_content =
+            |context: &Arc<DownstreamTls>| Some((context.clone(), tls.get(context)?.ca_files()?.last_content()));
+        Self {
+            ca_files: contexts.iter().filter_map(with_content).collect(),
+            config,
+            replaced: CancellationToken::new(),
+            tls,
+            secret_names,
+            policy_version: earlier.map_or(0, |earlier| earlier.policy_version + 1),
+            routing_version: shared.snapshot.load().routing_version,
+        }
     }
 
     /// The next version, if anything has changed.
-    fn successor(&self, config: &Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Option<Self> {
-        if self.is_current(config, shared) {
-            let routing_version = shared.snapshot.load().routing_version;
-            let has_new_routes = config.direction == Direction::Outbound && routing_version != self.routing_version;
-            return has_new_routes.then(|| Self {
-                replaced: CancellationToken::new(),
-                routing_version,
-                ..self.clone()
-            });
+    fn successor(
+        &self,
+        config: &Arc<ListenerConfig>,
+        built: &BuiltSnapshot,
+        shared: &Arc<ProxyShared>,
+    ) -> Option<Self> {
+        let has_other_secrets = built.changed_access_secrets.iter().any(|name| self.secret_names.contains(name));
+        if !Arc::ptr_eq(&self.config, config) || has_other_secrets || self.has_other_ca_files() {
+            return Some(Self::new(config.clone(), Some(self), shared));
         }
-        Some(Self { policy_version: self.policy_version + 1, ..Self::new(config.clone(), &self.tls, shared) })
+        let routing_version = built.snapshot.routing_version;
+        let has_new_routes = config.direction == Direction::Outbound && routing_version != self.routing_version;
+        has_new_routes.then(|| Self { replaced: CancellationToken::new(), routing_version, ..self.clone() })
     }
 
-    /// Whether `config` and the current secrets allow the same connections.
-    fn is_current(&self, config: &Arc<ListenerConfig>, shared: &ProxyShared) -> bool {
-        let now = access_secrets(config, &self.tls, shared);
-        let is_same = |pair: (&SecretContent, &SecretContent)| match pair {
-            (SecretContent::CaCertificates(now), SecretContent::CaCertificates(before)) => Arc::ptr_eq(now, before),
-            (SecretContent::ApiClients(now), SecretContent::ApiClients(before)) => Arc::ptr_eq(now, before),
-            _ => false,
-        };
-        Arc::ptr_eq(&self.config, config)
-            && now.len() == self.access_secrets.len()
-            && now.iter().zip(&self.access_secrets).all(is_same)
+    /// Whether the CAs or CRLs in files have changed since this generation was created.
+    fn has_other_ca_files(&self) -> bool {
+        // Each call starts the next check of the files, so none may be skipped.
+        let changed = self.ca_files.iter().filter(|(context, before)| {
+            match (self.tls.get(context).and_then(|server| server.ca_files()?.last_content()), before) {
+                (Some(SecretContent::CaCertificates(now)), Some(SecretContent::CaCertificates(before))) => {
+                    !Arc::ptr_eq(&now, before)
+                }
+                (now, before) => now.is_some() != before.is_some(),
+            }
+        });
+        changed.count() > 0
     }
-}
-
-/// The secrets that authenticate a listener's clients, in a stable order: CAs with their CRLs, and API keys.
-fn access_secrets(config: &ListenerConfig, tls: &TlsServers, shared: &ProxyShared) -> Vec<SecretContent> {
-    let snapshot = shared.snapshot.load();
-    let secrets = BTreeSet::from_iter(config.secret_names()).into_iter().filter_map(|name| snapshot.secrets.get(&name));
-    secrets
-        .filter(|secret| matches!(secret, SecretContent::CaCertificates(_) | SecretContent::ApiClients(_)))
-        .cloned()
-        .chain(tls.values().filter_map(|server| server.ca_files()?.last_content()))
-        .collect()
 }
 
 /// A listener with open sockets.
@@ -203,7 +219,8 @@ impl Listeners {
 
     /// Opens, updates and closes sockets until they match the configured listeners. If a port could not be bound,
     /// returns when to call it again.
-    pub(crate) fn apply(&mut self, workers: &Workers, configured: &[Arc<ListenerConfig>]) -> Option<Instant> {
+    pub(crate) fn apply(&mut self, workers: &Workers, built: &BuiltSnapshot) -> Option<Instant> {
+        let configured = &built.listeners;
         let is_removed = |name: &Arc<str>, address: SocketAddr| {
             !configured.iter().any(|config| config.name == *name && config.address == address)
         };
@@ -226,7 +243,7 @@ impl Listeners {
             }
             match self.open.get(&config.name) {
                 Some(listener) => {
-                    let next = listener.current.load().successor(config, &self.shared);
+                    let next = listener.current.load().successor(config, built, &self.shared);
                     if let Some(next) = next {
                         listener.current.swap(Arc::new(next)).replaced.cancel();
                     }
@@ -270,14 +287,14 @@ impl Listeners {
     /// connections.
     pub(crate) async fn ca_files_changed(&self) {
         let all = self.open.values().map(|listener| listener.current.load_full());
-        let watched: Vec<_> = all.filter(|one| one.tls.values().any(|server| server.ca_files().is_some())).collect();
+        let watched: Vec<_> = all.filter(|one| !one.ca_files.is_empty()).collect();
         if watched.is_empty() {
             std::future::pending::<()>().await;
         }
         loop {
             // One round starts a check of the files, and the next round sees its result.
             tokio::time::sleep(tls_files::CHECK_INTERVAL / 2).await;
-            if watched.iter().any(|one| !one.is_current(&one.config, &self.shared)) {
+            if watched.iter().any(|one| one.has_other_ca_files()) {
                 return;
             }
         }
@@ -308,11 +325,7 @@ impl Listeners {
         let listener = OpenListener {
             sockets_name: hot_restart_name(config),
             address: config.address,
-            current: Arc::new(ArcSwap::from_pointee(ListenerGeneration::new(
-                config.clone(),
-                &TlsServers::new(),
-                &self.shared,
-            ))),
+            current: Arc::new(ArcSwap::from_pointee(ListenerGeneration::new(config.clone(), None, &self.shared))),
             stop_accepting: self.hot_restart.replaced.child_token(),
             stop: CancellationToken::new(),
             outlives_drain,

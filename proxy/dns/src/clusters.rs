@@ -75,8 +75,13 @@ impl DnsClusters {
         self.clusters.get(cluster).filter(|lookups| lookups.is_for(dns))?.endpoints()
     }
 
-    /// Stops the lookups of all other clusters.
-    pub fn retain(&mut self, keep: impl Fn(&Arc<str>) -> bool) {
-        self.clusters.retain(|cluster, _| keep(cluster));
+    /// The clusters that have lookups. [`Self::changed`] does not say which of them has changed.
+    pub fn names(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.clusters.keys()
+    }
+
+    /// Stops the lookups of a cluster, if it has any.
+    pub fn stop(&mut self, cluster: &str) {
+        self.clusters.remove(cluster);
     }
 }

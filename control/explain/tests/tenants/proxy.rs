@@ -96,7 +96,7 @@ impl SharedProxy {
             ..ConnectionInfo::plaintext((Ipv4Addr::new(198, 51, 100, 1), 1).into(), (Ipv4Addr::LOCALHOST, port).into())
         };
         let listener = self.listeners.iter().find(|one| one.address.port() == port);
-        let Some(chain) = listener.and_then(|one| one.chain(&inspected)).cloned() else { return Outcome::default() };
+        let Some(chain) = listener.and_then(|one| one.chain(&inspected)) else { return Outcome::default() };
         if xds::evaluate_connection(&chain, &connection, RecordedAttributes::All).reply.is_some() {
             return Outcome::default();
         }
@@ -111,7 +111,7 @@ impl SharedProxy {
     }
 
     fn serve(&mut self, manager: &HttpConfig, connection: &ConnectionInfo, host: &str, path: &str) -> Outcome {
-        let Routes::Rds(name) = &manager.routes else { unreachable!("only inbound listeners have inline routes") };
+        let Routes::Rds(name, _) = &manager.routes else { unreachable!("only inbound listeners have inline routes") };
         let table = self.tables.entry(name.clone()).or_insert_with(|| Table::new(&self.config, name));
         let request = Request::builder().uri(path).header(HOST, host).header("x-user", "ann").body(());
         let mut head: RequestHead = request.expect("a valid request").into_parts().0.into();

@@ -1,10 +1,6 @@
 //! One delta ADS stream, from its first request until it closes.
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
-    time::Instant,
-};
+use std::{collections::HashMap, time::Instant};
 
 use agent::{ServerConnection, node};
 use futures_util::{StreamExt, stream};
@@ -124,8 +120,6 @@ struct Session {
     requests: mpsc::Sender<DeltaDiscoveryRequest>,
     /// Sent once, in the first request.
     node: Option<Node>,
-    /// The subscribed names by type URL, for types that are subscribed to by name.
-    subscribed: HashMap<&'static str, HashSet<Arc<str>>>,
     /// Whether an on-demand xDS request is pending. Further hosts wait for the response, and then share one request.
     awaits_hosts: bool,
     /// The ACK of the last routes or listeners, while a cluster waits for DNS. Only one ACK is delayed, because the
@@ -138,14 +132,7 @@ struct Session {
 
 impl Session {
     fn new(requests: mpsc::Sender<DeltaDiscoveryRequest>, node: Node) -> Self {
-        Self {
-            requests,
-            node: Some(node),
-            subscribed: HashMap::new(),
-            awaits_hosts: false,
-            delayed_ack: None,
-            unlisted: HashMap::new(),
-        }
+        Self { requests, node: Some(node), awaits_hosts: false, delayed_ack: None, unlisted: HashMap::new() }
     }
 
     /// Sends the first requests, which say what the proxy has already.
@@ -155,10 +142,21 @@ impl Session {
         // subscribe again.
         client.builder.unsubscribe_unresolved_hosts();
         client.shared.awaited_hosts.snapshot_replaced.notify_waiters();
+        // The control plane responds to the first request for clusters, listeners and routes even if nothing has
+        // changed.
+        client.builder.awaited_types.clear();
+        for ResourceType { type_url, names, .. } in &RESOURCE_TYPES {
+            let is_awaited = names.is_none_or(|names| {
+                let subscription = names(&mut client.builder);
+                subscription.restart();
+                has_routes(type_url) && subscription.names.keys().len() > 0
+            });
+            client.builder.awaited_types.extend(is_awaited.then_some(*type_url));
+        }
         if let Some(routes) = ResourceType::find(&RouteConfiguration::type_url())
-            && client.builder.hosts.tables().next().is_some()
+            && client.builder.hosts.count() > 0
         {
-            self.subscribe_to(routes, client, false)?;
+            self.subscribe_to(routes, client)?;
         }
         for resource_type in RESOURCE_TYPES.iter().filter(|known| known.names.is_none()) {
             self.send(DeltaDiscoveryRequest {
@@ -166,13 +164,8 @@ impl Session {
                 initial_resource_versions: client.resources.versions(resource_type),
                 ..DeltaDiscoveryRequest::default()
             })?;
-            self.subscribe(client, false)?;
+            RESOURCE_TYPES.iter().try_for_each(|resource_type| self.subscribe_to(resource_type, client))?;
         }
-        // The control plane responds to the first request for clusters, listeners and routes even if nothing has
-        // changed.
-        let routes = self.subscribed.iter().filter(|(url, names)| has_routes(url) && !names.is_empty());
-        let wildcards = RESOURCE_TYPES.iter().filter(|known| known.names.is_none()).map(|known| known.type_url);
-        client.builder.awaited_types = wildcards.chain(routes.map(|(url, _)| *url)).collect();
         Ok(())
     }
 
@@ -184,7 +177,7 @@ impl Session {
         if self.awaits_hosts {
             client.shared.awaited_hosts.expect_response();
         }
-        self.subscribe(client, true)
+        self.subscribe(client)
     }
 
     fn send(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), SessionError> {
@@ -228,7 +221,7 @@ impl Session {
             let stats = &client.shared.telemetry.proxy_stats;
             rejected.extend(client.builder.rejected_virtual_hosts().inspect(|_| stats.xds_rejected.add()));
         }
-        self.subscribe(client, true)?;
+        self.subscribe(client)?;
         let error_detail = (!rejected.is_empty()).then(|| {
             let mut message = rejected.join("; ");
             message.truncate(message.floor_char_boundary(REASON_BYTES_MAX));
@@ -267,39 +260,26 @@ impl Session {
         self.delayed_ack.take().map_or(Ok(()), |ack| self.send(ack))
     }
 
-    /// Subscribes to the names that accepted resources refer to, and unsubscribes from all others. `remove`: also drop
-    /// the resources of those others.
-    fn subscribe(&mut self, client: &mut Client, remove: bool) -> Result<(), SessionError> {
-        if remove {
-            client.builder.hosts.evict(client.shared.limits.loaded_hosts_max, &client.shared.snapshot.load());
-        }
-        RESOURCE_TYPES.iter().try_for_each(|resource_type| self.subscribe_to(resource_type, client, remove))
+    /// Subscribes to the names that accepted resources refer to. Unsubscribes from all others, and drops their
+    /// resources.
+    fn subscribe(&mut self, client: &mut Client) -> Result<(), SessionError> {
+        client.builder.hosts.evict(client.shared.limits.loaded_hosts_max, &client.shared.snapshot.load());
+        RESOURCE_TYPES.iter().try_for_each(|resource_type| self.subscribe_to(resource_type, client))
     }
 
-    fn subscribe_to(
-        &mut self,
-        resource_type: &ResourceType,
-        client: &mut Client,
-        remove: bool,
-    ) -> Result<(), SessionError> {
-        let Some(names) = resource_type.names else { return Ok(()) };
-        let wanted = names(&client.builder);
-        let subscribed = self.subscribed.entry(resource_type.type_url).or_default();
-        let first = subscribed.is_empty();
-        let add: Vec<String> = wanted.difference(subscribed).map(ToString::to_string).collect();
-        let drop: Vec<String> = subscribed.difference(&wanted).map(ToString::to_string).collect();
-        *subscribed = wanted;
+    fn subscribe_to(&mut self, resource_type: &ResourceType, client: &mut Client) -> Result<(), SessionError> {
+        let Some(subscription) = resource_type.names.map(|names| names(&mut client.builder)) else { return Ok(()) };
+        let is_first = subscription.is_unsent();
+        let [add, drop] = subscription.take_changes();
         if add.is_empty() && drop.is_empty() {
             return Ok(());
         }
-        if remove {
-            for name in &drop {
-                client.remove(resource_type, name);
-            }
-            client.resources.commit();
+        let mut versions = if is_first { client.resources.versions(resource_type) } else { HashMap::new() };
+        versions.retain(|name, _| subscription.names.contains(WILDCARD) || subscription.names.contains(name));
+        for name in &drop {
+            client.remove(resource_type, name);
         }
-        let mut versions = if first { client.resources.versions(resource_type) } else { HashMap::new() };
-        versions.retain(|name, _| subscribed.contains(WILDCARD) || subscribed.contains(name.as_str()));
+        client.resources.commit();
         self.send(DeltaDiscoveryRequest {
             type_url: resource_type.type_url.to_owned(),
             resource_names_subscribe: add,

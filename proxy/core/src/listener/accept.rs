@@ -218,7 +218,7 @@ impl AcceptLoop {
         };
         let chain = config.chain(&inspected);
         if inspected.protocol == TransportProtocol::Raw
-            && chain.is_none_or(|chain| chain.tls.is_some())
+            && chain.as_ref().is_none_or(|chain| chain.tls.is_some())
             && has_mtls(config)
         {
             let rejection = CloseReason::PlainText(address.ip());
@@ -226,7 +226,7 @@ impl AcceptLoop {
             self.rejections.report(&self.shared, self.worker, config, &client, rejection.to_string());
             return Err(rejection);
         }
-        let chain = chain.ok_or(CloseReason::NoChain)?.clone();
+        let chain = chain.ok_or(CloseReason::NoChain)?;
         let destination = self
             .application
             .as_ref()

@@ -7,14 +7,13 @@
 //! - A connection gets its new listener a moment after the switch. Until then, it finds the old table.
 
 use std::{
-    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use xds::{ListenerConfig, RouteTable};
 
-use super::{Snapshot, SnapshotBuilder};
+use super::{Snapshot, SnapshotBuilder, accepted::Active};
 
 const VIRTUAL_HOSTS: &str = "type.googleapis.com/envoy.config.route.v3.VirtualHost";
 /// The snapshots that are built within this time have the tables of a replaced listener. Its connections need only to
@@ -24,9 +23,9 @@ const RETENTION: Duration = Duration::from_secs(1);
 /// The tables of the listeners that the last joint update has replaced.
 #[derive(Debug)]
 pub(super) struct RetiredTables {
-    /// By the address of the table's name in a filter chain, which no other version of that chain has. Each entry keeps
-    /// that name alive.
-    tables: HashMap<usize, (Arc<str>, Arc<RouteTable>)>,
+    /// The versions in the `Routes::Rds` of those listeners.
+    versions: foldhash::HashSet<u64>,
+    tables: Active<RouteTable>,
     pub(super) until: Instant,
 }
 
@@ -37,15 +36,13 @@ impl RetiredTables {
         old: &Snapshot,
         now: Instant,
     ) -> Self {
-        let names = replaced.flat_map(|listener| listener.route_names());
-        let tables =
-            names.filter_map(|name| Some((name.as_ptr().addr(), (name.clone(), old.routes.get(&name)?.clone()))));
-        Self { tables: tables.collect(), until: now + RETENTION }
+        let versions = replaced.flat_map(|listener| listener.route_versions()).collect();
+        Self { versions, tables: old.routes.clone(), until: now + RETENTION }
     }
 
-    /// The old table, if `name` belongs to a replaced listener.
-    pub(super) fn get(&self, name: &str) -> Option<&Arc<RouteTable>> {
-        self.tables.get(&name.as_ptr().addr()).map(|(_, table)| table)
+    /// The old table `name`, if `version` is that of a replaced listener.
+    pub(super) fn get(&self, name: &str, version: u64) -> Option<&Arc<RouteTable>> {
+        self.versions.contains(&version).then(|| self.tables.get(name))?
     }
 }
 

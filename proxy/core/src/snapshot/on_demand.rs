@@ -27,7 +27,7 @@ use tokio::{sync::Notify, time::Instant};
 use types::names::{HTTP_PROXY_ROUTES, OTHER_PORTS_HOST};
 use xds::{RouteTable, Routes, StandbyEntries};
 
-use super::Snapshot;
+use super::{Snapshot, Subscription, accepted::Active};
 
 /// The size of the negative cache: names for which the mesh has no host. An application may request any number of them.
 const UNKNOWN_NAMES_MAX: usize = 32;
@@ -58,9 +58,11 @@ impl Snapshot {
     /// The table that routes requests for `authority`. `None` if it is missing: see `ProxyShared::load_host`.
     pub(crate) fn route_table<'a>(&'a self, routes: &'a Routes, authority: &str) -> Option<&'a Arc<RouteTable>> {
         let table = match routes {
-            Routes::Rds(name) => {
-                self.retired_tables.as_ref().and_then(|retired| retired.get(name)).or_else(|| self.routes.get(name))?
-            }
+            Routes::Rds(name, version) => self
+                .retired_tables
+                .as_ref()
+                .and_then(|retired| retired.get(name, *version))
+                .or_else(|| self.routes.get(name))?,
             Routes::Inline(table) => table,
         };
         let (Some(domains), Some(loaded)) = (&table.on_demand, &self.loaded) else { return Some(table) };
@@ -74,7 +76,7 @@ impl Snapshot {
 
     /// Whether the control plane lets the workload call a Service by this name. `false` if the name is not loaded.
     pub(crate) fn is_service_name(&self, name: &str) -> bool {
-        let routes = Routes::Rds(HTTP_PROXY_ROUTES.into());
+        let routes = Routes::rds(HTTP_PROXY_ROUTES);
         // No Service has port 0.
         let authority = format!("{name}:0");
         self.route_table(&routes, &authority).and_then(|table| table.virtual_host_name(&authority))
@@ -228,6 +230,8 @@ impl LoadedHosts {
 #[derive(Debug, Default)]
 pub(crate) struct SubscribedHosts {
     hosts: HashMap<Arc<str>, LastUse>,
+    /// The route tables of these hosts, and those that accepted listeners refer to.
+    pub(super) route_names: Subscription,
     now: u64,
 }
 
@@ -237,6 +241,7 @@ impl SubscribedHosts {
         let is_new = !self.hosts.contains_key(host);
         if is_new {
             self.hosts.insert(host.into(), Arc::new(AtomicU64::new(self.now + 1)));
+            self.route_names.acquire(&table_of(host).into());
         }
         is_new
     }
@@ -251,7 +256,9 @@ impl SubscribedHosts {
 
     /// Keeps the hosts whose route tables `keep` accepts by name.
     pub(super) fn retain(&mut self, keep: impl Fn(&str) -> bool) {
-        self.hosts.retain(|host, _| keep(&table_of(host)));
+        for (host, _) in self.hosts.extract_if(|host, _| !keep(&table_of(host))) {
+            self.route_names.release(&table_of(&host).into());
+        }
     }
 
     /// Evicts the least recently used hosts beyond the limit. `snapshot` shows which names are not in the service
@@ -274,20 +281,16 @@ impl SubscribedHosts {
         by_use.sort_unstable();
         for (_, host) in by_use.iter().rev().skip(max) {
             self.hosts.remove(host);
+            self.route_names.release(&table_of(host).into());
         }
-    }
-
-    /// The names of their route tables.
-    pub(crate) fn tables(&self) -> impl Iterator<Item = Arc<str>> {
-        self.hosts.keys().map(|host| table_of(host).into())
     }
 
     /// The hosts of the next snapshot, which has these tables. `None` if it has the whole mesh: then nothing is
     /// subscribed.
-    pub(super) fn loaded(&mut self, tables: &foldhash::HashMap<Arc<str>, Arc<RouteTable>>) -> Option<LoadedHosts> {
+    pub(super) fn loaded(&mut self, tables: &Active<RouteTable>) -> Option<LoadedHosts> {
         let base = tables.get(HTTP_PROXY_ROUTES)?;
         if base.on_demand.is_none() {
-            self.hosts.clear();
+            self.retain(|_| false);
             return None;
         }
         self.now += 1;

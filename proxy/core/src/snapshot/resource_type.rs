@@ -3,20 +3,17 @@
 //! To add a type, add a row to [`RESOURCE_TYPES`], and to [`SnapshotBuilder`] a field that holds its accepted
 //! resources.
 
-use std::{collections::HashSet, sync::Arc, time::Instant};
+use std::time::Instant;
 
 use proto::google::protobuf::Any;
 
-use super::{ResourceError, SnapshotBuilder};
-
-/// Lists the resources of one type that the accepted resources refer to.
-type Names = fn(&SnapshotBuilder) -> HashSet<Arc<str>>;
+use super::{ResourceError, SnapshotBuilder, Subscription};
 
 /// One resource type.
 pub(crate) struct ResourceType {
     pub(crate) type_url: &'static str,
     /// The names to subscribe to. `None` is a wildcard subscription.
-    pub(crate) names: Option<Names>,
+    pub(crate) names: Option<fn(&mut SnapshotBuilder) -> &mut Subscription>,
     pub(super) accept: fn(&mut SnapshotBuilder, &str, &Any, Instant) -> Result<(), ResourceError>,
     pub(super) remove: fn(&mut SnapshotBuilder, &str),
 }
@@ -27,13 +24,16 @@ pub(crate) static RESOURCE_TYPES: [ResourceType; 6] = [
         type_url: "type.googleapis.com/envoy.config.cluster.v3.Cluster",
         names: None,
         accept: SnapshotBuilder::accept_cluster,
-        remove: |builder, name| drop(builder.clusters.remove(name)),
+        remove: SnapshotBuilder::remove_cluster,
     },
     ResourceType {
         type_url: "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
-        names: Some(SnapshotBuilder::endpoint_names),
+        names: Some(|builder| &mut builder.endpoint_names),
         accept: SnapshotBuilder::accept_endpoints,
-        remove: |builder, name| drop(builder.endpoints.remove(name)),
+        remove: |builder, name| {
+            builder.endpoints.remove(name);
+            builder.mark_clusters_of(name);
+        },
     },
     ResourceType {
         type_url: "type.googleapis.com/envoy.config.listener.v3.Listener",
@@ -43,27 +43,27 @@ pub(crate) static RESOURCE_TYPES: [ResourceType; 6] = [
     },
     ResourceType {
         type_url: "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
-        names: Some(SnapshotBuilder::route_names),
+        names: Some(|builder| &mut builder.hosts.route_names),
         accept: SnapshotBuilder::accept_routes,
         remove: |builder, name| {
-            builder.routes.remove(name);
+            builder.routes.set(name.into(), None);
             builder.virtual_hosts.remove_table(name);
         },
     },
     ResourceType {
         type_url: "type.googleapis.com/envoy.config.route.v3.VirtualHost",
-        names: Some(|builder| builder.virtual_hosts.subscription()),
+        names: Some(|builder| &mut builder.virtual_hosts.subscription),
         accept: |builder, name, any, _| {
-            builder.virtual_hosts.insert(name, any.value.clone());
+            builder.virtual_hosts.set(name, Some(any.value.clone()));
             Ok(())
         },
-        remove: |builder, name| builder.virtual_hosts.remove(name),
+        remove: |builder, name| builder.virtual_hosts.set(name, None),
     },
     ResourceType {
         type_url: "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret",
-        names: Some(SnapshotBuilder::secret_names),
+        names: Some(|builder| &mut builder.secret_names),
         accept: SnapshotBuilder::accept_secret,
-        remove: |builder, name| drop(builder.secrets.remove(name)),
+        remove: |builder, name| builder.set_secret(name.into(), None),
     },
 ];
 

@@ -9,27 +9,14 @@
 use std::sync::Arc;
 
 use filters::RequestView;
-use foldhash::HashMap;
 use http::Method;
 use message::Headers;
 use types::names::{BLACK_HOLE_CLUSTER, BLOCK_ALL_ROUTE, ClusterName, REVOKED_BACKEND_PREFIX, service_of_host};
 use xds::{Action, RouteTable, Routes, TcpConfig};
 
 use super::{Snapshot, host_of_authority, host_of_table};
-use crate::upstream::Cluster;
 
 impl Snapshot {
-    /// The routing version of a successor with these tables and clusters.
-    pub(super) fn next_routing_version(
-        &self,
-        routes: &HashMap<Arc<str>, Arc<RouteTable>>,
-        clusters: &HashMap<Arc<str>, Arc<Cluster>>,
-    ) -> u64 {
-        let is_same = routes.iter().all(|(name, new)| self.routes.get(name).is_some_and(|old| Arc::ptr_eq(old, new)))
-            && self.clusters.keys().all(|name| clusters.contains_key(name));
-        self.routing_version + u64::from(!is_same)
-    }
-
     /// Whether a sidecar's request or tunnel to `authority`, which uses `cluster`, must be aborted.
     pub(crate) fn revokes_egress(&self, routes: &Routes, method: &Method, authority: &str, cluster: &str) -> bool {
         let Some((base, table)) = self.active_tables(routes, authority) else { return false };
@@ -80,7 +67,7 @@ impl Snapshot {
     fn active_tables<'a>(&'a self, routes: &'a Routes, authority: &str) -> Option<(&'a RouteTable, &'a RouteTable)> {
         // First, so that the host counts as used, and the next eviction prefers hosts without open connections.
         let table = self.route_table(routes, authority).map(Arc::as_ref)?;
-        let Routes::Rds(name) = routes else { return Some((table, table)) };
+        let Routes::Rds(name, _) = routes else { return Some((table, table)) };
         let base = self.routes.get(name).map(Arc::as_ref)?;
         let host = host_of_authority(authority);
         let is_warming = self.warming_tables.iter().any(|other| other == name || host_of_table(other) == Some(host));

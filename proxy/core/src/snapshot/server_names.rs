@@ -12,7 +12,7 @@ use std::{
 
 use filters::protobuf::unpack;
 use proto::{envoy::config::listener::v3::Listener, google::protobuf::Any};
-use xds::{ListenerConfig, ServerName};
+use xds::{ListenerConfig, ServerName, ServerNames};
 
 use super::{ResourceError, SnapshotBuilder, same_name};
 
@@ -20,8 +20,7 @@ use super::{ResourceError, SnapshotBuilder, same_name};
 #[derive(Default)]
 pub(super) struct ListenerParts {
     templates: BTreeMap<String, ListenerConfig>,
-    /// The server names of each listener, by their own names.
-    server_names: BTreeMap<String, BTreeMap<String, ServerName>>,
+    server_names: BTreeMap<String, ServerNames>,
     /// The listeners with a part that has changed since they were assembled.
     changed: BTreeSet<String>,
 }
@@ -34,7 +33,7 @@ impl SnapshotBuilder {
         let parts = &mut self.listener_parts;
         if let Some((listener, server_name)) = ServerName::split(name) {
             let compiled = ServerName::compile(wire)?;
-            parts.server_names.entry(listener.to_owned()).or_default().insert(server_name.to_owned(), compiled);
+            parts.server_names.entry(listener.to_owned()).or_default().set(server_name, Some(compiled));
             parts.changed.insert(listener.to_owned());
             return Ok(());
         }
@@ -44,7 +43,7 @@ impl SnapshotBuilder {
             parts.changed.insert(name.to_owned());
         } else {
             parts.templates.remove(name);
-            self.listeners.insert(config.name.clone(), (Arc::new(config), now + self.warming));
+            self.set_listener(config.name.clone(), Some((Arc::new(config), now + self.warming)));
         }
         Ok(())
     }
@@ -53,10 +52,12 @@ impl SnapshotBuilder {
         let parts = &mut self.listener_parts;
         let Some((listener, server_name)) = ServerName::split(name) else {
             parts.templates.remove(name);
-            self.listeners.remove(name);
+            self.set_listener(name.into(), None);
             return;
         };
-        if parts.server_names.get_mut(listener).is_some_and(|all| all.remove(server_name).is_some() && all.is_empty()) {
+        let Some(names) = parts.server_names.get_mut(listener) else { return };
+        names.set(server_name, None);
+        if names.count() == 0 {
             parts.server_names.remove(listener);
         }
         parts.changed.insert(listener.to_owned());
@@ -64,12 +65,26 @@ impl SnapshotBuilder {
 
     /// Accepts a new version of each listener whose parts have changed. Nothing is parsed again.
     pub(super) fn assemble_listeners(&mut self, now: Instant) {
-        let ListenerParts { templates, server_names, changed } = &mut self.listener_parts;
-        for name in mem::take(changed) {
-            let assembled = || templates.get(&name)?.with_server_names(server_names.get(&name)?.values());
+        for name in mem::take(&mut self.listener_parts.changed) {
+            let ListenerParts { templates, server_names, .. } = &self.listener_parts;
+            let assembled = || templates.get(&name)?.with_server_names(server_names.get(&name)?);
             if let Some(config) = assembled() {
-                self.listeners.insert(config.name.clone(), (Arc::new(config), now + self.warming));
+                self.set_listener(config.name.clone(), Some((Arc::new(config), now + self.warming)));
             }
+        }
+    }
+
+    /// Replaces or removes a listener, and updates the subscriptions by the difference.
+    fn set_listener(&mut self, name: Arc<str>, new: Option<(Arc<ListenerConfig>, Instant)>) {
+        let old = self.listeners.set(name, new.clone());
+        let new = new.map(|(config, _)| config);
+        if let Some(added) = new.as_ref().map(|new| new.without_server_names_of(old.as_deref())) {
+            added.route_names().for_each(|name| self.hosts.route_names.acquire(name));
+            added.secret_names().for_each(|name| self.secret_names.acquire(name));
+        }
+        if let Some(removed) = old.map(|old| old.without_server_names_of(new.as_deref())) {
+            removed.route_names().for_each(|name| self.hosts.route_names.release(name));
+            removed.secret_names().for_each(|name| self.secret_names.release(name));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! TLS origination: the TLS client for servers outside the mesh.
 
-use std::{collections::HashMap, path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
 use tls::web::ServerVerification;
@@ -13,7 +13,7 @@ use tokio_rustls::{
         sign::{CertifiedKey, SingleCertAndKey},
     },
 };
-use xds::{SYSTEM_ROOTS, SecretContent, TlsOrigination};
+use xds::{PersistentMap, SYSTEM_ROOTS, SecretContent, TlsOrigination};
 
 use crate::tls_files::{LoadError, TlsFiles, read};
 
@@ -23,14 +23,10 @@ pub(super) type TlsClient = (TlsConnector, ServerName<'static>);
 /// The certificates of the accepted secrets. Each handshake reads them, so a renewed one needs no new cluster. Clones
 /// share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ClientCertificates(Arc<Mutex<HashMap<Arc<str>, SecretContent>>>);
+pub(crate) struct ClientCertificates(Arc<Mutex<PersistentMap<Arc<str>, SecretContent>>>);
 
 impl ClientCertificates {
-    pub(crate) fn contains(&self, name: &str) -> bool {
-        self.0.lock().contains_key(name)
-    }
-
-    pub(crate) fn replace(&self, secrets: &HashMap<Arc<str>, SecretContent>) {
+    pub(crate) fn replace(&self, secrets: &PersistentMap<Arc<str>, SecretContent>) {
         self.0.lock().clone_from(secrets);
     }
 }

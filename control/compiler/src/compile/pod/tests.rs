@@ -60,7 +60,7 @@ fn a_policy_may_name_a_port_without_a_service() {
     let verdict = |port| {
         let address = SocketAddr::from(([10, 244, 0, 7], port));
         let chain = listener.for_port(port).chain(&InspectedConnection::default()).expect("a chain for TCP");
-        xds::evaluate_connection(chain, &ConnectionInfo::plaintext(address, address), filters::RecordedAttributes::All)
+        xds::evaluate_connection(&chain, &ConnectionInfo::plaintext(address, address), filters::RecordedAttributes::All)
             .reply
             .is_some()
     };

@@ -229,7 +229,7 @@ impl ActiveConnection<'_> {
         self.admission.is_charged = true;
         let chain = if self.generation.policy_version == policy_version {
             // Only routes have changed, so no certificate is verified again.
-            self.config().chain(&self.inspected).ok_or(CloseReason::NoChain)?.clone()
+            self.config().chain(&self.inspected).ok_or(CloseReason::NoChain)?
         } else {
             self.await_ca_files().await;
             let chain = self.matching_chain()?;
@@ -255,8 +255,8 @@ impl ActiveConnection<'_> {
     /// Waits briefly for the files with the CAs of the connection's chain. A changed TLS context has not read them yet,
     /// and would reject a client that they still trust.
     async fn await_ca_files(&mut self) {
-        let context = self.config().chain(&self.inspected).and_then(|chain| chain.tls.as_ref());
-        if let Some(files) = context.and_then(|context| self.generation.tls.get(context)?.ca_files()) {
+        let chain = self.config().chain(&self.inspected);
+        if let Some(files) = chain.and_then(|chain| self.generation.tls.get(chain.tls.as_ref()?)?.ca_files()) {
             let _checked_next = timeout(SLOW_CHECK, files.content()).await;
         }
     }
@@ -265,7 +265,7 @@ impl ActiveConnection<'_> {
     async fn check_route(&mut self) -> Result<(), CloseReason> {
         let Some(cluster) = &self.tcp_cluster else { return Ok(()) };
         let AcceptLoop { shared, application, .. } = self.listener;
-        let chain = self.config().chain(&self.inspected).ok_or(CloseReason::NoChain)?.clone();
+        let chain = self.config().chain(&self.inspected).ok_or(CloseReason::NoChain)?;
         let Downstream { info, destination, .. } = Arc::make_mut(&mut self.downstream);
         let is_allowed = match (&chain.terminal, application.as_ref().zip(destination.as_mut())) {
             (TerminalFilter::Tcp(config), _) => !shared.snapshot.load().revokes_connection(config, cluster),
@@ -307,7 +307,7 @@ impl ActiveConnection<'_> {
             }
             (_, Some(_)) => false,
         };
-        if is_accepted { Ok(chain.clone()) } else { Err(CloseReason::Changed) }
+        if is_accepted { Ok(chain) } else { Err(CloseReason::Changed) }
     }
 
     /// Runs a chain's network filters. An external authorization service that has allowed the connection is not called

@@ -84,7 +84,7 @@ fn destination(cluster: &str) -> Option<(&str, u16)> {
 /// Whether the workload's own request to `authority` could go to that host and port, and not to an egress gateway, for
 /// example.
 fn is_routed_directly(connection: &HttpConnection, snapshot: &Snapshot, authority: &str, call: &HttpCall) -> bool {
-    let routes = Routes::Rds(HTTP_PROXY_ROUTES.into());
+    let routes = Routes::rds(HTTP_PROXY_ROUTES);
     let Some(table) = snapshot.route_table(&routes, authority) else { return false };
     let called = destination(&call.cluster);
     let is_direct = |route: &Route| route.action.cluster_entries().any(|entry| destination(&entry.cluster) == called);
