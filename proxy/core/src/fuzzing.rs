@@ -36,7 +36,7 @@ pub(crate) use listener::pack;
 pub use request::request;
 
 /// A trusted root without a certificate of our own.
-static CREDENTIALS: LazyLock<Credentials> = LazyLock::new(|| {
+pub(crate) static CREDENTIALS: LazyLock<Credentials> = LazyLock::new(|| {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -46,7 +46,7 @@ static CREDENTIALS: LazyLock<Credentials> = LazyLock::new(|| {
     Credentials::new(bundle, None).expect("no certificate is of another trust domain")
 });
 
-static TELEMETRY: LazyLock<Arc<Telemetry>> = LazyLock::new(|| {
+pub(crate) static TELEMETRY: LazyLock<Arc<Telemetry>> = LazyLock::new(|| {
     let own = LocalWorkload { workload: filters::Workload::default(), principal: String::new() };
     Arc::new(Telemetry::new(own, &Config::default()).expect("there is no log to open"))
 });
@@ -117,11 +117,11 @@ pub(crate) fn cluster_builder() -> ClusterBuilder {
     )
 }
 
-fn resolver() -> Resolver {
+pub(crate) fn resolver() -> Resolver {
     Resolver::new(Some(([127, 0, 0, 1], 53).into()), false).expect("a resolver needs only an address")
 }
 
-fn builder() -> SnapshotBuilder {
+pub(crate) fn builder() -> SnapshotBuilder {
     let clusters = cluster_builder();
     let limits = Limits::default();
     let dns_clusters = DnsClusters::new(resolver(), TELEMETRY.clone(), limits.dns_endpoints_max, true);
@@ -178,4 +178,4 @@ fn request_route(table: &RouteTable, authority: &str, path: &str) {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -319,3 +319,6 @@ fn accept(client: &mut Client, resource_type: &'static ResourceType, response: D
     }
     rejected
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,7 +2,7 @@
 
 #[expect(dead_code, reason = "the traffic tests use the rest")]
 #[path = "../../tests/traffic/resources.rs"]
-mod resources;
+pub(crate) mod resources;
 
 use std::net::SocketAddr;
 
