@@ -49,7 +49,7 @@ use types::{Revision, TrustDomain};
 use crate::{
     encode::{
         clusters,
-        resource::{EncodedResource, ResourceMap, Resources, named},
+        resource::{EncodedResource, ResourceMap, Resources, named, overlaid},
         tls,
     },
     erased::Erased,
@@ -62,8 +62,8 @@ use crate::{
     },
     proxy::{NodeType, Pod, Proxy},
 };
-use findings::Findings;
-use gateway::Gateways;
+use findings::{Findings, Names};
+use gateway::{Gateways, IngressResources};
 use outbound::HostRoutes;
 use proxy_scope::ProxyScope;
 use tables::{RouteKey, RoutePart, RouteTables};
@@ -103,6 +103,8 @@ pub struct ProxyConfig {
 struct OwnResources {
     resources: BTreeMap<ResourceType, Arc<ResourceMap>>,
     findings: Findings,
+    /// What the next version of a gateway's resources is updated from.
+    ingresses: IngressResources,
     dependencies: Dependencies,
 }
 
@@ -138,8 +140,8 @@ impl ProxyConfig {
         self.reported(|findings| &findings.ignored)
     }
 
-    fn reported(&self, resources: impl Fn(&Findings) -> &BTreeSet<String>) -> Vec<String> {
-        let sorted: BTreeSet<_> = self.proxy_scope.findings().flat_map(resources).collect();
+    fn reported(&self, resources: impl Fn(&Findings) -> &Names) -> Vec<String> {
+        let sorted: BTreeSet<_> = self.proxy_scope.findings().flat_map(|findings| resources(findings).keys()).collect();
         sorted.into_iter().take(REPORTED_MAX).cloned().collect()
     }
 
@@ -280,10 +282,7 @@ impl CompiledMesh {
             .filter(|last| *last.labels == proxy.labels && last.pod == proxy.pod && last.uses_vhds == proxy.uses_vhds);
         let labels = same_proxy.map_or_else(|| Arc::new(proxy.labels.clone()), |last| last.labels.clone());
         let last_scope = same_proxy.map(|last| &last.proxy_scope);
-        let own = match last_scope.filter(|last| last.own.dependencies.is_current(&self.changes)) {
-            Some(last) => last.own.clone(),
-            None => self.shared_own(&proxy, last),
-        };
+        let own = self.shared_own(&proxy, last_scope.map(|last| &last.own));
         let proxy_scope = self.proxy_scope(&proxy, is_on_demand, (own.clone(), properties), retained, last_scope);
         let resources = ResourceType::all().map(|resource_type| {
             // This keeps the shared secrets. And empty maps keep their allocations, which sessions compare first.
@@ -315,16 +314,20 @@ impl CompiledMesh {
         }
     }
 
-    /// The listeners of `proxy`, compiled once for all replicas of its workload.
-    fn shared_own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> Arc<OwnResources> {
+    /// The listeners of `proxy`, compiled once for all replicas of its workload. `last` has those of its last
+    /// configuration.
+    fn shared_own(&self, proxy: &Proxy, last: Option<&Arc<OwnResources>>) -> Arc<OwnResources> {
         // They are compiled from the key, so they cannot depend on what it omits.
-        let mut replica =
-            Proxy { id: String::new(), on_demand: None, retained_hosts: BTreeSet::new(), ..proxy.clone() };
-        replica.labels.remove(types::pod::NODE_LABEL);
+        let replica = || {
+            let mut replica =
+                Proxy { id: String::new(), on_demand: None, retained_hosts: BTreeSet::new(), ..proxy.clone() };
+            replica.labels.remove(types::pod::NODE_LABEL);
+            replica
+        };
         let is_current = |own: &OwnResources| own.dependencies.is_current(&self.changes);
-        self.caches.own.get_or_insert_with(replica.clone(), is_current, || {
-            let ((resources, findings), dependencies) = self.compile(|| self.own(&replica, last));
-            OwnResources { resources, findings, dependencies }
+        self.caches.own.update(last, replica, is_current, |replica, last| {
+            let ((resources, findings, ingresses), dependencies) = self.compile(|| self.own(replica, last));
+            OwnResources { resources, findings, ingresses, dependencies }
         })
     }
 
@@ -335,13 +338,17 @@ impl CompiledMesh {
     }
 
     /// The resources that only the proxies of this workload have.
-    fn own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> (BTreeMap<ResourceType, Arc<ResourceMap>>, Findings) {
-        let own = |resource_type: ResourceType| last.map(|last| &last.resources(resource_type).own);
+    fn own(
+        &self,
+        proxy: &Proxy,
+        last: Option<&OwnResources>,
+    ) -> (BTreeMap<ResourceType, Arc<ResourceMap>>, Findings, IngressResources) {
         let Proxy { namespace, labels, node_type, .. } = proxy;
         let sidecar = sidecar_of(&self.snapshot, namespace, labels)
             .filter(|_| *node_type == NodeType::Sidecar)
             .map(|(_, sidecar)| sidecar);
         let proxy = &inbound::with_ingress(&pod::with_ports(self, proxy), sidecar);
+        let mut ingresses = IngressResources::default();
         let (clusters, listeners, mut secrets) = match proxy.node_type {
             NodeType::Sidecar => {
                 let mut listeners = outbound::listeners(&self.mesh, proxy);
@@ -354,7 +361,9 @@ impl CompiledMesh {
             NodeType::Gateway => {
                 let gateways = Gateways { compiled: self, proxy };
                 let (for_peers, exported) = east_west::gateway(self, proxy).unzip();
-                let listeners = gateways.listeners().into_iter().chain(for_peers).chain(gateways.udp_listeners());
+                ingresses = gateways.ingress_resources(last.map(|last| &last.ingresses));
+                let listeners =
+                    gateways.listeners(&ingresses).into_iter().chain(for_peers).chain(gateways.udp_listeners());
                 ([gateways.clusters(), exported.unwrap_or_default()].concat(), listeners.collect(), gateways.secrets())
             }
         };
@@ -364,29 +373,25 @@ impl CompiledMesh {
         let checks_api_keys = *node_type == NodeType::Gateway && proxy.client.has(Feature::LimitFilters);
         let api_secrets = if checks_api_keys { self.api_clients() } else { Arc::default() };
         let (encoded, findings) = pipeline::listeners(listeners, self, proxy);
-        let (listeners, filters) = (encoded.listeners, encoded.filters.into_values().collect::<Vec<_>>());
-        let clusters = [clusters, encoded.clusters].concat();
-        let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
-        let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
-        let secrets = secrets.iter().map(|secret| EncodedResource::new(&secret.name, secret, self.revision()));
-        let secrets = named(secrets.chain(api_secrets.iter().cloned()), own(ResourceType::Secret));
-        let filters = self.encode(&filters, |filter| &filter.name, own(ResourceType::ExtensionConfig));
-        let resources = BTreeMap::from([
-            (ResourceType::Cluster, clusters),
-            (ResourceType::Secret, secrets),
-            (ResourceType::ExtensionConfig, filters),
-            (ResourceType::Listener, listeners),
-        ]);
-        (resources, findings)
+        let all = [
+            (ResourceType::Cluster, self.encode(clusters.iter().chain(&encoded.clusters), |cluster| &cluster.name)),
+            (ResourceType::Secret, [&self.encode(&secrets, |secret| &secret.name), &*api_secrets].concat()),
+            (ResourceType::ExtensionConfig, self.encode(encoded.filters.values(), |filter| &filter.name)),
+            (ResourceType::Listener, self.encode(&encoded.listeners, |listener| &listener.name)),
+        ];
+        let resources = all.map(|(resource_type, own)| {
+            let earlier = last.and_then(|last| last.resources.get(&resource_type));
+            (resource_type, overlaid(&ingresses.of_type(resource_type), own, earlier))
+        });
+        (resources.into(), findings, ingresses)
     }
 
-    fn encode<M: Name>(
+    fn encode<'a, M: Name + 'a>(
         &self,
-        messages: &[M],
+        messages: impl IntoIterator<Item = &'a M>,
         name: impl Fn(&M) -> &String,
-        earlier: Option<&Arc<ResourceMap>>,
-    ) -> Arc<ResourceMap> {
-        named(messages.iter().map(|message| EncodedResource::new(name(message), message, self.revision())), earlier)
+    ) -> Vec<Arc<EncodedResource>> {
+        messages.into_iter().map(|message| EncodedResource::new(name(message), message, self.revision())).collect()
     }
 }
 

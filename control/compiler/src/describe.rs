@@ -8,9 +8,9 @@
 //! - Descriptions show no secrets.
 
 mod effects;
-mod faults;
 mod gateway_api;
 mod gateways;
+mod index;
 mod rollouts;
 mod routes;
 
@@ -22,13 +22,14 @@ use types::{ClusterDomain, Revision};
 
 use crate::{
     compile::CompiledMesh,
+    confine::quota::has_routes,
     encode::endpoints::remote::imports,
     mesh::{Host, Peer, Port, east_west_gateway::host_port, export_of, registered_name},
     translate::Translator,
 };
 use effects::{DescribedService, services_at};
 
-pub use faults::ResourceFault;
+pub use index::ResourceFault;
 pub use rollouts::RolloutDescription;
 
 /// Describes the services of the mesh. Clones share the configuration.
@@ -38,7 +39,7 @@ pub struct MeshDescription {
     newest: Arc<dyn Fn() -> Option<Arc<CompiledMesh>> + Send + Sync>,
     /// The cached services of the last revision that was queried.
     services: Arc<Mutex<Option<(Revision, Services)>>>,
-    faults: Arc<Mutex<faults::FaultCache>>,
+    index: Arc<Mutex<index::ResourceIndex>>,
 }
 
 /// All services, shared.
@@ -150,7 +151,7 @@ impl MeshDescription {
     /// Creates a description that follows the configuration. `newest` returns the newest configuration, or `None` until
     /// the first has been read.
     pub fn new(newest: impl Fn() -> Option<Arc<CompiledMesh>> + Send + Sync + 'static) -> Self {
-        Self { newest: Arc::new(newest), services: Arc::default(), faults: Arc::default() }
+        Self { newest: Arc::new(newest), services: Arc::default(), index: Arc::default() }
     }
 
     /// The cluster domain.
@@ -200,16 +201,17 @@ impl MeshDescription {
 
     /// The routes to the service with this host name.
     pub fn splits(&self, host: &str) -> Vec<SplitDescription> {
-        self.compiled().map(|compiled| routes::to(&compiled, host)).unwrap_or_default()
+        self.indexed().map(|(compiled, by_host)| routes::to(&compiled, &by_host, host)).unwrap_or_default()
     }
 
     /// The resources that apply to the service with this host name: routes, policies, settings.
     pub fn resources(&self, host: &str) -> Vec<ResourceDescription> {
-        let Some(compiled) = self.compiled() else { return Vec::new() };
+        let Some((compiled, by_host)) = self.indexed() else { return Vec::new() };
         let Some(host) = compiled.registry.first(host) else { return Vec::new() };
-        let subject = DescribedService::new(&compiled, host);
+        let subject = DescribedService::new(&compiled, &by_host, host);
         let translator = Translator::new(&compiled);
-        let candidates = compiled.snapshot.iter().filter(|stored| routes::may_route_to(&compiled, stored, &host.name));
+        let candidates =
+            compiled.snapshot.iter().filter(|stored| !has_routes(stored) || subject.may_concern(stored.id()));
         let effects = candidates
             .filter_map(|stored| Some((stored, subject.effect_of(stored, &routes::served(&translator, stored))?)));
         effects.map(|(stored, effect)| resource(stored, effect)).collect()
@@ -219,7 +221,7 @@ impl MeshDescription {
     /// name. True if that cannot be determined.
     pub fn would_apply(&self, earlier: &proto::mesh::Resource, host: &str) -> bool {
         let applies = || {
-            let compiled = self.compiled()?;
+            let (compiled, by_host) = self.indexed()?;
             let id = Id::new(Kind::of_name(&earlier.group, &earlier.kind)?, &earlier.namespace, &earlier.name);
             let (resource, _) = Resource::from_redacted(&id, &earlier.json).ok()?;
             let stored = StoredResource::new(resource, Revision::FIRST, Revision::FIRST);
@@ -229,7 +231,7 @@ impl MeshDescription {
                 Spec::Service(_) => stored.fqdn(&id.name) == host,
                 Spec::DestinationRule(rule) => covers(&stored.fqdn(&rule.host), host),
                 _ => {
-                    let service = DescribedService::new(&compiled, compiled.registry.first(host)?);
+                    let service = DescribedService::new(&compiled, &by_host, compiled.registry.first(host)?);
                     let routes = routes::served(&Translator::new(&compiled), &stored);
                     service.effect_of(&Arc::new(stored), &routes).is_some()
                 }
@@ -241,7 +243,7 @@ impl MeshDescription {
     /// At most `max` resources whose names contain `text`, in lower case.
     /// `is_in_scope` selects their namespaces.
     pub fn find(&self, text: &str, is_in_scope: impl Fn(&str) -> bool, max: usize) -> Vec<FoundResource> {
-        let Some(compiled) = self.compiled() else { return Vec::new() };
+        let Some((compiled, by_host)) = self.indexed() else { return Vec::new() };
         let found = compiled
             .snapshot
             .iter()
@@ -256,7 +258,7 @@ impl MeshDescription {
             let affected = compiled
                 .registry
                 .all()
-                .find(|host| DescribedService::new(&compiled, host).effect_of(stored, &routes).is_some());
+                .find(|host| DescribedService::new(&compiled, &by_host, host).effect_of(stored, &routes).is_some());
             affected.map(|host| (host.namespace().to_owned(), host.service_name().to_owned()))
         };
         let describe = |stored: &Arc<StoredResource>| FoundResource {

@@ -138,6 +138,12 @@ pub fn sidecar(app: &str) -> Proxy {
     }
 }
 
+/// A built-in gateway with these labels, which gets single hosts, and only the clusters that it uses.
+pub fn large_gateway(labels: BTreeMap<String, String>) -> Proxy {
+    let on_demand = Some(crate::proxy::OnDemandState::new(0));
+    Proxy { labels, on_demand, uses_vhds: true, shares_filters: true, ..gateway() }
+}
+
 /// An ingress gateway for Istio's API and for the Gateway `edge`.
 pub fn gateway() -> Proxy {
     let labels = labels(&[("istio", "ingressgateway"), (GATEWAY_LABEL, "edge")]);

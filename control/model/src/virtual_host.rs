@@ -82,6 +82,11 @@ impl RouteTable {
         self.0.keys().map(String::as_str)
     }
 
+    /// The virtual hosts, in the alphabetical order of their domains.
+    pub fn hosts(&self) -> impl Iterator<Item = &VirtualHost> {
+        self.0.values()
+    }
+
     /// Whether a virtual host has exactly this domain.
     pub fn contains(&self, domain: &str) -> bool {
         self.0.contains_key(domain)
@@ -127,11 +132,9 @@ impl RouteTable {
         self.0.retain(|_, host| is_kept(host));
     }
 
-    /// Makes `alias` another name for the domain `of`, as the field `author` asks. A domain that exists stays as it is.
-    pub fn add_alias(&mut self, alias: &str, of: &str, author: &Source) {
-        if !self.contains(alias) {
-            self.host(alias).lists = self.copies(of, &Origin::Alias(author.clone()));
-        }
+    /// Removes the virtual host of a domain, and returns a table with only that one.
+    pub fn take(&mut self, domain: &str) -> Option<Self> {
+        self.0.remove_entry(domain).map(|entry| Self([entry].into()))
     }
 
     /// Makes `domain` serve nothing but these routes, such as a redirect. A domain that exists stays as it is.
@@ -143,7 +146,10 @@ impl RouteTable {
 
     /// Appends the own routes of `wildcard` to each other domain that `falls_back`.
     pub fn add_fallback(&mut self, wildcard: &str, falls_back: impl Fn(&str) -> bool) {
-        let copies = self.copies(wildcard, &Origin::Fallback);
+        let own =
+            self.0.get(wildcard).into_iter().flat_map(|host| &host.lists).filter(|list| list.origin == Origin::Own);
+        let copies: Vec<_> =
+            own.map(|list| RouteList { origin: Origin::Fallback, routes: list.routes.clone() }).collect();
         for (_, host) in self.0.iter_mut().filter(|(domain, _)| *domain != wildcard && falls_back(domain)) {
             host.lists.extend_from_slice(&copies);
         }
@@ -159,10 +165,5 @@ impl RouteTable {
     /// The virtual hosts, in the alphabetical order of their domains. They have no names yet.
     pub fn into_hosts(self) -> Vec<VirtualHost> {
         self.0.into_values().collect()
-    }
-
-    fn copies(&self, domain: &str, origin: &Origin) -> Vec<RouteList> {
-        let own = self.0.get(domain).into_iter().flat_map(|host| &host.lists).filter(|list| list.origin == Origin::Own);
-        own.map(|list| RouteList { origin: origin.clone(), routes: list.routes.clone() }).collect()
     }
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{CompiledMesh, ProxyConfig};
-use crate::mesh::{Changes, ReadSet, ReadSetIndex};
+use crate::mesh::{Changes, Collection, ReadSet};
 
 /// An index of what each proxy's configuration depends on. The caller identifies each proxy by a number.
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub struct AffectedProxies {
     /// The changes of the newest configuration.
     changes: Arc<Changes>,
     /// The read sets, by their fingerprints.
-    readers: ReadSetIndex<u64>,
+    readers: Collection<u64>,
     /// The proxies that have each fingerprint.
     proxies: HashMap<u64, BTreeSet<u64>>,
     /// The fingerprints of each proxy, in order.
@@ -36,7 +36,7 @@ impl AffectedProxies {
         for set in sets().filter(|set| before.binary_search(&set.fingerprint()).is_err()) {
             let proxies = self.proxies.entry(set.fingerprint()).or_default();
             if proxies.is_empty() {
-                self.readers.insert(set.fingerprint(), set.clone());
+                self.readers.insert(set.fingerprint(), (), set);
             }
             proxies.insert(proxy);
         }
@@ -65,8 +65,7 @@ impl AffectedProxies {
 
     /// The proxies whose configuration may differ in `later`, which descends from the last configuration.
     pub fn advance_to(&mut self, later: &CompiledMesh) -> BTreeSet<u64> {
-        let earlier = std::mem::replace(&mut self.changes, later.changes.clone());
-        let Some(changed) = self.changes.since(&earlier) else { return self.fingerprints.keys().copied().collect() };
-        self.readers.of(&changed).iter().filter_map(|set| self.proxies.get(set)).flatten().copied().collect()
+        self.changes = later.changes.clone();
+        self.readers.advance_to(later).iter().filter_map(|set| self.proxies.get(set)).flatten().copied().collect()
     }
 }

@@ -9,10 +9,12 @@
 
 mod acme;
 mod auto_passthrough;
+mod domains;
 mod filter_chains;
 mod gateway_api;
 mod ingress;
 mod load_balancer;
+mod sections;
 mod table_builder;
 mod tls;
 mod udp;
@@ -51,9 +53,11 @@ use crate::{
     translate::source_of,
 };
 use ingress::IngressPort;
-use table_builder::{GatewayTables, Rank, Section, SectionRoutes, TableBuilder, merged_hosts};
+use sections::{Rank, Section, SectionRoutes, merged_hosts};
+use table_builder::{TableBuilder, TableParts};
 
-pub(super) use table_builder::GatewayRoutes;
+pub(super) use ingress::IngressResources;
+pub(super) use table_builder::GatewayTables;
 
 /// The servers of one port, those of the oldest gateway first.
 type PortServers<'a> = Vec<(&'a Id, &'a Server)>;
@@ -80,27 +84,30 @@ pub(super) struct Gateways<'a> {
 }
 
 impl<'a> Gateways<'a> {
-    pub(super) fn listeners(self) -> Vec<Listener> {
-        self.ports().into_iter().filter_map(|(port, servers, declared)| port.listener(&servers, &declared)).collect()
+    /// The listeners. If the proxy gets each server name as a resource of its own, they may lack those for which
+    /// `ingresses` has such a resource.
+    pub(super) fn listeners(self, ingresses: &IngressResources) -> Vec<Listener> {
+        let ports = self.ports().into_iter();
+        ports.filter_map(|(port, servers, declared)| port.listener(&servers, &declared, ingresses)).collect()
     }
 
-    /// The route tables. `earlier` has the routes of their last version.
-    pub(super) fn route_tables(self, earlier: Option<&'a GatewayRoutes>) -> GatewayTables {
-        let builder = TableBuilder::new(self, earlier);
-        for (port, servers, declared) in self.ports() {
-            port.add_tables(&servers, &declared, &builder);
-        }
-        builder.finish()
+    /// The route tables. `earlier` is their last version.
+    pub(super) fn route_tables(self, earlier: Option<&GatewayTables>) -> GatewayTables {
+        GatewayTables::new(self, earlier, |builder| {
+            for (port, servers, declared) in self.ports() {
+                port.add_tables(&servers, &declared, builder);
+            }
+        })
     }
 
     pub(super) fn pipeline(self) -> Pipeline<'a> {
         Pipeline { mesh: self.compiled, proxy: self.proxy }
     }
 
-    /// The clusters that only this gateway has.
+    /// The clusters that only the servers of this gateway have.
     pub(super) fn clusters(self) -> Vec<Cluster> {
         let servers = self.ports().into_iter().flat_map(|(_, servers, ..)| servers).collect();
-        [auto_passthrough::clusters(self, &servers), self.ingress_clusters()].concat()
+        auto_passthrough::clusters(self, &servers)
     }
 
     /// The certificates that the gateways name, with their private keys, and the CA certificates that verify clients.
@@ -108,13 +115,7 @@ impl<'a> Gateways<'a> {
         let ports = self.ports();
         let settings = ports.iter().flat_map(|(_, servers, _)| servers).filter_map(|(_, server)| server.tls());
         let of_listeners = ports.iter().flat_map(|(_, _, declared)| declared).flat_map(gateway_api::secrets);
-        let of_ingresses =
-            ports.iter().filter_map(|(port, ..)| Some(port.ingress.filter(|one| one.has_tls)?.secrets(*port)));
-        let all = settings
-            .filter_map(|settings| tls::secrets_of(self, settings))
-            .chain(of_ingresses)
-            .flatten()
-            .chain(of_listeners);
+        let all = settings.filter_map(|settings| tls::secrets_of(self, settings)).flatten().chain(of_listeners);
         all.map(|secret| (secret.name.clone(), secret)).collect::<BTreeMap<_, _>>().into_values().collect()
     }
 
@@ -263,13 +264,18 @@ impl GatewayPort<'_> {
         self.gateways.pipeline().attach(routes, &format!("{}/*", self.gateways.proxy.namespace), self.number)
     }
 
-    fn listener(self, servers: &PortServers<'_>, declared: &PortListeners<'_>) -> Option<Listener> {
+    fn listener(
+        self,
+        servers: &PortServers<'_>,
+        declared: &PortListeners<'_>,
+        ingresses: &IngressResources,
+    ) -> Option<Listener> {
         let of_server = |(gateway, server): &(&Id, &Server)| self.gateways.server_source(gateway, server);
         let source = servers.first().map(of_server).or_else(|| declared.first().map(gateway_api::source_of_listener));
         let source = source.or_else(|| self.ingress.map(IngressPort::source))?;
         let address = address(self.bind, self.port);
         let mut listener = if self.has_tls(servers, declared) {
-            let chains = Some(tls::chains(self, servers, declared)).filter(|chains| !chains.is_empty())?;
+            let chains = Some(tls::chains(self, servers, declared, ingresses)).filter(|chains| !chains.is_empty())?;
             let shares_filters = self.gateways.proxy.shares_filters;
             Listener { shares_filters, ..Listener::by_server_name(source, address, ListenerRole::Gateway, chains) }
         } else {
@@ -301,24 +307,34 @@ impl GatewayPort<'_> {
                 ingress.add_tables(self, builder);
             }
         } else if !is_tcp(servers, declared) {
-            let mut table = self.hosts(servers, builder);
-            for listener in declared {
-                table.merge(gateway_api::hosts_of(self, listener, declared, builder));
-            }
-            if let Some(ingress) = self.ingress {
-                table.merge(ingress.routes(self, builder));
-            }
-            self.redirect_to_https(&mut table, servers, builder);
-            acme::add_challenges(self, &mut table, |host| {
-                server_of(servers, host).is_some() || declared.iter().any(|one| covers(one.spec.hostname(), host))
-            });
-            builder.add_table(names::gateway_routes(self.bind, self.port), self.port, table, |_| false);
+            let assemble = |parts: &TableParts<'_>| self.plaintext_table(servers, declared, parts);
+            builder.add_table(names::gateway_routes(self.bind, self.port), self.port, assemble, |_| false);
         }
+    }
+
+    fn plaintext_table(
+        self,
+        servers: &PortServers<'_>,
+        declared: &PortListeners<'_>,
+        parts: &TableParts<'_>,
+    ) -> RouteTable {
+        let mut table = self.hosts(servers, parts);
+        for listener in declared {
+            table.merge(gateway_api::hosts_of(self, listener, declared, parts));
+        }
+        if let Some(ingress) = self.ingress {
+            table.merge(ingress.routes(self, parts));
+        }
+        self.redirect_to_https(&mut table, servers, parts);
+        acme::add_challenges(self, &mut table, |host| {
+            server_of(servers, host).is_some() || declared.iter().any(|one| covers(one.spec.hostname(), host))
+        });
+        table
     }
 
     /// Makes the hosts of the servers with `httpsRedirect` require HTTPS. A tenant's Gateway redirects no host that
     /// another namespace owns.
-    fn redirect_to_https(self, table: &mut RouteTable, servers: &PortServers<'_>, builder: &TableBuilder<'_>) {
+    fn redirect_to_https(self, table: &mut RouteTable, servers: &PortServers<'_>, parts: &TableParts<'_>) {
         let redirecting: Vec<_> = servers.iter().copied().filter(|(_, server)| server.redirects_to_https()).collect();
         let may_redirect = |gateway: &Id, host: &str| self.gateways.other_owner(gateway, host).is_none();
         let is_redirected = |host: &&str| {
@@ -329,7 +345,7 @@ impl GatewayPort<'_> {
         let covered = table.domains().filter(|_| !redirecting.is_empty()).filter(is_redirected);
         let mut redirected: Vec<_> = covered.map(str::to_owned).collect();
         for of_gateway in redirecting.chunk_by(|(left, _), (right, _)| left == right) {
-            let routed = self.hosts(&of_gateway.to_vec(), builder);
+            let routed = self.hosts(&of_gateway.to_vec(), parts);
             let all = routed.domains().chain(of_gateway.iter().flat_map(|(_, server)| server.host_names()));
             redirected.extend(all.filter(|host| may_redirect(of_gateway[0].0, host)).map(str::to_owned));
         }
@@ -344,19 +360,19 @@ impl GatewayPort<'_> {
     }
 
     /// The routes of all virtual services for these servers.
-    fn hosts(self, servers: &PortServers<'_>, builder: &TableBuilder<'_>) -> RouteTable {
+    fn hosts(self, servers: &PortServers<'_>, parts: &TableParts<'_>) -> RouteTable {
         let gateways: BTreeSet<_> = servers.iter().map(|(gateway, _)| *gateway).collect();
-        let sections: Vec<_> = gateways.into_iter().map(|gateway| self.routes_of(gateway, servers, builder)).collect();
-        merged_hosts(&sections)
+        let sections: Vec<_> = gateways.into_iter().map(|gateway| self.routes_of(gateway, servers, parts)).collect();
+        merged_hosts(&sections, &parts.domains)
     }
 
     /// The routes of the virtual services for those of the servers that belong to `gateway`.
-    fn routes_of(self, gateway: &Id, servers: &PortServers<'_>, builder: &TableBuilder<'_>) -> SectionRoutes {
+    fn routes_of(self, gateway: &Id, servers: &PortServers<'_>, parts: &TableParts<'_>) -> SectionRoutes {
         let Gateways { compiled, proxy } = self.gateways;
         let name = format!("{}/{}", gateway.namespace, gateway.name);
         let own_servers = servers.iter().filter(|(id, _)| *id == gateway);
         let hosts = own_servers.flat_map(|(_, server)| server.hosts.clone()).collect();
-        builder.routes_of(gateway, Section::Servers { port: self.number, hosts }, |stored| {
+        parts.routes_of(gateway, Section::Servers { port: self.number, hosts }, |stored| {
             let service = bind_if_exported(&compiled.snapshot, stored, &name, &proxy.namespace)?;
             let hosts = Some(common_hosts(servers, gateway, &service)).filter(|hosts| !hosts.is_empty())?;
             let scope = self.gateways.export_scope(&service);

@@ -1,5 +1,6 @@
 //! Property tests: incremental validation and compilation give the same results as starting from scratch.
 
+mod gateways;
 mod on_demand;
 mod scope;
 mod standby;

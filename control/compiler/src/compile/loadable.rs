@@ -55,7 +55,9 @@ type Rejection = (Source, XdsError);
 impl Mesh {
     /// Indexes a snapshot. The cost depends on what differs from `earlier`.
     pub fn new(snapshot: Snapshot, earlier: Option<&Self>) -> Self {
-        Self::with_quota(snapshot, earlier, load_route)
+        let mut mesh = Self::with_quota(snapshot, earlier, load_route);
+        mesh.count_attached_routes();
+        mesh
     }
 }
 
@@ -207,7 +209,12 @@ impl Probe {
             let source = route.source.clone();
             let host = VirtualHost::new("probe".to_owned(), vec!["*".to_owned()], pipeline.compile([route]));
             let hosts = pipeline.virtual_hosts(vec![host], None, &mut Findings::default());
-            let table = route_tables::table(route_tables::settings("probe".to_owned()), &hosts, false, Revision::FIRST);
+            let table = route_tables::table(
+                route_tables::settings("probe".to_owned()),
+                hosts.iter().map(|host| &host.resource),
+                false,
+                Revision::FIRST,
+            );
             load_table(&table.body).map_err(|error| (source, error))?;
         }
         Ok(())

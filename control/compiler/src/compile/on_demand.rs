@@ -75,7 +75,12 @@ pub(super) struct HostTable {
 impl HostTable {
     /// The RDS resource with this name.
     pub(super) fn encode(&self, name: String, revision: Revision) -> Arc<EncodedResource> {
-        route_tables::table(route_tables::outbound_settings(name), &self.virtual_hosts, false, revision)
+        route_tables::table(
+            route_tables::outbound_settings(name),
+            self.virtual_hosts.iter().map(|host| &host.resource),
+            false,
+            revision,
+        )
     }
 
     /// The hosts of its domains, without their ports.
@@ -103,7 +108,7 @@ pub(super) fn host_table(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> 
     let mut table = HostTable::default();
     if candidates.iter().any(|host| !host.starts_with('*') && exists(host)) {
         let routes;
-        (routes, table.findings) = http_proxy_routes(compiled, proxy, &HostSelection::Only(candidates), None);
+        (routes, table.findings) = http_proxy_routes(compiled, proxy, &HostSelection::from_iter(candidates), None);
         table.virtual_hosts.extend(routes.virtual_hosts.into_iter().filter(|host| host.domains != ["*"]));
     }
     let pipeline = Pipeline { mesh: compiled, proxy };

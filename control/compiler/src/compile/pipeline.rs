@@ -54,24 +54,24 @@ pub(super) fn listeners(
                 rollouts::apply(backends, context, &proxy.namespace);
             }
         }
-        findings.ignored.extend(listener.close_unsupported(proxy.client).iter().filter_map(reported_name));
+        findings.ignored.add_all(listener.close_unsupported(proxy.client).iter().filter_map(reported_name));
     }
     let confinement = Confinement::of(context, proxy);
     let mut listeners = confinement.listeners(listeners);
     for filter in listeners.iter().flat_map(|listener| &listener.filters) {
         match (&filter.closed, &*filter.kind) {
             (Some(closed), _) if closed.cause == Cause::Unsupported => {
-                findings.unenforced.extend(reported_name(filter));
+                findings.unenforced.add_all(reported_name(filter));
             }
             (None, FilterKind::Script(script)) if proxy.node_type == NodeType::Gateway => {
                 let called = called_by(&filter.source, &script.code).filter_map(|to| confinement.destination(to));
-                findings.hosts.extend(called.map(|to| to.host.clone()));
+                findings.hosts.add_all(called.map(|to| to.host.clone()));
             }
             _ => {}
         }
     }
     for closed in listeners.extract_if(.., |listener| !listener.is_supported_by(proxy.client)) {
-        findings.unenforced.insert(format!("the UDPRoute of listener {}", names::listener(&closed)));
+        findings.unenforced.add_all([format!("the UDPRoute of listener {}", names::listener(&closed))]);
     }
     findings.refer_to(registry_hosts(listeners.iter().flat_map(|listener| listener.destinations())));
     let mut encoded = encode::listeners::encode(&listeners, context, proxy);
@@ -80,10 +80,17 @@ pub(super) fn listeners(
     if !proxy.client.has(Feature::Scripts)
         && let Some(script) = scripts().iter().find(|script| script.applies_outbound())
     {
-        findings.unenforced.insert(script.id.to_string());
+        findings.unenforced.add_all([script.id.to_string()]);
         encoded.listeners.push(wire::Listener { name: CLOSED_OUTBOUND_LISTENER.to_owned(), ..Default::default() });
     }
     (encoded, findings)
+}
+
+/// Confines and encodes the server names of a listener that shares its filters, apart from the rest of that listener.
+/// Its chains must terminate TLS for HTTP. No stage before the confinement changes such a chain.
+pub(super) fn server_names(listener: Listener, context: &MeshContext, proxy: &Proxy) -> Vec<wire::Listener> {
+    let confined = Confinement::of(context, proxy).listeners(vec![listener]);
+    confined.iter().flat_map(|listener| encode::listeners::server_names(listener, context, proxy)).collect()
 }
 
 /// The resource of a filter. A gateway has the API products of the whole mesh, so its route tables report only those
@@ -197,7 +204,7 @@ impl<'a> Pipeline<'a> {
             findings.refer_to(&route.called_hosts);
             // A sidecar also gets the routes of hosts that its workload never calls.
             let unenforced = route.source.resource.iter().filter(|_| is_gateway && route.is_unsupported);
-            findings.unenforced.extend(unenforced.map(ToString::to_string));
+            findings.unenforced.add_all(unenforced.map(ToString::to_string));
         }
         hosts.iter().filter_map(|host| EncodedVirtualHost::new(host, vhds_table, &mesh.snapshot)).collect()
     }

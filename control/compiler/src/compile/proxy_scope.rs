@@ -61,7 +61,8 @@ impl ProxyConfig {
     /// host that a `Sidecar` has stopped importing is not among them.
     pub fn unreferenced_in(&self, next: &Self) -> Vec<String> {
         let lost = |before: &Findings, after: &Findings| {
-            if ptr::eq(before, after) { Vec::new() } else { before.hosts.difference(&after.hosts).cloned().collect() }
+            let differing = before.hosts.symmetric_difference(&after.hosts);
+            differing.filter(|host| before.hosts.contains_key(host)).collect::<Vec<_>>()
         };
         let [before, after] = [self, next].map(|config| &config.proxy_scope.tables[0].content);
         let mut hosts = lost(&before.findings, &after.findings);
@@ -128,7 +129,10 @@ impl CompiledMesh {
             Some(last) => last.view.selection.clone(),
             None if needs_all => Arc::new(HostSelection::All),
             None => {
-                Arc::new(HostSelection::Only(found().flat_map(|one| &one.hosts).chain(&retained).cloned().collect()))
+                // The first table may have thousands of hosts. Its clone shares them, and so is cheap to compare.
+                let mut hosts = tables[0].content.findings.hosts.clone();
+                hosts.add_all(found().skip(1).flat_map(|one| one.hosts.keys()).chain(&retained).cloned());
+                Arc::new(HostSelection::Only(hosts))
             }
         };
         let view = self.view(proxy, &selection, last.map(|last| &last.view));

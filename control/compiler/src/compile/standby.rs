@@ -29,7 +29,7 @@ use xds::StandbyCompressor;
 
 use super::{CompiledMesh, on_demand::loads_addresses};
 use crate::{
-    mesh::{OrderedMap, StaleResults, complete_proxy, recording},
+    mesh::{Collection, OrderedMap, complete_proxy, recording},
     proxy::{OnDemandState, Pod, Proxy},
 };
 use differences::Differences;
@@ -92,7 +92,7 @@ pub(super) struct Layer {
     large_bytes: usize,
     /// The names beyond its limit. They have no entry for this group either.
     omitted: Vec<Arc<str>>,
-    stale: StaleResults<Arc<str>>,
+    stale: Collection<Arc<str>>,
     differences: Differences,
     /// The entries of the layer before it, with its own ones in their place.
     entries: Entries,
@@ -105,7 +105,8 @@ impl CompiledMesh {
     pub fn standby(&self, proxy: &Proxy) -> StandbyConfig {
         let mut groups = self.groups_of(&complete_proxy(&self.snapshot, proxy));
         groups.dedup();
-        let layer = |group: &Proxy| self.caches.standby.get_or_insert_with(group.clone(), |_| true, Mutex::default);
+        let layer =
+            |group: &Proxy| self.caches.standby.update(None, || group.clone(), |_| true, |_, _| Mutex::default());
         let layers: Vec<_> = groups.iter().map(layer).collect();
         // All callers lock from the widest group to the narrowest, so they cannot deadlock.
         let mut shared = layers[0].lock();
@@ -181,7 +182,7 @@ impl Layer {
         outdated.extend(self.own.keys().filter(|name| names.binary_search(name).is_err()).cloned());
         for name in outdated {
             self.large_bytes -= self.own.remove(&name).flatten().map_or(0, |entry| large_bytes(&entry));
-            self.stale.set(name, None);
+            self.stale.remove(&name);
         }
         names.retain(|name| !self.own.contains_key(name));
         let mut compressor = None;
@@ -191,7 +192,7 @@ impl Layer {
             let entry = entry.filter(|entry| self.large_bytes + large_bytes(entry) <= limits.bytes);
             self.large_bytes += entry.as_ref().map_or(0, large_bytes);
             self.own.insert(name.clone(), entry.map(Arc::new));
-            self.stale.set(name, Some(reads));
+            self.stale.insert(name, (), &reads);
         }
     }
 

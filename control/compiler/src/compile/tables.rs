@@ -8,7 +8,7 @@ use types::names::HTTP_PROXY_ROUTES;
 use super::{
     CompiledMesh, Dependencies,
     findings::Findings,
-    gateway::{GatewayRoutes, Gateways},
+    gateway::{GatewayTables, Gateways},
     on_demand,
     outbound::{OutboundTable, http_proxy_routes},
     selection::HostSelection,
@@ -54,7 +54,7 @@ pub(super) struct TableContent {
     /// What the next version of `http_proxy` is updated from.
     pub(super) outbound: Option<OutboundTable>,
     /// What the next version of a gateway's tables is updated from.
-    pub(super) gateway: GatewayRoutes,
+    pub(super) gateway: Option<Box<GatewayTables>>,
 }
 
 /// The properties of a proxy that its route tables depend on.
@@ -76,26 +76,29 @@ impl CompiledMesh {
     /// A part of the routes of `proxy`. `last` is the same part of the proxy's last configuration.
     pub(super) fn tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<RouteTables>>) -> Arc<RouteTables> {
         let is_current = |tables: &RouteTables| tables.dependencies.is_current(&self.changes);
-        if let Some(last) = last.filter(|last| is_current(last)) {
-            return last.clone();
-        }
-        self.caches.tables.get_or_insert_with((part.clone(), self.route_key(proxy)), is_current, || {
-            let (content, dependencies) =
-                self.compile(|| self.route_tables(proxy, part, last.map(|last| &last.content)));
-            RouteTables { part: part.clone(), content, dependencies }
-        })
+        self.caches.tables.update(
+            last,
+            || (part.clone(), self.route_key(proxy)),
+            is_current,
+            |_, last| {
+                let (content, dependencies) =
+                    self.compile(|| self.route_tables(proxy, part, last.map(|last| &last.content)));
+                RouteTables { part: part.clone(), content, dependencies }
+            },
+        )
     }
 
     fn route_tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&TableContent>) -> TableContent {
         let last_routes = last.map(|last| &last.routes);
         let selection = match (proxy.node_type, part) {
             (NodeType::Gateway, _) => {
-                let tables = Gateways { compiled: self, proxy }.route_tables(last.map(|last| &last.gateway));
+                let last = last.and_then(|last| last.gateway.as_deref());
+                let gateway = Gateways { compiled: self, proxy }.route_tables(last);
                 return TableContent {
-                    routes: named(tables.tables, last_routes),
-                    virtual_hosts: named(tables.virtual_hosts, last.map(|last| &last.virtual_hosts)),
-                    findings: tables.findings,
-                    gateway: tables.routes,
+                    routes: named(gateway.tables(), last_routes),
+                    virtual_hosts: gateway.virtual_hosts.clone(),
+                    findings: gateway.findings.clone(),
+                    gateway: Some(Box::new(gateway)),
                     ..TableContent::default()
                 };
             }
@@ -110,10 +113,10 @@ impl CompiledMesh {
                     ..TableContent::default()
                 };
             }
-            (NodeType::Sidecar, RoutePart::Base) => HostSelection::Only(self.host_names.wildcards().cloned().collect()),
+            (NodeType::Sidecar, RoutePart::Base) => self.host_names.wildcards().cloned().collect(),
             (NodeType::Sidecar, RoutePart::Full) => SidecarScope::of(&self.snapshot, &proxy.namespace, &proxy.labels)
                 .candidates(self)
-                .map_or(HostSelection::All, |names| HostSelection::Only(names.map(str::to_owned).collect())),
+                .map_or(HostSelection::All, |names| names.map(str::to_owned).collect()),
         };
         let (table, findings) =
             http_proxy_routes(self, proxy, &selection, last.and_then(|last| last.outbound.as_ref()));
@@ -121,8 +124,9 @@ impl CompiledMesh {
             metadata: on_demand::metadata(self, proxy, *part == RoutePart::Full),
             ..route_tables::outbound_settings(HTTP_PROXY_ROUTES.to_owned())
         };
-        let virtual_hosts = table.virtual_hosts.iter().filter(|_| proxy.uses_vhds).map(|host| host.resource.clone());
-        let routes = route_tables::table(settings, &table.virtual_hosts, proxy.uses_vhds, self.revision());
+        let hosts = table.virtual_hosts.iter().map(|host| &host.resource);
+        let virtual_hosts = hosts.clone().filter(|_| proxy.uses_vhds).cloned();
+        let routes = route_tables::table(settings, hosts, proxy.uses_vhds, self.revision());
         TableContent {
             routes: named([routes], last_routes),
             virtual_hosts: named(virtual_hosts, last.map(|last| &last.virtual_hosts)),

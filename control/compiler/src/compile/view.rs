@@ -19,7 +19,10 @@ use resources::{
     kinds::{gateway_api::GATEWAY_LABEL, ingress::CLASS_LABEL},
 };
 
-use super::{CompiledMesh, Dependencies, selection::HostSelection};
+use super::{
+    CompiledMesh, Dependencies,
+    selection::{HostSelection, host_of},
+};
 use crate::{
     confine::confine_host,
     encode::{
@@ -49,8 +52,6 @@ pub(super) struct ClusterView {
     pub(super) selected: Dependencies,
     /// What hosts were compiled from, besides themselves. If it changes, all are checked.
     pub(super) common: Dependencies,
-    /// If all hosts are selected, the view's generation, by which the next view finds the changed ones.
-    changes: Option<Arc<Changes>>,
 }
 
 /// A compiled host, with the resources that it was compiled from.
@@ -185,14 +186,10 @@ impl CompiledMesh {
                 && view.selected.is_current(&self.changes)
                 && view.common.is_current(&self.changes)
         };
-        if let Some(last) = last.filter(|last| is_current(last)) {
-            return last.clone();
-        }
-        let caller = self.caller(proxy);
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(selection);
-        self.caches.views.get_or_insert_with((caller.clone(), hash), is_current, || {
-            ClusterView::new(&caller, selection, self, last.map(Arc::as_ref))
-        })
+        let key = || (self.caller(proxy), BuildHasherDefault::<DefaultHasher>::new().hash_one(selection));
+        self.caches
+            .views
+            .update(last, key, is_current, |(caller, _), last| ClusterView::new(caller, selection, self, last))
     }
 }
 
@@ -213,8 +210,8 @@ impl ClusterView {
         let mut new_reads = BTreeSet::new();
         for name in &names {
             let (now, reads) = recording(|| selection.contains(name).then(|| host(caller, name, inputs)).flatten());
-            let is_own = |read: &Read| matches!(read, Read::Host(own) | Read::Workloads(own) if own == name);
-            new_reads.extend(reads.iter().filter(|read| !is_own(read) && !common.contains(read)).cloned());
+            let is_own = |read: &Read| host_of(read) == Some(name);
+            new_reads.extend(reads.listed().filter(|read| !is_own(read) && !common.contains(read)).cloned());
             if let Some(before) = hosts.get(name.as_str()) {
                 clusters.extend(before.clusters.iter().map(|old| (old.name.clone(), None)));
                 endpoints.extend(before.endpoints.iter().map(|old| (old.name.clone(), None)));
@@ -228,7 +225,7 @@ impl ClusterView {
             }
         }
         if !new_reads.is_empty() {
-            new_reads.extend(common.iter().cloned());
+            new_reads.extend(common.listed().cloned());
             common = new_reads.into();
         }
         let same_selection = earlier.filter(|earlier| earlier.selection == *selection);
@@ -240,8 +237,6 @@ impl ClusterView {
             hosts,
             selected: Dependencies::new(selected, changes),
             common: Dependencies::new(common, changes),
-            // Other views can stay unchanged for months, and would each keep another generation in memory.
-            changes: (**selection == HostSelection::All).then(|| changes.clone()),
         }
     }
 
@@ -250,20 +245,16 @@ impl ClusterView {
         if !self.common.is_current(changes) {
             return None;
         }
-        let name =
-            |read: &Read| if let Read::Host(name) | Read::Workloads(name) = read { Some(name.clone()) } else { None };
-        match (&*self.selection, selection) {
-            (HostSelection::All, HostSelection::All) => {
-                let since = changes.since(self.changes.as_ref()?)?;
-                // A wildcard rule can affect any host.
-                since.patterns.is_empty().then(|| since.parts.iter().filter_map(name).collect())
-            }
-            (HostSelection::Only(before), HostSelection::Only(now)) => {
-                let outdated = self.selected.reads.iter().filter(|read| changes.last(read) > self.selected.at);
-                Some(outdated.filter_map(name).chain(before.symmetric_difference(now).cloned()).collect())
-            }
-            _ => None,
+        let mut names = BTreeSet::from_iter(self.selection.differences(selection)?);
+        let Dependencies { reads, at, .. } = &self.selected;
+        if *selection == HostSelection::All || reads.has_indexed() {
+            // A wildcard rule can affect any host.
+            let since = changes.since(*at).filter(|since| since.patterns.is_empty())?;
+            names.extend(since.parts.iter().filter_map(host_of).filter(|name| selection.contains(name)).cloned());
+        } else {
+            names.extend(reads.listed().filter(|read| changes.last(read) > *at).filter_map(host_of).cloned());
         }
+        Some(names)
     }
 }
 

@@ -26,14 +26,26 @@ impl<K, V> Default for WeakMap<K, V> {
 }
 
 impl<K: Ord, V> WeakMap<K, V> {
-    /// The value of `key` if it `is_valid`, else a new one. No lock is held while it is made.
-    pub(super) fn get_or_insert_with(
+    /// A current value: `last`, which the caller has used so far, or that of `key`, or a new one. `make` gets an
+    /// earlier value to reuse parts of. A new caller starts from the value of another. No lock is held meanwhile.
+    pub(super) fn update(
         &self,
-        key: K,
-        is_valid: impl FnOnce(&V) -> bool,
-        make: impl FnOnce() -> V,
+        last: Option<&Arc<V>>,
+        key: impl FnOnce() -> K,
+        is_current: impl Fn(&V) -> bool,
+        make: impl FnOnce(&K, Option<&V>) -> V,
     ) -> Arc<V> {
-        self.get(&key).filter(|value| is_valid(value)).unwrap_or_else(|| self.insert(key, make()))
+        if let Some(last) = last.filter(|last| is_current(last)) {
+            return last.clone();
+        }
+        let key = key();
+        match self.get(&key) {
+            Some(shared) if is_current(&shared) => shared,
+            shared => {
+                let value = make(&key, last.or(shared.as_ref()).map(Arc::as_ref));
+                self.insert(key, value)
+            }
+        }
     }
 
     pub(super) fn get(&self, key: &K) -> Option<Arc<V>> {
@@ -59,7 +71,7 @@ mod tests {
     #[test]
     fn used_values_are_shared_and_unused_ones_evicted() {
         let map = WeakMap::default();
-        let get = |key| map.get_or_insert_with(key, |()| true, || ());
+        let get = |key| map.update(None, || key, |()| true, |_, _| ());
         let used = get(0);
         (1..500).map(get).for_each(drop);
         assert!(Arc::ptr_eq(&used, &get(0)));

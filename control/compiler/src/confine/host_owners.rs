@@ -4,8 +4,8 @@
 //! has no owner there, a route that names the host may serve it. A wildcard then needs the consent of all other owners.
 
 use std::{
-    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
 };
 
 use model::Source;
@@ -21,7 +21,7 @@ use resources::{
 
 use crate::{
     mesh::{
-        Mesh,
+        Memo, Mesh,
         gateway_api::{Resolver, gateway_of},
         ingress::{Class, HostOwner},
         istio_gateways::serves,
@@ -47,7 +47,7 @@ pub(crate) struct HostOwners<'a> {
     class: Option<Class<'a>>,
     /// The listeners of all ports by their hostnames, in the order of their precedence.
     listeners: BTreeMap<&'a str, Vec<Listener<'a>>>,
-    owned: OnceCell<Vec<String>>,
+    owned: Memo<(), Vec<String>>,
 }
 
 /// The owner of one host in each API.
@@ -116,7 +116,7 @@ impl<'a> HostOwners<'a> {
         for (id, spec) in declared {
             listeners.entry(spec.hostname()).or_default().push((id, spec));
         }
-        Self { mesh, namespace, serves, class, listeners, owned: OnceCell::new() }
+        Self { mesh, namespace, serves, class, listeners, owned: Memo::default() }
     }
 
     /// Whether the resource may route a host that it names.
@@ -140,8 +140,8 @@ impl<'a> HostOwners<'a> {
     /// All hosts and wildcards that have an owner. A wildcard precedes the names that it covers.
     ///
     /// The hosts of a Gateway beyond the quota are left out, because each name costs work in each route table.
-    pub(super) fn owned_names(&self) -> &[String] {
-        self.owned.get_or_init(|| {
+    pub(super) fn owned_names(&self) -> Arc<Vec<String>> {
+        self.owned.get((), || {
             let gateways = self.mesh.snapshot.all::<Gateway>().filter(|(stored, spec)| (self.serves)(stored, spec));
             let gateways = gateways.filter(|(stored, _)| self.mesh.quota.excess(stored.id()).is_none());
             let ingresses = self.class.into_iter().flat_map(Class::ingresses).map(|ingress| ingress.stored);

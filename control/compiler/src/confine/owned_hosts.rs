@@ -25,7 +25,10 @@ use super::{
     host_owners::{HostOwners, widest_first},
     virtual_hosts::{Authors, retain},
 };
-use crate::mesh::{Snapshot, gateway_api::permit_delegation, namespace_trust::is_by_tenant, ownership::claiming_names};
+use crate::{
+    mesh::{Snapshot, gateway_api::permit_delegation, namespace_trust::is_by_tenant, ownership::claiming_names},
+    translate::resource_of,
+};
 
 /// The tenant of each route, by the address of its list. The list is kept, so that no other list gets that address.
 type Tenants<'a> = HashMap<usize, (CompiledRoutes, Authors<'a>)>;
@@ -43,6 +46,33 @@ pub(super) struct Login<'a> {
 }
 
 impl<'a> HostOwners<'a> {
+    /// Whether the confinement of one virtual host of a table depends on the others. That is so if a tenant has routes
+    /// for a wildcard: their copies share a quota, and the hosts of other owners may get virtual hosts of their own.
+    pub(crate) fn spans_hosts(&self, table: &RouteTable) -> bool {
+        let snapshot = &self.mesh.snapshot;
+        let is_of_tenant = |source: &Source| {
+            let stored = resource_of(snapshot, source).filter(|stored| stored.id().kind != Kind::ConfigMap);
+            stored.is_some_and(|stored| is_by_tenant(snapshot, stored))
+        };
+        let lists = table.hosts().flat_map(|host| {
+            host.lists.iter().filter(|list| list.origin == Origin::Fallback || host.domains[0].starts_with('*'))
+        });
+        // Many hosts share one list of fallbacks, so its resources are looked up once.
+        let mut seen = HashSet::new();
+        let mut routes = lists.filter(|list| seen.insert(Arc::as_ptr(&list.routes))).flat_map(|list| &*list.routes);
+        routes.any(|route| is_of_tenant(&route.source) || is_of_tenant(&route.root))
+    }
+
+    /// Whether the confinement of one filter chain of a listener depends on the others. That is so if any of them
+    /// forwards the connections of a tenant.
+    pub(crate) fn spans_chains(&self, chains: &[FilterChain]) -> bool {
+        chains.iter().any(|chain| self.tenant_of(chain).is_some())
+    }
+
+    fn tenant_of(&self, chain: &FilterChain) -> Option<&'a StoredResource> {
+        chain.carries(Traffic::Tcp).then(|| self.tenant(&chain.source)).flatten()
+    }
+
     /// Confines the routes of one table. Returns the hosts that have got a virtual host of their own.
     pub(crate) fn confine_table(&self, table: &mut RouteTable) -> Vec<String> {
         let mut tenants = Tenants::new();
@@ -63,7 +93,7 @@ impl<'a> HostOwners<'a> {
             return Vec::new();
         }
         let mut added = HashSet::new();
-        for name in self.owned_names() {
+        for name in &*self.owned_names() {
             let covering = || covering_names(name).find_map(|wider| wildcards.get(&wider));
             let Some(Some(wildcard)) = (!table.contains(name)).then(covering).flatten() else { continue };
             let mut host = VirtualHost { domains: vec![name.clone()], ..wildcard.clone() };
@@ -109,11 +139,10 @@ impl<'a> HostOwners<'a> {
     /// Confines the filter chains that forward a tenant's connections by their SNI.
     pub(crate) fn confine_chains(&self, listener: &mut Listener) {
         let chains = &mut listener.chains;
-        let tenant = |chain: &FilterChain| chain.carries(Traffic::Tcp).then(|| self.tenant(&chain.source)).flatten();
-        let tenants: Vec<_> = chains.iter().map(tenant).collect();
-        if listener.inspection.is_none() || tenants.iter().all(Option::is_none) {
+        if listener.inspection.is_none() || !self.spans_chains(chains) {
             return;
         }
+        let tenants: Vec<_> = chains.iter().map(|chain| self.tenant_of(chain)).collect();
         let mut before = BTreeMap::new();
         for (index, chain) in chains.iter().enumerate() {
             let names = &chain.matches.server_names;

@@ -16,7 +16,7 @@ use std::{
 };
 
 use model::{Reason, Source};
-use resources::{Id, Kind, StoredResource, covers, kinds::gateway_api::Route};
+use resources::{Id, Kind, StoredResource, kinds::gateway_api::Route};
 
 use crate::{
     mesh::{
@@ -42,7 +42,7 @@ impl Mesh {
     pub(crate) fn with_quota(snapshot: Snapshot, earlier: Option<&Self>, load: RouteLoader) -> Self {
         let mut mesh = Self::without_quota(snapshot, earlier);
         let mut quota = earlier.map(|earlier| earlier.quota.clone()).unwrap_or_default();
-        let stale = match earlier.and_then(|earlier| mesh.changes.since(&earlier.changes)) {
+        let stale = match earlier.and_then(|earlier| mesh.changes.since(earlier.changes.generation())) {
             Some(changed) => quota.affected_by(&changed),
             None => [&mesh]
                 .into_iter()
@@ -72,7 +72,8 @@ impl Mesh {
                 versions.filter_map(|quota| quota.namespaces.get(namespace)).flat_map(|one| one.excesses.values());
             excesses.flat_map(|excess| &excess.hosts).for_each(|host| changes.change_hosts(host));
         }
-        Self { quota, ..mesh }
+        mesh.quota = quota;
+        mesh
     }
 }
 
@@ -97,18 +98,11 @@ pub(super) fn excess_of(mesh: &Mesh, source: &Source) -> Option<Reason> {
 impl Quota {
     /// The changed resources, and the resources whose measurements have read something that has changed.
     fn affected_by(&self, changed: &ChangeSet) -> BTreeSet<Id> {
-        let mut affected = BTreeSet::new();
+        let mut affected = self.readers.readers_of(changed);
         for read in &changed.parts {
-            let readers = self.readers.from(&(read.clone(), None)).take_while(|((known, _), ())| known == read);
-            affected.extend(readers.filter_map(|((_, id), ())| id.clone()));
             if let Read::Resource(id) | Read::Attached(id) = read {
                 affected.insert(id.clone());
             }
-        }
-        for pattern in &changed.patterns {
-            let readers =
-                self.readers.keys().filter(|(read, _)| matches!(read, Read::Host(host) if covers(pattern, host)));
-            affected.extend(readers.filter_map(|(_, id)| id.clone()));
         }
         affected
     }
@@ -125,12 +119,7 @@ impl Quota {
             self.namespaces.get(namespace).cloned().unwrap_or_default();
         for [old, new] in stale {
             if let Some(old) = old {
-                if let Some(Some(measurement)) = resources.get(old) {
-                    measurement
-                        .reads
-                        .iter()
-                        .for_each(|read| self.readers.remove(&(read.clone(), Some(old.0.id().clone()))));
-                }
+                self.readers.remove(old.0.id());
                 resources.remove(old);
             }
             resources.extend(new.clone().map(|new| (new, None)));
@@ -142,13 +131,15 @@ impl Quota {
                 return (stored.id(), Arc::new(measure::unbounded(stored)));
             }
             let measurement = known.clone().unwrap_or_else(|| {
-                let new = Arc::new(if has_routes(stored) {
-                    measure::measure(translator, stored.id(), load)
-                } else {
-                    let (usage, reads) = recording(|| usage::usage(translator.mesh, stored));
-                    Measurement { usage: Some(usage), reads, ..Measurement::default() }
+                let (new, reads) = recording(|| {
+                    if has_routes(stored) {
+                        measure::measure(translator, stored.id(), load)
+                    } else {
+                        Measurement { usage: Some(usage::usage(translator.mesh, stored)), ..Measurement::default() }
+                    }
                 });
-                self.readers.extend(new.reads.iter().map(|read| ((read.clone(), Some(stored.id().clone())), ())));
+                let new = Arc::new(new);
+                self.readers.insert(stored.id().clone(), (), &reads);
                 resources.insert(key.clone(), Some(new.clone()));
                 new
             });

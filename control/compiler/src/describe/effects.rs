@@ -26,11 +26,11 @@ use resources::{
     selects,
 };
 
-use super::{gateway_api, routes};
+use super::{gateway_api, index::RoutesByHost, routes};
 use crate::{
     compile::CompiledMesh,
     mesh::{
-        EndpointSource, Host,
+        EndpointSource, Host, OrderedMap,
         policies::{applies_to, selector_applies_to},
         rollouts::state_of_host,
     },
@@ -43,15 +43,29 @@ pub(super) struct DescribedService<'a> {
     host: &'a Host,
     /// The labels of its workloads. Without workloads, those that it selects them by.
     labels: Vec<&'a BTreeMap<String, String>>,
+    /// The resources with a route for it or to it.
+    routes: Option<&'a OrderedMap<Id, usize>>,
 }
 
 impl<'a> DescribedService<'a> {
-    pub(super) fn new(compiled: &'a CompiledMesh, host: &'a Host) -> Self {
+    pub(super) fn new(compiled: &'a CompiledMesh, by_host: &'a RoutesByHost, host: &'a Host) -> Self {
         let mut labels: Vec<_> = host.endpoints().into_iter().map(|(_, workload)| &workload.labels).collect();
         if let (true, EndpointSource::Selector(selector)) = (labels.is_empty(), &host.source) {
             labels.push(selector);
         }
-        Self { compiled, host, labels }
+        Self { compiled, host, labels, routes: by_host.get(&host.name) }
+    }
+
+    /// Whether a resource has a route for the service or to it. This saves translating the routes of all others.
+    pub(super) fn may_concern(&self, id: &Id) -> bool {
+        self.routes.is_some_and(|routes| routes.contains_key(id))
+    }
+
+    /// Whether a resource has a route to the service.
+    fn is_called_by(&self, id: &Id) -> bool {
+        let stored = self.may_concern(id).then(|| self.compiled.snapshot.get(id)).flatten();
+        stored
+            .is_some_and(|stored| routes::routes_to(&Translator::new(self.compiled).routes_of(stored), &self.host.name))
     }
 
     /// What a resource does to the service's requests, in one sentence. `None` if the resource has no effect on them.
@@ -90,7 +104,7 @@ impl<'a> DescribedService<'a> {
             | Spec::UdpRoute(_) => self.routes(routes),
             Spec::KubernetesGateway(KubernetesGateway { listeners, .. })
             | Spec::ListenerSet(ListenerSet { listeners, .. }) => {
-                gateway_api::listeners(self.compiled, stored, listeners, self.host)
+                gateway_api::listeners(self.compiled, stored, listeners, |route| self.is_called_by(route))
             }
             Spec::BackendTlsPolicy(_) => gateway_api::policy(self.compiled, stored, self.host),
             Spec::WorkloadEntry(_)
@@ -188,8 +202,7 @@ impl<'a> DescribedService<'a> {
 
     /// A gateway matters if one of its virtual services routes to this service.
     fn gateway(&self, stored: &StoredResource, gateway: &Gateway) -> Option<String> {
-        let routes_here = services_at(self.compiled, stored.id())
-            .any(|(service, _)| routes::routes_to(&Translator::new(self.compiled).routes_of(service), &self.host.name));
+        let routes_here = services_at(self.compiled, stored.id()).any(|(service, _)| self.is_called_by(service.id()));
         let port = |server: &Server| {
             let hosts: Vec<_> = server.host_names().map(|host| if host == "*" { "all hosts" } else { host }).collect();
             format!("port {} for {}", server.port.as_ref().map_or(0, |port| port.number), hosts.join(", "))

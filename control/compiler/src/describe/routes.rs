@@ -1,31 +1,26 @@
 //! The routes to a service, as text.
 
+use std::collections::BTreeSet;
+
 use model::{Backend, HttpMatch, HttpRoute, MatchScope, PathMatch, Routes, StringMatch, TcpMatch};
-use resources::{Id, Kind, StoredResource, kinds::ingress::Ingress};
+use resources::{Id, Kind, StoredResource};
 use types::names::route_label;
 
-use super::{DestinationDescription, SplitDescription};
+use super::{DestinationDescription, SplitDescription, index::RoutesByHost};
 use crate::{
-    mesh::{Mesh, destination_rules::MergedRules, gateway_api::Resolver},
+    mesh::{Mesh, OrderedMap, destination_rules::MergedRules},
     translate::{Translator, is_from},
 };
 
 /// The routes to `host`, in the order of their resources and rules.
-pub(super) fn to(mesh: &Mesh, host: &str) -> Vec<SplitDescription> {
+pub(super) fn to(mesh: &Mesh, by_host: &RoutesByHost, host: &str) -> Vec<SplitDescription> {
     let translator = Translator::new(mesh);
-    let resources = mesh.snapshot.iter().filter(|stored| may_route_to(mesh, stored, host));
+    let resources = by_host.get(host).into_iter().flat_map(OrderedMap::keys).filter_map(|id| mesh.snapshot.get(id));
     let all = resources.flat_map(|stored| {
         let routes = served(&translator, stored);
         if routes_to(&routes, host) { splits(mesh, stored.id(), &routes) } else { Vec::new() }
     });
     all.filter(|split| split.destinations.iter().any(|to| to.host == host)).collect()
-}
-
-/// Whether the resource may have a route to `host`. This cheap check saves translating every Ingress of a cluster.
-pub(super) fn may_route_to(mesh: &Mesh, stored: &StoredResource, host: &str) -> bool {
-    let is_host =
-        |backend| Resolver::of(mesh).ingress_destination(stored.id(), backend).is_ok_and(|(to, _)| to == host);
-    stored.spec::<Ingress>().is_none_or(|ingress| ingress.backends().any(|(_, backend)| is_host(backend)))
 }
 
 /// The routes of a resource. A route of the Gateway API has none unless a parent accepts it.
@@ -44,8 +39,18 @@ pub(super) fn hosts(routes: &Routes) -> Vec<&str> {
 
 /// Whether any of the routes forwards to `host`, or would if it were not closed.
 pub(super) fn routes_to(routes: &Routes, host: &str) -> bool {
-    let mut revoked = routes.http.iter().flat_map(HttpRoute::closures).flat_map(|closed| &closed.revoked_hosts);
-    routes.backends().filter_map(Backend::destination).any(|to| to.host == host) || revoked.any(|own| own == host)
+    called_hosts(routes).any(|called| called == host)
+}
+
+/// The hosts of the routes, and those that they [call](routes_to), without duplicates.
+pub(super) fn related_hosts(routes: &Routes) -> Box<[String]> {
+    let all: BTreeSet<_> = hosts(routes).into_iter().chain(called_hosts(routes)).collect();
+    all.into_iter().map(str::to_owned).collect()
+}
+
+fn called_hosts(routes: &Routes) -> impl Iterator<Item = &str> {
+    let revoked = routes.http.iter().flat_map(HttpRoute::closures).flat_map(|closed| &closed.revoked_hosts);
+    routes.backends().filter_map(Backend::destination).map(|to| &to.host).chain(revoked).map(String::as_str)
 }
 
 /// Describes the routes with a backend that the resource `id` names. So a delegate and a canary are described by

@@ -76,6 +76,11 @@ pub(crate) fn encode(listeners: &[Confined<Listener>], context: &MeshContext, pr
     encoded
 }
 
+/// Encodes only the server names of a listener that shares its filters.
+pub(crate) fn server_names(listener: &Confined<Listener>, context: &MeshContext, proxy: &Proxy) -> Vec<wire::Listener> {
+    ListenerEncoder { listener, settings: Settings::of(listener), context, proxy }.server_names()
+}
+
 /// Moves the filter chains of a pod's ports into the listener for all other ports, which has no port here.
 fn merge_ports(mut ports: Vec<(Option<u16>, wire::Listener)>) -> Option<wire::Listener> {
     let (_, mut merged) = ports.remove(ports.iter().position(|(port, _)| port.is_none())?);

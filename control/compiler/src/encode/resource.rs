@@ -72,6 +72,13 @@ impl EncodedResource {
 #[derive(Debug, Default, derive_more::Deref)]
 pub struct ResourceMap(OrderedMap<Arc<str>, Arc<EncodedResource>>);
 
+impl ResourceMap {
+    /// Its own resource, if that is equal to `new`. So an unchanged resource keeps its version, and is not held twice.
+    pub(crate) fn unless_changed(&self, new: Arc<EncodedResource>) -> Arc<EncodedResource> {
+        self.get(&new.name).filter(|old| old.body == new.body).cloned().unwrap_or(new)
+    }
+}
+
 /// All resources of one type for one proxy. Some are shared with other proxies. No name is in both parts.
 #[derive(Clone, Debug, Default)]
 pub struct Resources {
@@ -107,6 +114,19 @@ pub fn named(
     let removed = earlier.keys().map(|name| (name.clone(), None));
     let added = resources.into_iter().map(|resource| (resource.name.clone(), Some(resource)));
     replaced(&earlier, removed.chain(added).collect())
+}
+
+/// The resources of `lower` and of `upper`, which wins if both have a name. The cost does not depend on the size of
+/// `lower`. Those of `upper` that did not change are taken from `earlier`.
+pub(crate) fn overlaid(
+    lower: &Arc<ResourceMap>,
+    upper: impl IntoIterator<Item = Arc<EncodedResource>>,
+    earlier: Option<&Arc<ResourceMap>>,
+) -> Arc<ResourceMap> {
+    let earlier = earlier.cloned().unwrap_or_default();
+    let all =
+        replaced(lower, upper.into_iter().map(|new| (new.name.clone(), Some(earlier.unless_changed(new)))).collect());
+    if all.differences(&earlier, Arc::ptr_eq).is_empty() { earlier } else { all }
 }
 
 /// Replaces some resources of `earlier`. `None` removes one. Without a difference, the result is the same allocation.

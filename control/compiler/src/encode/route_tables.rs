@@ -81,15 +81,15 @@ impl EncodedVirtualHost {
 }
 
 /// The RDS resource with these settings. It has the virtual hosts, or says that they come by VHDS.
-pub(crate) fn table(
+pub(crate) fn table<'a>(
     mut settings: RouteConfiguration,
-    hosts: &[Arc<EncodedVirtualHost>],
+    hosts: impl Iterator<Item = &'a Arc<EncodedResource>> + Clone,
     uses_vhds: bool,
     revision: Revision,
 ) -> Arc<EncodedResource> {
     settings.vhds = uses_vhds.then(|| Vhds { config_source: Some(from_ads()) });
     let mut body = any(&settings);
-    let hosts = hosts.iter().filter(|_| !uses_vhds).map(|host| &host.resource.body.value);
+    let hosts = hosts.filter(|_| !uses_vhds).map(|host| &host.body.value);
     body.value.reserve_exact(hosts.clone().map(|host| encoding::bytes::encoded_len(VIRTUAL_HOSTS_FIELD, host)).sum());
     hosts.for_each(|host| encoding::bytes::encode(VIRTUAL_HOSTS_FIELD, host, &mut body.value));
     EncodedResource::of_body(&settings.name, body, revision)

@@ -10,7 +10,7 @@ use super::{Mesh, Read};
 /// from `before`, in any number of steps.
 pub fn affected_agents(before: &Mesh, after: &Mesh) -> Option<BTreeSet<String>> {
     let mut namespaces = BTreeSet::new();
-    for part in after.changes.since(&before.changes)?.parts {
+    for part in after.changes.since(before.changes.generation())?.parts {
         match part {
             // An entry may name a proxy of another namespace.
             Read::Kind(Kind::RegistrationEntry) => return None,

@@ -1,5 +1,6 @@
 //! Resolves the references of Gateway API resources: where routes attach, and which listeners are programmed.
 
+mod attached_routes;
 mod attachment;
 mod backend_tls;
 mod ca_certificates;
@@ -18,6 +19,7 @@ use resources::{
 
 use super::{Host, Mesh, ServiceRegistry, Snapshot, namespace_trust::is_by_tenant, visibility};
 
+pub(super) use attached_routes::AttachedRoutes;
 pub(crate) use attachment::NO_BACKEND;
 pub(crate) use backend_tls::{
     BackendTls, backend_tls, client_certificate, gateway_certificate, policy_ca_certificates,

@@ -10,6 +10,7 @@ use super::{
     cluster_addresses::ClusterAddresses,
     clusterset,
     destination_rules::{Caller, DestinationRules},
+    gateway_api::AttachedRoutes,
     gateway_service_accounts::GatewayServiceAccounts,
     host_names::HostNames,
     hosts::declared_hosts,
@@ -35,6 +36,7 @@ pub struct Mesh {
     pub(crate) cluster_addresses: Arc<ClusterAddresses>,
     pub(crate) gateway_service_accounts: Arc<GatewayServiceAccounts>,
     pub(crate) quota: Arc<Quota>,
+    pub(super) attached_routes: AttachedRoutes,
     /// The generation in which each part last changed.
     pub(crate) changes: Arc<Changes>,
 }
@@ -52,6 +54,7 @@ impl Mesh {
             cluster_addresses: Arc::default(),
             gateway_service_accounts: Arc::default(),
             quota: Arc::default(),
+            attached_routes: AttachedRoutes::default(),
             changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
         };
         // The indexes hold resources with their effective `exportTo`. If visibility has changed, unchanged resources

@@ -15,7 +15,7 @@ mod header_maps;
 mod host;
 mod owner;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use ingress_nginx::{Annotations, Finding, Reference, Setting, VerifyClient, settings, snippet::Snippet};
 use resources::{
@@ -27,11 +27,12 @@ use resources::{
 };
 
 use super::{
-    Snapshot,
+    ChangeSet, Read, Snapshot,
     gateway_api::{how_to_grant, permit},
+    parents::{certificate_key, host_key, parents},
 };
 
-pub(crate) use backend::{apply_backend_settings, backend_secrets};
+pub(crate) use backend::apply_backend_settings;
 pub(crate) use cache::{IngressCache, MergedHost};
 pub use class::{CLASS_ANNOTATIONS, Class};
 pub(crate) use class::{CONTROLLER_ANNOTATION, Dialect, class_name};
@@ -131,6 +132,33 @@ impl Class<'_> {
         found.extend(self.header_map(settings::ADD_HEADERS).findings);
         found
     }
+}
+
+/// Whether an Ingress of any class has a DNS name: as a host, as an alias, or in `spec.tls`. `*` always counts.
+pub(crate) fn is_named(snapshot: &Snapshot, name: &str) -> bool {
+    let [claiming, listing] = keys_of(name).map(|key| snapshot.attached_index(&key).len());
+    claiming + listing > 0 || name == "*"
+}
+
+/// The DNS names whose Ingresses have changed. Without `changed`, all names that Ingresses have.
+pub(crate) fn changed_names(snapshot: &Snapshot, changed: Option<&ChangeSet>) -> BTreeSet<Arc<str>> {
+    let name_of = |key: &Id| keys_of(&key.name).contains(key).then(|| Arc::from(&*key.name));
+    // The caller has to ask again after each change of an Ingress, so this read counts in both cases.
+    let all = snapshot.all::<Ingress>();
+    match changed {
+        None => {
+            all.flat_map(|(stored, _)| parents(stored)).filter_map(|key| name_of(&key)).chain(["*".into()]).collect()
+        }
+        Some(changed) => {
+            let keys =
+                changed.parts.iter().filter_map(|read| if let Read::Attached(key) = read { Some(key) } else { None });
+            keys.filter_map(name_of).collect()
+        }
+    }
+}
+
+fn keys_of(name: &str) -> [Id; 2] {
+    [host_key(Kind::Ingress, name), certificate_key(name)]
 }
 
 /// Whether a Secret exists and has a certificate with its key.

@@ -13,7 +13,7 @@ type Chunk<K, V> = Arc<Vec<(K, V)>>;
 /// A map from `K` to `V`, ordered by key. No chunk is empty.
 #[derive(Clone)]
 pub struct OrderedMap<K, V> {
-    chunks: Vec<Chunk<K, V>>,
+    chunks: Arc<Vec<Chunk<K, V>>>,
 }
 
 /// The value of a key in the older and the newer of two maps.
@@ -25,7 +25,7 @@ pub(crate) struct Difference<K, V> {
 
 impl<K, V> Default for OrderedMap<K, V> {
     fn default() -> Self {
-        Self { chunks: Vec::new() }
+        Self { chunks: Arc::default() }
     }
 }
 
@@ -88,9 +88,8 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
 
     pub(crate) fn insert(&mut self, key: K, value: V) {
         let index = self.chunk(&key);
-        let Some(chunk) = self.chunks.get_mut(index) else {
-            return self.chunks.push(Arc::new(vec![(key, value)]));
-        };
+        let chunks = Arc::make_mut(&mut self.chunks);
+        let Some(chunk) = chunks.get_mut(index) else { return chunks.push(Arc::new(vec![(key, value)])) };
         let chunk = Arc::make_mut(chunk);
         match chunk.binary_search_by(|(known, _)| known.cmp(&key)) {
             Ok(at) => chunk[at].1 = value,
@@ -99,7 +98,7 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
                 if chunk.len() > CHUNK_MAX {
                     let rest = chunk.split_off(CHUNK_MAX / 2);
                     chunk.shrink_to_fit();
-                    self.chunks.insert(index + 1, Arc::new(rest));
+                    chunks.insert(index + 1, Arc::new(rest));
                 }
             }
         }
@@ -110,12 +109,13 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
         K: std::borrow::Borrow<Q>,
     {
         let index = self.chunk(key);
-        let Some(chunk) = self.chunks.get_mut(index) else { return };
+        let Some(chunk) = self.chunks.get(index) else { return };
         let Ok(at) = chunk.binary_search_by(|(known, _)| known.borrow().cmp(key)) else { return };
-        if chunk.len() == 1 {
-            self.chunks.remove(index);
+        let chunks = Arc::make_mut(&mut self.chunks);
+        if chunks[index].len() == 1 {
+            chunks.remove(index);
         } else {
-            Arc::make_mut(chunk).remove(at);
+            Arc::make_mut(&mut chunks[index]).remove(at);
         }
     }
 
@@ -165,6 +165,18 @@ impl<K: Ord + Clone> OrderedMap<K, usize> {
             self.insert(key, now);
         }
         before == 0 || now == 0
+    }
+
+    /// Adds one reference to each key.
+    pub(crate) fn add_all(&mut self, keys: impl IntoIterator<Item = K>) {
+        for key in keys {
+            self.count(key, 1);
+        }
+    }
+
+    /// The keys that only one of the two maps has.
+    pub(crate) fn symmetric_difference(&self, other: &Self) -> impl Iterator<Item = K> + use<K> {
+        self.differences(other, |_, _| true).into_iter().map(|difference| difference.key)
     }
 }
 

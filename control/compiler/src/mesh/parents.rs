@@ -48,12 +48,13 @@ fn of_gateway_api(stored: &StoredResource) -> Vec<Id> {
     }
 }
 
-/// What an Ingress attaches to besides the hosts that it claims: the Services of its backends, and `*` for a default
-/// backend.
+/// What an Ingress attaches to besides the hosts that it claims: the Services of its backends, the names of its
+/// certificates, and `*` for a default backend.
 fn of_ingress(id: &Id, ingress: &Ingress) -> Vec<Id> {
     let services = ingress.backends().filter_map(|(_, backend)| backend.service.as_ref());
     let services = services.map(|service| Id::new(Kind::Service, &id.namespace, &service.name));
-    services.chain(ingress.default_backend.is_some().then(|| host_key(Kind::Ingress, "*"))).collect()
+    let certified = ingress.tls.iter().flat_map(|tls| &tls.hosts).map(|name| certificate_key(name));
+    services.chain(certified).chain(ingress.default_backend.is_some().then(|| host_key(Kind::Ingress, "*"))).collect()
 }
 
 /// The Service that a `Rollout` or `RolloutState` attaches to.
@@ -76,4 +77,9 @@ pub(super) fn instance_names_key(service: &Id) -> Id {
 /// resource has it.
 pub(super) fn host_key(kind: Kind, host: &str) -> Id {
     Id { kind, namespace: String::new(), name: host.to_owned() }
+}
+
+/// The key under which the snapshot indexes the Ingresses that list a name in `spec.tls`.
+pub(super) fn certificate_key(name: &str) -> Id {
+    host_key(Kind::Secret, name)
 }

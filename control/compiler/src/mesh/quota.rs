@@ -10,15 +10,14 @@ use model::Source;
 use resources::Id;
 use types::{Regex, RegexUse};
 
-use super::{ByAge, OrderedMap, Read, ReadSet, record_read};
+use super::{ByAge, Collection, OrderedMap, Read, record_read};
 
 /// The cost of the tenants' resources in each namespace. A clone shares most of its memory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Quota {
     pub(crate) namespaces: OrderedMap<String, NamespaceQuota>,
-    /// The resources whose measurements have read each part of the configuration. `None` is only the lower bound of a
-    /// search.
-    pub(crate) readers: OrderedMap<(Read, Option<Id>), ()>,
+    /// What the measurement of each resource has read.
+    pub(crate) readers: Collection<Id>,
 }
 
 /// The resources of one namespace that count in its quota.
@@ -47,7 +46,6 @@ pub(crate) struct Measurement {
     pub(crate) protects: bool,
     /// The regular expressions of the routes. They are only parsed, so `served` and `closed` lack their compiled size.
     pub(crate) regexes: BTreeMap<(RegexUse, String), RegexCopies>,
-    pub(crate) reads: ReadSet,
     /// Set for a resource without routes.
     pub(crate) usage: Option<Usage>,
 }

@@ -12,8 +12,9 @@
 
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, BTreeSet, HashMap},
-    hash::{BuildHasher, Hash, RandomState},
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+    hash::{BuildHasher, RandomState},
     sync::{Arc, LazyLock, OnceLock},
 };
 
@@ -41,6 +42,8 @@ pub(crate) enum Read {
     ClientCertificates,
     /// The routes, listener sets and policies that name a resource as their parent.
     Attached(Id),
+    /// The number of routes of each listener of a Gateway or listener set.
+    AttachedRoutes(Id),
     /// The listener sets of a Gateway, without its other attachments. So a route changes nothing that depends only on
     /// its Gateway's listeners.
     ListenerSets(Id),
@@ -88,8 +91,33 @@ pub(crate) enum Read {
 /// The hash of reads is keyed, since proxies choose some of the names.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
+impl Read {
+    /// The name of a [`Self::Host`].
+    pub(super) fn host(&self) -> Option<&str> {
+        if let Self::Host(name) = self { Some(name) } else { None }
+    }
+
+    /// Identifies equal reads within this process.
+    pub(super) fn fingerprint(&self) -> u64 {
+        HASHER.hash_one(self)
+    }
+}
+
+/// So many reads that a [`ReadSet`] refers to them, and does not copy them. A change is looked up in their index.
+pub(crate) trait IndexedReads: Debug + Send + Sync {
+    /// Whether any of the reads has changed.
+    fn is_affected_by(&self, changed: &ChangeSet) -> bool;
+}
+
 thread_local! {
-    static RECORD: RefCell<Option<BTreeSet<Read>>> = const { RefCell::new(None) };
+    static RECORD: RefCell<Option<Record>> = const { RefCell::new(None) };
+}
+
+/// What the running computation has read so far.
+#[derive(Default)]
+struct Record {
+    reads: BTreeSet<Read>,
+    indexed: Vec<Arc<dyn IndexedReads>>,
 }
 
 /// Everything that a computation has read.
@@ -99,18 +127,28 @@ pub struct ReadSet(Arc<SortedReads>);
 #[derive(Debug, Default)]
 struct SortedReads {
     reads: Box<[Read]>,
+    indexed: Box<[Arc<dyn IndexedReads>]>,
     fingerprint: OnceLock<u64>,
+}
+
+impl From<Record> for ReadSet {
+    fn from(Record { reads, indexed }: Record) -> Self {
+        let reads = reads.into_iter().collect();
+        Self(Arc::new(SortedReads { reads, indexed: indexed.into(), fingerprint: OnceLock::new() }))
+    }
 }
 
 impl From<BTreeSet<Read>> for ReadSet {
     fn from(reads: BTreeSet<Read>) -> Self {
-        Self(Arc::new(SortedReads { reads: reads.into_iter().collect(), fingerprint: OnceLock::new() }))
+        Record { reads, indexed: Vec::new() }.into()
     }
 }
 
-/// Whether `read` would add nothing to `record`.
-fn is_implied(read: &Read, record: &BTreeSet<Read>) -> bool {
-    matches!(read, Read::Host(_)) && record.first() == Some(&Read::AnyHost) || record.contains(read)
+impl Record {
+    /// Whether `read` would add nothing.
+    fn implies(&self, read: &Read) -> bool {
+        matches!(read, Read::Host(_)) && self.reads.first() == Some(&Read::AnyHost) || self.reads.contains(read)
+    }
 }
 
 /// Records that the running computation reads something.
@@ -121,33 +159,42 @@ pub(crate) fn record_read(read: impl FnOnce() -> Read) {
     }
 }
 
+/// Records that the running computation depends on all of these reads.
+pub(crate) fn record_indexed(reads: Arc<dyn IndexedReads>) {
+    RECORD.with_borrow_mut(|record| record.as_mut().map(|record| record.indexed.push(reads)));
+}
+
 fn is_recording() -> bool {
     RECORD.with_borrow(Option::is_some)
 }
 
 fn insert_read(read: Read) {
     RECORD.with_borrow_mut(|record| {
-        if let Some(record) = record.as_mut().filter(|record| !is_implied(&read, record)) {
-            record.insert(read);
+        if let Some(record) = record.as_mut().filter(|record| !record.implies(&read)) {
+            record.reads.insert(read);
         }
     });
 }
 
 /// Computes something, and records what that reads. The reads also count for an enclosing computation.
 pub fn recording<T>(compute: impl FnOnce() -> T) -> (T, ReadSet) {
+    let (result, reads) = recording_apart(compute);
+    reads.record_read();
+    (result, reads)
+}
+
+/// As [`recording`], but the caller has to make an enclosing computation depend on the reads in another way.
+pub(crate) fn recording_apart<T>(compute: impl FnOnce() -> T) -> (T, ReadSet) {
     /// Restores the outer read set, also after a panic.
-    struct Outer(Option<BTreeSet<Read>>);
+    struct Outer(Option<Record>);
     impl Drop for Outer {
         fn drop(&mut self) {
             RECORD.set(self.0.take());
         }
     }
-    let outer = Outer(RECORD.replace(Some(BTreeSet::new())));
+    let _outer = Outer(RECORD.replace(Some(Record::default())));
     let result = compute();
-    let reads = ReadSet::from(RECORD.take().unwrap_or_default());
-    drop(outer);
-    reads.record_read();
-    (result, reads)
+    (result, RECORD.take().unwrap_or_default().into())
 }
 
 impl ReadSet {
@@ -155,25 +202,47 @@ impl ReadSet {
     pub(crate) fn record_read(&self) {
         RECORD.with_borrow_mut(|record| {
             let Some(record) = record else { return };
-            for read in self.iter() {
-                if !is_implied(read, record) {
-                    record.insert(read.clone());
+            for read in self.listed() {
+                if !record.implies(read) {
+                    record.reads.insert(read.clone());
                 }
             }
+            record.indexed.extend_from_slice(&self.0.indexed);
         });
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Read> {
+    /// The reads that are not [indexed](IndexedReads).
+    pub(crate) fn listed(&self) -> impl Iterator<Item = &Read> {
         self.0.reads.iter()
     }
 
+    /// The same set without its [indexed](IndexedReads) reads.
+    pub(crate) fn without_indexed(&self) -> Self {
+        self.listed().cloned().collect::<BTreeSet<_>>().into()
+    }
+
+    pub(crate) fn has_indexed(&self) -> bool {
+        !self.0.indexed.is_empty()
+    }
+
+    /// Whether a read is among the [listed](Self::listed) ones.
     pub(crate) fn contains(&self, read: &Read) -> bool {
         self.0.reads.binary_search(read).is_ok()
     }
 
-    /// Identifies equal sets within this process.
+    /// Whether any of the reads has changed.
+    pub(crate) fn is_affected_by(&self, changed: &ChangeSet) -> bool {
+        changed.parts.iter().any(|read| self.contains(read))
+            || changed.covers_any(self.listed().filter_map(Read::host))
+            || self.0.indexed.iter().any(|reads| reads.is_affected_by(changed))
+    }
+
+    /// Identifies equal sets within this process. Indexed reads count by their address.
     pub(crate) fn fingerprint(&self) -> u64 {
-        *self.0.fingerprint.get_or_init(|| HASHER.hash_one(&self.0.reads))
+        *self.0.fingerprint.get_or_init(|| {
+            let addresses: Vec<_> = self.0.indexed.iter().map(|reads| Arc::as_ptr(reads).addr()).collect();
+            HASHER.hash_one((&self.0.reads, addresses))
+        })
     }
 }
 
@@ -183,7 +252,9 @@ pub(crate) struct Changes {
     generation: u64,
     /// The generation of the last full invalidation.
     all: u64,
-    parts: OrderedMap<Read, u64>,
+    parts: OrderedMap<Arc<Read>, u64>,
+    /// The same parts, in the order of their generations. `None` is only the lower bound of a search.
+    log: OrderedMap<(u64, Option<Arc<Read>>), ()>,
     /// The generation in which the hosts that a wildcard covers last changed.
     patterns: BTreeMap<String, u64>,
 }
@@ -205,11 +276,18 @@ impl Changes {
     }
 
     pub(crate) fn change(&mut self, read: Read) {
+        let last = self.parts.get(&read).copied().unwrap_or(self.all);
+        if last == self.generation {
+            return;
+        }
         match read {
             Read::Host(_) => self.change(Read::AnyHost),
             Read::Workloads(_) => self.change(Read::AnyWorkloads),
             _ => {}
         }
+        let read = Arc::new(read);
+        self.log.remove(&(last, Some(read.clone())));
+        self.log.insert((self.generation, Some(read.clone())), ());
         self.parts.insert(read, self.generation);
     }
 
@@ -227,14 +305,12 @@ impl Changes {
         *self = Self { generation: self.generation, all: self.generation, ..Self::default() };
     }
 
-    /// Whether [`Self::last`] knows every change between the generation `since` and this one.
-    pub(crate) fn are_tracked_since(&self, since: u64) -> bool {
-        (self.all..=self.generation).contains(&since)
-    }
-
-    /// Whether nothing of `reads` has changed after `since`.
+    /// Whether nothing of `reads` has changed after the generation `since`.
     pub(crate) fn are_current(&self, reads: &ReadSet, since: u64) -> bool {
-        since >= self.all && reads.iter().all(|read| self.last(read) <= since)
+        if reads.has_indexed() {
+            return self.since(since).is_some_and(|changed| !reads.is_affected_by(&changed));
+        }
+        since >= self.all && reads.listed().all(|read| self.last(read) <= since)
     }
 
     /// The generation in which a part last changed by itself.
@@ -246,14 +322,13 @@ impl Changes {
         covering.map(|(_, at)| *at).fold(own, u64::max)
     }
 
-    /// What has changed since the generation of `earlier`. `None` if that is everything.
-    pub(crate) fn since(&self, earlier: &Self) -> Option<ChangeSet> {
-        if self.all > earlier.generation {
+    /// What has changed after an earlier generation. `None` if that may be everything.
+    pub(crate) fn since(&self, earlier: u64) -> Option<ChangeSet> {
+        if !(self.all..=self.generation).contains(&earlier) {
             return None;
         }
-        let parts = self.parts.differences(&earlier.parts, PartialEq::eq).into_iter().map(|changed| changed.key);
-        let patterns =
-            self.patterns.iter().filter(|(_, at)| **at > earlier.generation).map(|(pattern, _)| pattern.clone());
+        let parts = self.log.from(&(earlier + 1, None)).filter_map(|((_, read), ())| read.as_deref().cloned());
+        let patterns = self.patterns.iter().filter(|(_, at)| **at > earlier).map(|(pattern, _)| pattern.clone());
         Some(ChangeSet { parts: parts.collect(), patterns: patterns.collect() })
     }
 }
@@ -266,48 +341,10 @@ pub(crate) struct ChangeSet {
     pub(crate) patterns: Vec<String>,
 }
 
-/// The reverse index of read sets: finds the computations that a change affects, without visiting the others.
-#[derive(Debug)]
-pub(crate) struct ReadSetIndex<K> {
-    pub(super) reads: HashMap<K, ReadSet>,
-    /// The hash of each read, with its reader. Most reads have one reader, so a set for each would be mostly empty.
-    /// A collision only repeats a computation. No entry has `None`, which is the lower bound of a lookup.
-    readers: BTreeSet<(u64, Option<K>)>,
-}
-
-impl<K> Default for ReadSetIndex<K> {
-    fn default() -> Self {
-        Self { reads: HashMap::new(), readers: BTreeSet::new() }
-    }
-}
-
-impl<K: Clone + Ord + Hash> ReadSetIndex<K> {
-    /// Adds a computation that is not in the index.
-    pub(crate) fn insert(&mut self, key: K, reads: ReadSet) {
-        for read in reads.iter() {
-            self.readers.insert((HASHER.hash_one(read), Some(key.clone())));
-        }
-        self.reads.insert(key, reads);
-    }
-
-    pub(crate) fn remove(&mut self, key: &K) {
-        let Some(reads) = self.reads.remove(key) else { return };
-        for read in reads.iter() {
-            self.readers.remove(&(HASHER.hash_one(read), Some(key.clone())));
-        }
-    }
-
-    /// The computations that have read any of `changed`.
-    pub(crate) fn of(&self, changed: &ChangeSet) -> BTreeSet<K> {
-        let named = changed.parts.iter().map(|read| HASHER.hash_one(read)).flat_map(|hash| {
-            self.readers.range((hash, None)..).map_while(move |(other, key)| key.as_ref().filter(|_| *other == hash))
-        });
-        // A wildcard has no entry of its own, so this scans all reads. Such changes are rare.
-        let covered = changed.patterns.iter().flat_map(|pattern| {
-            let is_covered = move |read: &Read| matches!(read, Read::Host(host) if covers(pattern, host));
-            self.reads.iter().filter(move |(_, reads)| reads.iter().any(is_covered)).map(|(key, _)| key)
-        });
-        named.chain(covered).cloned().collect()
+impl ChangeSet {
+    /// Whether one of its wildcards covers any of these hosts. Without a wildcard, no host is visited.
+    pub(crate) fn covers_any<'a>(&self, mut hosts: impl Iterator<Item = &'a str>) -> bool {
+        !self.patterns.is_empty() && hosts.any(|host| self.patterns.iter().any(|pattern| covers(pattern, host)))
     }
 }
 
@@ -324,9 +361,9 @@ mod tests {
         let ((), reads) = recording(|| {
             record_read(|| host("a"));
             let ((), inner) = recording(|| record_read(|| host("b.com")));
-            assert_eq!(inner.iter().count(), 1);
+            assert_eq!(inner.listed().count(), 1);
         });
-        assert_eq!(reads.iter().count(), 2, "the outer computation has read it, too");
+        assert_eq!(reads.listed().count(), 2, "the outer computation has read it, too");
         record_read(|| host("c"));
         let first = Changes::default().next();
         let change = |pattern: &str| {
@@ -341,8 +378,8 @@ mod tests {
         }
         let mut all = first.next();
         all.change_all();
-        assert!(!all.are_current(&reads, first.generation()) && all.since(&first).is_none());
-        let changed = change("c").since(&first).expect("not everything");
+        assert!(!all.are_current(&reads, first.generation()) && all.since(first.generation()).is_none());
+        let changed = change("c").since(first.generation()).expect("not everything");
         assert_eq!((changed.parts, changed.patterns), (vec![Read::AnyHost, host("c")], vec![]));
     }
 }

@@ -22,7 +22,7 @@ use resources::{
 use types::{ClusterDomain, Revision};
 
 use super::{
-    OrderedMap, Read,
+    ChangeSet, OrderedMap, Read,
     attachments::{Attached, Attachments},
     ordered_map::Difference,
     record_read,
@@ -260,6 +260,17 @@ impl Snapshot {
             record_read(|| Read::Kind(*kind));
         }
         self.kinds.values().flat_map(|of_kind| of_kind.values())
+    }
+
+    /// The resources that were created or updated in `changed`. Without it, all resources. No read is recorded for a
+    /// later change.
+    pub(crate) fn changed<'a>(
+        &'a self,
+        changed: Option<&'a ChangeSet>,
+    ) -> impl Iterator<Item = &'a Arc<StoredResource>> {
+        let parts = changed.into_iter().flat_map(|changed| &changed.parts);
+        let some = parts.filter_map(|read| if let Read::Resource(id) = read { self.peek(id) } else { None });
+        some.chain(self.kinds.values().take_while(move |_| changed.is_none()).flat_map(|of_kind| of_kind.values()))
     }
 
     /// All resources of one kind, ordered by namespace and name.

@@ -5,8 +5,6 @@
 //!   `Accepted` and `ResolvedRefs`, a `Rollout` also `Promoted`, and a security policy from Kubernetes also `Enforced`.
 //!   For exports, see [`super::export_conditions`].
 
-use std::{cell::RefCell, collections::HashMap};
-
 use resources::{
     FieldError, Id, Kind, ROOT_NAMESPACE, Record, Spec, StoredResource,
     kinds::{
@@ -23,10 +21,9 @@ use crate::{
     compile::CompiledMesh,
     confine::closures,
     mesh::{
-        ReadSet,
+        Memo,
         gateway_api::Resolver,
         policies::{applies_to, selector_applies_to},
-        recording,
     },
     translate::{Translator, field_error},
 };
@@ -37,13 +34,13 @@ pub struct Conditions<'a> {
     compiled: &'a CompiledMesh,
     translator: Translator<'a>,
     /// The results of the checks that cover all resources of a kind, with what they have read.
-    of_kinds: RefCell<HashMap<Kind, (References, ReadSet)>>,
+    of_kinds: Memo<Kind, References>,
 }
 
 impl<'a> Conditions<'a> {
     /// Prepares to compute statuses in `compiled`. Each status is computed only when it is requested.
     pub fn new(compiled: &'a CompiledMesh) -> Self {
-        Self { compiled, translator: Translator::new(compiled), of_kinds: RefCell::default() }
+        Self { compiled, translator: Translator::new(compiled), of_kinds: Memo::default() }
     }
 
     /// The `status` of a record, without its owner.
@@ -77,10 +74,7 @@ impl<'a> Conditions<'a> {
             return status.unwrap_or_else(|| json!({}));
         }
         let check = |target| References::default().check(&self.translator, self.compiled.trust_domain(), [&target]);
-        let mut of_kinds = self.of_kinds.borrow_mut();
-        let (of_kind, reads) =
-            of_kinds.entry(id.kind).or_insert_with(|| recording(|| check(CheckTarget::Kind(id.kind))));
-        reads.record_read();
+        let of_kind = self.of_kinds.get(id.kind, || check(CheckTarget::Kind(id.kind)));
         let own = check(CheckTarget::Resource(id.clone()));
         let messages = |lists: &[&Vec<FieldError>]| -> Vec<String> {
             let errors = lists.iter().copied().flatten().filter(|error| error.id == *id);

@@ -10,7 +10,7 @@ use types::TrustDomain;
 use super::references::{CheckTarget, References};
 use crate::{
     erased::Erased,
-    mesh::{Mesh, Read, ReadSetIndex, recording},
+    mesh::{Collection, Mesh, Read, recording},
     translate::Translator,
 };
 
@@ -19,7 +19,7 @@ use crate::{
 pub struct Dependents {
     mesh: Erased<Mesh>,
     pub(super) trust_domain: TrustDomain,
-    readers: ReadSetIndex<CheckTarget>,
+    readers: Collection<CheckTarget>,
 }
 
 impl Dependents {
@@ -27,7 +27,7 @@ impl Dependents {
     pub fn new(mesh: Mesh, trust_domain: &TrustDomain) -> Self {
         let all = CheckTarget::all(&mesh).collect();
         let mut this =
-            Self { mesh: Erased::new(mesh), trust_domain: trust_domain.clone(), readers: ReadSetIndex::default() };
+            Self { mesh: Erased::new(mesh), trust_domain: trust_domain.clone(), readers: Collection::default() };
         this.record(all);
         this
     }
@@ -46,10 +46,10 @@ impl Dependents {
 
     /// The checks that may have another result in `later`.
     pub(super) fn affected(&self, later: &Mesh) -> BTreeSet<CheckTarget> {
-        let Some(changed) = later.changes.since(&self.mesh.changes) else {
+        let Some(changed) = later.changes.since(self.mesh.changes.generation()) else {
             return CheckTarget::all(&self.mesh).chain(CheckTarget::all(later)).collect();
         };
-        let mut affected = self.readers.of(&changed);
+        let mut affected = self.readers.readers_of(&changed);
         for part in changed.parts {
             // A new resource has no recorded reads yet, so a changed resource is always checked itself.
             if let Read::Resource(id) = part {
@@ -68,9 +68,9 @@ impl Dependents {
             // A changed resource is always checked. So most resources need no entry.
             let is_own =
                 |read: &Read| matches!((read, &target), (Read::Resource(id), CheckTarget::Resource(own)) if id == own);
-            let others: BTreeSet<_> = reads.iter().filter(|read| !is_own(read)).cloned().collect();
+            let others: BTreeSet<_> = reads.listed().filter(|read| !is_own(read)).cloned().collect();
             if !others.is_empty() {
-                self.readers.insert(target, others.into());
+                self.readers.insert(target, (), &others.into());
             }
         }
     }

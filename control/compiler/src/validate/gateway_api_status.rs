@@ -210,7 +210,7 @@ impl<'a> StatusBuilder<'a> {
         }
         let kinds: Vec<_> =
             spec.route_kinds().iter().map(|kind| json!({ "group": GROUP, "kind": kind.name() })).collect();
-        let routes = self.resolver.routes_of_listener(listener.parent.id, spec).len();
+        let routes = self.resolver.mesh.attached_routes(listener.parent.id, &spec.name);
         json!({ "name": spec.name, "supportedKinds": kinds, "attachedRoutes": routes, "conditions": conditions })
     }
 

@@ -17,7 +17,7 @@ use std::{
 };
 
 use chrono::{SecondsFormat, Utc};
-use compiler::{CompiledMesh, StaleResults};
+use compiler::{Collection, CompiledMesh};
 use futures_util::{StreamExt, future::OptionFuture, stream};
 use kube::{
     Api, Client,
@@ -107,7 +107,7 @@ pub(super) async fn run(
     let mut writer = StatusWriter {
         context,
         state,
-        stale: StaleResults::default(),
+        stale: Collection::default(),
         objects: BTreeMap::new(),
         unsettled: BTreeSet::new(),
     };
@@ -152,7 +152,7 @@ pub(super) async fn run(
 struct StatusWriter<'a> {
     context: &'a Context,
     state: &'a Mutex<State>,
-    stale: StaleResults<ObjectKey>,
+    stale: Collection<ObjectKey>,
     objects: BTreeMap<ObjectKey, Reconciled>,
     /// The objects that wait for proxies, or for which a write has failed.
     unsettled: BTreeSet<ObjectKey>,
@@ -167,7 +167,7 @@ impl StatusWriter<'_> {
     async fn reconcile(&mut self, compiled: Arc<CompiledMesh>, mut view: StatusView) {
         for name in std::mem::take(&mut view.without_status) {
             self.objects.remove(&name);
-            self.stale.set(name, None);
+            self.stale.remove(&name);
         }
         let view = Arc::new(view);
         let Some(plans) = self.plan(compiled, view.clone()).await else {
@@ -176,7 +176,7 @@ impl StatusWriter<'_> {
         let mut writes = Vec::new();
         let mut events = Vec::new();
         for ((name, entry), plan) in view.entries.iter().zip(plans) {
-            self.stale.set(name.clone(), Some(plan.reads));
+            self.stale.insert(name.clone(), (), &plan.reads);
             let known = self.objects.entry(name.clone()).or_default();
             let since = known.waiting_since(entry).unwrap_or_else(Instant::now);
             known.waiting = plan.awaits_proxies.then_some((entry.generation(), since));

@@ -84,7 +84,7 @@ mod tests {
             certificate("other", "b.example.com: t.k"),
         ];
         let compiled = CompiledMesh::new(mesh(&text.concat()), &trust_domain(), None);
-        let tables = Gateways { compiled: &compiled, proxy: &gateway() }.route_tables(None).tables;
+        let tables: Vec<_> = Gateways { compiled: &compiled, proxy: &gateway() }.route_tables(None).tables().collect();
         let table: proto::envoy::config::route::v3::RouteConfiguration =
             filters::protobuf::unpack(&tables[0].body).unwrap();
         let mut found = Vec::new();

@@ -28,7 +28,8 @@ use super::{
     GatewayPort, Gateways, PortServers,
     filter_chains::{FilterChains, misdirected},
     forwarding,
-    table_builder::{Rank, Section, TableBuilder, merged_hosts},
+    sections::{Rank, Section, merged_hosts},
+    table_builder::{TableBuilder, TableParts},
 };
 use crate::{
     encode::{names, tls},
@@ -108,16 +109,16 @@ pub(super) fn hosts_of(
     port: GatewayPort<'_>,
     listener: &Listener<'_>,
     listeners: &[Listener<'_>],
-    builder: &TableBuilder<'_>,
+    parts: &TableParts<'_>,
 ) -> RouteTable {
     let resolver = port.gateways.resolver();
-    let routes = builder.routes_of(listener.owner, Section::Listener(listener.spec.clone().into()), |stored| {
+    let routes = parts.routes_of(listener.owner, Section::Listener(listener.spec.clone().into()), |stored| {
         let route = Route::of(stored).filter(|route| resolver.is_attached(*route, listener.owner, listener.spec))?;
         let routes = port.attach(translate(resolver, route, listener).http);
         let rank = |matched: &HttpMatch| Rank::GatewayApi(Reverse(Precedence::of(matched)));
         Some(routes.into_iter().flat_map(|route| route.ranked(rank)).collect())
     });
-    let mut table = merged_hosts(&[routes]);
+    let mut table = merged_hosts(&[routes], &parts.domains);
     table.retain(|host| owns_host(listener, listeners, host));
     // `*` sorts before all letters.
     let mut wildcards: Vec<_> = table.domains().take_while(|host| host.starts_with('*')).map(str::to_owned).collect();
@@ -152,9 +153,8 @@ pub(super) fn add_chains(port: GatewayPort<'_>, listeners: &[Listener<'_>], chai
 
 /// Adds the route tables of listeners for HTTPS.
 pub(super) fn add_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>], builder: &TableBuilder<'_>) {
-    let misdirected = builder.compile([misdirected()]);
+    let misdirected = port.gateways.pipeline().compile([misdirected()]);
     for listener in listeners.iter().filter(|listener| listener.protocol == ListenerProtocol::Https) {
-        let mut table = hosts_of(port, listener, listeners, builder);
         // A listener that overrides a part of this one's hostname takes those requests from its routes. The other HTTPS
         // listeners get no route here in any case. For those with a hostname, a proxy that shares its filters responds
         // with 421 by itself.
@@ -163,10 +163,14 @@ pub(super) fn add_tables(port: GatewayPort<'_>, listeners: &[Listener<'_>], buil
             other.protocol == listener.protocol && !is_implied
                 || covers(listener.spec.hostname(), other.spec.hostname())
         };
-        for other in listeners.iter().filter(is_relevant) {
-            table.add_if_absent(other.spec.hostname(), || misdirected.clone());
-        }
-        builder.add_table(table_name(port, listener), port.port, table, |_| false);
+        let assemble = |parts: &TableParts<'_>| {
+            let mut table = hosts_of(port, listener, listeners, parts);
+            for other in listeners.iter().filter(is_relevant) {
+                table.add_if_absent(other.spec.hostname(), || misdirected.clone());
+            }
+            table
+        };
+        builder.add_table(table_name(port, listener), port.port, assemble, |_| false);
     }
 }
 

@@ -1,191 +1,294 @@
-//! Keeps the compiled routes of a gateway, and collects its route tables.
+//! Updates the route tables of a gateway, which may have thousands of hosts each.
 //!
-//! A gateway may have thousands of routes in one table. A change compiles only the resources that it affects, and
-//! merges only their hosts again.
+//! Owns: the compiled routes, and the encoded virtual hosts of each table.
+//! In:   for each table, a function that assembles it for some [`Domains`].
+//! Out:  the next version of the tables, which shares all that has not changed with the last one.
+//!
+//! - A change compiles only the resources that it affects, and assembles only the virtual hosts of their domains.
+//! - All virtual hosts of a table are assembled again after a change of a wildcard, or of anything that was read
+//!   outside a collection, such as the Gateway. So code that knows nothing of this is slower, but not wrong.
+//! - The same holds for each change while a tenant has a wildcard in the table. Its confinement spans all hosts.
 
 use std::{
     cell::RefCell,
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
-use model::{CompiledRoute, CompiledRoutes, Feature, HttpRoute, RouteTable, VirtualHost};
-use resources::{
-    Id, StoredResource, intersection,
-    kinds::{api::ApiProduct, gateway_api::ListenerSpec},
-    more_specific,
-};
+use model::{CompiledRoutes, Feature, HttpRoute, RouteTable, VirtualHost};
+use resources::{Id, StoredResource, intersection, kinds::api::ApiProduct, more_specific};
 
-use super::{ExportScope, Gateways, filter_chains::misdirected};
+use super::{
+    Gateways,
+    domains::Domains,
+    filter_chains::misdirected,
+    ingress::IngressRoutes,
+    sections::{Rank, ResourceRoutes, Section, SectionRoutes},
+};
 use crate::{
     compile::{Dependencies, findings::Findings},
     confine::HostOwners,
-    encode::{resource::EncodedResource, route_tables},
-    mesh::{Attached, ByAge, Changes, OrderedMap, Read, ReadSet, record_read, recording},
-    translate::gateway_api::Precedence,
+    encode::{
+        resource::{EncodedResource, ResourceMap, replaced},
+        route_tables,
+    },
+    mesh::{Collection, recording},
 };
 
-/// The position of a route among the routes of its host. The lowest comes first. With equal ranks, the older resource
-/// comes first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Rank {
-    VirtualService { is_catch_all: bool, scope: ExportScope },
-    GatewayApi(Reverse<Precedence>),
-}
-
-/// The part of a Gateway or `ListenerSet` that routes are compiled for. It has all the settings that the routes depend
-/// on.
-#[derive(Debug, PartialEq)]
-pub(super) enum Section {
-    /// Servers of Istio's Gateway on one port.
-    Servers { port: u16, hosts: Vec<String> },
-    /// A listener of the Gateway API.
-    Listener(Box<ListenerSpec>),
-}
-
-/// What one resource adds to a section. Each of the hosts gets all of the routes.
-#[derive(Debug)]
-struct ResourceRoutes {
-    resource: ByAge,
-    hosts: model::Hosts,
-    routes: Box<[(Rank, Arc<CompiledRoute>)]>,
-    /// What the routes were compiled from, besides the resource itself.
-    reads: ReadSet,
-}
-
-/// The routes of all resources for one host.
-#[derive(Clone, Debug)]
-struct HostRoutes {
-    /// The oldest first.
-    resources: Vec<Arc<ResourceRoutes>>,
-    merged: CompiledRoutes,
-}
-
-/// The routes of one section. A clone shares most of its memory.
-#[derive(Clone, Debug, Default)]
-pub(super) struct SectionRoutes {
-    /// The generation of the configuration that they were compiled from, and the resources that were attached then.
-    generation: u64,
-    attached: Attached,
-    resources: OrderedMap<ByAge, Arc<ResourceRoutes>>,
-    hosts: OrderedMap<String, HostRoutes>,
-    /// The reads of all resources, with reference counts.
-    reads: OrderedMap<Read, usize>,
-}
-
-/// The number of a port, whether it has TLS, and a host of Ingresses.
-type IngressKey = (u16, bool, String);
-
-/// The routes from which the tables of a gateway were assembled.
-#[derive(Debug, Default)]
-pub(in crate::compile) struct GatewayRoutes {
-    /// By Gateway or `ListenerSet`.
-    sections: HashMap<Id, Vec<(Section, SectionRoutes)>>,
-    ingress_hosts: HashMap<IngressKey, (CompiledRoutes, Dependencies)>,
-}
+/// The key under which a table has all its virtual hosts, if they cannot be confined one by one.
+const WHOLE_TABLE: &str = "*";
 
 /// One version of the route tables of a gateway.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(in crate::compile) struct GatewayTables {
-    /// The RDS resources.
-    pub(in crate::compile) tables: Vec<Arc<EncodedResource>>,
+    /// By Gateway or `ListenerSet`.
+    sections: HashMap<Id, Vec<(Section, Updated<SectionRoutes>)>>,
+    /// By the number of their port, and whether that has TLS.
+    ingresses: HashMap<(u16, bool), Updated<IngressRoutes>>,
+    tables: BTreeMap<String, Table>,
     /// The VHDS resources of all tables. There are none if the proxy does not use VHDS.
-    pub(in crate::compile) virtual_hosts: Vec<Arc<EncodedResource>>,
+    pub(in crate::compile) virtual_hosts: Arc<ResourceMap>,
     pub(in crate::compile) findings: Findings,
-    /// What the next version can reuse.
-    pub(in crate::compile) routes: GatewayRoutes,
+    /// What was read outside the collections.
+    common: Option<Dependencies>,
+}
+
+/// Compiled routes, with the domains that have changed in their last update.
+type Updated<T> = (T, BTreeSet<Arc<str>>);
+
+#[derive(Clone, Debug, Default)]
+struct Table {
+    /// By domain, or under [`WHOLE_TABLE`].
+    hosts: Collection<Arc<str>, Arc<EncodedHosts>>,
+    is_whole: bool,
+    /// The only virtual host of a table that would otherwise have none.
+    placeholder: Option<Arc<EncodedHosts>>,
+    /// The RDS resource.
+    resource: Option<Arc<EncodedResource>>,
+}
+
+/// What the confinement has left of one virtual host, or of a whole table.
+#[derive(Debug)]
+struct EncodedHosts {
+    resources: Vec<Arc<EncodedResource>>,
+    findings: Findings,
 }
 
 /// Builds one version of the route tables of a gateway.
 pub(super) struct TableBuilder<'a> {
     gateways: Gateways<'a>,
     owners: HostOwners<'a>,
-    earlier: Option<&'a GatewayRoutes>,
+    earlier: &'a GatewayTables,
+    /// Whether nothing has changed that was read outside the collections.
+    is_incremental: bool,
     built: RefCell<GatewayTables>,
+    /// The changed VHDS resources. `None` removes one.
+    changed_hosts: RefCell<BTreeMap<Arc<str>, Option<Arc<EncodedResource>>>>,
 }
 
-impl<'a> TableBuilder<'a> {
-    /// `earlier` has the routes of the last version of the same proxy's tables.
-    pub(super) fn new(gateways: Gateways<'a>, earlier: Option<&'a GatewayRoutes>) -> Self {
-        Self { gateways, owners: HostOwners::of(gateways.compiled, gateways.proxy), earlier, built: RefCell::default() }
+/// What a table is assembled from.
+pub(super) struct TableParts<'a> {
+    builder: &'a TableBuilder<'a>,
+    pub(super) domains: Domains,
+    /// The changed domains of all routes that were asked for.
+    changed: RefCell<BTreeSet<Arc<str>>>,
+}
+
+impl GatewayTables {
+    /// The next version of `earlier`. `add_tables` adds all of its tables.
+    pub(super) fn new(
+        gateways: Gateways<'_>,
+        earlier: Option<&Self>,
+        add_tables: impl FnOnce(&TableBuilder<'_>),
+    ) -> Self {
+        let changes = &gateways.compiled.changes;
+        let none = Self::default();
+        let earlier = earlier.unwrap_or(&none);
+        let common = earlier.common.as_ref().filter(|common| common.is_current(changes));
+        let (built, reads) = recording(|| {
+            // The virtual hosts that are not assembled again still depend on these.
+            common.inspect(|common| common.reads.record_read());
+            let builder = TableBuilder {
+                gateways,
+                owners: HostOwners::of(gateways.compiled, gateways.proxy),
+                earlier,
+                is_incremental: common.is_some(),
+                built: RefCell::new(Self { findings: earlier.findings.clone(), ..Self::default() }),
+                changed_hosts: RefCell::default(),
+            };
+            add_tables(&builder);
+            builder.finish()
+        });
+        Self { common: Some(Dependencies::new(reads.without_indexed(), changes)), ..built }
     }
 
-    pub(super) fn finish(self) -> GatewayTables {
-        self.built.into_inner()
+    /// The RDS resources.
+    pub(in crate::compile) fn tables(&self) -> impl Iterator<Item = Arc<EncodedResource>> {
+        self.tables.values().filter_map(|table| table.resource.clone())
     }
+}
 
-    /// The routes of a section of `parent`. `translate` is called for an attached resource only if that resource, or
-    /// anything that `translate` has read for it, has changed. It returns `None` if the resource does not apply to the
-    /// section. Otherwise all its routes have the same hosts, without duplicates.
+impl TableParts<'_> {
+    /// The routes of a section of `parent`. `translate` returns the routes of an attached resource, which all have the
+    /// same hosts. It returns `None` if the resource does not apply to the section.
     pub(super) fn routes_of(
         &self,
         parent: &Id,
         section: Section,
         translate: impl Fn(&StoredResource) -> Option<Vec<(Rank, HttpRoute)>>,
     ) -> SectionRoutes {
-        let compiled = self.gateways.compiled;
-        let compile_resource = |resource: ByAge| {
-            let ((hosts, routes), reads) = recording(|| {
-                let (ranks, routes): (Vec<_>, Vec<_>) = translate(&resource.0).into_iter().flatten().unzip();
-                let hosts = routes.first().map(|route| route.hosts.clone()).unwrap_or_default();
-                (hosts, ranks.into_iter().zip(self.compile(routes).iter().cloned()).collect())
-            });
-            ResourceRoutes { resource, hosts, routes, reads }
+        let TableBuilder { gateways, earlier, built, .. } = self.builder;
+        let compile = |stored: &StoredResource| {
+            let (translated, reads) = recording(|| translate(stored));
+            // Most routes of a Gateway with many listeners belong to another listener, and need no entry.
+            if translated.is_none() && reads.listed().next().is_none() {
+                return None;
+            }
+            let (ranks, routes): (Vec<_>, Vec<_>) = translated.into_iter().flatten().unzip();
+            let hosts = routes.first().map(|route| route.hosts.clone()).unwrap_or_default();
+            Some(ResourceRoutes {
+                hosts,
+                routes: ranks.into_iter().zip(self.compile(routes).iter().cloned()).collect(),
+            })
         };
-        let earlier =
-            self.earlier.and_then(|all| all.sections.get(parent)?.iter().find(|(known, _)| *known == section));
-        let mut routes = earlier.map(|(_, routes)| routes.clone()).unwrap_or_default();
-        routes.update(compiled.snapshot.attached_index(parent), &compiled.changes, compile_resource);
-        routes.reads.keys().for_each(|read| record_read(|| read.clone()));
-        self.built.borrow_mut().routes.sections.entry(parent.clone()).or_default().push((section, routes.clone()));
-        routes
+        let mut built = built.borrow_mut();
+        let sections = built.sections.entry(parent.clone()).or_default();
+        let index = sections.iter().position(|(known, _)| *known == section).unwrap_or_else(|| {
+            let last = earlier.sections.get(parent).and_then(|all| all.iter().find(|(known, _)| *known == section));
+            let mut routes = last.map(|(_, (routes, _))| routes.clone()).unwrap_or_default();
+            let changed = routes.update(gateways.compiled, parent, compile);
+            sections.push((section, (routes, changed)));
+            sections.len() - 1
+        });
+        self.using(&sections[index].1)
     }
 
-    /// The routes of all Ingresses with one host. They depend on each other, so `translate` makes them together. It is
-    /// called only if something that it has read has changed.
-    pub(super) fn routes_of_host(&self, key: IngressKey, translate: impl FnOnce() -> Vec<HttpRoute>) -> CompiledRoutes {
-        let compiled = self.gateways.compiled;
-        let earlier = self.earlier.and_then(|all| all.ingress_hosts.get(&key));
-        let current = earlier.filter(|(_, dependencies)| dependencies.is_current(&compiled.changes)).cloned();
-        let (routes, dependencies) = current.unwrap_or_else(|| compiled.compile(|| self.compile(translate())));
-        dependencies.reads.record_read();
-        self.built.borrow_mut().routes.ingress_hosts.insert(key, (routes.clone(), dependencies));
-        routes
+    /// The routes of the Ingresses at a port. `update` advances them, and returns the domains that have changed.
+    pub(super) fn ingress_routes(
+        &self,
+        port: (u16, bool),
+        update: impl FnOnce(&mut IngressRoutes) -> BTreeSet<Arc<str>>,
+    ) -> IngressRoutes {
+        let TableBuilder { earlier, built, .. } = self.builder;
+        self.using(built.borrow_mut().ingresses.entry(port).or_insert_with(|| {
+            let mut routes = earlier.ingresses.get(&port).map(|(routes, _)| routes.clone()).unwrap_or_default();
+            let changed = update(&mut routes);
+            (routes, changed)
+        }))
+    }
+
+    fn using<T: Clone>(&self, (routes, changed): &Updated<T>) -> T {
+        self.changed.borrow_mut().extend(changed.iter().cloned());
+        routes.clone()
     }
 
     pub(super) fn compile(&self, routes: impl IntoIterator<Item = HttpRoute>) -> CompiledRoutes {
-        self.gateways.pipeline().compile(routes)
+        self.builder.gateways.pipeline().compile(routes)
+    }
+}
+
+impl TableBuilder<'_> {
+    /// The parts for these domains.
+    pub(super) fn parts(&self, domains: Domains) -> TableParts<'_> {
+        TableParts { builder: self, domains, changed: RefCell::default() }
     }
 
-    /// Adds a table of the listener at `port`. `is_misdirected` says whether another filter chain of the port serves a
-    /// host for which the table has no virtual host.
+    /// Adds a table of the listener at `port`. `assemble` returns at least the virtual hosts that its argument selects.
+    /// `is_misdirected` says whether another filter chain of the port serves a host for which the table has no virtual
+    /// host.
     pub(super) fn add_table(
         &self,
         name: String,
         port: u16,
-        mut table: RouteTable,
+        assemble: impl Fn(&TableParts<'_>) -> RouteTable,
         is_misdirected: impl Fn(&str) -> bool,
     ) {
         let Gateways { compiled, proxy } = self.gateways;
-        for host in self.owners.confine_table(&mut table).iter().filter(|host| is_misdirected(host)) {
-            table.append(host, self.compile([misdirected()]));
+        let mut table = self.earlier.tables.get(&name).cloned().unwrap_or_default();
+        let (mut assembled, marked) = self.changed_part(&table, &assemble).unwrap_or_else(|| {
+            let all = assemble(&self.parts(Domains::All));
+            table.is_whole = self.owners.spans_hosts(&all);
+            let mut marked: BTreeSet<_> = table.hosts.iter().map(|(domain, _)| domain.clone()).collect();
+            marked.extend(all.domains().filter(|_| !table.is_whole).chain([WHOLE_TABLE]).map(Arc::from));
+            (all, marked)
+        });
+        let of_domain = |domain: &Arc<str>| {
+            let single = match (table.is_whole, &**domain) {
+                (false, domain) => assembled.take(domain)?,
+                (true, WHOLE_TABLE) => std::mem::take(&mut assembled),
+                (true, _) => return None,
+            };
+            let mut findings = Findings::default();
+            let hosts = self.confine(single, port, &is_misdirected, &mut findings);
+            Some(self.encode(&name, hosts, findings))
+        };
+        let differences = table.hosts.update(&compiled.changes, |_| marked, of_domain);
+        let is_empty = table.hosts.iter().all(|(_, hosts)| hosts.resources.is_empty());
+        let black_hole = || vec![VirtualHost::new(format!("blackhole:{port}"), vec!["*".to_owned()], [].into())];
+        let placeholder = is_empty.then(|| self.encode(&name, black_hole(), Findings::default()));
+        let removed = std::mem::replace(&mut table.placeholder, placeholder);
+        self.count(differences.iter().filter_map(|one| one.before.as_ref()).chain(&removed), -1);
+        self.count(differences.iter().filter_map(|one| one.after.as_ref()).chain(&table.placeholder), 1);
+        if table.resource.is_none() || !proxy.uses_vhds && !differences.is_empty() {
+            let mut inline: Vec<_> = table.hosts.iter().take_while(|_| !proxy.uses_vhds).collect();
+            inline.sort_by(|(left, _), (right, _)| more_specific(left, right));
+            let hosts = inline.iter().map(|(_, hosts)| *hosts).chain(&table.placeholder).flat_map(|one| &one.resources);
+            let settings = route_tables::settings(name.clone());
+            table.resource = Some(route_tables::table(settings, hosts, proxy.uses_vhds, compiled.revision()));
         }
-        let built = &mut *self.built.borrow_mut();
-        self.report_products(&table, &mut built.findings);
+        self.built.borrow_mut().tables.insert(name, table);
+    }
+
+    /// The domains that have changed in a table, after a table that has at least their virtual hosts. `None` if all
+    /// virtual hosts have to be assembled.
+    fn changed_part(
+        &self,
+        table: &Table,
+        assemble: &impl Fn(&TableParts<'_>) -> RouteTable,
+    ) -> Option<(RouteTable, BTreeSet<Arc<str>>)> {
+        if !self.is_incremental || table.resource.is_none() {
+            return None;
+        }
+        // Assembling no domain shows which routes the table consists of.
+        let parts = self.parts(Domains::Only(BTreeSet::new()));
+        assemble(&parts);
+        let mut changed = parts.changed.into_inner();
+        changed.append(&mut table.hosts.stale(&self.gateways.compiled.changes));
+        if changed.is_empty() {
+            return Some(Default::default());
+        }
+        if table.is_whole || changed.iter().any(|domain| domain.starts_with('*')) {
+            return None;
+        }
+        let part = assemble(&self.parts(Domains::Only(changed.clone())));
+        (!self.owners.spans_hosts(&part)).then_some((part, changed))
+    }
+
+    /// The virtual hosts that the owners of their domains admit, with their names, the most specific first.
+    fn confine(
+        &self,
+        mut table: RouteTable,
+        port: u16,
+        is_misdirected: &impl Fn(&str) -> bool,
+        findings: &mut Findings,
+    ) -> Vec<VirtualHost> {
+        for host in self.owners.confine_table(&mut table).iter().filter(|host| is_misdirected(host)) {
+            table.append(host, self.gateways.pipeline().compile([misdirected()]));
+        }
+        self.report_products(&table, findings);
         let mut hosts = table.into_hosts();
         hosts.sort_by(|left, right| more_specific(&left.domains[0], &right.domains[0]));
         for host in &mut hosts {
             host.name = format!("{}:{port}", host.domains[0]);
         }
-        if hosts.is_empty() {
-            hosts.push(VirtualHost::new(format!("blackhole:{port}"), vec!["*".to_owned()], [].into()));
-        }
-        let vhds_table = proxy.uses_vhds.then_some(&*name);
-        let hosts = self.gateways.pipeline().virtual_hosts(hosts, vhds_table, &mut built.findings);
-        built.virtual_hosts.extend(hosts.iter().filter(|_| proxy.uses_vhds).map(|host| host.resource.clone()));
-        let settings = route_tables::settings(name);
-        built.tables.push(route_tables::table(settings, &hosts, proxy.uses_vhds, compiled.revision()));
+        hosts
+    }
+
+    fn encode(&self, table: &str, hosts: Vec<VirtualHost>, mut findings: Findings) -> Arc<EncodedHosts> {
+        let vhds_table = self.gateways.proxy.uses_vhds.then_some(table);
+        let hosts = self.gateways.pipeline().virtual_hosts(hosts, vhds_table, &mut findings);
+        let resources = hosts.iter().map(|host| self.earlier.virtual_hosts.unless_changed(host.resource.clone()));
+        Arc::new(EncodedHosts { resources: resources.collect(), findings })
     }
 
     /// Reports the products that a gateway without our filters closes or ignores at the hosts of a table. Its filters
@@ -197,89 +300,29 @@ impl<'a> TableBuilder<'a> {
         for (stored, product) in self.gateways.compiled.snapshot.all::<ApiProduct>() {
             if product.hosts.iter().any(|own| table.domains().any(|host| intersection(own, host).is_some())) {
                 let reported = if product.dry_run { &mut findings.ignored } else { &mut findings.unenforced };
-                reported.insert(stored.id().to_string());
+                reported.add_all([stored.id().to_string()]);
             }
         }
     }
-}
 
-impl SectionRoutes {
-    /// Advances to the generation of `changes`, in which the resources of `attached` attach to the parent.
-    fn update(&mut self, attached: Attached, changes: &Changes, compile: impl Fn(ByAge) -> ResourceRoutes) {
-        if !changes.are_tracked_since(self.generation) {
-            *self = Self::default();
+    /// Updates the VHDS resources and the findings of the gateway. A `delta` of 1 adds the hosts, and -1 removes them.
+    fn count<'h>(&self, all: impl Iterator<Item = &'h Arc<EncodedHosts>>, delta: isize) {
+        for hosts in all {
+            self.built.borrow_mut().findings.count(&hosts.findings, delta);
+            let resources = hosts.resources.iter().filter(|_| self.gateways.proxy.uses_vhds);
+            let changes = resources.map(|resource| (resource.name.clone(), (delta > 0).then(|| resource.clone())));
+            self.changed_hosts.borrow_mut().extend(changes);
         }
-        let mut changed_hosts = BTreeMap::new();
-        for key in self.outdated(&attached, changes) {
-            let old = self.resources.get(&key).cloned();
-            self.resources.remove(&key);
-            let new = attached.get(&key).map(|stored| Arc::new(compile(ByAge(stored.clone()))));
-            for (routes, is_added) in old.iter().map(|old| (old, false)).chain(new.iter().map(|new| (new, true))) {
-                for read in routes.reads.iter() {
-                    self.reads.count(read.clone(), if is_added { 1 } else { -1 });
-                }
-                for host in &*routes.hosts {
-                    let known = || self.hosts.get(host).map(|known| known.resources.clone()).unwrap_or_default();
-                    let resources: &mut Vec<_> = changed_hosts.entry(host.clone()).or_insert_with(known);
-                    let at = resources.partition_point(|other| other.resource < key);
-                    if is_added { resources.insert(at, routes.clone()) } else { drop(resources.remove(at)) }
-                }
-            }
-            // Most routes of a Gateway with many listeners belong to another listener, and need no entry.
-            if let Some(new) = new.filter(|new| !new.hosts.is_empty() || new.reads.iter().next().is_some()) {
-                self.resources.insert(new.resource.clone(), new);
-            }
-        }
-        for (host, resources) in changed_hosts {
-            if resources.is_empty() {
-                self.hosts.remove(&host);
-            } else {
-                self.hosts.insert(host, HostRoutes { merged: merged(&resources), resources });
-            }
-        }
-        self.attached = attached;
-        self.generation = changes.generation();
     }
 
-    /// The resources that were added, changed or removed, and the resources that have read something which has changed.
-    fn outdated(&self, attached: &Attached, changes: &Changes) -> BTreeSet<ByAge> {
-        let differences = attached.differences(&self.attached, Arc::ptr_eq);
-        let mut outdated: BTreeSet<_> = differences.into_iter().map(|difference| difference.key).collect();
-        let changed_reads: BTreeSet<_> =
-            self.reads.keys().filter(|read| changes.last(read) > self.generation).collect();
-        if !changed_reads.is_empty() {
-            let readers =
-                self.resources.values().filter(|one| one.reads.iter().any(|read| changed_reads.contains(read)));
-            outdated.extend(readers.map(|one| one.resource.clone()));
+    fn finish(&self) -> GatewayTables {
+        let is_removed = |name: &String| !self.built.borrow().tables.contains_key(name);
+        for (_, table) in self.earlier.tables.iter().filter(|(name, _)| is_removed(name)) {
+            self.count(table.hosts.iter().map(|(_, hosts)| hosts).chain(&table.placeholder), -1);
         }
-        outdated
+        let virtual_hosts = replaced(&self.earlier.virtual_hosts, self.changed_hosts.take());
+        GatewayTables { virtual_hosts, ..self.built.take() }
     }
-}
-
-/// The hosts of some sections. A host that several of them have gets the routes of all.
-pub(super) fn merged_hosts(sections: &[SectionRoutes]) -> RouteTable {
-    let mut hosts: Vec<_> = sections.iter().flat_map(|section| section.hosts.iter()).collect();
-    hosts.sort_by_key(|(host, _)| *host);
-    let routes_of = |same_host: &[(&String, &HostRoutes)]| {
-        if let [(_, only)] = same_host {
-            return only.merged.clone();
-        }
-        let mut resources: Vec<_> = same_host.iter().flat_map(|(_, routes)| &routes.resources).cloned().collect();
-        resources.sort_by(|left, right| left.resource.cmp(&right.resource));
-        merged(&resources)
-    };
-    let mut table = RouteTable::default();
-    for same_host in hosts.chunk_by(|(left, _), (right, _)| left == right) {
-        table.append(same_host[0].0, routes_of(same_host));
-    }
-    table
-}
-
-/// The routes of several resources by their rank. Routes of equal rank keep their order.
-fn merged(resources: &[Arc<ResourceRoutes>]) -> CompiledRoutes {
-    let mut routes: Vec<_> = resources.iter().flat_map(|resource| &resource.routes).collect();
-    routes.sort_by_key(|(rank, _)| *rank);
-    routes.into_iter().map(|(_, route)| route.clone()).collect()
 }
 
 #[cfg(test)]

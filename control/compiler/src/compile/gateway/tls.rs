@@ -16,10 +16,10 @@ use resources::{
 };
 
 use super::{
-    GatewayPort, Gateways, PortListeners, PortServers, allowed_host, auto_passthrough,
+    GatewayPort, Gateways, IngressResources, PortListeners, PortServers, allowed_host, auto_passthrough,
     filter_chains::{FilterChains, misdirected},
     forwarding, gateway_api, server_of,
-    table_builder::TableBuilder,
+    table_builder::{TableBuilder, TableParts},
 };
 use crate::{confine::HostOwners, encode::tls, translate::server_tls};
 
@@ -87,6 +87,7 @@ pub(super) fn chains(
     port: GatewayPort<'_>,
     servers: &PortServers<'_>,
     declared: &PortListeners<'_>,
+    ingresses: &IngressResources,
 ) -> Vec<FilterChain> {
     let (terminating, passthrough_groups): (Vec<_>, Vec<_>) =
         groups(servers).into_iter().partition(ServerGroup::terminates_tls);
@@ -107,7 +108,7 @@ pub(super) fn chains(
     }
     gateway_api::add_chains(port, declared, &mut chains);
     if let Some(ingress) = port.ingress {
-        ingress.add_chains(port, &mut chains);
+        ingresses.add_chains((ingress, port), &owners, &mut chains);
     }
     chains.all
 }
@@ -154,11 +155,14 @@ pub(super) fn add_tables(port: GatewayPort<'_>, servers: &PortServers<'_>, build
     for group in
         groups(servers).iter().filter(|group| group.terminates_tls() && group.protocol == GatewayProtocol::Https)
     {
-        let mut table = port.hosts(&group.servers, builder);
-        reject_stricter_hosts(port, &mut table, group, servers, builder);
+        let assemble = |parts: &TableParts<'_>| {
+            let mut table = port.hosts(&group.servers, parts);
+            reject_stricter_hosts(port, &mut table, group, servers);
+            table
+        };
         let is_of_other_group =
             |host: &str| server_of(servers, host).is_some_and(|server| server.tls() != Some(group.settings));
-        builder.add_table(group.table(port), port.port, table, is_of_other_group);
+        builder.add_table(group.table(port), port.port, assemble, is_of_other_group);
     }
 }
 
@@ -168,7 +172,6 @@ fn reject_stricter_hosts(
     table: &mut RouteTable,
     group: &ServerGroup<'_>,
     servers: &PortServers<'_>,
-    builder: &TableBuilder<'_>,
 ) {
     let own = group.settings;
     let is_stricter = |server: &Server| {
@@ -187,7 +190,7 @@ fn reject_stricter_hosts(
     let rejected = table.domains().filter(|host| server_of(servers, host).is_some_and(is_stricter));
     for host in rejected.map(str::to_owned).collect::<Vec<_>>() {
         table.host(&host).lists.clear();
-        table.append(&host, builder.compile([misdirected()]));
+        table.append(&host, port.gateways.pipeline().compile([misdirected()]));
     }
 }
 

@@ -123,7 +123,7 @@ fn a_proxy_is_not_compiled_from_the_whole_mesh() {
                 Read::Kind(kind) | Read::KindIn(kind, _) => PER_SERVICE_KINDS.contains(&kind.name()),
                 other => matches!(other, Read::Hosts | Read::AnyHost | Read::AnyWorkloads),
             };
-            assert_eq!(config.reads().flat_map(ReadSet::iter).find(is_wide), None);
+            assert_eq!(config.reads().flat_map(ReadSet::listed).find(is_wide), None);
             assert_matches_full(&compiled, &proxy, &config);
         }
     }

@@ -19,7 +19,7 @@ pub(super) fn assert_exact(compiled: &CompiledMesh, proxy: &Proxy, config: &Prox
         let (table, _) = http_proxy_routes(compiled, proxy, &selection, None);
         table.virtual_hosts.iter().map(|host| host.resource.body.clone()).collect::<Vec<_>>()
     };
-    assert_eq!(table(HostSelection::Only(candidates.map(str::to_owned).collect())), table(HostSelection::All));
+    assert_eq!(table(candidates.map(str::to_owned).collect()), table(HostSelection::All));
 
     let referring = contents(config).into_iter().filter(|((kind, _), _)| kind.stage() == Stage::Referring);
     let referring: String = referring.map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();

@@ -114,7 +114,7 @@ impl HostRoutes {
             let mut table = table();
             (table.encode(Pipeline { mesh: compiled, proxy }, &mut findings), table)
         });
-        let called_hosts = findings.hosts.into_iter().filter(|host| host != name).collect();
+        let called_hosts = findings.hosts.keys().filter(|host| *host != name).cloned().collect();
         let new = Self { name: name.to_owned(), virtual_hosts, called_hosts, rest, dependencies };
         let mut hasher = DefaultHasher::new();
         new.bodies().for_each(|body| body.hash(&mut hasher));

@@ -13,7 +13,7 @@ use resources::{
 use crate::{
     compile::CompiledMesh,
     mesh::{
-        ChangeSet, Changes, Read, StaleResults,
+        ChangeSet, Collection, Read,
         destination_rules::MergedRules,
         sidecars::{SidecarScope, sidecar_of},
     },
@@ -25,8 +25,8 @@ use crate::{
 pub(super) struct Differences {
     /// They may be wildcards.
     hosts: BTreeSet<String>,
-    /// The changes up to the configuration that `hosts` is about.
-    changes: Option<Arc<Changes>>,
+    /// The generation of the configuration that `hosts` is about.
+    generation: u64,
 }
 
 impl Differences {
@@ -36,7 +36,7 @@ impl Differences {
         &mut self,
         compiled: &CompiledMesh,
         groups @ [_, narrow]: &[Proxy; 2],
-        shared: &StaleResults<Arc<str>>,
+        shared: &Collection<Arc<str>>,
     ) -> (BTreeSet<Arc<str>>, bool) {
         let snapshot = &compiled.snapshot;
         let [outer, own] =
@@ -55,7 +55,7 @@ impl Differences {
     }
 
     fn update_hosts(&mut self, compiled: &CompiledMesh, groups: &[Proxy; 2]) {
-        let changed = self.changes.replace(compiled.changes.clone()).and_then(|old| compiled.changes.since(&old));
+        let changed = compiled.changes.since(std::mem::replace(&mut self.generation, compiled.changes.generation()));
         // A wildcard rule can affect any host.
         let Some(changed) = changed.filter(|changed| changed.patterns.is_empty()) else {
             let hosts = compiled.host_names.named_in(None).filter(|host| differs(compiled, groups, host));

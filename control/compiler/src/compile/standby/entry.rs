@@ -111,7 +111,7 @@ fn content(compiled: &CompiledMesh, proxy: &Proxy, name: &str) -> (StandbyConten
     let mut content = StandbyContent {
         // The sidecar names the table after the name that its workload has called.
         table: table.encode(String::new(), compiled.revision()).body.value.clone().into(),
-        references: table.findings.hosts.iter().filter(|host| *host != name).cloned().collect(),
+        references: table.findings.hosts.keys().filter(|host| *host != name).cloned().collect(),
         clusters: host.as_ref().map(|host| bodies(&host.clusters)).unwrap_or_default(),
         endpoints: host.as_ref().map(|host| bodies(&host.endpoints)).unwrap_or_default(),
     };

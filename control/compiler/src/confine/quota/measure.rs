@@ -27,7 +27,6 @@ use crate::{
         gateway_api::Resolver,
         namespace_trust::is_by_tenant,
         quota::{Measurement, RegexCopies, RouteCost},
-        recording,
     },
     translate::{Translator, istio},
 };
@@ -51,7 +50,7 @@ pub(super) fn measure(translator: &Translator<'_>, id: &Id, load: RouteLoader) -
         loaded_bytes: 0,
         result: Measurement { hosts: hosts_of(stored), ..Measurement::default() },
     };
-    let (completed, reads) = recording(|| {
+    let mut add_all = || {
         if !stored.spec().is_some_and(VirtualService::is_delegate) {
             return meter.add(stored, copies(translator, stored), |routes| translator.add_routes(stored, routes));
         }
@@ -75,8 +74,8 @@ pub(super) fn measure(translator: &Translator<'_>, id: &Id, load: RouteLoader) -
             meter.add(root, copies(translator, root), |routes| translation.add_http(routes))?;
         }
         Some(())
-    });
-    Measurement { reads, ..completed.map_or_else(|| unbounded(stored), |()| meter.result) }
+    };
+    add_all().map_or_else(|| unbounded(stored), |()| meter.result)
 }
 
 /// The measurement of a resource that is too large to be built. Any of its routes may have a protection.

@@ -4,8 +4,6 @@
 //! change the port's ordinary cluster, but only in the gateways of the class. So rollouts and failover work as for any
 //! route.
 
-use std::collections::BTreeSet;
-
 use ingress_nginx::{BackendProtocol, Finding, settings};
 use resources::{
     GoDuration, Id, Protocol,
@@ -116,9 +114,4 @@ impl ServedIngress<'_> {
             Err(Finding::closing(settings::PROXY_SSL_SECRET.field(), message, ""))
         }))
     }
-}
-
-/// The Secrets with which the gateway of a class calls its backends.
-pub(crate) fn backend_secrets(class: Class<'_>) -> BTreeSet<Id> {
-    class.ingresses().filter_map(|ingress| ingress.backend_secret(class.snapshot)?.ok()).collect()
 }

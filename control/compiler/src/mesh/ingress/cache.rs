@@ -2,12 +2,12 @@
 //!
 //! Each of a thousand Ingresses would otherwise merge the other 999 again.
 
-use std::{cell::RefCell, collections::BTreeMap, ptr, sync::Arc};
+use std::{collections::BTreeMap, ptr, sync::Arc};
 
 use resources::{Id, Kind, kinds::ingress::IngressBackend};
 
 use super::{Class, IngressHost, Location, ServedIngress};
-use crate::mesh::{ReadSet, recording};
+use crate::mesh::Memo;
 
 /// The results for one snapshot, by the name of their class and by their subject.
 #[derive(Default)]
@@ -15,8 +15,6 @@ pub(crate) struct IngressCache<'a> {
     hosts: Memo<(&'a str, &'a str), MergedHost<'a>>,
     services: Memo<(&'a str, Id), Vec<BackendUse<'a>>>,
 }
-
-type Memo<K, V> = RefCell<BTreeMap<K, (Arc<V>, ReadSet)>>;
 
 /// The locations of a host, by Ingress.
 pub(crate) struct MergedHost<'a> {
@@ -43,7 +41,7 @@ impl<'a> IngressCache<'a> {
         let is_stored = stored.is_some_and(|stored| ptr::eq(Arc::as_ptr(stored), ingress.stored));
         let merged = |name| {
             if is_stored {
-                remember(&self.hosts, (class.name, name), || MergedHost::new(IngressHost::new(class, name)))
+                self.hosts.get((class.name, name), || MergedHost::new(IngressHost::new(class, name)))
             } else {
                 Arc::new(MergedHost::new(IngressHost::of(class, name, [ingress].into_iter())))
             }
@@ -54,7 +52,7 @@ impl<'a> IngressCache<'a> {
     /// The distinct ways in which the Ingresses of a class call a Service.
     pub(crate) fn uses_of(&self, class: Class<'a>, namespace: &str, service: &str) -> Arc<Vec<BackendUse<'a>>> {
         let id = Id::new(Kind::Service, namespace, service);
-        remember(&self.services, (class.name, id.clone()), || {
+        self.services.get((class.name, id.clone()), || {
             let mut uses = Vec::<BackendUse<'a>>::new();
             for ingress in class.snapshot.attached(&id).into_iter().filter_map(|stored| class.serve(stored)) {
                 let protocol = ingress.backend_protocol();
@@ -68,14 +66,6 @@ impl<'a> IngressCache<'a> {
             uses
         })
     }
-}
-
-/// Computes a value once. Each caller depends on what that computation has read.
-fn remember<K: Ord, V>(memo: &Memo<K, V>, key: K, compute: impl FnOnce() -> V) -> Arc<V> {
-    let mut memo = memo.borrow_mut();
-    let (value, reads) = memo.entry(key).or_insert_with(|| recording(|| Arc::new(compute())));
-    reads.record_read();
-    value.clone()
 }
 
 impl<'a> MergedHost<'a> {
@@ -115,7 +105,7 @@ impl<'a> MergedHost<'a> {
 mod tests {
     use super::*;
     use crate::{
-        mesh::{Read, parents::host_key},
+        mesh::{Read, parents::host_key, recording},
         testing::mesh,
     };
 

@@ -17,7 +17,12 @@ use resources::{
 };
 
 use super::ServedIngress;
-use crate::mesh::{Snapshot, namespace_trust::has_untrusted_gateways};
+use crate::mesh::{
+    Snapshot,
+    namespace_trust::has_untrusted_gateways,
+    parents::{certificate_key, host_key},
+    recording_apart,
+};
 
 const CONTROLLER: &str = "meshstore.io/ingress-controller";
 /// Overrides the controller of a class, which Kubernetes does not allow to change. The other controller serves the
@@ -201,6 +206,29 @@ impl<'a> Class<'a> {
     /// Its Ingresses, the oldest first.
     pub(crate) fn ingresses(self) -> impl Iterator<Item = ServedIngress<'a>> {
         self.snapshot.oldest_first::<Ingress>().into_iter().filter_map(move |(stored, _)| self.serve(stored))
+    }
+
+    /// Whether it has any Ingress. One of them is enough to show that, so the result depends only on that one.
+    pub(crate) fn has_ingress(self) -> bool {
+        let find = || self.snapshot.all::<Ingress>().find(|(stored, _)| self.serve(stored).is_some());
+        let (found, reads) = recording_apart(find);
+        let Some((stored, _)) = found else {
+            reads.record_read();
+            return false;
+        };
+        self.snapshot.get(stored.id()).and_then(|stored| self.serve(stored)).is_some()
+    }
+
+    /// Its Ingresses that have a name as a host, as an alias or as a redirect, the oldest first.
+    pub(crate) fn claimants(self, name: &str) -> impl Iterator<Item = ServedIngress<'a>> + use<'a> {
+        self.snapshot.attached(&host_key(Kind::Ingress, name)).into_iter().filter_map(move |stored| self.serve(stored))
+    }
+
+    /// Its Ingresses that list a name in `spec.tls`, the oldest first.
+    pub(crate) fn with_certificate_for(self, name: &str) -> Vec<ServedIngress<'a>> {
+        let mut all = self.snapshot.attached(&certificate_key(name));
+        all.sort_by_key(|stored| stored.age());
+        all.into_iter().filter_map(|stored| self.serve(stored)).collect()
     }
 
     /// The hosts that some of its Ingresses route.

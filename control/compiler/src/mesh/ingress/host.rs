@@ -14,15 +14,12 @@ use ingress_nginx::{
     snippet::{AccessRule, Headers, Snippet},
 };
 use resources::{
-    Id, Kind, covers,
+    Id, covers,
     kinds::ingress::{IngressBackend, IngressPath, PathType},
 };
 
 use super::{Class, Dialect, HostOwner, ServedIngress, class::host_names, has_certificate};
-use crate::mesh::{
-    namespace_trust::{is_by_tenant, is_confined_in},
-    parents::host_key,
-};
+use crate::mesh::namespace_trust::{is_by_tenant, is_confined_in};
 
 /// All Ingresses of one class that may use one host.
 pub(crate) struct IngressHost<'a> {
@@ -96,11 +93,7 @@ pub(crate) struct Location<'a> {
 
 impl<'a> IngressHost<'a> {
     pub(crate) fn new(class: Class<'a>, name: &'a str) -> Self {
-        let all = class
-            .snapshot
-            .attached(&host_key(Kind::Ingress, name))
-            .into_iter()
-            .filter_map(|stored| class.serve(stored));
+        let all = class.claimants(name);
         Self::of(class, name, all.filter(|ingress| host_names(ingress.spec, class.dialect).any(|own| own == name)))
     }
 

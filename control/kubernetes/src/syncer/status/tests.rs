@@ -118,13 +118,13 @@ fn a_rejection_is_a_condition_and_an_event() {
 #[test]
 fn a_change_plans_only_the_statuses_that_depend_on_it() {
     let mut state = listed();
-    let mut outdated = StaleResults::default();
+    let mut outdated = Collection::default();
     let mut compiled = None;
     let mut planned_after = |source, object: &Value| {
         let next = compile(&mut state, &[(source, object)], compiled.as_ref());
         let view = state.take_status_view(outdated.advance_to(&next)).unwrap();
         for ((name, _), plan) in view.entries.iter().zip(plan_all(&next, &view, &|_, _| Progress::Complete, "")) {
-            outdated.set(name.clone(), Some(plan.reads));
+            outdated.insert(name.clone(), (), &plan.reads);
         }
         compiled = Some(next);
         view.entries.into_iter().map(|(name, _)| name.name).collect::<Vec<_>>()

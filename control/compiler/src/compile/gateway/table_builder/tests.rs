@@ -101,11 +101,11 @@ fn a_change_compiles_only_the_resources_that_it_affects() {
     let mut compiled_after = |text: &str| {
         compiled = CompiledMesh::new(with(&compiled.snapshot, text), &trust_domain(), Some(&compiled));
         let names = RefCell::new(Vec::new());
-        routes.update(compiled.snapshot.attached_index(&parent), &compiled.changes, |resource| {
-            let name = &resource.0.id().name;
+        routes.update(&compiled, &parent, |stored| {
+            let name = &stored.id().name;
             names.borrow_mut().push(name.clone());
-            let (_, reads) = recording(|| compiled.snapshot.get(&Id::new(resources::Kind::Service, "default", name)));
-            ResourceRoutes { resource, hosts: [].into(), routes: [].into(), reads }
+            compiled.snapshot.get(&Id::new(resources::Kind::Service, "default", name));
+            Some(ResourceRoutes::default())
         });
         names.into_inner()
     };

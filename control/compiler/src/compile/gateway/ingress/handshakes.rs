@@ -1,0 +1,183 @@
+//! Decides what the gateway of a class does with the TLS handshake for each server name.
+
+use std::sync::Arc;
+
+use ingress_nginx::settings;
+use model::{ChainAction, Feature, FilterChain, Source};
+use resources::{
+    Id, StoredResource,
+    kinds::gateway::{ServerTlsSettings, TlsMode},
+};
+use xds::SecretSource;
+
+use super::IngressPort;
+use crate::{
+    compile::gateway::{GatewayPort, forwarding},
+    encode::names,
+    mesh::{
+        Memo,
+        ingress::{HostOwner, IngressHost, has_certificate},
+        namespace_trust::{is_by_tenant, is_confined_in},
+        ownership::claiming_names,
+    },
+    translate::{ingress::access, server_tls, source_of},
+};
+
+/// What a gateway does with TLS for a server name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Handshake {
+    /// The connection goes to the backend of the host with this name.
+    Passthrough(String),
+    /// Without a certificate, the proxy signs one itself.
+    Terminate { certificate: Option<Id>, clients: Option<ClientCas> },
+}
+
+/// How a handshake verifies the certificates of clients.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ClientCas {
+    /// The Secret with the CAs.
+    pub(super) secret: Id,
+    /// Whether a certificate of any other CA is accepted too.
+    accepts_any: bool,
+}
+
+/// What the Ingresses say about one server name.
+#[derive(Default)]
+struct NamedHandshake {
+    /// The namespace that decides about the name.
+    namespace: String,
+    /// The handshake with its author. `None` if the name inherits the handshake of a wildcard.
+    own: Option<(Arc<StoredResource>, Handshake)>,
+}
+
+/// The handshakes at the port for HTTPS.
+pub(super) struct Handshakes<'a> {
+    ingress: IngressPort<'a>,
+    pub(super) port: GatewayPort<'a>,
+    /// Each name asks about the wildcards above it, which may have many Ingresses.
+    wildcards: Memo<String, Option<NamedHandshake>>,
+}
+
+impl ClientCas {
+    /// The name of their SDS secret. It differs from the name of any certificate.
+    pub(super) fn secret_name(&self) -> String {
+        format!("Ingress/{}", names::secret(&self.secret))
+    }
+}
+
+/// The route table of the connections that verify their clients with these CAs.
+pub(super) fn table_name(port: GatewayPort<'_>, clients: Option<&ClientCas>) -> String {
+    let Some(ClientCas { secret, accepts_any }) = clients else { return port.https_table("Ingress") };
+    let mode = if *accepts_any { "unverified" } else { "verified" };
+    port.https_table(&format!("Ingress.{mode}.{}.{}", secret.namespace, secret.name))
+}
+
+impl<'a> Handshakes<'a> {
+    pub(super) fn new(ingress: IngressPort<'a>, port: GatewayPort<'a>) -> Self {
+        Self { ingress, port, wildcards: Memo::default() }
+    }
+
+    /// The handshake of a server name, with the Ingress that has it. `None` if the name needs no filter chain, because
+    /// it gets that of a wildcard.
+    pub(super) fn of(&self, name: &str) -> Option<(Handshake, Source)> {
+        let NamedHandshake { namespace, own } = self.named(name)?;
+        let wider = claiming_names(name).chain(["*".to_owned()]).filter(|wider| wider != name);
+        let wider: Vec<_> = wider.map(|wider| self.wildcards.get(wider.clone(), || self.named(&wider))).collect();
+        let inherited: Vec<_> = wider.iter().filter_map(|wider| Option::as_ref(wider)?.own.as_ref()).collect();
+        // A name without a filter chain gets the chain of a wildcard. That must not be the chain of another
+        // namespace's tenant.
+        let snapshot = self.ingress.class.snapshot;
+        let usable = inherited.iter().position(|(author, _)| !is_confined_in(snapshot, author, &namespace));
+        let mut handshake = match (&own, usable) {
+            (Some((_, own)), _) => own.clone(),
+            (None, Some(0)) => return None,
+            (None, None) if inherited.is_empty() && name != "*" => return None,
+            (None, Some(index)) => inherited[index].1.clone(),
+            (None, None) => Handshake::Terminate { certificate: None, clients: None },
+        };
+        if let Handshake::Terminate { certificate: certificate @ None, .. } = &mut handshake {
+            *certificate = match usable.map(|index| &inherited[index].1) {
+                Some(Handshake::Terminate { certificate: Some(wider), .. }) => Some(wider.clone()),
+                _ => self.default_certificate(),
+            };
+        }
+        let source = own.map_or_else(|| self.ingress.source(), |(author, _)| source_of(author.id()).at("spec.tls"));
+        Some((handshake, source))
+    }
+
+    fn default_certificate(&self) -> Option<Id> {
+        let class = self.ingress.class;
+        class.default_certificate().filter(|secret| has_certificate(class.snapshot, secret))
+    }
+
+    /// What the Ingresses say about a server name. `None` if no Ingress has it.
+    fn named(&self, name: &str) -> Option<NamedHandshake> {
+        let class = self.ingress.class;
+        let mut named = self.ingress.host_with(name).map(|(host, _)| self.of_host(&host));
+        // A wildcard would pass through the connections of all hosts that have the default certificate.
+        if let Some(NamedHandshake { own, .. }) = &mut named {
+            own.take_if(|(_, own)| name.starts_with('*') && matches!(own, Handshake::Passthrough(_)));
+        }
+        if name == "*" {
+            return Some(named.unwrap_or_default());
+        }
+        if named.as_ref().is_some_and(|named| named.own.is_some()) {
+            return named;
+        }
+        let listed = class.with_certificate_for(name).into_iter().find_map(|ingress| {
+            let mut listing =
+                ingress.certificates().filter(|(at, _)| ingress.spec.tls[*at].hosts.iter().any(|one| one == name));
+            let (_, secret) = listing.find(|(_, secret)| has_certificate(class.snapshot, secret))?;
+            let handshake = Handshake::Terminate { certificate: Some(secret), clients: None };
+            HostOwner::of(class, name).yields_to(ingress.stored).then(|| NamedHandshake {
+                namespace: ingress.namespace().to_owned(),
+                own: class.snapshot.get(ingress.stored.id()).cloned().zip(Some(handshake)),
+            })
+        });
+        listed.or(named)
+    }
+
+    fn of_host(&self, host: &IngressHost<'_>) -> NamedHandshake {
+        let snapshot = self.ingress.class.snapshot;
+        let clients = access::client_validation(host, host.decider).ok().flatten().filter(|_| host.name != "*");
+        let clients = clients.map(|one| ClientCas { secret: one.secret, accepts_any: one.certificate.is_unverified });
+        let certificate = host.certificate().filter(|_| host.name != "*" || self.default_certificate().is_none());
+        let handshake = match (self.ingress.translation(self.port, host).passthrough(), certificate, clients) {
+            (Some(_), ..) => Some(Handshake::Passthrough(host.name.to_owned())),
+            (None, None, None) => None,
+            (None, certificate, clients) => Some(Handshake::Terminate { certificate, clients }),
+        };
+        // Several Ingresses may have added to the handshake, so it has the least authority of them.
+        let author = host.deciding().map(|one| one.stored).max_by_key(|stored| is_by_tenant(snapshot, stored));
+        let author = author.and_then(|author| snapshot.get(author.id())).cloned();
+        NamedHandshake { namespace: host.decider.to_owned(), own: author.zip(handshake) }
+    }
+
+    /// The filter chain of a handshake, without its server names. `None` if the proxy cannot serve it.
+    pub(super) fn chain(&self, handshake: &Handshake, source: &Source) -> Option<FilterChain> {
+        let Self { ingress, port, .. } = *self;
+        let (certificate, clients) = match handshake {
+            Handshake::Passthrough(host) => {
+                return ingress.translation(port, &IngressHost::new(ingress.class, host)).passthrough().map(forwarding);
+            }
+            Handshake::Terminate { certificate, clients } => (certificate, clients),
+        };
+        let self_signed = port.gateways.proxy.client.has(Feature::SelfSignedCertificate);
+        let self_signed = self_signed.then(|| SecretSource::SELF_SIGNED.to_owned());
+        let mut settings = ServerTlsSettings {
+            mode: TlsMode::Simple,
+            credential_names: vec![certificate.as_ref().map(names::secret).or(self_signed)?],
+            min_protocol_version: ingress.class.settings().value(settings::SSL_PROTOCOLS),
+            ..Default::default()
+        };
+        if let Some(clients) = clients {
+            // The routes require the certificate, so that a client without one gets a response.
+            settings.mode = TlsMode::OptionalMutual;
+            settings.ca_cert_credential_name = clients.secret_name();
+            settings.insecure_skip_verify = clients.accepts_any;
+        }
+        let tls = Some(server_tls(source.clone(), &settings, port.gateways.compiled));
+        let chain = FilterChain::new(source.clone(), ChainAction::Route(table_name(port, clients.as_ref())));
+        Some(FilterChain { tls, ..chain })
+    }
+}
