@@ -15,7 +15,7 @@ use super::{
 
 /// Results by key. With the default `V`, the caller keeps the results itself, and only asks which of them are stale.
 #[derive(Clone, Debug)]
-pub struct Collection<K, V = ()> {
+pub struct Collection<K: Ord, V = ()> {
     /// The generation of the configuration that the results were computed from.
     generation: u64,
     entries: OrderedMap<K, Arc<Entry<V>>>,
@@ -37,13 +37,13 @@ struct Entry<V> {
 
 /// What a computation depends on after it has updated a collection.
 #[derive(Debug)]
-struct Updated<K, V> {
+struct Updated<K: Ord, V> {
     collection: Collection<K, V>,
     /// What was read to find new keys.
     of_keys: ReadSet,
 }
 
-impl<K, V> Default for Collection<K, V> {
+impl<K: Ord, V> Default for Collection<K, V> {
     fn default() -> Self {
         Self {
             generation: 0,

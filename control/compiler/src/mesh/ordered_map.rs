@@ -1,19 +1,23 @@
 //! A persistent ordered map: clones share structure, and copy on write.
 //!
-//! - Entries are in chunks, ordered by key. A change copies one chunk, so its cost hardly grows with the map.
-//! - Two maps with a common ancestor are compared by their chunks: the cost is proportional to their difference.
+//! It is the B+ tree of `imbl`. This module adds reference counts, and a difference for values without a cheap `==`.
 
-use std::{cmp::Ordering, fmt, sync::Arc};
+use std::{borrow::Borrow, fmt};
 
-/// Maximum number of entries of a chunk. A full one is split.
-const CHUNK_MAX: usize = 64;
+use imbl::{OrdMap, ordmap::DiffItem};
 
-type Chunk<K, V> = Arc<Vec<(K, V)>>;
-
-/// A map from `K` to `V`, ordered by key. No chunk is empty.
+/// A map from `K` to `V`, ordered by key.
 #[derive(Clone)]
-pub struct OrderedMap<K, V> {
-    chunks: Arc<Vec<Chunk<K, V>>>,
+pub struct OrderedMap<K, V>(OrdMap<K, Distinct<V>>);
+
+/// A value that equals no other. So `imbl` reports each entry outside the nodes that two maps share.
+#[derive(Clone)]
+struct Distinct<V>(V);
+
+impl<V> PartialEq for Distinct<V> {
+    fn eq(&self, _: &Self) -> bool {
+        false
+    }
 }
 
 /// The value of a key in the older and the newer of two maps.
@@ -25,132 +29,81 @@ pub(crate) struct Difference<K, V> {
 
 impl<K, V> Default for OrderedMap<K, V> {
     fn default() -> Self {
-        Self { chunks: Arc::default() }
+        Self(OrdMap::new())
     }
 }
 
-impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for OrderedMap<K, V> {
+impl<K: Ord + fmt::Debug, V: fmt::Debug> fmt::Debug for OrderedMap<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.iter()).finish()
     }
 }
 
-impl<K, V> OrderedMap<K, V> {
+impl<K: Ord, V> OrderedMap<K, V> {
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
-        self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
+        self.0.iter().map(|(key, value)| (key, &value.0))
     }
 
     pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
-        self.iter().map(|(key, _)| key)
+        self.0.keys()
     }
 
     pub(crate) fn values(&self) -> impl DoubleEndedIterator<Item = &V> {
-        self.iter().map(|(_, value)| value)
+        self.0.values().map(|value| &value.0)
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.chunks.iter().map(|chunk| chunk.len()).sum()
-    }
-}
-
-impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
-    /// The chunk that has the key if any does.
-    fn chunk<Q: Ord + ?Sized>(&self, key: &Q) -> usize
-    where
-        K: std::borrow::Borrow<Q>,
-    {
-        self.chunks.partition_point(|chunk| chunk[0].0.borrow() <= key).saturating_sub(1)
+        self.0.len()
     }
 
     pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
-        K: std::borrow::Borrow<Q>,
+        K: Borrow<Q>,
     {
-        let chunk = self.chunks.get(self.chunk(key))?;
-        let at = chunk.binary_search_by(|(known, _)| known.borrow().cmp(key)).ok()?;
-        Some(&chunk[at].1)
+        self.0.get(key).map(|value| &value.0)
     }
 
     pub(crate) fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
     where
-        K: std::borrow::Borrow<Q>,
+        K: Borrow<Q>,
     {
-        self.get(key).is_some()
+        self.0.contains_key(key)
     }
 
     /// All entries from `key` on.
     pub(crate) fn from(&self, key: &K) -> impl Iterator<Item = (&K, &V)> + use<'_, K, V> {
-        let index = self.chunk(key);
-        let skipped = self.chunks.get(index).map_or(0, |chunk| chunk.partition_point(|(known, _)| known < key));
-        let entries = self.chunks.iter().skip(index).flat_map(|chunk| chunk.iter());
-        entries.skip(skipped).map(|(key, value)| (key, value))
+        self.0.range::<_, K>(key..).map(|(key, value)| (key, &value.0))
     }
+}
 
+impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
     pub(crate) fn insert(&mut self, key: K, value: V) {
-        let index = self.chunk(&key);
-        let chunks = Arc::make_mut(&mut self.chunks);
-        let Some(chunk) = chunks.get_mut(index) else { return chunks.push(Arc::new(vec![(key, value)])) };
-        let chunk = Arc::make_mut(chunk);
-        match chunk.binary_search_by(|(known, _)| known.cmp(&key)) {
-            Ok(at) => chunk[at].1 = value,
-            Err(at) => {
-                chunk.insert(at, (key, value));
-                if chunk.len() > CHUNK_MAX {
-                    let rest = chunk.split_off(CHUNK_MAX / 2);
-                    chunk.shrink_to_fit();
-                    chunks.insert(index + 1, Arc::new(rest));
-                }
-            }
-        }
+        self.0.insert(key, Distinct(value));
     }
 
     pub(crate) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q)
     where
-        K: std::borrow::Borrow<Q>,
+        K: Borrow<Q>,
     {
-        let index = self.chunk(key);
-        let Some(chunk) = self.chunks.get(index) else { return };
-        let Ok(at) = chunk.binary_search_by(|(known, _)| known.borrow().cmp(key)) else { return };
-        let chunks = Arc::make_mut(&mut self.chunks);
-        if chunks[index].len() == 1 {
-            chunks.remove(index);
-        } else {
-            Arc::make_mut(&mut chunks[index]).remove(at);
+        // `imbl` would copy the path to a missing key, too.
+        if self.0.contains_key(key) {
+            self.0.remove(key);
         }
     }
 
-    /// What differs from `before`, ordered by key. `is_same` compares two values.
+    /// What differs from `before`, ordered by key. `is_same` compares two values. For two maps with a common ancestor,
+    /// the cost is proportional to their difference.
     pub(crate) fn differences(&self, before: &Self, is_same: impl Fn(&V, &V) -> bool) -> Vec<Difference<K, V>> {
-        let mut old_chunks = before.chunks.iter();
-        let mut new_chunks = self.chunks.iter();
-        let (mut old, mut new): (&[_], &[_]) = (&[], &[]);
-        let mut found = Vec::new();
-        loop {
-            for (entries, chunks) in [(&mut old, &mut old_chunks), (&mut new, &mut new_chunks)] {
-                if entries.is_empty() {
-                    *entries = chunks.next().map_or(&[], |chunk| chunk);
-                }
-            }
-            let (key, order) = match (old.first(), new.first()) {
-                (None, None) => break,
-                _ if std::ptr::eq(old, new) => {
-                    (old, new) = (&[], &[]);
-                    continue;
-                }
-                (Some((key, _)), None) => (key, Ordering::Less),
-                (None, Some((key, _))) => (key, Ordering::Greater),
-                (Some((left, _)), Some((right, _))) => match left.cmp(right) {
-                    Ordering::Less => (left, Ordering::Less),
-                    order => (right, order),
-                },
+        let differences = before.0.diff(&self.0).filter_map(|item| {
+            let (key, before, after) = match item {
+                DiffItem::Add(key, new) => (key, None, Some(&new.0)),
+                DiffItem::Remove(key, old) => (key, Some(&old.0), None),
+                DiffItem::Update { old: (_, old), new: (_, new) } if is_same(&old.0, &new.0) => return None,
+                DiffItem::Update { old: (_, old), new: (key, new) } => (key, Some(&old.0), Some(&new.0)),
             };
-            let before = order.is_le().then(|| old.split_off_first()).flatten().map(|(_, value)| value);
-            let after = order.is_ge().then(|| new.split_off_first()).flatten().map(|(_, value)| value);
-            if !before.zip(after).is_some_and(|(before, after)| is_same(before, after)) {
-                found.push(Difference { key: key.clone(), before: before.cloned(), after: after.cloned() });
-            }
-        }
-        found
+            Some(Difference { key: key.clone(), before: before.cloned(), after: after.cloned() })
+        });
+        differences.collect()
     }
 }
 
