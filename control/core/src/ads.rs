@@ -12,6 +12,7 @@
 //!   limit an update. Other clients get each response as one message.
 //! - A slow proxy does not delay others. When it is ready, it gets the newest revision.
 
+mod pacing;
 mod proxyless;
 mod retention;
 mod service;

@@ -123,7 +123,8 @@ impl RegistryState {
         }
         let stream = self.proxies.get_mut(&key)?;
         stream.status.add_pending(changed);
-        stream.fan_out = stream.fan_out.max(fan_out);
+        stream.changes =
+            PendingChanges { count: stream.changes.count + 1, fan_out: stream.changes.fan_out.max(fan_out) };
         stream.valid_until.is_none().then(|| {
             self.lagging.insert(key);
             stream.valid_until = Some(revision);
@@ -148,8 +149,17 @@ struct StreamState {
     wake: Arc<Notify>,
     /// The last revision for which the proxy's configuration holds. `None` if that is the newest.
     valid_until: Option<Revision>,
-    /// The largest number of proxies that one of the changes since then has affected.
-    fan_out: usize,
+    /// The changes since then.
+    changes: PendingChanges,
+}
+
+/// The changes that have affected a proxy since its last configuration.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PendingChanges {
+    /// Their number.
+    pub(crate) count: usize,
+    /// The largest number of proxies that one of them has affected.
+    pub(crate) fan_out: usize,
 }
 
 impl StreamState {
@@ -191,7 +201,10 @@ impl Registry {
         proxies.last_key += 1;
         let key = proxies.last_key;
         let wake = Arc::new(Notify::new());
-        proxies.proxies.insert(key, StreamState { status, wake: wake.clone(), valid_until: None, fan_out: 0 });
+        proxies.proxies.insert(
+            key,
+            StreamState { status, wake: wake.clone(), valid_until: None, changes: PendingChanges::default() },
+        );
         ProxyHandle { registry: self.clone(), key, wake }
     }
 
@@ -284,11 +297,11 @@ impl ProxyHandle {
         }
     }
 
-    /// Records the proxy's new configuration. `checks`: what else the stream has read. Returns the largest number of
-    /// proxies that one of the changes in it has affected.
-    pub(crate) fn set_config(&self, config: &ProxyConfig, checks: &ReadSet) -> usize {
+    /// Records the proxy's new configuration. `checks`: what else the stream has read. Returns the changes that the
+    /// configuration has.
+    pub(crate) fn set_config(&self, config: &ProxyConfig, checks: &ReadSet) -> PendingChanges {
         let connected = &mut *self.registry.0.lock();
-        let Some(stream) = connected.proxies.get_mut(&self.key) else { return 0 };
+        let Some(stream) = connected.proxies.get_mut(&self.key) else { return PendingChanges::default() };
         // Until the session has compared its resources, nothing is known about this revision.
         let mut types = std::mem::take(&mut stream.status.types);
         for ack_state in types.values_mut() {
@@ -301,13 +314,13 @@ impl ProxyHandle {
             stream.status.add_pending(Revision::FIRST..=config.revision);
         }
         stream.valid_until = None;
-        let fan_out = std::mem::take(&mut stream.fan_out);
+        let changes = std::mem::take(&mut stream.changes);
         connected.lagging.insert(self.key);
         if !connected.affected.insert(self.key, config, checks) {
-            connected.invalidate(self.key, config.revision, fan_out);
+            connected.invalidate(self.key, config.revision, changes.fan_out);
             self.wake.notify_one();
         }
-        fan_out
+        changes
     }
 
     /// Waits until something has changed that the proxy's configuration was compiled from. Cancel safe.

@@ -21,6 +21,7 @@ use types::{
 
 use super::{
     Config,
+    pacing::PushPacing,
     proxyless::ProxylessStream,
     retention::RetainedHosts,
     session::{ResourceNames, Session},
@@ -58,13 +59,6 @@ const UNKNOWN_NAMES_FREE: usize = 128;
 /// policy.
 const WARMING_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// After a change, a stream pauses this long for each proxy that the change has affected: several times what a push
-/// costs. So the rest of a burst is pushed in batches and takes a fraction of one core, while the first change waits
-/// for no timer.
-const PUSH_INTERVAL_PER_PROXY: Duration = Duration::from_micros(400);
-/// The longest such pause.
-const PUSH_INTERVAL_MAX: Duration = Duration::from_millis(100);
-
 /// How long the stream of a pod waits until the kubelet has reported its address, and the pod is synced from the API
 /// server.
 const POD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,6 +79,7 @@ pub(super) fn responses<F: XdsVariant>(
         rate: RateLimiter::new(REQUESTS_MAX, Duration::from_secs(1), 1),
         next_request: Instant::now(),
         next_push: Instant::now(),
+        pacing: PushPacing::default(),
         entry: config.metrics.registry.add(open.spiffe_id().clone(), F::PROTOCOL),
         open,
         compiled: config.compiled.clone(),
@@ -113,6 +108,7 @@ struct Connection<F: XdsVariant> {
     next_request: Instant,
     /// When the next change is compiled.
     next_push: Instant,
+    pacing: PushPacing,
     open: OpenStream,
     entry: ProxyHandle,
     config: Arc<Config>,
@@ -387,10 +383,8 @@ impl<F: XdsVariant> Connection<F> {
                 config = compiled.for_proxy(proxy, Some(&config));
             }
             self.config.metrics.compiled(started.elapsed());
-            let fan_out = u32::try_from(self.entry.set_config(&config, &checks)).unwrap_or(u32::MAX);
-            // A configuration that is slow to compile leaves half of the thread's time to the other streams.
-            let interval = PUSH_INTERVAL_PER_PROXY.saturating_mul(fan_out).max(2 * started.elapsed());
-            self.next_push = started + interval.min(PUSH_INTERVAL_MAX);
+            let changes = self.entry.set_config(&config, &checks);
+            self.next_push = started + self.pacing.pause_after(changes, started.elapsed());
             session.set_config(Arc::new(config));
         }
         Ok(())
