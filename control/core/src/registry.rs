@@ -21,6 +21,8 @@ const PENDING_MAX: usize = 16;
 /// How many closed streams are followed, and for how long. Afterwards every change counts as affecting their proxies.
 const DEPARTED_MAX: usize = 1_000;
 const DEPARTED_RETENTION: Duration = Duration::from_mins(10);
+/// The number of departed gateways whose compiled configuration is kept for the same time.
+const KEPT_MAX: usize = 8;
 
 /// The two variants of the xDS protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,6 +110,8 @@ struct RegistryState {
     departed: HashMap<u64, ProxyStatus>,
     /// Their keys, each with the time of its departure, in order.
     departures: VecDeque<(Instant, u64)>,
+    /// The configurations of the gateways that have left last, the newest first.
+    kept: VecDeque<(Instant, Arc<ProxyConfig>)>,
 }
 
 impl RegistryState {
@@ -133,6 +137,7 @@ impl RegistryState {
     }
 
     fn forget_old_departures(&mut self) {
+        self.kept.retain(|(since, _)| since.elapsed() <= DEPARTED_RETENTION);
         while let Some(&(since, key)) = self.departures.front()
             && (self.departures.len() > DEPARTED_MAX || since.elapsed() > DEPARTED_RETENTION)
         {
@@ -321,6 +326,14 @@ impl ProxyHandle {
             self.wake.notify_one();
         }
         changes
+    }
+
+    /// Keeps the last configuration of a gateway whose stream has closed. The compiler shares only what is in use, and
+    /// would otherwise compile all routes again when the gateway reconnects.
+    pub(crate) fn keep_for_reconnect(&self, config: Arc<ProxyConfig>) {
+        let kept = &mut self.registry.0.lock().kept;
+        kept.truncate(KEPT_MAX - 1);
+        kept.push_front((Instant::now(), config));
     }
 
     /// Waits until something has changed that the proxy's configuration was compiled from. Cancel safe.

@@ -399,6 +399,14 @@ impl<F: XdsVariant> Connection<F> {
     }
 }
 
+impl<F: XdsVariant> Drop for Connection<F> {
+    fn drop(&mut self) {
+        if let Some((Proxy { node_type: NodeType::Gateway, .. }, session)) = &self.state {
+            self.entry.keep_for_reconnect(session.config().clone());
+        }
+    }
+}
+
 /// Unlike `sleep_until`, it does not wait for the timer's next tick if `instant` has passed.
 async fn not_before(instant: Instant) {
     if instant > Instant::now() {
