@@ -620,7 +620,9 @@ impl Subscription {
         resources: &Resources,
     ) {
         let implicit_wildcard = first && resource_type.is_wildcard() && subscribe.is_empty() && unsubscribe.is_empty();
-        if !subscribe.is_empty() || !unsubscribe.is_empty() || implicit_wildcard {
+        // A gateway subscribes to the endpoints and the certificate of each new host. If those exist, the other
+        // resources need no comparison.
+        if subscribe.iter().any(|name| resources.get(name).is_none()) || !unsubscribe.is_empty() || implicit_wildcard {
             self.compared = None;
         }
         for name in subscribe {
@@ -631,6 +633,9 @@ impl Subscription {
                 let name = intern(name, resources);
                 self.reported_missing.remove(&name);
                 self.resend.insert(name.clone());
+                if let Some(compared) = &mut self.compared {
+                    compared.dirty.insert(name.clone());
+                }
                 self.names.insert(name);
             }
         }
