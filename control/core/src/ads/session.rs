@@ -744,4 +744,6 @@ impl Subscription {
 }
 
 #[cfg(test)]
+mod cost_tests;
+#[cfg(test)]
 mod tests;
