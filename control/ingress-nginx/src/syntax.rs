@@ -62,7 +62,8 @@ pub(crate) const REWRITE_TARGET: Syntax<String> = Syntax(Value("a URL, or a path
 pub(crate) const LIST: Syntax<Vec<String>> = Syntax(Value("a list with commas"), |text| list_of(text, is_line));
 pub(crate) const NAMES: Syntax<Vec<String>> = Syntax(Value("a list of header names"), |text| list_of(text, is_token));
 pub(crate) const HOSTS: Syntax<Vec<String>> = Syntax(Value("a list of at most 64 DNS names"), |text| {
-    list_of(text, |host| is_dns_name(host.strip_prefix("*.").unwrap_or(host))).filter(|hosts| hosts.len() <= 64)
+    list_of(text, |host| is_dns_name(host.strip_prefix("*.").unwrap_or(host)))
+        .filter(|hosts| hosts.len() <= resources::kinds::ingress::ALIASES_MAX)
 });
 pub(crate) const PATHS: Syntax<Vec<String>> = Syntax(Value("a list of at most 64 paths"), |text| {
     list_of(text, |path| path.starts_with('/')).filter(|paths| paths.len() <= 64)

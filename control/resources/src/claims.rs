@@ -10,7 +10,7 @@ use crate::{
     Claim, Creation, MESH, Resource, Spec, StoredResource,
     kinds::{
         gateway::Server,
-        ingress::{NGINX_PREFIX, named_class, www_twin},
+        ingress::{ALIASES_MAX, NGINX_PREFIX, named_class, www_twin},
     },
     selects,
 };
@@ -33,7 +33,7 @@ impl Resource {
                 let aliases = annotation("server-alias").split(',').map(str::trim).filter(|alias| !alias.is_empty());
                 let has_twins = annotation("from-to-www-redirect").starts_with(['t', 'T', '1']);
                 let twins = hosts().filter(|_| has_twins).filter_map(www_twin);
-                hosts().chain(aliases).map(str::to_owned).chain(twins).collect()
+                hosts().chain(aliases.take(ALIASES_MAX)).map(str::to_owned).chain(twins).collect()
             }
             _ => BTreeSet::new(),
         }

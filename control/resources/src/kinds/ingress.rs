@@ -37,6 +37,8 @@ pub fn www_twin(host: &str) -> Option<String> {
     (!host.starts_with('*')).then(|| host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned))
 }
 
+/// The most names in the annotation `server-alias`. A longer list is invalid.
+pub const ALIASES_MAX: usize = 64;
 /// Each path becomes several routes, each with a copy of the Ingress's settings.
 const PATHS_MAX: usize = 1_024;
 

@@ -16,7 +16,7 @@ pub(super) enum Domains {
 
 impl Domains {
     /// The values that the virtual hosts of these domains depend on. `all` has the values in the order of their
-    /// domains, in which the wildcards come first. `get` finds one of them.
+    /// domains, in which the wildcards precede all valid names. `get` finds one of them.
     pub(super) fn select<'a, V: 'a>(
         &'a self,
         all: impl Iterator<Item = (&'a Arc<str>, &'a V)>,
@@ -24,7 +24,8 @@ impl Domains {
     ) -> Vec<(&'a str, &'a V)> {
         let all = all.map(|(domain, value)| (&**domain, value));
         let Self::Only(domains) = self else { return all.collect() };
-        let wildcards = all.take_while(|(domain, _)| domain.starts_with('*'));
+        // An invalid alias, such as `$host`, may precede the wildcards.
+        let wildcards = all.skip_while(|(domain, _)| *domain < "*").take_while(|(domain, _)| domain.starts_with('*'));
         let covering = wildcards.filter(|(wildcard, _)| domains.iter().any(|domain| covers(wildcard, domain)));
         covering.chain(domains.iter().filter_map(|domain| Some((&**domain, get(domain)?)))).collect()
     }
