@@ -176,7 +176,8 @@ impl Dependencies {
         let generation = changes.generation();
         // Many proxies share one result. The first to see a new generation pays for comparing the reads, and the others
         // only load this number. Relaxed ordering is enough, since a stale value only repeats the comparison.
-        if generation > self.confirmed.load(Relaxed) && changes.are_current(&self.reads, self.at) {
+        let confirmed = self.confirmed.load(Relaxed);
+        if generation > confirmed && changes.are_current(&self.reads, confirmed) {
             self.confirmed.fetch_max(generation, Relaxed);
         }
         (self.at..=self.confirmed.load(Relaxed)).contains(&generation)
