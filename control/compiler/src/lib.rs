@@ -50,7 +50,7 @@ pub use encode::{
 };
 pub use lookup::{CalledInstance, ServiceHost};
 pub use mesh::{
-    ClustersetService, Collection, InstanceNameChanges, Mesh, Peer, ReadSet, ResolvedEntry, Snapshot,
+    Changes, ClustersetService, Collection, InstanceNameChanges, Mesh, Peer, ReadSet, ResolvedEntry, Snapshot,
     acme::{AcmeRequest, acme_requests},
     agents::affected_agents,
     complete_entry, east_west_gateway,

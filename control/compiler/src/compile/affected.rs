@@ -66,6 +66,12 @@ impl AffectedProxies {
     /// The proxies whose configuration may differ in `later`, which descends from the last configuration.
     pub fn advance_to(&mut self, later: &CompiledMesh) -> BTreeSet<u64> {
         self.changes = later.changes.clone();
-        self.readers.advance_to(later).iter().filter_map(|set| self.proxies.get(set)).flatten().copied().collect()
+        self.readers
+            .advance_to(&later.changes)
+            .iter()
+            .filter_map(|set| self.proxies.get(set))
+            .flatten()
+            .copied()
+            .collect()
     }
 }

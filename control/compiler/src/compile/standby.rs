@@ -178,7 +178,7 @@ impl Layer {
         }
         self.omitted = names.split_off(names.len().min(limits.names));
         names.sort_unstable();
-        let mut outdated = self.stale.advance_to(compiled);
+        let mut outdated = self.stale.advance_to(&compiled.changes);
         outdated.extend(self.own.keys().filter(|name| names.binary_search(name).is_err()).cloned());
         for name in outdated {
             self.large_bytes -= self.own.remove(&name).flatten().map_or(0, |entry| large_bytes(&entry));

@@ -164,7 +164,7 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: &CompiledMesh) -> Option
         relevant.labels.insert(GATEWAY_LABEL.to_owned(), gateway.clone());
     }
     // The annotations of an Ingress configure the connections to its backends.
-    let is_backend = || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::Ingress);
+    let is_backend = || snapshot.ingresses_to(host).next().is_some();
     if let Some(class) = caller.labels.get(CLASS_LABEL).filter(|_| caller.is_gateway && is_backend()) {
         relevant.labels.insert(CLASS_LABEL.to_owned(), class.clone());
     }

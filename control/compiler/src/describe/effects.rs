@@ -26,7 +26,10 @@ use resources::{
     selects,
 };
 
-use super::{gateway_api, index::RoutesByHost, routes};
+use super::{
+    gateway_api,
+    routes::{self, RoutesByHost},
+};
 use crate::{
     compile::CompiledMesh,
     mesh::{

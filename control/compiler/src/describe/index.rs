@@ -7,11 +7,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{Id, Kind};
 
-use super::{MeshDescription, routes};
+use super::{
+    MeshDescription,
+    routes::{self, RoutesByHost},
+};
 use crate::{
     CompiledMesh, Conditions,
     confine::quota::has_routes,
-    mesh::{ChangeSet, Collection, OrderedMap, namespace_trust::is_by_tenant},
+    mesh::{ChangeSet, Collection, namespace_trust::is_by_tenant},
     translate::Translator,
 };
 
@@ -34,9 +37,6 @@ pub enum ResourceFault {
     /// The resource is a protection, and none of its targets exists.
     NoTarget,
 }
-
-/// For each host, the resources with a route for it or to it.
-pub(super) type RoutesByHost = OrderedMap<String, OrderedMap<Id, usize>>;
 
 /// The results for the last revision that was queried.
 #[derive(Default)]

@@ -6,11 +6,14 @@ use model::{Backend, HttpMatch, HttpRoute, MatchScope, PathMatch, Routes, String
 use resources::{Id, Kind, StoredResource};
 use types::names::route_label;
 
-use super::{DestinationDescription, SplitDescription, index::RoutesByHost};
+use super::{DestinationDescription, SplitDescription};
 use crate::{
     mesh::{Mesh, OrderedMap, destination_rules::MergedRules},
     translate::{Translator, is_from},
 };
+
+/// For each host, the resources with a route for it or to it.
+pub(super) type RoutesByHost = OrderedMap<String, OrderedMap<Id, usize>>;
 
 /// The routes to `host`, in the order of their resources and rules.
 pub(super) fn to(mesh: &Mesh, by_host: &RoutesByHost, host: &str) -> Vec<SplitDescription> {

@@ -9,9 +9,7 @@
 
 use std::{collections::BTreeSet, fmt::Debug, sync::Arc};
 
-use super::{
-    ChangeSet, Changes, Difference, IndexedReads, Mesh, OrderedMap, Read, ReadSet, record_indexed, recording_apart,
-};
+use super::{ChangeSet, Changes, Difference, IndexedReads, OrderedMap, Read, ReadSet, record_indexed, recording_apart};
 
 /// Results by key. With the default `V`, the caller keeps the results itself, and only asks which of them are stale.
 #[derive(Clone, Debug)]
@@ -55,11 +53,11 @@ impl<K: Ord, V> Default for Collection<K, V> {
 }
 
 impl<K: Clone + Ord, V> Collection<K, V> {
-    /// Advances to `later`, which descends from the last configuration. Returns the keys whose results the caller has
-    /// to [insert](Self::insert) again, or to remove.
-    pub fn advance_to(&mut self, later: &Mesh) -> BTreeSet<K> {
-        let stale = self.stale(&later.changes);
-        self.generation = later.changes.generation();
+    /// Advances to the configuration of `changes`, which descends from the last one. Returns the keys whose results the
+    /// caller has to [insert](Self::insert) again, or to remove.
+    pub fn advance_to(&mut self, changes: &Changes) -> BTreeSet<K> {
+        let stale = self.stale(changes);
+        self.generation = changes.generation();
         stale
     }
 
@@ -134,8 +132,7 @@ impl<K: Clone + Ord + Debug + Send + Sync + 'static, V: Clone + Debug + Send + S
         mut compute: impl FnMut(&K) -> Option<V>,
     ) -> Vec<Difference<K, V>> {
         let (mut keys, of_keys) = recording_apart(|| marked(changes.since(self.generation).as_ref()));
-        keys.append(&mut self.stale(changes));
-        self.generation = changes.generation();
+        keys.append(&mut self.advance_to(changes));
         let replace = |key: K| {
             let before = self.get(&key).cloned();
             let (after, reads) = recording_apart(|| compute(&key));

@@ -19,7 +19,6 @@ use resources::{
 
 use super::{Host, Mesh, ServiceRegistry, Snapshot, namespace_trust::is_by_tenant, visibility};
 
-pub(super) use attached_routes::AttachedRoutes;
 pub(crate) use attachment::NO_BACKEND;
 pub(crate) use backend_tls::{
     BackendTls, backend_tls, client_certificate, gateway_certificate, policy_ca_certificates,

@@ -272,10 +272,18 @@ impl Host {
 }
 
 impl Snapshot {
-    /// The attachments of the resource that declares a host. They count as a part of the host.
+    /// The attachments of the resource that declares a host, without Ingresses. They count as a part of the host.
     pub(crate) fn attached_to_host(&self, host: &Host) -> Vec<&StoredResource> {
         record_read(|| Read::Host(host.name.clone()));
-        self.attachments.of(host.stored.id())
+        let mut attached = self.attachments.of(host.stored.id());
+        attached.retain(|stored| stored.id().kind != Kind::Ingress);
+        attached
+    }
+
+    /// The Ingresses that have a host as a backend, the oldest first.
+    pub(crate) fn ingresses_to(&self, host: &Host) -> impl Iterator<Item = &StoredResource> {
+        let attached = self.attached_to_workloads(host, host.stored.id()).into_iter();
+        attached.filter(|stored| stored.id().kind == Kind::Ingress)
     }
 
     /// The attachments of `parent`, which count as a part of a host's workloads.

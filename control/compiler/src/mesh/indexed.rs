@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use resources::{Kind, kinds::service_export::shared_service};
+use resources::{Id, Kind, kinds::service_export::shared_service};
 use types::names::clusterset_host;
 
 use super::{
-    ChangedResource, Changes, Read, ServiceRegistry, Snapshot,
+    ByAge, ChangedResource, Changes, Collection, OrderedMap, Read, ServiceRegistry, Snapshot,
     cluster_addresses::ClusterAddresses,
     clusterset,
     destination_rules::{Caller, DestinationRules},
-    gateway_api::AttachedRoutes,
     gateway_service_accounts::GatewayServiceAccounts,
     host_names::HostNames,
     hosts::declared_hosts,
@@ -22,6 +21,9 @@ use super::{
     workload_addresses::WorkloadAddresses,
 };
 use crate::proxy::Proxy;
+
+/// A Gateway or `ListenerSet`, and the name of one of its listeners.
+pub(super) type ListenerName = (Id, String);
 
 /// The configuration at one revision, with its indexes. Clones share everything.
 #[derive(Clone, Debug)]
@@ -36,9 +38,12 @@ pub struct Mesh {
     pub(crate) cluster_addresses: Arc<ClusterAddresses>,
     pub(crate) gateway_service_accounts: Arc<GatewayServiceAccounts>,
     pub(crate) quota: Arc<Quota>,
-    pub(super) attached_routes: AttachedRoutes,
+    /// The listeners to which each route of the Gateway API attaches.
+    pub(super) route_listeners: Collection<ByAge, Arc<[ListenerName]>>,
+    /// The number of those routes for each listener.
+    pub(super) route_counts: OrderedMap<ListenerName, usize>,
     /// The generation in which each part last changed.
-    pub(crate) changes: Arc<Changes>,
+    pub changes: Arc<Changes>,
 }
 
 impl Mesh {
@@ -54,7 +59,8 @@ impl Mesh {
             cluster_addresses: Arc::default(),
             gateway_service_accounts: Arc::default(),
             quota: Arc::default(),
-            attached_routes: AttachedRoutes::default(),
+            route_listeners: Collection::default(),
+            route_counts: OrderedMap::default(),
             changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
         };
         // The indexes hold resources with their effective `exportTo`. If visibility has changed, unchanged resources
@@ -125,7 +131,12 @@ fn record_attachment_changes(snapshot: &Snapshot, changed: &[ChangedResource], h
             history.change(Read::ListenerSets(parent.clone()));
         }
         for host in snapshot.get(&parent).into_iter().flat_map(declared_hosts) {
-            history.change_hosts(&host.name);
+            // Thousands of Ingresses may share a backend. They configure its cluster, but not each other's routes.
+            if kind == Kind::Ingress {
+                history.change(Read::Workloads(host.name.clone()));
+            } else {
+                history.change_hosts(&host.name);
+            }
         }
         history.change(Read::Attached(parent));
     }

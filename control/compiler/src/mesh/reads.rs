@@ -59,8 +59,8 @@ pub(crate) enum Read {
     HostNames(Option<String>),
     /// A host by its FQDN, with its destination rules and virtual services.
     Host(String),
-    /// The workloads of a host. They change far more often than the rest, and only the route of a canary Ingress
-    /// depends on them.
+    /// The workloads of a host, and the Ingresses that have it as a backend. They change far more often than the rest,
+    /// and only the route of a canary Ingress depends on them.
     Workloads(String),
     /// Which domains have hosts.
     Domains,
@@ -248,7 +248,7 @@ impl ReadSet {
 
 /// The generation in which each part of the configuration last changed.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Changes {
+pub struct Changes {
     generation: u64,
     /// The generation of the last full invalidation.
     all: u64,

@@ -128,7 +128,7 @@ pub(super) async fn run(
         }
         sleep(DEBOUNCE).await;
         let Some(compiled) = configuration.borrow_and_update().clone() else { continue };
-        due.append(&mut writer.stale.advance_to(&compiled));
+        due.append(&mut writer.stale.advance_to(&compiled.changes));
         if retry_at.take_if(|at| *at <= Instant::now()).is_some() {
             due.append(&mut writer.unsettled);
         }

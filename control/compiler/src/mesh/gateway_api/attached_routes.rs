@@ -8,28 +8,18 @@ use resources::{
 };
 
 use super::Resolver;
-use crate::mesh::{ByAge, ChangeSet, Collection, Mesh, OrderedMap, Read, record_read};
-
-/// A Gateway or `ListenerSet`, and the name of one of its listeners.
-type ListenerName = (Id, String);
-
-/// The listeners of each route, and the number of routes of each listener. A clone shares most of its memory.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct AttachedRoutes {
-    listeners: Collection<ByAge, Arc<[ListenerName]>>,
-    counts: OrderedMap<ListenerName, usize>,
-}
+use crate::mesh::{ByAge, ChangeSet, Mesh, Read, indexed::ListenerName, record_read};
 
 impl Mesh {
     /// The number of routes that attach to a listener of `owner`.
     pub(crate) fn attached_routes(&self, owner: &Id, listener: &str) -> usize {
         record_read(|| Read::AttachedRoutes(owner.clone()));
-        self.attached_routes.counts.get(&(owner.clone(), listener.to_owned())).copied().unwrap_or_default()
+        self.route_counts.get(&(owner.clone(), listener.to_owned())).copied().unwrap_or_default()
     }
 
     /// Updates the counts of an earlier revision.
     pub(crate) fn count_attached_routes(&mut self) {
-        let AttachedRoutes { mut listeners, mut counts } = self.attached_routes.clone();
+        let mut listeners = self.route_listeners.clone();
         let snapshot = &self.snapshot;
         let changed_routes = |changed: Option<&ChangeSet>| {
             let routes = snapshot.changed(changed).filter(|stored| Route::of(stored).is_some());
@@ -44,12 +34,12 @@ impl Mesh {
         for difference in differences.iter().filter(|one| one.before != one.after) {
             for (version, delta) in [(&difference.after, 1), (&difference.before, -1)] {
                 for listener in version.as_deref().unwrap_or_default() {
-                    counts.count(listener.clone(), delta);
+                    self.route_counts.count(listener.clone(), delta);
                     Arc::make_mut(&mut self.changes).change(Read::AttachedRoutes(listener.0.clone()));
                 }
             }
         }
-        self.attached_routes = AttachedRoutes { listeners, counts };
+        self.route_listeners = listeners;
     }
 }
 

@@ -59,7 +59,7 @@ pub(crate) fn apply_backend_settings(
         service.name == host.stored.id().name
             && service.port.number.map_or(service.port.name == port.name, |number| number == u32::from(port.number))
     };
-    let ingresses = snapshot.attached_to_host(host).into_iter().filter_map(|stored| class.serve(stored));
+    let ingresses = snapshot.ingresses_to(host).filter_map(|stored| class.serve(stored));
     let users: Vec<_> = ingresses
         .filter(|one| one.spec.backends().any(|(_, backend)| backend.service.as_ref().is_some_and(is_port)))
         .collect();

@@ -153,7 +153,7 @@ impl Server {
     /// As the syncer of Kubernetes does.
     fn update_statuses(&mut self, changed: impl IntoIterator<Item = Id>) {
         let conditions = Conditions::new(&self.compiled);
-        for id in self.statuses.advance_to(&self.compiled).into_iter().chain(changed) {
+        for id in self.statuses.advance_to(&self.compiled.changes).into_iter().chain(changed) {
             let (_, reads) = recording(|| conditions.status_of(&id, 1));
             self.statuses.insert(id, (), &reads);
         }

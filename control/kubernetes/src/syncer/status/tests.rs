@@ -122,7 +122,7 @@ fn a_change_plans_only_the_statuses_that_depend_on_it() {
     let mut compiled = None;
     let mut planned_after = |source, object: &Value| {
         let next = compile(&mut state, &[(source, object)], compiled.as_ref());
-        let view = state.take_status_view(outdated.advance_to(&next)).unwrap();
+        let view = state.take_status_view(outdated.advance_to(&next.changes)).unwrap();
         for ((name, _), plan) in view.entries.iter().zip(plan_all(&next, &view, &|_, _| Progress::Complete, "")) {
             outdated.insert(name.clone(), (), &plan.reads);
         }
