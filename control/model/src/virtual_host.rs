@@ -22,7 +22,7 @@ pub struct VirtualHost {
 }
 
 /// Consecutive routes of a virtual host that are there for the same reason.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct RouteList {
     /// That reason.
     pub origin: Origin,
@@ -43,7 +43,7 @@ pub enum Origin {
 }
 
 /// An [`HttpRoute`](crate::HttpRoute) that has passed all stages of the compiler for one kind of proxy.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct CompiledRoute {
     /// The rule, path or annotation that the route was translated from.
     pub source: Source,

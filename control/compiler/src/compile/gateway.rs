@@ -9,6 +9,7 @@
 
 mod acme;
 mod auto_passthrough;
+mod class_routes;
 mod domains;
 mod filter_chains;
 mod gateway_api;

@@ -12,6 +12,8 @@ mod handshakes;
 mod own_resources;
 mod routes;
 
+use std::collections::BTreeSet;
+
 use ingress_nginx::settings;
 use model::Source;
 use resources::{StoredResource, kinds::ingress::www_twin};
@@ -26,7 +28,10 @@ use crate::{
 };
 
 pub(in crate::compile) use own_resources::IngressResources;
-pub(super) use routes::IngressRoutes;
+
+/// An alias belongs to the first host of its Ingress for which no older Ingress has aliases. Only this many hosts are
+/// tried, so that the memory for one Ingress is not the product of its hosts and its aliases.
+const ALIASED_HOSTS_MAX: usize = 8;
 
 /// One of the two ports of a class.
 #[derive(Clone, Copy)]
@@ -85,7 +90,15 @@ impl<'a> IngressPort<'a> {
         if !own.ingresses.is_empty() {
             return Some((own, NameKind::Own));
         }
-        class.hosts(class.claimants(name)).into_iter().find_map(|other| {
+        // The result depends on each host that is tried, so only those are tried that can have the name.
+        let candidates = class.claimants(name).flat_map(|claimant| {
+            let is_aliasing = claimant.annotations.value(settings::SERVER_ALIAS).iter().any(|one| one == name);
+            let is_twin =
+                |host: &str| host.strip_prefix("www.") == Some(name) || name.strip_prefix("www.") == Some(host);
+            let hosts = class.hosts([claimant]).into_iter().enumerate();
+            hosts.filter(move |(index, host)| is_aliasing && *index < ALIASED_HOSTS_MAX || is_twin(host))
+        });
+        candidates.map(|(_, host)| host).collect::<BTreeSet<_>>().into_iter().find_map(|other| {
             let host = IngressHost::new(class, other);
             let may_take = |author: &&StoredResource| HostOwner::of(class, name).yields_to(author);
             let aliasing = host.first_with(settings::SERVER_ALIAS);

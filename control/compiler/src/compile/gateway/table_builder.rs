@@ -20,9 +20,9 @@ use resources::{Id, StoredResource, intersection, kinds::api::ApiProduct, more_s
 
 use super::{
     Gateways,
+    class_routes::IngressRoutes,
     domains::Domains,
     filter_chains::misdirected,
-    ingress::IngressRoutes,
     sections::{Rank, ResourceRoutes, Section, SectionRoutes},
 };
 use crate::{

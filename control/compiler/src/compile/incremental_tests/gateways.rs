@@ -20,6 +20,8 @@ const ANNOTATIONS: &[&str] = &[
     "",
     "nginx.ingress.kubernetes.io/server-alias: 'b.test, d.example'",
     "nginx.ingress.kubernetes.io/server-alias: '*.example'",
+    "nginx.ingress.kubernetes.io/server-alias: '$host'",
+    "nginx.ingress.kubernetes.io/backend-protocol: GRPC",
     "nginx.ingress.kubernetes.io/from-to-www-redirect: 'true'",
     "nginx.ingress.kubernetes.io/ssl-passthrough: 'true'",
     "nginx.ingress.kubernetes.io/auth-tls-secret: one",
@@ -38,9 +40,10 @@ fn document(api: &str, kind: &str, name: &str, spec: &str) -> String {
 }
 
 fn class() -> impl Strategy<Value = String> {
-    let spec = "controller: meshstore.io/ingress-nginx";
-    select(&["", "meshstore.io/hosts: 'default/*.b.test'"][..]).prop_map(move |annotation| {
-        document("networking.k8s.io/v1", "IngressClass", &format!("nginx, annotations: {{{annotation}}}"), spec)
+    let annotations = select(&["", "meshstore.io/hosts: 'default/*.b.test'"][..]);
+    (annotations, select(&["nginx", "nginx", "controller"][..])).prop_map(|(annotation, controller)| {
+        let spec = format!("controller: meshstore.io/ingress-{controller}");
+        document("networking.k8s.io/v1", "IngressClass", &format!("nginx, annotations: {{{annotation}}}"), &spec)
     })
 }
 
@@ -134,6 +137,54 @@ fn first() -> impl Strategy<Value = Snapshot> {
     (class(), edge(), prop::collection::vec(step(), 5..25)).prop_map(|(class, edge, steps)| {
         after(&mesh(&[class, edge, SECRETS[0].clone(), SECRETS[2].clone()].join("\n---\n")), &steps)
     })
+}
+
+#[test]
+fn an_invalid_alias_hides_no_wildcard_from_a_new_host() {
+    let ingress = |name: &str, host: &str| {
+        let path = "path: /shared, pathType: Prefix, backend: {service: {name: s, port: {number: 80}}}";
+        let spec = format!("ingressClassName: nginx, rules: [{{host: '{host}', http: {{paths: [{{{path}}}]}}}}]");
+        document("networking.k8s.io/v1", "Ingress", name, &spec)
+    };
+    let class =
+        document("networking.k8s.io/v1", "IngressClass", "nginx", "controller: meshstore.io/ingress-controller");
+    let aliasing = ingress("alias, annotations: {nginx.ingress.kubernetes.io/server-alias: $host}", "b.test");
+    let before = mesh(&[class, ingress("fallback", ""), aliasing].join("\n---\n"));
+    let after = with(&before, &ingress("new", "a.test"));
+    let [proxy, _] = gateways();
+    let earlier = CompiledMesh::new(before, &trust_domain(), None);
+    let config = earlier.for_proxy(&proxy, None);
+    let updated = CompiledMesh::new(after.clone(), &trust_domain(), Some(&earlier)).for_proxy(&proxy, Some(&config));
+    assert!(contents(&updated) == contents(&CompiledMesh::new(after, &trust_domain(), None).for_proxy(&proxy, None)));
+}
+
+/// The bytes that a gateway allocates for the last of these Ingresses, which all have one backend and these `fields`.
+fn bytes_for_last_ingress(count: usize, fields: &str) -> u64 {
+    let ingress = |number| {
+        let path = "path: /, pathType: Prefix, backend: {service: {name: s, port: {number: 80}}}";
+        let rule = format!("host: h{number}.test, http: {{paths: [{{{path}}}]}}");
+        let spec = format!("ingressClassName: nginx, {fields}, rules: [{{{rule}}}]");
+        document("networking.k8s.io/v1", "Ingress", &format!("i{number}"), &spec)
+    };
+    let class = document("networking.k8s.io/v1", "IngressClass", "nginx", "controller: meshstore.io/ingress-nginx");
+    let shared = [class, document("v1", "Service", "s", "ports: [{name: http, port: 80}]"), SECRETS[2].clone()];
+    let before = mesh(&Vec::from_iter(shared.into_iter().chain((1..count).map(ingress))).join("\n---\n"));
+    let after = with(&before, &ingress(count));
+    let [proxy, _] = gateways();
+    let earlier = CompiledMesh::new(before, &trust_domain(), None);
+    let config = earlier.for_proxy(&proxy, None);
+    let compiled = CompiledMesh::new(after, &trust_domain(), Some(&earlier));
+    allocation_counter::measure(|| drop(compiled.for_proxy(&proxy, Some(&config)))).bytes_total
+}
+
+#[test]
+fn ingresses_that_share_a_wildcard_or_a_backend_are_not_compiled_again() {
+    for fields in
+        ["tls: [{hosts: ['*.test'], secretName: two}]", "defaultBackend: {service: {name: s, port: {number: 80}}}"]
+    {
+        let [small, large] = [10, 100].map(|count| bytes_for_last_ingress(count, fields));
+        assert!(large < 2 * small, "{fields}: {large} bytes against {small}");
+    }
 }
 
 proptest! {

@@ -225,10 +225,8 @@ impl<'a> Class<'a> {
     }
 
     /// Its Ingresses that list a name in `spec.tls`, the oldest first.
-    pub(crate) fn with_certificate_for(self, name: &str) -> Vec<ServedIngress<'a>> {
-        let mut all = self.snapshot.attached(&certificate_key(name));
-        all.sort_by_key(|stored| stored.age());
-        all.into_iter().filter_map(|stored| self.serve(stored)).collect()
+    pub(crate) fn with_certificate_for(self, name: &str) -> impl Iterator<Item = ServedIngress<'a>> + use<'a> {
+        self.snapshot.attached(&certificate_key(name)).into_iter().filter_map(move |stored| self.serve(stored))
     }
 
     /// The hosts that some of its Ingresses route.

@@ -5,57 +5,32 @@ use std::sync::Arc;
 use ingress_nginx::settings;
 use model::{ChainAction, Feature, FilterChain, Source};
 use resources::{
-    Id, StoredResource,
+    Id,
     kinds::gateway::{ServerTlsSettings, TlsMode},
 };
 use xds::SecretSource;
 
 use super::IngressPort;
 use crate::{
-    compile::gateway::{GatewayPort, forwarding},
+    compile::gateway::{
+        GatewayPort,
+        class_routes::{ClientCas, Handshake, NamedHandshake, WildcardHandshakes},
+        forwarding,
+    },
     encode::names,
     mesh::{
-        Memo,
-        ingress::{HostOwner, IngressHost, has_certificate},
+        ChangeSet,
+        ingress::{HostOwner, IngressHost, changed_names, has_certificate, is_named},
         namespace_trust::{is_by_tenant, is_confined_in},
         ownership::claiming_names,
     },
     translate::{ingress::access, server_tls, source_of},
 };
 
-/// What a gateway does with TLS for a server name.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Handshake {
-    /// The connection goes to the backend of the host with this name.
-    Passthrough(String),
-    /// Without a certificate, the proxy signs one itself.
-    Terminate { certificate: Option<Id>, clients: Option<ClientCas> },
-}
-
-/// How a handshake verifies the certificates of clients.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ClientCas {
-    /// The Secret with the CAs.
-    pub(super) secret: Id,
-    /// Whether a certificate of any other CA is accepted too.
-    accepts_any: bool,
-}
-
-/// What the Ingresses say about one server name.
-#[derive(Default)]
-struct NamedHandshake {
-    /// The namespace that decides about the name.
-    namespace: String,
-    /// The handshake with its author. `None` if the name inherits the handshake of a wildcard.
-    own: Option<(Arc<StoredResource>, Handshake)>,
-}
-
 /// The handshakes at the port for HTTPS.
 pub(super) struct Handshakes<'a> {
-    ingress: IngressPort<'a>,
+    pub(super) ingress: IngressPort<'a>,
     pub(super) port: GatewayPort<'a>,
-    /// Each name asks about the wildcards above it, which may have many Ingresses.
-    wildcards: Memo<String, Option<NamedHandshake>>,
 }
 
 impl ClientCas {
@@ -72,18 +47,35 @@ pub(super) fn table_name(port: GatewayPort<'_>, clients: Option<&ClientCas>) -> 
     port.https_table(&format!("Ingress.{mode}.{}.{}", secret.namespace, secret.name))
 }
 
-impl<'a> Handshakes<'a> {
-    pub(super) fn new(ingress: IngressPort<'a>, port: GatewayPort<'a>) -> Self {
-        Self { ingress, port, wildcards: Memo::default() }
+impl Handshakes<'_> {
+    /// Advances the handshakes of the wildcards. Returns whether one of them has changed. Any name may have inherited
+    /// it, so the caller then has to compute all names again.
+    pub(super) fn update_wildcards(&self, wildcards: &mut WildcardHandshakes) -> bool {
+        let mesh = self.port.gateways.compiled;
+        let marked = |changed: Option<&ChangeSet>| {
+            changed_names(&mesh.snapshot, changed).into_iter().filter(|name| name.starts_with('*')).collect()
+        };
+        let compute = |name: &Arc<str>| {
+            self.port.gateways.record_ingress_class();
+            is_named(&mesh.snapshot, name).then(|| self.named(name))
+        };
+        let version = |named: Option<Option<NamedHandshake>>| {
+            let NamedHandshake { namespace, own } = named.flatten()?;
+            let own =
+                own.map(|(author, handshake)| (author.id().clone(), is_by_tenant(&mesh.snapshot, &author), handshake));
+            Some((namespace, own))
+        };
+        let mut differences = wildcards.update(&mesh.changes, marked, compute).into_iter();
+        differences.any(|one| version(one.before) != version(one.after))
     }
 
     /// The handshake of a server name, with the Ingress that has it. `None` if the name needs no filter chain, because
     /// it gets that of a wildcard.
-    pub(super) fn of(&self, name: &str) -> Option<(Handshake, Source)> {
-        let NamedHandshake { namespace, own } = self.named(name)?;
+    pub(super) fn of(&self, name: &str, wildcards: &WildcardHandshakes) -> Option<(Handshake, Source)> {
+        let named = if name.starts_with('*') { wildcards.get(name)?.clone() } else { self.named(name) };
+        let NamedHandshake { namespace, own } = named?;
         let wider = claiming_names(name).chain(["*".to_owned()]).filter(|wider| wider != name);
-        let wider: Vec<_> = wider.map(|wider| self.wildcards.get(wider.clone(), || self.named(&wider))).collect();
-        let inherited: Vec<_> = wider.iter().filter_map(|wider| Option::as_ref(wider)?.own.as_ref()).collect();
+        let inherited: Vec<_> = wider.filter_map(|wider| wildcards.get(&*wider)?.as_ref()?.own.as_ref()).collect();
         // A name without a filter chain gets the chain of a wildcard. That must not be the chain of another
         // namespace's tenant.
         let snapshot = self.ingress.class.snapshot;
@@ -124,7 +116,7 @@ impl<'a> Handshakes<'a> {
         if named.as_ref().is_some_and(|named| named.own.is_some()) {
             return named;
         }
-        let listed = class.with_certificate_for(name).into_iter().find_map(|ingress| {
+        let listed = class.with_certificate_for(name).find_map(|ingress| {
             let mut listing =
                 ingress.certificates().filter(|(at, _)| ingress.spec.tls[*at].hosts.iter().any(|one| one == name));
             let (_, secret) = listing.find(|(_, secret)| has_certificate(class.snapshot, secret))?;
@@ -155,7 +147,7 @@ impl<'a> Handshakes<'a> {
 
     /// The filter chain of a handshake, without its server names. `None` if the proxy cannot serve it.
     pub(super) fn chain(&self, handshake: &Handshake, source: &Source) -> Option<FilterChain> {
-        let Self { ingress, port, .. } = *self;
+        let Self { ingress, port } = *self;
         let (certificate, clients) = match handshake {
             Handshake::Passthrough(host) => {
                 return ingress.translation(port, &IngressHost::new(ingress.class, host)).passthrough().map(forwarding);

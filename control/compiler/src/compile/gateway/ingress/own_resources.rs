@@ -11,14 +11,15 @@ use model::{Destination, Endpoints, Listener, ListenerRole, Source, Traffic};
 use proto::envoy::{config::cluster::v3::Cluster, extensions::transport_sockets::tls::v3::Secret};
 use resources::{Id, Protocol, kinds::destination_rule::ClientTlsSettings};
 
-use super::{
-    IngressPort,
-    handshakes::{Handshake, Handshakes},
-};
+use super::{IngressPort, handshakes::Handshakes};
 use crate::{
     compile::{
         ResourceType,
-        gateway::{GatewayPort, Gateways, address, filter_chains::FilterChains},
+        gateway::{
+            GatewayPort, Gateways, address,
+            class_routes::{Handshake, WildcardHandshakes},
+            filter_chains::FilterChains,
+        },
         pipeline,
     },
     confine::{Confined, Confinement, HostOwners},
@@ -40,6 +41,7 @@ use crate::{
 pub(in crate::compile) struct IngressResources {
     /// The address and the number of the port for HTTPS that they were compiled for.
     port: Option<(SocketAddr, u16)>,
+    wildcards: WildcardHandshakes,
     names: Collection<Arc<str>, Arc<NameResources>>,
     /// The server names whose connections pass through.
     passthrough: OrderedMap<Arc<str>, usize>,
@@ -70,7 +72,7 @@ impl IngressResources {
         owners: &HostOwners<'_>,
         chains: &mut FilterChains,
     ) {
-        let handshakes = Handshakes::new(ingress, port);
+        let handshakes = Handshakes { ingress, port };
         let add = |chains: &mut FilterChains, names: &mut dyn Iterator<Item = &Arc<str>>| {
             let mut by_handshake = BTreeMap::new();
             for (name, (handshake, source)) in
@@ -104,15 +106,16 @@ impl Gateways<'_> {
         let handshakes = self
             .ports()
             .into_iter()
-            .find_map(|(port, ..)| Some(Handshakes::new(port.ingress.filter(|ingress| ingress.has_tls)?, port)));
+            .find_map(|(port, ..)| Some(Handshakes { ingress: port.ingress.filter(|ingress| ingress.has_tls)?, port }));
         let port = handshakes.as_ref().map(|one| (address(one.port.bind, one.port.port), one.port.number));
         let earlier = earlier.filter(|earlier| earlier.port == port).cloned();
         let mut all = earlier.unwrap_or(IngressResources { port, ..IngressResources::default() });
+        let has_new_wildcard = handshakes.as_ref().is_some_and(|one| one.update_wildcards(&mut all.wildcards));
         let mut changed = BTreeMap::<_, BTreeMap<_, _>>::new();
         let compute = |name: &Arc<str>| {
             is_named(&mesh.snapshot, name).then(|| {
                 self.record_ingress_class();
-                let handshake = handshakes.as_ref().and_then(|handshakes| handshakes.of(name));
+                let handshake = handshakes.as_ref().and_then(|handshakes| handshakes.of(name, &all.wildcards));
                 let encoded = self.encode_name(class, name, handshakes.as_ref(), handshake.as_ref());
                 let keep = |(resource_type, resource): (_, Arc<EncodedResource>)| {
                     let name = resource.name.clone();
@@ -122,7 +125,11 @@ impl Gateways<'_> {
                 Arc::new(NameResources { handshake, resources: encoded.into_iter().map(keep).collect() })
             })
         };
-        let differences = all.names.update(&mesh.changes, |changed| changed_names(&mesh.snapshot, changed), compute);
+        let differences = all.names.update(
+            &mesh.changes,
+            |changed| changed_names(&mesh.snapshot, changed.filter(|_| !has_new_wildcard)),
+            compute,
+        );
         let added = differences.iter().filter_map(|one| Some((&one.key, one.after.as_ref()?, 1)));
         let removed = differences.iter().filter_map(|one| Some((&one.key, one.before.as_ref()?, -1)));
         // The additions come first, so a count reaches 0 only if no name needs the resource any more.

@@ -6,17 +6,17 @@ use model::{HttpRoute, Origin, RouteList, RouteTable};
 
 use super::{
     IngressPort, NameKind,
-    handshakes::{ClientCas, Handshake, Handshakes, table_name},
+    handshakes::{Handshakes, table_name},
 };
 use crate::{
     compile::gateway::{
         GatewayPort,
+        class_routes::{ClientCas, DomainRoutes, Handshake, IngressRoutes},
         domains::Domains,
         filter_chains::misdirected,
         table_builder::{TableBuilder, TableParts},
     },
     mesh::{
-        Collection, OrderedMap,
         gateway_api::Resolver,
         ingress::{Dialect, changed_names, is_named},
         ownership::claiming_names,
@@ -26,22 +26,6 @@ use crate::{
         source_of,
     },
 };
-
-/// The compiled routes of a class at one port. A clone shares most of its memory.
-#[derive(Clone, Debug, Default)]
-pub(in crate::compile::gateway) struct IngressRoutes {
-    domains: Collection<Arc<str>, Arc<DomainRoutes>>,
-    /// The CAs of all domains, with reference counts. Each has a route table.
-    client_cas: OrderedMap<ClientCas, usize>,
-}
-
-#[derive(Debug, Default)]
-struct DomainRoutes {
-    /// `None` if no host has the domain.
-    list: Option<RouteList>,
-    /// The CAs of each handshake that covers the domain. The first is the handshake that the domain selects as an SNI.
-    client_cas: Vec<Option<ClientCas>>,
-}
 
 impl IngressPort<'_> {
     /// The routes of each selected host.
@@ -94,11 +78,12 @@ impl IngressPort<'_> {
         parts.ingress_routes((port.number, self.has_tls), |routes| self.update(routes, port))
     }
 
-    /// Returns the domains that may have changed.
+    /// Returns the domains that have changed.
     fn update(self, routes: &mut IngressRoutes, port: GatewayPort<'_>) -> BTreeSet<Arc<str>> {
         let mesh = port.gateways.compiled;
-        let handshakes = Handshakes::new(self, port);
-        let clients_of = |name: String| match handshakes.of(&name)?.0 {
+        let handshakes = Handshakes { ingress: self, port };
+        let has_new_wildcard = self.has_tls && handshakes.update_wildcards(&mut routes.wildcards);
+        let clients_of = |name: String| match handshakes.of(&name, &routes.wildcards)?.0 {
             Handshake::Terminate { clients, .. } => Some(clients),
             Handshake::Passthrough(_) => Some(None),
         };
@@ -110,8 +95,11 @@ impl IngressPort<'_> {
                 Arc::new(DomainRoutes { client_cas: covering.filter_map(clients_of).collect(), list })
             })
         };
-        let differences =
-            routes.domains.update(&mesh.changes, |changed| changed_names(&mesh.snapshot, changed), compute);
+        let differences = routes.domains.update(
+            &mesh.changes,
+            |changed| changed_names(&mesh.snapshot, changed.filter(|_| !has_new_wildcard)),
+            compute,
+        );
         for difference in &differences {
             for (version, delta) in [(&difference.after, 1), (&difference.before, -1)] {
                 for clients in version.iter().flat_map(|version| &version.client_cas).flatten() {
@@ -119,7 +107,13 @@ impl IngressPort<'_> {
                 }
             }
         }
-        differences.into_iter().map(|difference| difference.key).collect()
+        // A changed wildcard makes the whole table be assembled, so an unchanged result must not count.
+        let with_list = |routes: &Option<Arc<DomainRoutes>>| routes.clone().filter(|routes| routes.list.is_some());
+        differences
+            .into_iter()
+            .filter(|one| with_list(&one.before) != with_list(&one.after))
+            .map(|one| one.key)
+            .collect()
     }
 
     /// The routes of a domain. The Ingresses of a host depend on each other, so they are translated together.
