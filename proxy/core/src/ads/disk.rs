@@ -7,7 +7,8 @@
 //! - A batch has a length and a checksum, and the first invalid batch ends the log. So after a crash, the file holds a
 //!   configuration that the proxy has once applied.
 //! - Release 0.4.0 writes and reads only a base. A batch is not valid protobuf, so that release rejects a file with
-//!   batches, and never serves their outdated base. A proxy compacts the log when it stops, so a rollback can use it.
+//!   batches, and never serves their outdated base. A proxy compacts the log when it stops, so a rollback after
+//!   a stop can use it. A rollback by hot restart reads the file earlier, and so waits for the control plane.
 //! - A process appends only to a file that it has written itself, because two processes save during a hot restart.
 //! - The file holds the private keys of secrets. As every file of the state directory, only its owner can read it. A
 //!   removed or replaced secret leaves the file within [`SECRET_RETENTION`].
