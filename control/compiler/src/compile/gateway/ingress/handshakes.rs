@@ -1,11 +1,11 @@
 //! Decides what the gateway of a class does with the TLS handshake for each server name.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use ingress_nginx::settings;
 use model::{ChainAction, Feature, FilterChain, Source};
 use resources::{
-    Id,
+    Id, covers,
     kinds::gateway::{ServerTlsSettings, TlsMode},
 };
 use xds::SecretSource;
@@ -19,7 +19,7 @@ use crate::{
     },
     encode::names,
     mesh::{
-        ChangeSet,
+        ChangeSet, Collection,
         ingress::{HostOwner, IngressHost, changed_names, has_certificate, is_named},
         namespace_trust::{is_by_tenant, is_confined_in},
         ownership::claiming_names,
@@ -48,9 +48,13 @@ pub(super) fn table_name(port: GatewayPort<'_>, clients: Option<&ClientCas>) -> 
 }
 
 impl Handshakes<'_> {
-    /// Advances the handshakes of the wildcards. Returns whether one of them has changed. Any name may have inherited
-    /// it, so the caller then has to compute all names again.
-    pub(super) fn update_wildcards(&self, wildcards: &mut WildcardHandshakes) -> bool {
+    /// Advances the handshakes of the wildcards. Returns the keys of `names` that a changed wildcard covers, which the
+    /// caller has to compute again.
+    pub(super) fn update_wildcards<V>(
+        &self,
+        wildcards: &mut WildcardHandshakes,
+        names: &Collection<Arc<str>, V>,
+    ) -> BTreeSet<Arc<str>> {
         let mesh = self.port.gateways.compiled;
         let marked = |changed: Option<&ChangeSet>| {
             changed_names(&mesh.snapshot, changed).into_iter().filter(|name| name.starts_with('*')).collect()
@@ -59,14 +63,16 @@ impl Handshakes<'_> {
             self.port.gateways.record_ingress_class();
             is_named(&mesh.snapshot, name).then(|| self.named(name))
         };
-        let version = |named: Option<Option<NamedHandshake>>| {
-            let NamedHandshake { namespace, own } = named.flatten()?;
+        let version = |named: &Option<Option<NamedHandshake>>| {
+            let NamedHandshake { namespace, own } = named.clone().flatten()?;
             let own =
                 own.map(|(author, handshake)| (author.id().clone(), is_by_tenant(&mesh.snapshot, &author), handshake));
             Some((namespace, own))
         };
-        let mut differences = wildcards.update(&mesh.changes, marked, compute).into_iter();
-        differences.any(|one| version(one.before) != version(one.after))
+        let mut differences = wildcards.update(&mesh.changes, marked, compute);
+        differences.retain(|one| version(&one.before) != version(&one.after));
+        let covered = differences.iter().flat_map(|one| names.iter().filter(|(name, _)| covers(&one.key, name)));
+        covered.map(|(name, _)| name.clone()).collect()
     }
 
     /// The handshake of a server name, with the Ingress that has it. `None` if the name needs no filter chain, because

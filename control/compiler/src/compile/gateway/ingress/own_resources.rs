@@ -110,7 +110,8 @@ impl Gateways<'_> {
         let port = handshakes.as_ref().map(|one| (address(one.port.bind, one.port.port), one.port.number));
         let earlier = earlier.filter(|earlier| earlier.port == port).cloned();
         let mut all = earlier.unwrap_or(IngressResources { port, ..IngressResources::default() });
-        let has_new_wildcard = handshakes.as_ref().is_some_and(|one| one.update_wildcards(&mut all.wildcards));
+        let heirs = handshakes.as_ref().map(|one| one.update_wildcards(&mut all.wildcards, &all.names));
+        let heirs = heirs.unwrap_or_default();
         let mut changed = BTreeMap::<_, BTreeMap<_, _>>::new();
         let compute = |name: &Arc<str>| {
             is_named(&mesh.snapshot, name).then(|| {
@@ -125,11 +126,8 @@ impl Gateways<'_> {
                 Arc::new(NameResources { handshake, resources: encoded.into_iter().map(keep).collect() })
             })
         };
-        let differences = all.names.update(
-            &mesh.changes,
-            |changed| changed_names(&mesh.snapshot, changed.filter(|_| !has_new_wildcard)),
-            compute,
-        );
+        let differences =
+            all.names.update(&mesh.changes, |changed| &changed_names(&mesh.snapshot, changed) | &heirs, compute);
         let added = differences.iter().filter_map(|one| Some((&one.key, one.after.as_ref()?, 1)));
         let removed = differences.iter().filter_map(|one| Some((&one.key, one.before.as_ref()?, -1)));
         // The additions come first, so a count reaches 0 only if no name needs the resource any more.

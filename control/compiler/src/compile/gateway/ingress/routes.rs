@@ -82,7 +82,8 @@ impl IngressPort<'_> {
     fn update(self, routes: &mut IngressRoutes, port: GatewayPort<'_>) -> BTreeSet<Arc<str>> {
         let mesh = port.gateways.compiled;
         let handshakes = Handshakes { ingress: self, port };
-        let has_new_wildcard = self.has_tls && handshakes.update_wildcards(&mut routes.wildcards);
+        let heirs = self.has_tls.then(|| handshakes.update_wildcards(&mut routes.wildcards, &routes.domains));
+        let heirs = heirs.unwrap_or_default();
         let clients_of = |name: String| match handshakes.of(&name, &routes.wildcards)?.0 {
             Handshake::Terminate { clients, .. } => Some(clients),
             Handshake::Passthrough(_) => Some(None),
@@ -95,11 +96,8 @@ impl IngressPort<'_> {
                 Arc::new(DomainRoutes { client_cas: covering.filter_map(clients_of).collect(), list })
             })
         };
-        let differences = routes.domains.update(
-            &mesh.changes,
-            |changed| changed_names(&mesh.snapshot, changed.filter(|_| !has_new_wildcard)),
-            compute,
-        );
+        let differences =
+            routes.domains.update(&mesh.changes, |changed| &changed_names(&mesh.snapshot, changed) | &heirs, compute);
         for difference in &differences {
             for (version, delta) in [(&difference.after, 1), (&difference.before, -1)] {
                 for clients in version.iter().flat_map(|version| &version.client_cas).flatten() {
