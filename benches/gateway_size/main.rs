@@ -131,7 +131,7 @@ impl Bench {
     /// Adds hosts, as many at once as a namespace has.
     async fn grow(&self, numbers: std::ops::Range<usize>) -> anyhow::Result<()> {
         let admin = self.mesh.administrator();
-        for numbers in Vec::from_iter(numbers).chunks(HOSTS_PER_NAMESPACE) {
+        for numbers in numbers.collect::<Vec<_>>().chunks(HOSTS_PER_NAMESPACE) {
             let hosts = numbers.iter().map(|number| self.api.host(*number)).collect::<anyhow::Result<Vec<_>>>()?;
             let services = numbers.iter().map(|number| service(*number, self.backend));
             apply(&admin, services.chain(hosts.iter().map(|host| host.documents.clone())).collect()).await?;
