@@ -9,6 +9,7 @@ use resources::{StoredResource, kinds::ingress::CLASS_LABEL};
 use super::*;
 use crate::{
     Client,
+    mesh::ingress::{Class, IngressHost},
     testing::{large_gateway, secret},
 };
 
@@ -168,7 +169,7 @@ fn bytes_for_last_ingress(count: usize, fields: &str) -> u64 {
     };
     let class = document("networking.k8s.io/v1", "IngressClass", "nginx", "controller: meshstore.io/ingress-nginx");
     let shared = [class, document("v1", "Service", "s", "ports: [{name: http, port: 80}]"), SECRETS[2].clone()];
-    let before = mesh(&Vec::from_iter(shared.into_iter().chain((1..count).map(ingress))).join("\n---\n"));
+    let before = mesh(&shared.into_iter().chain((1..count).map(ingress)).collect::<Vec<_>>().join("\n---\n"));
     let after = with(&before, &ingress(count));
     let [proxy, _] = gateways();
     let earlier = CompiledMesh::new(before, &trust_domain(), None);
@@ -185,6 +186,18 @@ fn ingresses_that_share_a_wildcard_or_a_backend_are_not_compiled_again() {
         let [small, large] = [10, 100].map(|count| bytes_for_last_ingress(count, fields));
         assert!(large < 2 * small, "{fields}: {large} bytes against {small}");
     }
+}
+
+#[test]
+fn a_host_depends_on_few_of_the_missing_secrets_of_its_ingress() {
+    let reads = |secrets| {
+        let tls: Vec<_> = (0..secrets).map(|number| format!("{{secretName: s{number}}}")).collect();
+        let spec = format!("ingressClassName: meshstore, tls: [{}], rules: [{{host: a.test}}]", tls.join(", "));
+        let snapshot = mesh(&document("networking.k8s.io/v1", "Ingress", "a", &spec));
+        let host = IngressHost::new(Class::named(&snapshot, "meshstore").unwrap(), "a.test");
+        recording(|| host.certificate()).1.listed().count()
+    };
+    assert!(reads(1) < reads(10) && reads(10) == reads(100));
 }
 
 proptest! {

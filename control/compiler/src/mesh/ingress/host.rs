@@ -21,6 +21,10 @@ use resources::{
 use super::{Class, Dialect, HostOwner, ServedIngress, class::host_names, has_certificate};
 use crate::mesh::namespace_trust::{is_by_tenant, is_confined_in};
 
+/// How many Secrets are tried for one host. The host depends on each of them, so without a bound, the memory for one
+/// Ingress would be the product of its hosts and its `tls` entries.
+const CERTIFICATES_TRIED_MAX: usize = 8;
+
 /// All Ingresses of one class that may use one host.
 pub(crate) struct IngressHost<'a> {
     pub(crate) class: Class<'a>,
@@ -193,17 +197,20 @@ impl<'a> IngressHost<'a> {
     /// The Secret with the host's certificate. ingress-nginx also tries a certificate whose entry does not list the
     /// host.
     pub(crate) fn certificate(&self) -> Option<Id> {
+        let may_fit_any = self.class.dialect == Dialect::Nginx && self.class.default_certificate().is_none();
         let entries = self.deciding().flat_map(|ingress| {
             ingress.certificates().map(move |(index, secret)| (&ingress.spec.tls[index].hosts, secret))
         });
-        let ranked =
-            entries.filter(|(_, secret)| has_certificate(self.class.snapshot, secret)).filter_map(|(hosts, secret)| {
-                let is_listed = hosts.iter().any(|host| host == self.name);
-                let is_covered = hosts.is_empty() || hosts.iter().any(|host| covers(host, self.name));
-                let may_fit = || self.class.dialect == Dialect::Nginx && self.class.default_certificate().is_none();
-                (is_covered || may_fit()).then_some((Reverse((is_listed, is_covered)), secret))
-            });
-        ranked.min_by_key(|(rank, _)| *rank).map(|(_, secret)| secret)
+        let ranked = entries.filter_map(|(hosts, secret)| {
+            let is_listed = hosts.iter().any(|host| host == self.name);
+            let is_covered = hosts.is_empty() || hosts.iter().any(|host| covers(host, self.name));
+            (is_covered || may_fit_any).then_some((Reverse((is_listed, is_covered)), secret))
+        });
+        let mut ranked: Vec<_> = ranked.collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        let mut seen = BTreeSet::new();
+        let secrets = ranked.into_iter().map(|(_, secret)| secret).filter(|secret| seen.insert(secret.clone()));
+        secrets.take(CERTIFICATES_TRIED_MAX).find(|secret| has_certificate(self.class.snapshot, secret))
     }
 
     /// The location whose backend terminates TLS itself: the shortest one of an Ingress with `ssl-passthrough`.
