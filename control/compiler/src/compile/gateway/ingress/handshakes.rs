@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use ingress_nginx::settings;
 use model::{ChainAction, Feature, FilterChain, Source};
 use resources::{
-    Id, covers,
+    Id,
     kinds::gateway::{ServerTlsSettings, TlsMode},
 };
 use xds::SecretSource;
@@ -71,8 +71,13 @@ impl Handshakes<'_> {
         };
         let mut differences = wildcards.update(&mesh.changes, marked, compute);
         differences.retain(|one| version(&one.before) != version(&one.after));
-        let covered = differences.iter().flat_map(|one| names.iter().filter(|(name, _)| covers(&one.key, name)));
-        covered.map(|(name, _)| name.clone()).collect()
+        if differences.is_empty() {
+            return BTreeSet::new();
+        }
+        let changed: BTreeSet<&str> = differences.iter().map(|one| &*one.key).collect();
+        let is_covered =
+            |name: &str| changed.contains("*") || claiming_names(name).any(|wider| changed.contains(&*wider));
+        names.iter().filter(|(name, _)| is_covered(name)).map(|(name, _)| name.clone()).collect()
     }
 
     /// The handshake of a server name, with the Ingress that has it. `None` if the name needs no filter chain, because

@@ -110,8 +110,8 @@ impl Gateways<'_> {
         let port = handshakes.as_ref().map(|one| (address(one.port.bind, one.port.port), one.port.number));
         let earlier = earlier.filter(|earlier| earlier.port == port).cloned();
         let mut all = earlier.unwrap_or(IngressResources { port, ..IngressResources::default() });
-        let heirs = handshakes.as_ref().map(|one| one.update_wildcards(&mut all.wildcards, &all.names));
-        let heirs = heirs.unwrap_or_default();
+        let covered = handshakes.as_ref().map(|one| one.update_wildcards(&mut all.wildcards, &all.names));
+        let covered = covered.unwrap_or_default();
         let mut changed = BTreeMap::<_, BTreeMap<_, _>>::new();
         let compute = |name: &Arc<str>| {
             is_named(&mesh.snapshot, name).then(|| {
@@ -127,7 +127,7 @@ impl Gateways<'_> {
             })
         };
         let differences =
-            all.names.update(&mesh.changes, |changed| &changed_names(&mesh.snapshot, changed) | &heirs, compute);
+            all.names.update(&mesh.changes, |changed| &changed_names(&mesh.snapshot, changed) | &covered, compute);
         let added = differences.iter().filter_map(|one| Some((&one.key, one.after.as_ref()?, 1)));
         let removed = differences.iter().filter_map(|one| Some((&one.key, one.before.as_ref()?, -1)));
         // The additions come first, so a count reaches 0 only if no name needs the resource any more.

@@ -82,8 +82,8 @@ impl IngressPort<'_> {
     fn update(self, routes: &mut IngressRoutes, port: GatewayPort<'_>) -> BTreeSet<Arc<str>> {
         let mesh = port.gateways.compiled;
         let handshakes = Handshakes { ingress: self, port };
-        let heirs = self.has_tls.then(|| handshakes.update_wildcards(&mut routes.wildcards, &routes.domains));
-        let heirs = heirs.unwrap_or_default();
+        let covered = self.has_tls.then(|| handshakes.update_wildcards(&mut routes.wildcards, &routes.domains));
+        let covered = covered.unwrap_or_default();
         let clients_of = |name: String| match handshakes.of(&name, &routes.wildcards)?.0 {
             Handshake::Terminate { clients, .. } => Some(clients),
             Handshake::Passthrough(_) => Some(None),
@@ -97,7 +97,7 @@ impl IngressPort<'_> {
             })
         };
         let differences =
-            routes.domains.update(&mesh.changes, |changed| &changed_names(&mesh.snapshot, changed) | &heirs, compute);
+            routes.domains.update(&mesh.changes, |changed| &changed_names(&mesh.snapshot, changed) | &covered, compute);
         for difference in &differences {
             for (version, delta) in [(&difference.after, 1), (&difference.before, -1)] {
                 for clients in version.iter().flat_map(|version| &version.client_cas).flatten() {
