@@ -159,9 +159,11 @@ fn an_invalid_alias_hides_no_wildcard_from_a_new_host() {
     assert!(contents(&updated) == contents(&CompiledMesh::new(after, &trust_domain(), None).for_proxy(&proxy, None)));
 }
 
-/// The bytes that a gateway allocates for the last of these Ingresses, which all have one backend and these `fields`.
-fn bytes_for_last_ingress(count: usize, fields: &str) -> u64 {
+/// The bytes that a gateway allocates for the last of `count` Ingresses, which all have one backend. The last one has
+/// the fields `last`, and the others have the fields `others`.
+fn bytes_for_last_ingress(count: usize, others: &str, last: &str) -> u64 {
     let ingress = |number| {
+        let fields = if number == count { last } else { others };
         let path = "path: /, pathType: Prefix, backend: {service: {name: s, port: {number: 80}}}";
         let rule = format!("host: h{number}.test, http: {{paths: [{{{path}}}]}}");
         let spec = format!("ingressClassName: nginx, {fields}, rules: [{{{rule}}}]");
@@ -183,9 +185,26 @@ fn ingresses_that_share_a_wildcard_or_a_backend_are_not_compiled_again() {
     for fields in
         ["tls: [{hosts: ['*.test'], secretName: two}]", "defaultBackend: {service: {name: s, port: {number: 80}}}"]
     {
-        let [small, large] = [10, 100].map(|count| bytes_for_last_ingress(count, fields));
+        let [small, large] = [10, 100].map(|count| bytes_for_last_ingress(count, fields, fields));
         assert!(large < 2 * small, "{fields}: {large} bytes against {small}");
     }
+}
+
+#[test]
+fn a_wildcards_certificate_compiles_only_the_hosts_below_it() {
+    let wildcard = "tls: [{hosts: ['*.example'], secretName: two}]";
+    let [small, large] = [10, 100].map(|count| bytes_for_last_ingress(count, "tls: []", wildcard));
+    assert!(large < 2 * small, "{large} bytes against {small}");
+}
+
+#[test]
+fn a_host_tries_each_secret_whose_entry_lists_it() {
+    let tls: Vec<_> = (0..20).map(|number| format!("{{hosts: [a.test], secretName: s{number}}}")).collect();
+    let spec = format!("ingressClassName: meshstore, tls: [{}], rules: [{{host: a.test}}]", tls.join(", "));
+    let ingress = document("networking.k8s.io/v1", "Ingress", "a", &spec);
+    let snapshot = mesh(&format!("{ingress}\n---\n{}", secret("s19", "a.test")));
+    let host = IngressHost::new(Class::named(&snapshot, "meshstore").unwrap(), "a.test");
+    assert_eq!(host.certificate().unwrap().name, "s19");
 }
 
 #[test]

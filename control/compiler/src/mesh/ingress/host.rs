@@ -21,9 +21,9 @@ use resources::{
 use super::{Class, Dialect, HostOwner, ServedIngress, class::host_names, has_certificate};
 use crate::mesh::namespace_trust::{is_by_tenant, is_confined_in};
 
-/// How many Secrets are tried for one host. The host depends on each of them, so without a bound, the memory for one
-/// Ingress would be the product of its hosts and its `tls` entries.
-const CERTIFICATES_TRIED_MAX: usize = 8;
+/// How many Secrets a host tries of the `tls` entries that do not list it. The host depends on each of them, so
+/// without a bound, the memory for one Ingress would be the product of its hosts and its `tls` entries.
+const UNLISTED_SECRETS_MAX: usize = 8;
 
 /// All Ingresses of one class that may use one host.
 pub(crate) struct IngressHost<'a> {
@@ -194,8 +194,8 @@ impl<'a> IngressHost<'a> {
         self.deciding().find(|ingress| ingress.annotations.has(annotation))
     }
 
-    /// The Secret with the host's certificate. ingress-nginx also tries a certificate whose entry does not list the
-    /// host.
+    /// The Secret with the host's certificate. The entries that list the host come first, and then those that cover
+    /// it. ingress-nginx also tries all other entries. [`UNLISTED_SECRETS_MAX`] bounds the search.
     pub(crate) fn certificate(&self) -> Option<Id> {
         let may_fit_any = self.class.dialect == Dialect::Nginx && self.class.default_certificate().is_none();
         let entries = self.deciding().flat_map(|ingress| {
@@ -208,9 +208,11 @@ impl<'a> IngressHost<'a> {
         });
         let mut ranked: Vec<_> = ranked.collect();
         ranked.sort_by_key(|(rank, _)| *rank);
-        let mut seen = BTreeSet::new();
-        let secrets = ranked.into_iter().map(|(_, secret)| secret).filter(|secret| seen.insert(secret.clone()));
-        secrets.take(CERTIFICATES_TRIED_MAX).find(|secret| has_certificate(self.class.snapshot, secret))
+        let mut unlisted = BTreeSet::new();
+        let tried = ranked.into_iter().filter(|(Reverse((is_listed, _)), secret)| {
+            *is_listed || (unlisted.len() < UNLISTED_SECRETS_MAX && unlisted.insert(secret.clone()))
+        });
+        tried.map(|(_, secret)| secret).find(|secret| has_certificate(self.class.snapshot, secret))
     }
 
     /// The location whose backend terminates TLS itself: the shortest one of an Ingress with `ssl-passthrough`.
