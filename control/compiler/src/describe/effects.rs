@@ -33,7 +33,7 @@ use super::{
 use crate::{
     compile::CompiledMesh,
     mesh::{
-        EndpointSource, Host, OrderedMap,
+        EndpointSource, Host,
         policies::{applies_to, selector_applies_to},
         rollouts::state_of_host,
     },
@@ -46,8 +46,7 @@ pub(super) struct DescribedService<'a> {
     host: &'a Host,
     /// The labels of its workloads. Without workloads, those that it selects them by.
     labels: Vec<&'a BTreeMap<String, String>>,
-    /// The resources with a route for it or to it.
-    routes: Option<&'a OrderedMap<Id, usize>>,
+    by_host: &'a RoutesByHost,
 }
 
 impl<'a> DescribedService<'a> {
@@ -56,12 +55,12 @@ impl<'a> DescribedService<'a> {
         if let (true, EndpointSource::Selector(selector)) = (labels.is_empty(), &host.source) {
             labels.push(selector);
         }
-        Self { compiled, host, labels, routes: by_host.get(&host.name) }
+        Self { compiled, host, labels, by_host }
     }
 
     /// Whether a resource has a route for the service or to it. This saves translating the routes of all others.
     pub(super) fn may_concern(&self, id: &Id) -> bool {
-        self.routes.is_some_and(|routes| routes.contains_key(id))
+        self.by_host.contains_key(&(self.host.name.clone(), Some(id.clone())))
     }
 
     /// Whether a resource has a route to the service.

@@ -89,13 +89,7 @@ impl ResourceIndex {
             let id = &difference.key;
             for (version, delta) in [(&difference.after, 1), (&difference.before, -1)] {
                 for host in version.iter().flat_map(|version| &version.hosts) {
-                    let mut routes = self.by_host.get(host).cloned().unwrap_or_default();
-                    routes.count(id.clone(), delta);
-                    if routes.len() == 0 {
-                        self.by_host.remove(host);
-                    } else {
-                        self.by_host.insert(host.clone(), routes);
-                    }
+                    self.by_host.count((host.clone(), Some(id.clone())), delta);
                 }
             }
             self.faults.remove(id);

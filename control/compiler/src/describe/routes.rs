@@ -12,13 +12,19 @@ use crate::{
     translate::{Translator, is_from},
 };
 
-/// For each host, the resources with a route for it or to it.
-pub(super) type RoutesByHost = OrderedMap<String, OrderedMap<Id, usize>>;
+/// Each host, paired with each resource that has a route for it or to it. `None` is only the lower bound of a search.
+/// A map for each host would take a whole node of the tree, even for one resource.
+pub(super) type RoutesByHost = OrderedMap<(String, Option<Id>), usize>;
+
+/// The resources with a route for `host` or to it.
+pub(super) fn resources_of<'a>(by_host: &'a RoutesByHost, host: &'a str) -> impl Iterator<Item = &'a Id> {
+    by_host.from(&(host.to_owned(), None)).map_while(move |((other, id), _)| id.as_ref().filter(|_| other == host))
+}
 
 /// The routes to `host`, in the order of their resources and rules.
 pub(super) fn to(mesh: &Mesh, by_host: &RoutesByHost, host: &str) -> Vec<SplitDescription> {
     let translator = Translator::new(mesh);
-    let resources = by_host.get(host).into_iter().flat_map(OrderedMap::keys).filter_map(|id| mesh.snapshot.get(id));
+    let resources = resources_of(by_host, host).filter_map(|id| mesh.snapshot.get(id));
     let all = resources.flat_map(|stored| {
         let routes = served(&translator, stored);
         if routes_to(&routes, host) { splits(mesh, stored.id(), &routes) } else { Vec::new() }

@@ -189,8 +189,8 @@ pub struct Catalog {
     hosts: HashMap<String, NamespacedName>,
     /// The service of a workload, by the workload's name.
     workloads: HashMap<NamespacedName, NamespacedName>,
-    /// The workloads of a service, by their names.
-    workloads_by_service: BTreeMap<NamespacedName, BTreeMap<String, KnownWorkload>>,
+    /// The workloads, by their service and their own name.
+    workloads_by_service: BTreeMap<(NamespacedName, String), KnownWorkload>,
     gateways: HashSet<NamespacedName>,
     /// The names of the peers, by their trust domains.
     peers: HashMap<String, String>,
@@ -289,7 +289,7 @@ impl Catalog {
             disconnected: proxy.filter(|proxy| is_lost(proxy)).map(|proxy| proxy.disconnected_seconds),
             problem: proxy.and_then(|proxy| proxy.problems.first().cloned()),
         };
-        self.workloads_by_service.entry(service.clone()).or_default().insert(name.to_owned(), known);
+        self.workloads_by_service.insert((service.clone(), name.to_owned()), known);
         self.workloads.entry((namespace.to_owned(), workload_name(name).to_owned())).or_insert_with(|| service.clone());
     }
 
@@ -326,7 +326,8 @@ impl Catalog {
 
     /// The workloads of a service that are registered, or were called.
     pub fn workloads(&self, service: &NamespacedName) -> impl Iterator<Item = (&String, &KnownWorkload)> {
-        self.workloads_by_service.get(service).into_iter().flatten()
+        let following = self.workloads_by_service.range((service.clone(), String::new())..);
+        following.map_while(move |((other, name), workload)| (other == service).then_some((name, workload)))
     }
 
     /// The versions of a service's workloads.
