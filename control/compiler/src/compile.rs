@@ -210,6 +210,8 @@ struct Caches {
     hosts: HostCache,
     /// By the hash of their selection, since a key outlives its value.
     views: WeakMap<(Caller, u64), ClusterView>,
+    /// The view of all hosts that was used last, by any caller.
+    view_of_all_hosts: parking_lot::Mutex<std::sync::Weak<ClusterView>>,
     /// By the hashes of their dependencies and of their content.
     host_routes: WeakMap<(u64, u64), HostRoutes>,
     tables: WeakMap<(RoutePart, RouteKey), RouteTables>,

@@ -187,9 +187,14 @@ impl CompiledMesh {
                 && view.common.is_current(&self.changes)
         };
         let key = || (self.caller(proxy), BuildHasherDefault::<DefaultHasher>::new().hash_one(selection));
-        self.caches
+        let view = self
+            .caches
             .views
-            .update(last, key, is_current, |(caller, _), last| ClusterView::new(caller, selection, self, last))
+            .update(last, key, is_current, |(caller, _), last| ClusterView::new(caller, selection, self, last));
+        if **selection == HostSelection::All {
+            *self.caches.view_of_all_hosts.lock() = Arc::downgrade(&view);
+        }
+        view
     }
 }
 
@@ -197,7 +202,11 @@ impl ClusterView {
     /// Compiles the view of `caller`. What did not change is taken from `earlier`.
     fn new(caller: &Caller, selection: &Arc<HostSelection>, inputs: &CompiledMesh, earlier: Option<&Self>) -> Self {
         let changes = &inputs.changes;
-        let mut hosts = earlier.map(|earlier| earlier.hosts.clone()).unwrap_or_default();
+        // The views of all hosts hardly differ between namespaces. So a new one starts from the maps of another, checks
+        // each host, and shares the memory of those that are equal.
+        let other = (**selection == HostSelection::All).then(|| inputs.caches.view_of_all_hosts.lock().upgrade());
+        let base = earlier.or(other.as_ref().and_then(Option::as_deref));
+        let mut hosts = base.map(|base| base.hosts.clone()).unwrap_or_default();
         let incremental = earlier
             .and_then(|earlier| Some((earlier.changed_hosts(selection, changes)?, earlier.common.reads.clone())));
         let (names, mut common) = incremental.unwrap_or_else(|| {
@@ -212,13 +221,13 @@ impl ClusterView {
             let (now, reads) = recording(|| selection.contains(name).then(|| host(caller, name, inputs)).flatten());
             let is_own = |read: &Read| host_of(read) == Some(name);
             new_reads.extend(reads.listed().filter(|read| !is_own(read) && !common.contains(read)).cloned());
-            if let Some(before) = hosts.get(name.as_str()) {
-                clusters.extend(before.clusters.iter().map(|old| (old.name.clone(), None)));
-                endpoints.extend(before.endpoints.iter().map(|old| (old.name.clone(), None)));
+            let versions = [hosts.get(name.as_str()), now.as_ref()];
+            if versions[0].map(Arc::as_ptr) == versions[1].map(Arc::as_ptr) {
+                continue;
             }
+            note_changes(&mut clusters, versions.map(|host| host.map_or(&[][..], |host| &host.clusters)));
+            note_changes(&mut endpoints, versions.map(|host| host.map_or(&[][..], |host| &host.endpoints)));
             if let Some(now) = now {
-                clusters.extend(now.clusters.iter().map(|new| (new.name.clone(), Some(new.clone()))));
-                endpoints.extend(now.endpoints.iter().map(|new| (new.name.clone(), Some(new.clone()))));
                 hosts.insert(now.name.clone(), now);
             } else {
                 hosts.remove(name.as_str());
@@ -232,8 +241,8 @@ impl ClusterView {
         let selected = same_selection.map_or_else(|| selection.reads(), |earlier| earlier.selected.reads.clone());
         Self {
             selection: selection.clone(),
-            clusters: replaced(&earlier.map(|earlier| earlier.clusters.clone()).unwrap_or_default(), clusters),
-            endpoints: replaced(&earlier.map(|earlier| earlier.endpoints.clone()).unwrap_or_default(), endpoints),
+            clusters: replaced(&base.map(|base| base.clusters.clone()).unwrap_or_default(), clusters),
+            endpoints: replaced(&base.map(|base| base.endpoints.clone()).unwrap_or_default(), endpoints),
             hosts,
             selected: Dependencies::new(selected, changes),
             common: Dependencies::new(common, changes),
@@ -255,6 +264,18 @@ impl ClusterView {
             names.extend(reads.listed().filter(|read| changes.last(read) > *at).filter_map(host_of).cloned());
         }
         Some(names)
+    }
+}
+
+/// Adds to `changes` that the resources of a host are replaced, unless their content is the same. A change of a workload
+/// leaves the clusters of its host as they are.
+fn note_changes(
+    changes: &mut BTreeMap<Arc<str>, Option<Arc<EncodedResource>>>,
+    [before, now]: [&[Arc<EncodedResource>]; 2],
+) {
+    if before.len() != now.len() || before.iter().zip(now).any(|(old, new)| !old.version.is_same_content(new.version)) {
+        changes.extend(before.iter().map(|old| (old.name.clone(), None)));
+        changes.extend(now.iter().map(|new| (new.name.clone(), Some(new.clone()))));
     }
 }
 

@@ -121,3 +121,26 @@ fn a_scoped_envoy_has_the_clusters_of_all_external_authorizers() {
         );
     }
 }
+
+#[test]
+fn a_view_that_starts_from_that_of_another_namespace_has_only_its_own_hosts_and_rules() {
+    let entry = |name, export_to| {
+        let ports = "ports: [{number: 80, name: http, protocol: HTTP}]";
+        istio(
+            "ServiceEntry",
+            name,
+            &format!("hosts: [{name}.test], exportTo: ['{export_to}'], resolution: DNS, {ports}"),
+        )
+    };
+    let rule = "host: public.test, exportTo: ['.'], trafficPolicy: {loadBalancer: {simple: RANDOM}}";
+    let snapshot = mesh(&[entry("public", "*"), entry("private", "."), istio("DestinationRule", "a", rule)].concat());
+    let proxies = [sidecar("a"), Proxy { namespace: "other".to_owned(), ..sidecar("a") }];
+    let new = || CompiledMesh::new(snapshot.clone(), &trust_domain(), None);
+    let view = |compiled: &CompiledMesh, proxy| compiled.view(proxy, &Arc::new(HostSelection::All), None);
+    let bodies = |view: &ClusterView| view.clusters.values().map(|one| one.body.clone()).collect::<Vec<_>>();
+    for (first, second) in [(&proxies[0], &proxies[1]), (&proxies[1], &proxies[0])] {
+        let compiled = new();
+        let [first, shared, alone] = [view(&compiled, first), view(&compiled, second), view(&new(), second)];
+        assert!(bodies(&shared) == bodies(&alone) && bodies(&shared) != bodies(&first));
+    }
+}
