@@ -730,11 +730,14 @@ impl Subscription {
         }
     }
 
-    /// Records that the client will have these resources.
+    /// Records that the client will have these resources, which are of the configuration that was compared last.
     fn mark_sent(&mut self, resources: &[Arc<EncodedResource>]) {
         for resource in resources {
             self.resend.remove(&resource.name);
             self.reported_missing.remove(&resource.name);
+            if let Some(compared) = &mut self.compared {
+                compared.dirty.remove(&resource.name);
+            }
             self.client_resources.insert(resource.name.clone(), Some(resource.clone()));
         }
         let names = &self.names;
