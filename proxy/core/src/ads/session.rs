@@ -149,7 +149,7 @@ impl Session {
             let is_awaited = names.is_none_or(|names| {
                 let subscription = names(&mut client.builder);
                 subscription.restart();
-                has_routes(type_url) && subscription.names.keys().len() > 0
+                has_routes(type_url) && !subscription.names.is_empty()
             });
             client.builder.awaited_types.extend(is_awaited.then_some(*type_url));
         }
@@ -275,7 +275,9 @@ impl Session {
             return Ok(());
         }
         let mut versions = if is_first { client.resources.versions(resource_type) } else { HashMap::new() };
-        versions.retain(|name, _| subscription.names.contains(WILDCARD) || subscription.names.contains(name));
+        versions.retain(|name, _| {
+            subscription.names.contains_key(WILDCARD) || subscription.names.contains_key(name.as_str())
+        });
         for name in &drop {
             client.remove(resource_type, name);
         }

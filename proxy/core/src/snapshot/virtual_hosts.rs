@@ -42,7 +42,7 @@ pub(super) struct VirtualHosts {
 
 impl VirtualHosts {
     fn subscribe(&mut self) {
-        if !self.subscription.names.contains(WILDCARD) {
+        if !self.subscription.names.contains_key(WILDCARD) {
             self.subscription.acquire(&WILDCARD.into());
         }
     }
