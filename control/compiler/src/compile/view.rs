@@ -267,8 +267,8 @@ impl ClusterView {
     }
 }
 
-/// Adds to `changes` that the resources of a host are replaced, unless their content is the same. A change of a workload
-/// leaves the clusters of its host as they are.
+/// Adds to `changes` that the resources of a host are replaced, unless their content is the same. A change of a
+/// workload leaves the clusters of its host as they are.
 fn note_changes(
     changes: &mut BTreeMap<Arc<str>, Option<Arc<EncodedResource>>>,
     [before, now]: [&[Arc<EncodedResource>]; 2],
