@@ -168,6 +168,12 @@ impl Cluster {
         statuses.remove(name);
         facts.learned.remove(name);
         facts.resets.remove(name);
+        self.release_unused_claims();
+    }
+
+    /// A name or a trust domain is free again once no peer has it, and no export or policy refers to it.
+    fn release_unused_claims(&mut self) {
+        let Data { resources, facts, .. } = &mut self.data;
         let has_trust_domain = |resource: &Resource, claim: &str| match &resource.spec {
             Spec::ClusterPeer(ClusterPeer { trust_domain, .. }) | Spec::PeerState(PeerState { trust_domain, .. }) => {
                 [&resource.id.name, trust_domain].iter().any(|one| *one == claim)
@@ -273,6 +279,7 @@ impl Cluster {
         if let Some(state) = self.peering(name).and_then(Peering::resume) {
             self.store(name, Spec::PeerState(state));
         }
+        self.release_unused_claims();
     }
 
     fn store(&mut self, name: &str, spec: Spec) {
