@@ -106,7 +106,7 @@ pub struct ClusterConfig {
     /// The service that it belongs to.
     pub service: Arc<Service>,
     /// The hosts of all its services. A port of the proxy's own workload may have several.
-    pub hosts: Vec<String>,
+    pub hosts: Box<[String]>,
     /// The name of the Service's port, for SRV records. It may be empty.
     pub port_name: String,
     /// Whether the Service is headless: its name resolves to the addresses of its instances.
@@ -114,7 +114,7 @@ pub struct ClusterConfig {
     /// Whether the DNS server of Kubernetes has the records of the Service.
     pub is_in_cluster_dns: bool,
     /// The instances of the Service whose names resolve also while they are no endpoints.
-    pub instance_names: Vec<String>,
+    pub instance_names: Box<[String]>,
     /// The last addresses of those among them that have listened on this port.
     pub instance_addresses: BTreeMap<String, Ipv4Addr>,
 }

@@ -40,7 +40,7 @@ pub enum Transport {
     /// Without TLS.
     Plain,
     /// Mutual TLS within the mesh.
-    Tls(UpstreamTls),
+    Tls(Box<UpstreamTls>),
     /// TLS origination to a server outside the mesh.
     Origination(Box<TlsOrigination>),
 }
@@ -192,7 +192,7 @@ pub(crate) fn upstream(socket: TransportSocket) -> Result<Transport, XdsError> {
     };
     let sni = Some(mem::take(&mut context.sni)).filter(|sni| !sni.is_empty());
     reject_unread_fields(&context)?;
-    Ok(Transport::Tls(UpstreamTls { sni, peers, alpn: common.alpn }))
+    Ok(Transport::Tls(Box::new(UpstreamTls { sni, peers, alpn: common.alpn })))
 }
 
 /// Whether a context is for servers outside the mesh: it does not refer to the certificates of the mesh.

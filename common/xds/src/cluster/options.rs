@@ -54,7 +54,7 @@ pub struct HttpOptions {
     /// Whether the certificate must have that name.
     pub auto_san_validation: bool,
     /// For consistent hashing.
-    pub hash_policy: Option<HashPolicy>,
+    pub hash_policy: Option<Box<HashPolicy>>,
     /// The statuses that outlier detection counts as errors, instead of 500 to 599.
     pub error_statuses: Option<Vec<StatusCode>>,
 }
@@ -89,7 +89,7 @@ pub struct TcpOptions {
     /// The key for consistent hashing is the client's address.
     pub hashes_source: bool,
     /// The endpoints are HTTP proxies; connections are tunnelled through them to this target with CONNECT.
-    pub tunnel: Option<Authority>,
+    pub tunnel: Option<Box<Authority>>,
 }
 
 /// The timeouts of a proxied TCP connection.
@@ -125,7 +125,7 @@ impl HttpOptions {
             requests_per_connection: number(requests).filter(|max| *max > 0),
             auto_sni: mem::take(&mut upstream_http.auto_sni),
             auto_san_validation: mem::take(&mut upstream_http.auto_san_validation),
-            hash_policy: wire.hash_policy.pop().map(HashPolicy::compile).transpose()?,
+            hash_policy: wire.hash_policy.pop().map(HashPolicy::compile).transpose()?.map(Box::new),
             error_statuses: errors.map(statuses).transpose()?,
         };
         reject_unread_fields(&upstream_http)?;
@@ -211,7 +211,7 @@ impl TcpOptions {
                 )?,
             },
             hashes_source: by_source.is_some(),
-            tunnel: tunnel.transpose()?,
+            tunnel: tunnel.transpose()?.map(Box::new),
         };
         reject_unread_fields(&wire)?;
         Ok(options)

@@ -109,7 +109,7 @@ fn choose_cluster(Exchange { connection, head, snapshot, record, .. }: &mut Exch
     };
     // A user with session affinity stays on one version of a rollout (fluxcd/flagger#1198).
     let policy =
-        forward.stable_cluster().and_then(|name| snapshot.clusters.get(name)?.config.http.hash_policy.as_ref());
+        forward.stable_cluster().and_then(|name| snapshot.clusters.get(name)?.config.http.hash_policy.as_deref());
     let client = || record.client.unwrap_or(connection.downstream.info.peer_address.ip());
     let (hash, cookie) = policy.and_then(|policy| policy.hash(head, client)).unzip();
     let session = session_of(&route, head);
