@@ -273,7 +273,10 @@ fn note_changes(
     changes: &mut BTreeMap<Arc<str>, Option<Arc<EncodedResource>>>,
     [before, now]: [&[Arc<EncodedResource>]; 2],
 ) {
-    if before.len() != now.len() || before.iter().zip(now).any(|(old, new)| !old.version.is_same_content(new.version)) {
+    // `before` may be of another namespace. The content hash has no key, so a tenant could make two of them equal.
+    let is_same =
+        |(old, new): (&Arc<EncodedResource>, &Arc<EncodedResource>)| Arc::ptr_eq(old, new) || old.body == new.body;
+    if before.len() != now.len() || !before.iter().zip(now).all(is_same) {
         changes.extend(before.iter().map(|old| (old.name.clone(), None)));
         changes.extend(now.iter().map(|new| (new.name.clone(), Some(new.clone()))));
     }
