@@ -209,14 +209,15 @@ fn a_host_tries_each_secret_whose_entry_lists_it() {
 
 #[test]
 fn a_host_depends_on_few_of_the_missing_secrets_of_its_ingress() {
-    let reads = |secrets| {
-        let tls: Vec<_> = (0..secrets).map(|number| format!("{{secretName: s{number}}}")).collect();
+    let reads = |secrets, hosts| {
+        let tls: Vec<_> = (0..secrets).map(|number| format!("{{hosts: [{hosts}], secretName: s{number}}}")).collect();
         let spec = format!("ingressClassName: meshstore, tls: [{}], rules: [{{host: a.test}}]", tls.join(", "));
         let snapshot = mesh(&document("networking.k8s.io/v1", "Ingress", "a", &spec));
         let host = IngressHost::new(Class::named(&snapshot, "meshstore").unwrap(), "a.test");
         recording(|| host.certificate()).1.listed().count()
     };
-    assert!(reads(1) < reads(10) && reads(10) == reads(100));
+    assert!(reads(1, "") < reads(10, "") && reads(10, "") == reads(100, ""));
+    assert!(reads(10, "a.test") < reads(100, "a.test") && reads(100, "a.test") == reads(200, "a.test"));
 }
 
 proptest! {

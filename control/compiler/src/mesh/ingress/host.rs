@@ -24,6 +24,8 @@ use crate::mesh::namespace_trust::{is_by_tenant, is_confined_in};
 /// How many Secrets a host tries of the `tls` entries that do not list it. The host depends on each of them, so
 /// without a bound, the memory for one Ingress would be the product of its hosts and its `tls` entries.
 const UNLISTED_SECRETS_MAX: usize = 8;
+/// How many Secrets a host tries in all. Each alias of the host repeats its search, and so multiplies that memory.
+const SECRETS_MAX: usize = 64;
 
 /// All Ingresses of one class that may use one host.
 pub(crate) struct IngressHost<'a> {
@@ -195,7 +197,7 @@ impl<'a> IngressHost<'a> {
     }
 
     /// The Secret with the host's certificate. The entries that list the host come first, and then those that cover
-    /// it. ingress-nginx also tries all other entries. [`UNLISTED_SECRETS_MAX`] bounds the search.
+    /// it. ingress-nginx also tries all other entries. The search is bounded.
     pub(crate) fn certificate(&self) -> Option<Id> {
         let may_fit_any = self.class.dialect == Dialect::Nginx && self.class.default_certificate().is_none();
         let entries = self.deciding().flat_map(|ingress| {
@@ -212,7 +214,7 @@ impl<'a> IngressHost<'a> {
         let tried = ranked.into_iter().filter(|(Reverse((is_listed, _)), secret)| {
             *is_listed || (unlisted.len() < UNLISTED_SECRETS_MAX && unlisted.insert(secret.clone()))
         });
-        tried.map(|(_, secret)| secret).find(|secret| has_certificate(self.class.snapshot, secret))
+        tried.take(SECRETS_MAX).map(|(_, secret)| secret).find(|secret| has_certificate(self.class.snapshot, secret))
     }
 
     /// The location whose backend terminates TLS itself: the shortest one of an Ingress with `ssl-passthrough`.
