@@ -186,7 +186,10 @@ fn rank(all: &[Candidate], resource: Resource, budget: usize) -> Vec<(Class, &Ca
     let closes_idle = resource != Resource::Memory || sum(Candidate::is_idle) > budget / 128;
     let classify = |one: &Candidate| {
         let is_oversized = amount(one) > share.saturating_mul(OVERSIZE_FACTOR);
-        if one.is_stalled() || (has_many_unread && one.is_unread()) {
+        if one.is_new() && one.is_stalled() && !one.is_heavy {
+            // Its head may only wait for a worker that a flood keeps busy. So the flood's own connections go first.
+            Some(Class::Flooding)
+        } else if one.is_stalled() || (has_many_unread && one.is_unread()) {
             Some(Class::Stalled)
         } else if (has_many_new && one.is_new()) || (is_oversized && one.transfers > 0) {
             Some(Class::Flooding)
@@ -253,6 +256,12 @@ mod tests {
             ("one stalled stream condemns nothing", 16_001, vec![stalled(500, 1, 100)], vec![]),
             ("a few handshakes get time", 16_001, vec![new(10, 0), new(10, 3)], vec![1]),
             ("a flood of them gets none", 16_001, vec![idle(9), new(1_100, 0), new(1_100, 1)], vec![2, 1]),
+            (
+                "a flood goes before the handshake that it delays",
+                16_001,
+                vec![new(10, 3), Candidate { is_heavy: true, ..new(2_200, 0) }],
+                vec![1],
+            ),
             ("a few new downloads get time", 16_001, vec![unread(1_100, false)], vec![]),
             (
                 "many get none",
