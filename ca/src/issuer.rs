@@ -167,6 +167,8 @@ pub struct Issuer {
     crypto: Semaphore,
     /// When this member's SPIFFE bundle endpoint was last fetched.
     bundle_fetched: Mutex<Option<Time>>,
+    /// See [`Self::with_admin_of_servers`].
+    is_admin_of_servers: bool,
 }
 
 /// A request for a certificate whose caller is authenticated.
@@ -194,7 +196,19 @@ impl Issuer {
             requests,
             crypto: Semaphore::new(cores),
             bundle_fetched: Mutex::default(),
+            is_admin_of_servers: false,
         }
+    }
+
+    /// Says whether the servers hold the identity `admin` themselves and keep reissuing it, as their pods do. Its
+    /// certificates then last only as long as those of workloads, and no rotation waits for them.
+    #[must_use]
+    pub fn with_admin_of_servers(self, is_admin_of_servers: bool) -> Self {
+        Self { is_admin_of_servers, ..self }
+    }
+
+    fn is_held_by_servers(&self, id: &SpiffeId) -> bool {
+        self.is_admin_of_servers && *id == SpiffeId::admin(id.trust_domain().clone())
     }
 
     /// The CA log.
@@ -376,7 +390,7 @@ impl Issuer {
     fn ttl_for(&self, id: &SpiffeId, requested: Option<Duration>) -> Duration {
         let longest = if id.is_login() {
             self.limits.login_ttl
-        } else if id.user().is_some() {
+        } else if id.user().is_some() && !self.is_held_by_servers(id) {
             self.limits.admin_ttl
         } else if id.host().is_some() {
             self.limits.host_ttl

@@ -109,6 +109,10 @@ pub(crate) async fn renew(client: &Client, directory: &Path) -> Result<(), Failu
     Svid::from_pem(chain_pem.as_bytes(), key.as_bytes()).map_err(Failure::bad_args)?;
     // The roots first: they include the earlier ones.
     tls::write_public(&roots_file, roots.as_bytes()).map_err(|error| unwritable(&roots_file, &error))?;
+    // In a server's pod, the server replaces these credentials too. Our certificate would not fit its new key.
+    if fs::read_to_string(&key_file)? != key {
+        return Ok(());
+    }
     tls::write_private(&certificate, chain_pem.as_bytes()).map_err(|error| unwritable(&certificate, &error))
 }
 

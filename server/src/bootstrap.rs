@@ -196,8 +196,9 @@ pub(crate) async fn write_admin(issuer: &Issuer, ttl: Duration, directory: &Path
     let id = types::SpiffeId::admin(issuer.trust_domain()?);
     let admin = issuer.issue_internal(id, Vec::new(), Vec::new(), ttl).await?;
     let paths = admin_files(directory);
-    write_private(&paths[0], admin.certificate().presented_chain_pem().as_bytes())?;
+    // The key first. A command that is renewing the earlier certificate then notices that it must not write its own.
     write_private(&paths[1], admin.key_pem().as_bytes())?;
+    write_private(&paths[0], admin.certificate().presented_chain_pem().as_bytes())?;
     let roots = tls::write_public(&paths[2], admin.certificate().roots_pem().as_bytes());
     roots.with_context(|| format!("cannot write {}", paths[2].display()))?;
     Ok(paths)

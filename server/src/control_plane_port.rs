@@ -110,8 +110,10 @@ impl ControlPlanePort {
         }
         let signer = CaSigner::open(&key_store, member.ca_log())?;
         let signer = Arc::new(signer);
+        let is_pod = settings.kubernetes.as_ref().is_some_and(|kubernetes| kubernetes.pod.is_some());
         let issuer =
-            Issuer::new(member.ca_proposer(), member.ca_log(), Arc::clone(&signer), settings.limits.issuing.clone());
+            Issuer::new(member.ca_proposer(), member.ca_log(), Arc::clone(&signer), settings.limits.issuing.clone())
+                .with_admin_of_servers(is_pod);
         let server = ServerEntry { name: settings.member.name.clone(), address: settings.advertise_mesh.clone() };
         let identity = server_identity(settings, Arc::new(issuer), CERTIFICATE_TTL);
         let tasks = member.supervisor().group(CancellationToken::new());
@@ -291,12 +293,12 @@ impl ControlPlanePort {
         let pods = kubernetes.as_ref().map(KubernetesCluster::pod_attestor);
         let api_server = kubernetes.as_ref().map(KubernetesCluster::api);
         if let Some(cluster) = kubernetes {
-            cluster.keep_admin_credentials_renewed(&identity.issuer, limits.issuing.admin_ttl, &credentials, &tasks);
+            cluster.keep_admin_credentials_renewed(&identity.issuer, limits.issuing.svid_ttl, &credentials, &tasks);
             let started = cluster.start(
                 client.clone(),
                 &control,
                 Arc::clone(&identity.issuer),
-                all_proxies(Arc::clone(&observer)),
+                &observer,
                 credentials.clone(),
                 &tasks,
             );

@@ -39,6 +39,9 @@ const REMOVAL_DELAY: Duration = Duration::from_secs(6);
 const SEARCH_PAUSE_FACTOR: u32 = 50;
 /// A CA that is replaced with less validity left than this may have left proxies with expired certificates.
 const LATE_REPLACEMENT: Duration = Duration::from_mins(1);
+/// A user's certificate that expires within this time counts as that of a session. The user of a kubeconfig gets a new
+/// one for each session, and renews none. So any certificate of the active CA shows that such a user has moved.
+const SESSION_TTL_MAX: Duration = Duration::from_hours(12);
 /// How often a rotation that does not advance is reported.
 const REPORT_INTERVAL: Duration = Duration::from_hours(1);
 
@@ -254,7 +257,7 @@ impl Issuer {
                     proxies(ca.leaf_index.get() + 1).await.unwrap_or_else(|unknown| vec![unknown.to_string()])
                 }
                 CaPhase::Old => {
-                    let in_use = self.in_use(ca.issuer_key_id).await?;
+                    let in_use = self.awaited(ca.issuer_key_id).await?;
                     locks_out = self.hosts_and_users(&in_use).await?;
                     in_use.iter().map(|one| format!("{} until {}", one.spiffe_id, one.not_after.rfc3339())).collect()
                 }
@@ -297,7 +300,7 @@ impl Issuer {
                 continue;
             }
             let started = Instant::now();
-            let in_use = self.in_use(old.issuer_key_id).await?;
+            let in_use = self.awaited(old.issuer_key_id).await?;
             searched += started.elapsed();
             if !in_use.is_empty() {
                 continue;
@@ -348,6 +351,21 @@ impl Issuer {
         // Rotate once half of the remaining validity is used, so that the other half is left for its certificates to be
         // renewed.
         (left <= age).then(|| format!("its certificate expires at {}", active.issuer_not_after.rfc3339()))
+    }
+
+    /// The certificates for which the removal of an old CA waits.
+    pub(super) async fn awaited(&self, old: [u8; 20]) -> Result<Vec<IssuedRecord>, IssueError> {
+        let mut awaited = self.in_use(old).await?;
+        awaited.retain(|record| !self.is_held_by_servers(&record.spiffe_id));
+        let is_session = |record: &IssuedRecord| {
+            record.spiffe_id.user().is_some() && record.not_after.since(Time::now()) <= SESSION_TTL_MAX
+        };
+        if awaited.iter().any(is_session) {
+            let active = self.in_use(self.ca_init()?.issuer_key_id).await?;
+            let moved: HashSet<_> = active.iter().map(|record| &record.spiffe_id).collect();
+            awaited.retain(|record| !is_session(record) || !moved.contains(&record.spiffe_id));
+        }
+        Ok(awaited)
     }
 
     /// The valid certificates that this CA has signed and that were not renewed, except for those of the servers.

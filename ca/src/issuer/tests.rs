@@ -312,6 +312,38 @@ async fn rotate(issuer: &Issuer) {
 }
 
 #[tokio::test]
+async fn a_rotation_waits_for_people_but_not_for_the_servers_own_administrator() {
+    let setup = TestCa::new();
+    let Issuer { log, ca_log, ca, limits, .. } = &*setup.issuer;
+    let of_pods = Issuer::new(log.clone(), ca_log.clone(), ca.clone(), limits.clone()).with_admin_of_servers(true);
+    let admin = SpiffeId::admin(trust_domain());
+    let user = async |name, ttl| {
+        of_pods.create_user(admin.clone(), types::UserRole::Administrator, name, csr(), Some(ttl)).await.unwrap();
+    };
+    // As release 0.4.0 has issued it for a pod, whose volume may be lost.
+    of_pods.issue_internal(admin.clone(), vec![], vec![], limits.admin_ttl).await.unwrap();
+    let renewed = of_pods.renew(admin.clone(), None, csr(), None).await.unwrap();
+    assert!(renewed.record.not_after.since(Time::now()) <= limits.svid_ttl);
+    let session = Duration::from_hours(12);
+    for (name, ttl) in [("ann", limits.admin_ttl), ("k8s-bob", session)] {
+        user(name, ttl).await;
+    }
+
+    let old = of_pods.ca_init().unwrap().issuer_key_id;
+    rotate(&of_pods).await;
+    let awaited = async |issuer: &Issuer| {
+        let records = issuer.awaited(old).await.unwrap();
+        records.iter().map(|record| record.spiffe_id.user().unwrap().1.to_owned()).collect::<Vec<_>>()
+    };
+    assert_eq!(awaited(&of_pods).await, ["k8s-bob", "ann"]);
+    assert_eq!(awaited(&setup.issuer).await, ["k8s-bob", "ann", "", ""], "on hosts, a person holds that identity");
+    for name in ["ann", "k8s-bob"] {
+        user(name, session).await;
+    }
+    assert_eq!(awaited(&of_pods).await, ["ann"], "only a lasting certificate needs its own renewal");
+}
+
+#[tokio::test]
 async fn certificates_are_valid_during_a_ca_rotation() {
     let setup = TestCa::new();
     let renew = async |issuer: &Issuer| issuer.renew(id("default", "a"), None, csr(), None).await.unwrap();
