@@ -58,6 +58,7 @@ pub use config::Config;
 pub use election::Leadership;
 pub use error::ClientError;
 pub use kv::{Delete, DeleteResponse, Get, GetResponse, Header, KeyValue, Put, PutResponse};
+pub use leader::Tenure;
 pub use lease::{LeaseKeepAlive, LeaseLost, LeaseResponse, LeasesResponse, TimeToLiveResponse};
 pub use lock::Lock;
 pub use login::{Password, User};

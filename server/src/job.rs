@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::Client;
+use client::{Client, Tenure};
 use observe::JobState;
 use proto::mesh::JobStatus;
 use tasks::{Backoff, TaskGroup};
@@ -34,14 +34,19 @@ pub(crate) fn spawn<J: Job + 'static>(job: J, store: Client, state: JobState, ta
 }
 
 async fn run<J: Job>(job: J, store: Client, state: JobState) {
-    let work = |_fence| async {
+    *state.lock() = Some(pending());
+    let work = async |tenure: Tenure| {
         let mut job = job.clone();
         let report = Report(&state);
         let mut backoff = RETRY;
         loop {
             let error = Box::pin(job.run_if_due()).await.err().map(|error| types::error_chain(error.as_ref()));
-            *report.0.lock() =
-                Some(JobStatus { error: error.clone().unwrap_or_default(), overdue_at: job.overdue_at() });
+            *report.0.lock() = Some(JobStatus {
+                error: error.clone().unwrap_or_default(),
+                overdue_at: job.overdue_at(),
+                is_pending: false,
+            });
+            tenure.report(error.is_none());
             if let Some(error) = error {
                 warn!(job = J::NAME, error, "a job has failed, will try again");
                 backoff.sleep().await;
@@ -54,11 +59,15 @@ async fn run<J: Job>(job: J, store: Client, state: JobState) {
     store.run_as_leader(&format!("/mesh/jobs/{}", J::NAME), LOCK_TTL, || async {}, work).await;
 }
 
-/// Withdraws the status when the member loses the lock.
+fn pending() -> JobStatus {
+    JobStatus { is_pending: true, ..JobStatus::default() }
+}
+
+/// Withdraws the outcome when the member loses the lock.
 struct Report<'a>(&'a JobState);
 
 impl Drop for Report<'_> {
     fn drop(&mut self) {
-        *self.0.lock() = None;
+        *self.0.lock() = Some(pending());
     }
 }

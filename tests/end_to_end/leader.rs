@@ -2,7 +2,7 @@
 
 use std::{future::pending, time::Duration};
 
-use client::{Client, Code, Config, Delete, Get, Op};
+use client::{Client, Code, Config, Delete, Get, Op, Tenure};
 use harness::{Server, eventually};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
@@ -16,8 +16,8 @@ async fn a_stale_leaders_write_fails() {
         let store = store.clone();
         let elected = elected.clone();
         AbortOnDropHandle::new(tokio::spawn(async move {
-            let work = |fence| async {
-                elected.send(fence).await.unwrap();
+            let work = |tenure: Tenure| async {
+                elected.send(tenure.fence).await.unwrap();
                 pending().await
             };
             store.run_as_leader("lock", Duration::from_mins(1), || async {}, work).await;
@@ -51,7 +51,7 @@ async fn a_client_that_resigns_leaves_the_queue_and_releases_its_lock() {
     for (index, candidate) in clients.iter().cloned().enumerate() {
         let elected = elected.clone();
         candidates.push(AbortOnDropHandle::new(tokio::spawn(async move {
-            let work = |_fence| async {
+            let work = |_tenure| async {
                 elected.send(index).await.unwrap();
                 pending().await
             };
@@ -65,4 +65,27 @@ async fn a_client_that_resigns_leaves_the_queue_and_releases_its_lock() {
     assert_eq!(queued().await, 1);
     assert_eq!(leaders.recv().await, Some(2));
     drop(candidates);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_cannot_do_its_work_hands_it_over() {
+    let server = Server::start().await;
+    let store = Client::connect(&Config::new([server.endpoint()])).unwrap();
+    let (elected, mut leaders) = mpsc::channel(2);
+    let candidate = |is_able: bool| {
+        let store = store.clone();
+        let elected = elected.clone();
+        AbortOnDropHandle::new(tokio::spawn(async move {
+            let work = async |tenure: Tenure| {
+                tenure.report(is_able);
+                elected.send(is_able).await.unwrap();
+                pending().await
+            };
+            store.run_as_leader("lock", Duration::from_hours(1), || async {}, work).await;
+        }))
+    };
+    let _cut_off = candidate(false);
+    assert_eq!(leaders.recv().await, Some(false));
+    let _connected = candidate(true);
+    assert_eq!(leaders.recv().await, Some(true));
 }

@@ -37,14 +37,14 @@ impl Leader<'_> {
         let (account, credentials) = builder.create(&new, issuer.directory().to_owned(), external.as_ref()).await?;
         let json = serde_json::to_vec(&credentials).map_err(instant_acme::Error::from)?;
         let encrypted = self.config.cipher.encrypt(&purpose, &json)?;
-        self.config.store.write_fenced(&self.fence, vec![Op::put(key, encrypted)]).await?;
+        self.config.store.write_fenced(&self.tenure.fence, vec![Op::put(key, encrypted)]).await?;
         info!(issuer = %request.issuer.id(), "registered an ACME account");
         Ok(account)
     }
 
     /// Deletes the stored account, so that the next order registers a new one.
     pub(crate) async fn delete_account(&self, request: &AcmeRequest) -> Result<(), ClientError> {
-        self.config.store.write_fenced(&self.fence, vec![Op::delete(account_key(request))]).await
+        self.config.store.write_fenced(&self.tenure.fence, vec![Op::delete(account_key(request))]).await
     }
 
     async fn external_account(

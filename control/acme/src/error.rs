@@ -48,6 +48,11 @@ impl OrderError {
         matches!(self, Self::Acme(instant_acme::Error::Api(problem)) if problem.r#type.as_deref() == Some(urn))
     }
 
+    /// Whether no response of the ACME server has arrived. Another member may have a path to it.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        matches!(self, Self::Acme(instant_acme::Error::Other(_)))
+    }
+
     /// The text for the store and for terminals. It is truncated and escaped, since it quotes the ACME server.
     pub(crate) fn excerpt(&self) -> String {
         const CHARS_MAX: usize = 600;

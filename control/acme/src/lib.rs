@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Client, ClientError, Code, Comparison, Txn};
+use client::{Client, ClientError, Tenure, Txn};
 use compiler::{AcmeRequest, Snapshot, acme_requests};
 use control::{Change, Cipher, ConfigStore, Mode};
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
@@ -86,7 +86,7 @@ async fn run(config: Arc<Config>) {
         }
     };
     let rate_limiter = &Mutex::new(RateLimiter::new(RATE_LIMIT_ORDERS, RATE_LIMIT_PERIOD, RATE_LIMIT_BUCKETS_MAX));
-    let work = |fence| async move { Leader { config, fence, rate_limiter }.run().await };
+    let work = |tenure| async move { Leader { config, tenure, rate_limiter }.run().await };
     config.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
@@ -112,7 +112,7 @@ impl Config {
 /// The member that holds the lock.
 struct Leader<'a> {
     config: &'a Config,
-    fence: Comparison,
+    tenure: Tenure,
     /// The orders that each namespace has left.
     rate_limiter: &'a Mutex<RateLimiter<String>>,
 }
@@ -154,7 +154,7 @@ impl Leader<'_> {
             Job::DeleteState => self.commit(Change::delete(&state_id(&secret))).await.map(drop),
         };
         if let Err(error) = outcome {
-            let fenced = self.config.store.txn(Txn::new().when(self.fence.clone())).await;
+            let fenced = self.config.store.txn(Txn::new().when(self.tenure.fence.clone())).await;
             if fenced.is_ok_and(|response| !response.succeeded) {
                 return Err(error);
             }
@@ -165,12 +165,8 @@ impl Leader<'_> {
 
     /// Stores one change. Returns its revision, or `None` if the store already has it.
     async fn commit(&self, change: Change) -> Result<Option<Revision>, ClientError> {
-        let mode = Mode::PerObject { fence: vec![self.fence.clone()] };
-        let outcome = self.config.config_store.commit(vec![change], author(), mode).await?;
-        match outcome.errors.into_iter().next() {
-            Some(error) => Err(ClientError::Rejected { code: Code::FailedPrecondition, text: error.message }),
-            None => Ok(outcome.revision),
-        }
+        let mode = Mode::PerObject { fence: vec![self.tenure.fence.clone()] };
+        self.config.config_store.commit(vec![change], author(), mode).await?.into_result()
     }
 }
 

@@ -92,6 +92,18 @@ pub struct Outcome {
     pub adopted: Vec<Key>,
 }
 
+impl Outcome {
+    /// The new revision, for a controller that has committed one change. `None` if the store had it already.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] with the message of the first error.
+    pub fn into_result(self) -> Result<Option<Revision>, ClientError> {
+        let rejected =
+            |error: Diagnostic| ClientError::Rejected { code: client::Code::FailedPrecondition, text: error.message };
+        self.errors.into_iter().next().map(rejected).map_or(Ok(self.revision), Err)
+    }
+}
+
 /// Validates and stores changes of the configuration. Clones share one queue of all-or-nothing commits.
 #[derive(Clone, Debug)]
 pub struct ConfigStore {

@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Client, ClientError, Comparison, Op};
+use client::{Client, ClientError, Comparison, Op, Tenure};
 use compiler::{CompiledMesh, Mesh, Snapshot, jwks_urls};
 use futures_util::{StreamExt, stream};
 use resources::kinds::{jwks_name, request_authentication::JwksError};
@@ -50,6 +50,8 @@ const PARALLEL: usize = 8;
 struct FetchSchedule {
     at: Instant,
     backoff: Backoff,
+    /// Whether the last fetch has failed.
+    has_failed: bool,
 }
 
 /// The URL in the key of an entry.
@@ -64,7 +66,7 @@ pub(crate) async fn watch(client: Client, compiled: watch::Receiver<Option<Arc<C
             sleep(INTERVAL).await;
         }
     };
-    let work = |fence| refresh(&client, fence, &compiled, &limits);
+    let work = |tenure| refresh(&client, tenure, &compiled, &limits);
     client.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
@@ -77,10 +79,11 @@ fn mesh_with_issuers(compiled: &watch::Receiver<Option<Arc<CompiledMesh>>>) -> O
 /// Fetches, stores and removes key sets until there are no issuers.
 async fn refresh(
     client: &Client,
-    fence: Comparison,
+    tenure: Tenure,
     compiled: &watch::Receiver<Option<Arc<CompiledMesh>>>,
     limits: &Limits,
 ) -> Result<(), ClientError> {
+    let fence = &tenure.fence;
     let fetcher = &Fetcher::new(limits);
     let first_backoff = Backoff::new(RETRY, limits.jwks_refresh_interval);
     let mut known: BTreeMap<String, FetchSchedule> = BTreeMap::new();
@@ -91,7 +94,7 @@ async fn refresh(
         let names: BTreeSet<_> = urls.keys().map(|url| jwks_name(url)).collect();
         let unused: Vec<_> = snapshot.jwks.keys().filter(|name| !names.contains(*name)).collect();
         for name in unused {
-            client.write_fenced(&fence, vec![Op::delete(format!("{KEY_PREFIX}{name}"))]).await?;
+            client.write_fenced(fence, vec![Op::delete(format!("{KEY_PREFIX}{name}"))]).await?;
         }
         let now = Instant::now();
         let due: Vec<_> = urls.into_iter().filter(|(url, _)| known.get(url).is_none_or(|due| due.at <= now)).collect();
@@ -101,9 +104,10 @@ async fn refresh(
         let mut results = stream::iter(due).map(fetch).buffer_unordered(PARALLEL);
         while let Some((fetched, url)) = results.next().await {
             let mut backoff = known.remove(&url).map_or_else(|| first_backoff.clone(), |due| due.backoff);
+            let has_failed = fetched.is_err();
             let delay = match fetched {
                 Ok(keys) => {
-                    store(client, &fence, &snapshot, &url, keys).await?;
+                    store(client, fence, &snapshot, &url, keys).await?;
                     backoff.reset();
                     limits.jwks_refresh_interval
                 }
@@ -111,7 +115,7 @@ async fn refresh(
                     let mut has_keys = snapshot.jwks.contains_key(&jwks_name(&url));
                     if has_keys && matches!(error, FetchError::Jwks(JwksError::NoUsableKey)) {
                         client
-                            .write_fenced(&fence, vec![Op::delete(format!("{KEY_PREFIX}{}", jwks_name(&url)))])
+                            .write_fenced(fence, vec![Op::delete(format!("{KEY_PREFIX}{}", jwks_name(&url)))])
                             .await?;
                         has_keys = false;
                     }
@@ -120,8 +124,9 @@ async fn refresh(
                     backoff.next_delay()
                 }
             };
-            known.insert(url, FetchSchedule { at: Instant::now() + delay, backoff });
+            known.insert(url, FetchSchedule { at: Instant::now() + delay, backoff, has_failed });
         }
+        tenure.report(known.is_empty() || known.values().any(|schedule| !schedule.has_failed));
         sleep(INTERVAL).await;
     }
     Ok(())

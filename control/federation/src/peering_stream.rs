@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::{ClientError, Compare, Comparison, Op, Txn};
+use client::{ClientError, Compare, Comparison, Op, Tenure, Txn};
 use compiler::Peer;
 use control::{Change, Mode, federation::read_imports};
 use parking_lot::Mutex;
@@ -39,7 +39,7 @@ use self::imports::Imports;
 #[cfg(test)]
 pub(crate) use self::updates::known_digest;
 use crate::{
-    Config,
+    Config, Limits,
     boundary::{self, SHOWN_REJECTIONS_MAX},
     ca_log::VerifiedTreeHead,
     dial,
@@ -80,17 +80,28 @@ enum Write {
     Status,
 }
 
-/// They outlast a restart of the peering.
-struct RateLimiters {
+/// The bytes that a peering may still write. They outlast a restart of the peering.
+pub(crate) struct RateLimiters {
     imports: RateLimiter<()>,
     state: RateLimiter<Write>,
     status: RateLimiter<()>,
 }
 
+impl RateLimiters {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        let hour = Duration::from_hours(1);
+        Self {
+            imports: RateLimiter::new(limits.peer_written_bytes_max, hour, 1),
+            state: RateLimiter::new(limits.peer_state_written_bytes_max, hour, 2),
+            status: RateLimiter::new(STATUS_BYTES_MAX, hour, 1),
+        }
+    }
+}
+
 struct PeeringTask<'a> {
     config: &'a Config,
     peer: &'a Peer,
-    fencing_condition: &'a Comparison,
+    tenure: &'a Tenure,
     rate_limiters: &'a Mutex<RateLimiters>,
     state: watch::Sender<PeerState>,
     status: watch::Sender<PeeringStatus>,
@@ -102,18 +113,12 @@ struct PeeringTask<'a> {
     ca_log_size: watch::Sender<u64>,
 }
 
-/// Runs the peering until it is dropped. `fencing_condition`: fences all its writes.
-pub(crate) async fn run(config: Arc<Config>, peer: Peer, fencing_condition: Comparison) {
-    let hour = Duration::from_hours(1);
-    let rate_limiters = Mutex::new(RateLimiters {
-        imports: RateLimiter::new(config.limits.peer_written_bytes_max, hour, 1),
-        state: RateLimiter::new(config.limits.peer_state_written_bytes_max, hour, 2),
-        status: RateLimiter::new(STATUS_BYTES_MAX, hour, 1),
-    });
+/// Runs the peering until it is dropped.
+pub(crate) async fn run(config: Arc<Config>, peer: Peer, tenure: Tenure, rate_limiters: &Mutex<RateLimiters>) {
     let mut backoff = RETRY;
     loop {
         let started = Instant::now();
-        let Err(error) = Box::pin(run_once(&config, &peer, &fencing_condition, &rate_limiters)).await;
+        let Err(error) = Box::pin(run_once(&config, &peer, &tenure, rate_limiters)).await;
         warn!(peer = peer.name(), %error, "cannot store a peer cluster's update");
         backoff.reset_if_stable(started.elapsed());
         backoff.sleep().await;
@@ -123,7 +128,7 @@ pub(crate) async fn run(config: Arc<Config>, peer: Peer, fencing_condition: Comp
 async fn run_once(
     config: &Config,
     peer: &Peer,
-    fencing_condition: &Comparison,
+    tenure: &Tenure,
     rate_limiters: &Mutex<RateLimiters>,
 ) -> Result<Infallible, PeeringError> {
     // The store may be ahead of this member's configuration.
@@ -141,7 +146,7 @@ async fn run_once(
     let task = PeeringTask {
         config,
         peer,
-        fencing_condition,
+        tenure,
         rate_limiters,
         advertised: watch::Sender::new(state.gateways.iter().map(gateway_to_wire).collect()),
         state: watch::Sender::new(state.clone()),
@@ -178,7 +183,7 @@ impl PeeringTask<'_> {
     /// The conditions of each write: this member holds the lock, and the `ClusterPeer` is unchanged.
     fn fence(&self) -> Vec<Comparison> {
         vec![
-            self.fencing_condition.clone(),
+            self.tenure.fence.clone(),
             Compare::mod_revision(self.peer.id().key()).equal(self.peer.declared_at().get()),
         ]
     }

@@ -5,9 +5,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use client::{ClientError, Comparison};
+use client::{ClientError, Tenure};
 use compiler::Peer;
 use control::federation::FederationView;
+use parking_lot::Mutex;
 use resources::kinds::peer_state::PemBundle;
 use tls::TrustBundle;
 use tokio::sync::watch;
@@ -15,10 +16,17 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 use types::Revision;
 
-use crate::{Config, KEY_PREFIX, peering_stream, removal::delete_imports};
+use crate::{
+    Config, KEY_PREFIX,
+    peering_stream::{self, RateLimiters},
+    removal::delete_imports,
+};
 
 /// Another member takes over this long after the holder of the lock has failed.
 const LOCK_TTL: Duration = Duration::from_secs(3);
+
+/// The name of a peer, and the revision of its `ClusterPeer`.
+type PeeringVersion = (String, Revision);
 
 /// Keeps the roots and CRLs for the servers of peers in this server's credentials. `installed` gets the revision of the
 /// newest change of a peer that the credentials have.
@@ -51,7 +59,9 @@ pub(crate) async fn run_peerings_as_leader(config: Arc<Config>, installed: watch
         }
     };
     let lock = format!("{KEY_PREFIX}lock");
-    config.store.run_as_leader(&lock, LOCK_TTL, needed, |fence| run_peerings(&config, &installed, fence)).await;
+    let rate_limiters = Mutex::default();
+    let work = |tenure| run_peerings(&config, &installed, &rate_limiters, tenure);
+    config.store.run_as_leader(&lock, LOCK_TTL, needed, work).await;
 }
 
 fn has_work(view: &FederationView) -> bool {
@@ -59,10 +69,14 @@ fn has_work(view: &FederationView) -> bool {
 }
 
 /// Runs one peering for each peer, until there are no peers and no orphaned imports.
+///
+/// `rate_limiters` outlasts the tenure. A peer can cause a handover by being unreachable, and must not get a new budget
+/// by that.
 async fn run_peerings(
     config: &Arc<Config>,
     installed: &watch::Receiver<Revision>,
-    fence: Comparison,
+    rate_limiters: &Mutex<BTreeMap<PeeringVersion, Arc<Mutex<RateLimiters>>>>,
+    tenure: Tenure,
 ) -> Result<(), ClientError> {
     info!("this member runs the peering streams to peer clusters");
     let mut configuration = config.configuration.clone();
@@ -74,11 +88,13 @@ async fn run_peerings(
         }
         let keep_or_start = |peer: Peer| {
             let version = (peer.name().to_owned(), peer.declared_at());
-            let (config, fence, mut installed) = (config.clone(), fence.clone(), installed.clone());
+            let new_limiters = || Arc::new(Mutex::new(RateLimiters::new(&config.limits)));
+            let limiters = rate_limiters.lock().entry(version.clone()).or_insert_with(new_limiters).clone();
+            let (config, tenure, mut installed) = (config.clone(), tenure.clone(), installed.clone());
             let run = async move {
                 // After a reset, no bundle must come from a server that only the roots from before it accept.
                 if installed.wait_for(|newest| *newest >= peer.declared_at()).await.is_ok() {
-                    peering_stream::run(config, peer, fence).await;
+                    peering_stream::run(config, peer, tenure, &limiters).await;
                 }
             };
             let start = || AbortOnDropHandle::new(tokio::spawn(run));
@@ -86,6 +102,7 @@ async fn run_peerings(
             (version, peering)
         };
         peerings = view.peers().into_iter().map(keep_or_start).collect();
+        rate_limiters.lock().retain(|version, _| peerings.contains_key(version));
         for peer in view.orphaned_peers() {
             delete_imports(config, &peer).await?;
         }

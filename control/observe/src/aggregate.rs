@@ -30,7 +30,18 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Concurrent queries for more than the last minutes. More wait, which bounds their memory.
 pub(crate) const LONG_QUERIES_MAX: usize = 4;
 
+/// Whether most of the queried members have responded. If not, the member that asked misses the reports of most
+/// proxies. Its store has a quorum while it holds a lock, so the fault is then in its own path to the others.
+pub fn majority_responds(members: &[ObservedMember]) -> bool {
+    2 * members.iter().filter(|member| member.problem.is_empty()).count() > members.len()
+}
+
 impl Observer {
+    /// Where the background work of this member reports its state.
+    pub fn jobs(&self) -> &crate::Jobs {
+        &self.jobs
+    }
+
     /// This member. Without a leader it delivers no changes.
     fn this_member(&self) -> ObservedMember {
         let problem =
@@ -48,6 +59,7 @@ impl Observer {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             ca_renewal: self.jobs.ca_renewal.lock().clone(),
             backups: self.jobs.backups.lock().clone(),
+            kubernetes_error: self.jobs.kubernetes_error.lock().clone(),
             ..ObservedMember::default()
         }
     }

@@ -54,6 +54,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use types::{SYSTEM_NAMESPACE, SpiffeId, TrustDomain};
 
+pub use aggregate::majority_responds;
 pub use explain_service::ExplainService;
 pub use history::{MINUTES_RETENTION, QueryRange, RAW_RESOLUTION, TRAFFIC_RETENTION, query_range};
 pub use objectives::StoreClients;
@@ -131,16 +132,19 @@ types::limits! {
     }
 }
 
-/// The state of the jobs that one member runs for the whole cluster. Each is `None` unless this member runs it now.
+/// The state of a member's background work.
 #[derive(Clone, Debug, Default)]
 pub struct Jobs {
     /// The renewal of a plugged-in CA.
     pub ca_renewal: JobState,
     /// The scheduled backups.
     pub backups: JobState,
+    /// Why this member's watches of Kubernetes are stale. Empty if they are not, or if it has none.
+    pub kubernetes_error: Arc<Mutex<String>>,
 }
 
-/// See [`Jobs`].
+/// The state of a job that one member runs for the whole cluster. It is `None` unless this member has the job
+/// configured.
 pub type JobState = Arc<Mutex<Option<proto::mesh::JobStatus>>>;
 
 /// What a member needs to observe the mesh.

@@ -52,7 +52,7 @@ pub(crate) fn evaluate(observed: &Observations, previous: &Problems) -> Problems
     // Causes come before their effects, because each check leaves out what an earlier one explains.
     control_plane::check(observed, previous, &mut found);
     certificates::check(observed, &mut found);
-    jobs::check(observed, &mut found);
+    jobs::check(observed, previous, &mut found);
     proxies::check_gateways(observed, previous, &mut found);
     traffic::check(observed, previous, &mut found);
     proxies::check(observed, previous, &mut found);

@@ -128,7 +128,7 @@ impl Coordinator {
                 }
             }
         };
-        self.store.run_as_leader(LOCK, LOCK_TTL, needed, |fence| self.coordinate(fence)).await;
+        self.store.run_as_leader(LOCK, LOCK_TTL, needed, |tenure| self.coordinate(tenure.fence)).await;
     }
 
     /// Loads the buckets, and stores their changes until no limit is global.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, future::pending, time::Duration};
 
-use client::{ClientError, Comparison};
+use client::{ClientError, Tenure};
 use compiler::RolloutDescription;
 use control::{Attribution, Change, Mode};
 use futures_util::{StreamExt, stream};
@@ -32,14 +32,13 @@ pub(crate) async fn run(rollouts: Rollouts) {
             pending::<()>().await;
         }
     };
-    let work = |fence| RolloutController { rollouts: &rollouts, fence, elected: unix_time().as_secs() }.run();
+    let work = |tenure| RolloutController { rollouts: &rollouts, tenure, elected: unix_time().as_secs() }.run();
     rollouts.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
 struct RolloutController<'a> {
     rollouts: &'a Rollouts,
-    /// Fences all writes.
-    fence: Comparison,
+    tenure: Tenure,
     /// In seconds of Unix time.
     elected: u64,
 }
@@ -50,8 +49,9 @@ impl RolloutController<'_> {
         while !self.rollouts.settings.borrow().rollout_hosts.is_empty() {
             let rollouts = self.rollouts.description.rollouts();
             let needs_reports = rollouts.iter().any(|rollout| is_analyzed(&rollout.state));
-            let gateways =
-                if needs_reports { gateway_service_accounts(&self.rollouts.observer).await } else { BTreeSet::new() };
+            let all = if needs_reports { Some(self.rollouts.observer.all_proxies().await) } else { None };
+            self.tenure.report(all.as_ref().is_none_or(|all| observe::majority_responds(&all.members)));
+            let gateways = all.map(gateway_service_accounts).unwrap_or_default();
             let evaluations: Vec<_> = rollouts.iter().map(|rollout| self.evaluate(rollout, &gateways)).collect();
             let results: Vec<_> = stream::iter(evaluations).buffer_unordered(CONCURRENT_QUERIES).collect().await;
             results.into_iter().collect::<Result<(), _>>()?;
@@ -87,7 +87,7 @@ impl RolloutController<'_> {
     /// Returns whether the change is stored.
     async fn commit(&self, id: &Id, change: Change, message: &str) -> Result<bool, ClientError> {
         let author = Attribution::from(Author::Rollout(format!("{}/{}", id.namespace, id.name)));
-        let mode = Mode::PerObject { fence: vec![self.fence.clone()] };
+        let mode = Mode::PerObject { fence: vec![self.tenure.fence.clone()] };
         let store = &self.rollouts.config_store;
         let outcome = store.commit(vec![change], author.with_message(message.to_owned()), mode).await?;
         if let Some(error) = outcome.errors.first() {

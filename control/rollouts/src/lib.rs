@@ -74,7 +74,8 @@ impl Rollouts {
         rollouts.retain(|one| matches(&request.namespace, &one.id.namespace) && matches(&request.name, &one.id.name));
         rollouts.retain(|one| visible.contains(&one.id.namespace));
         let needs_reports = rollouts.iter().any(|rollout| is_analyzed(&rollout.state));
-        let gateways = &if needs_reports { gateway_service_accounts(&self.observer).await } else { BTreeSet::new() };
+        let gateways =
+            &if needs_reports { gateway_service_accounts(self.observer.all_proxies().await) } else { BTreeSet::new() };
         let now = unix_time().as_secs();
         let analyzed = stream::iter(rollouts).map(|rollout| async move {
             self.analyze(&rollout, gateways, now).await.map(|(sample, verdict)| status(rollout, sample, verdict, now))

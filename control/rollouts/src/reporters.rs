@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use compiler::{MeshDescription, RolloutDescription};
-use observe::{Observer, ProxyNode};
-use proto::mesh::{Edge, TrafficPeer, TrafficResponse};
+use observe::ProxyNode;
+use proto::mesh::{Edge, ProxiesResponse, TrafficPeer, TrafficResponse};
 use types::SpiffeId;
 
 /// The proxies that report about one service. Service accounts are `NAMESPACE/SERVICE_ACCOUNT`.
@@ -30,8 +30,8 @@ enum Scope {
 }
 
 /// The service accounts of the connected gateways.
-pub(crate) async fn gateway_service_accounts(observer: &Observer) -> BTreeSet<String> {
-    let proxies = observer.all_proxies().await.proxies.into_iter();
+pub(crate) fn gateway_service_accounts(all: ProxiesResponse) -> BTreeSet<String> {
+    let proxies = all.proxies.into_iter();
     let connected = proxies.filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state);
     let gateways = connected.filter(|state| ProxyNode::parse(&state.id).kind == "gateway").filter_map(|state| {
         let id = SpiffeId::parse(&state.spiffe_id).ok()?;

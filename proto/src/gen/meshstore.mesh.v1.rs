@@ -3982,7 +3982,7 @@ pub struct ObservedMember {
     /// Its tasks that have failed, and are not running again yet.
     #[prost(string, repeated, tag = "12")]
     pub failed_tasks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Set only by the member that runs the job.
+    /// Set by each member that has the job configured.
     #[prost(message, optional, tag = "13")]
     pub ca_renewal: ::core::option::Option<JobStatus>,
     #[prost(message, optional, tag = "14")]
@@ -3990,6 +3990,9 @@ pub struct ObservedMember {
     /// The callers that it has refused at their budgets in the last five minutes.
     #[prost(string, repeated, tag = "15")]
     pub refused_callers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why its watches of Kubernetes are stale; empty if they are not.
+    #[prost(string, tag = "16")]
+    pub kubernetes_error: ::prost::alloc::string::String,
 }
 /// The state of work that one member repeats for the whole cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4000,6 +4003,9 @@ pub struct JobStatus {
     /// From when the next success is overdue, in seconds of Unix time; 0 for never.
     #[prost(uint64, tag = "2")]
     pub overdue_at: u64,
+    /// This member has no outcome: it waits for the job's lock, or is making its first attempt.
+    #[prost(bool, tag = "3")]
+    pub is_pending: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ObservedProxy {

@@ -15,7 +15,7 @@ use std::{
 
 use anyhow::{Context, ensure};
 use ca::{CaKeys, CaLogCheckpoint, CaLogView};
-use client::{Client, Get};
+use client::{Client, Get, Tenure};
 use compiler::CompiledMesh;
 use flate2::{
     Compression,
@@ -163,16 +163,18 @@ impl StatefulSetPod {
         ca_log: CaLogView,
         configuration: watch::Receiver<Option<Arc<CompiledMesh>>>,
     ) {
-        let work = |_fence| async {
+        let work = async |tenure: Tenure| {
             let mut trust_bundle = ca_log.trust_bundle_changes();
             let mut saved = None;
             loop {
                 let started = Instant::now();
                 let compiled = configuration.borrow().clone();
-                if let Some(compiled) = compiled
-                    && let Err(error) = self.save(&store, &ca_log, &compiled, &mut saved).await
-                {
-                    warn!("cannot save the checkpoint of the mesh, will try again: {error:#}");
+                if let Some(compiled) = compiled {
+                    let outcome = self.save(&store, &ca_log, &compiled, &mut saved).await;
+                    tenure.report(outcome.is_ok());
+                    if let Err(error) = outcome {
+                        warn!("cannot save the checkpoint of the mesh, will try again: {error:#}");
+                    }
                 }
                 // After each new certificate, a save reads the whole CA log. That must take only a small share of the
                 // time.

@@ -58,6 +58,8 @@ pub(super) async fn watch(task: &PeeringTask<'_>) -> Infallible {
                 refused_since = None;
             }
             if error.reason() == FailureReason::Unreachable {
+                // The heartbeats of any other peer cancel this report, so one peer's outage interrupts no other peering.
+                task.tenure.report(false);
                 refused_since = None;
             } else if refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_GRACE_PERIOD {
                 change(&task.status, |status| status.lacks_mutual_trust = true);
@@ -89,6 +91,7 @@ async fn receive(task: &PeeringTask<'_>, backoff: &mut Backoff) -> Result<(), Pe
             Err(_) => Err(format!("no heartbeat within {HEARTBEAT_TIMEOUT:?}")),
         };
         let update = update.map_err(PeerCallError::Status)?;
+        task.tenure.report(true);
         let arrived = Instant::now();
         let (peer, limits) = (task.peer.clone(), task.config.limits.clone());
         let parsed = spawn_blocking(move || boundary::parse_update(update, peer.name(), peer.trust_domain(), &limits));

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::{ClientError, Comparison, Get, Op};
+use client::{ClientError, Comparison, Get, Op, Tenure};
 use compiler::TelemetrySettings;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use resources::kinds::telemetry_backend::{AlertProtocol, BackendTarget};
@@ -51,17 +51,20 @@ pub(crate) async fn run(observe: Arc<Observer>) {
             pending::<()>().await;
         }
     };
-    let work = |fence| notify_as_leader(&observe, fence);
+    let work = |tenure| notify_as_leader(&observe, tenure);
     observe.clients.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
 /// Runs until there is no receiver, or the store does not respond.
-async fn notify_as_leader(observe: &Observer, fence: Comparison) -> Result<(), ClientError> {
-    let mut notifier = Notifier::new(observe, Some(fence), stored_alerts(observe, false).await?);
+async fn notify_as_leader(observe: &Observer, tenure: Tenure) -> Result<(), ClientError> {
+    let mut notifier = Notifier::new(observe, Some(tenure.fence.clone()), stored_alerts(observe, false).await?);
     while !receivers(&observe.settings.borrow()).is_empty() {
         if let Some(found) = evaluate(observe).await {
             notifier.update(&found, |problem| problem.kind != kinds::NO_QUORUM).await?;
         }
+        let sees_mesh = observe.recent_proxies().await.is_ok_and(|all| crate::majority_responds(&all.members));
+        let names = receivers(&observe.settings.borrow()).into_keys();
+        tenure.report(sees_mesh && !observe.backends.are_all_failing(names));
         sleep(INTERVAL).await;
     }
     notifier.tracker.alerts.clear();

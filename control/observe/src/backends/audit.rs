@@ -6,7 +6,7 @@
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
-use client::{Client, ClientError, Comparison, Get, Op, Txn};
+use client::{Client, ClientError, Get, Op, Tenure, Txn};
 use compiler::TelemetrySettings;
 use control::History;
 use futures_util::future::try_join_all;
@@ -38,7 +38,7 @@ impl Backends {
                 pending::<()>().await;
             }
         };
-        let work = |fence| self.export_to_all(store, fence, settings.clone());
+        let work = |tenure| self.export_to_all(store, tenure, settings.clone());
         store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
     }
 
@@ -46,11 +46,11 @@ impl Backends {
     async fn export_to_all(
         &self,
         store: &Client,
-        fence: Comparison,
+        tenure: Tenure,
         mut settings: watch::Receiver<Arc<TelemetrySettings>>,
     ) -> Result<(), ClientError> {
         let wanted = audit_sinks(&settings.borrow());
-        let exports = try_join_all(wanted.iter().map(|sink| self.export_to(sink, store, &fence)));
+        let exports = try_join_all(wanted.iter().map(|sink| self.export_to(sink, store, &tenure)));
         let changed = async { drop(settings.wait_for(|settings| audit_sinks(settings) != wanted).await) };
         tokio::select! {
             failed = exports => failed.map(drop),
@@ -58,7 +58,8 @@ impl Backends {
         }
     }
 
-    async fn export_to(&self, sink: &AuditSink, store: &Client, fence: &Comparison) -> Result<Infallible, ClientError> {
+    async fn export_to(&self, sink: &AuditSink, store: &Client, tenure: &Tenure) -> Result<Infallible, ClientError> {
+        let _exporting = Exporting(self, sink);
         let history = History::new(store.clone());
         let key = format!("{EXPORTED}{}/{}", sink.name, sink.destination);
         let stored = store.get(Get::key(key.clone())).await?.kvs.pop();
@@ -67,10 +68,12 @@ impl Backends {
             let entries = history.next_entries(exported).await?;
             let mut backoff = Backoff::new(BACKOFF_MIN, self.settings.backoff_max);
             while !self.deliver_entries(sink, &entries).await {
+                tenure.report(false);
                 backoff.sleep().await;
             }
+            tenure.report(true);
             exported = entries.last().map_or(exported, |entry| entry.revision);
-            store.txn(Txn::new().when(fence.clone()).then(Op::put(key.clone(), exported.to_string()))).await?;
+            store.txn(Txn::new().when(tenure.fence.clone()).then(Op::put(key.clone(), exported.to_string()))).await?;
         }
     }
 
@@ -100,6 +103,17 @@ impl Backends {
                 }
                 false
             }
+        }
+    }
+}
+
+/// Clears the failure of a backend when this member stops exporting to it, since no later delivery may do that.
+struct Exporting<'a>(&'a Backends, &'a AuditSink);
+
+impl Drop for Exporting<'_> {
+    fn drop(&mut self) {
+        if let Some(backend) = self.0.current().get(&self.1.name).filter(|backend| backend.exporter.is_some()) {
+            backend.health.set(0, String::new());
         }
     }
 }

@@ -15,6 +15,7 @@ use super::{
     exporter::{ExportAck, ExportError, Exporter, SettingsError, Signal, TelemetryData},
     http_endpoint::HttpEndpoint,
 };
+use crate::states::DeliveryState;
 
 pub(super) struct AlertReceiver(HttpEndpoint);
 
@@ -55,6 +56,13 @@ impl Backends {
             warn!(backend = name, %error, "cannot deliver alerts, will retry");
         }
         false
+    }
+
+    /// Whether the last delivery to each of these backends has failed.
+    pub(crate) fn are_all_failing(&self, mut names: impl Iterator<Item = String>) -> bool {
+        let backends = self.current();
+        names
+            .all(|name| backends.get(&name).is_some_and(|backend| backend.health.summary().0 != DeliveryState::Working))
     }
 
     /// Clears the failed deliveries to receivers, since this member no longer retries them.

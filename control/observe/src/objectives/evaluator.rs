@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::{ClientError, Comparison};
+use client::{ClientError, Tenure};
 use compiler::TelemetrySettings;
 use proto::mesh::ObjectiveState;
 use resources::kinds::objective::SloSettings;
@@ -55,15 +55,14 @@ pub(crate) async fn run(observe: Arc<Observer>) {
         }
     };
     let work =
-        |fence| SloEvaluator { observe: &observe, clients: &observe.clients, fence, slos: BTreeMap::new() }.run();
+        |tenure| SloEvaluator { observe: &observe, clients: &observe.clients, tenure, slos: BTreeMap::new() }.run();
     observe.clients.store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
 }
 
 struct SloEvaluator<'a> {
     observe: &'a Observer,
     clients: &'a StoreClients,
-    /// Fences all writes.
-    fence: Comparison,
+    tenure: Tenure,
     slos: BTreeMap<Id, TrackedSlo>,
 }
 
@@ -94,7 +93,7 @@ impl SloEvaluator<'_> {
             let wanted = Arc::clone(&settings.borrow_and_update());
             let ids = wanted.stored_objectives.clone();
             if known.as_ref() != Some(&ids) {
-                record::delete_others(&self.clients.store, &self.fence, &ids).await?;
+                record::delete_others(&self.clients.store, &self.tenure.fence, &ids).await?;
                 known = Some(ids);
             }
             if wanted.stored_objectives.is_empty() {
@@ -125,14 +124,14 @@ impl SloEvaluator<'_> {
         let mut slo = if let Some(slo) = self.slos.remove(id) {
             slo
         } else {
-            let (record, sums) = record::read(&self.clients.store, &self.fence, id, settings).await?;
+            let (record, sums) = record::read(&self.clients.store, &self.tenure.fence, id, settings).await?;
             TrackedSlo { record, sums, saved: Instant::now(), from: 0, responders: usize::MAX }
         };
         self.count(&mut slo, settings, now).await;
         let state = burn::state(id, settings, &slo.sums, now / 60);
         let changed = record_state(id, &state, &mut slo.record);
         if changed || slo.saved.elapsed() >= SAVE_INTERVAL {
-            record::write(&self.clients.store, &self.fence, id, &slo.record, &mut slo.sums).await?;
+            record::write(&self.clients.store, &self.tenure.fence, id, &slo.record, &mut slo.sums).await?;
             slo.saved = Instant::now();
         }
         self.slos.insert(id.clone(), slo);
@@ -148,6 +147,7 @@ impl SloEvaluator<'_> {
         else {
             return;
         };
+        self.tenure.report(crate::majority_responds(&reports.members));
         let responders = reports.members.iter().filter(|member| member.problem.is_empty()).count();
         let counted_until = slo.sums.open_from();
         slo.sums.set(from, sli::by_time(reports, settings, 60));

@@ -16,7 +16,7 @@ use crate::{diagnosis::enumerate, proxies::RECONNECT_TIME, states::PeeringState}
 /// How long a backend has a problem after it has dropped something.
 const DROPPED_SECONDS: u64 = 60;
 /// The kinds that depend on the reports of all members.
-const FROM_REPORTS: [&Kind; 17] = [
+const FROM_REPORTS: [&Kind; 18] = [
     kinds::GATEWAY_WITHOUT_PROXY,
     kinds::TRAFFIC_STOPPED,
     kinds::HOST_UNHEALTHY,
@@ -34,6 +34,7 @@ const FROM_REPORTS: [&Kind; 17] = [
     kinds::DISK_FULL,
     kinds::STORE_NEARLY_FULL,
     kinds::TASK_DOWN,
+    kinds::KUBERNETES_STALE,
 ];
 
 pub(super) fn check(observed: &Observations, previous: &Problems, found: &mut Problems) {
@@ -107,6 +108,10 @@ fn check_member(member: &ObservedMember, observed: &Observations, found: &mut Pr
     }
     if let Some(tasks) = enumerate(member.failed_tasks.clone(), "and") {
         found.add(kinds::TASK_DOWN, &subject, &format!("The member {name} has crashed tasks: {tasks}."));
+    }
+    if !member.kubernetes_error.is_empty() {
+        let summary = format!("The member {name} has stale watches of Kubernetes.");
+        found.add(kinds::KUBERNETES_STALE, &subject, &summary).describe(&member.kubernetes_error);
     }
     if let Some(callers) = enumerate(member.refused_callers.clone(), "and") {
         found.add(kinds::CALLER_SHED, &subject, &format!("The member {name} has shed calls of {callers}."));

@@ -71,6 +71,29 @@ fn a_nearly_full_disk_names_its_member() {
 }
 
 #[test]
+fn stale_watches_of_kubernetes_name_their_member() {
+    let stale = ObservedMember { kubernetes_error: "It cannot watch pods.".into(), ..member("b", "") };
+    let found = summaries_of(ProxiesResponse { members: vec![member("a", ""), stale], ..Default::default() });
+    assert_eq!(found, ["The member b has stale watches of Kubernetes."]);
+}
+
+#[test]
+fn a_failing_job_stays_a_problem_while_it_is_handed_over() {
+    let after = |previous: &Problems, error: Option<&str>| {
+        let backups = Some(proto::mesh::JobStatus {
+            error: error.unwrap_or_default().into(),
+            overdue_at: 0,
+            is_pending: error.is_none(),
+        });
+        let members = vec![ObservedMember { backups, ..member("a", "") }];
+        evaluate(&observe(0, ProxiesResponse { members, ..Default::default() }, &[]), previous)
+    };
+    let handed_over = after(&after(&Problems::default(), Some("no route to host")), None);
+    assert_eq!(summaries(&handed_over), ["The last backup has failed."]);
+    assert_eq!(summaries(&after(&handed_over, Some(""))), [""; 0]);
+}
+
+#[test]
 fn a_gateway_has_no_proxy_unless_that_is_only_changing_its_member() {
     let unserved = |proxies: &[_]| {
         summaries_of(ProxiesResponse { unserved_gateways: vec!["default/edge".into()], ..with_proxies(proxies) })
