@@ -10,13 +10,15 @@ use anyhow::Context as _;
 use ca::{Issuer, PodAttestor};
 use client::Client;
 use control::Control;
-use kubernetes::{AllProxies, ApiClient, Context, TokenReviewer};
-use member::Member;
+use kubernetes::{ApiClient, ApiHealth, Context, TokenReviewer};
+use member::{Member, ReadinessCheck};
+use observe::Observer;
 use tasks::TaskGroup;
 use tls::Credentials;
 
 use super::{
     Settings, admin_credentials, bind, certificate_log,
+    lagging_proxies::all_proxies,
     stateful_set::{LocalPod, StatefulSetPod},
 };
 
@@ -33,6 +35,7 @@ pub struct KubernetesSettings {
 
 pub(super) struct KubernetesCluster {
     api: ApiClient,
+    api_health: Arc<ApiHealth>,
     webhooks: TcpListener,
     settings: kubernetes::Settings,
     own: Option<Arc<StatefulSetPod>>,
@@ -54,12 +57,20 @@ impl KubernetesCluster {
         if control_plane.ip().is_unspecified() {
             control_plane.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
         }
-        Ok(Some(Self { api, webhooks, settings: controllers.clone(), own, control_plane }))
+        Ok(Some(Self { api, api_health: Arc::default(), webhooks, settings: controllers.clone(), own, control_plane }))
     }
 
     /// The API server, and the namespace of the servers.
     pub(super) fn api(&self) -> (ApiClient, String) {
         (self.api.clone(), self.settings.namespace.clone())
+    }
+
+    /// Fails while other servers reach the API server, and this one does not.
+    pub(super) fn readiness(&self) -> ReadinessCheck {
+        let health = Arc::clone(&self.api_health);
+        ReadinessCheck::new(move || {
+            health.is_isolated().then_some("only other members reach the Kubernetes API server")
+        })
     }
 
     pub(super) fn pod_attestor(&self) -> Arc<dyn PodAttestor> {
@@ -104,11 +115,11 @@ impl KubernetesCluster {
         store: Client,
         control: &Control,
         issuer: Arc<Issuer>,
-        proxies: AllProxies,
+        observer: &Arc<Observer>,
         credentials: Credentials,
         tasks: &TaskGroup,
     ) {
-        let Self { api, webhooks, settings, own, control_plane } = self;
+        let Self { api, api_health, webhooks, settings, own, control_plane } = self;
         let config_store = control.config_store();
         let configuration = control.connected.configuration();
         if let Some(own) = own {
@@ -121,10 +132,12 @@ impl KubernetesCluster {
         }
         let context = Context {
             api,
+            api_health,
+            problem: observer.jobs().kubernetes_error.clone(),
             store: store.clone(),
             config_store,
             configuration,
-            proxies,
+            proxies: all_proxies(Arc::clone(observer)),
             peers: federation::PeerStatusReader::new(store.clone(), control.federation.clone()),
             credentials,
             ca_log: certificate_log::of(issuer),

@@ -244,7 +244,8 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<
         let site = if kind == ListenerKind::Metrics { dashboard.for_monitoring() } else { dashboard.clone() };
         let http = services
             .http
-            .map(|http| http.with_bundle(issuer.clone()).with_web_ui(Arc::new(site)).with_metrics(metrics.clone()));
+            .map(|http| http.with_bundle(issuer.clone()).with_web_ui(Arc::new(site)).with_metrics(metrics.clone()))
+            .map(|http| http.with_readiness(kubernetes.as_ref().map(KubernetesCluster::readiness)));
         let server = HttpServer { http2: settings.http2, ..settings.limits.http_server(security) };
         let budgets = mesh.as_ref().map(ControlPlanePort::budgets);
         let services = Services { http, budgets, ca_log: issuer.clone().map(certificate_log::of), ..services };

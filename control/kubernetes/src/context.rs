@@ -6,11 +6,12 @@ use client::Client;
 use compiler::CompiledMesh;
 use control::ConfigStore;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use proto::mesh::ProxiesResponse;
 use tls::Credentials;
 use tokio::sync::watch;
 
-use crate::settings::Settings;
+use crate::{api_health::ApiHealth, settings::Settings};
 
 /// Lists the proxies of all members.
 pub type AllProxies = Box<dyn Fn() -> BoxFuture<'static, ProxiesResponse> + Send + Sync>;
@@ -22,6 +23,10 @@ pub(crate) type DeployFailures = BTreeMap<resources::Id, String>;
 pub struct Context {
     /// The API server.
     pub api: kube::Client,
+    /// Whether the API server responds to this member.
+    pub api_health: Arc<ApiHealth>,
+    /// Gets the reason while this member's watches are stale, for the problems of the mesh. Otherwise it is empty.
+    pub problem: Arc<Mutex<String>>,
     /// The local store.
     pub store: Client,
     /// The write path of the configuration.

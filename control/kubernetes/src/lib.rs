@@ -8,9 +8,11 @@
 //! - The rest of the control plane reads the store as before, and does not know this crate.
 //! - One member syncs and writes, under a lock. Its commits are fenced. Every member serves the webhooks and reviews
 //!   tokens.
+//! - A member that has lost the API server hands the lock over to one that has not.
 //! - An idle cluster causes no write, in either direction.
 
 mod annotations;
+mod api_health;
 mod ca_secret;
 pub mod cert_manager;
 mod context;
@@ -19,6 +21,7 @@ mod ignored;
 pub mod install;
 mod json;
 pub mod login;
+mod mesh_wide_mtls;
 mod names;
 mod namespace_scope;
 pub mod node;
@@ -39,11 +42,14 @@ mod webhooks;
 
 use std::{net::TcpListener, sync::Arc, time::Duration};
 
+use client::Tenure;
 use tasks::TaskGroup;
+use tracing::info;
 
 pub use kube::Client as ApiClient;
 
 pub use self::{
+    api_health::ApiHealth,
     ca_secret::{CaSecret, CaSecretError, VolumeRecord},
     context::{AllProxies, Context},
     names::{CA_SECRET, CONTROL_PLANE_PORT, WEBHOOK_PORT, server_host, server_name},
@@ -60,20 +66,30 @@ const LOCK_TTL: Duration = Duration::from_secs(5);
 pub fn start(context: Context, webhooks: TcpListener, tasks: &TaskGroup) {
     let context = Arc::new(context);
     tasks.spawn_fallible("kubernetes-webhooks", webhooks::serve(context.clone(), webhooks, tasks.stop_token().clone()));
+    let probed = context.clone();
+    tasks.spawn_restarting("kubernetes-probe", move || api_health::probe(probed.clone()));
     tasks.spawn_restarting("kubernetes", move || lead(context.clone()));
 }
 
 async fn lead(context: Arc<Context>) {
     let context = &*context;
-    let work = |fence| async move {
+    let health = &*context.api_health;
+    let work = |tenure: Tenure| async move {
+        // This member may have lost the API server while it waited for the lock.
+        if !health.is_reachable() {
+            return Ok(());
+        }
+        info!("this member syncs Kubernetes");
         let (publish_failures, failures) = tokio::sync::watch::channel(context::DeployFailures::new());
         // These futures are large. Unboxed, their copies overflow the stack of a debug build.
         tokio::select! {
-            failed = Box::pin(syncer::run(context, fence, failures)) => failed,
+            failed = Box::pin(syncer::run(context, tenure.fence.clone(), failures)) => failed,
+            never = health.report_to(&tenure) => match never {},
+            never = Box::pin(mesh_wide_mtls::run(context, &tenure.fence)) => match never {},
             never = Box::pin(gateways::run(context, &publish_failures)) => match never {},
             never = Box::pin(service_imports::run(context)) => match never {},
             never = Box::pin(trust_bundle::run(context)) => match never {},
         }
     };
-    context.store.run_as_leader(LOCK, LOCK_TTL, || async {}, work).await;
+    context.store.run_as_leader(LOCK, LOCK_TTL, || health.reachable(), work).await;
 }

@@ -16,6 +16,8 @@ use crate::names::FIELD_MANAGER;
 
 /// How long a controller waits after a failed write.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The API server closes a watch after this long. One that is silent for longer is broken, and is started again.
+pub(crate) const WATCH_SECONDS: u32 = 60;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Why a write has failed.
@@ -62,7 +64,7 @@ where
     K: Resource<DynamicType: Default + Eq + Hash + Clone> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
     let (cache, writer) = reflector::store();
-    let events = watcher(api, selector).default_backoff();
+    let events = watcher(api, selector.timeout(WATCH_SECONDS)).default_backoff();
     let events = events.modify(|object| object.meta_mut().managed_fields = None).reflect(writer);
     let run = async move {
         let mut events = std::pin::pin!(events);

@@ -67,6 +67,18 @@ pub struct HttpService {
     issuer: Option<Arc<Issuer>>,
     web_ui: Option<Arc<dyn WebUi>>,
     metrics_collector: Option<MetricsCollector>,
+    readiness: Option<ReadinessCheck>,
+}
+
+/// Lets another component of the process fail `/readyz`.
+#[derive(Clone, derive_more::Debug)]
+pub struct ReadinessCheck(#[debug(skip)] Arc<dyn Fn() -> Option<&'static str> + Send + Sync>);
+
+impl ReadinessCheck {
+    /// `failure` is called for each request. It returns why the process is not ready.
+    pub fn new(failure: impl Fn() -> Option<&'static str> + Send + Sync + 'static) -> Self {
+        Self(Arc::new(failure))
+    }
 }
 
 /// Adds the metrics of other components of the process to `/metrics`.
@@ -82,7 +94,7 @@ impl MetricsCollector {
 
 impl HttpService {
     pub(crate) fn new(core: Arc<Core>, gateway: Option<Gateway>, access: Arc<HttpAccess>) -> Self {
-        Self { core, gateway, access, issuer: None, metrics_collector: None, web_ui: None }
+        Self { core, gateway, access, issuer: None, metrics_collector: None, readiness: None, web_ui: None }
     }
 
     /// The same API with the bundle of the mesh's trust domain.
@@ -101,6 +113,12 @@ impl HttpService {
     #[must_use]
     pub fn with_metrics(self, metrics_collector: Option<MetricsCollector>) -> Self {
         Self { metrics_collector, ..self }
+    }
+
+    /// The same API with one more condition for `/readyz`.
+    #[must_use]
+    pub fn with_readiness(self, readiness: Option<ReadinessCheck>) -> Self {
+        Self { readiness, ..self }
     }
 
     /// The same API with call counters of its own.
@@ -155,6 +173,9 @@ impl HttpService {
             "/metrics" => self.metrics().await,
             BUNDLE => self.bundle().await,
             "/health" => health::health(&self.core, query).await,
+            "/readyz" if let Some(reason) = self.readiness.as_ref().and_then(|check| check.0()) => {
+                response::text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
+            }
             path => health::checks(&self.core, path, query).await,
         }
     }

@@ -54,7 +54,7 @@ pub use config::{
 };
 pub use error::{ServerError, discovery::DiscoveryError};
 pub use grpc::server::{GrpcService, ResponseBody, ResponseFuture};
-pub use http::{HttpEndpoints, HttpService, MetricsCollector, WebUi, allowed_origins::HttpAccess};
+pub use http::{HttpEndpoints, HttpService, MetricsCollector, ReadinessCheck, WebUi, allowed_origins::HttpAccess};
 pub use identity::member_file::IdentityError;
 pub use join::data_dir::{
     JoinError, JoinedMember, LastBoot, ca_keys_from_wire, create_joined_member, join_nonce, last_boot, wire_ca,

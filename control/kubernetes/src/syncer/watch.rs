@@ -31,14 +31,17 @@ use super::{
     object::{Object, ObjectKey},
     state::Update,
 };
-use crate::{context::Context, names::SERVER, watched::apply};
+use crate::{
+    api_health::ApiHealth,
+    context::Context,
+    names::SERVER,
+    watched::{WATCH_SECONDS, apply},
+};
 
 /// Timeout of a request to the API server. For a list, that is one page.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The backoff after a failed request.
 pub(super) const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
-/// The API server closes a watch after this long. One that is silent for longer is broken.
-const WATCH_SECONDS: u32 = 60;
 /// A page is in memory in full, with the `managedFields` of its objects.
 const PAGE_SIZE: u32 = 100;
 /// Kubernetes writes these slices for Services with a selector. The mesh has their pods.
@@ -105,7 +108,7 @@ async fn custom(
                     send(updates, Update::Listed(source)).await;
                 }
                 Some(Some(_)) => {
-                    let version = served_version(&context.api, source, updates).await;
+                    let version = served_version(context, source, updates).await;
                     let class = (source == Source::Kind(Kind::GatewayClass)).then(|| create_class(context, version));
                     tokio::join!(OptionFuture::from(class), objects(context, source, version, updates));
                 }
@@ -134,14 +137,14 @@ async fn create_class(context: &Context, version: &str) {
 }
 
 /// Waits until the CRD of a kind is established with a version that we read.
-async fn served_version(client: &Client, source: Source, updates: &mpsc::Sender<Update>) -> &'static str {
+async fn served_version(context: &Context, source: Source, updates: &mpsc::Sender<Update>) -> &'static str {
     let versions = source.versions();
     let one = ListParams::default().limit(1);
     let mut backoff = RETRY;
     let mut is_reported = false;
     'retry: loop {
         for &version in versions {
-            let api = Api::<DynamicObject>::all_with(client.clone(), &source.api_resource(version));
+            let api = Api::<DynamicObject>::all_with(context.api.clone(), &source.api_resource(version));
             let error = match timeout(REQUEST_TIMEOUT, api.list_metadata(&one)).await {
                 Ok(Ok(_)) => return version,
                 Ok(Err(kube::Error::Api(status))) if status.code == 404 => continue,
@@ -149,6 +152,7 @@ async fn served_version(client: &Client, source: Source, updates: &mpsc::Sender<
                 Err(elapsed) => elapsed.to_string(),
             };
             warn!(kind = source.name(), %error, "cannot list a kind in Kubernetes, will try again");
+            context.api_health.watch_failed(&source.api_resource(version).plural, &error);
             backoff.sleep().await;
             continue 'retry;
         }
@@ -166,6 +170,7 @@ async fn objects(context: &Context, source: Source, version: &'static str, updat
     let is_slice = source == Source::Kind(Kind::EndpointSlice);
     let config = if is_slice { Config::default().labels(OTHER_SLICES) } else { Config::default() };
     let mut watch = Watch::<DynamicObject>::new(&context.api, &source.api_resource(version), None, config);
+    watch.health = Some(context.api_health.clone());
     loop {
         let update = match watch.next().await {
             Event::Init => Update::Listing(source),
@@ -202,6 +207,8 @@ struct Watch<K> {
     /// not remove certificates.
     may_be_forbidden: bool,
     backoff: Backoff,
+    /// Gets the failures, unless they are expected, as for the Secrets of a namespace that the servers may not read.
+    health: Option<Arc<ApiHealth>>,
 }
 
 impl<K> Watch<K>
@@ -228,6 +235,7 @@ where
             is_listing: true,
             may_be_forbidden: namespace.is_some(),
             backoff: RETRY,
+            health: None,
         }
     }
 
@@ -255,6 +263,7 @@ where
                 }
                 Some(Err(error)) => {
                     warn!(resource = %self.plural, %error, "a watch of Kubernetes failed, will try again");
+                    self.health.iter().for_each(|health| health.watch_failed(&self.plural, &error.to_string()));
                 }
                 None => {
                     warn!(resource = %self.plural, "Kubernetes does not respond to a list, will try again");
