@@ -39,7 +39,7 @@ pub(crate) struct InstallArgs {
     /// Number of servers; three tolerate the loss of one [default: 1]
     #[arg(long, value_name = "COUNT", value_parser = PossibleValuesParser::new(["1", "3"]).try_map(|count| count.parse::<u8>()))]
     servers: Option<u8>,
-    /// Whether the workloads of a new mesh accept plaintext [default: permissive if pods run outside kube-*, else
+    /// Whether workloads accept plaintext [default: as installed; at first permissive if pods run outside kube-*, else
     /// strict]
     #[arg(long, value_name = "MODE", value_enum)]
     mtls: Option<MtlsMode>,

@@ -1,11 +1,12 @@
 //! The `PeerAuthentication` with which a new mesh requires mutual TLS.
 //!
 //! - It is an ordinary resource. Nothing restores it after an administrator has changed or deleted it.
+//! - On Kubernetes, the servers replace it by a policy that follows the chart's value.
 //! - Its annotation lets any other mesh-wide policy take precedence, although that is newer.
 //! - It is written before the mesh has a CA. Without a CA no proxy gets a certificate, and so no configuration.
 
-use client::{Client, ClientError, Code};
-use resources::{Author, ParsedResource, ROOT_NAMESPACE, SourceText};
+use client::{Client, ClientError};
+use resources::{Author, ParsedResource, ROOT_NAMESPACE, Resource, SourceText};
 use tokio::sync::watch;
 use types::{SpiffeId, TrustDomain};
 
@@ -36,6 +37,11 @@ impl DefaultPolicy {
         self.0.resource.id.key()
     }
 
+    /// The policy as a resource.
+    pub fn into_resource(self) -> Resource {
+        self.0.resource
+    }
+
     /// Writes the policy. The control plane need not run.
     ///
     /// # Errors
@@ -64,10 +70,5 @@ async fn commit(change: Change, client: Client, trust_domain: &TrustDomain) -> R
     };
     let author = Attribution::unrecorded(Author::Administrator(SpiffeId::admin(trust_domain.clone()).to_string()));
     // There is no other resource to validate it against.
-    let outcome = ConfigStore::new(&source, 1).commit(vec![change], author, Mode::PER_OBJECT).await?;
-    let rejected = |diagnostic: &resources::Diagnostic| ClientError::Rejected {
-        code: Code::Internal,
-        text: diagnostic.message.clone(),
-    };
-    outcome.errors.first().map(rejected).map_or(Ok(()), Err)
+    ConfigStore::new(&source, 1).commit(vec![change], author, Mode::PER_OBJECT).await?.into_result().map(drop)
 }

@@ -13,6 +13,7 @@ mod platform;
 mod precheck;
 mod proxy_log;
 mod readiness;
+mod spread;
 mod values;
 
 use std::time::Duration;
@@ -38,7 +39,6 @@ pub use self::{
 use crate::{
     json::text,
     names::{CA_SECRET, PROXY_GATE, SERVER, SERVERS_MAX, TRUST_BUNDLE_CONFIG_MAP, server_name},
-    server_pod::installed_namespace,
     settings::ProxyValues,
     watched::call,
 };
@@ -80,9 +80,6 @@ impl Plan {
         let is_of_other_tool = !servers.is_null()
             && (installed.is_none() || servers["metadata"]["annotations"]["meta.helm.sh/release-name"].is_string());
         let mut chosen = installed.clone().unwrap_or_default().merge(given);
-        if installed.as_ref().is_some_and(|installed| installed.0["mtls"] != chosen.0["mtls"]) {
-            return Err(InstallError::MtlsChanged);
-        }
         let proxies: ProxyValues =
             serde_json::from_value(chosen.complete()?).map_err(|error| InstallError::Values(error.to_string()))?;
         let precheck = Precheck::run(cluster, &namespace, proxies.labels()).await?;
@@ -137,9 +134,8 @@ impl Plan {
 
 /// The cluster-scoped objects of the chart have fixed names, so a cluster can have only one mesh.
 async fn choose_namespace(cluster: &Cluster, given: Option<String>) -> Result<String, InstallError> {
-    let installed = call(installed_namespace(cluster.client.clone())).await;
     let failed = |reason| InstallError::Api { action: "look for an installed mesh".to_owned(), reason };
-    let mut installed = installed.map_err(|error| failed(error.to_string()))?;
+    let mut installed = cluster.servers_namespace().await?;
     if let Some(other) = installed.take_if(|installed| given.as_ref().is_some_and(|given| given != installed)) {
         return Err(InstallError::OtherNamespace(other));
     }

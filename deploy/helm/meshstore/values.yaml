@@ -12,7 +12,7 @@ platform: ""
 
 # 1 or 3. Three servers tolerate the loss of one.
 servers: 1
-# Whether the workloads of a new mesh accept plaintext: permissive or strict. Later, apply a PeerAuthentication.
+# Whether workloads accept plaintext: permissive or strict. A mesh-wide PeerAuthentication of your own takes precedence.
 mtls: permissive
 # Also inject sidecars by Istio's labels: istio-injection, istio.io/rev and sidecar.istio.io/inject.
 istioInjection: false

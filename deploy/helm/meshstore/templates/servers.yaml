@@ -4,7 +4,12 @@
 {{- $server := .Values.server -}}
 apiVersion: v1
 kind: Service
-metadata: {{- template "meshstore.metadata" . }}
+metadata:
+  name: meshstore
+  namespace: {{ toJson .Release.Namespace }}
+  labels: {{- merge (dict "app.kubernetes.io/name" "meshstore") .Values.commonLabels | toYaml | nindent 4 }}
+  # The servers follow this annotation. Their flag --mtls only gives a new mesh its first mode.
+  annotations: {{- merge (dict "meshstore.io/mtls" .Values.mtls) .Values.commonAnnotations | toYaml | nindent 4 }}
 spec:
   ipFamilyPolicy: PreferDualStack
   selector: {{ template "meshstore.selector" }}
