@@ -31,7 +31,8 @@ use crate::{
     watched::{call, describe},
 };
 
-const SELECTOR: &str = "app.kubernetes.io/name=meshstore,app.kubernetes.io/component=server";
+/// Selects the pods of the servers.
+pub(crate) const SELECTOR: &str = "app.kubernetes.io/name=meshstore,app.kubernetes.io/component=server";
 const CONTAINER: &str = "server";
 /// How long to look in a context that the user has not named. It may be unrelated to the command.
 const DEFAULT_CONTEXT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use crate::{
     json::text,
-    names::FIELD_MANAGER,
+    names::{FIELD_MANAGER, SERVERS_MAX, server_name},
+    server_pod::installed_namespace,
     watched::{WriteError, call},
 };
 
@@ -34,11 +35,6 @@ pub enum InstallError {
     /// The cluster has resources that the mesh rejects.
     #[error("nothing was changed, since the mesh would reject these resources. Fix or delete them:\n{}", .0.join("\n"))]
     Rejected(Vec<String>),
-    /// The flag of mTLS differs from that of the first installation.
-    #[error(
-        "--mtls applies only to a new mesh. Leave it out, and apply a PeerAuthentication in the namespace istio-system"
-    )]
-    MtlsChanged,
     /// The cluster has settings of Istio that may guard access, and that the mesh would ignore.
     #[error("nothing was changed, since the mesh ignores these settings, which may guard access:\n{}", .0.join("\n"))]
     Ignored(Vec<String>),
@@ -69,6 +65,8 @@ pub struct Cluster {
     pub(super) client: kube::Client,
     /// The URL of the API server.
     pub url: String,
+    /// The namespace of the servers, if this process runs in one of their pods.
+    pub(super) own_namespace: Option<String>,
 }
 
 impl Cluster {
@@ -81,7 +79,27 @@ impl Cluster {
         let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
         let config = Config::from_custom_kubeconfig(file, &options).await.map_err(|error| unusable(&error))?;
         let url = config.cluster_url.to_string();
-        Ok(Self { client: kube::Client::try_from(config).map_err(|error| unusable(&error))?, url })
+        Ok(Self { client: kube::Client::try_from(config).map_err(|error| unusable(&error))?, url, own_namespace: None })
+    }
+
+    /// The cluster with the permissions of the servers. `None` unless this process runs in a server's pod, as by
+    /// `kubectl exec`.
+    pub fn of_server_pod() -> Option<Self> {
+        let pod = std::env::var("POD_NAME").ok()?;
+        let config =
+            Config::incluster().ok().filter(|_| (0..SERVERS_MAX).any(|ordinal| server_name(ordinal) == pod))?;
+        let url = config.cluster_url.to_string();
+        let own_namespace = Some(config.default_namespace.clone());
+        Some(Self { client: config.try_into().ok()?, url, own_namespace })
+    }
+
+    /// The namespace of the servers. `None` if the cluster has no mesh.
+    pub(super) async fn servers_namespace(&self) -> Result<Option<String>, InstallError> {
+        if self.own_namespace.is_some() {
+            return Ok(self.own_namespace.clone());
+        }
+        let installed = call(installed_namespace(self.client.clone())).await;
+        installed.map_err(|error| failed("look for", "an installed mesh", &error))
     }
 
     /// The object that a manifest names. Null if there is none.

@@ -5,14 +5,12 @@ use kube::api::{ApiResource, ListParams};
 use serde_json::Value;
 
 use super::{
-    cluster::{Cluster, InstallError, failed, object_ref, reference},
+    cluster::{Cluster, InstallError, object_ref, reference},
     platform::Finding,
 };
 use crate::{
     json::{entries, named, text},
     names::{NODE_AGENT, REDIRECT, SERVER},
-    server_pod::installed_namespace,
-    watched::call,
 };
 
 /// How many failures are reported. The pods of similar nodes all fail for the same reason.
@@ -24,9 +22,7 @@ impl Cluster {
     /// # Errors
     /// The API server cannot be reached, or the user may not read these objects.
     pub async fn check_pods(&self) -> Result<Vec<Finding>, InstallError> {
-        let installed = call(installed_namespace(self.client.clone())).await;
-        let installed = installed.map_err(|error| failed("look for", "an installed mesh", &error))?;
-        let Some(namespace) = installed else { return Ok(Vec::new()) };
+        let Some(namespace) = self.servers_namespace().await? else { return Ok(Vec::new()) };
         let mut messages = Vec::new();
         for (kind, name) in [("StatefulSet", SERVER), ("DaemonSet", NODE_AGENT)] {
             messages.extend(of_set(self, &self.get(&reference("apps/v1", kind, &namespace, name)).await?).await?);
