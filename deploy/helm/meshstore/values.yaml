@@ -56,7 +56,7 @@ server:
     requests: {cpu: 100m, memory: 256Mi}
   nodeSelector: {}
   tolerations: []
-  # Empty prefers another node for each server.
+  # Without a podAntiAffinity of your own, the servers prefer different nodes and zones.
   affinity: {}
   topologySpreadConstraints: []
   priorityClassName: ""

@@ -154,6 +154,20 @@ mod tests {
     }
 
     #[test]
+    fn the_servers_prefer_different_nodes_and_zones_unless_the_user_places_them() {
+        let affinity = |values| rendered::<StatefulSet>(values)["spec"]["template"]["spec"]["affinity"].take();
+        let default = affinity("{}");
+        let terms = items(&default["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"]);
+        let keys: Vec<_> = terms.iter().map(|term| text(&term["podAffinityTerm"]["topologyKey"])).collect();
+        assert_eq!(keys, ["kubernetes.io/hostname", "topology.kubernetes.io/zone"]);
+        assert_eq!(
+            affinity("server: {affinity: {nodeAffinity: {}}}"),
+            json!({"nodeAffinity": {}, "podAntiAffinity": default["podAntiAffinity"]})
+        );
+        assert_eq!(affinity("server: {affinity: {podAntiAffinity: {}}}"), json!({"podAntiAffinity": {}}));
+    }
+
+    #[test]
     fn the_east_west_gateway_runs_as_any_gateway_and_restarts_no_server() {
         let values = "{image: mesh, clusterName: east, clusterDomain: cluster.local, eastWestGateway: {enabled: true}}";
         let pod = rendered::<Deployment>(values)["spec"]["template"]["spec"].take();

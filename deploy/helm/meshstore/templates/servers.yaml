@@ -99,21 +99,27 @@ spec:
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- range $field := list "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" }}
+      {{- range $field := list "nodeSelector" "tolerations" "topologySpreadConstraints" "priorityClassName" }}
       {{- with index $server $field }}
       {{ $field }}: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- end }}
-      {{- if not $server.affinity }}
       affinity:
+        {{- $affinity := or $server.affinity dict }}
+        {{- range $kind, $rules := $affinity }}
+        {{ $kind }}: {{ toJson $rules }}
+        {{- end }}
+        {{- if not (pick $affinity "podAntiAffinity") }}
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
+          {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
           - weight: 100
             podAffinityTerm:
-              topologyKey: kubernetes.io/hostname
+              topologyKey: {{ . }}
               labelSelector:
                 matchLabels: {{ template "meshstore.selector" }}
-      {{- end }}
+          {{- end }}
+        {{- end }}
       containers:
       - name: server
         image: {{ toJson $image }}
