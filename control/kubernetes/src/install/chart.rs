@@ -146,6 +146,7 @@ mod tests {
         assert_eq!(servers["metadata"]["namespace"], "mesh");
         assert_eq!(pod["spec"]["tolerations"][0]["operator"], "Exists");
         assert_eq!(pod["metadata"]["labels"]["team"], "a");
+        assert_eq!(pod["spec"]["containers"][0]["lifecycle"]["preStop"]["sleep"]["seconds"], 5);
         rendered::<ClusterRole>(values);
         rendered::<DaemonSet>("nodeAgent: {enabled: true}");
         assert_eq!(rendered::<CustomResourceDefinition>("crds: {istio: false}")["spec"]["group"], "meshstore.io");

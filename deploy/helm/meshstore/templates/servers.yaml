@@ -188,6 +188,8 @@ spec:
         startupProbe: {httpGet: {path: /readyz, port: 2381}, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 600}
         readinessProbe: {httpGet: {path: /readyz, port: 2381}, periodSeconds: 5, timeoutSeconds: 5, failureThreshold: 3}
         livenessProbe: {httpGet: {path: /livez, port: 2381}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 8}
+        # The API server keeps calling the webhooks of a terminating pod until its endpoint is removed. Such a call would fail.
+        lifecycle: {preStop: {sleep: {seconds: 5}}}
         terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:
         - {name: data, mountPath: /var/lib/meshstore}
