@@ -90,6 +90,17 @@ pub(crate) struct UninstallArgs {
     cluster: KubeconfigFlags,
 }
 
+/// Takes the pods of node mode out of the mesh and deletes the node agent, as a hook of the Helm chart
+#[derive(Debug, clap::Args)]
+pub(crate) struct RemoveNodeAgentArgs {
+    /// Namespace of the servers
+    #[arg(long, value_name = "NAME")]
+    namespace: String,
+    /// Helm uninstalls the mesh next, so delete the injector's webhooks first
+    #[arg(long)]
+    uninstalling: bool,
+}
+
 #[derive(Debug, clap::Args)]
 struct KubeconfigFlags {
     /// Kubeconfig file [default: KUBECONFIG, or ~/.kube/config]
@@ -229,6 +240,12 @@ impl UninstallArgs {
             writeln!(out, "  and {} more", pods.len() - PODS_SHOWN)?;
         }
         Ok(())
+    }
+}
+
+impl RemoveNodeAgentArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        Ok(install::remove_node_agent(&self.namespace, self.uninstalling, &report).await?)
     }
 }
 

@@ -95,6 +95,8 @@ enum Command {
     Platform(platform::Command),
     Install(install::InstallArgs),
     Uninstall(install::UninstallArgs),
+    #[command(hide = true)]
+    RemoveNodeAgent(install::RemoveNodeAgentArgs),
     #[command(subcommand)]
     Host(host::Host),
     #[command(subcommand)]
@@ -301,6 +303,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Platform(command) => command.run().await,
         Command::Install(arguments) => Box::pin(arguments.run()).await,
         Command::Uninstall(arguments) => Box::pin(arguments.run()).await,
+        Command::RemoveNodeAgent(arguments) => Box::pin(arguments.run()).await,
         Command::Host(host) => host.run().await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,
         Command::Context(command) => Box::pin(command.run()).await,

@@ -9,6 +9,7 @@
 mod chart;
 mod cluster;
 mod failures;
+mod helm_hook;
 mod platform;
 mod precheck;
 mod proxy_log;
@@ -32,6 +33,7 @@ use types::{SYSTEM_NAMESPACE, pod::CONTAINER};
 use self::cluster::{full_name, object_ref, reference};
 pub use self::{
     cluster::{Cluster, InstallError},
+    helm_hook::remove_node_agent,
     platform::Finding,
     precheck::Precheck,
     values::Values,
@@ -77,8 +79,7 @@ impl Plan {
         let mut own = reference("v1", "Namespace", "", &namespace);
         let existing = cluster.get(&own).await?;
         let installed = installed_values(&existing);
-        let is_of_other_tool = !servers.is_null()
-            && (installed.is_none() || servers["metadata"]["annotations"]["meta.helm.sh/release-name"].is_string());
+        let is_of_other_tool = !servers.is_null() && (installed.is_none() || is_of_helm(&servers));
         let mut chosen = installed.clone().unwrap_or_default().merge(given);
         let proxies: ProxyValues =
             serde_json::from_value(chosen.complete()?).map_err(|error| InstallError::Values(error.to_string()))?;
@@ -151,6 +152,11 @@ async fn choose_namespace(cluster: &Cluster, given: Option<String>) -> Result<St
         return Err(InstallError::EarlierMesh(with_ca));
     }
     Ok(SYSTEM_NAMESPACE.to_owned())
+}
+
+/// Helm adds this annotation when it applies an object. Its rendered manifests lack it.
+fn is_of_helm(object: &Value) -> bool {
+    object["metadata"]["annotations"]["meta.helm.sh/release-name"].is_string()
 }
 
 fn installed_values(namespace: &Value) -> Option<Values> {

@@ -72,12 +72,17 @@ pub struct Cluster {
 impl Cluster {
     /// Reads the kubeconfig as kubectl does.
     pub async fn open(kubeconfig: Option<&Path>, context: Option<String>) -> Result<Self, InstallError> {
-        fn unusable(error: &(dyn std::error::Error + 'static)) -> InstallError {
-            InstallError::Kubeconfig(types::error_chain(error))
-        }
         let file = kubeconfig.map_or_else(Kubeconfig::read, Kubeconfig::read_from).map_err(|error| unusable(&error))?;
         let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
-        let config = Config::from_custom_kubeconfig(file, &options).await.map_err(|error| unusable(&error))?;
+        Self::new(Config::from_custom_kubeconfig(file, &options).await.map_err(|error| unusable(&error))?)
+    }
+
+    /// The cluster in which this process runs, with the permissions of its pod.
+    pub(super) fn of_pod() -> Result<Self, InstallError> {
+        Self::new(Config::incluster().map_err(|error| unusable(&error))?)
+    }
+
+    fn new(config: Config) -> Result<Self, InstallError> {
         let url = config.cluster_url.to_string();
         Ok(Self { client: kube::Client::try_from(config).map_err(|error| unusable(&error))?, url, own_namespace: None })
     }
@@ -204,6 +209,10 @@ fn ignore_not_found<T>(result: Result<T, WriteError>) -> Result<Option<T>, Write
         Err(WriteError::Api(kube::Error::Api(status))) if status.code == 404 => Ok(None),
         other => other.map(Some),
     }
+}
+
+fn unusable(error: &(dyn std::error::Error + 'static)) -> InstallError {
+    InstallError::Kubeconfig(types::error_chain(error))
 }
 
 pub(super) fn failed(verb: &str, what: &str, error: &WriteError) -> InstallError {

@@ -1,5 +1,5 @@
 {{/*
-`meshstore install` renders these templates too. It has only those of Helm's functions that
+`meshstore install` renders these templates too, except hooks.yaml. It has only those of Helm's functions that
 control/kubernetes/src/install/chart.rs lists.
 */}}
 

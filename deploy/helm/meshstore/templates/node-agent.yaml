@@ -1,3 +1,11 @@
+{{- /* The labels and annotations of the agent's objects. Helm leaves their deletion to hooks.yaml, which has the same condition. */}}
+{{- define "meshstore.nodeAgent" }}
+  {{- $annotations := merge dict .Values.commonAnnotations }}
+  {{- if lookup "v1" "Namespace" "" "kube-system" }}
+  {{- $annotations = merge (dict "helm.sh/resource-policy" "keep") $annotations }}
+  {{- end }}
+  {{- template "meshstore.common" (dict "Values" (dict "commonLabels" .Values.commonLabels "commonAnnotations" $annotations)) }}
+{{- end }}
 {{- if .Values.nodeAgent.enabled }}
 {{- $agent := .Values.nodeAgent }}
 {{- $image := or .Values.image (print "meshstore:" .Chart.AppVersion) }}
@@ -7,7 +15,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: meshstore-node-agent
-  {{- template "meshstore.common" . }}
+  {{- template "meshstore.nodeAgent" . }}
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -29,7 +37,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: meshstore-node-agent
-  {{- template "meshstore.common" . }}
+  {{- template "meshstore.nodeAgent" . }}
 spec: {policyName: meshstore-node-agent, validationActions: [Deny]}
 ---
 apiVersion: v1
@@ -37,13 +45,13 @@ kind: ServiceAccount
 metadata:
   name: meshstore-node-agent
   namespace: {{ toJson .Release.Namespace }}
-  {{- template "meshstore.common" . }}
+  {{- template "meshstore.nodeAgent" . }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: meshstore-node-agent
-  {{- template "meshstore.common" . }}
+  {{- template "meshstore.nodeAgent" . }}
 rules:
 - {apiGroups: [""], resources: [namespaces, pods], verbs: [list, watch]}
 - {apiGroups: [""], resources: [pods/status], verbs: [patch]}
@@ -57,7 +65,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: meshstore-node-agent
-  {{- template "meshstore.common" . }}
+  {{- template "meshstore.nodeAgent" . }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: meshstore-node-agent}
 subjects:
 - {kind: ServiceAccount, name: meshstore-node-agent, namespace: {{ toJson .Release.Namespace }} }
@@ -67,7 +75,7 @@ kind: DaemonSet
 metadata:
   name: meshstore-node-agent
   namespace: {{ toJson .Release.Namespace }}
-  {{- template "meshstore.common" . }}
+  {{- template "meshstore.nodeAgent" . }}
 spec:
   # An agent that exits right after its start stops a rolling update.
   minReadySeconds: 5
