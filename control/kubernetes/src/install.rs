@@ -96,7 +96,9 @@ impl Plan {
             own["metadata"]["labels"] = json!({"pod-security.kubernetes.io/enforce": standard});
         }
         let mut manifests = vec![own];
-        for object in chart::render(&namespace, &values)? {
+        // The values of another tool are unknown, so our defaults would count as changes.
+        let upgraded = if is_of_other_tool { &Value::Null } else { &servers };
+        for object in chart::render_upgrade(&namespace, &values, upgraded)? {
             let is_foreign_crd =
                 object["kind"] == "CustomResourceDefinition" && object["spec"]["group"] != "meshstore.io";
             if !is_foreign_crd || cluster.get(&object).await?.is_null() {

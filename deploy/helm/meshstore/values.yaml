@@ -18,7 +18,7 @@ mtls: permissive
 istioInjection: false
 # The cluster's DNS domain. Empty to read it from the servers' resolv.conf.
 clusterDomain: ""
-# The class and the size of the servers' volumes. Kubernetes cannot change them later. An empty class is the cluster's default.
+# The class and the size of the servers' volumes. An upgrade cannot change them. An empty class is the cluster's default.
 storageClass: ""
 storageSize: 10Gi
 
@@ -33,7 +33,9 @@ rbac:
 # With an issuer, cert-manager signs the mesh's CA, and renews it after half of its lifetime.
 ca:
   # Such as ClusterIssuer/vault, or KIND.GROUP/NAME for an external issuer. Empty for a self-signed CA.
+  # An upgrade refuses to change or remove an issuer, and names the steps that also replace its CA.
   issuer: ""
+  # The lifetime that the servers request from the issuer. A change applies at the next renewal.
   duration: 8760h
 
 # Encrypted backups in object storage.
@@ -99,7 +101,7 @@ gateway:
   affinity: {}
   priorityClassName: ""
 
-# The name of this cluster among its peers: a DNS label. Empty for its trust domain, which is random.
+# The name of this cluster among its peers: a DNS label. Empty for its trust domain, which is random. It needs the east-west gateway.
 clusterName: ""
 
 # The gateway by which other clusters reach this one, in the namespace meshstore-east-west. Its pods have the settings of `gateway`.

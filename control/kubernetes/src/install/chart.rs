@@ -18,7 +18,8 @@ pub(super) const METADATA: &str = chart_file!("Chart.yaml");
 pub(super) const DEFAULT_VALUES: &str = chart_file!("values.yaml");
 pub(super) const SCHEMA: &str = chart_file!("values.schema.json");
 /// In the order in which their objects are applied. `hooks.yaml` is only for Helm.
-const TEMPLATES: [&str; 8] = [
+const TEMPLATES: [&str; 9] = [
+    chart_file!("templates/checks.yaml"),
     chart_file!("templates/crds.yaml"),
     chart_file!("templates/rbac.yaml"),
     chart_file!("templates/servers.yaml"),
@@ -35,20 +36,28 @@ const FUNCTIONS: [&str; 11] =
 
 /// The objects of an installation. `values` must be complete and valid.
 pub(super) fn render(namespace: &str, values: &Value) -> Result<Vec<Value>, InstallError> {
-    let documents = execute(namespace, values).map_err(|error| InstallError::Values(error.to_string()))?;
+    render_upgrade(namespace, values, &Value::Null)
+}
+
+/// As [`render`], but the chart compares the values with those of `servers`: the installed `StatefulSet`, or null.
+pub(super) fn render_upgrade(namespace: &str, values: &Value, servers: &Value) -> Result<Vec<Value>, InstallError> {
+    let documents = execute(namespace, values, servers).map_err(|error| InstallError::Values(error.to_string()))?;
     let objects = serde_saphyr::from_multiple::<Value>(&documents.join("\n---\n"));
     let objects = objects.map_err(|error| InstallError::Values(error.to_string()))?;
     Ok(objects.into_iter().filter(Value::is_object).collect())
 }
 
-fn execute(namespace: &str, values: &Value) -> Result<Vec<String>, TemplateError> {
+fn execute(namespace: &str, values: &Value, servers: &Value) -> Result<Vec<String>, TemplateError> {
     let data = gotmpl::tmap! {
         "Chart" => gotmpl::tmap! {"AppVersion" => env!("CARGO_PKG_VERSION")},
         "Release" => gotmpl::tmap! {"Namespace" => namespace},
         "Values" => gotmpl::to_value(values)?,
     };
     let execute = |source: &&str| {
-        let add = |template: Template, name| template.func(name, move |arguments| call(name, arguments));
+        let add = |template: Template, name| {
+            let servers = pick(servers, &["metadata"]);
+            template.func(name, move |arguments| call(name, arguments, &servers))
+        };
         let template = FUNCTIONS.into_iter().fold(Template::new("chart"), add);
         // The values of `gotmpl` have no methods, so this method of Helm becomes a function.
         let source = source.replace(".Files.Get ", "file ");
@@ -58,7 +67,7 @@ fn execute(namespace: &str, values: &Value) -> Result<Vec<String>, TemplateError
 }
 
 /// Source: Helm's "Template Function List".
-fn call(function: &str, arguments: &[gotmpl::Value]) -> Result<gotmpl::Value, TemplateError> {
+fn call(function: &str, arguments: &[gotmpl::Value], servers: &Value) -> Result<gotmpl::Value, TemplateError> {
     let arguments: Vec<_> = arguments.iter().map(to_json).collect();
     let result = match (function, &arguments[..]) {
         ("file", [path]) if path == "files/kinds.yaml" => chart_file!("files/kinds.yaml").into(),
@@ -70,6 +79,7 @@ fn call(function: &str, arguments: &[gotmpl::Value]) -> Result<gotmpl::Value, Te
             serde_saphyr::from_str(text(yaml)).map_err(|error| TemplateError::Exec(error.to_string()))?
         }
         ("list", all) => all.into(),
+        ("lookup", [_, kind, ..]) if kind == "StatefulSet" => servers.clone(),
         ("lookup", _) => json!({}),
         // The first value of a key wins. The chart merges no nested maps.
         ("merge", all) => Value::Object(all.iter().rev().filter_map(Value::as_object).flat_map(Map::clone).collect()),
@@ -183,6 +193,29 @@ mod tests {
             rendered::<StatefulSet>(values),
             rendered::<StatefulSet>("{image: mesh, clusterDomain: cluster.local}")
         );
+    }
+
+    #[test]
+    fn a_value_that_would_have_no_effect_is_refused_with_the_reason() {
+        let issued = "ca: {issuer: Issuer/a}";
+        for (installed, changed, refusal) in [
+            ("{}", "storageSize: 20Gi", Some("Keep storageSize=10Gi")),
+            ("{}", "storageClass: fast", Some("storageClass cannot change")),
+            ("storageClass: fast", "{storageClass: fast, servers: 3}", None),
+            ("{}", issued, None),
+            (issued, "ca: {issuer: Issuer/a, duration: 24h}", None),
+            (issued, "ca: {issuer: Issuer/b}", Some("the CA that Issuer/a has signed")),
+            (issued, "{}", Some("identity rotate --self-signed")),
+            ("{}", "ca: {duration: 24h}", Some("without ca.issuer")),
+            ("{}", "clusterName: east", Some("without eastWestGateway.enabled")),
+        ] {
+            let values = Values::from_yaml(changed).unwrap().complete().unwrap();
+            match (render_upgrade("mesh", &values, &rendered::<StatefulSet>(installed)), refusal) {
+                (Ok(_), None) => {}
+                (Err(error), Some(refusal)) => assert!(error.to_string().contains(refusal), "{changed}: {error}"),
+                (outcome, _) => panic!("from {installed} to {changed}: {:?}", outcome.err()),
+            }
+        }
     }
 
     #[test]

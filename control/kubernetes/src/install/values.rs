@@ -154,6 +154,9 @@ mod tests {
             ("commonLabels.a=1", "commonLabels.a is 1"),
             ("server=null", "server is missing"),
             ("sidecar.resources.limits.memory=1GB", "quantity"),
+            ("backup.retention=14d", "backup.retention is \"14d\""),
+            ("backup.url=https://backups", "backup.url is"),
+            ("ca.issuer=vault", "ca.issuer is"),
             ("image=a,servers=3", "not one PATH=VALUE"),
         ] {
             let error = complete(&[assignment]).unwrap_err().to_string();

@@ -67,7 +67,15 @@ spec:
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {{- template "meshstore.metadata" . }}
+metadata:
+  name: meshstore
+  namespace: {{ toJson .Release.Namespace }}
+  labels: {{- merge (dict "app.kubernetes.io/name" "meshstore") .Values.commonLabels | toYaml | nindent 4 }}
+  {{- /* At the next upgrade, checks.yaml compares these with its values. */}}
+  {{- $storage := print "storageSize=" .Values.storageSize ",storageClass=" (or .Values.storageClass "") }}
+  {{- $installed := dict "meshstore.io/storage" $storage }}
+  {{- if .Values.ca.issuer }}{{ $installed = merge $installed (dict "meshstore.io/ca-issuer" .Values.ca.issuer) }}{{ end }}
+  annotations: {{- merge $installed .Values.commonAnnotations | toYaml | nindent 4 }}
 spec:
   # The pod template does not depend on this number, so adding servers restarts none.
   replicas: {{ .Values.servers }}
