@@ -30,6 +30,9 @@ prepare() {
     if ((status)); then echo "The logs are below $ROOT" >&2; else rm -rf "$ROOT"; fi' EXIT
 }
 
+# An upgrade needs a second name of the image.
+tag_next_image() { for n in 1 2; do cluster exec --node $n -- ctr -n k8s.io images tag docker.io/library/{"$MESHSTORE_IMAGE","$MESHSTORE_NEXT_IMAGE"}; done; }
+
 start_cluster() { # DIR FLAG...
   export KUBE_DIR=$1
   if [ "$SUITE" = store ]; then
@@ -63,7 +66,14 @@ start_cluster() { # DIR FLAG...
       export TOOLS_IMAGE=tools:local MESHSTORE_NEXT_IMAGE=meshstore:next
       conformance tools $TOOLS_IMAGE
       conformance images
-      for n in 1 2; do cluster exec --node $n -- ctr -n k8s.io images tag docker.io/library/{$MESHSTORE_IMAGE,$MESHSTORE_NEXT_IMAGE}; done
+      tag_next_image
+      ;;
+    day-two)
+      export TOOLS_IMAGE=tools:local LOAD_IMAGE=load:local MESHSTORE_NEXT_IMAGE=meshstore:next
+      conformance tools $TOOLS_IMAGE
+      CGO_ENABLED=0 go build -C "$HERE/day-two" -buildvcs=false -o "$KUBE_DIR/state/load"
+      cluster image $LOAD_IMAGE "$KUBE_DIR/state/load" /usr/bin/curl
+      tag_next_image
       ;;
     proxyless)
       export GRPC_IMAGE=grpc-echo:local
@@ -95,7 +105,7 @@ run_conformance() { # REPORT FLAG...
 
 [[ $SUITE != @(conformance|node-agent) ]] || conformance build
 if [ "${KUBECONFIG:-}" ]; then
-  [[ $SUITE != @(chart|company|dual-stack|ipv6|multi-cluster|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
+  [[ $SUITE != @(chart|company|day-two|dual-stack|ipv6|multi-cluster|node-*|store) ]] || skip "the suite $SUITE starts its own cluster. Unset KUBECONFIG"
   on_cluster() { "$@"; }
   : "${MESHSTORE_IMAGE:?name an image of the binary that the cluster can pull}"
   # The tests end with `uninstall --purge`.
