@@ -83,11 +83,14 @@ pub const NODE_LABEL: &str = "meshstore.io/pod-node";
 /// The label of a dual-stack pod's `WorkloadEntry` that has its address of the other family. A label cannot have
 /// colons, so dashes replace them. The metadata of the pod's endpoints has the unchanged address under the same key.
 pub const SECOND_ADDRESS_LABEL: &str = "meshstore.io/pod-second-address";
-/// The label of the `WorkloadEntry` of a pod that is not ready: [`UNREADY`], [`TERMINATING`] or
-/// [`TERMINATING_UNREADY`].
+/// The label of the `WorkloadEntry` of a pod that is not ready: [`UNREADY`], [`NODE_UNREADY`], [`TERMINATING`]
+/// or [`TERMINATING_UNREADY`].
 pub const STATE_LABEL: &str = "meshstore.io/pod-state";
 /// See [`STATE_LABEL`].
 pub const UNREADY: &str = "unready";
+/// A pod that is unready only by the condition of its node, and whose proxy is still connected. It gets calls while its
+/// Service has no ready endpoint.
+pub const NODE_UNREADY: &str = "node-unready";
 /// See [`STATE_LABEL`].
 pub const TERMINATING: &str = "terminating";
 /// A terminating pod that no longer passes its readiness probes.

@@ -115,8 +115,7 @@ fn exported_hosts(context: &MeshContext) -> impl Iterator<Item = (&Host, &Servic
 /// The workloads whose proxies terminate mutual TLS for a port, each with the port of its proxy.
 fn with_mtls<'a>(context: &MeshContext, host: &'a Host, port: &Port) -> Vec<(&'a WorkloadEntry, u16)> {
     let policies = context.peer_authentications.of(host.namespace());
-    let ready = host.endpoints().into_iter().filter(|(_, workload)| host.is_ready(workload));
-    let serving = ready.filter_map(|(_, workload)| Some((workload, port.at(workload)?)));
+    let serving = host.serving_endpoints().into_iter().filter_map(|(_, workload)| Some((workload, port.at(workload)?)));
     serving
         .filter(|(workload, number)| {
             workload.has_ip() && endpoints::terminates_mtls(&policies, port, workload, *number)

@@ -29,7 +29,7 @@ use resources::{
 use types::{
     TrustDomain,
     names::{DISCOVERY_METADATA, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
-    pod::{SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING},
+    pod::{NODE_UNREADY, SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING},
 };
 
 use super::{
@@ -59,13 +59,14 @@ const PERCENT_WEIGHT: u64 = 100;
 pub(crate) fn assignment(destination: &ClusterTarget<'_>) -> ClusterLoadAssignment {
     let mut assignment = local_assignment(destination);
     add_endpoints(&mut assignment.endpoints, destination);
-    // As kube-proxy does, fall back to the terminating pods that still serve. Source: KEP-1669.
+    // As kube-proxy does, fall back to the terminating pods that still serve. Source: KEP-1669. The pods of unready
+    // nodes are a last resort, too, because an outage of the API server can make all nodes unready at once.
     if !has_healthy(&assignment.endpoints) {
-        let terminating =
-            by_address(destination).into_values().filter(|(workload, _)| workload.label(STATE_LABEL) == TERMINATING);
-        let terminating: Vec<_> = terminating.map(|(_, endpoint)| endpoint).collect();
+        let mut serving = by_address(destination);
+        serving.retain(|_, (workload, _)| matches!(workload.label(STATE_LABEL), TERMINATING | NODE_UNREADY));
+        let addresses: Vec<_> = serving.into_values().map(|(_, endpoint)| endpoint.host_identifier).collect();
         let all = assignment.endpoints.iter_mut().flat_map(|locality| &mut locality.lb_endpoints);
-        for endpoint in all.filter(|endpoint| terminating.contains(endpoint)) {
+        for endpoint in all.filter(|endpoint| addresses.contains(&endpoint.host_identifier)) {
             endpoint.set_health_status(HealthStatus::Unknown);
         }
     }

@@ -48,7 +48,7 @@ pub(super) fn cluster(destination: &Destination, mesh: &Mesh, proxy: &Proxy) -> 
     Some(cluster)
 }
 
-/// The ready endpoints, each address once.
+/// The serving endpoints, each address once.
 fn assignment(
     cluster_name: String,
     host: &Host,
@@ -56,9 +56,9 @@ fn assignment(
     addresses: Option<&TenantAddresses<'_>>,
 ) -> ClusterLoadAssignment {
     let mut by_address = BTreeMap::new();
-    for (id, workload) in host.endpoints() {
+    for (id, workload) in host.serving_endpoints() {
         let Some(number) = target_port(port, workload) else { continue };
-        if workload.has_ip() && host.is_ready(workload) && addresses.is_none_or(|all| all.allows(workload)) {
+        if workload.has_ip() && addresses.is_none_or(|all| all.allows(workload)) {
             let labels =
                 id.map(|id| endpoints::telemetry_metadata(registered_name(id, workload), &id.namespace, workload));
             let plain = endpoints::plain(socket(&*workload.address, number), workload.weight);

@@ -16,6 +16,7 @@ use resources::{
     },
     selects, visible,
 };
+use types::pod::{NODE_UNREADY, STATE_LABEL};
 
 use super::{Read, Snapshot, record_read};
 
@@ -199,12 +200,20 @@ impl Host {
 
     /// Whether load balancers may choose `workload`, which is an endpoint of the host.
     pub(crate) fn is_ready(&self, workload: &WorkloadEntry) -> bool {
-        !workload.labels.contains_key(types::pod::STATE_LABEL)
+        !workload.labels.contains_key(STATE_LABEL)
             || self.stored.spec::<Service>().is_some_and(|service| service.publish_not_ready_addresses)
     }
 
     pub(crate) fn has_ready_endpoint(&self) -> bool {
         self.endpoints().iter().any(|(_, workload)| self.is_ready(workload))
+    }
+
+    /// Its ready endpoints. Without any, those that are unready only by the condition of their nodes.
+    pub(crate) fn serving_endpoints(&self) -> Vec<(Option<&Id>, &WorkloadEntry)> {
+        let (ready, mut others): (Vec<_>, Vec<_>) =
+            self.endpoints().into_iter().partition(|(_, workload)| self.is_ready(workload));
+        others.retain(|(_, workload)| workload.label(STATE_LABEL) == NODE_UNREADY);
+        if ready.is_empty() { others } else { ready }
     }
 
     /// Its endpoints, also unready ones, but no [terminating](Self::terminating) ones. An endpoint has an ID if it is a

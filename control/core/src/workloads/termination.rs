@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tonic::Status;
 use types::{
     Revision,
-    pod::{NAME_LABEL, STATE_LABEL, UID_LABEL, UNREADY, entry_name},
+    pod::{NAME_LABEL, NODE_UNREADY, STATE_LABEL, UID_LABEL, UNREADY, entry_name},
 };
 
 use crate::{certificates::IssuedCertificate, stream_limiter::stopping};
@@ -32,7 +32,7 @@ pub(super) async fn revision(
 fn is_serving(snapshot: &Snapshot, id: &Id, uid: &str) -> bool {
     snapshot.get(id).and_then(|stored| stored.spec::<WorkloadEntry>()).is_some_and(|entry| {
         let label = |name: &str| entry.labels.get(name).map(String::as_str);
-        label(UID_LABEL) == Some(uid) && matches!(label(STATE_LABEL), None | Some(UNREADY))
+        label(UID_LABEL) == Some(uid) && matches!(label(STATE_LABEL), None | Some(UNREADY | NODE_UNREADY))
     })
 }
 
@@ -47,6 +47,7 @@ mod tests {
         let id = Id::new(Kind::WorkloadEntry, "default", "db-0.db");
         for (labels, expected) in [
             (format!("{UID_LABEL}: a, {STATE_LABEL}: unready"), true),
+            (format!("{UID_LABEL}: a, {STATE_LABEL}: node-unready"), true),
             (format!("{UID_LABEL}: a, {STATE_LABEL}: terminating"), false),
             (format!("{UID_LABEL}: b"), false),
         ] {

@@ -279,13 +279,35 @@ fn an_external_ip_passes_through_unless_its_pods_need_mutual_tls() {
 }
 
 #[test]
-fn a_terminating_pod_gets_calls_only_while_no_other_is_ready() {
-    for (state, count, unhealthy) in [("terminating", 2, 0), ("terminating", 3, 1), ("terminating-unready", 2, 1)] {
+fn a_pod_that_terminates_or_has_an_unready_node_gets_calls_only_while_no_other_is_ready() {
+    for (state, count, unhealthy) in [
+        ("terminating", 2, 0),
+        ("terminating", 3, 1),
+        ("terminating-unready", 2, 1),
+        ("node-unready", 2, 0),
+        ("node-unready", 3, 1),
+        ("unready", 2, 1),
+    ] {
         let last = web_pod("default", 1).replace("app: web", &format!("app: web, meshstore.io/pod-state: {state}"));
         let documents = [synced_service("default", "selector: {app: web}"), last, web_pod("default", 2)];
         let endpoints =
             get::<ClusterLoadAssignment>(&config_after(&documents[..count], "a"), ResourceType::Endpoints, WEB);
         assert_eq!(format!("{endpoints:?}").matches("Unhealthy").count(), unhealthy, "{state} {count}");
+    }
+}
+
+/// Exports and UDP routes have only these endpoints.
+#[test]
+fn the_pods_of_unready_nodes_serve_only_while_no_other_is_ready() {
+    for (state, count, expected) in
+        [("node-unready", 2, &["10.244.1.7"][..]), ("node-unready", 3, &["10.244.2.7"]), ("unready", 2, &[])]
+    {
+        let last = web_pod("default", 1).replace("app: web", &format!("app: web, meshstore.io/pod-state: {state}"));
+        let documents = [synced_service("default", "selector: {app: web}"), last, web_pod("default", 2)];
+        let compiled = CompiledMesh::new(mesh(&documents[..count].concat()), &trust_domain(), None);
+        let host = compiled.registry.first("web.default.svc.cluster.local").unwrap();
+        let serving: Vec<_> = host.serving_endpoints().into_iter().map(|(_, pod)| pod.address.as_str()).collect();
+        assert_eq!(serving, expected, "{state} {count}");
     }
 }
 

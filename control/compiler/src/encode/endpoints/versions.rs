@@ -35,10 +35,7 @@ impl<'a> RolloutVersion<'a> {
     pub(crate) fn selector(self, host: &Host) -> impl Fn(&WorkloadEntry) -> bool + use<'a> {
         let serving = [self.own, self.stable].into_iter().find(|version| ready_endpoints(host, version) > 0);
         let has_others = serving.is_none()
-            && host
-                .endpoints()
-                .iter()
-                .any(|(_, workload)| version_of(workload) != self.canary && host.is_ready(workload));
+            && host.serving_endpoints().iter().any(|(_, workload)| version_of(workload) != self.canary);
         move |workload| match serving {
             Some(version) => version_of(workload) == version,
             None => !has_others || version_of(workload) != self.canary,
