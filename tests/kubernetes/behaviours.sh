@@ -40,6 +40,7 @@ BEHAVIOURS=(
   "31 kubelet_restart"
   "32 dns_source_ports"
   "11 one_owner"
+  "35 unready_node"
   "12 outages"
   "20 without_servers"
   "17 webhook_availability"

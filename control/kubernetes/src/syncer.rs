@@ -14,6 +14,7 @@ mod details;
 mod events;
 mod kinds;
 mod object;
+mod pod_proxy;
 mod referenced;
 mod state;
 mod status;
@@ -36,13 +37,14 @@ use tokio::{
         Notify, mpsc,
         watch::{Receiver, Sender},
     },
-    time::interval,
+    time::{interval, sleep},
 };
 use types::{ClusterDomain, Revision};
 
 pub(crate) use self::kinds::{Source, custom_kinds};
 use self::{
     object::{ParsedObject, describe},
+    pod_proxy::PodProxy,
     state::{State, Update},
 };
 use crate::{
@@ -57,6 +59,8 @@ const COMMIT_CHANGES_MAX: usize = 100;
 /// How often a valid object that the store has rejected is tried again. The other owner or the older member may have
 /// been removed.
 const REJECTED_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// How often the proxies are listed, while a pod is unready only by the condition of its node.
+const PROXY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What is wrong with one object by itself.
 #[derive(Debug, Default)]
@@ -118,7 +122,19 @@ pub(crate) async fn run(
         failed = Box::pin(commit(context, fence, &state, updates, &changed, &committed)) => failed.map(|never| match never {}),
         () = Box::pin(watch::run(context, &sender)) => Ok(()),
         failed = Box::pin(sync_referenced(context, &sender, &committed)) => failed,
+        () = Box::pin(poll_proxies(context, &state, &sender)) => Ok(()),
         never = Box::pin(status::run(context, &state, &changed, failures)) => match never {},
+    }
+}
+
+/// Reports the connected proxies, while the state of a pod depends on them.
+async fn poll_proxies(context: &Context, state: &Mutex<State>, updates: &mpsc::Sender<Update>) {
+    loop {
+        sleep(PROXY_POLL_INTERVAL).await;
+        if state.lock().has_node_unready_pods() {
+            let connected = PodProxy::connected((context.proxies)().await);
+            let Ok(()) = updates.send(Update::Proxies(connected)).await else { return };
+        }
     }
 }
 

@@ -68,6 +68,24 @@ topology() {
   expect '[on-node2]' responders on-node1
 }
 
+# Without its kubelet, a node becomes unready, and so do its pods. Their sidecars stay connected.
+unready_node() {
+  needs_own_cluster
+  start_pods_on_both_nodes
+  apply < <(service 'selector: {node: node1}')
+  expect Hostname=on-node1 call on-node2 http://nodes/
+  # By the address, because CoreDNS may be on that node.
+  start_load on-node2 unready "curl -fsS -m 10 http://$(field service/nodes .spec.clusterIP)/"
+  defer restart_daemon kubelet1
+  kill_daemon kubelet1
+  wait_for Ready=False pod/on-node1
+  # The syncer gives up a pod whose proxy it has not found for 15 s.
+  sleep 25
+  restart_daemon kubelet1
+  wait_for Ready node/node1 pod/on-node1
+  stop_load on-node2 unready
+}
+
 tenant_ranges() {
   local address tenant=$NAMESPACE-unlabelled
   apply <<<'{apiVersion: v1, kind: Service, metadata: {name: victim}, spec: {clusterIP: None, selector: {app: plain}}}'

@@ -19,8 +19,8 @@ use resources::{
 };
 use serde_json::{Value, json};
 use types::pod::{
-    CONTAINER, NODE_LABEL, OUTBOUND_ONLY_LABEL, SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING, TERMINATING_UNREADY,
-    UID_LABEL, UNREADY, entry_name,
+    CONTAINER, NODE_LABEL, NODE_UNREADY, OUTBOUND_ONLY_LABEL, SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING,
+    TERMINATING_UNREADY, UID_LABEL, UNREADY, entry_name,
 };
 
 use super::details::{ObjectDetails, id};
@@ -175,7 +175,7 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
     let own = own.filter(|(key, _)| !is_internal_label(key) && *key != GROUP_LABEL);
     let mut labels: BTreeMap<_, _> = own.map(|(key, value)| (key.clone(), text(value).to_owned())).collect();
     let tls_mode = tls_mode(pod);
-    let state = state(pod);
+    let state = state(pod, tls_mode.is_some());
     let is_outbound_only = metadata["annotations"]["traffic.sidecar.istio.io/includeInboundPorts"] == "";
     // Kubernetes gives a pod at most one address of each family, and the first is `podIP`.
     let second_address = pod["status"]["podIPs"][1]["ip"].as_str().map(|ip| ip.replace(':', "-"));
@@ -234,14 +234,16 @@ fn is_proxyless(spec: &Value) -> bool {
 }
 
 /// `None` if the pod is ready.
-fn state(pod: &Value) -> Option<&'static str> {
-    let is_ready =
-        items(&pod["status"]["conditions"]).iter().any(|one| one["type"] == "Ready" && one["status"] == "True");
-    if pod["metadata"]["deletionTimestamp"].is_null() {
-        (!is_ready).then_some(UNREADY)
-    } else {
-        Some(if is_ready { TERMINATING } else { TERMINATING_UNREADY })
+fn state(pod: &Value, has_proxy: bool) -> Option<&'static str> {
+    let conditions = items(&pod["status"]["conditions"]);
+    let is_true = |condition: &str| conditions.iter().any(|one| one["type"] == condition && one["status"] == "True");
+    if !pod["metadata"]["deletionTimestamp"].is_null() {
+        return Some(if is_true("Ready") { TERMINATING } else { TERMINATING_UNREADY });
     }
+    // The kubelet derives `Ready` from these conditions. The node lifecycle controller resets only `Ready` itself.
+    let is_ready_by_kubelet = is_true("ContainersReady")
+        && items(&pod["spec"]["readinessGates"]).iter().all(|gate| is_true(text(&gate["conditionType"])));
+    (!is_true("Ready")).then_some(if is_ready_by_kubelet && has_proxy { NODE_UNREADY } else { UNREADY })
 }
 
 /// The named ports of the containers, then of the native sidecars. The first with a name wins, as in Kubernetes.

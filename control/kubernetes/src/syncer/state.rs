@@ -4,6 +4,8 @@
 //!   wins, then the older object.
 //! - The newest Services and service entries beyond a namespace's quota are not stored. No earlier version of them is
 //!   retained either, since it would count, too.
+//! - A pod that is unready only by the condition of its node is stored as such at once, so that its Service is never
+//!   without endpoints. It is stored as plainly unready while its proxy is missing.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,19 +15,26 @@ use std::{
 
 use compiler::namespace_trust::{TRUSTED_LABEL, is_trusted};
 use control::{Change, Outcome};
-use resources::{CREATED_ANNOTATION, Id, Key, Kind, Record, Resource, Spec, kinds::workload_entry::pod_label};
+use resources::{
+    CREATED_ANNOTATION, Id, Key, Kind, Record, Resource, Spec,
+    kinds::workload_entry::{WorkloadEntry, pod_label},
+};
 use serde_json::Value;
+use types::pod::{NODE_UNREADY, STATE_LABEL, UNREADY};
 
 use super::{
     details::ObjectDetails,
     kinds::{LISTED_FIRST, Source, stage},
     object::{Object, ObjectKey, describe},
+    pod_proxy::PodProxy,
 };
 use crate::{context::DeployFailures, namespace_scope::NamespaceScope};
 
 /// The ports that all hosts of an untrusted namespace may have together. Each is an xDS cluster, which delays the
 /// changes of all namespaces.
 const PORTS_MAX: usize = 4_000;
+/// A proxy is missing if this many polls in a row have lacked it. It needs up to two of them to move to another member.
+const MISSED_POLLS_MAX: u8 = 3;
 
 pub(super) const GATEWAY: Source = Source::Kind(Kind::KubernetesGateway);
 pub(super) const INGRESS: Source = Source::Kind(Kind::Ingress);
@@ -42,6 +51,8 @@ pub(super) enum Update {
     Listed(Source),
     /// The CRD exists, but serves no version that we read. Nothing is known of its objects.
     Unserved(Source),
+    /// A poll has found these proxies connected.
+    Proxies(BTreeSet<PodProxy>),
 }
 
 /// An object, and the outcome of its last commit.
@@ -51,12 +62,24 @@ pub(super) struct Entry {
     rejection: Option<String>,
     /// Whether it has replaced a resource of another owner.
     pub(super) is_adopted: bool,
+    /// The polls in a row that have lacked the proxy of a [`NODE_UNREADY`] pod.
+    missed_polls: u8,
 }
 
 impl Entry {
     /// The generation of a custom resource; 0 for any other object.
     pub(super) fn generation(&self) -> i64 {
         if let ObjectDetails::Custom(custom) = &self.object.details { custom.generation } else { 0 }
+    }
+
+    /// The `WorkloadEntry` of a pod that is unready only by the condition of its node.
+    fn node_unready_pod(&self) -> Option<&WorkloadEntry> {
+        let Spec::WorkloadEntry(pod) = &self.object.resource.as_ref()?.spec else { return None };
+        (pod.label(STATE_LABEL) == NODE_UNREADY).then_some(pod)
+    }
+
+    fn is_proxy_missing(&self) -> bool {
+        self.missed_polls >= MISSED_POLLS_MAX
     }
 
     fn needs_event(&self) -> bool {
@@ -136,6 +159,24 @@ impl State {
             Update::Unserved(source) => {
                 self.listed.insert(source);
             }
+            Update::Proxies(connected) => self.count_missed_polls(&connected),
+        }
+    }
+
+    /// Whether the state of a pod depends on [`Update::Proxies`].
+    pub(super) fn has_node_unready_pods(&self) -> bool {
+        self.entries.values().any(|entry| entry.node_unready_pod().is_some())
+    }
+
+    fn count_missed_polls(&mut self, connected: &BTreeSet<PodProxy>) {
+        for (name, entry) in &mut self.entries {
+            let Some(pod) = entry.node_unready_pod() else { continue };
+            let is_connected = connected.contains(&PodProxy::of_pod(name, pod));
+            let was_missing = entry.is_proxy_missing();
+            entry.missed_polls = if is_connected { 0 } else { entry.missed_polls.saturating_add(1) };
+            if entry.is_proxy_missing() != was_missing {
+                self.dirty.extend(entry.object.resource.as_ref().map(|resource| resource.id.clone()));
+            }
         }
     }
 
@@ -191,8 +232,10 @@ impl State {
         }
         if let Some(object) = object {
             let is_adopted = earlier.as_ref().is_some_and(|one| one.is_adopted && one.object.uid == object.uid);
-            let rejection = earlier.filter(|_| is_same).and_then(|entry| entry.rejection);
-            self.entries.insert(name, Entry { object, rejection, is_adopted });
+            let unchanged = earlier.filter(|_| is_same);
+            let missed_polls = unchanged.as_ref().map_or(0, |entry| entry.missed_polls);
+            let rejection = unchanged.and_then(|entry| entry.rejection);
+            self.entries.insert(name, Entry { object, rejection, is_adopted, missed_polls });
         }
     }
 
@@ -282,7 +325,7 @@ impl State {
 
     pub(super) fn changes(&self, ids: &[Id]) -> Vec<Change> {
         let put = |id: &Id| {
-            let (_, object) =
+            let (name, object) =
                 self.winner(id).filter(|_| !self.over_quota.contains(id) && !self.is_terminating_ingress(id))?;
             let mut resource = object.resource.clone()?;
             if let (ObjectDetails::Pod { node, .. }, Spec::WorkloadEntry(entry)) = (&object.details, &mut resource.spec)
@@ -291,6 +334,9 @@ impl State {
                     self.entries.get(&ObjectKey { source: Source::Node, namespace: String::new(), name: node.clone() });
                 if let Some(ObjectDetails::Node { locality }) = node.map(|node| &node.object.details) {
                     entry.locality.clone_from(locality);
+                }
+                if self.entries.get(name).is_some_and(Entry::is_proxy_missing) {
+                    entry.labels.insert(STATE_LABEL.to_owned(), UNREADY.to_owned());
                 }
             }
             Some(Change::put(resource).with_errors(object.errors.clone()))

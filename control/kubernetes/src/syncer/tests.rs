@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use control::Outcome;
+use proto::mesh::{ObservedProxy, ProxiesResponse, ProxyState};
 use resources::{Id, Key, Record, Resource, Spec, Status, Version, kinds::workload_entry::WorkloadEntry};
 use serde_json::json;
 use types::Revision;
@@ -84,6 +85,69 @@ fn a_pod_has_an_entry_until_it_finishes() {
     assert_eq!(entry(&pod).label(types::pod::STATE_LABEL), types::pod::TERMINATING);
     pod["status"]["phase"] = "Succeeded".into();
     assert!(Object::new(Source::Pod, "v1", &pod, &Settings::default()).is_none());
+}
+
+/// The pod `a` with a sidecar, after the node lifecycle controller has marked its node `n1` as unready.
+fn pod_of_unready_node() -> Value {
+    let sidecar = json!({"name": types::pod::CONTAINER});
+    let spec = json!({"nodeName": "n1", "initContainers": [sidecar], "readinessGates": [{"conditionType": "gate"}]});
+    let mut pod = pod("a", &spec);
+    pod["status"]["conditions"] = json!([
+        {"type": "Ready", "status": "False"},
+        {"type": "ContainersReady", "status": "True"},
+        {"type": "gate", "status": "True"},
+    ]);
+    pod
+}
+
+#[test]
+fn a_pod_with_a_proxy_has_its_own_state_if_only_its_node_is_unready() {
+    for (pointer, value, expected) in [
+        ("/status/conditions/0/status", json!("False"), "node-unready"),
+        ("/status/conditions/0/status", json!("True"), ""),
+        ("/status/conditions/1/status", json!("False"), "unready"),
+        ("/status/conditions/2/status", json!("False"), "unready"),
+        ("/spec/initContainers", json!([]), "unready"),
+    ] {
+        let mut pod = pod_of_unready_node();
+        *pod.pointer_mut(pointer).unwrap() = value;
+        assert_eq!(entry(&pod).label(types::pod::STATE_LABEL), expected, "{pointer}");
+    }
+}
+
+#[test]
+fn a_pod_of_an_unready_node_is_a_last_resort_only_while_its_own_proxy_is_connected() {
+    let poll = |(identity, node, name, disconnected_seconds): (&str, &str, &str, u64)| {
+        let id = format!("sidecar~10.0.0.1~{name}.shop~x");
+        let state = Some(ProxyState { id, spiffe_id: format!("spiffe://a/ns/{identity}"), ..ProxyState::default() });
+        let proxy = ObservedProxy { state, host: node.to_owned(), disconnected_seconds, ..ObservedProxy::default() };
+        Update::Proxies(PodProxy::connected(ProxiesResponse { proxies: vec![proxy], ..ProxiesResponse::default() }))
+    };
+    let is_last_resort = |state: &mut State| {
+        let ids = state.take_dirty();
+        (!ids.is_empty()).then(|| format!("{:?}", state.changes(&ids)).contains("node-unready"))
+    };
+    for other in [
+        ("shop/sa/default", "n1", "a", 1),
+        ("shop/sa/default", "n1", "b", 0),
+        ("shop/sa/default", "n2", "a", 0),
+        ("shop/sa/other", "n1", "a", 0),
+        ("bank/sa/default", "n1", "a", 0),
+    ] {
+        let mut state = listed();
+        assert!(!state.has_node_unready_pods());
+        state.apply(update(Source::Pod, &pod_of_unready_node()));
+        assert_eq!(is_last_resort(&mut state), Some(true), "before the first poll");
+        for expected in [None, None, Some(false), None] {
+            state.apply(poll(other));
+            // A new list of the pods does not restart the count.
+            state.apply(update(Source::Pod, &pod_of_unready_node()));
+            assert_eq!(is_last_resort(&mut state), expected, "{other:?}");
+        }
+        assert!(state.has_node_unready_pods());
+        state.apply(poll(("shop/sa/default", "n1", "a", 0)));
+        assert_eq!(is_last_resort(&mut state), Some(true));
+    }
 }
 
 #[test]

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use proto::mesh::{ObservedProxy, ProxiesResponse, ProxyState};
 
+use crate::syncer::pod_proxy::namespace_and_name;
+
 /// How long a change waits for its proxies.
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 /// The proxies that a condition names.
@@ -72,12 +74,6 @@ impl Acknowledgements {
             Progress::Pending
         }
     }
-}
-
-/// The ID of a node is `ROLE~ADDRESS~NAME.NAMESPACE~DOMAIN`.
-fn namespace_and_name(state: &ProxyState) -> (&str, &str) {
-    let (name, namespace) = state.id.split('~').nth(2).and_then(|both| both.rsplit_once('.')).unwrap_or_default();
-    (namespace, name)
 }
 
 fn names<'a>(proxies: impl Iterator<Item = &'a ProxyState>) -> String {
