@@ -62,6 +62,11 @@ topology() {
     eventually has_one_responder
     [[ $policy == session* ]] || { expect '[on-node1]' responders on-node1; expect '[on-node2]' responders on-node2; }
   done
+  apply < <(service 'selector: {app: nodes}')
+  expect '[on-node1 on-node2]' responders on-node1
+  k annotate service/nodes service.kubernetes.io/topology-mode=Auto
+  expect '[on-node1]' responders on-node1
+  k annotate service/nodes service.kubernetes.io/topology-mode-
   apply < <(service 'selector: {node: node2}, internalTrafficPolicy: Local')
   expect status=503 call on-node1 -m 30 http://nodes/
   apply < <(service 'selector: {node: node2}, trafficDistribution: PreferClose')

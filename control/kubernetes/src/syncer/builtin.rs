@@ -77,7 +77,7 @@ fn east_west_settings(service: &Value) -> Value {
 fn service(service: &Value) -> Value {
     let spec = &service["spec"];
     let mut known = pick(spec, &["selector", "clusterIP", "clusterIPs", "publishNotReadyAddresses"]);
-    known["kubeProxy"] = json!(kube_proxy(spec, &service["status"]));
+    known["kubeProxy"] = json!(kube_proxy(service));
     if spec["type"] == "ExternalName" {
         known = pick(spec, &["type", "externalName"]);
     }
@@ -87,14 +87,15 @@ fn service(service: &Value) -> Value {
 }
 
 /// Source: Kubernetes' "Virtual IPs and Service Proxies".
-fn kube_proxy(spec: &Value, status: &Value) -> KubeProxy {
+fn kube_proxy(service: &Value) -> KubeProxy {
+    let spec = &service["spec"];
     // kube-proxy ignores a headless Service.
     if spec["clusterIP"] == "None" {
         return KubeProxy::default();
     }
     let tcp = items(&spec["ports"]).iter().filter(|port| is_tcp(port));
     // With the mode Proxy, pods call the load balancer itself. Only kube-proxy enforces the source ranges.
-    let ingress = items(&status["loadBalancer"]["ingress"]).iter();
+    let ingress = items(&service["status"]["loadBalancer"]["ingress"]).iter();
     let direct = ingress.filter(|one| one["ipMode"] != "Proxy" && items(&spec["loadBalancerSourceRanges"]).is_empty());
     KubeProxy {
         node_ports: tcp.filter_map(|port| number(&port["port"]).zip(number(&port["nodePort"]))).collect(),
@@ -103,11 +104,19 @@ fn kube_proxy(spec: &Value, status: &Value) -> KubeProxy {
         client_ip_affinity: spec["sessionAffinity"] == "ClientIP",
         topology: match text(&spec["trafficDistribution"]) {
             _ if spec["internalTrafficPolicy"] == "Local" => Topology::SameNode,
+            _ if has_topology_hints(service) => Topology::PreferSameZone,
             "PreferClose" | "PreferSameZone" => Topology::PreferSameZone,
             "PreferSameNode" => Topology::PreferSameNode,
             _ => Topology::Any,
         },
     }
+}
+
+/// Whether a Service asks for topology aware routing. As in Kubernetes, the deprecated annotation wins.
+fn has_topology_hints(service: &Value) -> bool {
+    let annotation = |key: &str| service["metadata"]["annotations"][key].as_str();
+    let deprecated = annotation("service.kubernetes.io/topology-aware-hints");
+    matches!(deprecated.or(annotation("service.kubernetes.io/topology-mode")), Some("Auto" | "auto"))
 }
 
 fn is_tcp(port: &Value) -> bool {
@@ -263,6 +272,24 @@ fn named_ports(spec: &Value) -> BTreeMap<String, u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_annotations_for_topology_hints_have_the_precedence_of_kubernetes() {
+        const MODE: &str = "service.kubernetes.io/topology-mode";
+        const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+        let by_node = json!({"trafficDistribution": "PreferSameNode"});
+        for (annotations, spec, expected) in [
+            (json!({MODE: "Auto"}), json!({}), Topology::PreferSameZone),
+            (json!({HINTS: "auto"}), json!({}), Topology::PreferSameZone),
+            (json!({MODE: "Auto", HINTS: "disabled"}), json!({}), Topology::Any),
+            (json!({MODE: "Auto"}), by_node.clone(), Topology::PreferSameZone),
+            (json!({MODE: "Disabled"}), by_node, Topology::PreferSameNode),
+            (json!({MODE: "Auto"}), json!({"internalTrafficPolicy": "Local"}), Topology::SameNode),
+        ] {
+            let service = json!({"metadata": {"annotations": annotations}, "spec": spec});
+            assert_eq!(kube_proxy(&service).topology, expected, "{service}");
+        }
+    }
 
     #[test]
     fn only_its_status_gives_a_pod_a_second_address() {
