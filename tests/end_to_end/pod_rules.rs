@@ -12,11 +12,15 @@ use std::{
 };
 
 use ::run::pod::{NodeProxy, Redirect, list_rules};
+use agent::{Config, InboundUpstream, InboundUpstreamV6, WorkloadNetwork};
 use clap::Parser;
 use harness::{Requirement, skip};
 use nix::sched::{CloneFlags, setns, unshare};
 use socket2::{Domain, Socket, Type};
-use types::pod::{INBOUND_PORT, PORT_CLOSED_ADDRESS, PORT_OPEN_ADDRESS};
+use types::{
+    names::INBOUND_SOURCE,
+    pod::{INBOUND_PORT, PORT_CLOSED_ADDRESS, PORT_OPEN_ADDRESS},
+};
 
 const ADDRESSES: [&str; 2] = ["10.0.0.2", "fd00::2"];
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -116,6 +120,48 @@ fn every_address_of_a_pod_is_captured_and_forwarded_packets_are_not() {
 
     sh("echo 1 >/proc/sys/net/ipv4/ip_forward; ip route add unreachable 192.0.2.1");
     assert_eq!(pod.call("192.0.2.1").err(), Some(ErrorKind::HostUnreachable));
+}
+
+#[tokio::test]
+async fn the_proxy_reaches_an_application_on_a_second_interface_only_for_its_callers() {
+    let Some(pod) = Pod::enter() else { return };
+    drop(pod.application);
+    sh("ip link add net1 up type veth peer other; ip link set other up
+        ip address add 10.9.0.2/24 dev net1; ip address add fd09::2/64 dev net1 nodad");
+    install();
+    for encodes_caller in [true, false] {
+        let upstream = InboundUpstream {
+            source: INBOUND_SOURCE,
+            destination: ADDRESSES[0].parse().unwrap(),
+            listeners: None,
+            ipv6: Some(InboundUpstreamV6 {
+                source: "::1".parse().unwrap(),
+                destination: ADDRESSES[1].parse().unwrap(),
+            }),
+            mark: None,
+            encodes_caller,
+            publishes_loopback: false,
+            explicit_ports: Vec::new(),
+        };
+        let config = Config { inbound_upstream: Some(upstream), pod_token: Some("token".into()), ..Config::default() };
+        let network = WorkloadNetwork::new(&config);
+        let wildcard_sees = if encodes_caller { "10.9.0.1" } else { "127.0.0.6" };
+        for (bound, caller, called, seen_caller) in [
+            ("10.9.0.2", "10.9.0.1", "10.9.0.2", Some("127.0.0.6")),
+            ("fd09::2", "fd09::1", "fd09::2", Some("::6")),
+            ("0.0.0.0", "10.9.0.1", "10.9.0.2", Some(wildcard_sees)),
+            ("10.9.0.2", "10.0.0.1", "10.0.0.2", None),
+            ("127.0.0.1", "10.9.0.1", "10.9.0.2", None),
+            ("127.0.0.1", "10.9.0.1", "127.0.0.1", None),
+            ("127.0.0.1", "10.9.0.1", "0.0.0.0", None),
+        ] {
+            let application = TcpListener::bind(socket_address(bound, 80)).unwrap();
+            let original = network.original_addresses(caller.parse().unwrap(), called.parse().unwrap(), false);
+            let connected = network.connect(socket_address("127.0.0.1", 80), original).await;
+            let seen = connected.is_ok().then(|| accept(&application).peer_addr().unwrap().ip().to_string());
+            assert_eq!(seen.as_deref(), seen_caller, "bound={bound} called={called} encodes_caller={encodes_caller}");
+        }
+    }
 }
 
 #[test]

@@ -39,6 +39,7 @@ BEHAVIOURS=(
   "30 gateway_autoscaling"
   "31 kubelet_restart"
   "32 dns_source_ports"
+  "33 second_address"
   "11 one_owner"
   "35 unready_node"
   "12 outages"

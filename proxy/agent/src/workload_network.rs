@@ -4,6 +4,7 @@
 //!   application sees the original source address of an IPv4 caller.
 //! - In its own network namespace, a caller outside the mesh reaches only a listener for its original destination, or a
 //!   wildcard one. A caller in the mesh reaches the workload on any of its addresses.
+//! - In a pod, a caller of a secondary address also reaches a listener for only that address.
 //! - With an [`InboundUpstream`], a port that the application has bound to loopback is refused, unless it is published.
 
 use std::{
@@ -58,6 +59,7 @@ struct Workload {
     upstream: Option<InboundUpstream>,
     /// All ports that callers may reach.
     app_ports: Vec<u16>,
+    is_pod: bool,
 }
 
 impl WorkloadNetwork {
@@ -68,6 +70,7 @@ impl WorkloadNetwork {
             sockets,
             upstream: config.inbound_upstream.clone(),
             app_ports: config.inbound.iter().map(|port| port.app_port).collect(),
+            is_pod: config.is_in_pod(),
         })))
     }
 
@@ -100,9 +103,13 @@ impl WorkloadNetwork {
     /// that of the host.
     pub fn original_addresses(&self, caller: IpAddr, local: IpAddr, is_in_mesh: bool) -> Option<OriginalAddresses> {
         let workload = self.0.as_ref()?;
-        let upstream = workload.upstream.as_ref().filter(|one| one.encodes_caller || workload.sockets.is_some())?;
+        let upstream = workload.upstream.as_ref()?;
+        let is_secondary = workload.is_secondary(upstream, local.to_canonical());
+        if !is_secondary && !upstream.encodes_caller && workload.sockets.is_none() {
+            return None;
+        }
         // A pod's rules cannot restore an IPv6 caller's address, so only the address family is preserved.
-        if upstream.encodes_caller && caller.to_canonical().is_ipv6() {
+        if !is_secondary && upstream.encodes_caller && caller.to_canonical().is_ipv6() {
             return Some(OriginalAddresses {
                 source: upstream.source,
                 destination: Some(upstream.ipv6?.destination.into()),
@@ -114,7 +121,7 @@ impl WorkloadNetwork {
             IpAddr::V6(_) => upstream.source,
         };
         let local = Some(local.to_canonical()).filter(|local| !local.is_loopback());
-        Some(OriginalAddresses { source, destination: local.filter(|_| !is_in_mesh) })
+        Some(OriginalAddresses { source, destination: local.filter(|_| is_secondary || !is_in_mesh) })
     }
 
     /// Connects for a caller, with what [`Self::original_addresses`] has returned. A loopback `address` means the
@@ -145,6 +152,13 @@ impl Workload {
         self.upstream.as_ref().filter(|upstream| !upstream.explicit_ports.contains(&port))
     }
 
+    /// Whether a called address is one that a pod has besides those of its status, as on a second interface. A
+    /// neighbour can forge a packet to a loopback or the unspecified address, which must not open a private port.
+    fn is_secondary(&self, upstream: &InboundUpstream, called: IpAddr) -> bool {
+        let is_primary = called == upstream.destination || upstream.ipv6.is_some_and(|v6| called == v6.destination);
+        self.is_pod && !is_primary && !called.is_loopback() && !called.is_unspecified()
+    }
+
     async fn connect(
         &self,
         address: SocketAddr,
@@ -163,6 +177,7 @@ impl Workload {
                 return self.socket(source, None).await?.connect(address).await;
             }
         };
+        let secondary = original.and_then(|one| one.destination).filter(|ip| self.is_secondary(upstream, *ip));
         let mut original = original;
         if let Some(caller) =
             original.take_if(|one| upstream.encodes_caller && one.destination.is_none_or(|ip| ip.is_ipv4()))
@@ -172,6 +187,16 @@ impl Workload {
             if let Ok(connected) = self.connect_to_any(upstream, source, &[destination.into()], port).await {
                 return Ok(connected);
             }
+        }
+        if let Some(address) = secondary {
+            // This comes second, because the rules restore a caller's address only for the pod's primary address. They
+            // also keep redirecting an address that the pod has given up, so a bind checks that it is still local.
+            if self.socket(address, None).await.is_ok()
+                && let Ok(connected) = self.connect_to_any(upstream, upstream.source, &[address], port).await
+            {
+                return Ok(connected);
+            }
+            original = None;
         }
         let source = original.map_or(upstream.source, |original| original.source);
         let connect_to =

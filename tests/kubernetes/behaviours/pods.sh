@@ -50,6 +50,25 @@ no_plaintext() {
   expect unlisted call client "http://$address:8081/"
 }
 
+# The mTLS mode and the policies apply to an application that listens only on an address that Kubernetes does not list.
+second_address() {
+  needs_own_cluster
+  local selector='selector: {matchLabels: {app: second}}'
+  from_node() { curl -sS -m 5 --noproxy '*' -w '\nstatus=%{http_code}\n' "http://192.0.2.7:$1/"; } # PORT
+  apply < <(manifest second-address)
+  wait_for Ready pod/second
+  defer ip route delete 192.0.2.7
+  ip route add 192.0.2.7 via "$(field pod/second .status.podIP)"
+  expect secondary call second http://192.0.2.7:8081/
+  check status=000 from_node 8081
+
+  apply <<<"{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: second}, spec: {$selector, mtls: {mode: PERMISSIVE}}}"
+  expect secondary from_node 8081
+  check status=503 from_node 9000
+  apply <<<"{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: second}, spec: {$selector}}"
+  expect status=403 from_node 8081
+}
+
 # Each way to name a destination works. The caller's identity in a response shows mTLS.
 destinations() {
   local web host
