@@ -40,6 +40,7 @@ BEHAVIOURS=(
   "31 kubelet_restart"
   "32 dns_source_ports"
   "33 second_address"
+  "34 guaranteed_pods"
   "11 one_owner"
   "35 unready_node"
   "12 outages"

@@ -4,6 +4,7 @@
 //!   created.
 //! - What a namespace, a pod or a Gateway asks for is taken as it is. If that does not fit, Kubernetes says so.
 //! - A default never contradicts such a value: a request is at most its limit.
+//! - A `Guaranteed` pod stays so, unless such a value has a request that differs from its limit.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +16,11 @@ use kube::runtime::reflector::Store;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::json::items;
+
+/// The resources that decide the quality of service class of a pod.
+const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
+
 /// Quantities by resource name, as the `resources` of a container.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
@@ -24,6 +30,49 @@ pub(crate) struct ProxyResources {
 }
 
 impl ProxyResources {
+    /// The `resources` of a container or of a pod's `spec`. They are empty if they cannot be parsed.
+    fn of(owner: &Value) -> Self {
+        Self::deserialize(&owner["resources"]).unwrap_or_default()
+    }
+
+    /// Whether these resources allow the class `Guaranteed`. In a pod template, a missing request equals its limit.
+    pub(crate) fn is_guaranteed(&self) -> bool {
+        QOS_RESOURCES.into_iter().all(|name| {
+            let Some(limit) = self.limits.get(name).filter(|limit| limit.amount > 0.0) else { return false };
+            // Kubernetes rounds quantities to thousandths.
+            self.requests.get(name).is_none_or(|request| (request.amount - limit.amount).abs() < 1e-4)
+        })
+    }
+
+    /// These values, in which a request without a limit is also the limit, and the reverse.
+    pub(crate) fn equalized(mut self) -> Self {
+        for name in QOS_RESOURCES {
+            let Some(given) = self.limits.get(name).or(self.requests.get(name)).cloned() else { continue };
+            self.requests.entry(name.to_owned()).or_insert_with(|| given.clone());
+            self.limits.entry(name.to_owned()).or_insert(given);
+        }
+        self
+    }
+
+    /// These defaults, lowered to what the pod-level `resources` of `spec` leave. Kubernetes rejects a pod whose
+    /// containers exceed those.
+    pub(crate) fn within_pod(mut self, spec: &Value) -> Self {
+        let pod = Self::of(spec);
+        for (name, request) in &mut self.requests {
+            let Some(total) = pod.requests.get(name) else { continue };
+            let taken: f64 = containers(spec).filter_map(|one| Some(one.requests.get(name)?.amount)).sum();
+            if request.amount > total.amount - taken {
+                *request = Quantity::rounded(name, (total.amount - taken).max(0.0), f64::floor);
+            }
+        }
+        for (name, limit) in &mut self.limits {
+            if let Some(lower) = pod.limits.get(name).filter(|total| total.amount < limit.amount) {
+                limit.clone_from(lower);
+            }
+        }
+        self
+    }
+
     /// These defaults, moved into the bounds for containers.
     pub(crate) fn within(&self, bounds: &[LimitRangeItem]) -> Self {
         let mut fitted = self.clone();
@@ -40,9 +89,7 @@ impl ProxyResources {
             for ratio in bounds.iter().filter_map(|bound| quantity(bound.max_limit_request_ratio.as_ref(), name)) {
                 let amount = limit.amount / ratio.amount;
                 if amount > request.amount {
-                    let text =
-                        if name == "cpu" { format!("{}m", (amount * 1e3).ceil()) } else { amount.ceil().to_string() };
-                    *request = Quantity { text, amount };
+                    *request = Quantity::rounded(name, amount, f64::ceil);
                 }
             }
         }
@@ -78,6 +125,17 @@ impl ProxyResources {
     }
 }
 
+/// Whether the containers of a pod make it `Guaranteed`. If it has pod-level `resources`, only those decide its class.
+pub(crate) fn is_guaranteed_by_containers(spec: &Value) -> bool {
+    let pod = ProxyResources::of(spec);
+    pod.requests.is_empty() && pod.limits.is_empty() && containers(spec).all(|one| one.is_guaranteed())
+}
+
+/// The resources of each container of a pod, with its init containers.
+fn containers(spec: &Value) -> impl Iterator<Item = ProxyResources> {
+    items(&spec["containers"]).iter().chain(items(&spec["initContainers"])).map(ProxyResources::of)
+}
+
 /// The bounds that a namespace sets for each container.
 pub(crate) fn container_bounds(ranges: &Store<LimitRange>, namespace: &str) -> Vec<LimitRangeItem> {
     let own = ranges.state_filter(|range| range.metadata.namespace.as_deref() == Some(namespace));
@@ -99,6 +157,12 @@ pub(crate) struct Quantity {
 }
 
 impl Quantity {
+    /// An amount of the resource `name`, in whole millicores or bytes.
+    fn rounded(name: &str, amount: f64, round: fn(f64) -> f64) -> Self {
+        let text = if name == "cpu" { format!("{}m", round(amount * 1e3)) } else { round(amount).to_string() };
+        Self { text, amount }
+    }
+
     /// Fails with what a valid value is.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         let number = text.trim_end_matches(char::is_alphabetic);

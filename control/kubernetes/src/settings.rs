@@ -12,7 +12,7 @@ use types::ClusterDomain;
 
 use crate::{
     ignored::{HonouredLabels, ignored_settings},
-    proxy_resources::ProxyResources,
+    proxy_resources::{ProxyResources, Quantity},
 };
 
 /// The flags of the controllers and webhooks.
@@ -71,9 +71,11 @@ pub(crate) struct NodeAgentValues {
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub(crate) struct SidecarValues {
     pub(crate) resources: ProxyResources,
+    /// Both the requests and the limits of the sidecar in a `Guaranteed` pod.
+    pub(crate) guaranteed_resources: BTreeMap<String, Quantity>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

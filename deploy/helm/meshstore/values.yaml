@@ -75,6 +75,9 @@ sidecar:
   resources:
     requests: {cpu: 10m, memory: 32Mi}
     limits: {cpu: "1", memory: 512Mi}
+  # Both the requests and the limits of the sidecar in a Guaranteed pod, which so keeps its class.
+  # With the static CPU manager, a whole number of CPUs would take exclusive cores.
+  guaranteedResources: {cpu: 500m, memory: 128Mi}
 
 # A privileged agent on each node. With it, an injected pod needs no privilege, and the pods with the label
 # meshstore.io/dataplane-mode=node get a proxy without a sidecar. Such a proxy has the limits of a sidecar.

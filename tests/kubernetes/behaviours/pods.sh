@@ -11,6 +11,24 @@ restricted_namespace() {
   kubectl label --local -f "$WORK/pod.yaml" meshstore.io/inject=disabled -o yaml | k create --dry-run=server -f -
 }
 
+# A pod keeps the class Guaranteed, whether its container, its pod-level resources or a LimitRange give it that.
+guaranteed_pods() {
+  local NAMESPACE=$NAMESPACE-guaranteed size='{cpu: 300m, memory: 200Mi}'
+  class_of() { # CONTAINER-FIELDS POD-FIELDS
+    k create --dry-run=server -o jsonpath='{.status.qosClass} {.spec.initContainers[1].name}' -f - <<<"{apiVersion: v1, kind: Pod,
+      metadata: {name: a}, spec: {containers: [{name: app, image: '$TOOLS_IMAGE', $1}], $2}}"
+  }
+  defer kubectl delete namespace "$NAMESPACE" --wait=false
+  create_namespace "$NAMESPACE" meshstore.io/inject=enabled
+  expect 'Guaranteed meshstore-proxy' class_of "resources: {limits: $size}" ''
+  # Pod-level resources are enabled since Kubernetes 1.34.
+  if (($(kubectl get --raw /version | sed -En 's/.*"minor": *"([0-9]+).*/\1/p') >= 34)); then
+    check 'Guaranteed meshstore-proxy' class_of "resources: {limits: $size}" "resources: {requests: $size, limits: $size}"
+  fi
+  k create -f - <<<"{apiVersion: v1, kind: LimitRange, metadata: {name: a}, spec: {limits: [{type: Container, max: $size}]}}"
+  expect 'Guaranteed meshstore-proxy' class_of '' ''
+}
+
 # Under STRICT and a deny-all policy, HTTP, HTTPS, TCP and gRPC probes pass, and fail when the application is down.
 probes() {
   apply_certificate probed probed

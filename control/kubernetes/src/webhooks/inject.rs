@@ -24,7 +24,7 @@ use crate::{
     names::{INJECT_LABEL, ISTIO_INJECT_LABEL, PROXY_GATE, REDIRECT, RULES_GATE},
     node, proxy_container,
     proxy_flags::{self, PROBE_KINDS, Probe},
-    proxy_resources::ProxyResources,
+    proxy_resources::{ProxyResources, is_guaranteed_by_containers},
     proxy_user,
     settings::Settings,
     unsupported,
@@ -34,6 +34,8 @@ use crate::{
 pub(super) const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// The rules of a pod with `hostNetwork` would redirect the traffic of the whole node.
 const HOST_NETWORK_WARNING: &str = "a pod with hostNetwork gets no proxy: it has no mTLS, and no policy protects it";
+const BURSTABLE_WARNING: &str = "the sidecar makes this Guaranteed pod Burstable, because its requests differ from its \
+                                 limits: give sidecar.istio.io/proxyCPU and proxyMemory the values of their limits";
 
 /// Why a pod cannot have a proxy.
 #[derive(Debug, thiserror::Error)]
@@ -212,15 +214,7 @@ impl Injector<'_> {
                 Err(warning) => warnings.push(warning.to_owned()),
             }
         }
-        let resources = self
-            .settings
-            .proxies
-            .sidecar
-            .resources
-            .within(&self.bounds)
-            .with(&Annotations::of_namespace(&self.namespace["annotations"])?)
-            .with(&annotations.resources)
-            .with(&take_istio_proxy(pod, warnings)?);
+        let resources = self.sidecar_resources(pod, annotations, warnings)?;
         let mut sidecar = proxy_container::container(self.settings, "sidecar", &flags, &resources);
         proxy_user::assign(&mut sidecar, &self.namespace);
         sidecar["restartPolicy"] = json!("Always");
@@ -236,6 +230,28 @@ impl Injector<'_> {
         }
         add_named(&mut pod["spec"]["initContainers"], sidecar);
         Ok(())
+    }
+
+    /// The API server has applied the defaults of a `LimitRange` already, so they count for the class of the pod.
+    fn sidecar_resources(
+        &self,
+        pod: &mut Value,
+        annotations: &Annotations,
+        warnings: &mut Vec<String>,
+    ) -> Result<ProxyResources, InjectionError> {
+        let values = &self.settings.proxies.sidecar;
+        let of_namespace = Annotations::of_namespace(&self.namespace["annotations"])?;
+        let overrides = [of_namespace, annotations.resources.clone(), take_istio_proxy(pod, warnings)?].into_iter();
+        if !is_guaranteed_by_containers(&pod["spec"]) {
+            let defaults = values.resources.within(&self.bounds).within_pod(&pod["spec"]);
+            return Ok(overrides.fold(defaults, |resources, specific| resources.with(&specific)));
+        }
+        let size = &values.guaranteed_resources;
+        let defaults = values.resources.clone().with(&ProxyResources { requests: size.clone(), limits: size.clone() });
+        let resources =
+            overrides.fold(defaults.within(&self.bounds), |resources, specific| resources.with(&specific.equalized()));
+        warnings.extend((!resources.is_guaranteed()).then(|| BURSTABLE_WARNING.to_owned()));
+        Ok(resources)
     }
 
     fn redirect(&self, annotations: &Annotations, sidecar: &Value) -> Value {

@@ -72,7 +72,7 @@ impl Injector<'_> {
         // A gateway has no application to which it could show the addresses of callers.
         let annotations = Annotations { hides_callers: true, ..Annotations::of_pod(&pod["metadata"]["annotations"])? };
         let requested = Option::<ProxyResources>::deserialize(&replaced["resources"])?.unwrap_or_default();
-        let defaults = self.settings.proxies.gateway.resources.within(&self.bounds);
+        let defaults = self.settings.proxies.gateway.resources.within(&self.bounds).within_pod(&original["spec"]);
         let resources = defaults.with(&annotations.resources).with(&requested);
         let flags = proxy_flags::of_metadata(original, &annotations);
         let mut container = proxy_container::container(self.settings, "gateway", &flags, &resources);
@@ -197,6 +197,17 @@ mod tests {
         assert_eq!(container["resources"]["limits"]["cpu"], "3");
         assert_eq!(container["securityContext"]["runAsUser"], 1000);
         assert_eq!(container["volumeMounts"][2]["name"], "scratch");
+    }
+
+    #[test]
+    fn a_guaranteed_gateway_stays_guaranteed() {
+        let values = r#"{"gateway": {"resources": {"requests": {"cpu": "250m"}, "limits": {"cpu": "2"}}}}"#;
+        let settings = Settings { proxies: values.parse().unwrap(), ..Settings::default() };
+        let size = json!({"cpu": "1", "memory": "1Gi"});
+        let resources = json!({"requests": size, "limits": size});
+        let mut pod = minimal_pod();
+        pod["spec"]["containers"][0]["resources"] = resources.clone();
+        assert_eq!(injector(&settings).inject(&pod).unwrap().pod["spec"]["containers"][0]["resources"], resources);
     }
 
     #[test]

@@ -200,6 +200,65 @@ fn the_container_istio_proxy_gives_the_sidecar_its_resources() {
     assert_eq!(pod["spec"]["initContainers"][1]["resources"], expected);
 }
 
+fn cpu_and_memory(requests: [&str; 2], limits: [&str; 2]) -> Value {
+    let [requests, limits] = [requests, limits].map(|[cpu, memory]| json!({"cpu": cpu, "memory": memory}));
+    json!({"requests": requests, "limits": limits})
+}
+
+/// Injects with default resources, and checks that both injected containers get the same.
+fn injected_resources(pod: &Value, bound: &Value) -> (Value, Vec<String>) {
+    let sidecar = json!({
+        "resources": cpu_and_memory(["100m", "64Mi"], ["1", "512Mi"]),
+        "guaranteedResources": {"cpu": "500m", "memory": "128Mi"},
+    });
+    let settings =
+        Settings { proxies: json!({"sidecar": sidecar}).to_string().parse().unwrap(), ..Settings::default() };
+    let bounds = vec![LimitRangeItem::deserialize(bound).unwrap()];
+    let InjectedPod { pod, warnings } =
+        Injector { settings: &settings, namespace: json!({}), bounds }.inject(pod).unwrap();
+    let init = &pod["spec"]["initContainers"];
+    assert_eq!(init[0]["resources"], init[1]["resources"]);
+    (init[1]["resources"].clone(), warnings)
+}
+
+#[test]
+fn a_guaranteed_pod_stays_guaranteed_or_gets_a_warning() {
+    const CPU: &str = "sidecar.istio.io/proxyCPU";
+    const CPU_LIMIT: &str = "sidecar.istio.io/proxyCPULimit";
+    let web = json!({"name": "web", "resources": cpu_and_memory(["1000m", "1024Mi"], ["1", "1Gi"])});
+    for (annotations, bound, request, limit) in [
+        (json!({}), json!({}), "500m", "500m"),
+        (json!({}), json!({"max": {"cpu": "300m"}}), "300m", "300m"),
+        (json!({CPU: "200m"}), json!({}), "200m", "200m"),
+        (json!({CPU_LIMIT: "2"}), json!({}), "2", "2"),
+        (json!({CPU: "200m", CPU_LIMIT: "2"}), json!({}), "200m", "2"),
+    ] {
+        let pod = json!({"metadata": {"annotations": annotations}, "spec": {"containers": [web]}});
+        let (resources, warnings) = injected_resources(&pod, &bound);
+        assert_eq!(resources, cpu_and_memory([request, "128Mi"], [limit, "128Mi"]), "{annotations} {bound}");
+        assert_eq!(warnings.concat().contains("Burstable"), request != limit, "{annotations}");
+    }
+}
+
+#[test]
+fn the_sidecar_of_any_other_pod_has_the_defaults_that_fit_the_pod() {
+    let size = cpu_and_memory(["500m", "1Gi"], ["500m", "1Gi"]);
+    let guaranteed = json!({"name": "web", "resources": size});
+    let burstable = json!({"name": "web", "resources": cpu_and_memory(["500m", "1Gi"], ["1", "1Gi"])});
+    let defaults = cpu_and_memory(["100m", "64Mi"], ["1", "512Mi"]);
+    for (spec, expected) in [
+        (json!({"containers": [burstable]}), defaults.clone()),
+        (json!({"containers": [guaranteed], "initContainers": [{"name": "migrate"}]}), defaults),
+        (
+            json!({"containers": [{"name": "web"}], "resources": size}),
+            cpu_and_memory(["100m", "64Mi"], ["500m", "512Mi"]),
+        ),
+        (json!({"containers": [guaranteed], "resources": size}), cpu_and_memory(["0m", "0"], ["500m", "512Mi"])),
+    ] {
+        assert_eq!(injected_resources(&json!({"spec": spec}), &json!({})), (expected, Vec::new()), "{spec}");
+    }
+}
+
 #[test]
 fn prometheus_scrapes_the_application_through_the_sidecar() {
     for (scrape, port, scraped_port, url) in [
