@@ -96,7 +96,7 @@ WORK=$(mktemp -d)
 trap 'rm -rf "$WORK"' EXIT
 
 step "install, and start the shared pods"
-"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict
+"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict -f "$HERE/small-requests.yaml"
 create_namespace "$NAMESPACE" meshstore.io/inject=enabled
 create_namespace "$NAMESPACE-unlabelled"
 manifest shared | k apply -f -

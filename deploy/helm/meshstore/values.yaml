@@ -72,8 +72,9 @@ server:
 
 # The defaults of sidecars. The annotations of a namespace or a pod override them.
 sidecar:
+  # The requests cover about 2,000 HTTP requests a second, and 1,000 idle connections. Source: docs/operations/sizing.md.
   resources:
-    requests: {cpu: 10m, memory: 32Mi}
+    requests: {cpu: 100m, memory: 64Mi}
     limits: {cpu: "1", memory: 512Mi}
   # Both the requests and the limits of the sidecar in a Guaranteed pod, which so keeps its class.
   # With the static CPU manager, a whole number of CPUs would take exclusive cores.
@@ -96,8 +97,10 @@ nodeAgent:
 
 # The defaults of the pods of Gateways. A Gateway's parametersRef overrides them.
 gateway:
+  # The requests cover about 7,500 HTTP requests a second, and 5,000 routes. Source: docs/operations/sizing.md.
+  # By default, an autoscaler aims at 80 % of the CPU request, so it adds a pod for about 6,000 requests a second.
   resources:
-    requests: {cpu: 10m, memory: 64Mi}
+    requests: {cpu: 250m, memory: 128Mi}
     limits: {cpu: "2", memory: 1Gi}
   nodeSelector: {}
   tolerations: []

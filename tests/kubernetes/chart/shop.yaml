@@ -3,7 +3,7 @@ kind: ResourceQuota
 metadata: {name: team}
 spec: {hard: {requests.cpu: "2", requests.memory: 2Gi, limits.cpu: "8", limits.memory: 8Gi}}
 ---
-# The default requests of a proxy are below this range, and its default limits are above it.
+# The default limits of a proxy are above this range.
 apiVersion: v1
 kind: LimitRange
 metadata: {name: team}
