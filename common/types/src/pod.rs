@@ -80,6 +80,9 @@ pub const UID_LABEL: &str = "meshstore.io/pod-uid";
 pub const NAME_LABEL: &str = "meshstore.io/pod-name";
 /// The label of a pod's `WorkloadEntry` and of its certificates that has its node.
 pub const NODE_LABEL: &str = "meshstore.io/pod-node";
+/// The label of a pod's `WorkloadEntry` that has the name of its workload: that of its topmost owner, such as a
+/// Deployment or a `CronJob`. A pod without an owner has its own name there.
+pub const WORKLOAD_LABEL: &str = "meshstore.io/pod-workload";
 /// The label of a dual-stack pod's `WorkloadEntry` that has its address of the other family. A label cannot have
 /// colons, so dashes replace them. The metadata of the pod's endpoints has the unchanged address under the same key.
 pub const SECOND_ADDRESS_LABEL: &str = "meshstore.io/pod-second-address";

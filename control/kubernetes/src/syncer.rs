@@ -14,6 +14,7 @@ mod details;
 mod events;
 mod kinds;
 mod object;
+mod owners;
 mod pod_proxy;
 mod referenced;
 mod state;

@@ -20,10 +20,13 @@ use resources::{
 use serde_json::{Value, json};
 use types::pod::{
     CONTAINER, NODE_LABEL, NODE_UNREADY, OUTBOUND_ONLY_LABEL, SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING,
-    TERMINATING_UNREADY, UID_LABEL, UNREADY, entry_name,
+    TERMINATING_UNREADY, UID_LABEL, UNREADY, WORKLOAD_LABEL, entry_name,
 };
 
-use super::details::{ObjectDetails, id};
+use super::{
+    details::{ObjectDetails, id},
+    owners,
+};
 use crate::{
     json::{items, pick, text},
     names::PROXYLESS_FLAG,
@@ -171,8 +174,8 @@ pub(super) fn locality(node: &Value) -> String {
     parts.join("/").trim_end_matches('/').to_owned()
 }
 
-/// The `WorkloadEntry` of a pod, without its locality. `None` if it has no address, or has finished: then another pod
-/// may have its address.
+/// The `WorkloadEntry` of a pod, without its locality and its `CronJob`. `None` if it has no address, or has
+/// finished: then another pod may have its address.
 pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
     let metadata = &pod["metadata"];
     let spec = &pod["spec"];
@@ -188,7 +191,9 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
     let is_outbound_only = metadata["annotations"]["traffic.sidecar.istio.io/includeInboundPorts"] == "";
     // Kubernetes gives a pod at most one address of each family, and the first is `podIP`.
     let second_address = pod["status"]["podIPs"][1]["ip"].as_str().map(|ip| ip.replace(':', "-"));
+    let workload = owners::workload(pod);
     let added = [
+        (WORKLOAD_LABEL, Some(workload.as_str())),
         (SECOND_ADDRESS_LABEL, second_address.as_deref()),
         (UID_LABEL, Some(text(&metadata["uid"]))),
         (TLS_MODE_LABEL, tls_mode),
@@ -219,6 +224,7 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, ObjectDetails)> {
         node: text(&spec["nodeName"]).to_owned(),
         has_ready_proxy: tls_mode.is_some() && state.is_none(),
         ready_gateway,
+        job: owners::job(pod),
     };
     Some((Resource::new(id, Spec::WorkloadEntry(entry)), details))
 }

@@ -20,6 +20,12 @@ pub(super) enum ObjectDetails {
         has_ready_proxy: bool,
         /// The gateway label of a gateway's pod, while it is ready.
         ready_gateway: Option<String>,
+        /// The name of the Job that owns it.
+        job: Option<String>,
+    },
+    /// A Job that a `CronJob` owns.
+    Job {
+        cron_job: String,
     },
     Node {
         locality: String,

@@ -11,6 +11,8 @@ use resources::{
 pub(crate) enum Source {
     Pod,
     Node,
+    /// Only its metadata is watched, which names its `CronJob`.
+    Job,
     /// One that is a kind of the mesh, too.
     Kind(Kind),
     /// A kind that the mesh ignores. Its objects are not synced, and their status says so.
@@ -37,7 +39,7 @@ impl Source {
     /// The versions that we read, in the order of preference.
     pub(crate) fn versions(self) -> &'static [&'static str] {
         match self {
-            Self::Pod | Self::Node => &["v1"],
+            Self::Pod | Self::Node | Self::Job => &["v1"],
             Self::Kind(Kind::ServiceExport | Kind::ServiceImport) => MCS_VERSIONS,
             Self::Kind(kind) => kind.names().versions,
             Self::Unsupported(kind) => std::slice::from_ref(&kind.version),
@@ -49,6 +51,7 @@ impl Source {
         match self {
             Self::Pod => "Pod",
             Self::Node => "Node",
+            Self::Job => "Job",
             Self::Kind(kind) => kind.name(),
             Self::Unsupported(kind) => kind.name,
         }
@@ -58,6 +61,7 @@ impl Source {
         let (group, plural) = match self {
             Self::Pod => ("", "pods"),
             Self::Node => ("", "nodes"),
+            Self::Job => ("batch", "jobs"),
             Self::Kind(kind @ (Kind::ServiceExport | Kind::ServiceImport)) => (MCS_GROUP, kind.names().plural),
             Self::Kind(kind) => (kind.group(), kind.names().plural),
             Self::Unsupported(kind) => (kind.group, kind.plural),
@@ -164,10 +168,12 @@ pub(crate) fn custom_kinds() -> impl Iterator<Item = Kind> {
     Kind::ALL.iter().copied().filter(|kind| is_custom(*kind))
 }
 
-/// What must be listed before the first commit. Without these a Service would lack its policies or its endpoints.
-pub(super) const LISTED_FIRST: [Source; 14] = [
+/// What must be listed before the first commit. Without these a Service would lack its policies or its endpoints,
+/// and a new leader would rename the pods of each `CronJob`.
+pub(super) const LISTED_FIRST: [Source; 15] = [
     Source::Pod,
     Source::Node,
+    Source::Job,
     Source::Kind(Kind::Namespace),
     Source::Kind(Kind::PeerAuthentication),
     Source::Kind(Kind::RequestAuthentication),

@@ -17,6 +17,7 @@ use super::{
     builtin,
     details::{CustomResourceDetails, ObjectDetails, id},
     kinds::{Access, Source, access, is_custom},
+    owners,
 };
 use crate::{
     ignored::is_wasm_extension,
@@ -73,6 +74,7 @@ impl Object {
                 Vec::new(),
                 ObjectDetails::Node { locality: builtin::locality(object) },
             ),
+            Source::Job => (None, Vec::new(), ObjectDetails::Job { cron_job: owners::cron_job(object)? }),
             Source::Pod => {
                 let (resource, details) = builtin::pod(object)?;
                 (Some(resource), Vec::new(), details)
@@ -116,7 +118,9 @@ impl Object {
         });
         let ignored = match source {
             // Istio reads no settings from these. Slices have a copy of the labels of their Service.
-            Source::Node | Source::Kind(Kind::EndpointSlice | Kind::Secret | Kind::ConfigMap) => String::new(),
+            Source::Node | Source::Job | Source::Kind(Kind::EndpointSlice | Kind::Secret | Kind::ConfigMap) => {
+                String::new()
+            }
             _ => settings.warnings(source.name(), object).join("; "),
         };
         Some(Self { version, uid, resource, errors, ignored, details })

@@ -20,7 +20,7 @@ use resources::{
     kinds::workload_entry::{WorkloadEntry, pod_label},
 };
 use serde_json::Value;
-use types::pod::{NODE_UNREADY, STATE_LABEL, UNREADY};
+use types::pod::{NODE_UNREADY, STATE_LABEL, UNREADY, WORKLOAD_LABEL};
 
 use super::{
     details::ObjectDetails,
@@ -204,6 +204,9 @@ impl State {
                             .map(|(key, _)| Id::new(Kind::Ingress, &key.namespace, &key.name));
                         self.dirty.extend(ingresses.collect::<Vec<_>>());
                     }
+                    // The pods of a deleted Job are about to terminate, so a new name would only cost a write.
+                    ObjectDetails::Job { .. } if after.is_none() => {}
+                    ObjectDetails::Job { .. } => self.rename_pods_of(&name),
                     ObjectDetails::Custom(_) => _ = self.status_changes.insert(name.clone()),
                     ObjectDetails::None | ObjectDetails::Node { .. } | ObjectDetails::Pod { .. } => {}
                 }
@@ -262,6 +265,20 @@ impl State {
         let objects = self.entries.values().map(|entry| &entry.object);
         let pods = objects.filter(|one| matches!(&one.details, ObjectDetails::Pod { node, .. } if node == changed));
         self.dirty.extend(pods.filter_map(|pod| Some(pod.resource.as_ref()?.id.clone())));
+    }
+
+    /// The `CronJob` of a Job has become known. The watch of pods may have been faster than that of Jobs.
+    fn rename_pods_of(&mut self, changed: &ObjectKey) {
+        let objects = self.entries_in(Source::Pod, &changed.namespace).map(|(_, entry)| &entry.object);
+        let pods = objects
+            .filter(|one| matches!(&one.details, ObjectDetails::Pod { job: Some(job), .. } if *job == changed.name));
+        let ids: Vec<_> = pods.filter_map(|pod| Some(pod.resource.as_ref()?.id.clone())).collect();
+        self.dirty.extend(ids);
+    }
+
+    fn details(&self, source: Source, namespace: &str, name: &str) -> Option<&ObjectDetails> {
+        let key = ObjectKey { source, namespace: namespace.to_owned(), name: name.to_owned() };
+        self.entries.get(&key).map(|entry| &entry.object.details)
     }
 
     /// Lets the next commit have the valid objects that the last one has rejected.
@@ -328,15 +345,18 @@ impl State {
             let (name, object) =
                 self.winner(id).filter(|_| !self.over_quota.contains(id) && !self.is_terminating_ingress(id))?;
             let mut resource = object.resource.clone()?;
-            if let (ObjectDetails::Pod { node, .. }, Spec::WorkloadEntry(entry)) = (&object.details, &mut resource.spec)
+            if let (ObjectDetails::Pod { node, job, .. }, Spec::WorkloadEntry(entry)) =
+                (&object.details, &mut resource.spec)
             {
-                let node =
-                    self.entries.get(&ObjectKey { source: Source::Node, namespace: String::new(), name: node.clone() });
-                if let Some(ObjectDetails::Node { locality }) = node.map(|node| &node.object.details) {
+                if let Some(ObjectDetails::Node { locality }) = self.details(Source::Node, "", node) {
                     entry.locality.clone_from(locality);
                 }
                 if self.entries.get(name).is_some_and(Entry::is_proxy_missing) {
                     entry.labels.insert(STATE_LABEL.to_owned(), UNREADY.to_owned());
+                }
+                let job = job.as_ref().and_then(|job| self.details(Source::Job, &id.namespace, job));
+                if let Some(ObjectDetails::Job { cron_job }) = job {
+                    entry.labels.insert(WORKLOAD_LABEL.to_owned(), cron_job.clone());
                 }
             }
             Some(Change::put(resource).with_errors(object.errors.clone()))
@@ -424,10 +444,7 @@ impl State {
 
     /// Whether a pod is ready, and has a proxy.
     pub(super) fn has_ready_proxy(&self, namespace: &str, name: &str) -> bool {
-        let pod = ObjectKey { source: Source::Pod, namespace: namespace.to_owned(), name: name.to_owned() };
-        self.entries
-            .get(&pod)
-            .is_some_and(|entry| matches!(entry.object.details, ObjectDetails::Pod { has_ready_proxy: true, .. }))
+        matches!(self.details(Source::Pod, namespace, name), Some(ObjectDetails::Pod { has_ready_proxy: true, .. }))
     }
 }
 

@@ -236,6 +236,30 @@ fn a_pod_wins_the_name_of_its_entry_and_follows_its_node() {
 }
 
 #[test]
+fn the_pods_of_a_job_are_named_after_its_cron_job_in_any_order_of_the_watches() {
+    let owned = |mut object: Value, kind: &str, owner: &str| {
+        object["metadata"]["ownerReferences"] = json!([{"kind": kind, "name": owner, "controller": true}]);
+        object
+    };
+    let has_workload = |state: &State, ids: &[Id], name: &str| {
+        format!("{:?}", state.changes(ids)).contains(&format!("{:?}: {name:?}", types::pod::WORKLOAD_LABEL))
+    };
+    let mut state = listed();
+    let mut indexed = owned(pod("manual-0-x7k2p", &json!({})), "Job", "manual");
+    indexed["metadata"]["labels"] = json!({types::pod::WORKLOAD_LABEL: "forged"});
+    state.apply(update(Source::Pod, &indexed));
+    let ids = state.take_dirty();
+    assert!(has_workload(&state, &ids, "manual"));
+
+    let job = object("manual", &json!({}));
+    state.apply(update(Source::Job, &owned(job.clone(), "Backup", "of-an-operator")));
+    assert!(state.take_dirty().is_empty() && has_workload(&state, &ids, "manual"));
+    state.apply(update(Source::Job, &owned(job, "CronJob", "nightly")));
+    assert_eq!(state.take_dirty(), ids);
+    assert!(has_workload(&state, &ids, "nightly"));
+}
+
+#[test]
 fn the_newest_services_beyond_the_quota_stay_out_until_the_namespace_is_trusted() {
     let mut state = listed();
     let ports: Vec<_> = (1..=3_000).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();

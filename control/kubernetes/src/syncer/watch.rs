@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt::Debug, future::pending, sync::Arc, time::D
 
 use futures_util::{
     StreamExt,
-    future::{OptionFuture, join_all, join3},
+    future::{OptionFuture, join_all, join4},
     stream::BoxStream,
 };
 use kube::{
@@ -17,7 +17,7 @@ use kube::{
     runtime::watcher::{Config, Error, Event, watcher},
 };
 use resources::Kind;
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use tasks::Backoff;
 use tokio::{
@@ -55,9 +55,10 @@ pub(super) async fn run(context: &Context, updates: &mpsc::Sender<Update>) {
     let (crds, receiver) = watch::channel::<Versions>(None);
     let definitions =
         api_resource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "customresourcedefinitions");
-    let builtin = join_all(Source::BUILTIN.map(|source| objects(context, source, "v1", updates)));
+    let builtin = join_all(Source::BUILTIN.map(|source| objects::<DynamicObject>(context, source, "v1", updates)));
     let custom = join_all(Source::custom().map(|source| custom(context, source, receiver.clone(), updates)));
-    join3(versions(&context.api, &definitions, None, crds), builtin, custom).await;
+    let jobs = objects::<PartialObjectMeta<DynamicObject>>(context, Source::Job, "v1", updates);
+    join4(versions(&context.api, &definitions, None, crds), builtin, custom, jobs).await;
 }
 
 /// Publishes the versions of the objects of a resource, in one namespace or in all. It never returns.
@@ -110,7 +111,10 @@ async fn custom(
                 Some(Some(_)) => {
                     let version = served_version(context, source, updates).await;
                     let class = (source == Source::Kind(Kind::GatewayClass)).then(|| create_class(context, version));
-                    tokio::join!(OptionFuture::from(class), objects(context, source, version, updates));
+                    tokio::join!(
+                        OptionFuture::from(class),
+                        objects::<DynamicObject>(context, source, version, updates)
+                    );
                 }
             }
             pending::<()>().await;
@@ -164,13 +168,25 @@ async fn served_version(context: &Context, source: Source, updates: &mpsc::Sende
     }
 }
 
-/// Sends the objects of a source. It never returns.
-async fn objects(context: &Context, source: Source, version: &'static str, updates: &mpsc::Sender<Update>) {
+/// Sends the objects of a source. `K` decides whether the API server sends whole objects, or only their metadata. It
+/// never returns.
+async fn objects<K>(context: &Context, source: Source, version: &'static str, updates: &mpsc::Sender<Update>)
+where
+    K: Resource<DynamicType = ApiResource, Scope = DynamicResourceScope>
+        + Clone
+        + Debug
+        + DeserializeOwned
+        + Serialize
+        + Send
+        + 'static,
+{
     let trust_domain = context.credentials.trust_domain();
     let is_slice = source == Source::Kind(Kind::EndpointSlice);
     let config = if is_slice { Config::default().labels(OTHER_SLICES) } else { Config::default() };
-    let mut watch = Watch::<DynamicObject>::new(&context.api, &source.api_resource(version), None, config);
+    let mut watch = Watch::<K>::new(&context.api, &source.api_resource(version), None, config);
     watch.health = Some(context.api_health.clone());
+    // Jobs only give names to pods. The RBAC of release 0.4.0 lacks them, which must not stop the sync.
+    watch.may_be_forbidden = source == Source::Job;
     loop {
         let update = match watch.next().await {
             Event::Init => Update::Listing(source),

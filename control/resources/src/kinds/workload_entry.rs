@@ -73,8 +73,14 @@ pub fn is_internal_label(key: &str) -> bool {
 }
 
 /// The labels that only the control plane gives to a pod.
-const POD_LABELS: [&str; 5] =
-    [pod::UID_LABEL, pod::STATE_LABEL, pod::NAME_LABEL, pod::NODE_LABEL, pod::SECOND_ADDRESS_LABEL];
+const POD_LABELS: [&str; 6] = [
+    pod::UID_LABEL,
+    pod::STATE_LABEL,
+    pod::NAME_LABEL,
+    pod::NODE_LABEL,
+    pod::SECOND_ADDRESS_LABEL,
+    pod::WORKLOAD_LABEL,
+];
 
 /// A label by which a `WorkloadEntry` claims to be that of a pod.
 pub fn pod_label(resource: &Resource) -> Option<&'static str> {

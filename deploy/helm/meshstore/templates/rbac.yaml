@@ -10,6 +10,7 @@ metadata:
 rules:
 # The syncer.
 - {apiGroups: [""], resources: [configmaps, limitranges, namespaces, nodes, pods, services], verbs: [get, list, watch]}
+- {apiGroups: [batch], resources: [jobs], verbs: [list, watch]}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list, watch]}
 - {apiGroups: [networking.k8s.io], resources: [ingressclasses, ingresses], verbs: [get, list, watch]}
 - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
