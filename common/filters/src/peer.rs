@@ -1,6 +1,8 @@
 //! The source and destination of a request or connection, as metrics, logs and spans label them.
 
-use types::SpiffeId;
+use std::sync::Arc;
+
+use types::{SpiffeId, pod::WorkloadNames};
 
 /// A client or an endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -55,25 +57,53 @@ pub struct Workload {
     pub app: String,
     /// Its label `version`.
     pub version: String,
+    /// The names that the control plane has recorded for a pod, or that a client's proxy has sent. Without them, the
+    /// names follow from the other fields.
+    pub names: Option<Arc<WorkloadNames>>,
 }
 
 impl Workload {
     /// The name that it shares with the other instances of its workload, and keeps over restarts.
     pub fn workload_name(&self) -> &str {
-        types::names::workload_name(&self.name)
+        self.names.as_ref().map_or_else(|| types::names::workload_name(&self.name), |names| names.workload.as_str())
     }
 
     /// Istio's canonical service of a workload. It is that of the workload if it has no label for it.
     pub fn canonical_service(&self) -> &str {
-        if self.app.is_empty() { self.workload_name() } else { &self.app }
+        match &self.names {
+            Some(names) if !names.service.is_empty() => &names.service,
+            _ if self.app.is_empty() => self.workload_name(),
+            _ => &self.app,
+        }
     }
 
     /// Istio's canonical revision: the workload's version.
     pub fn canonical_revision(&self) -> &str {
-        match (self.version.as_str(), self.name.as_str()) {
+        let recorded = self.names.as_ref().map(|names| &names.revision).filter(|revision| !revision.is_empty());
+        match (recorded.unwrap_or(&self.version).as_str(), self.name.as_str()) {
             ("", "") => "",
             ("", _) => "latest",
             (version, _) => version,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_names_win_over_the_guess_and_the_labels() {
+        for (app, recorded, expected) in [
+            ("", "", ["api", "api", "latest"]),
+            ("web", "", ["api", "web", "latest"]),
+            ("", "api-xk2bq;;", ["api-xk2bq", "api-xk2bq", "latest"]),
+            ("web", "db;postgres;17", ["db", "postgres", "17"]),
+        ] {
+            let names = WorkloadNames::parse(recorded).map(Arc::new);
+            let workload = Workload { name: "api-xk2bq".into(), app: app.into(), names, ..Workload::default() };
+            let found = [workload.workload_name(), workload.canonical_service(), workload.canonical_revision()];
+            assert_eq!(found, expected, "{app:?} {recorded:?}");
         }
     }
 }

@@ -77,6 +77,12 @@ pub const ROOTS_SECRET: &str = "ROOTCA";
 /// The metadata of xDS clusters and endpoints that only our proxy reads: what its DNS records and instance addresses
 /// need.
 pub const DISCOVERY_METADATA: &str = "meshstore.discovery";
+/// The metadata of a pod's listeners, and its one field, with the names of that pod's workload.
+pub const WORKLOAD_METADATA: &str = "meshstore.workload";
+/// The label that names the canonical service of a workload, before any other label.
+pub const CANONICAL_NAME_LABEL: &str = "service.istio.io/canonical-name";
+/// The label that names the canonical revision of a workload, before any other label.
+pub const CANONICAL_REVISION_LABEL: &str = "service.istio.io/canonical-revision";
 /// In the transport socket match of an endpoint: it accepts mutual TLS.
 pub const TLS_MODE_KEY: &str = "tlsMode";
 /// In the transport socket match of an endpoint: the other cluster whose gateway it is.
@@ -265,6 +271,9 @@ pub fn api_shard(namespace: &str, first_byte: u8) -> String {
 
 /// The name that the instances of a workload share. It lacks the random suffix of a pod or of `meshstore run`, and the
 /// one that a `Deployment` or `CronJob` puts before that.
+///
+/// This is a guess, for instances without a recorded name: those outside Kubernetes, and those that release 0.4.0
+/// reports.
 pub fn workload_name(instance: &str) -> &str {
     let is_random = |suffix: &str| suffix.bytes().all(|byte| SUFFIX_ALPHABET.contains(&byte));
     let Some((owner, _)) = instance.rsplit_once('-').filter(|(_, suffix)| suffix.len() == 5 && is_random(suffix))

@@ -1,12 +1,13 @@
 //! What the proxy in a Kubernetes pod, the control plane and the injected pod spec agree on.
 
 use std::{
+    collections::BTreeMap,
     net::{Ipv4Addr, Ipv6Addr, SocketAddrV4},
     ops::RangeInclusive,
     time::Duration,
 };
 
-use crate::names::INBOUND_SOURCE;
+use crate::names::{CANONICAL_NAME_LABEL, CANONICAL_REVISION_LABEL, INBOUND_SOURCE};
 
 /// The user and group of the proxy in a pod. Its connections are not redirected. Source: Istio.
 pub const PROXY_UID: u32 = 1337;
@@ -115,6 +116,42 @@ const NAME_LENGTH_MAX: usize = 253;
 /// The label of the pods and other objects that run a Gateway.
 pub const MANAGED_LABEL: &str = "meshstore.io/managed-gateway";
 
+/// The names by which telemetry knows the workload of a pod. They are label values, so none has a semicolon.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, derive_more::Display)]
+#[display("{workload};{service};{revision}")]
+pub struct WorkloadNames {
+    /// See [`WORKLOAD_LABEL`].
+    pub workload: String,
+    /// Istio's canonical service. Empty if no label names it.
+    pub service: String,
+    /// Istio's canonical revision. Empty if no label names it.
+    pub revision: String,
+}
+
+impl WorkloadNames {
+    /// `None` unless the labels are those of a pod's `WorkloadEntry`. Source of the order: `CanonicalService` in
+    /// Istio's `pkg/kube/labels`.
+    pub fn of_pod(labels: &BTreeMap<String, String>) -> Option<Self> {
+        let first = |keys: [&str; 3]| keys.iter().find_map(|key| labels.get(*key)).cloned().unwrap_or_default();
+        Some(Self {
+            workload: labels.get(WORKLOAD_LABEL)?.clone(),
+            service: first([CANONICAL_NAME_LABEL, "app.kubernetes.io/name", "app"]),
+            revision: first([CANONICAL_REVISION_LABEL, "app.kubernetes.io/version", "version"]),
+        })
+    }
+
+    /// Parses `WORKLOAD;SERVICE;REVISION`, and ignores further fields, which a later release may add.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut fields = text.split(';').map(str::to_owned);
+        Some(Self { workload: fields.next()?, service: fields.next()?, revision: fields.next()? })
+    }
+
+    /// The names in an endpoint's metadata. They follow Istio's `NAME;NAMESPACE;APP;VERSION;CLUSTER`.
+    pub fn of_endpoint(metadata: &str) -> Option<Self> {
+        Self::parse(metadata.splitn(6, ';').nth(5)?)
+    }
+}
+
 /// The name of a pod's `WorkloadEntry`. As for a registered workload it is `NAME.SERVICE_ACCOUNT`, unless that is too
 /// long.
 pub fn entry_name(pod: &str, service_account: &str) -> String {
@@ -125,4 +162,30 @@ pub fn entry_name(pod: &str, service_account: &str) -> String {
 /// What the node agent puts before each line of a pod's proxy, in its own log.
 pub fn log_prefix(namespace: &str, pod: &str) -> String {
     format!("[{namespace}/{pod}] ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_canonical_names_of_a_pod_come_from_its_labels_in_istios_order() {
+        let mut labels = BTreeMap::from([("other".to_owned(), "a".to_owned())]);
+        assert_eq!(WorkloadNames::of_pod(&labels), None);
+        for (key, value, expected) in [
+            (WORKLOAD_LABEL, "db", "db;;"),
+            ("app", "a", "db;a;"),
+            ("version", "1", "db;a;1"),
+            ("app.kubernetes.io/name", "b", "db;b;1"),
+            ("app.kubernetes.io/version", "2", "db;b;2"),
+            (CANONICAL_NAME_LABEL, "c", "db;c;2"),
+            (CANONICAL_REVISION_LABEL, "3", "db;c;3"),
+        ] {
+            labels.insert(key.to_owned(), value.to_owned());
+            let names = WorkloadNames::of_pod(&labels).unwrap();
+            assert_eq!(names.to_string(), expected);
+            assert_eq!(WorkloadNames::of_endpoint(&format!("db-0;shop;a;1;;{names}")), Some(names));
+        }
+        assert_eq!(WorkloadNames::of_endpoint("db-0;shop;a;1;"), None);
+    }
 }

@@ -532,9 +532,10 @@ impl<A> EndpointConfig<A> {
     }
 }
 
-/// Parses Istio's `NAME;NAMESPACE;APP;VERSION;CLUSTER`.
+/// Parses Istio's `NAME;NAMESPACE;APP;VERSION;CLUSTER`, and the names that follow it for a pod.
 fn parse_workload(text: Option<&str>) -> Workload {
     let mut parts = text.unwrap_or_default().split(';').map(str::to_owned);
     let mut next = || parts.next().unwrap_or_default();
-    Workload { name: next(), namespace: next(), app: next(), version: next() }
+    let names = text.and_then(types::pod::WorkloadNames::of_endpoint).map(Arc::new);
+    Workload { name: next(), namespace: next(), app: next(), version: next(), names }
 }

@@ -50,7 +50,10 @@ use proto::{
     },
     google::protobuf::Any,
 };
-use types::names::{DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY, TEMPLATE_CHAIN};
+use types::{
+    names::{DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY, TEMPLATE_CHAIN, WORKLOAD_METADATA},
+    pod::WorkloadNames,
+};
 
 use super::{
     Action, LogConfig, MetricOverrides, Tracing, access_log,
@@ -82,6 +85,8 @@ pub struct ListenerConfig {
     pub proxy_protocol: bool,
     /// The kernel redirects connections here. Their original destination counts as their local address.
     pub use_original_dst: bool,
+    /// The names of the proxy's own workload. `None` unless that is a pod.
+    pub workload: Option<Arc<WorkloadNames>>,
     /// The SPIFFE IDs of the mesh's gateways.
     gateways: BTreeSet<String>,
     chains: Vec<Arc<FilterChain>>,
@@ -258,6 +263,7 @@ impl ListenerConfig {
         let gateways = discovery.remove(GATEWAYS_KEY);
         let gateway_headers = GatewayHeaders::parse(&discovery.remove(GATEWAY_HEADERS_KEY).unwrap_or_default());
         let public_url = PublicUrlRules::compile(&metadata_strings(wire.metadata.as_ref(), PublicUrlRules::METADATA))?;
+        let workload = metadata_strings(wire.metadata.as_ref(), WORKLOAD_METADATA).remove(WORKLOAD_METADATA);
         let metrics = MetricOverrides::compile(wire.metadata.take().as_ref()).within(|| "metadata".to_owned())?;
         let chain = |wire: WireChain| {
             let name = wire.name.clone();
@@ -284,6 +290,7 @@ impl ListenerConfig {
             proxy_protocol,
             use_original_dst: wire.use_original_dst.take().is_some_and(|flag| flag.value),
             by_port: BTreeMap::new(),
+            workload: workload.as_deref().and_then(WorkloadNames::parse).map(Arc::new),
             gateways: gateways.iter().flat_map(|all| all.split(',')).map(str::to_owned).collect(),
             continue_on_timeout: mem::take(&mut wire.continue_on_listener_filters_timeout),
             protocol_detection_timeout: optional_duration(

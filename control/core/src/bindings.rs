@@ -97,7 +97,7 @@ pub(crate) fn pod_of(certificate: &IssuedCertificate, snapshot: &Snapshot) -> Op
         return None;
     }
     let mut labels = entry.labels.clone();
-    labels.retain(|key, _| !is_internal_label(key) || key == pod::NODE_LABEL);
+    labels.retain(|key, _| !is_internal_label(key) || key == pod::NODE_LABEL || key == pod::WORKLOAD_LABEL);
     labels.extend(entry.locality().labels());
     Some((labels, Pod { ports: entry.ports.clone() }))
 }

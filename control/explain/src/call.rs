@@ -192,7 +192,7 @@ fn all_proxies(proxies: &Proxies<'_>) -> Vec<Proxy> {
 }
 
 /// The proxies that `NAME` or `NAMESPACE/NAME` means, one of each set of replicas. It names a workload, a Service, a
-/// Gateway, the label `app`, or a service account; the first match wins.
+/// Gateway, the label `app`, the owner of pods, or a service account; the first match wins.
 fn find(proxies: &Proxies<'_>, text: &str) -> Vec<Proxy> {
     let (namespace, name) = text.split_once('/').unwrap_or(("default", text));
     let mut all = all_proxies(proxies);
@@ -201,7 +201,11 @@ fn find(proxies: &Proxies<'_>, text: &str) -> Vec<Proxy> {
     let matchers: [&dyn Fn(&Proxy) -> bool; 4] = [
         &|proxy| workload_name(proxy) == name,
         &|proxy| proxies.compiled.hosts_of(proxy).iter().any(|host| host.id().name == name),
-        &|proxy| [GATEWAY_LABEL, CLASS_LABEL, "app", "istio"].iter().any(|label| has_label(proxy, label)),
+        &|proxy| {
+            [GATEWAY_LABEL, CLASS_LABEL, "app", "istio", types::pod::WORKLOAD_LABEL]
+                .iter()
+                .any(|label| has_label(proxy, label))
+        },
         &|proxy| proxy.service_account == name,
     ];
     let Some(is_match) = matchers.iter().find(|is_match| all.iter().any(is_match)) else { return Vec::new() };

@@ -183,7 +183,8 @@ pub(crate) fn workload_name(proxy: &Proxy) -> &str {
 
 /// `NAMESPACE/APP VERSION`, which is the same for all replicas of a workload.
 pub(crate) fn display_name(proxy: &Proxy) -> String {
-    let app = proxy.labels.get("app").map_or_else(|| workload_name(proxy), String::as_str);
+    let app = proxy.labels.get("app").or(proxy.labels.get(types::pod::WORKLOAD_LABEL));
+    let app = app.map_or_else(|| workload_name(proxy), String::as_str);
     let version = proxy.labels.get("version").map(|version| format!(" {version}")).unwrap_or_default();
     format!("{}/{app}{version}", proxy.namespace)
 }

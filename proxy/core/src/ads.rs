@@ -227,6 +227,10 @@ impl Client {
     /// Applies the accepted resources.
     fn apply(&mut self) {
         let built = self.builder.build(Instant::now());
+        // The names come before the listeners open, so that the first request already has them.
+        if let Some(names) = built.listeners.iter().find_map(|listener| listener.workload.as_ref()) {
+            self.shared.telemetry.name_workload(names);
+        }
         self.shared.credentials.replace_federated(&self.builder.federated.values().cloned().collect::<Vec<_>>());
         self.shared.credentials.replace_external(match built.snapshot.secrets.get(EXTERNAL_CAS_SECRET) {
             Some(SecretContent::ExternalCas(bundles)) => bundles,

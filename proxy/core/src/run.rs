@@ -365,6 +365,7 @@ fn own_workload(config: &Config) -> Workload {
         namespace: config.namespace.to_string(),
         app: label("app"),
         version: label("version"),
+        names: None,
     }
 }
 

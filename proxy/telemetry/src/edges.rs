@@ -53,7 +53,7 @@ impl Telemetry {
 
     /// The peer metadata of the proxy's own workload.
     pub fn local_workload(&self) -> TrafficPeer {
-        let own = &self.own;
+        let own = self.own();
         traffic_peer(&PeerLabels {
             workload: own.workload.clone(),
             principal: own.principal.clone(),

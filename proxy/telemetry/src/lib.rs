@@ -30,7 +30,7 @@ mod trace;
 use std::{
     io,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
@@ -50,7 +50,7 @@ use xds::{LogConfig, LogSink, SpanTarget};
 
 use self::{
     access_log::LogFiles, dns_failures::DnsFailures, export_queue::ExportQueue, handshakes::EdgeHandshakes,
-    label_table::LabelTable, tags::Tags, taps::Taps,
+    label_table::LabelTable, peer_labels::OwnWorkload, tags::Tags, taps::Taps,
 };
 
 pub use byte_counters::ByteCounters;
@@ -66,9 +66,10 @@ pub use trace::{ClientSpans, Trace, trace_of};
 
 /// The telemetry of all workers.
 pub struct Telemetry {
-    own: LocalWorkload,
-    /// The metadata exchange header of this proxy's workload.
-    own_metadata: Option<HeaderValue>,
+    /// The workload as the proxy's flags describe it.
+    configured: OwnWorkload,
+    /// The same with the names of its pod, once the control plane has sent them.
+    named: OnceLock<OwnWorkload>,
     peers: Mutex<LabelTable<PeerLabels>>,
     tags: Mutex<LabelTable<Tags>>,
     shards: Box<[Mutex<Shard>]>,
@@ -102,8 +103,8 @@ impl Telemetry {
     pub fn new(own: LocalWorkload, config: &Config) -> io::Result<Self> {
         let limits = &config.limits;
         Ok(Self {
-            own_metadata: peer_metadata::encode(&own.workload),
-            own,
+            configured: OwnWorkload::new(own),
+            named: OnceLock::new(),
             peers: Mutex::new(LabelTable::new(PeerLabels::default(), limits.metric_label_sets_max)),
             tags: Mutex::new(LabelTable::new(Tags::default(), limits.metric_tag_values_max)),
             shards: (0..limits.worker_count()).map(|_| Mutex::default()).collect(),
@@ -129,7 +130,7 @@ impl Telemetry {
 
     /// The metadata exchange header of this proxy's workload.
     pub fn own_metadata(&self) -> Option<&HeaderValue> {
-        self.own_metadata.as_ref()
+        self.own().metadata.as_ref()
     }
 
     /// The labels of a client with the workload from its peer metadata. `None` if the client is unauthenticated.

@@ -6,7 +6,7 @@
 //! - Between two of our proxies, a connection begins with the header's value, and its requests do not repeat it. ALPN
 //!   negotiates that. Unlike Istio's `istio-peer-exchange` the value goes one way, so no client waits for it.
 
-use std::io;
+use std::{io, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use filters::Workload;
@@ -18,6 +18,10 @@ use message::{
 use prost::Message;
 use proto::google::protobuf::{Struct, Value, value::Kind};
 use tokio::io::{AsyncRead, AsyncReadExt};
+use types::{
+    names::{CANONICAL_NAME_LABEL, CANONICAL_REVISION_LABEL},
+    pod::WorkloadNames,
+};
 
 /// Longest header that is parsed, bytes.
 const BYTES_MAX: usize = 8 << 10;
@@ -65,7 +69,13 @@ pub(crate) fn encode(workload: &Workload) -> Option<HeaderValue> {
         let pairs = pairs.iter().filter(|(_, value)| !value.is_empty());
         pairs.map(|(name, value)| ((*name).to_owned(), text(value))).collect()
     };
-    let labels = fields(&[("app", &workload.app), ("version", &workload.version)]);
+    let names = workload.names.as_ref();
+    let labels = fields(&[
+        ("app", &workload.app),
+        ("version", &workload.version),
+        (CANONICAL_NAME_LABEL, names.map_or("", |names| names.service.as_str())),
+        (CANONICAL_REVISION_LABEL, names.map_or("", |names| names.revision.as_str())),
+    ]);
     let mut message = Struct {
         fields: fields(&[
             ("NAME", &workload.name),
@@ -92,11 +102,18 @@ pub(crate) fn decode(metadata: &[u8]) -> Option<Workload> {
         });
         found.unwrap_or_default()
     };
+    let names = WorkloadNames {
+        workload: text(&message, &["WORKLOAD_NAME"]),
+        service: text(&labels, &[CANONICAL_NAME_LABEL]),
+        revision: text(&labels, &[CANONICAL_REVISION_LABEL]),
+    };
     Some(Workload {
+        // All instances of a client share one label set.
         name: text(&message, &["WORKLOAD_NAME", "NAME"]),
         namespace: text(&message, &["NAMESPACE"]),
-        app: text(&labels, &["service.istio.io/canonical-name", "app"]),
-        version: text(&labels, &["service.istio.io/canonical-revision", "version"]),
+        app: text(&labels, &["app"]),
+        version: text(&labels, &["version"]),
+        names: (!names.workload.is_empty()).then(|| Arc::new(names)),
     })
 }
 
@@ -117,10 +134,16 @@ mod tests {
     #[test]
     fn a_workload_round_trips() {
         let text = str::to_owned;
-        let workload =
-            Workload { name: text("web-v1"), namespace: text("shop"), app: text("web"), version: text("v1") };
+        let names = WorkloadNames::parse("api-xk2bq;store;1.2").map(Arc::new);
+        let workload = Workload {
+            name: text("api-xk2bq-0"),
+            namespace: text("shop"),
+            app: text("web"),
+            version: text("v1"),
+            names,
+        };
         let header = encode(&workload).expect("text");
-        assert_eq!(decode(header.as_bytes()), Some(workload));
+        assert_eq!(decode(header.as_bytes()), Some(Workload { name: text("api-xk2bq"), ..workload }));
         for corrupt in ["", "?", "AAAA"] {
             let workload = decode(corrupt.as_bytes());
             assert!(workload.is_none_or(|workload| workload == Workload::default()), "{corrupt}");

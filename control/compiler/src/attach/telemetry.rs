@@ -6,6 +6,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use model::{AccessLog, Listener, LogSink, MetricOverride, Setting, SettingKind, SpanTag, Tracing};
 use resources::kinds::telemetry::{CustomTag, Side, Telemetry};
+use types::{
+    names::{CANONICAL_NAME_LABEL, CANONICAL_REVISION_LABEL},
+    pod::WorkloadNames,
+};
 
 use crate::{
     mesh::{
@@ -62,13 +66,20 @@ fn tracing(traces: TracingSettings, context: &MeshContext, proxy: &Proxy) -> Opt
     let known = providers_for(&context.snapshot, Signal::Traces);
     providers.retain(|name| known.contains(name));
     let backends = Some(if providers.is_empty() { known } else { providers }).filter(|all| !all.is_empty())?;
-    let of_istio = istio_labels(proxy, context.trust_domain.as_str()).into_iter().filter(|_| istio_tags);
+    let (service, revision) = canonical_names(proxy);
+    let of_istio = [
+        ("istio.canonical_revision", revision.as_str()),
+        ("istio.canonical_service", service.as_str()),
+        ("istio.mesh_id", context.trust_domain.as_str()),
+        ("istio.namespace", proxy.namespace.as_str()),
+    ];
+    let of_istio = of_istio.into_iter().filter(|_| istio_tags);
     let mut tags: BTreeMap<_, _> =
         of_istio.map(|(name, value)| (name.to_owned(), SpanTag::Literal(value.to_owned()))).collect();
     tags.extend(custom_tags.into_iter().filter_map(|(name, tag)| Some((name, span_tag(tag)?))));
     Some(Tracing {
         backends,
-        service_name: format!("{}.{}", service_name(proxy), proxy.namespace),
+        service_name: format!("{service}.{}", proxy.namespace),
         sampling_percent: sampling,
         samples_by_request_id: by_request_id,
         propagates_context,
@@ -76,23 +87,19 @@ fn tracing(traces: TracingSettings, context: &MeshContext, proxy: &Proxy) -> Opt
     })
 }
 
-/// The first of these labels that the workload has.
-fn label<'a>(proxy: &'a Proxy, names: [&str; 2]) -> Option<&'a str> {
-    names.iter().find_map(|name| proxy.labels.get(*name)).map(String::as_str)
-}
-
-fn service_name(proxy: &Proxy) -> &str {
-    label(proxy, ["service.istio.io/canonical-name", "app"]).unwrap_or(&proxy.service_account)
-}
-
-fn istio_labels<'a>(proxy: &'a Proxy, mesh_id: &'a str) -> [(&'static str, &'a str); 4] {
-    let revision = label(proxy, ["service.istio.io/canonical-revision", "version"]).unwrap_or(LATEST);
-    [
-        ("istio.canonical_revision", revision),
-        ("istio.canonical_service", service_name(proxy)),
-        ("istio.mesh_id", mesh_id),
-        ("istio.namespace", &proxy.namespace),
-    ]
+/// The canonical service and the canonical revision of a proxy's workload.
+fn canonical_names(proxy: &Proxy) -> (String, String) {
+    let label = |names: [&str; 2]| names.iter().find_map(|name| proxy.labels.get(*name)).cloned().unwrap_or_default();
+    let WorkloadNames { workload, service, revision } =
+        WorkloadNames::of_pod(&proxy.labels).unwrap_or_else(|| WorkloadNames {
+            workload: proxy.service_account.clone(),
+            service: label([CANONICAL_NAME_LABEL, "app"]),
+            revision: label([CANONICAL_REVISION_LABEL, "version"]),
+        });
+    (
+        if service.is_empty() { workload } else { service },
+        if revision.is_empty() { LATEST.to_owned() } else { revision },
+    )
 }
 
 fn span_tag(CustomTag { literal, environment, header, formatter }: CustomTag) -> Option<SpanTag> {

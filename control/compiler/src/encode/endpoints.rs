@@ -28,8 +28,8 @@ use resources::{
 };
 use types::{
     TrustDomain,
-    names::{DISCOVERY_METADATA, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
-    pod::{NODE_UNREADY, SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING},
+    names::{CANONICAL_NAME_LABEL, DISCOVERY_METADATA, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
+    pod::{NODE_UNREADY, SECOND_ADDRESS_LABEL, STATE_LABEL, TERMINATING, WorkloadNames},
 };
 
 use super::{
@@ -283,12 +283,13 @@ pub(crate) fn supports_mtls(workload: &WorkloadEntry) -> bool {
 }
 
 /// `NAME;NAMESPACE;APP;VERSION;CLUSTER`: the source of labels in telemetry. The cluster is empty, since the certificate
-/// names it.
+/// names it. The [`WorkloadNames`] of a pod follow as further fields, which a proxy of release 0.4.0 does not read.
 pub(crate) fn telemetry_metadata(name: &str, namespace: &str, workload: &WorkloadEntry) -> (&'static str, Struct) {
     let label = |names: [&str; 2]| names.iter().find_map(|name| workload.labels.get(*name)).map_or("", String::as_str);
-    let app = label(["service.istio.io/canonical-name", "app"]);
+    let app = label([CANONICAL_NAME_LABEL, "app"]);
     let version = version_of(workload);
-    ("istio", fields([("workload", string_value(&format!("{name};{namespace};{app};{version};")))]))
+    let names = WorkloadNames::of_pod(&workload.labels).map(|names| format!(";{names}")).unwrap_or_default();
+    ("istio", fields([("workload", string_value(&format!("{name};{namespace};{app};{version};{names}")))]))
 }
 
 /// The SPIFFE IDs that endpoints of `host` may have, in order.

@@ -24,7 +24,7 @@ pub(crate) fn has_versions(host: &Host) -> bool {
 
 /// The version of a workload, as Istio's telemetry has it. Empty without one.
 pub(crate) fn version_of(workload: &WorkloadEntry) -> &str {
-    let names = ["service.istio.io/canonical-revision", "version"];
+    let names = [types::names::CANONICAL_REVISION_LABEL, "version"];
     names.iter().find_map(|name| workload.labels.get(*name)).map_or("", String::as_str)
 }
 

@@ -84,7 +84,11 @@ impl Endpoint {
 
     /// The peer metadata to send. Only an endpoint with the mesh's mutual TLS gets it.
     pub(super) fn own_metadata(&self) -> Option<&HeaderValue> {
-        self.telemetry.own_metadata().filter(|_| matches!(self.connector.settings.transport, Transport::Tls(_)))
+        if matches!(self.connector.settings.transport, Transport::Tls(_)) {
+            self.telemetry.own_metadata()
+        } else {
+            None
+        }
     }
 
     async fn handshake(

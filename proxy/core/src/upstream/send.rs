@@ -74,7 +74,7 @@ pub(crate) async fn send(
             },
         };
         peer_metadata::remove(&mut head.headers);
-        if let Some(own) = endpoint.own_metadata().filter(|_| !checkout.has_metadata()) {
+        if !checkout.has_metadata() && let Some(own) = endpoint.own_metadata() {
             head.headers.insert(X_ENVOY_PEER_METADATA, own);
         }
         let is_reused = checkout.is_reused();

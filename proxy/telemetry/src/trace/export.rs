@@ -64,7 +64,7 @@ impl Telemetry {
     }
 
     fn resource_spans(&self, target: &SpanTarget, spans: Vec<Span>) -> ResourceSpans {
-        let workload = &self.own.workload;
+        let workload = &self.own().workload;
         let own = || format!("{}.{}", workload.canonical_service(), workload.namespace);
         let mut attributes = Attributes::default();
         let name = if target.service_name.is_empty() { own() } else { target.service_name.clone() };

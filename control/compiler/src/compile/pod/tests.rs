@@ -53,6 +53,20 @@ fn each_port_has_its_protocol_and_mode() {
 }
 
 #[test]
+fn the_listeners_of_a_pod_have_the_names_of_its_workload() {
+    let compiled = CompiledMesh::new(mesh(SERVICE), &trust_domain(), None);
+    let names = |proxy: &Proxy| {
+        let listener = ListenerConfig::compile(inbound(&compiled.for_proxy(proxy, None))).expect("valid");
+        listener.workload.as_deref().map(ToString::to_string)
+    };
+    let mut proxy = pod();
+    assert_eq!(names(&proxy), None);
+    proxy.labels.insert(types::pod::WORKLOAD_LABEL.to_owned(), "primary".to_owned());
+    proxy.labels.insert("app.kubernetes.io/version".to_owned(), "17".to_owned());
+    assert_eq!(names(&proxy).as_deref(), Some("primary;db;17"));
+}
+
+#[test]
 fn a_policy_may_name_a_port_without_a_service() {
     let policy = security("AuthorizationPolicy", "action: DENY, rules: [{to: [{operation: {ports: ['7000']}}]}]");
     let listener = inbound(&CompiledMesh::new(mesh(&policy), &trust_domain(), None).for_proxy(&pod(), None));

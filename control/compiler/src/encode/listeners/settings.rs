@@ -5,7 +5,10 @@ use std::time::Duration;
 use filters::PublicUrlRules;
 use model::{AccessLog, Feature, FilterKind, Listener, MetricOverride, SettingKind, Tracing};
 use proto::{envoy::config::core::v3::Metadata, google::protobuf::Struct};
-use types::names::{API_HEADERS, DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY};
+use types::{
+    names::{API_HEADERS, DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY, WORKLOAD_METADATA},
+    pod::WorkloadNames,
+};
 
 use super::{ListenerEncoder, proxy_headers::appends_for_gateways, telemetry};
 use crate::encode::wire::{fields, metadata, string_value};
@@ -65,7 +68,9 @@ impl<'a> Settings<'a> {
 impl ListenerEncoder<'_> {
     /// The settings that Envoy's messages have no field for. Only our proxy reads them.
     pub(super) fn metadata(&self) -> Option<Metadata> {
+        let names = WorkloadNames::of_pod(&self.proxy.labels);
         let entries = [
+            (WORKLOAD_METADATA, names.map(|names| fields([(WORKLOAD_METADATA, string_value(&names.to_string()))]))),
             (PublicUrlRules::METADATA, self.settings.public_url_rules()),
             (DISCOVERY_METADATA, self.gateway_trust()),
             (telemetry::METADATA, self.settings.metrics.map(telemetry::metric_overrides)),
